@@ -91,18 +91,22 @@ fn must(out: Output, code: i32, words: &str) {
     assert_eq!((out.status.code(), text(&out)), (Some(code), words.into()));
 }
 
+/// Linux shows a process as a zombie when its first thread has ended; its files are open
+/// until the last one has.
 fn runs(pid: u32) -> bool {
     let out = Command::new("ps")
         .args(["-o", "stat=", "-p", &pid.to_string()])
         .output();
     let stat = out.expect("ps").stdout;
-    !stat.is_empty() && !stat.starts_with(b"Z")
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+    !stat.is_empty() && !stat.starts_with(b"Z") || threads > 1
 }
 
 /// Until another dfsd can take the place of one that has lost its parent.
-fn wait_ended(dir: &Dir, raftd: u32) {
-    wait_until("the end of raftd", || !runs(raftd));
-    // When its first thread has ended, another may still have this open.
+fn wait_ended(dir: &Dir, children: &[u32]) {
+    wait_until("the end of its children", || {
+        !children.iter().any(|pid| runs(*pid))
+    });
     wait_until("a socket at which nobody answers", || {
         UnixStream::connect(dir.socket()).is_err()
     });
@@ -224,7 +228,7 @@ fn fused_and_parent_lost() {
     dfsd.wait_for("lost child");
     dfsd.signal("KILL");
     dfsd.wait();
-    wait_ended(&dir, raftd);
+    wait_ended(&dir, &[raftd]);
     assert!(Dir::is_mounted(&dir.mnt()));
     let _dfsd = start_current(&dir);
     let text = fs::read(dir.mnt().join("file")).expect("read");
@@ -273,9 +277,7 @@ fn parent_lost() {
     let children = [one(dfsd.children("raftd")), one(dfsd.children("fused"))];
     dfsd.signal("KILL");
     dfsd.wait();
-    wait_until("the end of its children", || {
-        !children.iter().any(|pid| runs(*pid))
-    });
+    wait_ended(&dir, &children);
     assert!(Dir::is_mounted(&dir.mnt()));
     assert!(fs::write(dir.mnt().join("file"), "").is_err());
     must(

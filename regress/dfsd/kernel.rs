@@ -228,7 +228,7 @@ fn parent_lost_while_unmounting() {
     wait_until("a bare directory", || !Dir::is_mounted(&dir.mnt()));
     dfsd.signal("KILL");
     dfsd.wait();
-    wait_ended(&dir, raftd);
+    wait_ended(&dir, &[raftd]);
     let _dfsd = start_current(&dir);
     let text = fs::read(dir.mnt().join("file")).expect("read");
     assert_eq!(text, b"still here");
