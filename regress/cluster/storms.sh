@@ -103,6 +103,10 @@ def looper(i):
             check(e.errno in (errno.ENOENT, errno.EINVAL), e)
     return True
 processes(3, looper)
+# Behind that the listings are as new.
+for mount in B, C:
+    put(f"{mount}/loops/done", b"")
+get(f"{A}/loops/done")
 for k in range(40):
     left = sum(len(dirs) for _, dirs, _ in os.walk(f"{A}/loops/{k}"))
     same(left, 4, f"loops/{k}: directories reached from above")

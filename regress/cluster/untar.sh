@@ -57,8 +57,10 @@ while [ "$changed" -lt "$CHANGES" ]; do
 	done
 	wait $tar || fail "tar"
 done
+sync "$(mnt 1)"
 echo "$changed changes of leader while $round archives were unpacked"
 for node in $NODE_LIST; do
+	ctl wait "$node" || fail "not current"
 	for unpacked in $(count_to $round); do
 		known "$(mnt "$node")/$unpacked" | diff "$CLUSTER/known" - ||
 		    fail "node $node: not as it was packed"

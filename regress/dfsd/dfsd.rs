@@ -29,7 +29,7 @@ use std::fs;
 use std::io;
 use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::os::unix::net::UnixListener;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output};
 
@@ -291,7 +291,8 @@ fn control_socket() {
         assert_eq!(dir.error(), format!("{name}: already running"));
         assert!(socket.exists());
     }
-    // Nobody answers there any more.
+    // A child of another test may have it open, between fork and exec.
+    dir::wait_until("nobody answers", || UnixStream::connect(&socket).is_err());
     assert!(socket.exists());
     assert!(dir.error().starts_with("exec: "));
     assert!(!socket.exists());

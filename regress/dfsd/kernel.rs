@@ -113,7 +113,8 @@ fn not_mounted_again() {
 /// What unmount(2) has done, and not only tried.
 fn unmounted(dir: &Dir) -> usize {
     let calls = fs::read_to_string(trace(dir)).expect("trace");
-    let done = |call: &&str| call.contains("umount2(") && call.ends_with("= 0");
+    // A signal may cut the line in two: "<... umount2 resumed>) = 0".
+    let done = |call: &&str| call.contains("umount2") && call.ends_with("= 0");
     calls.lines().filter(done).count()
 }
 

@@ -843,6 +843,10 @@ fn a_log_that_fills_its_disk_can_be_purged() {
 /// The log as it was, on a disk that is full with it.
 fn put_back(image: &Image, dir: &Dir) {
     let wal = dir.0.join("wal");
+    // A child of another test may have them open, between fork and exec, and so their room.
+    for file in fs::read_dir(&wal).unwrap() {
+        fs::File::create(file.unwrap().path()).unwrap();
+    }
     fs::remove_dir_all(&wal).unwrap();
     fs::create_dir(&wal).unwrap();
     for (name, bytes) in image {
