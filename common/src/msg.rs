@@ -148,7 +148,7 @@ pub enum FusedToRaftd {
     Req { id: ReqId, cred: Cred, op: FsOp },
     /// The same for a change of what a program has named by a path, behind a
     /// barrier.  It is not made but answered with Moved if others have taken a
-    /// name away of which fused is told by an InvalEntry later than `seen`.
+    /// name away meanwhile: if more than `seen` InvalEntry with `lost` were sent.
     ReqByPath {
         id: ReqId,
         cred: Cred,

@@ -155,7 +155,7 @@ struct State {
     requests: Requests,
     changes: Changes,
     lost: LostNames,
-    /// When others took a name away last, as far as raftd has told.
+    /// How often raftd has told that others have taken a name away.
     moved: u64,
     /// Who must not overtake changes whose time is over, but which may still
     /// happen.

@@ -84,7 +84,7 @@ struct State {
     last: u64,
     cookie: u64,
     index: u64,
-    /// When a name was last taken away, and the other end told of it.
+    /// How often a name was taken away, and the other end told of it.
     moved: u64,
     fenced: u64,
     /// The last word given, and heard.
@@ -508,8 +508,8 @@ impl Tree {
         let lost = state.named(&op);
         let rep = state.apply(Cred::default(), &op, data, &mut Vec::new());
         let index = state.index;
-        if !quietly && lost.iter().any(Option::is_some) {
-            state.moved = index;
+        if !quietly {
+            state.moved += lost.iter().flatten().count() as u64;
         }
         let entry = |parent: InodeNo, name: &[u8], lost: Option<InodeNo>| {
             let name = name.to_vec();

@@ -248,7 +248,7 @@ impl Ops {
             .flatten()
             .for_each(|ino| state.dirs.forget(ino));
         if lost.is_some() {
-            state.moved = index;
+            state.moved += 1;
         }
         if state.keeper == Keeper::Fused {
             let dir = lost.filter(|ino| state.parents.is_known(*ino));

@@ -343,11 +343,7 @@ impl Ops {
             return reply(Err(errno(e)));
         }
         let (name, done, pid) = (name.to_vec(), op.clone(), caller.pid);
-        let ways = match &op {
-            FsOp::Link { ino, .. } => vec![parent, *ino],
-            _ => vec![parent],
-        };
-        self.ask_to_make(caller, &ways, op, move |ops, answer| match answer.result {
+        self.ask_to_make(caller, parent, op, move |ops, answer| match answer.result {
             Ok(rep) => {
                 let told = (answer.dirs, answer.index);
                 let entry = ops.made(&done, (parent, &name), attr_of(rep), told);
@@ -497,7 +493,7 @@ impl Ops {
             excl: flags & libc::O_EXCL != 0,
         };
         let (done, pid) = (op.clone(), caller.pid);
-        self.ask_to_make(caller, &[parent], op, move |ops, answer| {
+        self.ask_to_make(caller, parent, op, move |ops, answer| {
             match answer.result {
                 Ok(rep) => {
                     let told = (answer.dirs, answer.index);

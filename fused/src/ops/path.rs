@@ -18,8 +18,8 @@
 //! Where others have given one of them a new meaning, at whatever depth, that is
 //! the wrong one: the kernel is told ESTALE, and walks once more, asking for each
 //! name.  OPEN has its barrier and its check in contents.rs; what is made comes
-//! after a LOOKUP which found no such name, and that has had a barrier; the rest
-//! gets one here.
+//! after a LOOKUP which found no such name, and that has had a barrier for its
+//! directory; the rest gets one here, and so does the file that gets another name.
 //!
 //! A program that works in a directory, or names a file by a descriptor, comes
 //! back to the same inode, and means it.
@@ -124,11 +124,15 @@ impl Ops {
     pub(super) fn ask_to_make(
         &self,
         caller: Caller,
-        ways: &[InodeNo],
+        parent: InodeNo,
         op: FsOp,
         then: impl FnOnce(&Ops, Answer<'_>) + Send + 'static,
     ) {
-        if lock(&self.state).leads_astray(caller.pid, ways) {
+        if let FsOp::Link { ino, .. } = op {
+            let ways = (vec![parent, ino], Way::ByPath);
+            return self.ask_by_path(self.deadline(), caller, ways, op, Box::new(then));
+        }
+        if lock(&self.state).leads_astray(caller.pid, &[parent]) {
             return then(
                 self,
                 Answer::failed(ReqId(0), self.deadline(), FsError::Moved),

@@ -156,7 +156,7 @@ pub struct Fused {
     root: AtomicU64,
     open: Mutex<HashMap<InodeNo, Open>>,
     told: Mutex<Told>,
-    /// The last entry by which others have taken a name away from its kernel.
+    /// How often it was told that others have taken a name away.
     moved: AtomicU64,
     /// The last fence that it has passed.
     fenced: watch::Sender<u64>,
@@ -713,7 +713,7 @@ impl Fused {
                 if let Some(parent) = told(*parent) {
                     let lost = lost.and_then(|ino| self.shown(ino));
                     if lost.is_some() {
-                        self.moved.store(index, Ordering::SeqCst);
+                        self.moved.fetch_add(1, Ordering::SeqCst);
                     }
                     let name = name.clone();
                     self.push(&RaftdToFused::InvalEntry {
