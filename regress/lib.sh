@@ -228,6 +228,10 @@ ctl() { sh "$TOP/regress/cluster/ctl" -d "$CLUSTER" "$@"; }
 mnt() { echo "$CLUSTER/n$1/mnt"; }
 dfsctl() { dfsctl_n=$1; shift; "$BIN/dfsctl" -s "$CLUSTER/n$dfsctl_n/dfsd.sock" "$@"; }
 
+# counted N NAME: one of the numbers of "dfsctl -j show log".
+counted() { dfsctl "$1" -j show log | sed "s/.*\"$2\":\([0-9]*\).*/\1/"; }
+answered() { counted "$1" ahead; }
+
 # refused N WHAT WORD...: the command fails and says so.
 refused() {
 	refused_n=$1 refused_what=$2

@@ -438,6 +438,8 @@ pub struct CtlLog {
     pub checkpoints: u64,
     /// Changes of this node that were answered before they were agreed.
     pub ahead: u64,
+    /// How often other nodes have waited for those to be agreed.
+    pub recalls: u64,
     /// Looks of this node for which it has not asked the leader.
     pub unasked: u64,
 }

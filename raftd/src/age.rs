@@ -74,46 +74,10 @@ pub async fn unsure(log: &LogStore) -> io::Result<HashSet<InodeNo>> {
     let mut entries = std::pin::pin!(entries);
     while let Some(entry) = entries.try_next().await? {
         if let EntryPayload::Normal(cmd) = entry.payload {
-            touched.extend(cmd.ops().iter().flat_map(touches));
+            touched.extend(cmd.ops().iter().flat_map(Op::inodes));
         }
     }
     Ok(touched)
-}
-
-/// The inodes by whose numbers the operation goes.
-fn touches(op: &Op) -> Vec<InodeNo> {
-    match op {
-        Op::Nop | Op::OpenSession { .. } | Op::StartSession { .. } => vec![],
-        Op::Capacity { .. } | Op::Crowded { .. } | Op::Floor { .. } => vec![],
-        Op::Replace { .. } | Op::Level(_) | Op::Invite { .. } | Op::Join { .. } => vec![],
-        Op::Introduce { .. } | Op::SetRole { .. } | Op::Recover { .. } => vec![],
-        Op::Rejoin { .. } | Op::Hold | Op::LetGo { .. } => vec![],
-        // They are made of others.
-        Op::Ahead { .. } | Op::Run { .. } => vec![],
-        Op::Release { .. } | Op::Reap { .. } | Op::Away { .. } | Op::Recount => vec![],
-        // Nothing that can be read of an inode.
-        Op::SetQuota { .. } | Op::DropQuota { .. } | Op::Adopt { .. } | Op::Trim => vec![],
-        Op::Create { parent, .. }
-        | Op::Mknod { parent, .. }
-        | Op::Mkdir { parent, .. }
-        | Op::Symlink { parent, .. }
-        | Op::Unlink { parent, .. }
-        | Op::Rmdir { parent, .. } => vec![*parent],
-        Op::Link { ino, parent, .. } => vec![*ino, *parent],
-        Op::Rename {
-            parent, new_parent, ..
-        } => vec![*parent, *new_parent],
-        Op::Setattr { ino, .. }
-        | Op::Write { ino, .. }
-        | Op::Fallocate { ino, .. }
-        | Op::SetXattr { ino, .. }
-        | Op::RemoveXattr { ino, .. } => vec![*ino],
-        // A time of access is not worth to refuse the rest.
-        Op::Accessed { .. } => Vec::new(),
-        // Locks are nothing of what is shown.
-        Op::Lock { .. } | Op::Unlock { .. } | Op::UnlockMount { .. } => vec![],
-        Op::CancelLock { .. } | Op::ExpireLocks { .. } | Op::ResetLocks => vec![],
-    }
 }
 
 #[cfg(test)]

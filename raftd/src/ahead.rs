@@ -14,29 +14,36 @@
 
 //! Answers ahead of agreement.  raftd only.
 //!
-//! A node that changes much asks the log for the tree (fs/hold.rs).  While it holds that
-//! nobody else can change it, so this node knows what its own operations will come to:
+//! A node that changes much asks the log for a hold (fs/hold.rs): of the whole tree while
+//! nobody else uses that, or else of the directories that it works in.  Nobody else can
+//! change what it holds, so this node knows what its own operations there will come to:
 //! it carries them out on top of what is agreed (store/meta.rs), answers, and has them
 //! agreed on afterwards, many at a time.
 //!
 //! ```text
-//!  this node     many changes --Hold--> holds --LetGo--> lets go: asked to, or idle
-//!  others        look behind a barrier: ask it to flush what it has answered
-//!                want to change something: ask it to let go
-//!                change as much as it does: ask it for their turn
-//!  the leader    takes the tree away from who is not heard of, if others want it
+//!  this node     many changes --Hold, HoldPart--> holds --LetGo--> asked to, or idle
+//!  others        look at what it holds: ask it to flush what it has answered
+//!                want to change that: ask it to let go
+//!                change as much there as it does: ask it for their turn
+//!  the leader    ends the hold of who is not heard of, if others wait for it
 //! ```
 //!
-//! It counts on the tree only as long as its lease lasts, which ends well before the
-//! leader takes the tree away (lease.rs).  What was answered by then and is not agreed
-//! is lost: raftd starts anew, as after a crash.
+//! When it is worth while stands in ahead/wish.rs, what nodes ask each other in
+//! ahead/recall.rs.
+//!
+//! It counts on a hold only as long as its lease lasts, which ends well before the leader
+//! ends the hold (lease.rs).  What was answered by then and is not agreed is lost: raftd
+//! starts anew, as after a crash.
+
+mod recall;
+mod wish;
 
 use crate::barrier::Barrier;
-use crate::fs::hold::{self, Holder};
+use crate::fs::hold::{self, Hold};
 use crate::fs::op::Op;
+use crate::fs::scope::Scope;
 use crate::fs::{dedup, Change, Verdict};
 use crate::lease::{Lease, HOLD};
-use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
 use crate::propose::{How, Proposer};
 use crate::store::state_machine::Applied;
@@ -44,42 +51,24 @@ use crate::store::Store;
 use crate::tick::tick;
 use crate::word::Words;
 use bytes::Bytes;
-use common::fs::{FsError, NodeId, SessionId};
+use common::fs::{FsError, NodeId};
+use common::log_warnx;
 use common::proc::RESTART;
-use common::{log_debug, log_warnx};
-use std::collections::BTreeSet;
+use recall::Recalls;
+pub use recall::Wants;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-use tokio::time::{sleep, sleep_until};
+use tokio::time::sleep;
+use wish::Wish;
 
-/// So many changes in a row, none of them long after the last, are many.
-const MANY: u32 = 8;
-const PAUSE: Duration = Duration::from_secs(1);
-/// The same while others change something, too: only who does hardly anything else gains
-/// more than they lose.
-const BUSY: Duration = Duration::from_millis(30);
-/// Who changes nothing for so long lets go.
-const IDLE: Duration = Duration::from_millis(500);
-/// Of those that all change much each holds the tree for so long, and gives the next one
-/// the time to ask for it.
-const TURN: Duration = Duration::from_millis(50);
-const NEXT: Duration = Duration::from_millis(20);
-/// Who was asked to let go asks no more for so long, and for twice as long each time that
-/// it has held the tree for less than was worth while.
-const BACK_OFF: Duration = Duration::from_millis(20);
-const BACK_OFF_MAX: Duration = Duration::from_secs(2);
-const WORTH: Duration = Duration::from_millis(100);
 const TICK: Duration = Duration::from_millis(100);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// By then the change of whoever was refused one has come, from wherever that is; or its
-/// node is dead.
-const FAR: Duration = Duration::from_secs(10);
-/// After waiting in vain for changes to end that were not foreseen.
-const NOT_CLEAR: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(20);
 const STOP_MAX: Duration = Duration::from_secs(10);
 const FOR_EVER: Duration = Duration::from_secs(365 * 86400);
+/// Who goes through an old tree, as rm(1) does, comes to what was made before or after.
+const NEIGHBOURS: u64 = 128;
 
 pub struct Ahead {
     store: Arc<Store>,
@@ -87,8 +76,7 @@ pub struct Ahead {
     proposer: Arc<Proposer>,
     barrier: Barrier,
     pub lease: Lease,
-    /// This node's session does by that entry, and does not want to let go; 0 if not.
-    since: AtomicU64,
+    own: Arc<Mutex<Own>>,
     /// Changes that mounts were told to be accepted and that are not proposed.
     waiting: AtomicUsize,
     /// How many that a program may have been told to be done (fused/alone.rs) have begun to
@@ -98,55 +86,20 @@ pub struct Ahead {
     stops: AtomicBool,
     wanted: AtomicBool,
     wish: Mutex<Wish>,
-    /// How many have asked another node, and what was asked last.
-    came: AtomicU64,
-    asked: tokio::sync::Mutex<Option<Question>>,
+    recalls: Recalls,
     pub words: Words,
 }
 
-/// It serves all who had come before it was sent.
-struct Question {
-    to: NodeId,
-    wants: Wants,
-    came: u64,
-    flushed: Option<u64>,
+/// What this node's session counts on.
+enum Own {
+    Nothing,
+    Holds(Arc<Hold>),
+    /// LetGo is on its way, and ends also what is granted until then.
+    Leaves,
 }
 
-/// What others want of the node that holds the tree.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wants {
-    /// To see all that it has answered.
-    Look,
-    /// To change something.
-    Change,
-    /// To hold it themselves.
-    Turn,
-}
-
-/// Whether it is worth while.
-struct Wish {
-    /// Changes in a row, and the last one.
-    changes: u32,
-    last: Instant,
-    /// When others have changed something.
-    others: Option<Instant>,
-    /// Since when another one holds the tree, and since when this one.
-    other_held: Option<Instant>,
-    held: Instant,
-    asked: bool,
-    not_before: Instant,
-    back_off: Duration,
-    /// Since when it lets go, because others want to change something, and how long it asks
-    /// no more when it has.
-    leaves: Option<(Instant, Duration)>,
-    /// Who has held the tree last, and since when nobody else has.
-    writer: Option<(SessionId, Instant)>,
-    /// Who else was refused a change since the tree was taken, and has made none since;
-    /// when the last one was; and when the tree was let go.  Some of them may be far away.
-    refused: BTreeSet<SessionId>,
-    refused_at: Instant,
-    free: Instant,
-    not_clear: Option<Instant>,
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(|e| e.into_inner())
 }
 
 impl Ahead {
@@ -157,36 +110,20 @@ impl Ahead {
             proposer,
             barrier,
             lease: Lease::new(HOLD),
-            since: AtomicU64::new(0),
+            own: Arc::new(Mutex::new(Own::Nothing)),
             waiting: AtomicUsize::new(0),
             told: AtomicU64::new(0),
             proposed: AtomicU64::new(0),
             stops: AtomicBool::new(false),
             wanted: AtomicBool::new(false),
-            wish: Mutex::new(Wish {
-                changes: 0,
-                last: Instant::now(),
-                others: None,
-                other_held: None,
-                held: Instant::now(),
-                asked: false,
-                not_before: Instant::now(),
-                back_off: BACK_OFF,
-                leaves: None,
-                writer: None,
-                refused: BTreeSet::new(),
-                refused_at: Instant::now(),
-                free: Instant::now(),
-                not_clear: None,
-            }),
-            came: AtomicU64::new(0),
-            asked: tokio::sync::Mutex::new(None),
+            wish: Mutex::new(Wish::new()),
+            recalls: Recalls::default(),
             words: Words::default(),
         })
     }
 
     fn wish(&self) -> MutexGuard<'_, Wish> {
-        self.wish.lock().unwrap_or_else(|e| e.into_inner())
+        locked(&self.wish)
     }
 
     /// There is a mount that is answered ahead, or was.
@@ -198,26 +135,47 @@ impl Ahead {
         self.wanted.store(true, Ordering::Relaxed);
     }
 
-    /// The entry by which nobody else can change the tree now; 0 if somebody can.
-    pub fn since(&self) -> u64 {
-        match self.since.load(Ordering::SeqCst) {
-            since if since > 0 && self.lease.holds() => since,
-            _ => 0,
+    /// What this node holds, whether or not its lease has run out.
+    fn own(&self) -> Option<Arc<Hold>> {
+        match &*locked(&self.own) {
+            Own::Holds(hold) => Some(hold.clone()),
+            Own::Nothing | Own::Leaves => None,
         }
     }
 
-    pub fn holds(&self) -> bool {
-        self.since() > 0
-    }
-
-    /// The same, whether or not its lease has run out.
+    /// That is the whole tree.
     pub fn has_tree(&self) -> bool {
-        self.since.load(Ordering::SeqCst) > 0
+        self.own().is_some_and(|hold| hold.is_whole())
     }
 
-    /// It holds the tree, and all that this node has answered is in what it shows.
+    /// What nobody else can change now.
+    pub fn hold(&self) -> Option<Arc<Hold>> {
+        self.own().filter(|_| self.lease.holds())
+    }
+
+    /// The same, if all that this node has answered is in what it shows.
+    pub fn foreseen(&self) -> Option<Arc<Hold>> {
+        let is_on = self.proposer.is_ahead() && self.is_clear();
+        is_on.then(|| self.hold())?
+    }
+
     pub fn is_on(&self) -> bool {
-        self.proposer.is_ahead() && self.is_clear() && self.holds()
+        self.foreseen().is_some()
+    }
+
+    /// What other nodes hold, as far as this one has applied the log.
+    fn of_others(&self) -> Vec<(NodeId, Hold)> {
+        let mut holds = hold::with_nodes(&self.store.meta().read()).unwrap_or_default();
+        holds.retain(|(node, _)| *node != self.peers.me.node);
+        holds
+    }
+
+    /// The one node that holds anything, if that is another.
+    pub fn only_other(&self) -> Option<NodeId> {
+        match self.of_others().as_slice() {
+            [(node, _)] if self.own().is_none() => Some(*node),
+            _ => None,
+        }
     }
 
     /// Nothing waits to be proposed.
@@ -237,42 +195,68 @@ impl Ahead {
 
     /// A mount changes something that could be answered ahead; `bytes`, which it is told to
     /// be written in any case.
-    pub fn changes(self: &Arc<Self>, bytes: bool) {
-        let now = Instant::now();
-        let mut wish = self.wish();
-        let is_shared = wish.others.is_some_and(|at| at.elapsed() < PAUSE);
-        let pause = if is_shared { BUSY } else { PAUSE };
-        if is_shared && bytes {
-            if now.duration_since(wish.last) >= pause {
-                wish.changes = 0;
+    pub fn changes(self: &Arc<Self>, op: &Op, bytes: bool) {
+        let is_due = self.wish().changes(bytes);
+        if !is_due || self.own().is_some() || !self.may_hold() {
+            return;
+        }
+        let op = match self.wants_whole() {
+            true => Op::Hold,
+            false => {
+                let touched = Some(self.touched(op)).filter(|scope| !scope.is_all());
+                let scope = touched.unwrap_or_default();
+                Op::HoldPart { scope }
             }
-            return;
-        }
-        wish.changes = match now.duration_since(wish.last) < pause {
-            true => wish.changes + 1,
-            false => 1,
         };
-        wish.last = now;
-        // Should it still hold the tree after all, it may ask again.
-        let leaves = wish
-            .leaves
-            .is_some_and(|(at, _)| at.elapsed() < ASK_TIMEOUT);
-        let is_next = now >= wish.not_before && !wish.asked && !wish.others_come_first();
-        let is_due = wish.changes >= MANY && is_next && !leaves;
-        if !is_due || self.since.load(Ordering::SeqCst) > 0 || !self.may_hold() {
-            return;
-        }
-        wish.asked = true;
+        self.wish().asks();
         let ahead = self.clone();
         tokio::spawn(async move {
-            let _ = ahead.proposer.carry_out(Op::Hold, ASK_TIMEOUT).await;
-            let mut wish = ahead.wish();
-            wish.asked = false;
-            if ahead.since.load(Ordering::SeqCst) == 0 {
-                // Somebody else does.
-                wish.not_before = Instant::now() + wish.back_off;
-            }
+            let _ = ahead.proposer.carry_out(op, ASK_TIMEOUT).await;
+            let is_granted = ahead.own().is_some();
+            ahead.wish().has_asked(is_granted);
         });
+    }
+
+    fn wants_whole(&self) -> bool {
+        let is_wanted = self.wish().wants_whole();
+        is_wanted && self.of_others().is_empty()
+    }
+
+    /// Of a damaged record apply will hear.
+    fn touched(&self, op: &Op) -> Scope {
+        let touched = Scope::touched(&self.store.meta().read_ahead(), op);
+        touched.unwrap_or_else(|_| Scope::all())
+    }
+
+    /// What the hold lacks for that operation.
+    pub fn lacks(&self, hold: &Hold, op: &Op) -> Option<Scope> {
+        let touched = (!hold.is_whole()).then(|| self.touched(op));
+        let mut lacks = touched.filter(|touched| !hold.scope.covers(touched))?;
+        if !lacks.is_all() {
+            lacks.subtract(&hold.scope);
+        }
+        Some(lacks)
+    }
+
+    /// An operation has to be agreed on first for lack of that.  It is asked for in the same
+    /// round, for the next ones.
+    pub fn missed(&self, lacks: Scope) {
+        if lacks.is_all() {
+            return self.wish().missed_whole();
+        }
+        let scope = match self.wish().missed() {
+            true => lacks.widened(NEIGHBOURS),
+            false => lacks,
+        };
+        let how = How {
+            deadline: Instant::now() + ASK_TIMEOUT,
+            from: None,
+            awaited: false,
+        };
+        if let Some(room) = self.proposer.try_room(0) {
+            let (op, done) = (Op::HoldPart { scope }, Box::new(|_, _| {}));
+            self.proposer.propose(op, Bytes::new(), how, room, done);
+        }
     }
 
     /// Not as long as it may not write to what it has lost the locks of: nobody foresees
@@ -287,63 +271,74 @@ impl Ahead {
 
     /// What this node has applied, in the order of the log.
     pub fn applied(&self, applied: &Applied) {
-        let session = self.proposer.session();
+        let own = self.proposer.session();
         for change in &applied.changes {
-            if let Change::Holder(holder) = change {
-                let this = holder.filter(|holder| Some(holder.session) == session);
-                let since = this.map_or(0, |holder| holder.since);
-                // Who lets go counts on it no more by then.
-                let had = self.since.swap(since, Ordering::SeqCst) > 0;
-                let is_lost = had && since == 0;
-                if !had && since > 0 {
-                    self.wish().held = Instant::now();
-                }
-                if is_lost && (self.words.is_trusted() || self.proposer.has_foreseen()) {
-                    start_anew();
-                }
-                self.wish().changed_hands(*holder, this.is_some());
-                if holder.is_none() {
-                    self.proposer.go_on();
-                }
-            }
-        }
-        let Some(other) = applied.origin.map(|o| o.session) else {
-            return;
-        };
-        if Some(other) != session {
-            let mut wish = self.wish();
-            for verdict in &applied.verdicts {
-                match verdict {
-                    Verdict::Held => {
-                        wish.refused.insert(other);
-                        wish.refused_at = Instant::now();
+            match change {
+                Change::Hold(hold) => {
+                    self.wish().is_held_by(hold.session);
+                    if Some(hold.session) == own {
+                        self.granted(hold);
                     }
-                    Verdict::Done(_) => drop(wish.refused.remove(&other)),
-                    // Of what was sent behind the refused one.
-                    _ => {}
                 }
-            }
-            if !applied.changes.is_empty() {
-                wish.others = Some(Instant::now());
+                Change::LetGo(session) if Some(*session) == own => self.ended(),
+                Change::LetGo(session) => self.other_has_let_go(*session),
+                _ => {}
             }
         }
+        match (applied.origin, applied.verdicts.first()) {
+            (Some(origin), Some(verdict)) if Some(origin.session) != own => {
+                let changes = applied.changes_tree;
+                self.wish().other_did(origin.session, verdict, changes);
+            }
+            (_, Some(Verdict::Held { by })) => self.refused(by),
+            _ => {}
+        }
+    }
+
+    fn granted(&self, hold: &Hold) {
+        let mut own = locked(&self.own);
+        match *own {
+            Own::Leaves => return,
+            Own::Nothing => self.wish().holds(),
+            Own::Holds(_) => {}
+        }
+        *own = Own::Holds(Arc::new(hold.clone()));
+    }
+
+    /// Its hold has; who lets go counts on it no more by then.
+    fn ended(&self) {
+        if let Some(lost) = self.count_on(Own::Nothing) {
+            if lost.is_whole() && self.words.is_trusted() || self.proposer.has_foreseen() {
+                start_anew();
+            }
+        }
+        self.wish().has_let_go();
+    }
+
+    /// That in place of the hold, if there is one.
+    fn count_on(&self, next: Own) -> Option<Arc<Hold>> {
+        let mut own = locked(&self.own);
+        let Own::Holds(hold) = &*own else {
+            return None;
+        };
+        let hold = hold.clone();
+        *own = next;
+        Some(hold)
     }
 
     /// Whether it is worth while to wait for changes that were not foreseen: not as long as
     /// more and more of them come, as from a mount that is not answered ahead.
     pub fn may_clear(&self) -> bool {
-        let not_clear = self.wish().not_clear;
-        not_clear.is_none_or(|at| at.elapsed() >= NOT_CLEAR)
+        self.wish().may_clear()
     }
 
     pub fn is_not_clear(&self) {
-        self.wish().not_clear = Some(Instant::now());
+        self.wish().is_not_clear();
     }
 
-    /// For how long nobody has held the tree but who did so last.
+    /// For how long nobody has been given anything to hold but who was last.
     pub fn has_one_writer(&self) -> Duration {
-        let writer = self.wish().writer;
-        writer.map_or(Duration::ZERO, |(_, since)| since.elapsed())
+        self.wish().has_one_writer()
     }
 
     /// Waits until all that this node has told to be done is agreed, and applied here.
@@ -393,7 +388,7 @@ impl Ahead {
         let Some(room) = self.proposer.try_room(0) else {
             return;
         };
-        if self.since.swap(0, Ordering::SeqCst) == 0 {
+        if self.count_on(Own::Leaves).is_none() {
             return;
         }
         let _order = self.proposer.stop_ahead();
@@ -403,14 +398,15 @@ impl Ahead {
             awaited: true,
         };
         let op = Op::LetGo { session };
-        let done = Box::new(|_, _| {});
+        let own = self.own.clone();
+        let done = Box::new(move |_, _| *locked(&own) = Own::Nothing);
         self.proposer.propose(op, Bytes::new(), how, room, done);
     }
 
     /// Before the end: what was answered must not be lost.
     pub async fn stop(&self) {
         self.stops.store(true, Ordering::SeqCst);
-        let holds = self.since.load(Ordering::SeqCst) > 0;
+        let holds = self.own().is_some();
         self.let_go().await;
         let limit = match self.proposer.has_foreseen() {
             true => STOP_MAX,
@@ -420,224 +416,26 @@ impl Ahead {
         let _ = self.flushed(Instant::now() + limit).await;
     }
 
-    /// Another node wants to see what this one has answered, or to change the tree.
-    /// Answers the entry by which all of that is agreed.  As the leader it passes that
-    /// on, for one that does not reach the other.
-    pub async fn flush(&self, holder: NodeId, wants: Wants) -> Option<u64> {
-        if holder != self.peers.me.node {
-            let is_known = self.barrier.is_leader() && self.other() == Some(holder);
-            if !is_known {
-                return None;
-            }
-            self.peers.heard.tree_is_wanted();
-            return self.ask_one(holder, holder, wants).await;
-        }
-        // The next who looks need not ask, and this node loses little.
-        let wants = match wants == Wants::Look && !self.wish().does_many() {
-            true => Wants::Change,
-            false => wants,
-        };
-        let way = self.wish().way();
-        if wants == Wants::Turn {
-            let ends = self.wish().held + TURN;
-            sleep_until(ends.into()).await;
-        }
-        if wants != Wants::Look {
-            if self.has_tree() {
-                self.wish().lets_go(wants, way);
-            }
-            self.let_go().await;
-        }
-        self.flushed(Instant::now() + ASK_TIMEOUT).await.ok()
-    }
-
-    /// Who else holds the tree, as far as this node has applied the log.
-    pub fn other(&self) -> Option<NodeId> {
-        let meta = self.store.meta().read();
-        let session = hold::holder(&meta).ok()??.session;
-        let node = dedup::session(&meta, session).ok()??.node;
-        (node != self.peers.me.node).then_some(node)
-    }
-
-    /// The same as `ask`, by one question for all who come meanwhile.
-    async fn ask_together(&self, holder: NodeId, wants: Wants) -> Option<u64> {
-        let number = self.came.fetch_add(1, Ordering::SeqCst) + 1;
-        let mut asked = self.asked.lock().await;
-        let is_enough = |wanted| wanted == wants || wanted == Wants::Change;
-        let serves = |q: &&Question| q.to == holder && is_enough(q.wants) && q.came >= number;
-        if let Some(question) = asked.as_ref().filter(serves) {
-            return question.flushed;
-        }
-        if self.other() != Some(holder) {
-            return None;
-        }
-        let came = self.came.load(Ordering::SeqCst);
-        let flushed = self.ask(holder, wants).await;
-        *asked = Some(Question {
-            to: holder,
-            wants,
-            came,
-            flushed,
-        });
-        flushed
-    }
-
-    /// Asks that one, or the leader to do it.
-    async fn ask(&self, holder: NodeId, wants: Wants) -> Option<u64> {
-        match self.ask_one(holder, holder, wants).await {
-            None if self.barrier.is_leader() => {
-                self.peers.heard.tree_is_wanted();
-                None
-            }
-            None => {
-                let leader = self.barrier.leader()?;
-                self.ask_one(leader, holder, wants).await
-            }
-            flushed => flushed,
-        }
-    }
-
-    async fn ask_one(&self, node: NodeId, holder: NodeId, wants: Wants) -> Option<u64> {
-        let link = self.peers.control(node).ok()?;
-        let msg = match wants {
-            Wants::Turn => PeerMsg::Turn(holder),
-            _ => PeerMsg::Flush {
-                holder,
-                let_go: wants == Wants::Change,
-            },
-        };
-        match link.call(msg, ASK_TIMEOUT).await {
-            Ok(PeerMsg::Flushed(index)) => Some(index),
-            Ok(_) => None,
-            Err(e) => {
-                log_debug!("ahead: node {node}: {e}");
-                None
-            }
-        }
-    }
-
-    /// Behind a barrier: waits until what another node has answered ahead is applied
-    /// here.
-    pub async fn others(&self, deadline: Instant) -> Result<(), FsError> {
-        let mut wants = Wants::Look;
-        while let Some(node) = self.other() {
-            if let Some(index) = self.ask_together(node, wants).await {
-                return self.barrier.applied(index, deadline).await;
-            }
-            // It writes more in that time than can be agreed on: once it has let go, what
-            // comes later need not be waited for.
-            wants = Wants::Change;
-            if Instant::now() > deadline {
-                return Err(FsError::TimedOut);
-            }
-            // The leader takes the tree away from one that is dead.
-            sleep(RETRY).await;
-        }
-        Ok(())
-    }
-
-    /// The task that asks others to let go, when this node wants to change something.
-    pub async fn run(self: Arc<Self>) {
-        loop {
-            self.proposer.refused.notified().await;
-            while let Some(node) = self.other() {
-                let does_many = self.wish().does_many();
-                let wants = match does_many && self.store.level() >= hold::SINCE {
-                    true => Wants::Turn,
-                    false => Wants::Change,
-                };
-                if let Some(index) = self.ask(node, wants).await {
-                    let until = Instant::now() + ASK_TIMEOUT;
-                    let _ = self.barrier.applied(index, until).await;
-                }
-                if self.other() == Some(node) {
-                    sleep(RETRY).await;
-                }
-            }
-            self.proposer.go_on();
-        }
-    }
-
-    /// The task that lets go when nothing is changed any more.
+    /// The task that lets go when nothing is changed any more, or another hold is better.
     pub async fn watch(self: Arc<Self>) {
         loop {
             tick(TICK).await;
-            let idle = self.wish().last.elapsed();
-            if self.has_tree() && idle > IDLE {
-                self.wish().back_off = BACK_OFF;
+            if self.own().is_some_and(|hold| self.is_over(&hold)) {
                 self.let_go().await;
             }
-            self.words.give(match self.holds() {
-                true => self.lease.until(),
-                false => 0,
+            self.words.give(match self.hold() {
+                Some(hold) if hold.is_whole() => self.lease.until(),
+                _ => 0,
             });
         }
     }
-}
 
-impl Wish {
-    fn changed_hands(&mut self, holder: Option<Holder>, is_this: bool) {
-        let now = Instant::now();
-        // Programs that wait for another one make no pause.
-        if let Some(since) = self.other_held.take().filter(|since| self.is_busy(*since)) {
-            self.last = now.min(self.last + now.duration_since(since));
+    fn is_over(&self, hold: &Hold) -> bool {
+        if self.wish().rests() {
+            return true;
         }
-        match holder {
-            Some(holder) => {
-                self.refused.clear();
-                self.other_held = (!is_this).then_some(now);
-                if self.writer.is_none_or(|(last, _)| last != holder.session) {
-                    self.writer = Some((holder.session, now));
-                }
-            }
-            // The next one needs about as long to ask for it.
-            None => {
-                self.free = now;
-                if let Some((since, pause)) = self.leaves.take() {
-                    let pause = pause.max(2 * now.duration_since(since));
-                    self.not_before = now + pause.min(BACK_OFF_MAX);
-                }
-            }
-        }
-    }
-
-    /// Else who is near the leader could take the tree each time before the change of one
-    /// that is far away gets there.
-    fn others_come_first(&self) -> bool {
-        !self.refused.is_empty() && self.free.elapsed() < FAR
-    }
-
-    /// How long it takes whoever was refused to know of that, and to ask.
-    fn way(&self) -> Duration {
-        match self.refused.is_empty() {
-            true => Duration::ZERO,
-            false => self.refused_at.elapsed(),
-        }
-    }
-
-    fn is_busy(&self, at: Instant) -> bool {
-        self.last + BUSY >= at
-    }
-
-    /// Whether it gains more from holding the tree than others lose.
-    fn does_many(&self) -> bool {
-        self.changes >= MANY && self.is_busy(self.other_held.unwrap_or_else(Instant::now))
-    }
-
-    /// Who is that far away needs about twice as long for a change.
-    fn lets_go(&mut self, wants: Wants, way: Duration) {
-        let now = Instant::now();
-        let pause = match wants {
-            Wants::Turn => NEXT,
-            _ => {
-                self.back_off = match now.duration_since(self.held) >= WORTH {
-                    true => BACK_OFF,
-                    false => BACK_OFF_MAX.min(2 * self.back_off),
-                };
-                self.back_off
-            }
-        };
-        self.leaves = Some((now, pause.max(2 * way).min(BACK_OFF_MAX)));
+        let is_old = self.wish().has_held_long() || hold.scope.ranges() >= hold::RANGES_MAX;
+        !hold.is_whole() && (is_old || self.wants_whole())
     }
 }
 

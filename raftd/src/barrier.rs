@@ -22,10 +22,11 @@
 //! in flight that serves all who came before it was sent; or nobody, while it has a
 //! lease (readers.rs).
 
+use crate::fs::scope::Scope;
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
 use crate::raft::{Raft, LEASE};
-use crate::readers::{self, LeaseId};
+use crate::readers::{self, LeaseId, Progress};
 use common::fs::{FsError, NodeId};
 use common::{log_debug, sys};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -79,9 +80,9 @@ impl Barrier {
         self.leader() == Some(self.peers.me.node)
     }
 
-    /// The same as `wait`, without a question while this node has a lease.
-    pub async fn pass(&self, deadline: Instant) -> Result<(), FsError> {
-        match self.peers.reading.look() {
+    /// The same as `wait`, without a question while this node has a lease for these.
+    pub async fn pass(&self, scope: &Scope, deadline: Instant) -> Result<(), FsError> {
+        match self.peers.reading.look(scope) {
             Some(index) => self.applied(index, deadline).await,
             None => self.wait(deadline).await,
         }
@@ -170,8 +171,8 @@ async fn question(raft: &Raft, peers: &Peers) -> io::Result<Option<u64>> {
     let asked = sys::clock::boottime()?;
     match leader.call(question, ASK_TIMEOUT).await? {
         PeerMsg::ReadIndexRep(index) => Ok(index),
-        PeerMsg::ReadLease { index, id } => {
-            peers.reading.leased(id, index, asked);
+        PeerMsg::ReadLease { index, id, except } => {
+            peers.reading.leased(id, index, except, asked);
             Ok(Some(index))
         }
         _ => Err(io::ErrorKind::InvalidData.into()),
@@ -184,31 +185,32 @@ pub async fn answer(raft: &Raft, peers: &Peers, reader: Option<NodeId>) -> PeerM
     let reader = reader.filter(|_| index.is_some());
     let lease = reader.and_then(|node| lease(raft, peers, node));
     match lease {
-        Some(id) => {
+        Some((id, except)) => {
             // More may be done since then.
             let index = peers.answered();
-            PeerMsg::ReadLease { index, id }
+            PeerMsg::ReadLease { index, id, except }
         }
         None => PeerMsg::ReadIndexRep(index),
     }
 }
 
-fn lease(raft: &Raft, peers: &Peers, node: NodeId) -> Option<LeaseId> {
+fn lease(raft: &Raft, peers: &Peers, node: NodeId) -> Option<(LeaseId, Scope)> {
     // Nobody else is elected before its end.
     let is_safe = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK - readers::LENGTH;
     let is_safe = !suspended() && led_at(raft, peers).is_some_and(is_safe);
-    let (term, has_all) = {
+    let (term, log) = {
         let m = raft.metrics();
         let m = m.borrow_watched();
-        let applied = m.last_applied.map(|id| id.index);
-        (m.current_term, applied >= m.last_log_index)
+        let applied = m.last_applied.map_or(0, |id| id.index);
+        let logged = m.last_log_index.unwrap_or(0);
+        (m.current_term, Progress { logged, applied })
     };
     // Or who writes would wait for it.
     let is_near = |way: Duration| way < readers::NEAR;
     let view = peers.view(node).filter(|view| view.up);
     let is_near = view.and_then(|view| view.round_trip).is_some_and(is_near);
-    let may = is_safe && is_near && has_all && !peers.has_handed_over(term);
-    may.then(|| peers.readers.lease(peers, node, term))?
+    let may = is_safe && is_near && !peers.has_handed_over(term);
+    may.then(|| peers.readers.lease(peers.me.store.meta(), node, term, log))?
 }
 
 /// On the leader: up to where a read that comes now must wait; None when it

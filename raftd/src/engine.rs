@@ -22,6 +22,7 @@ use crate::chores;
 use crate::fs::inode::ReadError;
 use crate::fs::member::{self, Member, Recovery};
 use crate::fs::replace::Step;
+use crate::fs::scope::Scope;
 use crate::fs::{self, dedup, dirent, lock, recount, space, Change};
 use crate::fused::{fs_error, Dirty, Mounts};
 use crate::health;
@@ -131,13 +132,14 @@ fn tell_applied(
         for change in &entry.changes {
             match change {
                 Change::Away { session } => peers.heard.left(*session),
-                Change::Holder(_) => peers.heard.holder_changed(),
+                Change::LetGo(session) => peers.heard.has_let_go(*session),
                 Change::Lost { node, store } => give_up(&peers, *node, *store),
                 Change::Member { node, member } => learn(&peers, *node, member),
                 Change::Level(level) => raise(&peers, *level),
                 _ => {}
             }
         }
+        peers.readers.applied(peers.me.store.meta(), &entry.changes);
         // Nobody waits for what is replayed, nor has seen what was before.
         if let Some(to) = wiring.get().filter(|_| index > known) {
             let from = to.proposer.source(&entry);
@@ -671,7 +673,7 @@ impl Engine {
         let deadline = Instant::now() + limit;
         self.ahead().flushed(deadline).await?;
         self.barrier.wait(deadline).await?;
-        self.ahead().others(deadline).await?;
+        self.ahead().others(&Scope::all(), deadline).await?;
         self.resolve(path).map_err(fs_error)
     }
 
@@ -699,6 +701,7 @@ impl Engine {
             written: stats.written,
             checkpoints: self.store.checkpoint_count(),
             ahead,
+            recalls: self.ahead().recalls(),
             unasked: self.peers.reading.unasked.load(Ordering::Relaxed),
         }
     }

@@ -27,15 +27,15 @@
 //! is applied it answers that node nothing: the lease could be renewed by an
 //! answer that does not cover it.
 //!
-//! In the same way, and on a shorter one, a session holds the tree (ahead.rs): if others
-//! wait for that it is taken away.
+//! In the same way, and on a shorter one, a session holds the tree or a part of it
+//! (ahead.rs): if others wait for that it is taken away.
 //!
 //! A node that seems to be dead loses more, by Away (fs/away.rs): what it could
 //! hold open keeps its room.  It is answered nothing either until that is applied,
 //! for what it opened before would not count as held.
 
 use crate::fs::dedup::{self, Session};
-use crate::fs::hold::{self, Holder};
+use crate::fs::hold::{self, Hold};
 use crate::fs::op::Op;
 use crate::fs::{away, lock};
 use crate::payload::Payload;
@@ -53,9 +53,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// Of the tree, for who holds it; and how long the leader waits for that one.
+/// Of a hold, for who has it; and how long the leader waits for that one.
 pub const HOLD: Duration = Duration::from_secs(1);
 const HOLD_MAX: Duration = Duration::from_secs(2);
+/// A part is taken away then though nobody waits: it keeps all from holding the whole.
+const PART_MAX: Duration = Duration::from_secs(30);
 /// The leader is in no hurry: clocks need not run at the same speed.  A tenth of
 /// the lease, which is more than what clocks are slewed by, but at least this.
 const SLACK: Duration = Duration::from_secs(1);
@@ -139,10 +141,10 @@ struct Table {
     expiring: HashMap<NodeId, Duration>,
     /// Whose session is being declared away, and since when.
     leaving: HashMap<SessionId, (NodeId, Duration)>,
-    /// Who is losing the tree, and since when.
-    holder: Option<(NodeId, Duration)>,
-    /// When somebody wanted it last who does not reach that one.
-    wanted: Duration,
+    /// Who is losing what he holds, and since when.
+    losing: HashMap<SessionId, (NodeId, Duration)>,
+    /// When somebody last wanted what a node holds, and did not reach it.
+    wanted: HashMap<NodeId, Duration>,
     /// Since when it leads, in which term, and when it last looked.
     leads: Option<(u64, Duration)>,
     looked: Duration,
@@ -158,19 +160,17 @@ impl Heard {
         let mut table = self.table();
         table.nodes.insert(node, now());
         let leaves = table.leaving.values().any(|(of, _)| *of == node);
-        let loses_tree = table.holder.is_some_and(|(of, _)| of == node);
-        !leaves && !loses_tree && !table.expiring.contains_key(&node)
+        let loses = table.losing.values().any(|(of, _)| *of == node);
+        !leaves && !loses && !table.expiring.contains_key(&node)
     }
 
-    /// Somebody waits for what a node has answered that holds the tree, and does not reach
-    /// it.
-    pub fn tree_is_wanted(&self) {
-        self.table().wanted = now();
+    /// Somebody waits for what that node holds, and does not reach it.
+    pub fn is_wanted(&self, node: NodeId) {
+        self.table().wanted.insert(node, now());
     }
 
-    /// Another session holds the tree by now, or none.
-    pub fn holder_changed(&self) {
-        self.table().holder = None;
+    pub fn has_let_go(&self, session: SessionId) {
+        self.table().losing.remove(&session);
     }
 
     /// The session was declared away: what its node is answered from now on covers
@@ -217,16 +217,18 @@ impl Table {
         again
     }
 
-    /// Whether the node that holds the tree loses it now.  Once that is decided it stays
-    /// so, whoever speaks.
-    fn loses_tree(&mut self, node: NodeId, since: Duration, now: Duration) -> bool {
+    /// Whether the node loses that hold now.  Once that is decided it stays so, whoever
+    /// speaks.
+    fn loses(&mut self, hold: &Hold, node: NodeId, since: Duration, now: Duration) -> bool {
         let heard = self.nodes.get(&node).copied().unwrap_or_default();
-        let loses = match self.holder.filter(|(of, _)| *of == node) {
-            Some((_, at)) => now.saturating_sub(at) > EXPIRE_AGAIN,
-            None => now.saturating_sub(heard.max(since)) > HOLD_MAX && self.wanted > heard,
+        let silent = now.saturating_sub(heard.max(since));
+        let loses = match self.losing.get(&hold.session) {
+            Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
+            None if self.wanted.get(&node) > Some(&heard) => silent > HOLD_MAX,
+            None => !hold.is_whole() && silent > PART_MAX,
         };
         if loses {
-            self.holder = Some((node, now));
+            self.losing.insert(hold.session, (node, now));
         }
         loses
     }
@@ -263,7 +265,7 @@ pub async fn expire(raft: Raft, peers: Arc<Peers>, store: Arc<Store>) {
                 log_warnx!("node {node}: not heard of, its locks are taken away");
             }
         }
-        if let Some((node, session)) = silent_holder(&peers, &store) {
+        for (node, session) in silent_holders(&peers, &store) {
             if take(&raft, &peers, Op::LetGo { session }).await {
                 log_warnx!("node {node}: not heard of, the others go on without it");
             }
@@ -320,22 +322,19 @@ fn silent(raft: &Raft, peers: &Peers, store: &Store) -> Vec<(NodeId, SessionId)>
     silent
 }
 
-/// Who is to lose the tree; `silent` has just looked whether this node leads.
-fn silent_holder(peers: &Peers, store: &Store) -> Option<(NodeId, SessionId)> {
-    let holder = {
-        let meta = store.meta().read();
-        let holder = hold::holder(&meta).ok().flatten();
-        holder.and_then(|Holder { session, .. }| {
-            Some((dedup::session(&meta, session).ok()??.node, session))
-        })
-    };
+/// Who is to lose what he holds; `silent` has just looked whether this node leads.
+fn silent_holders(peers: &Peers, store: &Store) -> Vec<(NodeId, SessionId)> {
+    let mut holds = hold::with_nodes(&store.meta().read()).unwrap_or_default();
     let mut table = peers.heard.table();
-    let Some(((node, session), (_, since))) = holder.zip(table.leads) else {
-        table.holder = None;
-        return None;
+    let Some((_, since)) = table.leads else {
+        table.losing.clear();
+        return Vec::new();
     };
-    let loses = node != peers.me.node && table.loses_tree(node, since, now());
-    loses.then_some((node, session))
+    let is_there = |id: &SessionId| holds.iter().any(|(_, hold)| hold.session == *id);
+    table.losing.retain(|id, _| is_there(id));
+    holds.retain(|(node, hold)| *node != peers.me.node && table.loses(hold, *node, since, now()));
+    let sessions = holds.iter().map(|(node, hold)| (*node, hold.session));
+    sessions.collect()
 }
 
 /// All sessions, and whether they have locks.
@@ -404,6 +403,7 @@ fn seems_dead(view: &PeerView, has_log: bool, after: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fs::scope::Scope;
 
     const S: Duration = Duration::from_secs(1);
 
@@ -451,14 +451,32 @@ mod tests {
     fn who_holds_the_tree_keeps_it_unless_others_want_it() {
         let (heard, node) = (Heard::default(), NodeId(2));
         heard.table().nodes.insert(node, 100 * S);
-        let loses = |at| heard.table().loses_tree(node, S, at * S);
-        assert!(!loses(110));
-        heard.table().wanted = 99 * S;
+        let hold = Hold {
+            session: SessionId(7),
+            since: 8,
+            scope: Scope::all(),
+        };
+        let loses = |at| heard.table().loses(&hold, node, S, at * S);
+        heard.table().wanted.insert(NodeId(3), 101 * S);
+        assert!(!loses(999));
+        heard.table().wanted.insert(node, 99 * S);
         assert!(!loses(110), "it was there since");
-        heard.table().wanted = 101 * S;
+        heard.table().wanted.insert(node, 101 * S);
         assert!(!loses(101));
         assert!(loses(103));
         assert!(!heard.from(node));
+    }
+
+    #[test]
+    fn a_part_goes_in_the_end() {
+        let hold = Hold {
+            session: SessionId(7),
+            since: 8,
+            scope: Scope::default(),
+        };
+        let mut table = Table::default();
+        assert!(!table.loses(&hold, NodeId(2), S, 31 * S));
+        assert!(table.loses(&hold, NodeId(2), S, 32 * S));
     }
 
     #[test]

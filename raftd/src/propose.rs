@@ -31,8 +31,8 @@
 //! deadline is sent again, if at all, as a Nop of the same seq, so that it
 //! does not happen long after its caller was told otherwise.
 //!
-//! What was answered ahead (ahead.rs) has no deadline.  What changes the tree waits
-//! here as long as another node holds that.
+//! What was answered ahead (ahead.rs) has no deadline.  What was refused because another
+//! node holds what it needs waits here, and so does all that is behind it.
 
 use crate::ahead;
 use crate::fs::op::{Command, Op, Origin};
@@ -156,7 +156,7 @@ struct Window {
     sending: bool,
     /// The seq that a Gap has asked for.
     gap: Option<u64>,
-    /// Another session holds the tree.
+    /// The first one was refused: others hold what it needs.
     held: bool,
     /// The leader's clock when this node last heard of it, and the last time that was
     /// told by that.
@@ -182,7 +182,7 @@ impl Window {
                 }
                 return None;
             }
-            Verdict::Held => {
+            Verdict::Held { .. } => {
                 // What was sent behind it comes upon a gap.
                 (self.held, self.gap) = (true, Some(seq));
                 self.sent = self.sent.min(seq.saturating_sub(1));
@@ -196,6 +196,8 @@ impl Window {
             return None;
         }
         let pending = self.pending.pop_front()?;
+        // One that was refused may have been given up.
+        self.held = false;
         self.first += 1;
         self.sent = self.sent.max(seq);
         self.resolved += 1;
@@ -342,8 +344,6 @@ pub struct Proposer {
     /// Operations are answered ahead, of which this is the number of the last.
     order: Mutex<u64>,
     ahead: AtomicBool,
-    /// Another session holds the tree, and this one wants to change it.
-    pub refused: Notify,
 }
 
 /// Kibibytes, rounded up, as the semaphore counts.
@@ -381,7 +381,6 @@ impl Proposer {
             resolved: watch::Sender::new((0, 0)),
             order: Mutex::new(0),
             ahead: AtomicBool::new(false),
-            refused: Notify::new(),
         })
     }
 
@@ -613,7 +612,7 @@ impl Proposer {
         let _ = timeout_at(until.into(), clear).await;
     }
 
-    /// Nobody else holds the tree any more.
+    /// Those have let go for whom an operation was refused.
     pub fn go_on(&self) {
         self.window().held = false;
         self.wake.notify_one();
@@ -647,6 +646,7 @@ impl Proposer {
     /// On the leader what is not sent goes to openraft without a switch to the
     /// task, unless that is in the middle of a batch.  The lock keeps the
     /// order; if this node leads no longer, the task will see that, and rewind.
+    /// The metadata is read under that lock: who has a view of it must not propose.
     fn send_now(&self, window: &mut Window) {
         window.lazy = None;
         let (batch, last) = match window.local && !window.sending {
@@ -695,9 +695,6 @@ impl Proposer {
             let resolved = verdicts.filter_map(|(seq, verdict)| window.take(seq, verdict));
             (resolved.collect::<Vec<_>>(), window.first - 1)
         };
-        if applied.verdicts.contains(&Verdict::Held) {
-            self.refused.notify_one();
-        }
         if resolved.is_empty() {
             return self.wake.notify_one();
         }
@@ -957,7 +954,8 @@ pub async fn take(raft: &Raft, peers: &Peers, batch: Vec<Proposal>) -> bool {
         let _ = timeout(RETRY, flushed.changed()).await;
     }
     if batch.iter().any(|p| p.op.is_seen()) {
-        peers.readers.end(peers).await;
+        let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
+        peers.readers.end_for(peers, &ops).await;
         // That may have taken a while.
         if !may_write(raft) {
             return false;

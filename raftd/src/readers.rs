@@ -12,14 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Leases to read.  As long as nobody changes anything, a node that looks much need not
-//! ask the leader each time whether it has seen all (barrier.rs).  raftd only.
+//! Leases to read.  A node that looks much need not ask the leader each time whether it has
+//! seen all (barrier.rs), but for the inodes that are being changed.  raftd only.
 //!
 //! ```text
-//!  node    ReadMuch ------------> leader    nothing was logged for a while, all of the
-//!          <------ ReadLease ---            log is applied, and nobody holds the tree
+//!  node    ReadMuch ------------> leader
+//!          <------ ReadLease ---            for all inodes except these (readers/busy.rs)
 //!             ...
-//!          <-- EndReadLease -----           before anything is logged that others must see
+//!          <-- EndReadLease -----           before anything is logged that changes another
 //!          ReadLeaseEnded ------>           then it is
 //! ```
 //!
@@ -27,14 +27,19 @@
 //! votes for nobody else for raft::LEASE after he has heard of it, and it counts from the
 //! question.  One that hands over ends them all before.
 
-use crate::fs::hold;
+mod busy;
+
+use crate::fs::op::Op;
+use crate::fs::scope::Scope;
+use crate::fs::Change;
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
+use crate::store::meta::Meta;
+pub use busy::{Busy, Progress};
 use common::fs::NodeId;
 use common::sys::clock::boottime;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -44,8 +49,6 @@ use tokio::time::{sleep_until, timeout_at};
 pub const LENGTH: Duration = Duration::from_millis(200);
 /// The leader counts with more: clocks need not run at the same speed.
 const SLACK: Duration = Duration::from_millis(50);
-/// So long nothing must have been logged.
-const CALM: Duration = Duration::from_secs(1);
 /// Who looks so often within a second looks much.
 const MUCH: u32 = 16;
 /// No farther away is who has one.
@@ -70,16 +73,20 @@ pub struct Readers {
 
 #[derive(Default)]
 struct Table {
-    leases: HashMap<NodeId, (LeaseId, Instant)>,
+    /// A node may go by an older one as long as the next has not reached it.
+    leases: Vec<Given>,
     last: u64,
-    /// When something was logged last.
-    logged: Option<Instant>,
+    /// When somebody last had to wait for the end of one.
+    ended: Option<Instant>,
+    busy: Busy,
 }
 
-impl Table {
-    fn is_calm(&self) -> bool {
-        self.logged.is_none_or(|at| at.elapsed() >= CALM)
-    }
+#[derive(Clone)]
+struct Given {
+    node: NodeId,
+    id: LeaseId,
+    until: Instant,
+    except: Scope,
 }
 
 impl Readers {
@@ -87,12 +94,20 @@ impl Readers {
         self.table.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// A lease for that node from this one, which leads in that term and has applied all
-    /// of its log; None if something may come soon.
-    pub fn lease(&self, peers: &Peers, node: NodeId, term: u64) -> Option<LeaseId> {
-        let holder = hold::holder(&peers.me.store.meta().read());
+    /// A lease for that node from this one, which leads in that term, and the inodes for
+    /// which it is not; None if anything may change soon.
+    pub fn lease(
+        &self,
+        meta: &Meta,
+        node: NodeId,
+        term: u64,
+        log: Progress,
+    ) -> Option<(LeaseId, Scope)> {
+        let now = Instant::now();
         let mut table = self.table();
-        if !table.is_calm() || !matches!(holder, Ok(None)) {
+        let except = table.busy.scope(&meta.read(), log, now);
+        // Who changes one old file after the other shall not wait for each.
+        if except.is_all() || table.ended.is_some_and(|at| at.elapsed() < LENGTH) {
             return None;
         }
         table.last += 1;
@@ -100,45 +115,73 @@ impl Readers {
             term,
             number: table.last,
         };
-        let until = Instant::now() + LENGTH + SLACK;
-        table.leases.insert(node, (id, until));
-        Some(id)
+        let is_replaced = |old: &Given| old.node == node && old.except.covers(&except);
+        table
+            .leases
+            .retain(|old| old.until > now && !is_replaced(old));
+        table.leases.push(Given {
+            node,
+            id,
+            until: now + LENGTH + SLACK,
+            except: except.clone(),
+        });
+        Some((id, except))
     }
 
-    /// Waits until nobody reads without asking any more.  From the call on nobody is
-    /// allowed to.
+    /// What this node has applied, in the order of the log.
+    pub fn applied(&self, meta: &Meta, changes: &[Change]) {
+        self.table().busy.applied(meta, changes);
+    }
+
+    /// Waits until nobody reads anything without asking any more.
     pub async fn end(&self, peers: &Peers) {
-        if self.none_left() {
+        self.end_for(peers, &[&Op::Hold]).await;
+    }
+
+    /// Waits until nobody reads without asking what these may change.  From the call on
+    /// nobody is allowed to.
+    pub async fn end_for(&self, peers: &Peers, ops: &[&Op]) {
+        let meta = peers.me.store.meta();
+        if self.in_the_way(meta, ops).is_empty() {
             return;
         }
         let _alone = self.ending.lock().await;
-        while !self.none_left() {
-            let leases = self.table().leases.clone();
-            let ends = leases.iter().map(|(node, (id, until))| async {
-                let told = async {
-                    let link = peers.control(*node).ok()?;
-                    link.call(PeerMsg::EndReadLease(*id), LENGTH).await.ok()
-                };
-                // Who does not answer has it for that long.
-                if !matches!(timeout_at((*until).into(), told).await, Ok(Some(_))) {
-                    sleep_until((*until).into()).await;
-                }
-            });
-            join_all(ends).await;
-            let mut table = self.table();
-            table
-                .leases
-                .retain(|node, lease| leases.get(node) != Some(lease));
+        loop {
+            let leases = self.in_the_way(meta, ops);
+            if leases.is_empty() {
+                return;
+            }
+            join_all(leases.iter().map(|lease| lease.end(peers))).await;
+            let has_ended = |id| leases.iter().any(|lease| lease.id == id);
+            self.table().leases.retain(|lease| !has_ended(lease.id));
         }
     }
 
-    /// Something is to be logged.
-    fn none_left(&self) -> bool {
+    /// They are to be logged.
+    fn in_the_way(&self, meta: &Meta, ops: &[&Op]) -> Vec<Given> {
         let now = Instant::now();
         let mut table = self.table();
-        table.logged = Some(now);
-        table.leases.retain(|_, (_, until)| *until > now);
-        table.leases.is_empty()
+        let changed = table.busy.logs(meta, ops, now);
+        table.leases.retain(|lease| lease.until > now);
+        let is_for_some = |lease: &&Given| !lease.except.covers(&changed);
+        let leases: Vec<Given> = table.leases.iter().filter(is_for_some).cloned().collect();
+        if !leases.is_empty() {
+            table.ended = Some(now);
+        }
+        leases
+    }
+}
+
+impl Given {
+    async fn end(&self, peers: &Peers) {
+        let told = async {
+            let link = peers.control(self.node).ok()?;
+            link.call(PeerMsg::EndReadLease(self.id), LENGTH).await.ok()
+        };
+        // Who does not answer has it for that long.
+        if !matches!(timeout_at(self.until.into(), told).await, Ok(Some(_))) {
+            sleep_until(self.until.into()).await;
+        }
     }
 }
 
@@ -154,6 +197,7 @@ pub struct Reading {
 struct Lease {
     id: LeaseId,
     index: u64,
+    except: Scope,
     /// By the clock that goes on while the machine is suspended.
     until: Duration,
     /// Those up to this one have ended.
@@ -169,8 +213,8 @@ impl Reading {
         self.lease.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// This node looks: up to where it must have applied the log, if it knows that.
-    pub fn look(&self) -> Option<u64> {
+    /// This node looks at these: up to where it must have applied the log, if it knows that.
+    pub fn look(&self, scope: &Scope) -> Option<u64> {
         let now = boottime().ok()?;
         let mut lease = self.lock();
         let passed = now.saturating_sub(lease.since).as_secs();
@@ -179,7 +223,7 @@ impl Reading {
             (lease.looks, lease.since) = (0, now);
         }
         lease.looks = lease.looks.saturating_add(1);
-        let is_leased = now < lease.until;
+        let is_leased = now < lease.until && !lease.except.meets(scope);
         if is_leased {
             self.unasked.fetch_add(1, Ordering::Relaxed);
         }
@@ -192,10 +236,11 @@ impl Reading {
     }
 
     /// It has asked for it at that time.
-    pub fn leased(&self, id: LeaseId, index: u64, asked: Duration) {
+    pub fn leased(&self, id: LeaseId, index: u64, except: Scope, asked: Duration) {
         let mut lease = self.lock();
         if id > lease.ended {
             (lease.id, lease.index, lease.until) = (id, index, asked + LENGTH);
+            lease.except = except;
         }
     }
 
@@ -211,28 +256,31 @@ impl Reading {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::fs::InodeNo;
 
     #[test]
     fn what_has_ended_does_not_begin_again() {
         let reading = Reading::default();
         let now = || boottime().unwrap();
+        let [read, busy] = [2, 3].map(|ino| Scope::of([InodeNo(ino)]));
         let id = |term, number| LeaseId { term, number };
-        assert_eq!(reading.look(), None);
-        reading.leased(id(1, 1), 7, now());
-        assert_eq!(reading.look(), Some(7));
+        assert_eq!(reading.look(&read), None);
+        reading.leased(id(1, 1), 7, busy.clone(), now());
+        assert_eq!(reading.look(&read), Some(7));
+        assert_eq!(reading.look(&busy), None);
         // Its answer was slower than its end.
         reading.end(id(1, 2));
-        reading.leased(id(1, 2), 8, now());
-        assert_eq!(reading.look(), None);
-        reading.leased(id(2, 1), 9, now());
-        assert_eq!(reading.look(), Some(9));
+        reading.leased(id(1, 2), 8, busy.clone(), now());
+        assert_eq!(reading.look(&read), None);
+        reading.leased(id(2, 1), 9, busy.clone(), now());
+        assert_eq!(reading.look(&read), Some(9));
         reading.end(id(1, 3));
-        assert_eq!(reading.look(), Some(9), "of a leader that was");
-        reading.leased(id(2, 2), 9, now() - LENGTH);
-        assert_eq!(reading.look(), None, "it took too long");
+        assert_eq!(reading.look(&read), Some(9), "of a leader that was");
+        reading.leased(id(2, 2), 9, busy.clone(), now() - LENGTH);
+        assert_eq!(reading.look(&read), None, "it took too long");
         assert!(!reading.looks_much());
         for _ in 0..MUCH {
-            reading.look();
+            reading.look(&read);
         }
         assert!(reading.looks_much());
     }

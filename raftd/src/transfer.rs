@@ -40,7 +40,7 @@ const CATCH_UP: Duration = Duration::from_secs(1);
 /// An administrator waits no longer.
 const TRANSFER: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
-/// Who holds the tree for so long without a pause writes much.
+/// Who alone holds anything for so long without a pause writes much.
 const MUCH: Duration = Duration::from_secs(5);
 /// So long at least a node leads before it hands over for that.
 const SETTLED: Duration = Duration::from_secs(30);
@@ -138,7 +138,7 @@ pub async fn follow_writer(engine: Arc<Engine>) {
         if !engine.raft().is_leader() {
             led = now;
         }
-        let holder = engine.ahead().other();
+        let holder = engine.ahead().only_other();
         let (writer, since) = held
             .filter(|(of, _)| *of == holder)
             .unwrap_or((holder, now));

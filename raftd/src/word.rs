@@ -12,9 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The word of a node that holds the tree (ahead.rs) to its only mount: that nobody else
-//! changes that, nor looks at what the mount has told its programs to be done, before all
-//! of it is here.  What the mount does with it stands in fused/alone.rs.  raftd only.
+//! The word of a node that holds the whole tree (ahead.rs) to its only mount: that nobody
+//! else changes that, nor looks at what the mount has told its programs to be done, before
+//! all of it is here.  What the mount does with it stands in fused/alone.rs.  raftd only.
 //!
 //! ```text
 //!  give       several times a second, each time for as long as the lease lasts

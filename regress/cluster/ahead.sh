@@ -20,9 +20,6 @@
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3
 
-answered() {
-	dfsctl "$1" -j show log | sed 's/.*"ahead":\([0-9]*\).*/\1/'
-}
 # What one node was told is done the next one finds, by open and by name.
 python3 -B "$TOP/regress/cluster/nodes.py" 100 <<'END' || fail "see above"
 def round(k, here, other):

@@ -19,9 +19,7 @@
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3
 
-unasked() {
-	dfsctl "$1" -j show log | sed 's/.*"unasked":\([0-9]*\).*/\1/'
-}
+unasked() { counted "$1" unasked; }
 
 # look ROUNDS [NODE]: something is changed now and then, by any node or that one; all look
 # for it without a pause.

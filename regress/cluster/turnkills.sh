@@ -13,9 +13,10 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# turnkills.sh: two nodes make files and hold the tree in turn; the leader dies, which may
-# have told others of entries without the bytes that it sends nobody back, or one of the
-# two, which may be handing the tree over.  The rest go on, and what was synced is kept.
+# turnkills.sh: two nodes make files, each in a directory that it holds, and have to let go
+# again and again; the leader dies, which may have told others of entries without the bytes
+# that it sends nobody back, or one of the two, which may be letting go.  The rest go on, and
+# what was synced is kept.
 #
 #	ROUNDS=number	how many (2)
 
@@ -31,12 +32,15 @@ for round in $(count_to "$ROUNDS"); do
 	one=$MAKER
 	maker "$2" "two$round"
 	two=$MAKER
+	while touch "$(mnt "$2")/one$round" "$(mnt "$1")/two$round"; do :; done 2>/dev/null &
+	toucher=$!
+	maker_goes_on "one$round"
 	[ $((round % 2)) = 0 ] && victim=$1 || victim=$lead
 	ctl kill "$victim" || fail "kill"
 	maker_goes_on "two$round"
 	[ "$victim" = "$1" ] || maker_goes_on "one$round"
-	kill "$one" "$two" 2>/dev/null
-	wait "$one" "$two"
+	kill "$one" "$two" "$toucher" 2>/dev/null
+	wait "$one" "$two" "$toucher"
 	ctl start "$victim" && ctl wait "$victim" || fail "not current"
 	for node in "$lead" "$1" "$2"; do
 		maker_kept "$node" "one$round" || fail "see above"

@@ -13,21 +13,20 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# turns.sh: nodes that all make many files at the same time take turns in answering ahead;
+# turns.sh: nodes that all make many files in one directory take turns in answering ahead;
 # and one that makes a few does not keep another from it.
 
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3 -o "ahead yes"
 
-answered() { dfsctl "$1" -j show log | sed 's/.*"ahead":\([0-9]*\).*/\1/'; }
 # make N NAME COUNT SECONDS: so many files, with a pause after each.
 make() {
-	python3 -B - "$(mnt "$1")/$2" "$3" "$4" <<'END'
+	python3 -B - "$(mnt "$1")/$2" "$3" "$4" "$1" <<'END'
 import os, sys, time
 d, count, pause = sys.argv[1], int(sys.argv[2]), float(sys.argv[3])
-os.mkdir(d)
+os.makedirs(d, exist_ok=True)
 for n in range(count):
-    with open(f"{d}/{n}", "x") as f:
+    with open(f"{d}/{sys.argv[4]}.{n}", "x") as f:
         f.write(f"{n}")
     time.sleep(pause)
 END
@@ -48,7 +47,7 @@ echo "node 1: $answers writes of a long file answered ahead"
 
 one=$(answered 1) two=$(answered 2)
 make 1 much 3000 0 & first=$!
-make 2 more 3000 0 & second=$!
+make 2 much 3000 0 & second=$!
 wait "$first" && wait "$second" || fail "make"
 has_answered 1 "$one" 1000
 has_answered 2 "$two" 1000
@@ -56,8 +55,7 @@ has_answered 2 "$two" 1000
 # Programs tell by its ctime that a file has changed, whoever has the turn.
 python3 -B "$TOP/regress/cluster/nodes.py" 120 <<'EOF' || fail "see above"
 def changer(i):
-    os.mkdir(f"{MOUNTS[i]}/times.{i}")
-    one, two = (f"{MOUNTS[i]}/times.{i}/{name}" for name in ("one", "two"))
+    one, two = (f"{MOUNTS[i]}/times.{i}.{name}" for name in ("one", "two"))
     seen = []
     for n in range(1000):
         mkfile(one)
@@ -74,7 +72,7 @@ EOF
 
 one=$(answered 1)
 make 3 few 1000 0.2 2>/dev/null & few=$!
-must_within "$LIMIT" is_there "$(mnt 1)/few/1"
+must_within "$LIMIT" is_there "$(mnt 1)/few/3.1"
 make 1 most 6000 0 || fail "make"
 kill "$few"
 wait "$few" 2>/dev/null
@@ -82,8 +80,7 @@ has_answered 1 "$one" 6000
 
 has() { [ "$(ls "$(mnt "$1")/$2" | wc -l)" -eq "$3" ]; }
 for node in $NODE_LIST; do
-	must_within "$LIMIT" has "$node" much 3000
-	must_within "$LIMIT" has "$node" more 3000
+	must_within "$LIMIT" has "$node" much 6000
 	must_within "$LIMIT" has "$node" most 6000
 done
 dfsctl 1 verify || fail "see above"

@@ -201,6 +201,7 @@ fn log() -> CtlRep {
         written: 999,
         checkpoints: 17,
         ahead: 4,
+        recalls: 4,
         unasked: 9,
     })
 }

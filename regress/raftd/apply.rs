@@ -38,6 +38,7 @@ use std::time::Duration;
 mod dir;
 mod hold;
 mod member;
+mod parts;
 mod quota;
 mod trim;
 

@@ -17,12 +17,13 @@
 
 use super::*;
 use raftd::fs::apply::{confirm, foresee};
-use raftd::fs::hold::{holder, Holder};
+use raftd::fs::hold::{self, Hold};
+use raftd::fs::scope::Scope;
 use std::collections::VecDeque;
 
 impl Tree {
     /// The next operation of that session's stream.
-    fn by(&mut self, s: &mut (SessionId, u64), op: Op) -> Verdict {
+    pub fn by(&mut self, s: &mut (SessionId, u64), op: Op) -> Verdict {
         let verdict = self.apply(&by(s.0, s.1, 0, op)).0;
         s.1 += u64::from(matches!(verdict, Verdict::Done(_)));
         verdict
@@ -42,9 +43,13 @@ impl Tree {
         assert_eq!(self.by(s, Op::Hold), Verdict::Done(Ok(Reply::Done)));
         self.index
     }
+
+    pub fn holds(&self) -> Vec<Hold> {
+        hold::all(&self.meta.read()).unwrap()
+    }
 }
 
-fn command(op: Op, payload: Payload, sec: u64) -> Command {
+pub fn command(op: Op, payload: Payload, sec: u64) -> Command {
     Command {
         origin: None,
         time: time(sec as i64),
@@ -60,6 +65,7 @@ fn what_is_foreseen_comes_true() {
     let mut s = (t.session(1, 1), 1);
     let since = t.hold(&mut s);
     let (mut script, mut dice) = (Script::new(0xa4ead), Rng(5));
+    let whole = t.holds().remove(0);
     let mut told = VecDeque::new();
     let mut done = 0;
     for number in 1..=6000 {
@@ -72,7 +78,7 @@ fn what_is_foreseen_comes_true() {
             continue;
         }
         let cmd = command(op, payload, number);
-        let (outcome, _) = foresee(&mut t.meta.foresee(number), &cmd).unwrap();
+        let (outcome, _) = foresee(&mut t.meta.foresee(number), &cmd, &whole).unwrap();
         if outcome.is_ok() {
             told.push_back((number, cmd, outcome));
             done += 1;
@@ -104,10 +110,26 @@ fn others_wait_for_who_holds_the_tree() {
     // It is not given to two.
     t.hold(&mut b);
     let session = a.0;
-    let held = holder(&t.meta.read()).unwrap();
-    assert_eq!(held, Some(Holder { session, since }));
+    let scope = Scope::all();
+    t.by(
+        &mut b,
+        Op::HoldPart {
+            scope: Scope::of([ROOT]),
+        },
+    );
+    assert_eq!(
+        t.holds(),
+        [Hold {
+            session,
+            since,
+            scope
+        }]
+    );
 
-    assert_eq!(t.by(&mut b, create(ROOT, "b")), Verdict::Held);
+    assert_eq!(
+        t.by(&mut b, create(ROOT, "b")),
+        Verdict::Held { by: vec![session] }
+    );
     // What changes nothing goes on, and nobody else can take the tree away.
     assert_eq!(t.by(&mut b, Op::Nop), done);
     let refused = Verdict::Done(Err(FsError::Invalid));
@@ -125,7 +147,7 @@ fn others_wait_for_who_holds_the_tree() {
     // It ends with the session.
     t.hold(&mut a);
     t.session(1, 2);
-    assert_eq!(holder(&t.meta.read()).unwrap(), None);
+    assert_eq!(t.holds(), []);
 }
 
 #[test]
@@ -169,7 +191,8 @@ fn what_was_told_is_not_refused_for_room() {
     };
     t.op(none).unwrap();
     let new = command(create(ROOT, "a"), Payload::none(), 9);
-    let refused = foresee(&mut t.meta.foresee(1), &new).unwrap().0;
+    let whole = t.holds().remove(0);
+    let refused = foresee(&mut t.meta.foresee(1), &new, &whole).unwrap().0;
     assert_eq!(refused, Err(FsError::NoSpace));
     assert!(matches!(
         t.confirm(&mut a, new, since),

@@ -20,11 +20,12 @@
 
 #![forbid(unsafe_code)]
 
-use super::hold::Holder;
+use super::hold::Hold;
 use super::inode::{self, Contents, Inode, ReadError, SYMLINK_MODE};
 use super::lock::{self, Owner};
 use super::op::{Check, Command, Op, RenameHow};
 use super::quota::Limit;
+use super::scope::Scope;
 use super::space::{self, Capacity, Super};
 use super::{away, dedup, dirent, hold, trim, Change, Effects, Outcome, Reply, Verdict};
 use crate::payload::Payload;
@@ -103,9 +104,21 @@ pub fn confirm(
     carry_out(tx, index, cmd, Some(hold))
 }
 
-/// What an operation of the session that holds the tree will come to.
-pub fn foresee(tx: &mut Writer<'_>, cmd: &Command) -> Result<(Outcome, Effects), MetaError> {
-    run(tx, 0, cmd, None, false)
+/// What an operation will come to of which that hold has all that it touches.  NoSpace and
+/// Quota mean that only the log can tell.
+pub fn foresee(
+    tx: &mut Writer<'_>,
+    cmd: &Command,
+    hold: &Hold,
+) -> Result<(Outcome, Effects), MetaError> {
+    let is_part = !hold.is_whole();
+    let terms = Terms {
+        part: is_part.then_some(hold.session),
+        is_answered: false,
+        is_uncounted: is_part,
+        leaves_reserve: is_part,
+    };
+    run(tx, 0, cmd, None, terms)
 }
 
 fn carry_out(
@@ -115,28 +128,32 @@ fn carry_out(
     answered: Option<u64>,
 ) -> Result<(Verdict, Effects), MetaError> {
     let Some(origin) = &cmd.origin else {
-        let (outcome, effects) = run(tx, index, cmd, None, false)?;
+        let (outcome, effects) = run(tx, index, cmd, None, Terms::default())?;
         return Ok((Verdict::Done(outcome), effects));
     };
     let mut session = match dedup::admit(tx, origin)? {
         dedup::Admit::Next(session) => session,
         dedup::Admit::No(verdict) => return Ok((verdict, Effects::default())),
     };
-    let holder = match cmd.op.changes_tree() {
-        true => hold::holder(tx)?,
-        false => None,
+    let mut others = match cmd.op.changes_tree() {
+        true => hold::all(tx)?,
+        false => Vec::new(),
     };
-    let by = |since| Holder {
-        session: origin.session,
-        since,
-    };
-    if answered.is_some_and(|since| holder != Some(by(since))) {
+    let is_own = |hold: &mut Hold| hold.session == origin.session;
+    let own = others.extract_if(.., is_own).next();
+    if answered.is_some() && answered != own.as_ref().map(|own| own.since) {
         // Others may have changed what it went by.  Nor must anything be done that the
         // session has proposed since: it would be there without this.
         return Ok((Verdict::Lost, Effects::default()));
     }
-    if holder.is_some_and(|holder| holder.session != origin.session) {
-        return Ok((Verdict::Held, Effects::default()));
+    let is_beside = answered.is_none() && !others.is_empty();
+    if is_beside {
+        let touched = Scope::touched(tx, &cmd.op)?;
+        let meets = |hold: &mut Hold| hold.is_whole() || hold.scope.meets(&touched);
+        let in_the_way: Vec<Hold> = others.extract_if(.., meets).collect();
+        if !in_the_way.is_empty() {
+            return hold::refuse(tx, origin.session, &in_the_way);
+        }
     }
     if session.fenced {
         away::back(tx, origin.session)?;
@@ -147,8 +164,16 @@ fn carry_out(
         }
         session.fenced = lock::has_lost(tx, origin.session)?;
     }
-    let is_answered = answered.is_some();
-    let (outcome, effects) = run(tx, index, cmd, Some(origin.session), is_answered)?;
+    let terms = Terms {
+        part: own.filter(|own| !own.is_whole()).map(|own| own.session),
+        is_answered: answered.is_some(),
+        is_uncounted: false,
+        leaves_reserve: is_beside,
+    };
+    let (outcome, effects) = run(tx, index, cmd, Some(origin.session), terms)?;
+    if is_beside && outcome == Err(FsError::Quota) {
+        return hold::refuse(tx, origin.session, &others);
+    }
     session.fenced &= cmd.op != Op::ResetLocks;
     dedup::record(tx, origin, session, &outcome)?;
     Ok((Verdict::Done(outcome), effects))
@@ -169,7 +194,7 @@ fn run(
     index: u64,
     cmd: &Command,
     session: Option<SessionId>,
-    is_answered: bool,
+    terms: Terms,
 ) -> Result<(Outcome, Effects), MetaError> {
     let sup = space::load(tx)?;
     let mut apply = Apply {
@@ -180,20 +205,21 @@ fn run(
         effects: Effects::default(),
         looks: trim::STEP,
         miscounted: false,
+        terms,
     };
-    if is_answered {
+    if terms.is_answered {
         apply.sup.room = None;
     }
     let done = apply.op(&cmd.op, session, &cmd.payload);
-    if is_answered {
+    if terms.is_answered {
         apply.sup.room = sup.room;
     }
     match done {
         Ok(reply) => {
-            if apply.miscounted {
+            if apply.miscounted && !terms.is_uncounted {
                 apply.note_miscount();
             }
-            if apply.sup != sup {
+            if apply.sup != sup && !terms.is_uncounted {
                 space::save(apply.tx, &apply.sup)?;
             }
             Ok((Ok(reply), apply.effects))
@@ -214,6 +240,19 @@ pub(super) struct Apply<'t, 'm> {
     pub(super) looks: usize,
     /// A counter did not add up, see recount.rs.
     pub(super) miscounted: bool,
+    pub(super) terms: Terms,
+}
+
+/// What holds mean for an operation; see hold.rs.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Terms {
+    /// It is of that session, which holds a part.
+    pub part: Option<SessionId>,
+    /// Its caller was told that there is room.
+    pub is_answered: bool,
+    /// It is foreseen, and counts nothing: that would hide what others take meanwhile.
+    pub is_uncounted: bool,
+    pub leaves_reserve: bool,
 }
 
 /// What a new inode begins with.
@@ -269,15 +308,8 @@ impl Apply<'_, '_> {
             | Op::SetRole { .. }
             | Op::Recover { .. }
             | Op::Rejoin { .. } => self.member_op(op),
-            Op::Hold => {
-                self.hold(session.ok_or(FsError::Invalid)?)?;
-                Ok(Reply::Done)
-            }
-            Op::LetGo { session: of } if session.is_none_or(|session| session == *of) => {
-                self.let_go(*of)?;
-                Ok(Reply::Done)
-            }
-            Op::LetGo { .. } | Op::Ahead { .. } | Op::Run { .. } => Err(FsError::Invalid.into()),
+            Op::Hold | Op::HoldPart { .. } | Op::LetGo { .. } => self.hold_op(op, session),
+            Op::Ahead { .. } | Op::Run { .. } => Err(FsError::Invalid.into()),
             Op::Floor { index } => {
                 // Never beyond what the log can have.
                 self.sup.floor = self.sup.floor.max((*index).min(self.index));
@@ -386,6 +418,18 @@ impl Apply<'_, '_> {
             | Op::ExpireLocks { .. }
             | Op::ResetLocks => self.lock_op(op, session),
         }
+    }
+
+    fn hold_op(&mut self, op: &Op, session: Option<SessionId>) -> Result<Reply, ReadError> {
+        match (op, session) {
+            (Op::Hold, Some(session)) => self.hold(session)?,
+            (Op::HoldPart { scope }, Some(session)) => self.hold_part(session, scope)?,
+            (Op::LetGo { session: of }, _) if session.is_none_or(|session| session == *of) => {
+                self.let_go(*of)?;
+            }
+            _ => return Err(FsError::Invalid.into()),
+        }
+        Ok(Reply::Done)
     }
 
     fn member_op(&mut self, op: &Op) -> Result<Reply, ReadError> {
@@ -604,8 +648,7 @@ impl Apply<'_, '_> {
             tree,
         };
         self.sup.check_records(1 + inode.extra())?;
-        let ino = self.sup.next_ino;
-        self.sup.next_ino.0 += 1;
+        let ino = self.next_number()?;
         self.sup.used_inodes += 1;
         self.sup.extra += inode.extra();
         self.sup.inline_blocks += acls.blocks();

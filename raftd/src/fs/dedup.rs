@@ -179,6 +179,7 @@ impl Apply<'_, '_> {
         self.tx.delete(&key(SESSION, id.0))?;
         self.end_away(id)?;
         self.let_go(id)?;
+        self.drop_numbers(id)?;
         self.reset_locks(id)
     }
 }

@@ -42,6 +42,12 @@ pub(super) struct Entry {
     pub cookie: Cookie,
 }
 
+impl Entry {
+    pub fn is_dir(&self) -> bool {
+        kind_bits(self.kind) == S_IFDIR
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct Listed<'a> {
     ino: InodeNo,

@@ -12,55 +12,206 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Which session holds the tree.  Runs in raftd, pure.
+//! Which sessions hold what.  Runs in raftd, pure.
 //!
-//! As long as one does, changes of names, attributes and contents by others are not
-//! carried out: so its node knows what its own will come to before they are agreed on,
+//! As long as one holds an inode, no operation of another one is carried out that touches
+//! it (scope.rs): so its node knows what its own will come to before they are agreed on,
 //! and can answer them ahead (../ahead.rs).  The others ask it to let go; one that is not
 //! heard of has it taken away by the leader.
+//!
+//! Either one holds the whole tree, or several hold a part each: directories and files that
+//! they have asked for, and all that they make.  What parts have in common is dealt out:
+//!
+//! - Numbers.  Who holds a part makes inodes from a range of his own, which is refilled by
+//!   an operation that is not answered ahead, and is his until his session ends.
+//! - Quotas.  The last RESERVE of each is for what was answered by who holds a part.  He
+//!   answers nothing more when he sees that it is begun, so what comes after that was all on
+//!   its way at once, and fits.  Whoever else needs some of it waits for them to let go.
+//!
+//! Who is refused an operation loses his part with that, so that no two wait for each other.
+//! Nothing is lost by it: he has answered nothing since he proposed that operation.
 
 #![forbid(unsafe_code)]
 
 use super::apply::Apply;
-use super::Change;
-use crate::store::meta::{MetaError, View};
-use common::fs::SessionId;
+use super::inode::{key, ReadError};
+use super::scope::Scope;
+use super::{dedup, space, Change, Effects, Verdict};
+use crate::store::meta::{decode, MetaError, View, Writer};
+use common::fs::{FsError, InodeNo, NodeId, SessionId};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
-const HOLDER: &[u8] = b"H";
-/// All members must know this version (peer/hello.rs), which has brought Op::Run.
+const WHOLE: &[u8] = b"H";
+const PARTS: &[u8] = b"P";
+const NUMBERS: u8 = b'N';
+/// All members must know this version (peer/hello.rs), which has brought runs and parts.
 pub const SINCE: u16 = 14;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holder {
+const PARTS_MAX: usize = 8;
+/// A part with so many ranges gets nothing more that it asks for: each operation reads all.
+pub const RANGES_MAX: usize = 128;
+const NUMBERS_AT_ONCE: u64 = 4096;
+/// Operations that a node has answered and not applied: fsync(2) waits for all of them.
+pub const AHEAD_MAX: usize = 1024;
+/// What they can take: 10 MiB of payloads (../propose.rs), and for each three blocks that it
+/// fills in part, or with ACLs.  And some to spare.
+const AHEAD_BLOCKS: u64 = 6 * AHEAD_MAX as u64;
+pub const RESERVE_BLOCKS: u64 = PARTS_MAX as u64 * AHEAD_BLOCKS;
+pub const RESERVE_INODES: u64 = (PARTS_MAX * AHEAD_MAX) as u64;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
     pub session: SessionId,
-    /// The entry by which it got the tree.  It may lose that and get it again.
+    /// The entry by which it began.  The session may lose it and get another.
     pub since: u64,
+    pub scope: Scope,
 }
 
-pub fn holder(v: &View<'_>) -> Result<Option<Holder>, MetaError> {
-    v.load(HOLDER, "holder")
+impl Hold {
+    fn whole((session, since): (SessionId, u64)) -> Hold {
+        Hold {
+            session,
+            since,
+            scope: Scope::all(),
+        }
+    }
+
+    pub fn is_whole(&self) -> bool {
+        self.scope.is_all()
+    }
+}
+
+/// No two have an inode in common, or their session.
+pub fn all(v: &View<'_>) -> Result<Vec<Hold>, MetaError> {
+    match v.load(WHOLE, "hold")? {
+        Some(whole) => Ok(vec![Hold::whole(whole)]),
+        None => Ok(v.load(PARTS, "hold")?.unwrap_or_default()),
+    }
+}
+
+/// The same, each with the node of its session.
+pub fn with_nodes(v: &View<'_>) -> Result<Vec<(NodeId, Hold)>, MetaError> {
+    let with_node = |hold: Hold| match dedup::session(v, hold.session)? {
+        Some(session) => Ok((session.node, hold)),
+        None => Err(MetaError::Corrupt("hold")),
+    };
+    all(v)?.into_iter().map(with_node).collect()
+}
+
+/// The numbers that inodes may get which are made from now on.
+pub fn unborn(v: &View<'_>) -> Result<Scope, MetaError> {
+    let mut unborn = Scope::default();
+    unborn.insert(space::load(v)?.next_ino.0..u64::MAX);
+    for item in v.range(&[], &[NUMBERS])? {
+        unborn.insert(decode(item?.1, "numbers")?);
+    }
+    Ok(unborn)
+}
+
+fn numbers(v: &View<'_>, session: SessionId) -> Result<Range<u64>, MetaError> {
+    let numbers = v.load(&key(NUMBERS, session.0), "numbers")?;
+    Ok(numbers.unwrap_or_default())
+}
+
+fn let_go(tx: &mut Writer<'_>, session: SessionId) -> Result<Option<Change>, MetaError> {
+    let mut holds = all(tx)?;
+    let Some(hold) = holds.extract_if(.., |hold| hold.session == session).next() else {
+        return Ok(None);
+    };
+    match holds.is_empty() {
+        true if hold.is_whole() => tx.delete(WHOLE)?,
+        true => tx.delete(PARTS)?,
+        false => tx.save(PARTS, &holds, "hold")?,
+    }
+    Ok(Some(Change::LetGo(session)))
+}
+
+/// An operation of the session has to wait until these have ended.
+pub(super) fn refuse(
+    tx: &mut Writer<'_>,
+    session: SessionId,
+    in_the_way: &[Hold],
+) -> Result<(Verdict, Effects), MetaError> {
+    let mut effects = Effects::default();
+    effects.changes.extend(let_go(tx, session)?);
+    let by = in_the_way.iter().map(|hold| hold.session).collect();
+    Ok((Verdict::Held { by }, effects))
 }
 
 impl Apply<'_, '_> {
-    /// Unless somebody else has it.
+    /// Unless anything is held.
     pub(super) fn hold(&mut self, session: SessionId) -> Result<(), MetaError> {
-        if holder(self.tx)?.is_some() {
-            return Ok(());
+        if all(self.tx)?.is_empty() {
+            let whole = (session, self.index);
+            self.tx.save(WHOLE, &whole, "hold")?;
+            self.effects.changes.push(Change::Hold(Hold::whole(whole)));
         }
-        let since = self.index;
-        let holder = Holder { session, since };
-        self.tx.save(HOLDER, &holder, "holder")?;
-        self.effects.changes.push(Change::Holder(Some(holder)));
         Ok(())
     }
 
-    pub(super) fn let_go(&mut self, session: SessionId) -> Result<(), MetaError> {
-        if holder(self.tx)?.is_none_or(|holder| holder.session != session) {
+    /// Those of them that nobody holds, or will when he makes them.
+    pub(super) fn hold_part(&mut self, session: SessionId, asked: &Scope) -> Result<(), MetaError> {
+        let holds = all(self.tx)?;
+        let own = holds.iter().find(|hold| hold.session == session);
+        let is_full = match own {
+            Some(own) => own.scope.ranges() >= RANGES_MAX,
+            None => holds.len() >= PARTS_MAX,
+        };
+        if is_full || asked.ranges() > RANGES_MAX || holds.iter().any(Hold::is_whole) {
             return Ok(());
         }
-        self.tx.delete(HOLDER)?;
-        self.effects.changes.push(Change::Holder(None));
+        let mut free = asked.clone();
+        free.subtract(&unborn(self.tx)?);
+        holds.iter().for_each(|hold| free.subtract(&hold.scope));
+        free.insert(numbers(self.tx, session)?);
+        self.extend(session, &free)
+    }
+
+    fn extend(&mut self, session: SessionId, free: &Scope) -> Result<(), MetaError> {
+        let mut holds = all(self.tx)?;
+        let own = holds.extract_if(.., |hold| hold.session == session).next();
+        let mut own = own.unwrap_or(Hold {
+            session,
+            since: self.index,
+            scope: Scope::default(),
+        });
+        own.scope.add(free);
+        self.effects.changes.push(Change::Hold(own.clone()));
+        holds.push(own);
+        self.tx.save(PARTS, &holds, "hold")
+    }
+
+    pub(super) fn let_go(&mut self, session: SessionId) -> Result<(), MetaError> {
+        self.effects.changes.extend(let_go(self.tx, session)?);
         Ok(())
+    }
+
+    /// The session has ended; nobody gets those that it has left.
+    pub(super) fn drop_numbers(&mut self, session: SessionId) -> Result<(), MetaError> {
+        self.tx.delete(&key(NUMBERS, session.0))
+    }
+
+    /// For a new inode.  NoSpace, and nothing has changed, if it cannot be foreseen.
+    pub(super) fn next_number(&mut self) -> Result<InodeNo, ReadError> {
+        let Some(session) = self.terms.part else {
+            return Ok(InodeNo(self.take_numbers(1).start));
+        };
+        let mut own = numbers(self.tx, session)?;
+        if own.is_empty() && !self.terms.is_uncounted {
+            own = self.take_numbers(NUMBERS_AT_ONCE);
+            let mut more = Scope::default();
+            more.insert(own.clone());
+            self.extend(session, &more)?;
+        }
+        let number = own.next().ok_or(FsError::NoSpace)?;
+        self.tx.save(&key(NUMBERS, session.0), &own, "numbers")?;
+        Ok(InodeNo(number))
+    }
+
+    fn take_numbers(&mut self, count: u64) -> Range<u64> {
+        let first = self.sup.next_ino.0;
+        self.sup.next_ino.0 += count;
+        first..first + count
     }
 }

@@ -35,12 +35,13 @@ pub mod quota;
 pub mod recount;
 pub mod replace;
 pub mod run;
+pub mod scope;
 pub mod space;
 pub mod trim;
 pub mod xattr;
 
 use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId};
-use hold::Holder;
+use hold::Hold;
 use member::Member;
 use serde::{Deserialize, Serialize};
 
@@ -86,10 +87,10 @@ pub enum Verdict {
     Gap { expected: u64 },
     /// Its session has ended; nothing was done.
     Retired,
-    /// Another session holds the tree; nothing was done.
-    Held,
-    /// It was answered ahead by a session that does not hold the tree any more; nothing
-    /// was done, nor will be what comes behind it.
+    /// These sessions hold what it needs; nothing was done.
+    Held { by: Vec<SessionId> },
+    /// It was answered ahead under a hold that has ended; nothing was done, nor will be
+    /// what comes behind it.
     Lost,
 }
 
@@ -172,8 +173,10 @@ pub enum Change {
     Member { node: NodeId, member: Member },
     /// All members know that version.
     Level(u16),
-    /// That session holds the tree from now on, or none.
-    Holder(Option<Holder>),
+    /// It begins, or has grown to that.
+    Hold(Hold),
+    /// That session holds nothing any more.
+    LetGo(SessionId),
     /// The session's lease ran out, and its locks are free: the inode, and the
     /// owner as its mount and number.
     LocksLost {

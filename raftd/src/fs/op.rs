@@ -18,6 +18,7 @@
 use super::lock::Wish;
 use super::member::{Hash, Identity};
 use super::replace::Step;
+use super::scope::Scope;
 use crate::payload::Payload;
 use common::ctl::MemberRole;
 use common::fs::{Cred, Fallocate, InodeNo, KillPriv, NodeId, SessionId, SetAttr, Time, TreeNo};
@@ -277,9 +278,9 @@ pub enum Op {
         least: NodeId,
     },
     // What follows came with version 13: see hold.rs.
-    /// The session wants to hold the tree.
+    /// The session wants to hold the whole tree.
     Hold,
-    /// It lets go; or the leader takes it away from that one.
+    /// It lets go; or the leader takes away what that one holds.
     LetGo {
         session: SessionId,
     },
@@ -295,6 +296,10 @@ pub enum Op {
     Run {
         hold: u64,
         items: Vec<u8>,
+    },
+    /// The session wants to hold these as well, as far as they are free, and what it makes.
+    HoldPart {
+        scope: Scope,
     },
 }
 
@@ -344,6 +349,42 @@ impl Op {
         match self {
             Op::Run { items, .. } => items.len(),
             _ => 0,
+        }
+    }
+
+    /// The inodes by whose numbers it changes what is shown.
+    pub fn inodes(&self) -> Vec<InodeNo> {
+        match self {
+            Op::Nop | Op::OpenSession { .. } | Op::StartSession { .. } => vec![],
+            Op::Capacity { .. } | Op::Crowded { .. } | Op::Floor { .. } => vec![],
+            Op::Replace { .. } | Op::Level(_) | Op::Invite { .. } | Op::Join { .. } => vec![],
+            Op::Introduce { .. } | Op::SetRole { .. } | Op::Recover { .. } => vec![],
+            Op::Rejoin { .. } | Op::Hold | Op::HoldPart { .. } | Op::LetGo { .. } => vec![],
+            // They are made of others.
+            Op::Ahead { .. } | Op::Run { .. } => vec![],
+            Op::Release { .. } | Op::Reap { .. } | Op::Away { .. } | Op::Recount => vec![],
+            // Nothing that can be read of an inode.
+            Op::SetQuota { .. } | Op::DropQuota { .. } | Op::Adopt { .. } | Op::Trim => vec![],
+            Op::Create { parent, .. }
+            | Op::Mknod { parent, .. }
+            | Op::Mkdir { parent, .. }
+            | Op::Symlink { parent, .. }
+            | Op::Unlink { parent, .. }
+            | Op::Rmdir { parent, .. } => vec![*parent],
+            Op::Link { ino, parent, .. } => vec![*ino, *parent],
+            Op::Rename {
+                parent, new_parent, ..
+            } => vec![*parent, *new_parent],
+            Op::Setattr { ino, .. }
+            | Op::Write { ino, .. }
+            | Op::Fallocate { ino, .. }
+            | Op::SetXattr { ino, .. }
+            | Op::RemoveXattr { ino, .. } => vec![*ino],
+            // A time of access is not worth to refuse the rest.
+            Op::Accessed { .. } => Vec::new(),
+            // Locks are nothing of what is shown.
+            Op::Lock { .. } | Op::Unlock { .. } | Op::UnlockMount { .. } => vec![],
+            Op::CancelLock { .. } | Op::ExpireLocks { .. } | Op::ResetLocks => vec![],
         }
     }
 

@@ -30,6 +30,7 @@
 #![forbid(unsafe_code)]
 
 use super::apply::Apply;
+use super::hold::{RESERVE_BLOCKS, RESERVE_INODES};
 use super::inode::{self, key, key2, number, Contents, Inode, ReadError};
 use super::space::SHORT;
 use super::{dirent, Reply};
@@ -190,6 +191,15 @@ impl Apply<'_, '_> {
         blocks: u64,
         inodes: u64,
     ) -> Result<(), ReadError> {
+        // Counters can jump, by what was not counted before: no reserve is enough for that.
+        if self.terms.is_answered && self.terms.part.is_some() {
+            return Ok(());
+        }
+        let with = |more: u64, reserve| match more > 0 && self.terms.leaves_reserve {
+            true => more.saturating_add(reserve),
+            false => more,
+        };
+        let (blocks, inodes) = (with(blocks, RESERVE_BLOCKS), with(inodes, RESERVE_INODES));
         let used = (self.sup.counted_blocks(), self.sup.used_inodes);
         self.sup.limit.check(used, blocks, inodes)?;
         if let Some(quota) = get(self.tx, tree)? {
@@ -209,7 +219,7 @@ impl Apply<'_, '_> {
         let Some(mut quota) = get(self.tx, tree)? else {
             return Ok(());
         };
-        if (blocks, inodes) == (0, 0) {
+        if (blocks, inodes) == (0, 0) || self.terms.is_uncounted {
             return Ok(());
         }
         let blocks = quota.used_blocks.checked_add_signed(blocks);

@@ -15,13 +15,15 @@
 //! Changes that are answered ahead of agreement (../ahead.rs).  raftd only.
 //!
 //! What is told, here and by who looks, leaves in the order in which it was so: all
-//! answers between two entries of others have the same index.
+//! answers about what this node holds have the same index until the next entry.
 
 use super::long::Rest;
 use super::request::How;
 use super::Fused;
 use crate::ahead::start_anew;
+use crate::fs::hold::{Hold, AHEAD_MAX};
 use crate::fs::op::{Command, Op, WriteAt};
+use crate::fs::scope::Scope;
 use crate::fs::{apply, Change, DataOp, Effects, Outcome, Reply};
 use crate::payload::Payload;
 use crate::propose::{Done, Room};
@@ -36,8 +38,6 @@ use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 use tokio::time::timeout_at;
 
-/// What is queued at most: fsync(2) waits for all of it.
-const QUEUED_MAX: usize = 1024;
 /// Changes that were not foreseen are over by then.
 const CLEAR_MAX: Duration = Duration::from_millis(200);
 
@@ -82,6 +82,27 @@ impl Told {
     }
 }
 
+/// How far this node is, at one moment.
+pub(super) struct Seen {
+    applied: u64,
+    hold: Option<Arc<Hold>>,
+}
+
+impl Seen {
+    /// Whether nobody knows anything newer of these inodes.
+    pub fn is_last(&self, scope: impl FnOnce() -> Scope) -> bool {
+        let has = |hold: &Arc<Hold>| hold.is_whole() || hold.scope.covers(&scope());
+        self.hold.as_ref().is_some_and(has)
+    }
+
+    /// As of which entry they are.  Of what this node holds, its own changes that are not
+    /// agreed yet are behind the last one, and those of others behind them; anything else
+    /// the very next entry may change.
+    pub fn index(&self, scope: impl FnOnce() -> Scope) -> u64 {
+        self.applied + u64::from(self.is_last(scope))
+    }
+}
+
 /// Waits on this thread: those of the lanes are there for that.
 fn wait<T>(for_it: impl Future<Output = T>) -> T {
     block_in_place(|| Handle::current().block_on(for_it))
@@ -114,19 +135,21 @@ fn is_same(outcome: &Outcome, told: &Outcome) -> bool {
 impl Fused {
     /// For who tells what is so now.
     pub(super) fn in_order(&self) -> Option<MutexGuard<'_, u64>> {
-        let holds = self.mounts.ahead.holds();
+        let holds = self.mounts.ahead.hold().is_some();
         holds.then(|| self.mounts.proposer.order())
     }
 
-    /// As of which entry it is: this node's own that are not agreed yet are behind the
-    /// last one, and those of others behind them.
-    pub(super) fn seen(&self) -> u64 {
-        self.applied() + u64::from(self.mounts.ahead.is_on())
+    /// To be called before the state is read, which may be newer, never older.
+    pub(super) fn seen(&self) -> Seen {
+        Seen {
+            applied: self.applied(),
+            hold: self.mounts.ahead.foreseen(),
+        }
     }
 
     /// The other mounts of this node show the same.  They hear of it once more when it is
     /// applied.
-    fn tell_others(self: &Arc<Self>, changes: &[Change]) {
+    fn tell_others(self: &Arc<Self>, changes: &[Change], index: u64) {
         let shown = changes.iter().filter(|change| {
             matches!(
                 change,
@@ -136,7 +159,7 @@ impl Fused {
         let others = self.mounts.all().into_iter();
         for other in others.filter(|other| !Arc::ptr_eq(other, self)) {
             for change in shown.clone() {
-                other.change(change, self.seen(), false);
+                other.change(change, index, false);
             }
         }
     }
@@ -149,49 +172,65 @@ impl Fused {
         if !self.conf.ahead || is_long || self.mounts.is_any_short() {
             return Some(asked);
         }
-        // Who writes a long file gains nothing from the tree, and others would wait for all
+        // Who writes a long file gains nothing from a hold, and others would wait for all
         // of it.
         if asked.how.lane == Lane::Control {
-            ahead.changes(bytes_of(&asked.op).is_some());
+            ahead.changes(&asked.op, bytes_of(&asked.op).is_some());
         }
-        if !ahead.holds() || !ahead.is_clear() {
+        let Some(hold) = ahead.hold().filter(|_| ahead.is_clear()) else {
+            return Some(asked);
+        };
+        // Not to wait for others that lack something, only to find that this one does.
+        let is_behind = !self.mounts.proposer.is_ahead();
+        if let Some(lacks) = is_behind.then(|| ahead.lacks(&hold, &asked.op)).flatten() {
+            ahead.missed(lacks);
             return Some(asked);
         }
         let Some(room) = self.room_ahead(asked.bulk.len(), asked.how.deadline) else {
             return Some(asked);
         };
-        let proposer = &self.mounts.proposer;
-        let mut order = proposer.order();
-        if !proposer.is_ahead() && !proposer.begin_ahead(&order) {
-            drop(order);
-            if !ahead.may_clear() {
-                return Some(asked);
-            }
-            wait(proposer.is_clear(Instant::now() + CLEAR_MAX));
-            order = proposer.order();
-            if !proposer.is_ahead() && !proposer.begin_ahead(&order) {
-                ahead.is_not_clear();
-                return Some(asked);
-            }
-        }
-        let since = ahead.since();
-        if since == 0 || !ahead.is_clear() {
+        let Some(mut order) = self.order_ahead() else {
+            return Some(asked);
+        };
+        let Some(hold) = ahead.foreseen() else {
+            return Some(asked);
+        };
+        if let Some(lacks) = ahead.lacks(&hold, &asked.op) {
+            ahead.missed(lacks);
             return Some(asked);
         }
-        self.answer_ahead(asked, since, room, &mut order)
+        self.answer_ahead(asked, &hold, room, &mut order)
+    }
+
+    /// The order, once nothing is on its way that was not foreseen; None if that takes long.
+    fn order_ahead(&self) -> Option<MutexGuard<'_, u64>> {
+        let (ahead, proposer) = (&self.mounts.ahead, &self.mounts.proposer);
+        let take = || {
+            let order = proposer.order();
+            (proposer.is_ahead() || proposer.begin_ahead(&order)).then_some(order)
+        };
+        let mut order = take();
+        if order.is_none() && ahead.may_clear() {
+            wait(proposer.is_clear(Instant::now() + CLEAR_MAX));
+            order = take();
+            if order.is_none() && ahead.hold().is_some() {
+                ahead.is_not_clear();
+            }
+        }
+        order
     }
 
     fn room_ahead(&self, bytes: usize, deadline: Instant) -> Option<Room> {
         let proposer = &self.mounts.proposer;
         if let Some(room) = proposer
             .try_room(bytes)
-            .filter(|_| proposer.queued() < QUEUED_MAX)
+            .filter(|_| proposer.queued() < AHEAD_MAX)
         {
             return Some(room);
         }
         proposer.hurry();
         let room = async {
-            proposer.has_room(QUEUED_MAX / 2).await;
+            proposer.has_room(AHEAD_MAX / 2).await;
             proposer.room(bytes).await
         };
         let until = deadline.min(Instant::now() + self.mounts.ahead.lease.left());
@@ -201,20 +240,24 @@ impl Fused {
     fn answer_ahead(
         self: &Arc<Self>,
         asked: Asked,
-        since: u64,
+        hold: &Hold,
         room: Room,
         order: &mut u64,
     ) -> Option<Asked> {
-        let (cmd, outcome, effects) = self.foresee(&asked, order);
-        let (id, index) = (asked.id, self.seen());
+        let (cmd, outcome, effects) = self.foresee(&asked, hold, order);
+        let (id, index) = (asked.id, self.applied() + 1);
         match outcome {
             // What others let go of meanwhile is not foreseen.
-            Err(FsError::NoSpace | FsError::Quota) => return Some(asked),
+            Err(FsError::NoSpace) => return Some(asked),
+            Err(FsError::Quota) => {
+                self.mounts.ahead.missed(Scope::all());
+                return Some(asked);
+            }
             Err(_) | Ok(Reply::Entry { created: false, .. }) => {
                 self.reply(id, index, self.resolved(outcome, asked.opens));
                 return None;
             }
-            Ok(_) => self.tell_others(&effects.changes),
+            Ok(_) => self.tell_others(&effects.changes, index),
         }
         let is_data = |op: &DataOp| !matches!(op, DataOp::Remove { .. });
         let told = Told {
@@ -242,7 +285,7 @@ impl Fused {
         let (from, awaited) = (self.attachment, told.is_awaited());
         let done = self.clone().when_agreed(told.clone());
         let proposer = &self.mounts.proposer;
-        proposer.propose_ahead(*order, (cmd, since), from, awaited, room, done);
+        proposer.propose_ahead(*order, (cmd, hold.since), from, awaited, room, done);
         if !told.is_late() {
             let answer = self.resolved(told.outcome, told.opens);
             match asked.early && self.may_be_told() {
@@ -256,7 +299,7 @@ impl Fused {
     }
 
     /// Carries it out on top of what is foreseen already.
-    fn foresee(&self, asked: &Asked, order: &mut u64) -> (Command, Outcome, Effects) {
+    fn foresee(&self, asked: &Asked, hold: &Hold, order: &mut u64) -> (Command, Outcome, Effects) {
         *order += 1;
         let cmd = Command {
             origin: None,
@@ -268,7 +311,7 @@ impl Fused {
             },
         };
         let mut tx = self.mounts.store.meta().foresee(*order);
-        match apply::foresee(&mut tx, &cmd) {
+        match apply::foresee(&mut tx, &cmd, hold) {
             Ok((outcome, effects)) => (cmd, outcome, effects),
             Err(e) => fatal!(e, "ahead"),
         }

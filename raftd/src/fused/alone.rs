@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the only mount of a node may answer by itself while that holds the tree
+//! What the only mount of a node may answer by itself while that holds the whole tree
 //! (../ahead.rs): that a name is free in a directory which it has made, and that a file
 //! is closed whose bytes are on their way to us.  raftd only.
 //!

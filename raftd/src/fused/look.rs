@@ -19,6 +19,7 @@
 use super::request::{begin, fs_error, Answer};
 use super::Fused;
 use crate::fs::inode::Contents;
+use crate::fs::scope::Scope;
 use crate::fs::space::EXTENT_BYTES;
 use crate::fs::{dirent, inode, space, xattr};
 use crate::store::meta::View;
@@ -60,7 +61,7 @@ impl Fused {
         }
         let fused = self.clone();
         begin(async move {
-            match fused.pass_barrier(deadline).await {
+            match fused.pass_barrier(&Scope::all(), deadline).await {
                 Ok(()) => fused.look_here(id, op, deadline),
                 Err(e) => fused.reply(id, 0, Err(e)),
             }
@@ -113,13 +114,11 @@ impl Fused {
             FsOp::Lookup { .. } | FsOp::Getattr { .. } | FsOp::Readdir { .. }
         );
         let order = tells.then(|| self.in_order());
-        // Before the state is read: it may be newer, never older.
-        let index = self.seen();
-        let is_on = self.mounts.ahead.is_on();
+        let seen = self.seen();
         let mut bulk = Bytes::new();
         let answer = match &op {
             FsOp::Lookup { parent, name } => match self.lookup(*parent, name) {
-                Err(FsError::NotFound | FsError::Stale) if !is_on => {
+                Err(FsError::NotFound | FsError::Stale) if !seen.is_last(|| self.scope(&op)) => {
                     drop(order);
                     return self.look_again(id, op, deadline);
                 }
@@ -154,6 +153,7 @@ impl Fused {
             FsOp::Statfs => self.statfs(),
             _ => Err(FsError::Unsupported),
         };
+        let index = seen.index(|| self.told_of(&op, &answer));
         // The program is given these attributes, whatever the kernel keeps; so
         // it must hear first that what it keeps is older.
         if matches!(op, FsOp::Getattr { .. }) && self.untold() > index {
@@ -164,6 +164,20 @@ impl Fused {
             });
         }
         self.reply_with(id, index, answer, None, bulk);
+    }
+
+    /// The inodes of which an answer tells something.
+    fn told_of(&self, op: &FsOp, answer: &Answer) -> Scope {
+        let mut scope = match answer {
+            Ok(FsRep::Entry { attr, .. }) => self.scope_of([attr.ino]),
+            Ok(FsRep::Dirents { entries, .. }) => {
+                let attrs = entries.iter().filter_map(|entry| entry.attr.as_ref());
+                self.scope_of(attrs.map(|attr| attr.ino))
+            }
+            _ => Scope::default(),
+        };
+        scope.add(&self.scope(op));
+        scope
     }
 
     /// What was read is not what was written.  An entry that is being applied may do
@@ -251,7 +265,7 @@ impl Fused {
     fn look_again(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let fused = self.clone();
         begin(async move {
-            let waited = fused.pass_barrier(deadline).await;
+            let waited = fused.pass_barrier(&fused.scope(&op), deadline).await;
             let index = fused.applied();
             let answer = match (waited, &op) {
                 (Ok(()), FsOp::Lookup { parent, name }) => {

@@ -20,6 +20,7 @@ use super::request::{fs_error, Answer};
 use super::{locked, Fused};
 use crate::fs::inode;
 use crate::fs::inode::Contents;
+use crate::fs::scope::Scope;
 use bytes::Bytes;
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep, SUMS_FIRST};
@@ -37,7 +38,7 @@ impl Fused {
         let answer = match op {
             FsOp::Open { ino, held, .. } => return self.open(id, ino, held, deadline).await,
             FsOp::LookupHold { parent, name } => {
-                let passed = self.pass_barrier(deadline).await;
+                let passed = self.pass_barrier(&Scope::all(), deadline).await;
                 // Before the state is read: it may be newer, never older.
                 let index = self.applied();
                 let found = match passed {
@@ -109,7 +110,7 @@ impl Fused {
     async fn open(self: Arc<Self>, id: ReqId, ino: InodeNo, held: bool, deadline: Instant) {
         let ready = async {
             let ino = self.real(ino)?;
-            self.pass_barrier(deadline).await?;
+            self.pass_barrier(&Scope::of([ino]), deadline).await?;
             self.mounts.settled(ino, deadline).await?;
             match self.too_old() {
                 true => Err(FsError::NoQuorum),
@@ -123,7 +124,7 @@ impl Fused {
         let _order = self.in_order();
         // Counted before it is looked at: from here on nobody lets it go.
         let others = self.opened(ino);
-        let index = self.seen();
+        let index = self.seen().index(|| Scope::of([ino]));
         let found = inode::getattr(&self.mounts.store.meta().read_ahead(), ino);
         let found = found.map_err(fs_error);
         let attr = match found {

@@ -22,6 +22,7 @@
 use super::{Dirty, Fused};
 use crate::fs::dirent;
 use crate::fs::inode::ReadError;
+use crate::fs::scope::Scope;
 use crate::store::meta::MetaError;
 use bytes::Bytes;
 use common::fatal;
@@ -128,7 +129,7 @@ impl Fused {
         let deadline = Instant::now() + self.conf.timeout;
         let fused = self.clone();
         begin(async move {
-            match fused.pass_barrier(deadline).await {
+            match fused.pass_barrier(&fused.scope(&op), deadline).await {
                 Ok(()) if fused.moved.load(Ordering::SeqCst) > seen => {
                     fused.reply(id, 0, Err(FsError::Moved));
                 }
@@ -230,21 +231,61 @@ impl Fused {
         self.conf.dirty && !self.mounts.dirty.age.is_within(self.conf.maxage)
     }
 
-    /// Waits until this node has applied all that was acknowledged before; or
-    /// not, where what is here is shown.
-    pub(super) async fn pass_barrier(&self, deadline: Instant) -> Result<(), FsError> {
+    /// Waits until this node has applied all that was acknowledged before of these inodes,
+    /// and each directory that has moved; or not, where what is here is shown.
+    pub(super) async fn pass_barrier(
+        &self,
+        scope: &Scope,
+        deadline: Instant,
+    ) -> Result<(), FsError> {
         if self.conf.dirty {
             return Ok(());
         }
         if !*self.mounts.quorum.borrow() {
             return Err(FsError::NoQuorum);
         }
-        if self.mounts.ahead.is_on() {
+        if self.seen().is_last(|| scope.clone()) {
             return Ok(());
         }
-        self.mounts.barrier.pass(deadline).await?;
-        self.mounts.ahead.others(deadline).await?;
+        self.mounts.barrier.pass(scope, deadline).await?;
+        self.mounts.ahead.others(scope, deadline).await?;
         self.mounts.counts(deadline).await
+    }
+
+    /// The inodes on which the request depends; all, if it comes to others by names.
+    pub(super) fn scope(&self, op: &FsOp) -> Scope {
+        match op {
+            FsOp::Lookup { parent, .. }
+            | FsOp::Unlink { parent, .. }
+            | FsOp::Rmdir { parent, .. } => self.scope_of([*parent]),
+            FsOp::Rename {
+                parent, new_parent, ..
+            } => self.scope_of([*parent, *new_parent]),
+            FsOp::Link { ino, parent, .. } => self.scope_of([*ino, *parent]),
+            FsOp::Getattr { ino }
+            | FsOp::Setattr { ino, .. }
+            | FsOp::Readlink { ino }
+            | FsOp::Read { ino, .. }
+            | FsOp::Sums { ino, .. }
+            | FsOp::Readdir { ino, .. }
+            | FsOp::Seek { ino, .. }
+            | FsOp::End { ino }
+            | FsOp::Getxattr { ino, .. }
+            | FsOp::Listxattr { ino }
+            | FsOp::Setxattr { ino, .. }
+            | FsOp::Removexattr { ino, .. } => self.scope_of([*ino]),
+            _ => Scope::all(),
+        }
+    }
+
+    /// Of inodes as the mount knows them.  Its root, if that is not there, anybody may make.
+    pub(super) fn scope_of(&self, shown: impl IntoIterator<Item = InodeNo>) -> Scope {
+        let real = shown.into_iter().map(|ino| match ino {
+            InodeNo::ROOT => self.root(),
+            ino => Some(ino),
+        });
+        let real: Option<Vec<InodeNo>> = real.collect();
+        real.map_or_else(Scope::all, Scope::of)
     }
 
     pub(super) fn applied(&self) -> u64 {

@@ -23,6 +23,7 @@
 
 use crate::fs::member::Identity;
 use crate::fs::op::{Command, Op, Origin};
+use crate::fs::scope::Scope;
 use crate::payload::Payload;
 use crate::raft::{self, TypeConfig};
 use crate::readers::LeaseId;
@@ -124,8 +125,8 @@ pub enum PeerMsg {
         agreed: u64,
     },
     // What follows came with version 13: see ahead.rs.
-    /// Have all agreed on that this holder of the tree has answered ahead; it may hold that
-    /// no longer.  To it, or to the leader.
+    /// Have all agreed on that this holder has answered ahead; it may hold nothing any
+    /// more.  To it, or to the leader.
     Flush {
         holder: NodeId,
         let_go: bool,
@@ -136,17 +137,19 @@ pub enum PeerMsg {
     // See readers.rs for these.
     /// ReadIndex, from one that looks much.
     ReadMuch,
-    /// ReadIndexRep; and until the end of its lease the node need not ask again.
+    /// ReadIndexRep; and until the end of its lease the node need not ask again, except for
+    /// these.
     ReadLease {
         index: u64,
         id: LeaseId,
+        except: Scope,
     },
     EndReadLease(LeaseId),
     ReadLeaseEnded,
     /// An Append without the bytes of those entries: the peer has proposed them, and has
     /// them still.  Refused if not.
     AppendOwn(Append, BTreeSet<u32>),
-    /// As Flush, to let go, from one that means to hold the tree next.
+    /// As Flush, to let go, from one that means to hold it next.
     Turn(NodeId),
 }
 

@@ -88,6 +88,8 @@ pub struct Applied {
     pub origin: Option<Origin>,
     /// The leader's clock when it took the proposal.
     pub time: Time,
+    /// It was meant to, whatever has come of it.
+    pub changes_tree: bool,
     /// Of the operations in it, whose seqs follow each other.
     pub verdicts: Vec<Verdict>,
     pub changes: Vec<Change>,
@@ -252,6 +254,7 @@ impl Applier {
             opened: None,
             origin: None,
             time: Time::default(),
+            changes_tree: false,
             verdicts: Vec::new(),
             changes: Vec::new(),
         };
@@ -287,6 +290,7 @@ impl Applier {
     ) -> MutexGuard<'s, At> {
         let index = log_id.index;
         (applied.time, applied.origin) = (cmd.time, cmd.origin);
+        applied.changes_tree = cmd.op.changes_tree();
         let is_alone = at.position.membership.voter_ids().count() < 2;
         let steps = match blocking(self.slow, || cmd.steps()) {
             Ok(steps) => steps,

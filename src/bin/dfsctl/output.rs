@@ -573,6 +573,7 @@ fn json_log(o: &mut Object, l: &CtlLog) {
     o.plain("written", l.written);
     o.plain("checkpoints", l.checkpoints);
     o.plain("ahead", l.ahead);
+    o.plain("recalls", l.recalls);
     o.plain("unasked", l.unasked);
 }
 

@@ -1,0 +1,179 @@
+#!/bin/sh
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+# parts.sh: nodes that work in different directories answer ahead at the same time, and who
+# reads elsewhere asks nobody; yet each finds what another was told to be done, a directory
+# that moves takes its paths along, and what one makes another can copy and remove.
+
+. "$(dirname "$0")/../lib.sh"
+cluster_up 3 -o "ahead yes"
+
+raftds() { for n in $NODE_LIST; do ctl pids "$n" | awk '$1 == "raftd"'; done; }
+raftds=$(raftds)
+
+mkdir "$(mnt 1)/still" && echo still >"$(mnt 1)/still/file" || fail "write"
+maker 1 one
+one=$MAKER
+maker 2 two
+two=$MAKER
+
+# Both answer hundreds of changes, and nobody waits for either.
+side_by_side() {
+	recalls="$(counted 1 recalls) $(counted 2 recalls)"
+	first=$(answered 1) second=$(answered 2)
+	"$@" && [ "$(answered 1)" -gt $((first + 300)) ] &&
+	    [ "$(answered 2)" -gt $((second + 300)) ] &&
+	    [ "$(counted 1 recalls) $(counted 2 recalls)" = "$recalls" ]
+}
+both_go_on() { maker_goes_on one && maker_goes_on two; }
+# Of its opens, and of its looks for what is not there, most ask not even the leader.
+reads_elsewhere() {
+	reader=$(others "$(leader)" | tail -n 1)
+	unasked=$(counted "$reader" unasked)
+	python3 -c '
+import os, sys
+for _ in range(1000):
+    open(sys.argv[1] + "/file").close()
+    assert not os.path.exists(sys.argv[1] + "/none")' "$(mnt "$reader")/still" &&
+	    [ "$(counted "$reader" unasked)" -gt $((unasked + 1100)) ] && both_go_on
+}
+must_within "$LIMIT" side_by_side both_go_on
+must_within "$LIMIT" side_by_side reads_elsewhere
+kill "$one" "$two"
+wait "$one" "$two"
+
+python3 -B "$TOP/regress/cluster/nodes.py" 400 <<'END' || fail "see above"
+import shutil
+
+def make(path, data=b""):
+    with open(path, "wb") as f:
+        f.write(data)
+
+def busy(d):
+    """Enough to hold it."""
+    for _ in range(15):
+        make(f"{d}/busy")
+        os.unlink(f"{d}/busy")
+
+def worker(i):
+    here, other = (f"{MOUNTS[n % 3]}/w{i}" for n in (i, i + 1))
+    os.makedirs(f"{here}/above/d")
+    os.mkdir(f"{other}/links")
+    d, seen = f"{here}/above/d", f"{other}/above/d"
+    for n in range(30):
+        data = b"%d" % n * (1, 5000)[n % 2]
+        busy(d)
+        make(f"{d}/new", data)
+        os.rename(f"{d}/new", f"{d}/value")
+        same(get(f"{seen}/value"), data)
+        busy(d)
+        os.link(f"{d}/value", f"{here}/{n}")
+        same(get(f"{other}/{n}"), data)
+        make(f"{d}/value", b"by another name")
+        same(get(f"{other}/{n}"), b"by another name")
+        os.unlink(f"{here}/{n}")
+        fails(errno.ENOENT, get, f"{other}/{n}")
+        get(f"{seen}/value")
+        busy(d)
+        make(f"{d}/new", b"to be linked")
+        os.rename(f"{d}/new", f"{d}/value")
+        os.link(f"{seen}/value", f"{other}/links/{n}")
+        same(get(f"{other}/links/{n}"), b"to be linked")
+        busy(d)
+        make(f"{seen}/value", b"from outside")
+        same(get(f"{d}/value"), b"from outside")
+        if n % 10 == 9:
+            busy(d)
+            os.rename(f"{other}/above", f"{other}/moved{n}")
+            os.makedirs(seen)
+            fails(errno.ENOENT, get, f"{d}/value")
+            make(f"{d}/value", b"in the new one")
+            same(get(f"{seen}/value"), b"in the new one")
+            same(get(f"{other}/moved{n}/d/value"), b"from outside")
+    return True
+processes(3, worker)
+
+# One unpacks, one copies what is listed, one removes it all.
+def contents(name):
+    return name.encode() * 1000
+
+def unpack():
+    for n in range(1500):
+        d = f"{A}/tree/{n // 50}"
+        try:
+            os.makedirs(d, exist_ok=True)
+            make(f"{d}/.part", contents(f"{n}"))
+            os.rename(f"{d}/.part", f"{d}/{n}")
+        except OSError as e:
+            check(e.errno in GONE, e)
+
+def copy():
+    for d, _, names in os.walk(f"{B}/tree"):
+        for name in set(names) - {".part"}:
+            try:
+                data = get(f"{d}/{name}")
+            except OSError as e:
+                check(e.errno in GONE, e)
+                continue
+            same(data, contents(name), name)
+            make(f"{B}/copy/{name}", data)
+
+def remove():
+    shutil.rmtree(f"{C}/tree", ignore_errors=True)
+
+def part(i):
+    if i == 0:
+        try:
+            unpack()
+        finally:
+            make(f"{CLUSTER}/unpacked")
+    while not there(f"{CLUSTER}/unpacked"):
+        (copy, remove)[i - 1]()
+    return True
+
+os.mkdir(f"{B}/copy")
+for count, GONE in (2, ()), (3, (errno.ENOENT, errno.ESTALE, errno.EEXIST)):
+    processes(count, part)
+    os.unlink(f"{CLUSTER}/unpacked")
+check(os.listdir(f"{B}/copy"), "nothing was copied")
+eventually(lambda: remove() or not any(map(there, at("tree"))), "all is removed")
+END
+[ "$(raftds)" = "$raftds" ] || fail "raftd has started anew"
+
+# One hangs, or is cut off.  Who comes to its directory gets that, and the other one loses
+# nothing by it.
+for how in pause cut; do
+	[ "$how" = pause ] || grep -q '^net=netns' "$CLUSTER/cluster" || continue
+	set -- "$(leader)"
+	# shellcheck disable=SC2046
+	set -- "$1" $(others "$1")
+	maker "$2" "stays.$how"
+	one=$MAKER
+	maker "$3" "$how"
+	two=$MAKER
+	ctl "$how" "$3"
+	maker_goes_on "stays.$how"
+	touch "$(mnt "$1")/$how" || fail "$how: its directory is not to be had"
+	maker_goes_on "stays.$how"
+	kill "$one" "$two" 2>/dev/null
+	case $how in
+	pause)	ctl resume "$3" ;;
+	cut)	ctl heal ;;
+	esac
+	wait "$one" "$two"
+	must_within "$LIMIT" ctl wait "$3"
+	maker_kept "$1" "stays.$how" closed && maker_kept "$1" "$how" || fail "see above"
+done
+must_within "$LIMIT" dfsctl 1 verify

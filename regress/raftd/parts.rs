@@ -1,0 +1,376 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Several sessions hold a part of the tree each: what they foresee comes true, however far
+//! behind they are; quotas stay exact; and nothing changes for which a lease to read is out.
+
+use super::hold::command;
+use super::*;
+use raftd::fs::apply::{confirm, foresee};
+use raftd::fs::hold::{Hold, AHEAD_MAX, RESERVE_INODES};
+use raftd::fs::scope::Scope;
+use raftd::readers::{Busy, Progress};
+use std::collections::VecDeque;
+use std::time::Instant;
+
+#[derive(Clone)]
+struct Entry {
+    cmd: Command,
+    /// By which hold, as which operation of its node, and what.
+    answered: Option<(u64, u64, Outcome)>,
+}
+
+/// With a store of its own, to which it applies the log when it is told to.
+struct Node {
+    t: Tree,
+    session: SessionId,
+    seq: u64,
+    number: u64,
+    applied: usize,
+    /// Proposed, and not applied here; of which so many are in the log.
+    pending: VecDeque<Entry>,
+    sent: usize,
+    answered: usize,
+    refused: usize,
+}
+
+fn nodes() -> Vec<Node> {
+    let node = |n: usize| {
+        let mut t = Tree::new();
+        let sessions = [1, 2, 3].map(|node| t.session(node, 1));
+        Node {
+            t,
+            session: sessions[n],
+            seq: 1,
+            number: 0,
+            applied: 0,
+            pending: VecDeque::new(),
+            sent: 0,
+            answered: 0,
+            refused: 0,
+        }
+    };
+    (0..3).map(node).collect()
+}
+
+impl Node {
+    fn hold(&self) -> Option<Hold> {
+        let mut holds = self.t.holds().into_iter();
+        holds.find(|hold| hold.session == self.session)
+    }
+
+    fn waits(&self) -> bool {
+        self.pending.back().is_some_and(|e| e.answered.is_none())
+    }
+
+    fn queue(&mut self, mut cmd: Command, answered: Option<(u64, u64, Outcome)>) {
+        let seq = self.seq + self.pending.len() as u64;
+        cmd.origin = by(self.session, seq, self.seq - 1, Op::Nop).origin;
+        self.pending.push_back(Entry { cmd, answered });
+    }
+
+    fn propose(&mut self, op: Op) {
+        self.queue(command(op, Payload::none(), 1), None);
+    }
+
+    /// Ahead if it can.  Unlike raftd it logs what it has refused, to see that that is right.
+    fn change(&mut self, cmd: Command) {
+        let scope = Scope::touched(&self.t.meta.read_ahead(), &cmd.op).unwrap();
+        let Some(hold) = self.hold().filter(|hold| hold.scope.covers(&scope)) else {
+            if !scope.is_all() {
+                self.propose(Op::HoldPart { scope });
+            }
+            return self.queue(cmd, None);
+        };
+        self.number += 1;
+        let foreseen = foresee(&mut self.t.meta.foresee(self.number), &cmd, &hold);
+        let answered = match foreseen.unwrap().0 {
+            Err(FsError::NoSpace | FsError::Quota) => None,
+            // No attributes are told of what was there.
+            Ok(Reply::Entry { created: false, .. }) => return,
+            outcome => Some((hold.since, self.number, outcome)),
+        };
+        self.queue(cmd, answered);
+    }
+
+    fn send(&mut self, log: &mut Vec<Entry>) {
+        log.extend(self.pending.iter().skip(self.sent).cloned());
+        self.sent = self.pending.len();
+    }
+
+    fn apply(&mut self, log: &[Entry]) -> Option<Vec<Change>> {
+        let Entry { cmd, answered } = log.get(self.applied)?;
+        self.applied += 1;
+        let (verdict, effects) = match answered {
+            None => self.t.apply(cmd),
+            Some((since, _, told)) => {
+                self.t.index += 1;
+                let done = confirm(&mut self.t.meta.write(), self.t.index, cmd, *since).unwrap();
+                assert_eq!(done.0, Verdict::Done(told.clone()), "{cmd}");
+                done
+            }
+        };
+        if cmd.origin.unwrap().session == self.session {
+            self.pending.pop_front();
+            self.sent -= 1;
+            match verdict {
+                Verdict::Done(_) => self.seq += 1,
+                // It is the last, and given up.
+                Verdict::Held { .. } => self.refused += 1,
+                other => panic!("{other:?}"),
+            }
+            if let Some((_, number, told)) = answered {
+                self.t.meta.came_true(*number);
+                self.answered += usize::from(told.is_ok());
+            }
+        }
+        Some(effects.changes)
+    }
+
+    fn catch_up(&mut self, log: &[Entry]) {
+        while self.apply(log).is_some() {}
+    }
+
+    /// Something random, mostly where it has worked before.
+    fn work(&mut self, script: &mut Script, step: u64) {
+        let hold = self.hold();
+        if script.rng.below(100) == 0 {
+            let session = self.session;
+            return self.propose(Op::LetGo { session });
+        }
+        loop {
+            let (op, payload) = script.op(step);
+            let has = |hold: &Hold| hold.scope.covers(&Scope::of(op.inodes()));
+            let is_near = hold.as_ref().is_some_and(has) || script.rng.below(40) == 0;
+            if is_near && !op.inodes().is_empty() {
+                return self.change(command(op, payload, step));
+            }
+        }
+    }
+}
+
+fn settle(nodes: &mut [Node], log: &mut Vec<Entry>) {
+    nodes.iter_mut().for_each(|node| node.send(log));
+    nodes.iter_mut().for_each(|node| node.catch_up(log));
+}
+
+/// All work at once, and send and apply now and then.
+fn random_log(seed: u64) -> (Vec<Node>, Vec<Entry>) {
+    let (mut nodes, mut log) = (nodes(), Vec::new());
+    let mut scripts = [1, 2, 3].map(|n| Script::new(3 * seed + n));
+    let mut dice = Rng(seed);
+    for step in 1..=12_000 {
+        let n = dice.below(3) as usize;
+        let (node, script) = (&mut nodes[n], &mut scripts[n]);
+        match dice.below(10) {
+            0 => node.send(&mut log),
+            1 => {
+                (0..dice.below(60)).for_each(|_| drop(node.apply(&log)));
+                script.look(&node.t.meta.read_ahead());
+            }
+            _ if node.waits() => node.send(&mut log),
+            _ => node.work(script, step),
+        }
+    }
+    settle(&mut nodes, &mut log);
+    (nodes, log)
+}
+
+#[test]
+fn what_several_foresee_comes_true() {
+    for seed in 1..=4 {
+        let (nodes, _) = random_log(seed);
+        for node in &nodes {
+            assert!(node.answered > 50, "{}", node.answered);
+            assert!(node.refused > 10, "{}", node.refused);
+            let foreseen = dump(&node.t.meta.read_ahead());
+            assert!(foreseen == dump(&nodes[0].t.meta.read()));
+            check_books(&node.t.meta);
+        }
+    }
+}
+
+#[test]
+fn a_quota_is_exact_beside_parts() {
+    const LIMIT: u64 = RESERVE_INODES + 1500;
+    let (mut nodes, mut log) = (nodes(), Vec::new());
+    let mut dirs = Vec::new();
+    for node in &mut nodes {
+        let (ino, bytes, inodes) = (ROOT, None, Some(LIMIT));
+        node.t.op(Op::SetQuota { ino, bytes, inodes }).unwrap();
+        dirs = ["a", "b", "c"]
+            .map(|name| node.t.make(mkdir(ROOT, name)))
+            .into();
+    }
+    let mut names = 0..;
+    let mut new = |dir| create(dir, &names.next().unwrap().to_string());
+    // Two answer all that they may, and nobody knows of it.
+    for count in [1, AHEAD_MAX] {
+        settle(&mut nodes, &mut log);
+        for (node, dir) in nodes.iter_mut().zip(&dirs).take(2) {
+            (0..count).for_each(|_| node.change(command(new(*dir), Payload::none(), 1)));
+        }
+    }
+    // The third takes all that it gets.
+    let mut take_all = |node: &mut Node, log: &mut Vec<Entry>| loop {
+        let used = |node: &Node| space::load(&node.t.meta.read()).unwrap().used_inodes;
+        let before = used(node);
+        node.propose(new(dirs[2]));
+        node.send(log);
+        node.catch_up(log);
+        if used(node) == before {
+            return before;
+        }
+    };
+    assert_eq!(take_all(&mut nodes[2], &mut log), LIMIT - RESERVE_INODES);
+    assert_eq!(nodes[2].refused, 1, "it is told to wait, not EDQUOT");
+    settle(&mut nodes, &mut log);
+    for (node, dir) in nodes.iter_mut().zip(&dirs).take(2) {
+        assert_eq!(node.answered, AHEAD_MAX);
+        let (hold, session) = (node.hold().unwrap(), node.session);
+        let more = command(create(*dir, "more"), Payload::none(), 1);
+        let foreseen = foresee(&mut node.t.meta.foresee(9999), &more, &hold);
+        assert_eq!(foreseen.unwrap().0, Err(FsError::Quota));
+        node.propose(Op::LetGo { session });
+    }
+    settle(&mut nodes, &mut log);
+    assert_eq!(take_all(&mut nodes[2], &mut log), LIMIT);
+}
+
+/// What was there before a quota is counted at once when it moves, whatever is left.
+#[test]
+fn what_was_told_is_not_refused_for_what_is_counted_late() {
+    let (mut node, mut log) = (nodes().remove(0), Vec::new());
+    let dir = node.t.make(mkdir(ROOT, "d"));
+    let [large, small] = ["large", "small"].map(|name| node.t.make(create(dir, name)));
+    let reserve = fallocate(large, FallocateHow::Reserve, 0..600 << 20, false);
+    node.t.op(reserve).unwrap();
+    let (ino, bytes, inodes) = (dir, Some(500 << 20), None);
+    node.t.op(Op::SetQuota { ino, bytes, inodes }).unwrap();
+    let scope = Scope::of([dir, large, small]);
+    node.propose(Op::HoldPart { scope });
+    settle(std::slice::from_mut(&mut node), &mut log);
+    for op in [
+        rename(dir, "large", dir, "a"),
+        rename(dir, "small", dir, "b"),
+        setattr(small, size(1)),
+    ] {
+        node.change(command(op, Payload::none(), 1));
+    }
+    settle(std::slice::from_mut(&mut node), &mut log);
+    assert_eq!(node.answered, 3);
+}
+
+#[test]
+fn no_two_wait_for_each_other() {
+    let mut t = Tree::new();
+    let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
+    let [of_a, of_b] = ["a", "b"].map(|name| t.make(mkdir(ROOT, name)));
+    let is_done = |verdict| matches!(verdict, Verdict::Done(Ok(_)));
+    for (session, scope) in [(&mut a, Scope::of([of_a])), (&mut b, Scope::all())] {
+        t.by(session, Op::HoldPart { scope });
+    }
+    let scopes: Vec<Scope> = t.holds().into_iter().map(|hold| hold.scope).collect();
+    assert_eq!(scopes[1], Scope::of([InodeNo(0), ROOT, of_b]));
+    assert!(is_done(t.by(&mut a, create(of_a, "own"))));
+    assert!(is_done(t.by(&mut b, create(of_b, "own"))));
+    let by = vec![b.0];
+    assert_eq!(t.by(&mut a, create(of_b, "x")), Verdict::Held { by });
+    assert!(is_done(t.by(&mut b, create(of_a, "x"))));
+}
+
+#[test]
+fn no_directory_moves_above_what_another_holds() {
+    let mut t = Tree::new();
+    let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
+    let above = t.make(mkdir(ROOT, "above"));
+    t.make(create(ROOT, "file"));
+    let scope = Scope::of([t.make(mkdir(above, "below"))]);
+    t.by(&mut a, Op::HoldPart { scope });
+    for op in [
+        rename(ROOT, "above", ROOT, "elsewhere"),
+        rename_how(ROOT, "file", ROOT, "above", RenameHow::Exchange),
+        rmdir(above, "below"),
+    ] {
+        assert_eq!(t.by(&mut b, op), Verdict::Held { by: vec![a.0] });
+    }
+    let moved = t.by(&mut b, rename(ROOT, "file", above, "file"));
+    assert_eq!(moved, Verdict::Done(Ok(Reply::Done)));
+}
+
+/// A leader logs these, applies them late, and gives leases all the while; a follower applies
+/// each at once.  Answers how many leases there were while something was on its way.
+fn lead(log: &[Entry], seed: u64) -> usize {
+    let [mut leader, mut follower] = [(); 2].map(|()| Node {
+        session: SessionId(0),
+        ..nodes().remove(0)
+    });
+    let (mut busy, mut dice, mut now) = (Busy::default(), Rng(seed), Instant::now());
+    let (mut leases, mut given) = (VecDeque::<Scope>::new(), 0);
+    let mut unapplied = VecDeque::new();
+    for (logged, entry) in (1..).zip(log) {
+        let op = match entry.answered {
+            Some((hold, ..)) => Op::Run {
+                hold,
+                items: vec![],
+            },
+            None => entry.cmd.op.clone(),
+        };
+        let may = busy.logs(&leader.t.meta, &[&op], now);
+        leases.retain(|except| except.covers(&may));
+        let touched = Scope::touched(&follower.t.meta.read(), &entry.cmd.op).unwrap();
+        let is_any = |change: &Change| matches!(change, Change::Inode { .. });
+        let is_done = follower.apply(log).unwrap().iter().any(is_any);
+        let touched = if is_done { touched } else { Scope::default() };
+        assert!(leases.iter().all(|except| except.covers(&touched)));
+        unapplied.push_back(touched);
+        while unapplied.len() as u64 > dice.below(20) {
+            let changes = leader.apply(log).unwrap();
+            busy.applied(&leader.t.meta, &changes);
+            unapplied.pop_front();
+        }
+        now += Duration::from_millis(dice.below(2000));
+        let applied = leader.applied as u64;
+        let except = busy.scope(&leader.t.meta.read(), Progress { logged, applied }, now);
+        assert!(unapplied.iter().all(|touched| except.covers(touched)));
+        given += usize::from(!except.is_all() && !unapplied.is_empty());
+        leases.push_front(except);
+        leases.truncate(20);
+    }
+    given
+}
+
+#[test]
+fn nothing_changes_under_a_lease() {
+    for seed in 5..=6 {
+        let (_, log) = random_log(seed);
+        assert!(lead(&log, seed) > log.len() / 4);
+    }
+}
+
+/// The leader never finds it under the name that it has.
+#[test]
+fn nor_does_what_gets_one_name_after_the_other() {
+    for make in [create, mkdir] {
+        let (mut node, mut log) = (nodes().remove(0), Vec::new());
+        node.propose(make(ROOT, "0"));
+        // Until the leader has applied that.
+        (0..20).for_each(|_| node.propose(Op::Nop));
+        for n in 0..2000 {
+            node.propose(rename(ROOT, &n.to_string(), ROOT, &(n + 1).to_string()));
+        }
+        node.send(&mut log);
+        lead(&log, 7);
+    }
+}
