@@ -28,6 +28,7 @@ use std::fs::{read_dir, rename, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -223,6 +224,9 @@ pub fn read_disk(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
 
 /// Puts these bytes in the place of a file, all or nothing.  Durable when this returns.
 pub fn replace(dir: &Path, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
+    // Two threads can find the same damage, and would have one file for what is new.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _alone = ONE_AT_A_TIME.lock();
     let new = dir.join(format!("{name}.new"));
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(mode);

@@ -128,6 +128,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn several_begin_it_at_once() {
+        let dir = std::env::temp_dir().join(format!("dfsd-begun-{}", std::process::id()));
+        fs::create_dir(&dir).unwrap();
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| (0..10).for_each(|_| Resync::Begun.mark(&dir).unwrap()));
+            }
+        });
+        assert_eq!(Resync::of(&dir).unwrap(), Some(Resync::Begun));
+        remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
     fn wherever_it_was_interrupted() {
         let dir = std::env::temp_dir().join(format!("dfsd-resync-{}", std::process::id()));
         fs::create_dir(&dir).unwrap();
