@@ -58,6 +58,15 @@ def work(i):
 processes(6, work)
 for path in at("x"):
     same(get(path), get(f"{A}/x"), path)
+
+# It is the new one that gets another name.
+for k in range(50):
+    get(f"{B}/x")
+    put(f"{A}/new", b"%d" % k)
+    os.rename(f"{A}/new", f"{A}/x")
+    os.link(f"{B}/x", f"{B}/link")
+    same(get(f"{B}/link"), b"%d" % k)
+    os.unlink(f"{B}/link")
 EOF
 
 must_trees_equal .

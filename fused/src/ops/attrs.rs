@@ -172,7 +172,10 @@ impl Ops {
         let then = move |ops: &Ops, answer: Answer<'_>| {
             let mut state = lock(&ops.state);
             let known = match answer.result {
-                Ok(rep) => Ok(state.known(attr_of(rep), answer.index)),
+                Ok(rep) => {
+                    let known = state.known(attr_of(rep), answer.index);
+                    Ok(state.with_lost_name(known))
+                }
                 Err(e) => Err(e),
             };
             let known = known.map(|known| Known {

@@ -26,13 +26,13 @@
 
 #![forbid(unsafe_code)]
 
-use super::{Answer, Caller, OnAnswer, Ops, State, Then};
+use super::{Answer, Caller, Known, OnAnswer, Ops, State, Then};
 use crate::cache::Keeper;
 use crate::lock;
 use common::conf::Mount;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FusedToRaftd};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// More directories than this no path has that a program can name.
 const DEPTH_MAX: usize = 2048;
@@ -84,6 +84,18 @@ impl State {
             return false;
         };
         inode.if_busy().is_none_or(|busy| busy.opens == 0)
+    }
+
+    /// Linux fails link(2) by itself for a file without links.  One to which it may have
+    /// just come by its last name has that for the moment: so LINK comes, and is told to walk
+    /// once more.
+    pub(super) fn with_lost_name(&mut self, mut known: Known) -> Known {
+        let ino = known.attr.ino;
+        let is_nameless = known.attr.nlink == 0 && self.is_by_path(ino);
+        if is_nameless && !self.lost.names_of(ino, Instant::now()).is_empty() {
+            (known.attr.nlink, known.ttl) = (1, Duration::ZERO);
+        }
+        known
     }
 
     /// For a change of the inode itself, why it is not even sent; or how it is.
