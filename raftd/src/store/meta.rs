@@ -66,6 +66,8 @@
 //! reader has either the old LMDB with frozen above it, or the new one with
 //! or without; each is the same contents.
 
+mod key;
+
 use super::digest::Sum;
 use super::disk;
 use crate::fs::inode::describe;
@@ -75,6 +77,7 @@ use heed::types::Bytes;
 use heed::{
     CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, MdbError, RoTxn, RwTxn, WithoutTls,
 };
+use key::Key;
 use serde::de::DeserializeOwned;
 use serde::Serialize;
 use std::cell::OnceCell;
@@ -237,7 +240,10 @@ pub fn decode<T: DeserializeOwned>(value: &[u8], what: &'static str) -> Result<T
 }
 
 pub fn encode<T: Serialize>(value: &T, what: &'static str) -> Result<Vec<u8>, MetaError> {
-    postcard::to_stdvec(value).map_err(|_| MetaError::Corrupt(what))
+    // One allocation, and no larger than what the overlay counts.
+    let size = postcard::experimental::serialized_size(value);
+    let bytes = size.and_then(|size| postcard::to_extend(value, Vec::with_capacity(size)));
+    bytes.map_err(|_| MetaError::Corrupt(what))
 }
 
 /// What stands before a value.
@@ -278,7 +284,7 @@ fn value<'t>(key: &[u8], stored: &'t [u8]) -> Option<&'t [u8]> {
     (found == sums(key, value)).then_some(value)
 }
 
-type Map = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+type Map = BTreeMap<Key, Option<Vec<u8>>>;
 
 /// Changes above LMDB; None is a deleted key.
 #[derive(Default)]
@@ -289,19 +295,15 @@ struct Overlay {
 
 impl Overlay {
     fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) {
-        let new = value.as_ref().map_or(0, Vec::len);
-        if let Some(slot) = self.map.get_mut(key) {
-            self.bytes -= slot.as_ref().map_or(0, Vec::len);
-            *slot = value;
-        } else {
-            self.bytes += key.len() + ENTRY_COST;
-            self.map.insert(key.to_vec(), value);
+        self.bytes += value.as_ref().map_or(0, Vec::len);
+        match self.map.insert(Key::new(key), value) {
+            Some(old) => self.bytes -= old.map_or(0, |old| old.len()),
+            None => self.bytes += key.len() + ENTRY_COST,
         }
-        self.bytes += new;
     }
 
     fn forget(&mut self, key: &[u8]) {
-        if let Some(value) = self.map.remove(key) {
+        if let Some(value) = self.map.remove(&Key::new(key)) {
             self.bytes -= key.len() + ENTRY_COST + value.map_or(0, |v| v.len());
         }
     }
@@ -311,22 +313,16 @@ impl Overlay {
 #[derive(Default)]
 struct Foreseen {
     /// Each with the number of the last operation that has changed it.
-    map: BTreeMap<Vec<u8>, (Option<Vec<u8>>, u64)>,
+    map: BTreeMap<Key, (Option<Vec<u8>>, u64)>,
     /// In the order of the operations.
-    changed: VecDeque<(u64, Vec<u8>)>,
+    changed: VecDeque<(u64, Key)>,
 }
 
 impl Foreseen {
     fn set(&mut self, key: &[u8], value: Option<Vec<u8>>, number: u64) {
-        let before = match self.map.get_mut(key) {
-            Some(record) => Some(std::mem::replace(record, (value, number)).1),
-            None => {
-                self.map.insert(key.to_vec(), (value, number));
-                None
-            }
-        };
-        if before != Some(number) {
-            self.changed.push_back((number, key.to_vec()));
+        let before = self.map.insert(Key::new(key), (value, number));
+        if before.is_none_or(|(_, by)| by != number) {
+            self.changed.push_back((number, Key::new(key)));
         }
     }
 
@@ -613,7 +609,12 @@ impl Meta {
         if state.frozen.is_some() {
             return false;
         }
-        let applied = state.active.map.get(LAST_APPLIED).cloned().flatten();
+        let applied = state
+            .active
+            .map
+            .get(&Key::new(LAST_APPLIED))
+            .cloned()
+            .flatten();
         if let (Some(sum), Some(applied)) = (state.sum, applied) {
             let saved = [&sum.0.to_be_bytes()[..], &applied].concat();
             state.active.set(DIGEST, Some(saved));
@@ -976,7 +977,7 @@ impl<'m> View<'m> {
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<&[u8]>, MetaError> {
-        let state = self.state();
+        let (state, key) = (self.state(), &Key::new(key));
         if self.foresees.is_some() {
             if let Some((value, _)) = state.foreseen.map.get(key) {
                 return Ok(value.as_deref());
@@ -1028,15 +1029,16 @@ impl<'m> View<'m> {
             from: from.to_vec(),
             records: lmdb.map_err(|e| self.meta.damaged(from, Some(e)))?,
         };
+        let from = &Key::new(from);
         let foreseen = self.foresees.map(|_| &state.foreseen.map);
         Ok(Range {
             meta: self.meta,
-            foreseen: foreseen.map(|map| map.range::<[u8], _>(bounds).peekable()),
-            active: state.active.map.range::<[u8], _>(bounds).peekable(),
+            foreseen: foreseen.map(|map| map.range(from..).peekable()),
+            active: state.active.map.range(from..).peekable(),
             frozen: state
                 .frozen
                 .as_ref()
-                .map(|f| f.map.range::<[u8], _>(bounds).peekable()),
+                .map(|f| f.map.range(from..).peekable()),
             lmdb: lmdb.peekable(),
             prefix: prefix.to_vec(),
         })
@@ -1045,7 +1047,8 @@ impl<'m> View<'m> {
     /// What a record adds to the sum of all that a layer below the active one has;
     /// None if there is none.
     fn below(&self, key: &[u8]) -> Result<Option<Sum>, MetaError> {
-        if let Some(value) = self.state().frozen.as_ref().and_then(|f| f.map.get(key)) {
+        let frozen = self.state().frozen.as_ref();
+        if let Some(value) = frozen.and_then(|f| f.map.get(&Key::new(key))) {
             return Ok(value.as_deref().map(|value| part(key, Some(value))));
         }
         match self.meta.stored(self.txn()?, key)? {
@@ -1116,7 +1119,7 @@ impl Writer<'_> {
         if let Some((foreseen, number)) = self.foreseen() {
             return foreseen.set(key, Some(value), number);
         }
-        let old = match self.state().active.map.get(key) {
+        let old = match self.state().active.map.get(&Key::new(key)) {
             Some(value) => Some(part(key, value.as_deref())),
             None if is_local(key) => Some(Sum::default()),
             None => self.below(key).map(Option::unwrap_or_default).ok(),
@@ -1147,7 +1150,7 @@ impl Writer<'_> {
             return Ok(());
         }
         let below = self.below(key)?;
-        let old = match self.state().active.map.get(key) {
+        let old = match self.state().active.map.get(&Key::new(key)) {
             Some(value) => part(key, value.as_deref()),
             None => below.unwrap_or_default(),
         };
@@ -1194,7 +1197,7 @@ impl Writer<'_> {
 /// A key and the value above all others; None is deleted.
 type Item<'v> = (&'v [u8], Option<&'v [u8]>);
 
-type Layer<'v, T = Option<Vec<u8>>> = Peekable<btree_map::Range<'v, Vec<u8>, T>>;
+type Layer<'v, T = Option<Vec<u8>>> = Peekable<btree_map::Range<'v, Key, T>>;
 
 /// Records of LMDB in order, of which only the keys have been looked at.
 struct Stored<'v> {
