@@ -347,6 +347,39 @@ disks_down() {
 	cluster_down
 }
 
+# Each node's data directory on an ext4 of its own, so that what its device is
+# written and flushed can be counted.
+loops_up() {
+	trap loops_down EXIT
+	# shellcheck disable=SC2086
+	ctl stop $NODE_LIST || fail "stop"
+	for loop_n in $NODE_LIST; do
+		rm -rf "$CLUSTER/n$loop_n/db" && mkdir "$CLUSTER/n$loop_n/db" || exit 1
+		truncate -s 4G "$CLUSTER/disk.$loop_n" &&
+		    mkfs.ext4 -q -F -E lazy_itable_init=0,lazy_journal_init=0 \
+		    "$CLUSTER/disk.$loop_n" || return 1
+		loop=$(losetup -f --show "$CLUSTER/disk.$loop_n") || return 1
+		echo "${loop#/dev/}" >"$CLUSTER/loop.$loop_n"
+		mount -o noatime "$loop" "$CLUSTER/n$loop_n/db" || return 1
+		chown _dfsd:_dfsd "$CLUSTER/n$loop_n/db" &&
+		    chmod 700 "$CLUSTER/n$loop_n/db" || return 1
+	done
+	# shellcheck disable=SC2086
+	ctl start $NODE_LIST && ctl wait $NODE_LIST || fail "start"
+}
+
+loops_down() {
+	loops_rc=$?
+	ctl down
+	for loop_n in $NODE_LIST; do
+		[ -f "$CLUSTER/loop.$loop_n" ] || continue
+		umount "$CLUSTER/n$loop_n/db" 2>/dev/null
+		losetup -d "/dev/$(cat "$CLUSTER/loop.$loop_n")"
+	done
+	(exit $loops_rc)
+	cluster_down
+}
+
 cluster_logs() {
 	for log_err in "$CLUSTER"/w.*.err; do
 		[ ! -e "$log_err" ] || { echo "--- ${log_err##*/}"; cat "$log_err"; }
