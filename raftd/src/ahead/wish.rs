@@ -28,10 +28,11 @@ use std::time::{Duration, Instant};
 /// So many changes in a row, none of them long after the last, are many.
 const MANY: u32 = 8;
 const PAUSE: Duration = Duration::from_secs(1);
-/// The same while others change something, too: only who does hardly anything else gains
-/// more than they may lose.
+/// The same while others want the same inodes: only who does hardly anything else gains more
+/// than they lose.
 const BUSY: Duration = Duration::from_millis(30);
-/// The same of looks by others, and of operations for which a part was not enough.
+/// The same while they change something elsewhere; and of their looks, and of operations for
+/// which a part was not enough.
 const OFTEN: Duration = Duration::from_millis(250);
 /// Who changes nothing for so long lets go.
 const IDLE: Duration = Duration::from_millis(500);
@@ -62,6 +63,8 @@ pub(super) struct Wish {
     last: Instant,
     /// When others have changed something.
     others: Option<Instant>,
+    /// When they have been in the way of this node, or it in theirs.
+    contended: Option<Instant>,
     looks: Streak,
     /// Operations that lacked some inodes, and those that need the whole tree.
     misses: Streak,
@@ -118,6 +121,7 @@ impl Wish {
             changes: 0,
             last: now,
             others: None,
+            contended: None,
             looks: Streak::default(),
             misses: Streak::default(),
             wholes: Streak::default(),
@@ -137,7 +141,11 @@ impl Wish {
     pub fn changes(&mut self, bytes: bool) -> bool {
         let now = Instant::now();
         let is_shared = is_within(self.others, PAUSE);
-        let pause = if is_shared { BUSY } else { PAUSE };
+        let pause = match is_shared {
+            true if is_within(self.contended, CHANGED) => BUSY,
+            true => OFTEN,
+            false => PAUSE,
+        };
         if now.duration_since(self.last) >= pause {
             self.changes = 0;
         }
@@ -212,6 +220,7 @@ impl Wish {
     /// Others want that.  Who is that far away needs about twice as long for a change.
     pub fn lets_go(&mut self, wants: Wants, way: Duration) {
         let now = Instant::now();
+        self.contended = Some(now);
         let pause = match wants {
             Wants::Turn => NEXT,
             _ => {
@@ -254,6 +263,7 @@ impl Wish {
     }
 
     pub fn waits(&mut self) {
+        self.contended = Some(Instant::now());
         self.waits.get_or_insert_with(Instant::now);
     }
 
