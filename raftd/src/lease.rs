@@ -261,31 +261,32 @@ pub async fn expire(raft: Raft, peers: Arc<Peers>, store: Arc<Store>) {
     loop {
         tick(TICK).await;
         for (node, session) in silent(&raft, &peers, &store) {
-            if take(&raft, &peers, Op::ExpireLocks { session }).await {
+            // What it has answered under them must not come when others have them.
+            let ops = [Op::LetGo { session }, Op::ExpireLocks { session }];
+            if take(&raft, &peers, ops).await {
                 log_warnx!("node {node}: not heard of, its locks are taken away");
             }
         }
         for (node, session) in silent_holders(&peers, &store) {
-            if take(&raft, &peers, Op::LetGo { session }).await {
+            if take(&raft, &peers, [Op::LetGo { session }]).await {
                 log_warnx!("node {node}: not heard of, the others go on without it");
             }
         }
         for (node, session) in dead(&raft, &peers, &store, dead_after) {
-            if take(&raft, &peers, Op::Away { session }).await {
+            if take(&raft, &peers, [Op::Away { session }]).await {
                 log_warnx!("node {node}: seems to be dead, what it holds open is let go");
             }
         }
     }
 }
 
-async fn take(raft: &Raft, peers: &Peers, op: Op) -> bool {
-    let (origin, payload) = (None, Payload::none());
-    let proposal = Proposal {
-        origin,
+async fn take(raft: &Raft, peers: &Peers, ops: impl IntoIterator<Item = Op>) -> bool {
+    let proposal = |op| Proposal {
+        origin: None,
         op,
-        payload,
+        payload: Payload::none(),
     };
-    propose::take(raft, peers, vec![proposal]).await
+    propose::take(raft, peers, ops.into_iter().map(proposal).collect()).await
 }
 
 fn silent(raft: &Raft, peers: &Peers, store: &Store) -> Vec<(NodeId, SessionId)> {

@@ -16,6 +16,7 @@
 # parts.sh: nodes that work in different directories answer ahead at the same time, and who
 # reads elsewhere asks nobody; yet each finds what another was told to be done, a directory
 # that moves takes its paths along, and what one makes another can copy and remove.
+# Runs alone.
 
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3 -o "ahead yes"
@@ -30,13 +31,13 @@ maker 2 two
 two=$MAKER
 
 # Both answer hundreds of changes, and nobody waits for either.
-side_by_side() {
+side_by_side() (
 	recalls="$(counted 1 recalls) $(counted 2 recalls)"
 	first=$(answered 1) second=$(answered 2)
 	"$@" && [ "$(answered 1)" -gt $((first + 300)) ] &&
 	    [ "$(answered 2)" -gt $((second + 300)) ] &&
 	    [ "$(counted 1 recalls) $(counted 2 recalls)" = "$recalls" ]
-}
+)
 both_go_on() { maker_goes_on one && maker_goes_on two; }
 # Of its opens, and of its looks for what is not there, most ask not even the leader.
 reads_elsewhere() {
@@ -152,28 +153,39 @@ eventually(lambda: remove() or not any(map(there, at("tree"))), "all is removed"
 END
 [ "$(raftds)" = "$raftds" ] || fail "raftd has started anew"
 
-# One hangs, or is cut off.  Who comes to its directory gets that, and the other one loses
-# nothing by it.
-for how in pause cut; do
-	[ "$how" = pause ] || grep -q '^net=netns' "$CLUSTER/cluster" || continue
-	set -- "$(leader)"
-	# shellcheck disable=SC2046
-	set -- "$1" $(others "$1")
-	maker "$2" "stays.$how"
-	one=$MAKER
-	maker "$3" "$how"
-	two=$MAKER
-	ctl "$how" "$3"
-	maker_goes_on "stays.$how"
-	touch "$(mnt "$1")/$how" || fail "$how: its directory is not to be had"
-	maker_goes_on "stays.$how"
-	kill "$one" "$two" 2>/dev/null
-	case $how in
-	pause)	ctl resume "$3" ;;
-	cut)	ctl heal ;;
-	esac
-	wait "$one" "$two"
-	must_within "$LIMIT" ctl wait "$3"
-	maker_kept "$1" "stays.$how" closed && maker_kept "$1" "$how" || fail "see above"
-done
+# One hangs.  Who comes to its directory gets that, and the other one loses nothing by it.
+lead=$(leader)
+# shellcheck disable=SC2046
+set -- $(others "$lead")
+maker "$1" stays
+one=$MAKER
+maker "$2" hangs
+ctl pause "$2"
+maker_goes_on stays
+touch "$(mnt "$lead")/hangs" || fail "its directory is not to be had"
+maker_goes_on stays
+kill "$one" "$MAKER"
+ctl resume "$2"
+wait "$one" "$MAKER"
+must_within "$LIMIT" ctl wait "$2"
+maker_kept "$lead" stays closed && maker_kept "$lead" hangs || fail "see above"
+
+# One is cut off with a lock.  Nothing that it has answered comes when another has that.
+if grep -q '^net=netns' "$CLUSTER/cluster"; then
+	exec 5<"$(mnt "$1")/still/file" && flock 5 || fail "lock"
+	writer beside "$(mnt "$lead")/hangs"
+	maker "$1" locked
+	ctl cut "$1"
+	kill "$MAKER"
+	flock -w "$LIMIT" "$(mnt "$lead")/still/file" true || fail "its lock is not to be had"
+	names=$(ls "$(mnt "$lead")/locked" | wc -l)
+	writers_stop
+	ctl heal
+	wait "$MAKER"
+	exec 5<&-
+	must_within "$LIMIT" put /dev/null "$(mnt "$1")/back"
+	maker_kept "$lead" locked || fail "see above"
+	[ "$(ls "$(mnt "$1")/locked" | wc -l)" -le $((names + 1)) ] ||
+	    fail "more than $names files, and one that was not answered"
+fi
 must_within "$LIMIT" dfsctl 1 verify
