@@ -14,7 +14,7 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # large.sh: a large file is written to each disk 2.1 times at most, beside the zeros of the
-# segments by which the log grows in its first minute.
+# segments by which the log grows in its first minute.  Runs alone.
 
 . "$(dirname "$0")/../lib.sh"
 [ -c /dev/loop-control ] || skip "no loop devices"

@@ -36,6 +36,7 @@ for round in $(count_to "$ROUNDS"); do
 	toucher=$!
 	maker_goes_on "one$round"
 	[ $((round % 2)) = 0 ] && victim=$1 || victim=$lead
+	kill -0 "$toucher" || fail "touch"
 	ctl kill "$victim" || fail "kill"
 	maker_goes_on "two$round"
 	[ "$victim" = "$1" ] || maker_goes_on "one$round"
