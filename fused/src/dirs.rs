@@ -39,6 +39,17 @@ pub struct Dirs {
     names: HashMap<InodeNo, HashSet<Vec<u8>>>,
     /// Of names and of directories.
     count: usize,
+    changers: HashMap<InodeNo, Changer>,
+}
+
+/// The thread that has made the last change, which may not have run since it was answered.
+#[derive(Default)]
+struct Changer {
+    pid: u32,
+    /// What it has made, until somebody is shown that.
+    version: Option<u64>,
+    /// Others ask as well, and may be just as slow to take an older answer.
+    is_watched: bool,
 }
 
 impl Dirs {
@@ -83,6 +94,30 @@ impl Dirs {
         }
         let known = dirs.into_iter().map(|attr| (attr.ino, (attr, index)));
         self.attrs.extend(known);
+    }
+
+    /// That thread is going to be told of its change, which has left these as they are.
+    pub fn changed_by(&mut self, pid: u32, dirs: &[Attr]) {
+        if self.changers.len() >= DIRS_MAX {
+            self.changers.clear();
+        }
+        for dir in dirs {
+            let changer = self.changers.entry(dir.ino).or_default();
+            (changer.pid, changer.version) = (pid, Some(dir.data_version));
+        }
+    }
+
+    /// Whether Linux must drop what it keeps before that thread is shown these.  By itself it
+    /// does so only when who has changed them runs again; and it does not keep an answer
+    /// that another one has overtaken, so that the next stat(2) would go back in time.
+    pub fn overtakes(&mut self, pid: u32, attr: &Attr) -> bool {
+        let Some(changer) = self.changers.get_mut(&attr.ino) else {
+            return false;
+        };
+        let is_other = changer.pid != pid;
+        changer.is_watched |= is_other;
+        let first = changer.version.take_if(|made| attr.data_version >= *made);
+        first.is_some() && std::mem::replace(&mut changer.is_watched, is_other)
     }
 
     /// Its attributes, and as of which entry they are.
@@ -182,6 +217,21 @@ mod tests {
         dirs.changed(&rmdir, vec![attr(InodeNo(9), 2)], 8);
         assert_eq!(dirs.get(DIR), None, "it may be that one");
         assert!(dirs.get(InodeNo(9)).is_some());
+    }
+
+    #[test]
+    fn who_is_shown_a_change_before_its_maker() {
+        let [old, new] = [1, 2].map(|data_version| Attr {
+            data_version,
+            ..attr(DIR, 2)
+        });
+        let mut dirs = Dirs::default();
+        for (first, overtakes) in [(7, false), (8, true), (7, true), (7, false)] {
+            dirs.changed_by(7, std::slice::from_ref(&new));
+            assert!(!dirs.overtakes(first, &old));
+            assert_eq!(dirs.overtakes(first, &new), overtakes);
+            assert!(!dirs.overtakes(first, &new), "once is enough");
+        }
     }
 
     #[test]

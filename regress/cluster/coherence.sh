@@ -181,6 +181,24 @@ def watch(mount):
     return True
 processes(7, lambda i: grow() or True if i == 6 else watch(MOUNTS[i % 3]))
 
+# The same on one node, where who looks runs before who was told of his change.
+def overtake(i):
+    d, was = f"{A}/overtaken", 0
+    if i == 0:
+        os.nice(5)
+        for n in range(1500):
+            os.mkdir(f"{d}/{n}")
+    while was < 1502:
+        for _ in range(3):
+            nlink = os.stat(d).st_nlink
+            check(nlink >= was, f"nlink {nlink} after {was}")
+            was = nlink
+        time.sleep(0.0002)  # who wakes up runs first
+    return True
+
+os.mkdir(f"{A}/overtaken")
+processes(5, overtake)
+
 # Many processes at once: a counter that each increments under a lock made by
 # link(2), which only one of them can have.
 put(f"{A}/counter", b"0")

@@ -173,7 +173,11 @@ impl Ops {
             let mut state = lock(&ops.state);
             let known = match answer.result {
                 Ok(rep) => {
-                    let known = state.known(attr_of(rep), answer.index);
+                    let attr = attr_of(rep);
+                    if state.keeper == Keeper::Kernel && state.dirs.overtakes(pid, &attr) {
+                        ops.drop_inode(&mut state, ino, None);
+                    }
+                    let known = state.known(attr, answer.index);
                     Ok(state.with_lost_name(known))
                 }
                 Err(e) => Err(e),

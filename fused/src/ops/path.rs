@@ -150,7 +150,10 @@ impl Ops {
                 Answer::failed(ReqId(0), self.deadline(), FsError::Moved),
             );
         }
-        self.ask(caller.cred, op, then);
+        self.ask(caller.cred, op, move |ops, answer| {
+            lock(&ops.state).dirs.changed_by(caller.pid, &answer.dirs);
+            then(ops, answer);
+        });
     }
 
     /// Changes names in directories to which the kernel has walked.
@@ -178,7 +181,10 @@ impl Ops {
             Err(FsError::Moved) => {
                 ops.ask_by_path(deadline, caller, (ways, Way::Certain), again, then);
             }
-            _ => then(ops, answer),
+            _ => {
+                lock(&ops.state).dirs.changed_by(caller.pid, &answer.dirs);
+                then(ops, answer);
+            }
         };
         let id = self.register(&mut state, deadline, &op, Then::Answer(Box::new(then)));
         let req = state.request(way, id, caller.cred, op);
