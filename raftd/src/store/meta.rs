@@ -393,6 +393,10 @@ pub const SCRUB: u64 = 0;
 
 pub struct Meta {
     state: RwLock<State>,
+    /// Held by a writer while it waits for that, and how many do.  The lock alone lets a
+    /// reader that comes back at once in again, each time, before the writer is awake.
+    turnstile: Mutex<()>,
+    writers: AtomicUsize,
     /// Bytes of the active overlay, to be read without the lock.
     bytes: AtomicUsize,
     /// Idle read transactions, no older than the last commit but one; they
@@ -435,6 +439,8 @@ impl Meta {
             .ok_or(MetaError::Corrupt("database"))?;
         let meta = Meta {
             state: RwLock::default(),
+            turnstile: Mutex::default(),
+            writers: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             idle: Mutex::default(),
             loan: Mutex::default(),
@@ -819,11 +825,24 @@ impl Meta {
     }
 
     fn shared(&self) -> RwLockReadGuard<'_, State> {
+        if self.writers.load(Ordering::Relaxed) > 0 {
+            drop(locked(
+                || self.turnstile.try_lock(),
+                || self.turnstile.lock(),
+            ));
+        }
         locked(|| self.state.try_read(), || self.state.read())
     }
 
     fn exclusive(&self) -> RwLockWriteGuard<'_, State> {
-        locked(|| self.state.try_write(), || self.state.write())
+        let wait = || {
+            self.writers.fetch_add(1, Ordering::Relaxed);
+            let _first = self.turnstile.lock();
+            let state = self.state.write();
+            self.writers.fetch_sub(1, Ordering::Relaxed);
+            state
+        };
+        locked(|| self.state.try_write(), wait)
     }
 
     fn loan(&self) -> MutexGuard<'_, Option<Loan>> {
