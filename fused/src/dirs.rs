@@ -40,12 +40,15 @@ pub struct Dirs {
     /// Of names and of directories.
     count: usize,
     changers: HashMap<InodeNo, Changer>,
+    changes: u64,
 }
 
 /// The thread that has made the last change, which may not have run since it was answered.
 #[derive(Default)]
 struct Changer {
     pid: u32,
+    /// Of that change, among all.
+    number: u64,
     /// What it has made, until somebody is shown that.
     version: Option<u64>,
     /// Others ask as well, and may be just as slow to take an older answer.
@@ -99,11 +102,15 @@ impl Dirs {
     /// That thread is going to be told of its change, which has left these as they are.
     pub fn changed_by(&mut self, pid: u32, dirs: &[Attr]) {
         if self.changers.len() >= DIRS_MAX {
-            self.changers.clear();
+            // Not those that were answered just now.  A change has two directories at most.
+            let old = self.changes.saturating_sub(DIRS_MAX as u64 / 4);
+            self.changers.retain(|_, changer| changer.number > old);
         }
+        self.changes += 1;
         for dir in dirs {
             let changer = self.changers.entry(dir.ino).or_default();
             (changer.pid, changer.version) = (pid, Some(dir.data_version));
+            changer.number = self.changes;
         }
     }
 
@@ -188,6 +195,18 @@ mod tests {
             nlink,
             ..Attr::default()
         }
+    }
+
+    #[test]
+    fn a_changer_outlasts_the_next_change() {
+        let mut dirs = Dirs::default();
+        let dir = |n| attr(InodeNo(n), 2);
+        dirs.changed_by(1, &[dir(0)]);
+        for n in 1..3 * DIRS_MAX as u64 {
+            dirs.changed_by(1, &[dir(n)]);
+            assert!(dirs.overtakes(2, &dir(n - 1)));
+        }
+        assert!(dirs.changers.len() <= DIRS_MAX);
     }
 
     fn mkdir(parent: InodeNo, name: &[u8]) -> FsOp {
