@@ -54,6 +54,8 @@ thorough: setup
 	ROUNDS=300 sh cluster/rot.sh
 	ROUNDS=100 SEED=$$(date +%s) sh cluster/rotany.sh
 	ROUNDS=20 sh cluster/turnkills.sh
+	ROUNDS=30 sh cluster/powercut.sh
+	$(RUST) && SEEDS=100 $$CARGO test --locked --test state_machine in_any_order
 
 # Once more, with mounts on which everything is agreed before it is answered; half an
 # hour.

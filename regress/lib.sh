@@ -368,6 +368,9 @@ loops_up() {
 	ctl start $NODE_LIST && ctl wait $NODE_LIST || fail "start"
 }
 
+# is_swept N: its log has nothing in backing files, nor copies from there.
+is_swept() { ! ls "$CLUSTER/n$1/db/wal" | grep -qE '^(file|copy)\.'; }
+
 loops_down() {
 	loops_rc=$?
 	ctl down

@@ -272,8 +272,8 @@ pub enum FsOp {
         offset: u64,
         size: u32,
     },
-    /// Checksums of so many blocks from that one on, answered by Data as sums.rs
-    /// encodes them, or by fewer.
+    /// Checksums of so many blocks from that one on, or of fewer, and the size of the file,
+    /// answered by Data as sums.rs encodes them.
     Sums {
         ino: InodeNo,
         block: u64,

@@ -46,15 +46,18 @@ pub fn are_right(bytes: &[u8], sums: &[u32]) -> bool {
     })
 }
 
-/// As they go from one process to another: 4 bytes each, little-endian.
-pub fn encode(sums: &[u32]) -> Vec<u8> {
-    sums.iter().flat_map(|sum| sum.to_le_bytes()).collect()
+/// As they go from one process to another: the size of their file in 8 bytes, then 4 bytes
+/// each, little-endian.
+pub fn encode(size: u64, sums: &[u32]) -> Vec<u8> {
+    let sums = sums.iter().flat_map(|sum| sum.to_le_bytes());
+    size.to_le_bytes().into_iter().chain(sums).collect()
 }
 
-pub fn decode(bytes: &[u8]) -> Vec<u32> {
-    let sums = bytes.chunks_exact(4);
-    sums.filter_map(|sum| sum.try_into().ok().map(u32::from_le_bytes))
-        .collect()
+pub fn decode(bytes: &[u8]) -> (u64, Vec<u32>) {
+    let (size, sums) = bytes.split_first_chunk().unwrap_or((&[0; 8], &[]));
+    let sums = sums.chunks_exact(4);
+    let sums = sums.filter_map(|sum| sum.try_into().ok().map(u32::from_le_bytes));
+    (u64::from_le_bytes(*size), sums.collect())
 }
 
 #[cfg(test)]
@@ -65,7 +68,7 @@ mod tests {
     fn each_bit_counts() {
         let mut bytes = vec![7; 2 * BLOCK as usize + 100];
         let sums: Vec<u32> = bytes.chunks(BLOCK as usize).map(sum).collect();
-        assert_eq!(decode(&encode(&sums)), sums);
+        assert_eq!(decode(&encode(8292, &sums)), (8292, sums.clone()));
         assert!(are_right(&bytes, &sums));
         for at in [0, 4095, 4096, 8191, 8192, 8291] {
             bytes[at] ^= 1;

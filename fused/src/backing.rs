@@ -38,30 +38,33 @@ use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::{Duration, Instant};
 
 const THREADS: usize = 4;
 /// Windows that are kept of one file: 1 MiB, for 1 GiB of it.
 const WINDOWS_MAX: usize = 64;
-/// What nobody knew is asked for again after that.
-const FRESH: Duration = Duration::from_secs(10);
 
 /// Checksums of some blocks, as raftd had them once.
 #[derive(Clone)]
 pub struct Sums {
     first: u64,
     sums: Vec<u32>,
-    since: Instant,
+    /// Of the inode then.  The backing file may have more, which is not agreed on.
+    size: u64,
 }
 
 impl Sums {
     /// Those of `count` blocks from that one on; what is missing nobody knows.
-    pub fn new(first: u64, count: u64, mut sums: Vec<u32>) -> Sums {
+    pub fn new(first: u64, count: u64, (size, mut sums): (u64, Vec<u32>)) -> Sums {
         sums.resize(count as usize, UNKNOWN);
-        let since = Instant::now();
-        Sums { first, sums, since }
+        Sums { first, sums, size }
+    }
+
+    /// As much of these bytes as the file had.
+    pub fn within<'a>(&self, offset: u64, bytes: &'a [u8]) -> &'a [u8] {
+        let len = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
+        bytes.get(..len).unwrap_or(bytes)
     }
 
     /// None unless all of these are there.
@@ -77,14 +80,13 @@ impl Sums {
         let Some(known) = self.of(offset / BLOCK, count) else {
             return Verdict::Unknown;
         };
-        // It may have been written since.
-        let is_old = self.since.elapsed() > FRESH;
+        let is_longer = !bytes.is_empty() && offset + bytes.len() as u64 > self.size;
         let mut blocks = bytes.chunks(BLOCK as usize).zip(known);
         let is_new =
             |(block, known): (&[u8], &u32)| *known == UNKNOWN && block.iter().any(|b| *b != 0);
         match sums::are_right(bytes, known) {
             false => Verdict::Wrong,
-            true if is_old && blocks.any(is_new) => Verdict::Unknown,
+            true if is_longer || blocks.any(is_new) => Verdict::Unknown,
             true => Verdict::Right,
         }
     }
@@ -107,27 +109,30 @@ pub struct Backing {
     /// By the numbers of windows of SUMS_MAX blocks; those of the first blocks come
     /// with the file.
     sums: Mutex<BTreeMap<u64, Sums>>,
+    /// Counts `changed`, under the lock of the former.
+    changes: AtomicU64,
     control: Arc<Lane>,
     revoked: AtomicBool,
 }
 
 impl Backing {
-    /// With the checksums of its first blocks, if they have come.
+    /// With its size and the checksums of its first blocks, if they have come.
     pub fn new(
         ino: InodeNo,
         fd: OwnedFd,
-        first: Option<Vec<u32>>,
+        first: Option<(u64, Vec<u32>)>,
         control: Arc<Lane>,
     ) -> Arc<Self> {
         let backing = Backing {
             ino,
             file: Some(File::from(fd)),
             sums: Mutex::default(),
+            changes: AtomicU64::new(0),
             control,
             revoked: AtomicBool::new(false),
         };
         if let Some(first) = first {
-            backing.know(0, Sums::new(0, SUMS_FIRST, first));
+            backing.know(0, Sums::new(0, SUMS_FIRST, first), 0);
         }
         Arc::new(backing)
     }
@@ -137,8 +142,25 @@ impl Backing {
         self.revoked.store(true, Ordering::Release);
     }
 
-    pub fn know(&self, window: u64, sums: Sums) {
+    /// The inode may end there now, though the backing file still has what was behind.
+    pub fn changed(&self, from: u64) {
         let mut known = lock(&self.sums);
+        self.changes.fetch_add(1, Ordering::Relaxed);
+        for sums in known.values_mut() {
+            sums.size = sums.size.min(from);
+        }
+    }
+
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Relaxed)
+    }
+
+    /// They were asked for after so many changes.
+    pub fn know(&self, window: u64, sums: Sums, changes: u64) {
+        let mut known = lock(&self.sums);
+        if changes != self.changes() {
+            return;
+        }
         if known.len() >= WINDOWS_MAX {
             known.clear();
         }

@@ -636,6 +636,21 @@ impl<W> Inodes<W> {
         busy.backing.clone()
     }
 
+    /// Its bytes have changed from there on, and it may be shorter.
+    pub fn changed(&mut self, ino: InodeNo, from: Option<u64>) {
+        let backing = self.if_busy(ino).and_then(|busy| busy.backing.as_ref());
+        if let Some((backing, from)) = backing.zip(from) {
+            backing.changed(from);
+        }
+    }
+
+    pub fn all_changed(&mut self) {
+        let backed: Vec<InodeNo> = self.clock.values().copied().collect();
+        backed
+            .into_iter()
+            .for_each(|ino| self.changed(ino, Some(0)));
+    }
+
     pub fn take_backing(&mut self, ino: InodeNo) -> Option<Arc<Backing>> {
         let busy = self.if_busy(ino)?;
         let (backing, place) = (busy.backing.take()?, busy.place);

@@ -151,6 +151,8 @@ struct State {
     dirs: Dirs,
     /// Changes by which files got or lost names.
     renames: u64,
+    /// The last entry by which this mount may have cut some file.
+    resized: u64,
     alone: Alone,
     requests: Requests,
     changes: Changes,
@@ -526,6 +528,7 @@ impl Ops {
                 listings: Listings::default(),
                 dirs: Dirs::default(),
                 renames: 0,
+                resized: 0,
                 alone: Alone::default(),
                 requests: Requests::default(),
                 changes: Changes::default(),
@@ -572,7 +575,9 @@ impl Ops {
     /// What was told of the inode is not true any more nor, with `data`, are
     /// its bytes from there on: whoever keeps it drops it.
     fn stale_inode(&self, ino: InodeNo, data: Option<u64>) {
-        self.drop_inode(&mut lock(&self.state), ino, data);
+        let mut state = lock(&self.state);
+        state.inodes.changed(ino, data);
+        self.drop_inode(&mut state, ino, data);
     }
 
     fn drop_inode(&self, state: &mut State, ino: InodeNo, data: Option<u64>) {

@@ -262,6 +262,7 @@ impl Engine {
         tokio::spawn(log_space::report_capacity(engine.clone(), proposer.clone()));
         tokio::spawn(log_space::move_floor(engine.clone(), proposer.clone()));
         tokio::spawn(log_space::purge(engine.clone()));
+        tokio::spawn(log_space::sweep(engine.store.clone()));
         tokio::spawn(chores::run(engine.clone()));
         tokio::spawn(members::run(engine.clone()));
         tokio::spawn(health::watch_trees(engine.clone()));

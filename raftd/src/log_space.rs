@@ -41,6 +41,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::task::block_in_place;
 use tokio::time::timeout;
 
 const CAPACITY_INTERVAL: Duration = Duration::from_secs(1);
@@ -199,7 +200,7 @@ async fn look(engine: &Engine) -> Option<Room> {
     };
     let tree = space::load(&store.meta().read()).ok()?;
     let reserve = disk::reserve(engine.conf().reserve, room.all);
-    let kept = reserve.saturating_add(room.short);
+    let kept = reserve.saturating_add(room.short + store.log().placed().bytes());
     // A disk that is full of contents still has room for names: half of the
     // reserve is theirs.
     let grows = map.growth.min(room.bytes.saturating_sub(reserve / 2));
@@ -242,7 +243,11 @@ fn worth_telling(told: Option<Capacity>, now: Capacity, free: Capacity, reserve:
 
 /// The leader's task: moves the floor behind the peers.
 pub async fn move_floor(engine: Arc<Engine>, proposer: Arc<Proposer>) {
-    let mut written = engine.store.log().stats().written;
+    let logged = || {
+        let stats = engine.store.log().stats();
+        stats.written + stats.placed
+    };
+    let mut written = logged();
     let mut proposed = 0;
     loop {
         tick(FLOOR_INTERVAL).await;
@@ -252,7 +257,7 @@ pub async fn move_floor(engine: Arc<Engine>, proposer: Arc<Proposer>) {
             continue;
         };
         let now = engine.store.floor().max(proposed);
-        let bytes = engine.store.log().stats().written;
+        let bytes = logged();
         let enough = floor >= now.saturating_add(FLOOR_ENTRIES)
             || (floor > now && bytes.saturating_sub(written) >= FLOOR_BYTES);
         if enough {
@@ -428,6 +433,16 @@ pub async fn purge(engine: Arc<Engine>) {
         if engine.raft().trigger().purge_log(upto).await.is_ok() {
             log_debug!("purge up to {upto}");
             purged = upto;
+        }
+    }
+}
+
+/// Frees what the log has left in and beside backing files.
+pub async fn sweep(store: Arc<Store>) {
+    loop {
+        tick(CAPACITY_INTERVAL).await;
+        if !store.log().placed().is_empty() {
+            block_in_place(|| store.sweep());
         }
     }
 }

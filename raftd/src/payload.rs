@@ -15,6 +15,7 @@
 //! The bytes of a WRITE beside its log entry: in memory until the log has
 //! them on disk, afterwards a place in a log segment.  raftd only.
 
+use crate::store::placed::Piece;
 use crate::store::wal::Segment;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -42,6 +43,8 @@ pub enum At {
     Log {
         segment: Arc<Segment>,
         offset: u64,
+        /// What of it is not there, but in a backing file.
+        piece: Option<Arc<Piece>>,
     },
 }
 
@@ -80,9 +83,17 @@ impl Payload {
                 io::ErrorKind::InvalidData,
                 "payload: bytes missing",
             )),
-            At::Log { segment, offset } => {
-                let mut buf = vec![0; self.len as usize];
+            At::Log {
+                segment,
+                offset,
+                piece,
+            } => {
+                let placed = piece.as_ref().map_or(0, |piece| piece.size());
+                let mut buf = vec![0; (self.len as usize).saturating_sub(placed)];
                 segment.read_exact_at(&mut buf, *offset)?;
+                if let Some(piece) = piece {
+                    buf = segment.patiently(|| piece.join(&buf))?;
+                }
                 if crc32c::crc32c(&buf) != self.crc {
                     segment.note_damage();
                     return Err(io::Error::new(

@@ -302,11 +302,11 @@ fn put(store: &Store, at: At, found: &Found, blocks: &Blocks) -> io::Result<Mend
         }
         let mut block = given.to_vec();
         block.resize(size, 0);
-        match data.write(ino, at, &block) {
+        match data.mend(ino, at, &block) {
             // A part of a block cannot be written where the rest cannot be read.
             Err(e) if is_lost(&e) => {
                 data.blank(ino, at)?;
-                data.write(ino, at, &block)?;
+                data.mend(ino, at, &block)?;
             }
             written => written?,
         }

@@ -166,7 +166,7 @@ def count():
     # Segments are new at first, and are written with zeros once.
     amplification("device bytes per byte, 1 MiB, new segments", "", 4 * mib * MIB,
                   lambda: sequential(f"{A}/seq.0", 4 * mib))
-    amplification("device bytes per byte, 1 MiB writes", "<=2.1", mib * MIB,
+    amplification("device bytes per byte, 1 MiB writes", "<=1.1", mib * MIB,
                   lambda: sequential(f"{A}/seq.1", mib))
     os.unlink(f"{A}/seq.0")
     os.unlink(f"{A}/seq.1")

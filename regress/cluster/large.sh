@@ -13,8 +13,9 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# large.sh: a large file is written to each disk 2.1 times at most, beside the zeros of the
-# segments by which the log grows in its first minute.  Runs alone.
+# large.sh: large appends reach each disk once, and what is written over a file 2.1 times at
+# most, beside the zeros of the segments by which the log grows in its first minute.
+# Runs alone.
 
 . "$(dirname "$0")/../lib.sh"
 [ -c /dev/loop-control ] || skip "no loop devices"
@@ -31,20 +32,39 @@ written() {
 	    [ "$(du -sb "$db/wal")" = "$log" ] && WRITTEN=$((sectors * 512 - ${log%%[!0-9]*}))
 }
 
-set --
+# costs PERCENT COMMAND: no disk gets more than that of what it writes.  Checkpoints count: a
+# stop makes the last.
+costs() {
+	most=$1 command=$2
+	set --
+	for n in $NODE_LIST; do
+		must_within "$LIMIT" written "$n"
+		set -- "$@" "$WRITTEN"
+	done
+	$command 2>/dev/null || fail "$command"
+	for n in $NODE_LIST; do
+		tail -c $((MIB << 20)) "$(mnt "$n")/large" | cmp - "$CLUSTER/data" ||
+		    fail "$command: node $n"
+	done
+	ctl stop 1 2 3 && ctl start 1 2 3 && ctl wait 1 2 3 || fail "not current"
+	for n in $NODE_LIST; do
+		must_within "$LIMIT" is_swept "$n"
+		must_within "$LIMIT" written "$n"
+		percent=$(((WRITTEN - $1) * 100 / (MIB << 20)))
+		shift
+		echo "$command: node $n has written $percent %"
+		[ "$percent" -le "$most" ] || fail "$command: node $n: too much"
+	done
+}
+large=$(mnt 1)/large
+create() { dd if="$CLUSTER/data" of="$large" bs=1M conv=fsync; }
+overwrite() { dd if="$CLUSTER/data" of="$large" bs=1M conv=notrunc,fsync; }
+append() { { echo odd && dd if="$CLUSTER/data" bs=1M conv=fsync; } >>"$large"; }
+
+random_file "$CLUSTER/data" $((MIB << 10))
 for n in $NODE_LIST; do
-	must_within "$LIMIT" written "$n"
-	set -- "$@" "$WRITTEN"
+	must_within "$LIMIT" grep -q '^format 12$' "$CLUSTER/n$n/db/identity"
 done
-dd if=/dev/urandom of="$(mnt 1)/large" bs=1M count=$MIB conv=fsync 2>/dev/null ||
-    fail "write"
-last=$(counted 1 applied)
-has_checkpoint() { [ "$(counted "$1" checkpoint)" -ge "$last" ]; }
-for n in $NODE_LIST; do
-	must_within "$LIMIT" has_checkpoint "$n"
-	must_within "$LIMIT" written "$n"
-	percent=$(((WRITTEN - $1) * 100 / (MIB << 20)))
-	shift
-	echo "node $n has written $percent % of the file"
-	[ "$percent" -le 210 ] || fail "node $n: too much"
-done
+costs 115 create
+costs 210 overwrite
+costs 115 append

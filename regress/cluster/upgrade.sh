@@ -36,13 +36,15 @@ done
 writer busy "$(mnt 1)"
 change 2 new
 writer_goes_on busy 20
-grep -q "^format 10\$" "$CLUSTER/n2/db/identity" || fail "node 2 cannot go back"
+# Of that as well the last release must understand the log.
+dd if=/dev/urandom bs=1M count=4 2>/dev/null >>"$(mnt 2)/large" || fail "append"
+grep -q "^format 11\$" "$CLUSTER/n2/db/identity" || fail "node 2 cannot go back"
 change 2 old
 writer_goes_on busy 20
 change 2 new
 change 3 new
 writer_goes_on busy 20
-dfsctl 2 status | grep -q "version 13 of 14" || fail "$(dfsctl 2 status)"
+dfsctl 2 status | grep -q "version 14 of 15" || fail "$(dfsctl 2 status)"
 writers_stop
 writer_no_error busy
 echo "longest gap of the writer: $(writer_gap busy) ms"
@@ -50,7 +52,7 @@ change 1 new
 # Killed while all learn of that.
 ctl kill 1 2 3 && ctl start 1 2 3 && ctl wait 1 2 3 || fail "not current"
 for n in $NODE_LIST; do
-	must_within "$LIMIT" grep -q "^format 11\$" "$CLUSTER/n$n/db/identity"
+	must_within "$LIMIT" grep -q "^format 12\$" "$CLUSTER/n$n/db/identity"
 done
 must_trees_equal .
 writer_kept busy "$(mnt 3)" || fail "see above"
@@ -61,7 +63,7 @@ fi
 
 ctl stop 3 || fail "stop"
 with old ctl start 3 2>/dev/null && fail "the last release takes the directory"
-says 3 "format 11, need format 10" || fail "$(tail -n 3 "$CLUSTER/n3/log")"
+says 3 "format 12, need format 11" || fail "$(tail -n 3 "$CLUSTER/n3/log")"
 ctl start 3 && ctl wait 3 || fail "not current"
 
 # From now on nobody needs the peers in dfsd.conf.

@@ -152,7 +152,8 @@ set -- $(others "$was")
 ctl stop "$1" || fail "stop"
 has=$(dfsctl "$was" status | sed -n 's/.*, applied \([0-9]*\).*/\1/p')
 # More than a node keeps in memory, so that it reads what the disk has.
-random_file "$CLUSTER/data" 1000
+# Larger ones would not be in the segments.
+random_file "$CLUSTER/data" 900
 for n in $(count_to 30); do
 	put "$CLUSTER/data" "$(mnt "$2")/large.$n" || fail "write"
 done

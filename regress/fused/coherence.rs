@@ -555,3 +555,27 @@ fn listing_beside_pending_changes(c: &impl Client) {
     assert_eq!(c.stat("pending").unwrap().size, 5);
     assert_eq!(names(), [want("pending"), want("quiet")]);
 }
+
+/// raftd leaves it there for the sake of appends that its log has placed behind.
+#[test]
+fn what_is_cut_off_is_not_read() {
+    let Some(m) = mount(Options::default()) else {
+        return;
+    };
+    let (bytes, mut buf) = (vec![7; 64 << 10], vec![0; 64 << 10]);
+    for name in ["here", "there"] {
+        m.tree.create(name, &bytes);
+        // Past the pages, and whatever size the kernel believes.
+        let file = File::options().read(true).append(true).open(m.path(name));
+        let file = file.unwrap();
+        assert_eq!(file.read_at(&mut buf, 0).unwrap(), bytes.len());
+        match name {
+            "here" => file.set_len(8192).unwrap(),
+            _ => m.tree.truncate(name, 8192),
+        }
+        m.tree.leave_behind(name, &bytes);
+        wait_until("it ends there", || {
+            file.read_at(&mut buf, 0).unwrap() == 8192
+        });
+    }
+}

@@ -22,11 +22,12 @@
 
 use common::fs::{
     Attr, Cookie, Cred, Dirent, Fallocate, FallocateHow, FsError, InodeNo, KillPriv, ReqId,
-    SetAttr, SetTime, Statfs, Time, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID,
+    SetAttr, SetTime, Statfs, Time, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID,
     S_ISUID,
 };
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
-use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
+use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX, SUMS_FIRST};
+use common::sums;
 use common::sys::clock::boottime;
 use common::xattr::XattrHow;
 use std::collections::{BTreeMap, HashMap};
@@ -733,6 +734,16 @@ impl Tree {
         inode.read(0, inode.attr.size as usize)
     }
 
+    /// The backing file has these, whatever size the inode has.
+    pub fn leave_behind(&self, path: &str, bytes: &[u8]) {
+        let state = self.state();
+        let inode = &state.inodes[&state.walk(path)];
+        let What::Backing(file) = &inode.what else {
+            panic!("no backing file");
+        };
+        file.write_all_at(bytes, 0).unwrap();
+    }
+
     pub fn is_there(&self, path: &str) -> bool {
         let (parent, name) = self.split(path);
         self.state().find(parent, &name).is_ok()
@@ -745,6 +756,11 @@ impl Inode {
         self.attr.ctime = now();
         self.attr.xattrs = !self.xattrs.is_empty();
         &self.attr
+    }
+
+    fn sums(&self, block: u64, count: u64) -> Vec<u32> {
+        let bytes = self.read(block * BLOCK, (count * BLOCK) as usize);
+        bytes.chunks(BLOCK as usize).map(sums::sum).collect()
     }
 
     fn read(&self, offset: u64, size: usize) -> Vec<u8> {
@@ -1267,7 +1283,10 @@ impl State {
                 let inode = self.get_mut(*ino)?;
                 inode.opens += 1;
                 let attr = inode.attr.clone();
-                let sums = Vec::new();
+                let sums = match inode.what {
+                    What::Backing(_) => inode.sums(0, SUMS_FIRST),
+                    _ => Vec::new(),
+                };
                 FsRep::Opened { attr, sums }
             }
             FsOp::Read { ino, offset, size } => {
@@ -1338,7 +1357,12 @@ impl State {
             }
             FsOp::Fallocate { ino, what } => FsRep::Attr(self.fallocate(*ino, what)?),
             // Nobody has made any.
-            FsOp::Sums { .. } => FsRep::Data { len: 0 },
+            FsOp::Sums { ino, block, count } => {
+                let inode = self.get(*ino)?;
+                *bytes = sums::encode(inode.attr.size, &inode.sums(*block, u64::from(*count)));
+                let len = bytes.len() as u32;
+                FsRep::Data { len }
+            }
             FsOp::Seek { ino, offset, hole } => {
                 // All is data.
                 let size = self.get(*ino)?.attr.size;

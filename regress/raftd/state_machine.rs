@@ -58,6 +58,7 @@ use tokio::runtime::Runtime;
 mod damage;
 mod dir;
 mod forgot;
+mod placed;
 mod run;
 mod sums;
 
@@ -113,6 +114,14 @@ struct Node {
 impl Node {
     /// Opens the store, and applies what its log has beyond the checkpoint.
     fn open(dir: &Path) -> Node {
+        let mut node = Node::unapplied(dir);
+        let from = node.applied().map_or(0, |index| index + 1);
+        node.apply(from);
+        node.seen.lock().unwrap().clear();
+        node
+    }
+
+    fn unapplied(dir: &Path) -> Node {
         let rt = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -122,17 +131,13 @@ impl Node {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let sink = seen.clone();
         let sink = Box::new(move |applied| sink.lock().unwrap().push(applied));
-        let mut node = Node {
+        Node {
             sm: StateMachine::new(store.clone(), sink),
             log: store.log().clone(),
             store,
             seen,
             rt,
-        };
-        let from = node.applied().map_or(0, |index| index + 1);
-        node.apply(from);
-        node.seen.lock().unwrap().clear();
-        node
+        }
     }
 
     fn applied(&mut self) -> Option<u64> {
@@ -153,6 +158,10 @@ impl Node {
     /// From the log, as openraft does.
     fn apply(&mut self, from: u64) {
         let to = self.end();
+        self.apply_until(from, to);
+    }
+
+    fn apply_until(&mut self, from: u64, to: u64) {
         let (log, sm) = (&mut self.log, &mut self.sm);
         self.rt.block_on(async {
             let mut reader = log.get_log_reader().await;
@@ -852,16 +861,16 @@ fn foreign_directories() {
     let identity = dir.0.join("identity");
     let text = fs::read_to_string(&identity).unwrap();
     let (head, tail) = text.split_once("store ").unwrap();
-    assert_eq!(head, "dfsd data directory\nformat 10\nnode 1\n");
+    assert_eq!(head, "dfsd data directory\nformat 11\nnode 1\n");
     let (id, tail) = tail.split_once('\n').unwrap();
     assert!(id.len() == 16 && u64::from_str_radix(id, 16).unwrap() != 0);
     assert_eq!(tail, "cluster test\n");
-    fs::write(&identity, text.replace("format 10", "format 12")).unwrap();
-    refused(&dir.0, ": format 12, need format 11");
-    fs::write(&identity, text.replace("format 10", "format 8")).unwrap();
-    refused(&dir.0, ": format 8, need format 11");
+    fs::write(&identity, text.replace("format 11", "format 13")).unwrap();
+    refused(&dir.0, ": format 13, need format 12");
+    fs::write(&identity, text.replace("format 11", "format 9")).unwrap();
+    refused(&dir.0, ": format 9, need format 12");
     // The version before the last is taken over, though something was in the way.
-    fs::write(&identity, text.replace("format 10", "format 9")).unwrap();
+    fs::write(&identity, text.replace("format 11", "format 10")).unwrap();
     fs::write(dir.0.join("identity.new"), b"dfsd da").unwrap();
     drop(open(&dir.0).unwrap());
     assert_eq!(fs::read_to_string(&identity).unwrap(), text);

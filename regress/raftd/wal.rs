@@ -76,7 +76,7 @@ fn small() -> Options {
         wal: wal::Options {
             segment_size: 64 << 10,
             idle: NEVER,
-            fail_sync_after: None,
+            ..wal::Options::default()
         },
         cache_bytes: 0,
     }
@@ -212,7 +212,7 @@ fn one_flush_for_all_that_wait() {
     let opts = wal::Options {
         segment_size: 1 << 20,
         idle: NEVER,
-        fail_sync_after: None,
+        ..wal::Options::default()
     };
     let wal = Wal::open(&dir.0, &opts, Arc::new(Nobody)).unwrap();
     let start = Barrier::new(WRITERS as usize);

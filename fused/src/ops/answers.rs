@@ -207,6 +207,7 @@ impl Ops {
         state.prune();
         let next = state.requests.next_id();
         state.changes.inode(ino, index, next);
+        state.inodes.changed(ino, data);
         state.forget_xattrs(ino);
         state.forget_access(ino);
         // Its names are told by themselves.
@@ -314,6 +315,7 @@ impl Ops {
     pub fn inval_all(&self, index: u64) {
         let mut state = lock(&self.state);
         state.changes.all(index);
+        state.inodes.all_changed();
         state.dirs.clear();
         if state.keeper == Keeper::Fused {
             state.names.clear();

@@ -386,6 +386,8 @@ impl Ops {
                 }
             }
         }
+        state.inodes.changed(ino, Some(attr.size));
+        state.resized = state.resized.max(answer.index);
         state.changed(ino, None, answer.index);
         let known = state.known_by_change(attr, answer.index);
         state.inodes.tidy(ino);

@@ -210,7 +210,9 @@ impl Ops {
             ..opening
         };
         if let Some(fd) = answer.fd {
-            let backing = Backing::new(ino, fd, Some(sums), self.control.clone());
+            let is_old = state.changes.inode_since(ino, index) || index < state.resized;
+            let first = (!is_old).then_some((attr.size, sums));
+            let backing = Backing::new(ino, fd, first, self.control.clone());
             state.inodes.set_backing(ino, backing);
         }
         let killed = state.inodes.get_or_new(ino).note(&attr, index);
@@ -403,6 +405,11 @@ impl Ops {
             }
         };
         let data = buf.get(..n).unwrap_or(&[]);
+        // These are newer than the READ, and so is the size that has come with them.
+        let data = read
+            .sums
+            .as_ref()
+            .map_or(data, |sums| sums.within(begin, data));
         let verdict = match &read.sums {
             Some(sums) => sums.judge(begin, data, buf.len()),
             None => read.backing.judge(begin, data, buf.len()),
@@ -471,6 +478,7 @@ impl Ops {
         let window = read.offset / BLOCK / SUMS_MAX;
         // One read may need some of the next window.
         let (block, count) = (window * SUMS_MAX, SUMS_MAX + IO_MAX as u64 / BLOCK + 1);
+        let changes = read.backing.changes();
         let op = FsOp::Sums {
             ino: read.ino,
             block,
@@ -480,7 +488,7 @@ impl Ops {
             match answer.result {
                 Ok(_) => {
                     let sums = Sums::new(block, count, decode(answer.data));
-                    read.backing.know(window, sums.clone());
+                    read.backing.know(window, sums.clone(), changes);
                     read.sums = Some(sums);
                     ops.reads.push(read);
                 }

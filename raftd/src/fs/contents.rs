@@ -50,7 +50,7 @@ impl Apply<'_, '_> {
         check_file(&inode)?;
         let offset = match at {
             WriteAt::Offset(offset) => offset,
-            WriteAt::End => inode.size(),
+            WriteAt::End | WriteAt::EndAt(_) => inode.size(),
         };
         let end = offset.checked_add(u64::from(payload.len));
         let end = end.filter(|e| *e <= FILE_MAX).ok_or(FsError::TooBig)?;
@@ -64,7 +64,7 @@ impl Apply<'_, '_> {
                 _ => self.write_backing(ino, &mut inode, offset, end)?,
             }
             self.kill_priv(ino, &mut inode, kill_priv)?;
-            if at == WriteAt::End {
+            if at.is_end() {
                 // Of any other write the kernel thinks itself.
                 self.drop_capability(ino, &mut inode)?;
             }

@@ -285,8 +285,8 @@ pub enum Op {
         session: SessionId,
     },
     /// An operation that was answered already, at that time, since the session holds the
-    /// tree by that entry; encoded, or it could have another one in it.  The last release
-    /// made it.
+    /// tree by that entry; encoded, or it could have another one in it.  Version 13 made
+    /// it.
     Ahead {
         hold: u64,
         time: Time,
@@ -430,6 +430,15 @@ pub enum WriteAt {
     Offset(u64),
     /// At the end as it is when the entry is applied.
     End,
+    /// Since version 15: the same, and where its writer takes that to be, for
+    /// store/placed.rs.
+    EndAt(u64),
+}
+
+impl WriteAt {
+    pub fn is_end(self) -> bool {
+        !matches!(self, WriteAt::Offset(_))
+    }
 }
 
 impl fmt::Display for Command {

@@ -27,10 +27,10 @@
 
 #![forbid(unsafe_code)]
 
-use super::op::{Command, Op, Origin};
+use super::op::{Command, Op, Origin, WriteAt};
 use crate::payload::Payload;
 use bytes::Bytes;
-use common::fs::Time;
+use common::fs::{InodeNo, Time, FILE_MAX};
 use std::io;
 
 /// What an entry has to have done, and if that was answered before, by which Hold.
@@ -69,6 +69,21 @@ impl Command {
                 Ok(steps.into_iter().map(|cmd| (cmd, Some(*hold))).collect())
             }
             _ => Ok(vec![(self, None)]),
+        }
+    }
+
+    /// The file and the offset at which all of the payload is expected to be written.
+    pub fn target(&self) -> Option<(InodeNo, u64)> {
+        let op = match &self.op {
+            Op::Run { items: run, .. } => &items(run).find(|item| item.1 == self.payload.len)?.2,
+            op => op,
+        };
+        let Op::Write { ino, at, .. } = *op else {
+            return None;
+        };
+        match at {
+            WriteAt::Offset(at) | WriteAt::EndAt(at) => (at < FILE_MAX).then_some((ino, at)),
+            WriteAt::End => None,
         }
     }
 

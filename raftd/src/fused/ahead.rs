@@ -22,7 +22,7 @@ use super::request::How;
 use super::Fused;
 use crate::ahead::start_anew;
 use crate::fs::hold::{Hold, AHEAD_MAX};
-use crate::fs::op::{Command, Op, WriteAt};
+use crate::fs::op::{Command, Op};
 use crate::fs::scope::Scope;
 use crate::fs::{apply, Change, DataOp, Effects, Outcome, Reply};
 use crate::payload::Payload;
@@ -279,8 +279,8 @@ impl Fused {
             });
         }
         // A small one that is not behind the end was answered by fused.
-        let is_asked = asked.how.lane == Lane::Bulk
-            || matches!(&cmd.op, Op::Write { at, .. } if *at == WriteAt::End);
+        let is_asked =
+            asked.how.lane == Lane::Bulk || matches!(&cmd.op, Op::Write { at, .. } if at.is_end());
         let dirs = cmd.op.dirs();
         let (from, awaited) = (self.attachment, told.is_awaited());
         let done = self.clone().when_agreed(told.clone());

@@ -22,6 +22,7 @@ use super::{locked, Fused};
 use crate::fs::op::{Check, Op, RenameHow, WriteAt};
 use crate::fs::{dirent, Outcome, Reply};
 use crate::propose::{self, Room};
+use crate::store::placed;
 use bytes::Bytes;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep, Lane, RaftdToFused};
@@ -246,7 +247,7 @@ impl Fused {
             Op::Write { ino, at, .. } => {
                 self.mounts.queue(*ino, |attr| match at {
                     WriteAt::Offset(at) => attr.size = attr.size.max(at.saturating_add(len)),
-                    WriteAt::End => attr.size = attr.size.saturating_add(len),
+                    WriteAt::End | WriteAt::EndAt(_) => attr.size = attr.size.saturating_add(len),
                 });
                 let accepted = accepts.then_some(RaftdToFused::Accepted { id, attr: None });
                 (Some(*ino), accepted)
@@ -464,6 +465,7 @@ impl Fused {
             } => Op::Write {
                 ino: self.real(ino)?,
                 at: match append {
+                    true if self.mounts.store.level() >= placed::SINCE => WriteAt::EndAt(offset),
                     true => WriteAt::End,
                     false => WriteAt::Offset(offset),
                 },

@@ -137,7 +137,7 @@ impl Fused {
             },
             FsOp::Sums { ino, block, count } => {
                 let sums = self.sums(*ino, *block, u64::from(*count));
-                sums.map(|sums| data(encode(&sums).into(), &mut bulk))
+                sums.map(|(size, sums)| data(encode(size, &sums).into(), &mut bulk))
             }
             FsOp::Getxattr { ino, name } => self
                 .getxattr(*ino, name)
@@ -249,14 +249,28 @@ impl Fused {
         Ok(rep.map(|rep| (rep, bulk)))
     }
 
-    /// As fused wants them.
-    pub(super) fn sums(&self, ino: InodeNo, block: u64, count: u64) -> Result<Vec<u32>, FsError> {
+    /// As fused wants them, with the size up to which it may read.
+    pub(super) fn sums(
+        &self,
+        ino: InodeNo,
+        block: u64,
+        count: u64,
+    ) -> Result<(u64, Vec<u32>), FsError> {
         let ino = self.real(ino)?;
+        let size = self.applied_file(ino)?.map_or(0, |(size, _)| size);
         let sums = self.mounts.store.sums(ino, block, count.min(2 * SUMS_MAX));
-        sums.map_err(|e| {
+        sums.map(|sums| (size, sums)).map_err(|e| {
             common::log_warn!(e, "inode {ino}: checksums");
             FsError::Io
         })
+    }
+
+    /// Size and version of what apply has put into the backing file, if there is one yet.
+    fn applied_file(&self, ino: InodeNo) -> Result<Option<(u64, u64)>, FsError> {
+        let inode = inode::get(&self.mounts.store.meta().read(), ino);
+        let inode = inode.map_err(fs_error)?;
+        let file = inode.filter(|inode| matches!(inode.contents, Contents::Backing { .. }));
+        Ok(file.map(|inode| (inode.size(), inode.data_version)))
     }
 
     /// A name is not there only behind a barrier: whoever was told of it by
@@ -381,19 +395,37 @@ impl Fused {
                 let bytes = bytes.get(from..to).unwrap_or(&[]);
                 Ok(Some(Bytes::copy_from_slice(bytes)))
             }
-            Contents::Backing { .. } => {
-                match self.mounts.store.read_right(ino, offset, size) {
-                    Ok(read) => Ok(read.map(Bytes::from)),
-                    // The file is foreseen, and not there yet.
-                    Err(_) if self.mounts.has_queued(ino) => Ok(None),
-                    Err(e) => {
-                        common::log_warn!(e, "inode {ino}: read");
-                        Err(FsError::Io)
-                    }
-                }
-            }
+            Contents::Backing { .. } => self.read_backing(ino, offset, size),
             _ => Err(FsError::Invalid),
         }
+    }
+
+    /// Nothing of what it has behind the end of the inode, before or after a change.
+    fn read_backing(
+        &self,
+        ino: InodeNo,
+        offset: u64,
+        len: usize,
+    ) -> Result<Option<Bytes>, FsError> {
+        let Some(file @ (size, _)) = self.applied_file(ino)? else {
+            // It is foreseen, and not there yet.
+            return Ok(None);
+        };
+        let len = size.saturating_sub(offset).min(len as u64) as usize;
+        let read = match len {
+            0 => Some(Vec::new()),
+            _ => self
+                .mounts
+                .store
+                .read_right(ino, offset, len)
+                .map_err(|e| {
+                    common::log_warn!(e, "inode {ino}: read");
+                    FsError::Io
+                })?,
+        };
+        let is_still = !self.mounts.store.log().placed().is_marked(ino)
+            || self.applied_file(ino)? == Some(file);
+        Ok(read.filter(|_| is_still).map(Bytes::from))
     }
 
     fn end(&self, ino: InodeNo) -> Result<Option<FsRep>, FsError> {

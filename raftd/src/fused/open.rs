@@ -24,6 +24,7 @@ use crate::fs::scope::Scope;
 use bytes::Bytes;
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep, SUMS_FIRST};
+use common::sums::BAD;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -148,7 +149,12 @@ impl Fused {
         let attr = self.show_attr(attr);
         // What it reads first it can judge at once.
         let sums = fd.as_ref().map(|_| self.sums(attr.ino, 0, SUMS_FIRST));
-        let sums = sums.and_then(Result::ok).unwrap_or_default();
+        let sums = match sums {
+            None => Vec::new(),
+            Some(Ok((size, sums))) if size == attr.size => sums,
+            // That size is only foreseen: it shall believe nothing, and ask.
+            Some(_) => vec![BAD; SUMS_FIRST as usize],
+        };
         let opened = FsRep::Opened { attr, sums };
         self.reply_with(id, index, Ok(opened), fd, Bytes::new());
     }
@@ -160,7 +166,7 @@ impl Fused {
         if !attr.is_file() || !self.reads_itself() {
             return None;
         }
-        let contents = inode::contents(&self.mounts.store.meta().read_ahead(), attr.ino);
+        let contents = inode::contents(&self.mounts.store.meta().read(), attr.ino);
         match contents {
             Ok(Contents::Backing { .. }) => self.mounts.store.data().open_read(attr.ino).ok(),
             _ => None,

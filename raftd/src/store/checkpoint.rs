@@ -43,6 +43,8 @@
 //!    synced with the next checkpoint, before the list is replaced.
 //! 5. C is published.
 //!    Crash: the log is longer than it needs to be.
+//! 6. Step 4 for the files in which the log has pieces (placed.rs).  Mostly it lets go of
+//!    them a moment after step 5, and they need not be copied.
 //!
 //! What the owner of the Raft does when C has been published, so that the log
 //! is freed (to openraft a checkpoint is a snapshot, and it purges nothing
@@ -84,6 +86,12 @@ use tokio::sync::oneshot;
 /// back soon is still in the page cache, and new ones cost a write of zeros.
 const LOG_BYTES: u64 = 256 << 20;
 const LOG_ENTRIES: u64 = 500_000;
+/// What the log has placed in backing files.  That is on the disk already, and has to be
+/// copied if it is changed before the log is freed.
+const PLACED_BYTES: u64 = 32 << 20;
+/// For so long a dead file waits for that, and is looked at so often.
+const PURGE_MAX: Duration = Duration::from_secs(2);
+const PURGE_LOOK: Duration = Duration::from_millis(20);
 /// Memory of the overlay; while it is committed there is another one, and LMDB
 /// has its changed pages in memory.
 const OVERLAY_BYTES: usize = 8 << 20;
@@ -106,6 +114,7 @@ pub(super) struct Asked {
 struct State {
     entries: u64,
     bytes: u64,
+    placed: u64,
     due: bool,
     running: bool,
     stop: bool,
@@ -122,12 +131,19 @@ impl Asked {
         let mut state = self.state();
         state.entries += 1;
         state.bytes += bytes;
-        let due =
-            state.entries >= LOG_ENTRIES || state.bytes >= LOG_BYTES || overlay >= OVERLAY_BYTES;
+        let due = state.entries >= LOG_ENTRIES
+            || state.bytes >= LOG_BYTES
+            || state.placed >= PLACED_BYTES
+            || overlay >= OVERLAY_BYTES;
         if due && !state.due {
             state.due = true;
             self.wake.notify_one();
         }
+    }
+
+    /// Apply has found so much of the next one in its place.
+    pub(super) fn count_placed(&self, bytes: u64) {
+        self.state().placed += bytes;
     }
 
     /// One is due, however little there is for it.
@@ -158,6 +174,7 @@ impl Asked {
         let mut state = self.state();
         state.entries = 0;
         state.bytes = 0;
+        state.placed = 0;
         state.due = false;
     }
 
@@ -278,14 +295,21 @@ fn checkpoint(store: &Store) -> bool {
     if !commit(store, &dirty.dead) {
         return false;
     }
-    let left = store.data.unlink(&dirty.dead);
-    store.data.bury(left);
+    let is_needed = |ino: &InodeNo| store.log.placed().has_pieces(*ino);
+    let (needed, dead): (Vec<_>, Vec<_>) = dirty.dead.into_iter().partition(is_needed);
+    let mut left = store.data.unlink(&dead);
     log_debug!(
         "checkpoint {:?} in {} ms",
         position.index(),
         began.elapsed().as_millis()
     );
     store.publish(position);
+    let end = Instant::now() + PURGE_MAX;
+    while needed.iter().any(is_needed) && Instant::now() < end && !store.asked.state().stop {
+        thread::sleep(PURGE_LOOK);
+    }
+    left.extend(store.data.unlink(&needed));
+    store.data.bury(left);
     // The overlay was large and in small pieces, and is gone now; and LMDB has
     // looked at pages that nobody will want for a while.
     common::sys::malloc::trim();

@@ -20,7 +20,7 @@
 //! operation: an error means that this node cannot follow.
 //!
 //! ```text
-//! data/XX/N     contents of inode N; its size is the inode's size
+//! data/XX/N     contents of inode N
 //! data/XX/N.sums
 //!               checksums of those of larger files           (sums.rs)
 //!               N   inode number, hexadecimal without leading zeros
@@ -31,14 +31,15 @@
 //! already seen later ones: a replay that goes on to the last of them leaves
 //! the same bytes.  So a missing file is made by whatever comes first.
 //!
-//! Whatever is written reaches the disk twice, in the log and here.  Bytes that are
-//! appended could be written here alone, before their entry is agreed on; but then a
-//! truncation that is replayed after a crash takes away those of a later entry, and the
-//! log has nothing to send to a node that lags when they were written over.
+//! What is written reaches the disk twice, in the log and here; but for large appends,
+//! which the log puts here itself.  So a file may be longer than its inode says, and is
+//! changed only in turn with the log (placed.rs).
 
 #![forbid(unsafe_code)]
 
-use super::disk::{self, open_patiently, read_full, sync_dir};
+use super::disk::{self, open_patiently, read_full, sync_dir, write_zeros};
+use super::placed::{Placed, Turn};
+use crate::fs::DataOp;
 use common::fs::{InodeNo, BLOCK};
 use common::sys::file::{preallocate, punch, syncfs};
 use common::{log_warn, log_warnx};
@@ -58,8 +59,6 @@ const ASK_ROOM: u64 = 1 << 20;
 /// With fewer free bytes than this, or a 32nd of a small disk, writes stop.
 /// What is left is for the checkpoint, the log and whoever comes to help.
 const RESERVE: u64 = 64 << 20;
-/// Bytes that are looked at at a time where no hole can be made.
-const ZERO_STEP: usize = 64 << 10;
 /// From this many files on, syncing the whole file system is cheaper than
 /// one flush for each of them.
 const SYNC_ALL: usize = 16;
@@ -121,6 +120,7 @@ pub struct Data {
     /// Writes stop before the disk is full.
     keep_reserve: AtomicBool,
     files: Mutex<Files>,
+    placed: Arc<Placed>,
 }
 
 impl Data {
@@ -132,13 +132,14 @@ impl Data {
         sync_dir(dir)
     }
 
-    pub fn open(dir: &Path, open_max: usize) -> io::Result<Data> {
+    pub fn open(dir: &Path, open_max: usize, placed: Arc<Placed>) -> io::Result<Data> {
         Ok(Data {
             dir: dir.to_owned(),
             root: File::open(dir)?,
             open_max,
             keep_reserve: AtomicBool::new(true),
             files: Mutex::default(),
+            placed,
         })
     }
 
@@ -171,17 +172,58 @@ impl Data {
         Ok(bytes)
     }
 
+    /// Does that to a file whose inode had that size before the entry.  Answers how many
+    /// of the bytes the log had placed there.
+    pub fn apply(&self, op: &DataOp, was: u64, bytes: &[u8]) -> io::Result<u64> {
+        match *op {
+            DataOp::Write { ino, offset } => {
+                self.ask_room(bytes.len() as u64)?;
+                let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
+                turn.grow(&file, was, offset..offset + bytes.len() as u64)?;
+                return turn.write(&file, offset, bytes);
+            }
+            DataOp::Truncate { ino, size } => {
+                let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
+                turn.grow(&file, was, size..size)?;
+                turn.truncate(&file, size)?;
+            }
+            DataOp::Spill { ino, ref contents } => self.spill(ino, contents)?,
+            DataOp::Zero { ino, offset, len } => self.zero(ino, offset, len)?,
+            DataOp::Reserve {
+                ino,
+                offset,
+                len,
+                blocks,
+            } => {
+                // Not only with the Truncate behind this: a cut would take the room away.
+                let (file, end) = (self.writable(ino)?, offset + len);
+                self.placed.turn(ino).grow(&file, was, end..end)?;
+                self.reserve(ino, offset, len, blocks)?;
+            }
+            DataOp::Remove { ino } => self.remove(ino),
+        }
+        Ok(0)
+    }
+
     /// Writes in place.  A hole is left before `offset` if the file is
     /// shorter.
     pub fn write(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.ask_room(bytes.len() as u64)?;
-        self.writable(ino)?.write_all_at(bytes, offset)
+        let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
+        turn.write(&file, offset, bytes).map(drop)
+    }
+
+    /// The same with what should have been there all along.
+    pub fn mend(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.ask_room(bytes.len() as u64)?;
+        let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
+        turn.mend(&file, offset, bytes)
     }
 
     /// Writes zeros over the whole block there, which can be done where the disk cannot
     /// read it.  The size stays.
     pub fn blank(&self, ino: InodeNo, offset: u64) -> io::Result<()> {
-        let file = self.writable(ino)?;
+        let (_turn, file) = (self.placed.turn(ino), self.writable(ino)?);
         let size = file.metadata()?.len();
         file.write_all_at(&[0; BLOCK as usize], offset)?;
         match offset + BLOCK > size {
@@ -192,7 +234,8 @@ impl Data {
 
     /// Gives the file this size; what is new is a hole.
     pub fn truncate(&self, ino: InodeNo, size: u64) -> io::Result<()> {
-        self.writable(ino)?.set_len(size)
+        let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
+        turn.truncate(&file, size)
     }
 
     /// The same, if the file is longer.
@@ -205,7 +248,8 @@ impl Data {
 
     /// Makes these bytes zeros, as far as the file has them.
     pub fn zero(&self, ino: InodeNo, offset: u64, len: u64) -> io::Result<()> {
-        let file = self.writable(ino)?;
+        let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
+        turn.vacate(&file, offset..offset.saturating_add(len))?;
         match punch(&*file, offset, len) {
             Some(result) => result,
             None => write_zeros(&file, offset, len),
@@ -238,12 +282,12 @@ impl Data {
     /// Makes these bytes all that the file contains.
     pub fn spill(&self, ino: InodeNo, contents: &[u8]) -> io::Result<()> {
         self.ask_room(contents.len() as u64)?;
-        let file = self.writable_new(ino)?;
-        file.write_all_at(contents, 0)?;
+        let (turn, file) = (self.placed.turn(ino), self.writable_new(ino)?);
+        turn.write(&file, 0, contents)?;
         // Mostly it is new, and ext4 would bring one that is cut to nothing to the disk
         // when it is closed.
         match file.metadata()?.len() > contents.len() as u64 {
-            true => file.set_len(contents.len() as u64),
+            true => turn.truncate(&file, contents.len() as u64),
             false => Ok(()),
         }
     }
@@ -271,14 +315,36 @@ impl Data {
     /// Frees what removed files occupy before their time, when the disk is
     /// full.  Only a replay could miss the bytes, and it ends with the removal.
     pub fn squeeze(&self) {
-        self.empty(&self.files().dirty.dead);
+        let dead = self.files().dirty.dead.clone();
+        self.empty(&dead);
     }
 
     /// The same with those that a checkpoint is about to unlink.
     pub fn empty(&self, dead: &[InodeNo]) {
         for ino in dead {
-            let file = OpenOptions::new().write(true).open(self.path(*ino));
-            let _ = file.and_then(|f| f.set_len(0));
+            let turn = self.placed.turn(*ino);
+            let _ = self.open_write(*ino, false).and_then(|f| turn.cut(&f, 0));
+        }
+    }
+
+    /// Takes away what is behind that size.  Answers the file, to be synced.
+    pub(super) fn trim(&self, turn: &Turn<'_>, ino: InodeNo, size: u64) -> io::Result<File> {
+        let file = self.open_write(ino, false)?;
+        if file.metadata()?.len() > size {
+            turn.cut(&file, size)?;
+        }
+        Ok(file)
+    }
+
+    /// Unlinks a file that no inode has, unless the next checkpoint will.  Answers its
+    /// directory then, to be synced.
+    pub(super) fn discard(&self, turn: &Turn<'_>, ino: InodeNo) -> io::Result<Option<File>> {
+        if self.files().dirty.dead.contains(&ino) {
+            return Ok(None);
+        }
+        match turn.unlink() {
+            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
+            _ => File::open(self.dir.join(format!("{:02x}", dir_of(ino)))).map(Some),
         }
     }
 
@@ -294,6 +360,11 @@ impl Data {
     pub fn is_settled(&self) -> bool {
         let files = self.files();
         !files.dying && files.dirty.dead.is_empty()
+    }
+
+    /// Whether a checkpoint that is under way has files to unlink.
+    pub(super) fn has_dying(&self) -> bool {
+        self.files().dying
     }
 
     /// Brings files and directories to the disk.  They may be written to
@@ -329,7 +400,7 @@ impl Data {
     pub fn unlink(&self, dead: &[InodeNo]) -> Vec<InodeNo> {
         let mut left = Vec::new();
         for ino in dead {
-            match fs::remove_file(self.path(*ino)) {
+            match self.placed.turn(*ino).unlink() {
                 // The entry must not come back: the next checkpoint forgets it.
                 Ok(()) => {
                     self.files().dirty.dirs.insert(dir_of(*ino));
@@ -471,9 +542,7 @@ impl Data {
     }
 
     fn path(&self, ino: InodeNo) -> PathBuf {
-        let kind = if ino.0 & SUMS == 0 { "" } else { ".sums" };
-        let (dir, ino) = (dir_of(ino), ino.0 & !SUMS);
-        self.dir.join(format!("{dir:02x}/{ino:x}{kind}"))
+        backing_path(&self.dir, ino)
     }
 
     fn files(&self) -> MutexGuard<'_, Files> {
@@ -481,24 +550,11 @@ impl Data {
     }
 }
 
-/// For where no hole can be made.  What is a hole already remains one.
-fn write_zeros(file: &File, offset: u64, len: u64) -> io::Result<()> {
-    let end = offset.saturating_add(len).min(file.metadata()?.len());
-    let (mut buf, zeros) = (vec![0; ZERO_STEP], vec![0; ZERO_STEP]);
-    let mut at = offset;
-    while at < end {
-        let want = (end - at).min(ZERO_STEP as u64) as usize;
-        let got = file.read_at(buf.get_mut(..want).unwrap_or(&mut []), at)?;
-        if got == 0 {
-            break;
-        }
-        let (old, new) = (buf.get(..got), zeros.get(..got).unwrap_or(&[]));
-        if old != Some(new) {
-            file.write_all_at(new, at)?;
-        }
-        at += got as u64;
-    }
-    Ok(())
+/// Of the backing file of an inode, below that directory.
+pub(super) fn backing_path(dir: &Path, ino: InodeNo) -> PathBuf {
+    let kind = if ino.0 & SUMS == 0 { "" } else { ".sums" };
+    let (sub, ino) = (dir_of(ino), ino.0 & !SUMS);
+    dir.join(format!("{sub:02x}/{ino:x}{kind}"))
 }
 
 fn reserve_reached() -> io::Error {
@@ -518,6 +574,7 @@ fn named(e: io::Error, path: &Path) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use super::disk::ZERO_STEP;
     use super::*;
 
     const OPEN_MAX: usize = 64;
@@ -528,7 +585,7 @@ mod tests {
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir(&dir).unwrap();
         Data::create(&dir).unwrap();
-        let data = Data::open(&dir, OPEN_MAX).unwrap();
+        let data = Data::open(&dir, OPEN_MAX, Placed::new(&dir, &dir)).unwrap();
         (dir, data)
     }
 

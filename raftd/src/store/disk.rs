@@ -41,9 +41,15 @@ const RESERVE_SHARE: u64 = 8;
 const LOG_LIMIT: (u64, u64) = (256 * MIB, 4096 * MIB);
 const LOG_LIMIT_SHARE: u64 = 4;
 
+/// Bytes that are looked at at a time where no hole can be made.
+pub(super) const ZERO_STEP: usize = 64 << 10;
+
 /// For how long a file is tried to open when there are too many.
 const PATIENCE: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(20);
+/// For how long the disk is asked for what it cannot read.
+const READ_PATIENCE: Duration = Duration::from_secs(10);
+const READ_RETRY: Duration = Duration::from_secs(1);
 
 /// Bytes of a file system: what is free for us, and all.
 #[derive(Clone, Copy, Debug)]
@@ -194,9 +200,56 @@ pub fn read_full(file: &File, buf: &mut [u8], offset: u64, unit: usize) -> io::R
     Ok(got)
 }
 
+/// For where no hole can be made.  What is a hole already remains one.
+pub fn write_zeros(file: &File, offset: u64, len: u64) -> io::Result<()> {
+    let end = offset.saturating_add(len).min(file.metadata()?.len());
+    let (mut buf, zeros) = (vec![0; ZERO_STEP], vec![0; ZERO_STEP]);
+    let mut at = offset;
+    while at < end {
+        let want = (end - at).min(ZERO_STEP as u64) as usize;
+        let got = file.read_at(buf.get_mut(..want).unwrap_or(&mut []), at)?;
+        if got == 0 {
+            break;
+        }
+        let (old, new) = (buf.get(..got), zeros.get(..got).unwrap_or(&[]));
+        if old != Some(new) {
+            file.write_all_at(new, at)?;
+        }
+        at += got as u64;
+    }
+    Ok(())
+}
+
 /// The disk says itself that it cannot read what was there.
 pub fn is_lost(e: &io::Error) -> bool {
     e.raw_os_error().is_some_and(|errno| LOST.contains(&errno))
+}
+
+/// A place of the log that the disk cannot read is InvalidData, but not at once: the disk
+/// may be one for all nodes, and gone for a moment, and they must not all forget.
+pub fn read_patiently<T>(
+    what: impl fmt::Display,
+    mut read: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
+    let end = Instant::now() + READ_PATIENCE;
+    loop {
+        let err = match read() {
+            Err(err) => err,
+            read => return read,
+        };
+        let is_lost = is_lost(&err);
+        if is_lost && Instant::now() < end {
+            log_warn!(err, "{what}");
+            sleep(READ_RETRY);
+            continue;
+        }
+        let kind = if is_lost {
+            io::ErrorKind::InvalidData
+        } else {
+            err.kind()
+        };
+        return Err(io::Error::new(kind, format!("{what}: read: {err}")));
+    }
 }
 
 /// As many bytes, or less at the end of the file, from the disk itself where the system

@@ -24,9 +24,9 @@
 //!   witness     if it keeps no contents of files
 //! ```
 //!
-//! Formats: 10 has what fs/hold.rs puts into the log, 11 what fs/run.rs does.
+//! Formats: 11 has what fs/run.rs puts into the log, 12 what placed.rs does.
 //!
-//! One of format 10 stays that until all members have this release: so the last one can
+//! One of format 11 stays that until all members have this release: so the last one can
 //! be brought back on any of them, for as long as that is not so.
 //!
 //! While the directory is made the text of `identity` stands in `identity.new`.  What
@@ -49,11 +49,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// Version of the directory; moves when an old raftd could not use it.
-pub const FORMAT: u32 = 11;
+pub const FORMAT: u32 = 12;
 /// That of the last release.
-const LAST_FORMAT: u32 = 10;
+const LAST_FORMAT: u32 = 11;
 /// The oldest version that is taken over.
-const OLDEST_FORMAT: u32 = 9;
+const OLDEST_FORMAT: u32 = 10;
 const TITLE: &str = "dfsd data directory";
 pub(super) const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";

@@ -26,8 +26,9 @@
 
 #![forbid(unsafe_code)]
 
+use super::placed::{self, Piece, Pieces, Placed};
 use super::wal::{self, payload_offset, Index, Kind, Place, Replayed, Segment, Wal, WalStats};
-use super::wal::{Misfit, Record, SegmentId, WalError, Written};
+use super::wal::{Before, Misfit, Record, SegmentId, WalError, Written};
 use crate::payload::{At, Payload};
 use crate::raft::{self, Entry, EntryPayload, LogId, TypeConfig, Vote};
 use bytes::Bytes;
@@ -132,7 +133,7 @@ impl Run {
     }
 
     /// What is there of a range.
-    fn stretch(&self, range: &Range<u64>) -> Option<Stretch> {
+    fn stretch(&self, range: &Range<u64>, pieces: &Pieces) -> Option<Stretch> {
         let range = range.start.max(self.first)..range.end.min(self.end);
         if range.is_empty() {
             return None;
@@ -147,6 +148,7 @@ impl Run {
                 index: self.first + u64::from(before),
                 offset: u64::from(offset),
             },
+            pieces: pieces.of(&range),
             range,
         })
     }
@@ -166,6 +168,7 @@ struct Stretch {
     /// Of one that is not behind the first of them.
     from: Place,
     range: Range<u64>,
+    pieces: Pieces,
 }
 
 #[derive(Default)]
@@ -177,6 +180,7 @@ struct Table {
     leaders: VecDeque<(u64, LeaderIdOf<TypeConfig>)>,
     /// Where those are that were written.
     runs: VecDeque<Run>,
+    pieces: Pieces,
     /// What is written next does not follow the last run.
     broken: bool,
     /// The last entries.
@@ -285,6 +289,10 @@ impl LogStore {
     /// Room on disk that the log takes.
     pub fn bytes(&self) -> u64 {
         self.wal.bytes()
+    }
+
+    pub fn placed(&self) -> &Arc<Placed> {
+        self.wal.placed()
     }
 
     pub fn stats(&self) -> WalStats {
@@ -414,12 +422,24 @@ impl Table {
         let at = written.index.checked_sub(self.recent_first());
         let recent = at.and_then(|at| self.recent.get(at as usize));
         match recent.is_some_and(|recent| recent.tag == written.tag) {
-            true => self.place(written.index, &written.segment, written.offset),
+            true => self.place(
+                written.index,
+                &written.segment,
+                written.offset,
+                written.piece.as_ref(),
+            ),
             false => self.broken = true,
         }
     }
 
-    fn place(&mut self, index: u64, segment: &Arc<Segment>, offset: u64) {
+    fn place(
+        &mut self,
+        index: u64,
+        segment: &Arc<Segment>,
+        offset: u64,
+        piece: Option<&Arc<Piece>>,
+    ) {
+        self.pieces.push(piece);
         let follows = |run: &&mut Run| run.end == index && run.segment.id() == segment.id();
         match self.runs.back_mut().filter(follows) {
             Some(run) if !self.broken => run.push(offset),
@@ -462,6 +482,7 @@ impl Table {
         if let Some(run) = self.runs.back_mut() {
             run.truncate(from);
         }
+        self.pieces.truncate(from);
         self.broken = true;
         let purged = self.purged.map(|id| id.index);
         let last = from.checked_sub(1);
@@ -483,6 +504,7 @@ impl Table {
         while self.runs.front().is_some_and(|run| run.end <= first) {
             self.runs.pop_front();
         }
+        self.pieces.purge(id.index);
         self.purged = Some(id);
         self.flushed = self.flushed.max(Some(id.index));
     }
@@ -498,7 +520,7 @@ impl Table {
         let runs = self.runs_from(on_disk.start).take(most);
         let stretches = runs
             .take_while(|run| run.first < on_disk.end)
-            .filter_map(|run| run.stretch(&on_disk))
+            .filter_map(|run| run.stretch(&on_disk, &self.pieces))
             .collect();
         let (mut entries, mut cost) = (Vec::new(), 0);
         for index in range.start.max(recent)..range.end {
@@ -522,7 +544,9 @@ impl Table {
             Kind::Committed => self.committed = known(record.body)?,
             Kind::Truncate => self.truncate(record.index),
             Kind::Purge => self.purge(known(record.body)?),
-            Kind::Base | Kind::Mark | Kind::Payload => return Err(Misfit::Misplaced),
+            Kind::Base | Kind::Mark | Kind::Payload | Kind::Placed => {
+                return Err(Misfit::Misplaced)
+            }
         }
         Ok(())
     }
@@ -530,11 +554,16 @@ impl Table {
     fn replay_entry(&mut self, record: &Replayed<'_>) -> Result<(), Misfit> {
         let entry: Entry = known(record.body)?;
         let payload = payload(&entry).map_or((0, 0), |p| (p.len, p.crc));
-        if entry.log_id.index != record.index || record.payload.unwrap_or((0, 0)) != payload {
+        let (is_its, piece) = match &record.payload {
+            None => (payload == (0, 0), None),
+            Some(Before::Bytes { len, crc }) => (payload == (*len, *crc), None),
+            Some(Before::Placed { len, piece }) => (payload.0 == *len, Some(piece)),
+        };
+        if entry.log_id.index != record.index || !is_its {
             return Err(Misfit::Misplaced);
         }
         self.push(entry.log_id);
-        self.place(record.index, record.segment, record.offset);
+        self.place(record.index, record.segment, record.offset, piece);
         Ok(())
     }
 
@@ -657,7 +686,7 @@ fn read(stretches: &[Stretch], budget: usize) -> io::Result<Vec<Entry>> {
         let (segment, range) = (&stretch.segment, stretch.range.clone());
         let mut full = false;
         segment.entries(stretch.from, range, |place, body| {
-            let entry = entry(segment, place, body)?;
+            let entry = entry(stretch, place, body)?;
             taken += cost(body.len(), payload(&entry).map_or(0, |p| p.len as usize));
             full = taken > budget && !entries.is_empty();
             if !full {
@@ -672,15 +701,19 @@ fn read(stretches: &[Stretch], budget: usize) -> io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-fn entry(segment: &Arc<Segment>, place: Place, body: &[u8]) -> io::Result<Entry> {
+fn entry(stretch: &Stretch, place: Place, body: &[u8]) -> io::Result<Entry> {
+    let segment = &stretch.segment;
     let mut entry: Entry = decode(body)
         .ok_or_else(|| invalid(format!("{segment}: entry {} is damaged", place.index)))?;
     if let EntryPayload::Normal(command) = &mut entry.payload {
         let payload = &mut command.payload;
         if payload.len > 0 {
+            let piece = stretch.pieces.get(place.index);
+            let placed = piece.as_ref().map_or(0, |piece| piece.size() as u32);
             payload.at = At::Log {
                 segment: segment.clone(),
-                offset: payload_offset(place.offset, payload.len),
+                offset: payload_offset(place.offset, payload.len.saturating_sub(placed)),
+                piece,
             };
         }
     }
@@ -707,6 +740,11 @@ fn record(entry: &Entry) -> io::Result<Record> {
             _ => payload.bytes()?,
         };
         record.payload_crc = payload.crc;
+    }
+    if let EntryPayload::Normal(cmd) = &entry.payload {
+        if record.payload.len() >= placed::WRITE_MIN {
+            record.target = cmd.target();
+        }
     }
     Ok(record)
 }

@@ -26,6 +26,7 @@
 //!   key         the key pair that proves to others whose directory it is (key.rs)
 //!   peers       the peers it has met, their stores and keys        (met.rs)
 //!   wal/        segments of the log                              (wal.rs)
+//!               and what it knows of large appends in data/    (placed.rs)
 //!   meta/       LMDB: data.mdb, lock.mdb                         (meta.rs)
 //!   data/XX/N   contents of inode N, 256 directories             (data.rs)
 //!   tmp/        /tmp of the chroot: OpenBSD keeps LMDB's semaphores there
@@ -53,13 +54,14 @@ pub mod log_store;
 pub mod met;
 pub mod meta;
 mod open;
+pub mod placed;
 mod recover;
 mod resync;
 pub mod state_machine;
 pub mod sums;
+mod sweep;
 pub mod wal;
 
-use crate::fs::hold;
 use checkpoint::Asked;
 use common::conf::Conf;
 use common::fs::NodeId;
@@ -256,7 +258,11 @@ impl Store {
         } = found.open(opts)?;
         found.go_on(!cluster.is_empty())?;
         let data = dir.join("data");
-        let data = Data::open(&data, opts.open_files).map_err(at(&data))?;
+        let data = Data::open(&data, opts.open_files, log.placed().clone()).map_err(at(&data))?;
+        // One that takes the tree of others leaves no piece for later.
+        if found.resync != Some(Resync::Begun) {
+            log.placed().set_applied(position.index().unwrap_or(0));
+        }
         match checkpoint::dead(&meta) {
             Ok(dead) => data.bury(dead),
             // Their room is found again when the tree is taken.
@@ -395,12 +401,17 @@ impl Store {
     /// in the directory.
     pub fn set_level(&self, level: u16) -> io::Result<()> {
         self.level.store(level, Ordering::Relaxed);
-        let format = identity::FORMAT;
-        let owner = self.owner.clone();
-        match owner.format == format || level < hold::SINCE {
-            true => Ok(()),
-            false => Owner { format, ..owner }.save(&self.dir),
+        if level < placed::SINCE {
+            return Ok(());
         }
+        let (format, owner) = (identity::FORMAT, self.owner.clone());
+        if owner.format != format {
+            Owner { format, ..owner }.save(&self.dir)?;
+        }
+        if !self.is_witness() && !self.is_resyncing() {
+            self.log.placed().allow();
+        }
+        Ok(())
     }
 
     /// The key pair of the directory, as key.rs has it.

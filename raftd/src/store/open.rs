@@ -160,7 +160,9 @@ impl Found {
 
     fn open_log(&self, opts: &Options, position: &Position) -> Result<LogStore, StoreError> {
         let wal = self.dir.join("wal");
-        let open = || LogStore::open_with(&wal, &opts.log).map_err(StoreError::Log);
+        let mut opts = opts.log.clone();
+        opts.wal.data = self.dir.join("data");
+        let open = || LogStore::open_with(&wal, &opts).map_err(StoreError::Log);
         if self.lost.is_some() {
             open()?.go_alone(self.owner.node).map_err(at(&wal))?;
         }

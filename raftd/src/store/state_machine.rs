@@ -41,7 +41,6 @@
 
 #![forbid(unsafe_code)]
 
-use super::data::Data;
 use super::meta::{self, MetaError, View, Writer};
 use super::sums::Edges;
 use super::Store;
@@ -273,6 +272,7 @@ impl Applier {
             }
         }
         at.position.last_applied = Some(entry.log_id);
+        store.log.placed().set_applied(index);
         store.digests.note(index, store.meta.read().sum());
         drop(at);
         store.count(bytes);
@@ -303,12 +303,16 @@ impl Applier {
         for (i, step) in steps.into_iter().enumerate() {
             let ends = (i == last).then_some(log_id);
             let (verdict, effects, hidden) = self.metadata(index, &step, ends, is_alone);
+            // Only a file whose record is held back grows.
+            let was = hidden.as_ref().map_or(u64::MAX, |hidden| hidden.was);
             let (cmd, _) = step;
             if !effects.data.is_empty() && !store.is_witness() {
-                at = self.contents(at, store, &effects.data, &cmd.payload).await;
+                at = self
+                    .contents(at, store, &effects.data, was, &cmd.payload)
+                    .await;
             }
-            if let Some(record) = hidden {
-                record.show(store, index);
+            if let Some(hidden) = hidden {
+                hidden.record.show(store, index);
             }
             if let (Op::StartSession { node, nonce, .. }, Verdict::Done(Ok(_))) = (cmd.op, &verdict)
             {
@@ -340,7 +344,7 @@ impl Applier {
         step: &Step,
         ends: Option<LogId>,
         is_alone: bool,
-    ) -> (Verdict, Effects, Option<Record>) {
+    ) -> (Verdict, Effects, Option<Hidden>) {
         // Many extents, or what a session has held; before the first Trim entry
         // all that a terabyte has.
         let long = match &step.0.op {
@@ -376,7 +380,7 @@ impl Applier {
         index: u64,
         (cmd, answered): &Step,
         ends: Option<LogId>,
-    ) -> Result<(Verdict, Effects, Option<Record>), MetaError> {
+    ) -> Result<(Verdict, Effects, Option<Hidden>), MetaError> {
         let mut tx = self.store.meta.write();
         let ino = match &cmd.op {
             Op::Write { ino, .. } | Op::Setattr { ino, .. } | Op::Fallocate { ino, .. } => {
@@ -385,11 +389,9 @@ impl Applier {
             _ => None,
         };
         let before = ino.map(|ino| Record::get(&tx, ino)).transpose()?;
-        let size = match (&cmd.op, ino) {
-            (Op::Setattr { .. } | Op::Fallocate { .. }, Some(ino)) => {
-                fs::inode::get(&tx, ino)?.map_or(0, |i| i.size())
-            }
-            _ => 0,
+        let size = match ino {
+            Some(ino) => fs::inode::get(&tx, ino)?.map_or(0, |i| i.size()),
+            None => 0,
         };
         let (verdict, effects) = match answered {
             Some(hold) => fs::apply::confirm(&mut tx, index, cmd, *hold)?,
@@ -409,9 +411,9 @@ impl Applier {
         };
         let hidden = match before {
             Some(before) if effects.data.iter().any(first) => {
-                let after = Record::get(&tx, before.ino)?;
+                let record = Record::get(&tx, before.ino)?;
                 before.put(&mut tx)?;
-                Some(after)
+                Some(Hidden { record, was: size })
             }
             _ => None,
         };
@@ -428,6 +430,7 @@ impl Applier {
         mut at: MutexGuard<'s, At>,
         store: &'s Store,
         ops: &[DataOp],
+        was: u64,
         payload: &Payload,
     ) -> MutexGuard<'s, At> {
         let index = at.position.next_index();
@@ -436,7 +439,7 @@ impl Applier {
         for op in ops {
             // Before the first attempt, which may get half-way.
             let edges = blocking(self.slow, || store.edges(op, bytes.len() as u64, is_replay));
-            while let Err((ino, e)) = self.data_op(op, &bytes, edges) {
+            while let Err((ino, e)) = self.data_op(op, was, &bytes, edges) {
                 self.refused(index, ino, e);
                 at.unfinished = true;
                 drop(at);
@@ -474,19 +477,23 @@ impl Applier {
     fn data_op(
         &mut self,
         op: &DataOp,
+        was: u64,
         bytes: &Bytes,
         edges: Option<Edges>,
     ) -> Result<(), (InodeNo, io::Error)> {
         let store = &self.store;
         let began = Instant::now();
-        // To free or to take many blocks takes a while.
+        // To free, take or copy many blocks takes a while.
         let long = matches!(
             op,
             DataOp::Zero { .. } | DataOp::Reserve { .. } | DataOp::Truncate { .. }
-        );
+        ) || store.log.placed().is_marked(op.ino());
         let heavy = self.slow || long || bytes.len() > HEAVY || store.is_syncing();
         let result = blocking(heavy, || {
-            change(&store.data, op, bytes)?;
+            match store.data.apply(op, was, bytes)? {
+                0 => {}
+                found => store.asked.count_placed(found),
+            }
             match edges {
                 Some(edges) => store.sum_up(op, edges, bytes),
                 None => Ok(()),
@@ -499,32 +506,13 @@ impl Applier {
     /// The cluster has agreed on the operation, and this node's disk cannot
     /// follow.  It falls behind until the disk can; it never answers this.
     fn refused(&self, index: u64, ino: InodeNo, e: io::Error) {
-        self.store.data.squeeze();
+        block_in_place(|| self.store.data.squeeze());
         if self.store.alarm().is_none() {
             log_warn!(e, "apply stopped at entry {index}, inode {ino}");
         }
         let e = reason(&e);
         let alarm = format!("apply stopped at entry {index}, inode {ino}: {e}");
         self.store.set_alarm(Some(alarm));
-    }
-}
-
-fn change(data: &Data, op: &DataOp, bytes: &Bytes) -> io::Result<()> {
-    match op {
-        DataOp::Spill { ino, contents } => data.spill(*ino, contents),
-        DataOp::Write { ino, offset } => data.write(*ino, *offset, bytes),
-        DataOp::Truncate { ino, size } => data.truncate(*ino, *size),
-        DataOp::Zero { ino, offset, len } => data.zero(*ino, *offset, *len),
-        DataOp::Reserve {
-            ino,
-            offset,
-            len,
-            blocks,
-        } => data.reserve(*ino, *offset, *len, *blocks),
-        DataOp::Remove { ino } => {
-            data.remove(*ino);
-            Ok(())
-        }
     }
 }
 
@@ -536,6 +524,12 @@ fn blocking<T>(heavy: bool, f: impl FnOnce() -> T) -> T {
     } else {
         f()
     }
+}
+
+/// What an inode is when its bytes are there, and the size that it has until then.
+struct Hidden {
+    record: Record,
+    was: u64,
 }
 
 /// The record of an inode as it is stored, or that there is none.

@@ -57,6 +57,8 @@
 //! 6 committed       0                opaque
 //! 7 truncate        first to go      empty
 //! 8 purge           last to go       opaque
+//! 9 placed          of its entry     in place of a payload: which backing file has
+//!                                    it (placed/piece.rs)
 //! ```
 //!
 //! A group is a mark and the records behind it, within one segment, and costs
@@ -88,18 +90,21 @@ mod record;
 mod recovery;
 mod segment;
 
+pub(super) use record::Take;
 pub use record::{Kind, ENTRY_MAX};
 pub use recovery::remove_spares;
 pub use segment::{Checked, Place, Segment, SegmentId};
 
+use super::placed::{Piece, Placed};
 use bytes::Bytes;
+use common::fs::InodeNo;
 use flush::Flusher;
 use record::record_len;
 use segment::Pool;
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -114,6 +119,8 @@ pub struct Options {
     pub segment_size: u64,
     /// How long after the last sync a mark of its own follows.
     pub idle: Duration,
+    /// The directory of the backing files.
+    pub data: PathBuf,
     /// Syncs after this number fail: for tests.
     pub fail_sync_after: Option<u64>,
 }
@@ -123,6 +130,7 @@ impl Default for Options {
         Options {
             segment_size: 64 << 20,
             idle: Duration::from_millis(100),
+            data: PathBuf::new(),
             fail_sync_after: None,
         }
     }
@@ -200,6 +208,10 @@ pub struct Record {
     /// The bytes to stand before the record, and their crc32c.
     pub payload: Bytes,
     pub payload_crc: u32,
+    /// In which file and where they are expected, until the flush thread has looked at that.
+    pub target: Option<(InodeNo, u64)>,
+    /// It has put them there, and the payload says so.
+    piece: Option<Arc<Piece>>,
     pub done: Option<Done>,
 }
 
@@ -212,6 +224,8 @@ impl Record {
             body,
             payload: Bytes::new(),
             payload_crc: 0,
+            target: None,
+            piece: None,
             done: None,
         }
     }
@@ -233,6 +247,7 @@ pub struct Written {
     pub segment: Arc<Segment>,
     /// Of the entry's record.
     pub offset: u64,
+    pub piece: Option<Arc<Piece>>,
 }
 
 /// A record found at start; a base passes on vote, committed and purge.
@@ -242,8 +257,13 @@ pub struct Replayed<'a> {
     pub body: &'a [u8],
     pub segment: &'a Arc<Segment>,
     pub offset: u64,
-    /// Length and crc32c of the payload right before it.
-    pub payload: Option<(u32, u32)>,
+    pub payload: Option<Before>,
+}
+
+/// The payload right before an entry.
+pub enum Before {
+    Bytes { len: u32, crc: u32 },
+    Placed { len: u32, piece: Arc<Piece> },
 }
 
 /// Where a payload of that length stands, by its entry's offset.
@@ -278,6 +298,8 @@ pub struct WalStats {
     pub written: u64,
     /// Those of them that are payload.
     pub payload: u64,
+    /// Bytes written to backing files instead.
+    pub placed: u64,
     pub segments: u64,
     pub spare: u64,
     /// The disk has no room for a spare segment.
@@ -292,6 +314,7 @@ struct Counters {
     groups: AtomicU64,
     written: AtomicU64,
     payload: AtomicU64,
+    placed: AtomicU64,
     segments: AtomicU64,
     no_room: AtomicBool,
     standing: AtomicBool,
@@ -321,6 +344,7 @@ struct Shared {
     queue: Mutex<Queue>,
     wake: Condvar,
     counters: Counters,
+    placed: Arc<Placed>,
 }
 
 impl Shared {
@@ -361,11 +385,14 @@ impl Failure {
 impl Wal {
     pub fn open(dir: &Path, opts: &Options, index: Arc<dyn Index>) -> Result<Wal, WalError> {
         let pool = Pool::new(dir, opts.segment_size)?;
-        let opened = recovery::recover(&pool, &*index)?;
+        let placed = Placed::new(dir, &opts.data);
+        let opened = recovery::recover(&pool, &placed, &*index)?;
+        placed.recovered()?;
         let shared = Arc::new(Shared {
             queue: Mutex::new(Queue::default()),
             wake: Condvar::new(),
             counters: Counters::default(),
+            placed,
         });
         let mut wal = Wal {
             shared: shared.clone(),
@@ -387,6 +414,10 @@ impl Wal {
                 .spawn(move || pool.run(&shared))?,
         );
         Ok(wal)
+    }
+
+    pub fn placed(&self) -> &Arc<Placed> {
+        &self.shared.placed
     }
 
     /// Longest entry with its payload.
@@ -458,6 +489,7 @@ impl Wal {
             groups: get(&counters.groups),
             written: get(&counters.written),
             payload: get(&counters.payload),
+            placed: get(&counters.placed),
             segments: get(&counters.segments),
             spare: self.pool.ready() as u64,
             no_room: counters.no_room.load(Ordering::Relaxed),

@@ -22,11 +22,12 @@ use super::record::{pad, put, put_head, record_len, Base, Mark, Pos, State, MARK
 use super::recovery::Opened;
 use super::segment::{Pool, Segment, SegmentId, Spare, KEPT};
 use super::{add, lock, Done, Failure, Index, Kind, Options, Record, Shared, Written, GROUP_MAX};
+use crate::store::placed::{Append, Piece, Pieces};
 use bytes::Bytes;
 use common::sys::random::random_u64;
 use common::{log_warn, log_warnx};
 use nix::errno::Errno;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::sync::atomic::Ordering;
@@ -81,6 +82,9 @@ pub(super) struct Flusher {
     syncs_left: Option<u64>,
 
     ring: VecDeque<Live>,
+    /// Of the entries that count, and of those that do until the group is on the disk.
+    pieces: Pieces,
+    ending: Vec<Arc<Piece>>,
     segment: Arc<Segment>,
     /// Of that segment.
     file: File,
@@ -129,6 +133,8 @@ impl Flusher {
             idle: opts.idle,
             syncs_left: opts.fail_sync_after,
             ring: opened.ring,
+            pieces: opened.pieces,
+            ending: Vec::new(),
             file,
             segment: last,
             offset: opened.offset,
@@ -213,6 +219,7 @@ impl Flusher {
 
     /// Writes and syncs as much of what is pending as one group takes.
     fn group(&mut self) -> io::Result<()> {
+        self.place()?;
         let size = self.pending.front().map_or(0, Record::size);
         if !self.fits(MARK + size) {
             self.roll()?;
@@ -221,7 +228,7 @@ impl Flusher {
         while let Some(record) = self.pending.pop_front() {
             let size = record.size();
             let full = self.taken > 0 && self.taken + size > GROUP_MAX;
-            if full || !self.fits(size) {
+            if full || record.target.is_some() || !self.fits(size) {
                 self.pending.push_front(record);
                 break;
             }
@@ -230,6 +237,47 @@ impl Flusher {
         }
         self.append_committed();
         self.end()
+    }
+
+    /// Large appends of the next group go to their files, and are on the disk there before
+    /// any record says so.
+    fn place(&mut self) -> io::Result<()> {
+        let (mut files, mut size) = (BTreeMap::<_, Vec<_>>::new(), 0);
+        for record in &mut self.pending {
+            size += record.size();
+            if size > GROUP_MAX {
+                break;
+            }
+            if let Some((ino, offset)) = record.target.take() {
+                files.entry(ino).or_default().push((offset, record));
+            }
+        }
+        let Shared {
+            placed, counters, ..
+        } = &*self.shared;
+        for (ino, records) in files {
+            let appends = records.iter().map(|(offset, record)| Append {
+                index: record.index,
+                offset: *offset,
+                bytes: &record.payload,
+            });
+            let told = |e: io::Error| io::Error::new(e.kind(), format!("inode {ino}: {e}"));
+            let pieces = placed
+                .place(ino, &appends.collect::<Vec<_>>())
+                .map_err(told)?;
+            for ((_, record), piece) in records.into_iter().zip(pieces) {
+                let Some(piece) = piece else { continue };
+                let size = record.size();
+                record.payload = piece.encode(&record.payload).into();
+                record.payload_crc = crc32c::crc32c(&record.payload);
+                add(&counters.placed, piece.size() as u64);
+                record.piece = Some(piece);
+                counters
+                    .queued
+                    .fetch_sub(size - record.size(), Ordering::Relaxed);
+            }
+        }
+        Ok(())
     }
 
     fn end(&mut self) -> io::Result<()> {
@@ -419,14 +467,20 @@ impl Flusher {
     fn append(&mut self, record: Record) {
         let payload = record.payload;
         if !payload.is_empty() {
-            self.append_payload(record.index, payload, record.payload_crc);
+            let kind = record
+                .piece
+                .as_ref()
+                .map_or(Kind::Payload, |_| Kind::Placed);
+            self.append_payload(kind, record.index, payload, record.payload_crc);
         }
         if record.kind == Kind::Entry {
+            self.pieces.push(record.piece.as_ref());
             self.written.push(Written {
                 index: record.index,
                 tag: record.tag,
                 segment: self.segment.clone(),
                 offset: self.offset,
+                piece: record.piece,
             });
             if let Some(live) = self.ring.back_mut() {
                 live.hi = Some(record.index);
@@ -436,6 +490,10 @@ impl Flusher {
             self.ring
                 .iter_mut()
                 .for_each(|live| live.truncate(record.index));
+            self.ending.extend(self.pieces.truncate(record.index));
+        }
+        if record.kind == Kind::Purge {
+            self.ending.extend(self.pieces.purge(record.index));
         }
         self.put(record.kind, record.index, &record.body);
         self.state.note(record.kind, record.index, &record.body);
@@ -443,11 +501,11 @@ impl Flusher {
     }
 
     /// The bytes are written from where they are; their checksum is known.
-    fn append_payload(&mut self, index: u64, payload: Bytes, crc: u32) {
+    fn append_payload(&mut self, kind: Kind, index: u64, payload: Bytes, crc: u32) {
         let len = payload.len();
         let salt = self.segment.salt();
         let (out, chain) = (&mut self.copied, &mut self.chain);
-        put_head(out, salt, chain, Kind::Payload, index, len, crc);
+        put_head(out, salt, chain, kind, index, len, crc);
         if len < COPY_MAX {
             out.extend_from_slice(&payload);
         } else {
@@ -489,6 +547,7 @@ impl Flusher {
         self.copied.clear();
         self.copied.shrink_to(COPIED_MAX);
         self.payloads.clear();
+        self.ending.clear();
         self.start = self.offset;
         self.durable = Pos {
             segment: self.segment.id(),
@@ -555,6 +614,8 @@ impl Flusher {
     /// all that come.
     fn fail(mut self, err: &io::Error) {
         log_warn!(err, "wal");
+        // The next start may find any of them, and apply goes on for a moment.
+        std::mem::forget((self.pieces, self.ending));
         let failure = Failure {
             kind: err.kind(),
             text: format!("wal: {err}"),

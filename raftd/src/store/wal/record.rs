@@ -44,6 +44,7 @@ pub enum Kind {
     Committed = 6,
     Truncate = 7,
     Purge = 8,
+    Placed = 9,
 }
 
 impl Kind {
@@ -57,6 +58,7 @@ impl Kind {
             6 => Kind::Committed,
             7 => Kind::Truncate,
             8 => Kind::Purge,
+            9 => Kind::Placed,
             _ => return None,
         })
     }
@@ -227,7 +229,7 @@ impl State {
                 cut(&mut self.live, kind, index);
                 self.purge = (index, body.to_vec());
             }
-            Kind::Base | Kind::Mark | Kind::Payload => {}
+            Kind::Base | Kind::Mark | Kind::Payload | Kind::Placed => {}
         }
     }
 }
@@ -293,7 +295,7 @@ impl Base {
 }
 
 /// Reads fields off the front of a slice.
-pub(super) struct Take<'a>(pub &'a [u8]);
+pub struct Take<'a>(pub &'a [u8]);
 
 impl<'a> Take<'a> {
     pub fn bytes(&mut self, n: usize) -> Option<&'a [u8]> {

@@ -35,7 +35,8 @@ use super::flush::Live;
 use super::record::{cut, put, Base, Cursor, Head, Kind, Pos, State, ENTRY_MAX, HEAD};
 use super::record::{Mark, SEGMENT_HEADER};
 use super::segment::{Found, Pool, Segment, SegmentId, Spare};
-use super::{Index, Misfit, Replayed, WalError, GROUP_MAX};
+use super::{Before, Index, Misfit, Replayed, WalError, GROUP_MAX};
+use crate::store::placed::{Piece, Pieces, Placed};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -45,6 +46,7 @@ use std::sync::Arc;
 /// Where the flush thread goes on.
 pub(super) struct Opened {
     pub ring: VecDeque<Live>,
+    pub pieces: Pieces,
     pub offset: u64,
     pub chain: u32,
     pub state: State,
@@ -92,6 +94,7 @@ struct Survey {
 
 struct Recovery<'a> {
     pool: &'a Arc<Pool>,
+    placed: &'a Arc<Placed>,
     index: &'a dyn Index,
     active: BTreeMap<SegmentId, Active>,
     /// Files beyond the newest segment: spares.
@@ -100,20 +103,27 @@ struct Recovery<'a> {
     /// certain that it does not need them.
     old: Vec<SegmentId>,
     ring: VecDeque<Live>,
+    pieces: Pieces,
     state: State,
     /// Entries that counted before the first segment that is left; when all
     /// is replayed none of them may count any more.
     prior: Option<(u64, u64)>,
 }
 
-pub(super) fn recover(pool: &Arc<Pool>, index: &dyn Index) -> Result<Opened, WalError> {
+pub(super) fn recover(
+    pool: &Arc<Pool>,
+    placed: &Arc<Placed>,
+    index: &dyn Index,
+) -> Result<Opened, WalError> {
     let mut recovery = Recovery {
         pool,
+        placed,
         index,
         active: BTreeMap::new(),
         free: Vec::new(),
         old: Vec::new(),
         ring: VecDeque::new(),
+        pieces: Pieces::default(),
         state: State::default(),
         prior: None,
     };
@@ -227,6 +237,7 @@ impl Recovery<'_> {
                 offset,
             },
             ring: self.ring,
+            pieces: self.pieces,
             offset,
             chain,
             state: self.state,
@@ -396,14 +407,19 @@ impl Recovery<'_> {
             let Some(head) = cursor.record(at, chain)? else {
                 return Err(rot);
             };
+            let body = cursor.get(at + HEAD as u64, head.len as usize)?;
+            let (body, Head { len, crc, .. }) = (body.unwrap_or(&[]), head);
             if head.kind == Kind::Payload {
-                payload = Some((head.len, head.crc));
+                payload = Some(Before::Bytes { len, crc });
+            } else if head.kind == Kind::Placed {
+                // Its bytes were on the disk before this record was written.
+                let (piece, len) = Piece::decode(self.placed, head.index, body).ok_or(rot)?;
+                payload = Some(Before::Placed { len, piece });
             } else {
-                let body = cursor.get(at + HEAD as u64, head.len as usize)?;
                 let record = Replayed {
                     kind: head.kind,
                     index: head.index,
-                    body: body.unwrap_or(&[]),
+                    body,
                     segment,
                     offset: at,
                     payload: payload.take(),
@@ -429,7 +445,7 @@ impl Recovery<'_> {
         let (kind, index) = (record.kind, record.index);
         match kind {
             Kind::Mark => return true,
-            Kind::Base | Kind::Payload => return false,
+            Kind::Base | Kind::Payload | Kind::Placed => return false,
             Kind::Entry => {
                 // A hole can not be.
                 if self.state.live.is_some_and(|(_, last)| index != last + 1) {
@@ -438,12 +454,19 @@ impl Recovery<'_> {
                 if let Some(live) = self.ring.back_mut() {
                     live.hi = Some(index);
                 }
+                if let Some(Before::Placed { piece, .. }) = &record.payload {
+                    self.pieces.push(Some(piece));
+                }
             }
             Kind::Truncate => {
                 cut(&mut self.prior, kind, index);
                 self.ring.iter_mut().for_each(|live| live.truncate(index));
+                self.pieces.truncate(index);
             }
-            Kind::Purge => cut(&mut self.prior, kind, index),
+            Kind::Purge => {
+                cut(&mut self.prior, kind, index);
+                self.pieces.purge(index);
+            }
             Kind::Vote | Kind::Committed => {}
         }
         self.state.note(kind, index, record.body);
@@ -520,7 +543,7 @@ fn copy_tail(
             put(image, salt, &mut new_chain, head.kind, head.index, body);
         }
         // A payload whose entry was cut off goes with it.
-        if head.kind != Kind::Payload {
+        if !matches!(head.kind, Kind::Payload | Kind::Placed) {
             whole = image.len();
         }
         (at, chain) = (head.next(at), head.chain);
@@ -552,7 +575,7 @@ fn survey(newest: &Active) -> Result<Survey, WalError> {
             }
             Kind::Committed => survey.committed = body.map(<[u8]>::to_vec),
             // A payload counts when its entry does.
-            Kind::Payload => {}
+            Kind::Payload | Kind::Placed => {}
             _ => survey.content = true,
         }
         (survey.end, chain) = (head.next(at), head.chain);

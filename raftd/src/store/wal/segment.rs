@@ -37,7 +37,6 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const SEGMENT_MAGIC: &[u8; 8] = b"dfsdwal1";
@@ -61,9 +60,7 @@ const LEISURE_ROOM: u64 = 1 << 30;
 /// needs some room, and gives more back.
 const LEAST_ROOM: u64 = 32 << 20;
 const LEAST_SHARE: u64 = 64;
-/// For how long the disk is asked for what it cannot read.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Between attempts to do so, or to make a spare on a full disk.
+/// Between attempts to make a spare on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
 /// Segments that are kept open for readers: a peer that is behind reads one after
 /// the other.
@@ -149,8 +146,9 @@ impl Segment {
         self.patiently(|| disk::read_disk(&self.files.path(self.id), offset, len))
     }
 
-    fn patiently<T>(&self, read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        let read = patiently(self.id, read);
+    /// Reads something of the log; what is not there any more is damage.
+    pub fn patiently<T>(&self, read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let read = disk::read_patiently(self, read);
         if read
             .as_ref()
             .is_err_and(|e| e.kind() == io::ErrorKind::InvalidData)
@@ -375,7 +373,9 @@ impl Pool {
         if len < SEGMENT_HEADER {
             return Ok(Found::Bad);
         }
-        patiently(id, || file.read_exact_at(&mut head, 0))?;
+        disk::read_patiently(format_args!("segment {id}"), || {
+            file.read_exact_at(&mut head, 0)
+        })?;
         let Some((named, salt, size)) = decode_header(&head) else {
             return Ok(Found::Bad);
         };
@@ -633,30 +633,6 @@ impl Pool {
         sync_dir(&self.files.dir)?;
         let segment = self.segment(id, salt, self.size);
         Ok(Spare { segment, file })
-    }
-}
-
-/// A place that the disk cannot read counts as damaged, but not at once: the disk may be
-/// one for all nodes, and gone for a moment, and they must not all forget.
-fn patiently<T>(id: SegmentId, mut read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let end = Instant::now() + PATIENCE;
-    loop {
-        let err = match read() {
-            Err(err) => err,
-            read => return read,
-        };
-        let is_lost = disk::is_lost(&err);
-        if is_lost && Instant::now() < end {
-            log_warn!(err, "segment {id}");
-            sleep(RETRY);
-            continue;
-        }
-        let kind = if is_lost {
-            io::ErrorKind::InvalidData
-        } else {
-            err.kind()
-        };
-        return Err(io::Error::new(kind, format!("segment {id}: read: {err}")));
     }
 }
 

@@ -1,0 +1,67 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Takes away what the log has placed in backing files and no entry has come to want
+//! (placed.rs).  Runs in raftd.  The mark of a file goes last, so that all is done again
+//! after a crash.
+
+#![forbid(unsafe_code)]
+
+use super::Store;
+use crate::fs::inode::{self, Contents};
+use common::fs::InodeNo;
+use common::{fatal, log_debug, log_warn};
+use std::io;
+
+impl Store {
+    /// Blocks for the disk, and for the end of an entry.
+    pub fn sweep(&self) {
+        let placed = self.log.placed();
+        if let Err(e) = placed.remove_copies() {
+            log_warn!(e, "log");
+        }
+        // Until then files are as later entries, or other nodes, have left them.
+        if self.is_resyncing() || self.agreed() < self.known() {
+            return;
+        }
+        for ino in placed.idle() {
+            if let Err(e) = self.sweep_file(ino) {
+                log_debug!("inode {ino}: sweep: {e}");
+            }
+        }
+    }
+
+    fn sweep_file(&self, ino: InodeNo) -> io::Result<()> {
+        let Some(between) = self.between_entries_blocking() else {
+            return Ok(());
+        };
+        let inode = inode::get(&self.meta.read(), ino).map_err(io::Error::other)?;
+        let turn = self.log.placed().turn(ino);
+        if !turn.begin_sweep() {
+            return Ok(());
+        }
+        let changed = match inode.map(|inode| inode.contents) {
+            Some(Contents::Backing { size, .. }) => Some(self.data.trim(&turn, ino, size)?),
+            // Its removal may not be committed yet.
+            _ if self.data.has_dying() => return Ok(()),
+            _ => self.data.discard(&turn, ino)?,
+        };
+        drop((turn, between));
+        // Also what apply has cleared: without the mark a replay would not.
+        if let Some(Err(e)) = changed.map(|changed| changed.sync_all()) {
+            fatal!(e, "inode {ino}");
+        }
+        self.log.placed().turn(ino).end_sweep()
+    }
+}

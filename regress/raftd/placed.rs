@@ -1,0 +1,393 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Large appends, which the log puts into backing files before anybody has agreed on them:
+//! files are what they would be otherwise, the log gives back what it was given, and nothing
+//! is left over.
+
+use super::*;
+use common::sums::are_right;
+
+const MIB: u64 = 1 << 20;
+
+/// A node that places, and has applied nothing since its checkpoint.
+fn placing(dir: &Path) -> Node {
+    let node = Node::unapplied(dir);
+    node.store.set_level(raftd::store::placed::SINCE).unwrap();
+    node
+}
+
+fn with_file() -> (Dir, Node, InodeNo) {
+    let dir = Dir::new("placed");
+    let mut node = placing(&dir.0);
+    node.run(head());
+    let ino = node.create("f");
+    (dir, node, ino)
+}
+
+/// No two blocks alike, and quickly made.
+fn bytes(seed: u64, len: u64) -> Vec<u8> {
+    let mut bytes = Random::new(seed)
+        .bytes(4099)
+        .repeat(len as usize / 4099 + 1);
+    bytes.truncate(len as usize);
+    bytes
+}
+
+/// How many files of the log have such a name.
+fn count(dir: &Dir, prefix: &str) -> usize {
+    let names = fs::read_dir(dir.0.join("wal")).unwrap();
+    let names = names.map(|file| file.unwrap().file_name().into_string().unwrap());
+    names.filter(|name| name.starts_with(prefix)).count()
+}
+
+fn payload(entry: &Entry) -> std::io::Result<Bytes> {
+    match &entry.payload {
+        EntryPayload::Normal(cmd) => cmd.payload.bytes(),
+        _ => Ok(Bytes::new()),
+    }
+}
+
+impl Node {
+    fn entry(&mut self, index: u64) -> Entry {
+        let mut reader = self.rt.block_on(self.log.get_log_reader());
+        let found = self.rt.block_on(reader.try_get_log_entries(index..=index));
+        found.unwrap().pop().unwrap()
+    }
+
+    fn catch_up(&mut self, to: u64) {
+        let from = self.applied().map_or(0, |index| index + 1);
+        self.apply_until(from, to);
+    }
+
+    fn take_back(&mut self, from: u64) {
+        let cut = self.log.truncate_after(Some(log_id(from - 1)));
+        self.rt.block_on(cut).unwrap();
+    }
+
+    /// Frees all that the checkpoint has.
+    fn purge(&mut self) {
+        if let Some(id) = self.store.checkpointed().last_applied {
+            self.rt.block_on(self.log.purge(id)).unwrap();
+        }
+        // It is on the disk with that.
+        let vote = Vote::new(1, ME);
+        self.rt.block_on(self.log.save_vote(&vote)).unwrap();
+    }
+
+    /// Without the wait for a purge, which nobody makes here.
+    fn last_checkpoint(&self) {
+        Checkpoint::start(self.store.clone()).unwrap().shutdown();
+    }
+
+    fn tidy(&mut self, dir: &Dir) {
+        self.last_checkpoint();
+        self.purge();
+        self.store.sweep();
+        assert_eq!((count(dir, "file."), count(dir, "copy.")), (0, 0));
+    }
+}
+
+#[test]
+fn appends_are_not_in_the_log_nor_copied() {
+    let (dir, mut node, ino) = with_file();
+    let (first, mut want, mut entries) = (node.end(), Vec::new(), Vec::new());
+    for (index, len) in (first..).zip([MIB, MIB - 7, 128 << 10, MIB]) {
+        let (at, bytes) = (WriteAt::EndAt(want.len() as u64), bytes(index, len));
+        entries.push(normal(index, write(ino, at), &bytes));
+        want.extend(bytes);
+    }
+    node.run(entries);
+    assert!(node.log.stats().payload < 4 * BLOCK);
+    assert!(node.read(ino) == want);
+    // A replay begins with an empty file.
+    drop(node);
+    let mut node = Node::open(&dir.0);
+    assert!(node.read(ino) == want);
+    assert_eq!((count(&dir, "file."), count(&dir, "copy.")), (1, 0));
+    node.tidy(&dir);
+    assert!(node.read(ino) == want);
+}
+
+#[test]
+fn not_while_a_member_has_the_last_release() {
+    let dir = Dir::new("placed");
+    let mut node = Node::open(&dir.0);
+    node.store.set_level(14).unwrap();
+    node.run(head());
+    let ino = node.create("f");
+    node.op(write(ino, WriteAt::Offset(0)), &bytes(1, MIB))
+        .unwrap();
+    assert_eq!(node.log.stats().placed, 0);
+}
+
+#[test]
+fn what_is_taken_back_never_shows() {
+    for gap in [100, MIB / 2, 2 * MIB] {
+        let (dir, mut node, ino) = with_file();
+        let (index, nobody) = (node.end(), InodeNo(99));
+        let stray = |index, ino| normal(index, write(ino, WriteAt::Offset(0)), &bytes(1, MIB));
+        node.append(vec![stray(index, ino), stray(index + 1, nobody)]);
+        assert_eq!(node.log.stats().placed, 2 * MIB);
+        node.take_back(index);
+        // As after a crash between the bytes and their record.
+        drop(node);
+        let mut node = Node::open(&dir.0);
+        node.op(write(ino, WriteAt::Offset(gap)), b"x").unwrap();
+        node.tidy(&dir);
+        assert!(node.read(ino) == [&vec![0; gap as usize][..], b"x"].concat());
+        assert_eq!(backing_files(&dir.0).len(), usize::from(gap > 100));
+    }
+}
+
+#[test]
+fn a_reader_has_it_beyond_the_purge() {
+    let (dir, mut node, ino) = with_file();
+    let index = node.end();
+    node.op(write(ino, WriteAt::Offset(0)), &bytes(1, MIB))
+        .unwrap();
+    drop(node);
+    let mut node = Node::open(&dir.0);
+    let entry = node.entry(index);
+    node.last_checkpoint();
+    node.purge();
+    node.op(resize(ino, 0), b"").unwrap();
+    node.store.sweep();
+    assert!(payload(&entry).unwrap() == bytes(1, MIB));
+    drop(entry);
+    node.tidy(&dir);
+}
+
+#[test]
+fn damage_is_noticed_and_mended_with_the_file() {
+    let (dir, mut node, ino) = with_file();
+    let (index, want) = (node.end(), bytes(1, MIB));
+    node.op(write(ino, WriteAt::Offset(0)), &want).unwrap();
+    node.last_checkpoint();
+    drop(node);
+    let path = backing_files(&dir.0).remove(&ino.0).unwrap();
+    let file = fs::File::options().write(true).open(&path).unwrap();
+    file.write_all_at(&[!want[9]], 9).unwrap();
+    let mut node = Node::open(&dir.0);
+    assert!(payload(&node.entry(index)).is_err() && node.log.is_damaged());
+    node.store.data().mend(ino, 0, &want[..4096]).unwrap();
+    assert!(payload(&node.entry(index)).unwrap() == want);
+    drop(node);
+    fs::remove_file(path).unwrap();
+    let mut node = Node::open(&dir.0);
+    assert!(payload(&node.entry(index)).is_err() && node.log.is_damaged());
+}
+
+#[test]
+fn a_file_that_refuses_fails_no_append() {
+    let (dir, mut node, ino) = with_file();
+    let path = dir.0.join(format!("data/{0:02x}/{0:x}", ino.0));
+    std::os::unix::fs::symlink("/nowhere/at/all", &path).unwrap();
+    let (index, want) = (node.end(), bytes(1, MIB));
+    node.append(vec![normal(index, write(ino, WriteAt::Offset(0)), &want)]);
+    assert_eq!(node.log.stats().placed, 0);
+    fs::remove_file(path).unwrap();
+    node.apply(index);
+    node.tidy(&dir);
+    assert!(node.read(ino) == want);
+}
+
+/// Mostly appends, to a file that is taken to end there.
+fn change(r: &mut Random, ino: InodeNo, end: &mut u64) -> (Op, Vec<u8>) {
+    let large = [MIB, MIB, MIB - r.below(9000), 200_000][r.below(4) as usize];
+    let (small, inside, was) = (1 + r.below(9000), r.below(*end + 1), *end);
+    let (at, len) = match r.below(16) {
+        _ if was > 6 * MIB => (inside % MIB, 0),
+        0..=6 => (was, large),
+        7 => (was + r.below(MIB), large),
+        8 => (was + r.below(2) * r.below(MIB), small),
+        9 => (inside, small),
+        10 => (inside, large),
+        11 => (0, 0),
+        12 => (inside, 0),
+        13 => (was + r.below(MIB), 0),
+        _ => {
+            let hows = [
+                FallocateHow::Reserve,
+                FallocateHow::Zero,
+                FallocateHow::Punch,
+            ];
+            let what = Fallocate {
+                how: hows[r.below(3) as usize],
+                offset: inside,
+                len: 1 + r.below(2 * MIB),
+                keep_size: r.below(3) > 0,
+                kill_priv: KillPriv::No,
+            };
+            return (Op::Fallocate { ino, what }, Vec::new());
+        }
+    };
+    if len == 0 {
+        *end = at;
+        return (resize(ino, at), Vec::new());
+    }
+    *end = was.max(at + len);
+    let how = [WriteAt::Offset, WriteAt::Offset, WriteAt::EndAt][r.below(3) as usize];
+    (write(ino, how(at)), bytes(r.below(50), len))
+}
+
+/// A node that places, and one that does not and is given only what is agreed.
+struct Twins {
+    node: Node,
+    plain: Node,
+    log: Vec<Entry>,
+    /// The file that is written, and where it is taken to end.
+    file: (InodeNo, u64),
+    /// Since then checksums may be in doubt.
+    has_replayed: bool,
+}
+
+impl Twins {
+    fn append(&mut self, ops: Vec<(Op, Vec<u8>)>) {
+        let from = self.log.len();
+        let entries = (from as u64..).zip(ops);
+        let entries = entries.map(|(index, (op, bytes))| normal(index, op, &bytes));
+        self.log.extend(entries);
+        self.node.append(self.log[from..].to_vec());
+    }
+
+    fn agree(&mut self, to: u64) {
+        let from = self.plain.end();
+        if from < to {
+            self.plain
+                .run(self.log[from as usize..to as usize].to_vec());
+        }
+        self.node.catch_up(to);
+        let (store, ino) = (&self.node.store, self.file.0);
+        let contents = inode::contents(&store.meta().read(), ino).unwrap();
+        if let Contents::Backing { size, .. } = contents {
+            let found = store.data().read(ino, 0, size as usize).unwrap();
+            assert!(found == self.plain.read(ino), "before entry {to}");
+            let sums = store.sums(ino, 0, size.div_ceil(BLOCK)).unwrap();
+            assert!(self.has_replayed || are_right(&found, &sums));
+        }
+    }
+
+    fn next_file(&mut self) {
+        let inodes = vec![self.file.0];
+        let ops = [unlink("f"), Op::Release { inodes }, create("f")];
+        self.append(ops.map(|op| (op, Vec::new())).into());
+        (self.file, self.has_replayed) = ((InodeNo(self.file.0 .0 + 1), 0), false);
+        self.agree(self.log.len() as u64);
+    }
+
+    fn restart(mut self, dir: &Dir) -> Twins {
+        drop(self.node);
+        (self.node, self.has_replayed) = (placing(&dir.0), true);
+        for index in self.node.log.first_index().max(FIRST + 1)..self.node.end() {
+            let (found, want) = (self.node.entry(index), &self.log[index as usize]);
+            assert!(payload(&found).unwrap() == payload(want).unwrap());
+        }
+        self
+    }
+}
+
+/// SEEDS in the environment says how often.
+#[test]
+fn in_any_order() {
+    let seeds = std::env::var("SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
+    let (placed, copies): (Vec<_>, Vec<_>) = (1..=seeds).map(any_order).unzip();
+    assert!(placed.iter().sum::<u64>() > 10 * MIB && copies.iter().sum::<usize>() > 0);
+}
+
+/// Answers how much was placed, and how many copies were seen.
+fn any_order(seed: u64) -> (u64, usize) {
+    println!("seed {seed}");
+    let ((dir, node, ino), plain_dir) = (with_file(), Dir::new("plain"));
+    let mut t = Twins {
+        node,
+        plain: Node::open(&plain_dir.0),
+        log: [head(), vec![normal(FIRST, create("f"), b"")]].concat(),
+        file: (ino, 0),
+        has_replayed: false,
+    };
+    t.agree(FIRST + 1);
+    let (r, mut placed, mut copies) = (&mut Random::new(seed), 0, 0);
+    for _ in 0..150 {
+        let agreed = t.plain.end();
+        let further = agreed + r.below(t.log.len() as u64 - agreed + 1);
+        match r.below(24) {
+            0..=7 => {
+                let ops = (0..=r.below(3)).map(|_| change(r, t.file.0, &mut t.file.1));
+                let ops = ops.collect();
+                t.append(ops);
+            }
+            8..=10 => t.agree(further),
+            11..=13 => t.agree(t.log.len() as u64),
+            14 | 15 => {
+                t.node.take_back(further);
+                t.log.truncate(further as usize);
+            }
+            16 | 17 => t.node.last_checkpoint(),
+            18 | 19 => t.node.purge(),
+            20 | 21 => t.node.store.sweep(),
+            22 => t.next_file(),
+            _ => {
+                placed += t.node.log.stats().placed;
+                t = t.restart(&dir);
+                t.node.catch_up(r.below(agreed + 1));
+            }
+        }
+        copies += count(&dir, "copy.");
+    }
+    t = t.restart(&dir);
+    t.agree(t.log.len() as u64);
+    t.node.tidy(&dir);
+    assert_same(&dir.0, &t.node, &t.plain);
+    (placed, copies)
+}
+
+#[test]
+fn a_replay_keeps_what_is_reserved() {
+    use std::os::unix::fs::MetadataExt;
+    let (dir, mut node, ino) = with_file();
+    node.op(write(ino, WriteAt::Offset(0)), &bytes(1, MIB))
+        .unwrap();
+    node.last_checkpoint();
+    let what = Fallocate {
+        how: FallocateHow::Reserve,
+        offset: 0,
+        len: 80 * MIB,
+        keep_size: false,
+        kill_priv: KillPriv::No,
+    };
+    node.op(Op::Fallocate { ino, what }, b"").unwrap();
+    let mib = || {
+        fs::metadata(&backing_files(&dir.0)[&ino.0])
+            .unwrap()
+            .blocks()
+            >> 11
+    };
+    let reserved = mib();
+    drop(node);
+    drop(Node::open(&dir.0));
+    assert_eq!(mib(), reserved);
+}
+
+#[test]
+fn a_long_file_that_is_cut_under_an_append_is_short() {
+    let (dir, mut node, ino) = with_file();
+    node.op(resize(ino, 1 << 30), b"").unwrap();
+    let (index, want) = (node.end(), bytes(1, MIB));
+    let append = normal(index + 1, write(ino, WriteAt::EndAt(1 << 30)), &want);
+    node.run(vec![normal(index, resize(ino, 0), b""), append]);
+    assert_eq!(node.log.stats().placed, MIB);
+    assert!(node.read(ino) == want);
+    node.tidy(&dir);
+}
