@@ -18,7 +18,7 @@
 # go on without one that holds the tree and is dead, hangs, or is cut off.
 
 . "$(dirname "$0")/../lib.sh"
-cluster_up 3
+cluster_up 3 -o "ahead yes"
 
 # What one node was told is done the next one finds, by open and by name.
 python3 -B "$TOP/regress/cluster/nodes.py" 100 <<'END' || fail "see above"
