@@ -109,8 +109,9 @@ for n in $(others "$was"); do
 done
 downs() { grep -c "^peer $(ctl addr "$stuck"):.*: down" "$CLUSTER/n$was/log"; }
 slow 60s "$stuck"
-must_within "$LIMIT" says_why "$stuck"
+# It notices only when it has something to write.
 writer w "$(mnt "$was")"
+must_within "$LIMIT" says_why "$stuck"
 must_within "$LIMIT" writer_has w 20
 # One ping can be late, the more so while strace(1) looks on.
 is_not_down() {
