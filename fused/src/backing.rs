@@ -217,6 +217,8 @@ pub struct Read {
     /// AHEAD is read, for this round.
     pub fill: Option<Round>,
     pub backing: Arc<Backing>,
+    /// Changes were under way when it came.
+    pub is_beside: bool,
     /// It came up short before.
     pub again: bool,
     /// Those that were asked for this read.

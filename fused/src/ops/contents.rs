@@ -332,6 +332,8 @@ impl Ops {
             }
         };
         let backing = state.inodes.backing(ino);
+        let busy = state.inodes.if_busy(ino);
+        let is_beside = busy.is_some_and(|busy| busy.pending.is_any());
         drop(state);
         if let Some(backing) = backing {
             return self.reads.push(Read {
@@ -340,6 +342,7 @@ impl Ops {
                 size,
                 fill,
                 backing,
+                is_beside,
                 again: false,
                 sums: None,
                 reply,
@@ -433,11 +436,11 @@ impl Ops {
             return (read.reply)(Ok(wanted));
         }
         // To the kernel a short read is the end of the file.  If a change
-        // under way may move that, wait for it, once; otherwise it is true,
-        // because the file is never shorter than a size that raftd has told.
+        // under way may move that, or has by now, wait for it, once; otherwise it is
+        // true, because the file is never shorter than a size that raftd has told.
         let mut state = lock(&self.state);
         let busy = state.inodes.if_busy(read.ino);
-        match busy.filter(|busy| !read.again && busy.pending.is_any()) {
+        match busy.filter(|busy| !read.again && (read.is_beside || busy.pending.is_any())) {
             None => {
                 drop(state);
                 (read.reply)(Ok(wanted));
