@@ -52,13 +52,20 @@ pub struct Sums {
     sums: Vec<u32>,
     /// Of the inode then.  The backing file may have more, which is not agreed on.
     size: u64,
+    /// It has changed since, and may be longer than the backing file is yet.
+    is_old: bool,
 }
 
 impl Sums {
     /// Those of `count` blocks from that one on; what is missing nobody knows.
     pub fn new(first: u64, count: u64, (size, mut sums): (u64, Vec<u32>)) -> Sums {
         sums.resize(count as usize, UNKNOWN);
-        Sums { first, sums, size }
+        Sums {
+            first,
+            sums,
+            size,
+            is_old: false,
+        }
     }
 
     /// As much of these bytes as the file had.
@@ -81,12 +88,13 @@ impl Sums {
             return Verdict::Unknown;
         };
         let is_longer = !bytes.is_empty() && offset + bytes.len() as u64 > self.size;
+        let is_short = self.is_old && bytes.len() < wanted;
         let mut blocks = bytes.chunks(BLOCK as usize).zip(known);
         let is_new =
             |(block, known): (&[u8], &u32)| *known == UNKNOWN && block.iter().any(|b| *b != 0);
         match sums::are_right(bytes, known) {
             false => Verdict::Wrong,
-            true if is_longer || blocks.any(is_new) => Verdict::Unknown,
+            true if is_longer || is_short || blocks.any(is_new) => Verdict::Unknown,
             true => Verdict::Right,
         }
     }
@@ -142,12 +150,14 @@ impl Backing {
         self.revoked.store(true, Ordering::Release);
     }
 
-    /// The inode may end there now, though the backing file still has what was behind.
+    /// The inode may end there now, though the backing file still has what was behind;
+    /// or go on, though that does not yet.
     pub fn changed(&self, from: u64) {
         let mut known = lock(&self.sums);
         self.changes.fetch_add(1, Ordering::Relaxed);
         for sums in known.values_mut() {
             sums.size = sums.size.min(from);
+            sums.is_old = true;
         }
     }
 

@@ -24,9 +24,9 @@ use crate::fs::space::EXTENT_BYTES;
 use crate::fs::{dirent, inode, space, xattr};
 use crate::store::meta::View;
 use bytes::Bytes;
-use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, IO_MAX};
+use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
 use common::msg::{FsOp, FsRep, SUMS_MAX};
-use common::sums::encode;
+use common::sums::{encode, BAD, UNKNOWN};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
@@ -258,11 +258,20 @@ impl Fused {
     ) -> Result<(u64, Vec<u32>), FsError> {
         let ino = self.real(ino)?;
         let size = self.applied_file(ino)?.map_or(0, |(size, _)| size);
-        let sums = self.mounts.store.sums(ino, block, count.min(2 * SUMS_MAX));
-        sums.map(|sums| (size, sums)).map_err(|e| {
+        let count = count.min(2 * SUMS_MAX);
+        let mut sums = self.mounts.store.sums(ino, block, count).map_err(|e| {
             common::log_warn!(e, "inode {ino}: checksums");
             FsError::Io
-        })
+        })?;
+        // The kernel may know of a size that is only foreseen, and would take a short read
+        // for the end.  What fits no checksum fused reads through us, and that waits.
+        let foreseen = inode::getattr(&self.mounts.store.meta().read_ahead(), ino);
+        if foreseen.is_ok_and(|attr| attr.size > size) {
+            let whole = (size / BLOCK).saturating_sub(block).min(count);
+            sums.resize(whole as usize, UNKNOWN);
+            sums.resize(count as usize, BAD);
+        }
+        Ok((size, sums))
     }
 
     /// Size and version of what apply has put into the backing file, if there is one yet.
