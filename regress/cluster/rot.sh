@@ -19,7 +19,7 @@
 #	ROUNDS=number	bytes that are changed and read (30)
 
 . "$(dirname "$0")/../lib.sh"
-[ -w /proc/sys/vm/drop_caches ] || skip "needs drop_caches of Linux"
+[ "$(uname -s)" = Linux ] || skip "needs posix_fadvise(2)"
 cluster_up 3 -g "scrub 0"
 ROUNDS=${ROUNDS:-30}
 
@@ -41,6 +41,7 @@ with open(sys.argv[1], "r+b") as f:
     f.write(bytes([byte]))
 ' "$@" || fail "flip"
 }
+drop_pages() { dd if="$1" iflag=nocache count=0 status=none || fail "$1: dd"; }
 is_mended() { cmp -s "$(backing "$1" "$2")" "$CLUSTER/$2"; }
 
 random_file "$CLUSTER/small" 3
@@ -56,7 +57,7 @@ exec 3<"$(mnt 2)/large"
 for round in $(count_to "$ROUNDS"); do
 	for f in small large; do
 		flip "$(backing 2 $f)"
-		echo 1 >/proc/sys/vm/drop_caches
+		drop_pages "$(mnt 2)/$f"
 		cmp "$CLUSTER/$f" "$(mnt 2)/$f" || fail "round $round: $f is wrong"
 	done
 	must_within "$LIMIT" is_mended 2 large
@@ -64,7 +65,7 @@ for round in $(count_to "$ROUNDS"); do
 done
 # The last block, of which the file has three bytes.
 flip "$(backing 2 large)" $((3000 * 1024 + 1))
-echo 1 >/proc/sys/vm/drop_caches
+drop_pages "$(mnt 2)/large"
 cmp "$CLUSTER/large" "$(mnt 2)/large" || fail "the last block is wrong"
 must_within "$LIMIT" is_mended 2 large
 cmp "$CLUSTER/large" - <&3 || fail "the file that was open"
