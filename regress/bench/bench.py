@@ -13,9 +13,10 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-"""bench.py count|rate|memory FILE: the measuring parts of run, on the cluster
+"""bench.py count|rate|idle|memory|many FILE: the measuring parts of run, on the cluster
 in $CLUSTER; what is printed is added to the file as well."""
 
+import glob
 import json
 import os
 import random
@@ -28,7 +29,7 @@ import threading
 import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../cluster"))
-from nodes import A, CLUSTER, MOUNTS, eventually, processes, put, there, write
+from nodes import A, CLUSTER, MOUNTS, eventually, get, mkfile, processes, put, same, there, write
 
 FULL = os.environ.get("FULL") == "yes"
 NODES = range(1, len(MOUNTS) + 1)
@@ -335,6 +336,7 @@ def rate():
     compare("create 1 KiB, 1 process", "files/s", create(1000, 1, False))
     compare("create 1 KiB and fsync, 1 process", "files/s", create(1000, 1, True), ">=700")
     compare("create 1 KiB and fsync, 8 processes", "files/s", create(4000, 8, True), ">=2500")
+    compare("create 1 KiB and fsync, 64 processes", "files/s", create(12800, 64, True), ">=2500")
     compare("sequential write, 1 MiB, fsync", "MiB/s", sequential_rate(256), ">=200")
     compare("sequential read, warm", "MiB/s", read_warm, ratio_bar=">=0.70")
     compare("stat, warm", "stats/s", stat_warm, ratio_bar=">=0.95")
@@ -358,10 +360,69 @@ def pss_kib(pid):
         return next(int(line.split()[1]) for line in f if line.startswith("Pss:"))
 
 
+def daemons_of(node):
+    """Name and pid of each."""
+    with open(f"{CLUSTER}/pids.{node}") as f:
+        return [(name, int(pid)) for name, pid in (line.split() for line in f)]
+
+
+def of_nodes(measure):
+    """For each node the sum over its daemons."""
+    return [sum(measure(pid) for _, pid in daemons_of(n)) for n in NODES]
+
+
+def processor_ns(pid):
+    return sum(int(get(path).split()[0]) for path in glob.glob(f"/proc/{pid}/task/*/schedstat"))
+
+
+def idle():
+    """The last of some stretches: a new node first fills its segments with zeros."""
+    seconds = 20
+    for _ in range(5):
+        before = of_nodes(processor_ns)
+        time.sleep(seconds)
+    percent = [(now - was) / seconds / 1e7 for was, now in zip(before, of_nodes(processor_ns))]
+    figure("processor of a node, the most", max(percent), "%", "<=0.5")
+    figure("    the least", min(percent), "%")
+    figure("memory of a node, the most", max(of_nodes(pss_kib)) / 1024, "MiB", "<=40")
+
+
+def many():
+    """What is mapped of the metadata the kernel takes back when it likes."""
+    dirs, each, gib = (10_000, 1000, 100) if FULL else (200, 1000, 10)
+    workers = 4
+
+    def make(i):
+        for d in range(i, dirs, workers):
+            os.mkdir(f"{A}/{d}")
+            for k in range(each):
+                mkfile(f"{A}/{d}/{k}")
+        return True
+    start = time.monotonic()
+    processes(workers, make)
+    figure(f"{dirs * each} empty files", dirs * each / (time.monotonic() - start), "files/s")
+    places = range(0, gib << 30, 4 * MIB)
+    fd = os.open(f"{A}/sparse", os.O_WRONLY | os.O_CREAT, 0o644)
+    for offset in places:
+        os.pwrite(fd, BLOCK[:4096], offset)
+    os.fsync(fd)
+    os.close(fd)
+    settled()
+    # Each node has known all of them.
+    for mount in MOUNTS:
+        same(sum(len(os.listdir(f"{mount}/{d}")) for d in range(dirs)), dirs * each)
+        fd = os.open(f"{mount}/sparse", os.O_RDONLY)
+        for offset in places:
+            same(os.pread(fd, 8192, offset).ljust(8192, b"\0"), BLOCK[:4096] + bytes(4096))
+        os.close(fd)
+    own = of_nodes(lambda pid: status_kib(pid, "RssAnon"))
+    figure(f"with {gib} GiB sparse: memory of a node", max(own) / 1024, "MiB", "<=150")
+    figure("    with what is mapped", max(of_nodes(pss_kib)) / 1024, "MiB")
+
+
 def memory():
     gib, files = (4, 100_000) if FULL else (0.5, 10_000)
-    with open(f"{CLUSTER}/pids") as f:
-        daemons = [(name, int(pid)) for name, pid in (line.split() for line in f)]
+    daemons = [daemon for n in NODES for daemon in daemons_of(n)]
     os.mkdir(f"{A}/mem")
 
     def write_files(i):
@@ -392,4 +453,4 @@ def memory():
 
 
 if __name__ == "__main__":
-    {"count": count, "rate": rate, "memory": memory}[sys.argv[1]]()
+    {"count": count, "rate": rate, "idle": idle, "memory": memory, "many": many}[sys.argv[1]]()
