@@ -33,6 +33,7 @@ use crate::{lock, spawn, wait};
 use common::fs::{InodeNo, BLOCK, IO_MAX};
 use common::msg::{FusedToRaftd, SUMS_FIRST, SUMS_MAX};
 use common::sums::{self, UNKNOWN};
+use common::sys::file::read_uncached;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io;
@@ -190,14 +191,24 @@ impl Backing {
         verdict
     }
 
-    /// Fills `buf` as far as the file goes.
-    pub fn read(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+    /// Whether there are checksums at hand for so many bytes, which begin with a block.
+    pub fn has_sums(&self, offset: u64, len: usize) -> bool {
+        let (first, count) = (offset / BLOCK, (len as u64).div_ceil(BLOCK));
+        let known = lock(&self.sums);
+        let sums = known.get(&(first / SUMS_MAX));
+        sums.is_some_and(|sums| sums.of(first, count).is_some())
+    }
+
+    /// Fills `buf` as far as the file goes.  `uncached`: the kernel need not keep it.
+    pub fn read(&self, buf: &mut [u8], offset: u64, uncached: bool) -> io::Result<usize> {
         let Some(file) = &self.file else {
             return Ok(0);
         };
         let mut n = 0;
         while let Some(rest) = buf.get_mut(n..).filter(|rest| !rest.is_empty()) {
-            match file.read_at(rest, offset.saturating_add(n as u64)) {
+            let at = offset.saturating_add(n as u64);
+            let got = uncached.then(|| read_uncached(file, rest, at)).flatten();
+            match got.unwrap_or_else(|| file.read_at(rest, at)) {
                 Ok(0) => break,
                 Ok(got) => n += got,
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => (),
@@ -227,6 +238,8 @@ pub struct Read {
     /// AHEAD is read, for this round.
     pub fill: Option<Round>,
     pub backing: Arc<Backing>,
+    /// The kernel keeps the answer in the pages of the mount.
+    pub paged: bool,
     /// Changes were under way when it came.
     pub is_beside: bool,
     /// It came up short before.

@@ -14,12 +14,14 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # large.sh: large appends reach each disk once, and what is written over a file 2.1 times at
-# most, beside the zeros of the segments by which the log grows in its first minute.
+# most, beside the zeros of the segments by which the log grows in its first minute.  What is
+# read is in memory once.
 # Runs alone.
 
 . "$(dirname "$0")/../lib.sh"
 [ -c /dev/loop-control ] || skip "no loop devices"
-cluster_up 3
+command -v fincore >/dev/null || skip "no fincore"
+cluster_up 3 -g "scrub 0"
 loops_up || skip "no disks of their own"
 MIB=160
 
@@ -68,3 +70,33 @@ done
 costs 115 create
 costs 210 overwrite
 costs 115 append
+
+# Who reads it from the disk has it in memory once, where the kernel can do that.
+ino=$(stat -c %i "$large") || fail "stat"
+BACKING=$(printf '%s/n1/db/data/%02x/%x' "$CLUSTER" $((ino % 256)) "$ino")
+export BACKING
+python3 -B "$TOP/regress/cluster/nodes.py" "$LIMIT" <<'END' || fail "see above"
+RWF_DONTCACHE = 0x80
+backing = os.open(os.environ["BACKING"], os.O_RDONLY)
+size = os.fstat(backing).st_size
+try:
+    os.preadv(backing, [bytearray(1)], 0, RWF_DONTCACHE)
+    can = True
+except OSError:
+    can = False
+
+def from_disk():
+    loop = get(f"{CLUSTER}/loop.1").decode().strip()
+    return int(get(f"/sys/block/{loop}/stat").split()[2]) * 512
+
+def cached():
+    return int(subprocess.check_output(["fincore", "-bnoRES", os.environ["BACKING"]]))
+
+os.fsync(backing)
+os.posix_fadvise(backing, 0, 0, os.POSIX_FADV_DONTNEED)
+before = from_disk()
+check(get(f"{A}/large").endswith(get(f"{CLUSTER}/data")))
+read, kept = (from_disk() - before) * 100 // size, cached() * 100 // size
+print(f"read: {read} % from the disk, {kept} % stay beside the pages of the mount")
+check(read <= 125 and (kept <= 25 or not can))
+END

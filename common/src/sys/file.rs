@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Open files: calls that std has not, which block, and what the system
-//! promises about a map.  raftd only.
+//! promises about a map.  raftd and fused.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -36,6 +36,32 @@ pub const O_DIRECT: i32 = 0;
 pub const LOST: &[i32] = &[libc::EIO, libc::ENODATA, libc::EILSEQ];
 #[cfg(not(target_os = "linux"))]
 pub const LOST: &[i32] = &[libc::EIO];
+
+/// As pread(2), but what comes from the disk for this does not stay in the kernel's cache.
+/// None where the system, or the file system, cannot: Linux before 6.14.
+#[cfg(target_os = "linux")]
+pub fn read_uncached(fd: impl AsFd, buf: &mut [u8], offset: u64) -> Option<io::Result<usize>> {
+    use nix::errno::Errno;
+    use std::os::fd::AsRawFd;
+    // Below zero would be the position of the descriptor.
+    let offset = libc::off_t::try_from(offset).ok()?;
+    let iov = libc::iovec {
+        iov_base: buf.as_mut_ptr().cast(),
+        iov_len: buf.len(),
+    };
+    let fd = fd.as_fd().as_raw_fd();
+    // SAFETY: one vector, of a buffer that is ours to write for the time of the call.
+    let got = unsafe { libc::preadv2(fd, &iov, 1, offset, libc::RWF_DONTCACHE) };
+    match Errno::result(got) {
+        Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => None,
+        got => Some(got.map(|got| got as usize).map_err(io::Error::from)),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub fn read_uncached(_fd: impl AsFd, _buf: &mut [u8], _offset: u64) -> Option<io::Result<usize>> {
+    None
+}
 
 /// Brings all of the file system of `fd` to the disk at once.  None where no
 /// call does that and also tells errors.

@@ -296,7 +296,7 @@ impl Ops {
             drop(state);
             return reply(Err(Errno::EIO));
         }
-        let go: Wake = Box::new(move |ops| ops.read_now(cred, ino, offset, size, reply));
+        let go: Wake = Box::new(move |ops| ops.read_now(cred, at, size, paged, reply));
         let accessed = state.take_access(&self.mount, ino);
         if let Some(inode) = state.inodes.get(ino).filter(|_| paged) {
             inode.given.page(range.end);
@@ -321,7 +321,8 @@ impl Ops {
         self.ask(Cred::default(), FsOp::Settle { ino }, |_, _| ());
     }
 
-    fn read_now(&self, cred: Cred, ino: InodeNo, offset: u64, size: u32, reply: DataReply) {
+    fn read_now(&self, cred: Cred, at: At, size: u32, paged: bool, reply: DataReply) {
+        let At { ino, offset, .. } = at;
         let mut state = lock(&self.state);
         let fill = match state.plan_read(ino, offset, size) {
             Plan::Plain => None,
@@ -342,6 +343,7 @@ impl Ops {
                 size,
                 fill,
                 backing,
+                paged,
                 is_beside,
                 again: false,
                 sums: None,
@@ -399,7 +401,13 @@ impl Ops {
     pub fn pread(&self, read: Read, buf: &mut [u8]) {
         let lead = read.offset % BLOCK;
         let begin = read.offset - lead;
-        let n = match read.backing.read(buf, begin) {
+        if read.sums.is_none() && !read.backing.has_sums(begin, buf.len()) {
+            return self.get_sums(read);
+        }
+        // A long file would be in memory twice.  After a smaller read the next one may
+        // want the rest of the same pages.
+        let uncached = read.paged && read.size as usize == IO_MAX;
+        let n = match read.backing.read(buf, begin, uncached) {
             Ok(n) => n,
             Err(e) => {
                 // Another node may have what this disk has lost.
