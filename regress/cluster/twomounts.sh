@@ -17,7 +17,7 @@
 # reads as far as it is told that the file goes.
 
 . "$(dirname "$0")/../lib.sh"
-cluster_up 3
+cluster_up 3 -o "ahead yes"
 X=$CLUSTER/n1/x
 export X
 mkdir "$X" || exit 1
@@ -48,3 +48,4 @@ for step in (1000, 4096):
     os.close(writer)
     os.close(reader)
 END
+[ "$(answered 1)" -gt 200 ] || fail "nothing is answered ahead"

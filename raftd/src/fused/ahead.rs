@@ -257,7 +257,7 @@ impl Fused {
                 self.reply(id, index, self.resolved(outcome, asked.opens));
                 return None;
             }
-            Ok(_) => self.tell_others(&effects.changes, index),
+            Ok(_) => {}
         }
         let is_data = |op: &DataOp| !matches!(op, DataOp::Remove { .. });
         let told = Told {
@@ -278,6 +278,8 @@ impl Fused {
                 }
             });
         }
+        // Not before that: they may read at once, and must find something to wait for.
+        self.tell_others(&effects.changes, index);
         // A small one that is not behind the end was answered by fused.
         let is_asked =
             asked.how.lane == Lane::Bulk || matches!(&cmd.op, Op::Write { at, .. } if at.is_end());

@@ -265,8 +265,9 @@ impl Fused {
         })?;
         // The kernel may know of a size that is only foreseen, and would take a short read
         // for the end.  What fits no checksum fused reads through us, and that waits.
+        // Without a quorum it would for ever.
         let foreseen = inode::getattr(&self.mounts.store.meta().read_ahead(), ino);
-        if foreseen.is_ok_and(|attr| attr.size > size) {
+        if foreseen.is_ok_and(|attr| attr.size > size) && *self.mounts.quorum.borrow() {
             let whole = (size / BLOCK).saturating_sub(block).min(count);
             sums.resize(whole as usize, UNKNOWN);
             sums.resize(count as usize, BAD);
@@ -438,7 +439,11 @@ impl Fused {
     }
 
     fn end(&self, ino: InodeNo) -> Result<Option<FsRep>, FsError> {
-        let size = self.getattr(ino)?.size;
+        // What was foreseen while this waited has no last byte yet.
+        let size = match self.applied_file(self.real(ino)?)? {
+            Some((size, _)) => size,
+            None => self.getattr(ino)?.size,
+        };
         let last = match size.checked_sub(1) {
             Some(at) => match self.read(ino, at, 1)? {
                 Some(byte) => byte.first().copied(),
