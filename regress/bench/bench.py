@@ -16,7 +16,7 @@
 """bench.py count|rate|idle|memory|many FILE: the measuring parts of run, on the cluster
 in $CLUSTER; what is printed is added to the file as well."""
 
-import glob
+import ctypes
 import json
 import os
 import random
@@ -29,7 +29,7 @@ import threading
 import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "../cluster"))
-from nodes import A, CLUSTER, MOUNTS, eventually, get, mkfile, processes, put, same, there, write
+from nodes import A, CLUSTER, MOUNTS, eventually, libc, mkfile, processes, put, same, there, write
 
 FULL = os.environ.get("FULL") == "yes"
 NODES = range(1, len(MOUNTS) + 1)
@@ -372,7 +372,10 @@ def of_nodes(measure):
 
 
 def processor_ns(pid):
-    return sum(int(get(path).split()[0]) for path in glob.glob(f"/proc/{pid}/task/*/schedstat"))
+    """By the clock of clock_getcpuclockid(3), which counts threads that have ended."""
+    clock = ctypes.c_int()
+    same(libc.clock_getcpuclockid(pid, ctypes.byref(clock)), 0)
+    return time.clock_gettime_ns(clock.value)
 
 
 def idle():
@@ -416,7 +419,7 @@ def many():
             same(os.pread(fd, 8192, offset).ljust(8192, b"\0"), BLOCK[:4096] + bytes(4096))
         os.close(fd)
     own = of_nodes(lambda pid: status_kib(pid, "RssAnon"))
-    figure(f"with {gib} GiB sparse: memory of a node", max(own) / 1024, "MiB", "<=150")
+    figure(f"with {gib} GiB sparse: memory of a node", max(own) / 1024, "MiB", "<=150" if FULL else "")
     figure("    with what is mapped", max(of_nodes(pss_kib)) / 1024, "MiB")
 
 

@@ -20,7 +20,6 @@
 
 . "$(dirname "$0")/../lib.sh"
 [ -c /dev/loop-control ] || skip "no loop devices"
-command -v fincore >/dev/null || skip "no fincore"
 cluster_up 3 -g "scrub 0"
 loops_up || skip "no disks of their own"
 MIB=160
@@ -72,6 +71,7 @@ costs 210 overwrite
 costs 115 append
 
 # Who reads it from the disk has it in memory once, where the kernel can do that.
+command -v fincore >/dev/null || skip "reads: no fincore"
 ino=$(stat -c %i "$large") || fail "stat"
 BACKING=$(printf '%s/n1/db/data/%02x/%x' "$CLUSTER" $((ino % 256)) "$ino")
 export BACKING
@@ -98,5 +98,5 @@ before = from_disk()
 check(get(f"{A}/large").endswith(get(f"{CLUSTER}/data")))
 read, kept = (from_disk() - before) * 100 // size, cached() * 100 // size
 print(f"read: {read} % from the disk, {kept} % stay beside the pages of the mount")
-check(read <= 125 and (kept <= 25 or not can))
+check(95 <= read <= 125 and (kept <= 25 or not can))
 END
