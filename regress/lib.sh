@@ -599,17 +599,18 @@ writer_kept() {
 #	$CLUSTER/NAME.synced	the last one
 #	$CLUSTER/NAME.closed	the same
 
-# maker N NAME: on that node; its process is $MAKER.
+# maker N NAME [unsynced]: on that node; its process is $MAKER.  With the third word it syncs
+# nothing after the first time.
 maker() {
-	python3 -B - "$(mnt "$1")/$2" "$CLUSTER/$2.synced" "$CLUSTER/$2.closed" <<'END' &
+	python3 -B - "$(mnt "$1")/$2" "$CLUSTER/$2.synced" "$CLUSTER/$2.closed" "${3-}" <<'END' &
 import os, sys
-d, synced, closed = sys.argv[1:]
+d, synced, closed, unsynced = sys.argv[1:]
 synced, closed = (os.open(path, os.O_WRONLY | os.O_CREAT) for path in (synced, closed))
 os.mkdir(d)
 for n in range(1000000):
     fd = os.open(f"{d}/{n}", os.O_WRONLY | os.O_CREAT | os.O_EXCL)
     os.write(fd, b"%05000d" % n)
-    if n % 100 == 99:
+    if n == 99 or n % 100 == 99 and not unsynced:
         os.fsync(fd)
         os.pwrite(synced, b"%d" % n, 0)
     os.close(fd)
@@ -618,9 +619,9 @@ END
 	MAKER=$!
 	must_within "$LIMIT" maker_has "$2" 300
 }
-maker_has() { [ "$(cat "$CLUSTER/$1.synced" 2>/dev/null || echo 0)" -gt "$2" ]; }
+maker_has() { [ "$(cat "$CLUSTER/$1.closed" 2>/dev/null || echo 0)" -gt "$2" ]; }
 maker_goes_on() {
-	maker_made=$(cat "$CLUSTER/$1.synced")
+	maker_made=$(cat "$CLUSTER/$1.closed")
 	must_within "$LIMIT" maker_has "$1" $((maker_made + 300))
 }
 

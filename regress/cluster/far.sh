@@ -57,6 +57,9 @@ done
 far=$(leader)
 ctl far 100 "$far" || fail "far"
 must_within "$LIMIT" is_not_leader "$far"
+# Nor is it handed the leadership, which for who writes most goes the same way.
+stays_away() { ! dfsctl "$(leader)" transfer "$far" && is_not_leader "$far"; }
+must_within "$LIMIT" stays_away
 ctl heal || fail "heal"
 
 # What remains of the near ones has its quorum with the far one.

@@ -18,12 +18,11 @@
 # all nodes, and no more than there may be.
 
 . "$(dirname "$0")/../lib.sh"
-cluster_up 3 -o "ahead yes"
+cluster_up 3 -g "reserve 64M" -o "ahead yes"
 export BIN
 
 raftds() { for n in $NODE_LIST; do ctl pids "$n" | awk '$1 == "raftd"'; done; }
-before=$(raftds)
-python3 -B "$TOP/regress/cluster/nodes.py" 300 <<'END' || fail "see above"
+cat >"$CLUSTER/fill.py" <<'END'
 import json
 import subprocess
 
@@ -41,7 +40,7 @@ def bytes_of(n, size):
     return (b"%d " % n * size)[:size]
 
 
-def fill(d, size):
+def fill(d, size, error):
     """Until it is refused; how many files were closed without an error."""
     n = 0
     while True:
@@ -49,16 +48,17 @@ def fill(d, size):
             with open(f"{A}/{d}/{n}", "xb") as f:
                 f.write(bytes_of(n, size))
         except OSError as e:
-            same(e.errno, errno.EDQUOT)
+            same(e.errno, error)
             return n
         n += 1
 
 
-for d, size, limit, least in (("names", 100, ("-i", "10000"), 9990), ("bytes", 5000, ("-b", "40M"), 4900)):
+def runs_out(d, size, least, *quota):
     os.mkdir(f"{A}/{d}")
-    dfsctl("quota", *limit, f"/{d}")
+    if quota:
+        dfsctl("quota", *quota, f"/{d}")
     before = answered()
-    n = fill(d, size)
+    n = fill(d, size, errno.EDQUOT if quota else errno.ENOSPC)
     print(f"{d}: {n} files, {answered() - before} changes answered ahead")
     check(n >= least, n)
     check(answered() - before > n // 2, "answered ahead")
@@ -67,5 +67,19 @@ for d, size, limit, least in (("names", 100, ("-i", "10000"), 9990), ("bytes", 5
         for k in range(n):
             same(get(f"{path}/{k}"), bytes_of(k, size), f"{path}/{k}")
 END
-[ "$(raftds)" = "$before" ] || fail "raftd has started anew"
+# runs_out ARGUMENTS: those of that function.
+runs_out() {
+	before=$(raftds)
+	{ cat "$CLUSTER/fill.py" && echo "runs_out($1)"; } |
+	    python3 -B "$TOP/regress/cluster/nodes.py" 300 || fail "see above"
+	[ "$(raftds)" = "$before" ] || fail "raftd has started anew"
+}
+
+runs_out '"names", 100, 9990, "-i", "10000"'
+runs_out '"bytes", 5000, 4900, "-b", "40M"'
+must_trees_equal .
+
+# The disks themselves.
+disks_up 640 640 640
+runs_out '"disk", 60000, 1000'
 must_trees_equal .

@@ -1,0 +1,130 @@
+#!/bin/sh
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+# held.sh: what works otherwise works in a directory in which a node answers ahead: ACLs,
+# files without a name, O_EXCL, a strict mount, dfsctl lock, and nodes that catch up or join.
+
+. "$(dirname "$0")/../lib.sh"
+[ "$(uname -s)" = Linux ] || skip "needs ACLs"
+cluster_up 4 -f 3 -o "ahead yes"
+NODE_LIST="1 2 3"
+STRICT=$CLUSTER/n2/strict
+export STRICT
+mkdir "$STRICT" || exit 1
+printf 'mount "%s" {\n\tstrict yes\n}\n' "$STRICT" >>"$(ctl conf 2)"
+[ "$(dfsctl 2 reload)" = ok ] || fail "reload"
+serving() { dfsctl 2 show mounts | grep -q "^$STRICT .* serving$" && mount | grep -q " on $STRICT "; }
+must_within "$LIMIT" serving
+
+raftds() { for n in 1 2; do ctl pids "$n" | awk '$1 == "raftd"'; done; }
+raftds=$(raftds)
+python3 -B "$TOP/regress/cluster/nodes.py" $((4 * LIMIT)) <<'END' || fail "see above"
+import json
+
+def dfsctl(n, *args):
+    return subprocess.check_output([os.environ["BIN"] + "/dfsctl", "-s", f"{CLUSTER}/n{n}/dfsd.sock", *args])
+
+def answered():
+    return json.loads(dfsctl(1, "-j", "show", "log"))["ahead"]
+
+def hold(d):
+    """Until node 1 answers ahead there."""
+    def is_held():
+        before = answered()
+        for _ in range(20):
+            mkfile(f"{A}/{d}/busy")
+            os.unlink(f"{A}/{d}/busy")
+        return answered() - before >= 40
+    eventually(is_held, d)
+
+def make(path, data):
+    with open(path, "xb") as f:
+        f.write(data)
+
+def acls(d):
+    subprocess.check_call(["setfacl", "-d", "-m", "u:65534:rw,o::-", f"{A}/{d}"])
+    hold(d)
+    make(f"{A}/{d}/f", b"inherits")
+    for path in at(d, "f")[:3]:
+        nobody(lambda: same(get(path), b"inherits"))
+    hold(d)
+    os.removexattr(f"{A}/{d}/f", "system.posix_acl_access")
+    get(f"{B}/{d}/f")
+    for path in at(d, "f")[:2]:
+        nobody(lambda: fails(errno.EACCES, get, path))
+
+def orphans(d):
+    make(f"{A}/{d}/f", b"x" * 5000)
+    here, other = (os.open(path, os.O_RDWR) for path in at(d, "f")[:2])
+    hold(d)
+    os.unlink(f"{A}/{d}/f")
+    os.pwrite(here, b"y", 5000)
+    os.fsync(here)
+    os.close(here)
+    fails(errno.ENOENT, get, f"{B}/{d}/f")
+    eventually(lambda: os.pread(other, 6000, 0) == b"x" * 5000 + b"y")
+    os.close(other)
+
+def exclusive(d):
+    def race(i):
+        won = 0
+        for n in range(100):
+            try:
+                make(f"{MOUNTS[i]}/{d}/{n}", b"%d" % i)
+                won += 1
+            except FileExistsError:
+                pass
+        make(f"{CLUSTER}/{d}.{i}", b"%d" % won)
+        return True
+    hold(d)
+    processes(3, race)
+    winners = [get(f"{C}/{d}/{n}") for n in range(100)]
+    for i in range(3):
+        same(winners.count(b"%d" % i), int(get(f"{CLUSTER}/{d}.{i}")), i)
+
+def strict(d):
+    there = f"{os.environ['STRICT']}/{d}"
+    for n in range(3):
+        hold(d)
+        make(f"{A}/{d}/{n}", b"z" * 2000)
+        same(sorted(os.listdir(there)), [f"{k}" for k in range(n + 1)])
+        hold(d)
+        os.chmod(f"{A}/{d}/{n}", 0o600)
+        same(os.stat(f"{there}/{n}").st_mode & 0o777, 0o600)
+
+def locked(d):
+    make(f"{A}/{d}/lock", b"")
+    hold(d)
+    dfsctl(1, "lock", f"{A}/{d}/lock", "sh", "-c", f"for n in $(seq 50); do : >{A}/{d}/$n; done")
+    same(len(dfsctl(2, "lock", f"{B}/{d}/lock", "ls", f"{B}/{d}").split()), 51)
+
+for case in (acls, orphans, exclusive, strict, locked):
+    os.mkdir(f"{A}/{case.__name__}")
+    case(case.__name__)
+END
+
+ctl kill 3 || fail "kill"
+before=$(answered 1)
+maker 1 made unsynced
+maker_goes_on made
+ctl start 3 4 && ctl wait 3 || fail "not current"
+dfsctl 4 join "$(dfsctl 2 token)" || fail "join"
+maker_goes_on made
+kill "$MAKER"
+wait "$MAKER"
+[ $(($(answered 1) - before)) -gt 1000 ] || fail "nothing is answered ahead"
+[ "$(raftds)" = "$raftds" ] || fail "raftd has started anew"
+maker_kept 4 made closed || fail "see above"
+dfsctl 4 verify || fail "see above"
