@@ -170,6 +170,9 @@ def writer(mode):
     db.execute("CREATE INDEX IF NOT EXISTS i ON t(v)")
     db.execute("CREATE TABLE IF NOT EXISTS said AS SELECT 0 AS n, 0 AS bytes")
     db.execute("COMMIT")
+    if mode == "wal":
+        # As the kernel may at any time.  Not by this process, whose locks a close would end.
+        subprocess.check_call(["sync", f"{dir}/wal-shm"])
     k = 0
     put(f"{CLUSTER}/ready.{mode}", b"")
     more = 30
@@ -430,10 +433,14 @@ died() {
 	must_within "$LIMIT" is_not_leader "$victim"
 }
 
+has_no_locks() { [ "$(dfsctl "$1" show locks | wc -l)" -eq 1 ]; }
+
 for name in $APPS; do
 	case $name in
 	sqlite)
 		died sqlite
+		# Until then SQLite takes what it finds of their shared memory for alive.
+		must_within "$LIMIT" has_no_locks "$node"
 		sqlite check "$(mnt "$node")/sqlite" || fail "sqlite: see above"
 		;;
 	postgres)
