@@ -41,7 +41,7 @@ regress: test
 
 test: setup $(REGRESS_TARGETS) $(REGRESS_ROOT_TARGETS)
 
-# What the scripts do at length; more than an hour with two processors.  For the other
+# What the scripts do at length; some hours with two processors.  For the other
 # mode: OPTIONS="ahead no" make thorough.
 thorough: setup
 	OPS=100000 sh cluster/fsx.sh

@@ -100,7 +100,8 @@ os.mkdir(done)
 processes(5, part)
 EOP
 
-python3 -B "$TOP/regress/cluster/nodes.py" 240 <<'EOP' || fail "see above"
+# At its end this removes all those entries.
+python3 -B "$TOP/regress/cluster/nodes.py" $((240 + ENTRIES / 100)) <<'EOP' || fail "see above"
 count = 200
 # So long that few of them fit into a buffer.
 name = lambda k: f"{k:04d}." + 200 * "n"
