@@ -291,6 +291,15 @@ cluster_join() {
 	done
 }
 
+# mount_more N DIRECTORY LINE: one more mount on that node, with that line in its block.
+mount_more() {
+	mkdir "$2" || exit 1
+	printf 'mount "%s" {\n\t%s\n}\n' "$2" "$3" >>"$(ctl conf "$1")"
+	[ "$(dfsctl "$1" reload)" = ok ] || fail "reload"
+	must_within "$LIMIT" is_serving "$1" "$2"
+}
+is_serving() { dfsctl "$1" show mounts | grep -q "^$2 .* serving$" && mount | grep -q " on $2 "; }
+
 # Runs at the end of the script.  KEEP=yes leaves a failed cluster's files.
 cluster_down() {
 	cluster_rc=$?

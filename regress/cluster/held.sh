@@ -22,11 +22,7 @@ cluster_up 4 -f 3 -o "ahead yes"
 NODE_LIST="1 2 3"
 STRICT=$CLUSTER/n2/strict
 export STRICT
-mkdir "$STRICT" || exit 1
-printf 'mount "%s" {\n\tstrict yes\n}\n' "$STRICT" >>"$(ctl conf 2)"
-[ "$(dfsctl 2 reload)" = ok ] || fail "reload"
-serving() { dfsctl 2 show mounts | grep -q "^$STRICT .* serving$" && mount | grep -q " on $STRICT "; }
-must_within "$LIMIT" serving
+mount_more 2 "$STRICT" "strict yes"
 
 raftds() { for n in 1 2; do ctl pids "$n" | awk '$1 == "raftd"'; done; }
 raftds=$(raftds)

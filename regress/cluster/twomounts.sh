@@ -20,11 +20,7 @@
 cluster_up 3 -o "ahead yes"
 X=$CLUSTER/n1/x
 export X
-mkdir "$X" || exit 1
-printf 'mount "%s"\n' "$X" >>"$(ctl conf 1)"
-[ "$(dfsctl 1 reload)" = ok ] || fail "reload"
-serving() { dfsctl 1 show mounts | grep -q "^$X .* serving$" && mount | grep -q " on $X "; }
-must_within "$LIMIT" serving
+mount_more 1 "$X" "ahead yes"
 
 python3 -B "$TOP/regress/cluster/nodes.py" $((3 * LIMIT)) <<'END' || fail "see above"
 # To the middle of a block, and to its end.
