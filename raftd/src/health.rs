@@ -72,7 +72,7 @@ impl Late {
 pub async fn watch(engine: Arc<Engine>) {
     let mut late = Late::default();
     let mut sick = None;
-    let mut told = false;
+    let mut told = Vec::new();
     let mut tried = None;
     let (mut odd, mut is_counted) = (None, false);
     let (mut led, mut near) = (Instant::now(), Instant::now());
@@ -108,13 +108,10 @@ pub async fn watch(engine: Arc<Engine>) {
         let has_leader = now.duration_since(led) < LEADERLESS;
         // Whoever has what this one has forgotten must lead, and be it later.
         let steps_back = is_old || is_sick && has_leader && engine.peers().is_any_well();
-        if std::mem::replace(&mut told, steps_back) != steps_back {
-            match steps_back {
-                true => log_warnx!("{}: does not lead", why.unwrap_or("was late")),
-                false => log_info!("may lead again"),
-            }
+        if steps_back == told.is_empty() {
             engine.raft().runtime_config().elect(!steps_back);
         }
+        tell(&mut told, steps_back, why);
         let again = tried.is_none_or(|at| now.duration_since(at) >= AGAIN);
         let has_handed_over = engine
             .peers()
@@ -135,6 +132,21 @@ pub async fn watch(engine: Arc<Engine>) {
             is_counted = true;
         }
         tick(LOOK).await;
+    }
+}
+
+/// Logs why this node steps back, each reason once, for the first need not be the one
+/// that lasts.  `told` has them, and is empty unless it steps back.
+fn tell(told: &mut Vec<&'static str>, steps_back: bool, why: Option<&'static str>) {
+    if steps_back {
+        let why = why.or(told.is_empty().then_some("was late"));
+        if let Some(why) = why.filter(|why| !told.contains(why)) {
+            log_warnx!("{why}: does not lead");
+            told.push(why);
+        }
+    } else if !told.is_empty() {
+        log_info!("may lead again");
+        told.clear();
     }
 }
 

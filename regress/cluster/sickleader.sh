@@ -75,6 +75,10 @@ done
 says_why() { dfsctl "$1" status | grep -q '^alarm: log: '; }
 # The alarm goes when it has caught up.
 has_said_why() { grep -q '^\(log: .*\|was late\): does not lead$' "$CLUSTER/n$1/log"; }
+# Only who has something to write can be late, and another may have been elected before.
+says_why_at_work() {
+	has_said_why "$1" || { put "$CLUSTER/data" "$(mnt "$2")/data.$2"; false; }
+}
 
 for how in frozen slow_disk; do
 	was=$(leader)
@@ -93,7 +97,7 @@ for how in frozen slow_disk; do
 	writers_stop
 	writer_no_error "$how"
 	# A frozen one says nothing before it goes on.
-	[ "$how" = frozen ] || must_within "$LIMIT" has_said_why "$was"
+	[ "$how" = frozen ] || must_within "$LIMIT" says_why_at_work "$was" "$n"
 	mib=$(resident "$was")
 	echo "$how: node $was does not lead, and has $mib MiB in memory"
 	[ "$mib" -lt 200 ] || fail "$how: $mib MiB in memory"
@@ -127,4 +131,23 @@ writers_stop
 writer_no_error w
 slow_over
 must_within "$LIMIT" all_current
+
+# One that does not lead for another reason already tells of its disk all the same.
+if grep -q '^net=netns' "$CLUSTER/cluster"; then
+	told() { grep -c "^$1.*: does not lead\$" "$CLUSTER/n$stuck/log"; }
+	told_more() { [ "$(told "$1")" -gt "$2" ]; }
+	ctl stop "$stuck" && ctl far 100 "$stuck" || fail "far"
+	before=$(told far)
+	ctl start "$stuck" && ctl wait "$stuck" || fail "start"
+	must_within "$LIMIT" told_more far "$before"
+	before=$(told log:)
+	slow 60s "$stuck"
+	writer far "$(mnt "$was")"
+	must_within "$LIMIT" told_more log: "$before"
+	writers_stop
+	writer_no_error far
+	slow_over
+	ctl heal
+	must_within "$LIMIT" all_current
+fi
 must_trees_equal .
