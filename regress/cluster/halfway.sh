@@ -64,9 +64,14 @@ def used(near):
     return s.f_blocks - s.f_bfree, s.f_files - s.f_ffree
 
 
-def kill_when_begun(near, node, end_of_it):
+def comes_to(near, want):
+    """statfs(2) tells what it told before where raftd takes a second."""
+    eventually(lambda: used(near) == want, want)
+
+
+def kill_when_begun(near, node, full, end_of_it):
     """Kills a node as soon as room comes back; true if that was before all had."""
-    full, pids = used(near), family(node)
+    pids = family(node)
     end = time.monotonic() + LIMIT
     while used(near) == full:
         check(time.monotonic() < end, "nothing comes back")
@@ -84,7 +89,8 @@ def midway(case, *sizes):
 
 
 def die_at_first_start(node, name):
-    eventually(lambda: there(f"{CLUSTER}/n{node}/db/{name}"))
+    # ctl notes the parent when it runs already.
+    eventually(lambda: get(f"{CLUSTER}/n{node}/pid") and there(f"{CLUSTER}/n{node}/db/{name}"))
     pids = family(node)
     kill(pids)
     ended(pids)
@@ -131,17 +137,19 @@ def cut_long(extents):
         os.pwrite(fd, b"x", i << 20)
     os.fsync(fd)
     eventually(lambda: there(f"{far}/long"))
+    full = before[0] + extents, before[1] + 1
+    comes_to(near, full)
     cut = threading.Thread(target=os.truncate, args=(f"{far}/long", 0))
     cut.start()
-    early = kill_when_begun(near, lead, (before[0], before[1] + 1))
+    early = kill_when_begun(near, lead, full, (before[0], before[1] + 1))
     cut.join()
     same(os.fstat(fd).st_size, 0)
     os.close(fd)
-    eventually(lambda: used(near) == (before[0], before[1] + 1))
+    comes_to(near, (before[0], before[1] + 1))
     os.unlink(f"{near}/long")
     ctl("start", lead)
     ctl("wait", lead)
-    eventually(lambda: used(near) == before)
+    comes_to(near, before)
     return early
 
 
@@ -155,15 +163,16 @@ def free_held(files):
     held = [os.open(f"{MOUNTS[away - 1]}/{name}", os.O_WRONLY | os.O_CREAT) for name in names]
     for name in names:
         os.unlink(f"{near}/{name}")
-    same(used(near), (before[0], before[1] + len(names)))
+    full = before[0], before[1] + len(names)
+    comes_to(near, full)
     ctl("kill", away)
-    early = kill_when_begun(near, lead, before)
+    early = kill_when_begun(near, lead, full, before)
     for fd in held:
         with contextlib.suppress(OSError):
             os.close(fd)
     ctl("start", lead)
     ctl("wait", lead)
-    eventually(lambda: used(near) == before)
+    comes_to(near, before)
     ctl("start", away)
     ctl("wait", away)
     return early
