@@ -14,7 +14,8 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # twomounts.sh: what one mount of a node has been answered ahead, another mount of that node
-# reads as far as it is told that the file goes.
+# reads as far as it is told that the file goes.  Where that cannot be agreed it gets an
+# error, and no earlier end.
 
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3 -o "ahead yes"
@@ -45,3 +46,56 @@ for step in (1000, 4096):
     os.close(reader)
 END
 [ "$(answered 1)" -gt 200 ] || fail "nothing is answered ahead"
+
+X=$CLUSTER/n1/impatient
+mount_more 1 "$X" "timeout 3"
+OTHERS=$(for n in 2 3; do ctl pids $n; done | awk '$1 == "raftd" { print $2 }')
+export OTHERS
+lockers $((3 * LIMIT)) <<'END' || fail "see above"
+def is_held():
+    def answered():
+        return json.loads(subprocess.check_output(dfsctl(1, "-j", "show", "log")))["ahead"]
+    before = answered()
+    for _ in range(20):
+        mkfile(f"{A}/busy")
+        os.unlink(f"{A}/busy")
+    return answered() - before >= 40
+
+def losses():
+    return get(f"{CLUSTER}/n1/log").splitlines().count(b"no quorum")
+
+def grows(fd, size, before):
+    """Not if the append came too late to be answered ahead."""
+    try:
+        while losses() == before:
+            if os.fstat(fd).st_size == size:
+                return True
+            time.sleep(0.005)
+    except OSError as e:
+        same(e.errno, errno.EIO)
+    return False
+
+def unagreed(name):
+    put(f"{A}/{name}", b"a" * 8192)
+    writer, readers = os.open(f"{A}/{name}", os.O_WRONLY), []
+    eventually(lambda: not readers.append(os.open(f"{os.environ['X']}/{name}", os.O_RDONLY)))
+    reader, = readers
+    eventually(is_held)
+    before = losses()
+    # At once: ctl would take longer than the node goes on without them.
+    for pid in os.environ["OTHERS"].split():
+        os.kill(int(pid), signal.SIGSTOP)
+    os.pwrite(writer, b"b" * 1000, 8192)
+    in_time = grows(reader, 9192, before)
+    if in_time:
+        eventually(lambda: losses() > before)
+        fails(errno.EIO, os.pread, reader, 1000, 8192)
+    ctl("resume", 2, 3)
+    ctl("wait", 1, 2, 3)
+    eventually(lambda: put(f"{A}/again", b"") is None)
+    if in_time:
+        eventually(lambda: os.pread(reader, 1000, 8192) == b"b" * 1000)
+    return in_time
+
+check(any(unagreed(f"unagreed.{n}") for n in range(5)), "never in time")
+END

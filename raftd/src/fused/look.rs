@@ -265,9 +265,8 @@ impl Fused {
         })?;
         // The kernel may know of a size that is only foreseen, and would take a short read
         // for the end.  What fits no checksum fused reads through us, and that waits.
-        // Without a quorum it would for ever.
         let foreseen = inode::getattr(&self.mounts.store.meta().read_ahead(), ino);
-        if foreseen.is_ok_and(|attr| attr.size > size) && *self.mounts.quorum.borrow() {
+        if foreseen.is_ok_and(|attr| attr.size > size) {
             let whole = (size / BLOCK).saturating_sub(block).min(count);
             sums.resize(whole as usize, UNKNOWN);
             sums.resize(count as usize, BAD);
