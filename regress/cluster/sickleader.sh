@@ -137,13 +137,12 @@ if grep -q '^net=netns' "$CLUSTER/cluster"; then
 	told() { grep -c "^$1.*: does not lead\$" "$CLUSTER/n$stuck/log"; }
 	told_more() { [ "$(told "$1")" -gt "$2" ]; }
 	ctl stop "$stuck" && ctl far 100 "$stuck" || fail "far"
-	before=$(told far)
+	far=$(told far) late=$(told log:)
 	ctl start "$stuck" && ctl wait "$stuck" || fail "start"
-	must_within "$LIMIT" told_more far "$before"
-	before=$(told log:)
+	must_within "$LIMIT" told_more far "$far"
 	slow 60s "$stuck"
 	writer far "$(mnt "$was")"
-	must_within "$LIMIT" told_more log: "$before"
+	must_within "$LIMIT" told_more log: "$late"
 	writers_stop
 	writer_no_error far
 	slow_over
