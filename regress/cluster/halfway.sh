@@ -23,7 +23,7 @@ DFSD_DEAD_AFTER=5
 export DFSD_DEAD_AFTER
 cluster_up 3
 
-lockers 300 <<'EOP' || fail "see above"
+lockers $((5 * LIMIT)) <<'EOP' || fail "see above"
 import contextlib
 import resource
 import threading
@@ -126,12 +126,16 @@ for first in range(len(MOUNTS)):
     ctl("wait", *ALL)
     put(f"{A}/met", b"%d" % first)
     everywhere("met")
+os.unlink(f"{A}/met")
+eventually(lambda: used(A)[1] == 1)
+before = used(A)
+
 
 def cut_long(extents):
     """The leader frees a thousand of them by an entry."""
     lead = leader()
     near, far = [m for i, m in enumerate(MOUNTS) if i + 1 != lead]
-    before = used(near)
+    comes_to(near, before)
     fd = os.open(f"{near}/long", os.O_RDWR | os.O_CREAT | os.O_EXCL)
     for i in range(extents):
         os.pwrite(fd, b"x", i << 20)
@@ -158,9 +162,11 @@ def free_held(files):
     lead = leader()
     away = lead % len(MOUNTS) + 1
     near, = [m for i, m in enumerate(MOUNTS) if i + 1 not in (lead, away)]
-    before = used(near)
+    comes_to(near, before)
     names = [f"held.{i}" for i in range(files)]
     held = [os.open(f"{MOUNTS[away - 1]}/{name}", os.O_WRONLY | os.O_CREAT) for name in names]
+    # Otherwise they are lost if that node stands still while another wants them.
+    os.fsync(held[-1])
     for name in names:
         os.unlink(f"{near}/{name}")
     full = before[0], before[1] + len(names)
