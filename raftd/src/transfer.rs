@@ -28,6 +28,7 @@ use crate::peer::Peers;
 use crate::raft::{LogId, Raft};
 use crate::tick::tick;
 use common::fs::NodeId;
+use common::log_info;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -55,11 +56,11 @@ pub enum To {
 }
 
 /// From this node, if it leads.  One at a time: two who were told to take over would
-/// depose each other.
-pub async fn hand_over(raft: &Raft, peers: &Peers, to: To) {
+/// depose each other.  Answers whether one was told.
+pub async fn hand_over(raft: &Raft, peers: &Peers, to: To) -> bool {
     let _alone = peers.handing_over.lock().await;
     if !raft.is_leader() {
-        return;
+        return false;
     }
     let committed = raft.metrics().borrow_watched().local_committed;
     let waits = matches!(to, To::Well(Some(_)));
@@ -68,18 +69,19 @@ pub async fn hand_over(raft: &Raft, peers: &Peers, to: To) {
         match fit(raft, peers, to, committed) {
             Some(fit) => break fit,
             None if waits && Instant::now() < until => sleep(POLL).await,
-            None => return,
+            None => return false,
         }
     };
     // The other one need not wait until this lease is over.
     peers.hand_over(raft.metrics().borrow_watched().current_term);
     peers.readers.end(peers).await;
     if raft.trigger().transfer_leader(fit).await.is_err() {
-        return;
+        return false;
     }
     let mut metrics = raft.server_metrics();
     let gone = async { while raft.is_leader() && metrics.changed().await.is_ok() {} };
     let _ = timeout(HANDOVER, gone).await;
+    true
 }
 
 /// Nobody else can be elected than who has all that is committed.  What comes
@@ -119,36 +121,69 @@ pub async fn transfer(raft: &Raft, peers: &Peers, barrier: &Barrier, to: Option<
         if to.map_or(Some(leader) != was, |to| to == leader) {
             return true;
         }
-        match leader == peers.me.node {
-            true => hand_over(raft, peers, To::Well(to)).await,
-            false => ask(peers, leader, to).await,
+        if leader == peers.me.node {
+            hand_over(raft, peers, To::Well(to)).await;
+        } else {
+            ask(peers, leader, to).await;
         }
         sleep(POLL).await;
     }
     false
 }
 
+/// What a leader has seen of who writes.
+struct Watch {
+    term: u64,
+    /// Since when it leads, or has last tried to hand over.
+    led: Instant,
+    /// Who alone has held anything at each look, and since when.
+    holder: Option<(NodeId, Instant)>,
+}
+
+impl Watch {
+    fn new(term: u64, now: Instant) -> Watch {
+        Watch {
+            term,
+            led: now,
+            holder: None,
+        }
+    }
+
+    /// Who is to lead, if anybody else.  `holder` alone holds anything now; no other one
+    /// has been given a hold for `alone`.
+    fn look(&mut self, now: Instant, holder: Option<NodeId>, alone: Duration) -> Option<NodeId> {
+        let same = self.holder.filter(|(was, _)| Some(*was) == holder);
+        self.holder = same.or(holder.map(|holder| (holder, now)));
+        let (writer, since) = self.holder?;
+        // Several may take turns, so quickly that always the same one is seen.
+        if now - self.led < SETTLED || now - since < MUCH || alone < MUCH {
+            return None;
+        }
+        self.led = now;
+        Some(writer)
+    }
+}
+
 /// The task by which leadership follows who writes most, for what he wants to be on the
 /// disks then takes one way less.  Slowly, since everybody waits a moment for it.
 pub async fn follow_writer(engine: Arc<Engine>) {
-    let (mut led, mut held) = (Instant::now(), None);
+    let (raft, ahead) = (engine.raft(), engine.ahead());
+    let mut watch: Option<Watch> = None;
     loop {
         tick(LOOK).await;
-        let now = Instant::now();
-        if !engine.raft().is_leader() {
-            led = now;
+        let term = raft.metrics().borrow_watched().current_term;
+        if !raft.is_leader() {
+            continue;
         }
-        let holder = engine.ahead().only_other();
-        let (writer, since) = held
-            .filter(|(of, _)| *of == holder)
-            .unwrap_or((holder, now));
-        held = Some((writer, since));
-        // Several may take turns, so quickly that always the same one is seen.
-        let is_one = engine.ahead().has_one_writer() >= MUCH;
-        let is_due = now.duration_since(led) >= SETTLED && now.duration_since(since) >= MUCH;
-        if let Some(writer) = writer.filter(|_| is_due && is_one) {
-            hand_over(engine.raft(), engine.peers(), To::Well(Some(writer))).await;
-            led = Instant::now();
+        let now = Instant::now();
+        watch.take_if(|watch| watch.term != term);
+        let watch = watch.get_or_insert_with(|| Watch::new(term, now));
+        // One that is sick would hand over to another such.
+        let holder = ahead.only_other().filter(|_| !engine.peers().is_sick());
+        if let Some(writer) = watch.look(now, holder, ahead.has_one_writer()) {
+            if hand_over(raft, engine.peers(), To::Well(Some(writer))).await {
+                log_info!("node {writer}: writes most, is to lead");
+            }
         }
     }
 }
@@ -157,5 +192,46 @@ pub async fn follow_writer(engine: Arc<Engine>) {
 async fn ask(peers: &Peers, leader: NodeId, to: Option<NodeId>) {
     if let Ok(link) = peers.control(leader) {
         let _ = link.call(PeerMsg::HandOver(to), CATCH_UP + HANDOVER).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(1000);
+
+    /// The seconds of two minutes at which a new leader hands over.
+    fn handovers(holder: impl Fn(u64) -> Option<NodeId>, alone: Duration) -> Vec<u64> {
+        let start = Instant::now();
+        let mut watch = Watch::new(1, start);
+        let hands_over = |second: &u64| {
+            let now = start + Duration::from_secs(*second);
+            let to = watch.look(now, holder(*second), alone);
+            assert!(to.is_none() || to == holder(*second));
+            to.is_some()
+        };
+        (0..120).filter(hands_over).collect()
+    }
+
+    #[test]
+    fn a_leader_stays_half_a_minute_and_tries_no_more_often() {
+        assert_eq!(handovers(|_| Some(NodeId(2)), LONG), [30, 60, 90]);
+    }
+
+    #[test]
+    fn a_writer_is_followed_after_five_seconds() {
+        let writes = |second| (50..70).contains(&second).then_some(NodeId(2));
+        assert_eq!(handovers(writes, LONG), [55]);
+    }
+
+    #[test]
+    fn bursts_and_turns_are_not_followed() {
+        let bursts = |second| (second % 6 != 0).then_some(NodeId(2));
+        assert_eq!(handovers(bursts, LONG), []);
+        let turns = |second| Some([NodeId(2), NodeId(3)][second as usize / 5 % 2]);
+        assert_eq!(handovers(turns, LONG), []);
+        // Between two looks.
+        assert_eq!(handovers(|_| Some(NodeId(2)), Duration::from_secs(4)), []);
     }
 }

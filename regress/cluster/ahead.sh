@@ -151,9 +151,20 @@ for n in $(count_to 5); do
 	maker_goes_on transferred
 done
 
-# And goes to who writes most.
-must_within "$LIMIT" dfsctl "$other" transfer "$other" >/dev/null
-must_within $((2 * LIMIT)) is_leader "$node"
+# And goes to who writes most, but not before another one has led for half a minute.
+handovers() { cat "$CLUSTER"/n*/log | grep -c "node $node: writes most"; }
+has_handed_over() { [ "$(handovers)" -gt "$before" ]; }
+follows_slowly() {
+	since=$(now_ms)
+	must_within "$LIMIT" dfsctl "$other" transfer "$node" >/dev/null
+	must_within "$LIMIT" dfsctl "$other" transfer "$other" >/dev/null
+	before=$(handovers)
+	must_within $((2 * LIMIT)) is_leader "$node"
+	led=$(($(now_ms) - since))
+	wait_until 5 has_handed_over || return 1
+	[ "$led" -ge 30000 ] || fail "leadership has followed after $led ms"
+}
+thrice follows_slowly
 maker_goes_on transferred
 
 # It ends, and nothing is lost.
