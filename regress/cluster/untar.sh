@@ -13,8 +13,8 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# untar.sh: an archive is unpacked, again and again, while the leadership changes ten
-# times: everywhere all of it is there, as it was packed.
+# untar.sh: the leadership changes ten times while one archive is unpacked: everywhere all
+# of it is there, as it was packed.
 
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3
@@ -35,7 +35,6 @@ for d in range(40):
     os.symlink(f"{n}", f"{d % 7}/{d}/last")
     os.utime(f"{d % 7}/{d}/last", (1e9, 1e9), follow_symlinks=False)
 END
-tar cf "$CLUSTER/tar" -C "$CLUSTER/packed" . || fail "tar"
 
 # All there is to know of the files below $1.
 known() {
@@ -44,24 +43,36 @@ known() {
 }
 known "$CLUSTER/packed" >"$CLUSTER/known"
 
-changed=0 round=0
-while [ "$changed" -lt "$CHANGES" ]; do
-	round=$((round + 1))
-	mkdir "$(mnt 1)/$round" || fail "mkdir"
-	tar xpf "$CLUSTER/tar" -C "$(mnt 1)/$round" &
-	tar=$!
-	while was=$(leader) && kill -0 $tar 2>/dev/null; do
-		dfsctl 2 transfer >/dev/null 2>&1
-		! is_not_leader "$was" || ! kill -0 $tar 2>/dev/null ||
-		    changed=$((changed + 1))
-	done
-	wait $tar || fail "tar"
+# The archive has that tree as 1, 2 and so on, and goes on for as long as it takes.
+: >"$CLUSTER/names"
+python3 -B - "$CLUSTER" <<'END' | tar xvpf - -C "$(mnt 1)" >>"$CLUSTER/names" &
+import os, sys, tarfile
+os.chdir(sys.argv[1])
+trees = 0
+with tarfile.open(fileobj=sys.stdout.buffer, mode="w|", format=tarfile.GNU_FORMAT) as tar:
+    while trees == 0 or not os.path.exists("w.stop"):
+        trees += 1
+        tar.add("packed", f"{trees}")
+with open("trees", "w") as f:
+    print(trees, file=f)
+END
+tar=$!
+changes() { was=$(leader) && dfsctl 2 transfer && is_not_leader "$was"; }
+names() { wc -l <"$CLUSTER/names"; }
+goes_on() { [ "$(names)" -gt $((had + 50)) ]; }
+for n in $(count_to "$CHANGES"); do
+	had=$(names)
+	must_within "$LIMIT" goes_on
+	must_within "$LIMIT" changes
 done
+: >"$CLUSTER/w.stop"
+wait $tar || fail "tar"
+trees=$(cat "$CLUSTER/trees") || fail "the archive has no end"
 sync "$(mnt 1)"
-echo "$changed changes of leader while $round archives were unpacked"
+echo "$CHANGES changes of leader while an archive of $trees trees was unpacked"
 for node in $NODE_LIST; do
 	ctl wait "$node" || fail "not current"
-	for unpacked in $(count_to $round); do
+	for unpacked in $(count_to "$trees"); do
 		known "$(mnt "$node")/$unpacked" | diff "$CLUSTER/known" - ||
 		    fail "node $node: not as it was packed"
 	done
