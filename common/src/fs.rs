@@ -164,8 +164,10 @@ pub struct Dirent {
     pub next: Cookie,
     /// S_IFMT bits.
     pub kind: u32,
+    #[serde(with = "as_bytes")]
     pub name: Vec<u8>,
-    pub attr: Option<Attr>,
+    /// Most have none, and a listing has thousands.
+    pub attr: Option<Box<Attr>>,
 }
 
 /// What statfs(2) tells; sizes in bytes.
@@ -359,6 +361,35 @@ pub fn check_name(name: &[u8]) -> Result<(), FsError> {
         return Err(FsError::Invalid);
     }
     Ok(())
+}
+
+/// Byte strings in one piece; serde takes a Vec<u8> byte by byte.
+pub mod as_bytes {
+    use serde::de::{Deserializer, Error, Visitor};
+    use serde::Serializer;
+    use std::fmt;
+
+    pub fn serialize<S: Serializer>(bytes: &[u8], s: S) -> Result<S::Ok, S::Error> {
+        s.serialize_bytes(bytes)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<u8>, D::Error> {
+        struct Bytes;
+
+        impl Visitor<'_> for Bytes {
+            type Value = Vec<u8>;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("bytes")
+            }
+
+            fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
+                Ok(bytes.to_vec())
+            }
+        }
+
+        d.deserialize_byte_buf(Bytes)
+    }
 }
 
 #[cfg(test)]

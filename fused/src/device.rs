@@ -1058,7 +1058,7 @@ fn put_entry(out: &mut Vec<u8>, listed: &Listed) {
         mode: dirent.kind,
         ..Attr::default()
     };
-    let a = dirent.attr.as_ref().unwrap_or(&none);
+    let a = dirent.attr.as_deref().unwrap_or(&none);
     let (entry_ttl, attr_ttl) = (listed.entry_ttl, listed.attr_ttl);
     put_u64(out, &[nodeid, 0, entry_ttl.as_secs(), attr_ttl.as_secs()]);
     put_u32(out, &[entry_ttl.subsec_nanos(), attr_ttl.subsec_nanos()]);
@@ -1235,13 +1235,13 @@ mod tests {
     #[test]
     fn entry_layout() {
         let mut out = Vec::new();
-        let listed = |attr| Listed {
+        let listed = |attr: Option<Attr>| Listed {
             dirent: Dirent {
                 ino: InodeNo(7),
                 next: Cookie(9),
                 kind: S_IFREG,
                 name: b"abc".to_vec(),
-                attr,
+                attr: attr.map(Box::new),
             },
             attr_ttl: Duration::from_secs(1),
             entry_ttl: Duration::from_secs(2),

@@ -1117,7 +1117,7 @@ impl State {
         let last = Cookie(self.cookie);
         let mut entries = Vec::new();
         for (name, (ino, next)) in all {
-            let Some(rest) = left.checked_sub(40 + name.len() + if plus { 128 } else { 0 }) else {
+            let Some(rest) = left.checked_sub(24 + name.len() + if plus { 128 } else { 0 }) else {
                 return Ok(FsRep::Dirents { entries, last });
             };
             left = rest;
@@ -1127,7 +1127,7 @@ impl State {
                 next,
                 kind: attr.mode & S_IFMT,
                 name: name.to_vec(),
-                attr: (plus && !self.has_held(ino)).then(|| attr.clone()),
+                attr: (plus && !self.has_held(ino)).then(|| Box::new(attr.clone())),
             });
         }
         Ok(FsRep::Dirents { entries, last })

@@ -700,11 +700,14 @@ impl Ops {
                 if attr.is_dir() {
                     state.inodes.found_dir(attr.ino, &dirent.name);
                 }
-                let known = state.known(attr, index);
+                let known = state.known(*attr, index);
                 attr_ttl = known.ttl;
-                dirent.attr = Some(known.attr);
+                dirent.attr = Some(Box::new(known.attr));
             }
-            let entry_ttl = self.entry_ttl(&state, dir, &dirent.name, index);
+            let entry_ttl = match plus {
+                true => self.entry_ttl(&state, dir, &dirent.name, index),
+                false => Duration::ZERO,
+            };
             listed.push(Listed {
                 dirent,
                 attr_ttl,

@@ -31,8 +31,9 @@ const DOT: Cookie = Cookie(1);
 const DOTDOT: Cookie = Cookie(2);
 pub(super) const FIRST_COOKIE: Cookie = Cookie(3);
 
-/// What a listing costs on the wire beside names and attributes, at most.
-const DIRENT_COST: usize = 40;
+/// What an entry takes of the kernel's buffer beside its name, at least, so that a listing
+/// can fill that.  On the wire it takes less.
+const DIRENT_COST: usize = 24;
 const ATTR_COST: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -257,7 +258,7 @@ pub fn readdir(
             attr: match plus.then(|| inode::linked(v, listed.ino)) {
                 // Whoever asks for them is told; the name is as it was.
                 None | Some(Err(MetaError::Damaged { .. })) => None,
-                Some(inode) => Some(inode?.attr(listed.ino)),
+                Some(inode) => Some(Box::new(inode?.attr(listed.ino))),
             },
         });
     }

@@ -63,8 +63,8 @@
 use super::{dirent, lock, orphan, quota, space, xattr};
 use crate::store::meta::{decode, MetaError, View, Writer, DIGEST};
 use common::fs::{
-    Attr, Cookie, FsError, InodeNo, KillPriv, Time, TreeNo, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK,
-    S_IFMT, S_IFREG, S_ISGID, S_ISUID,
+    as_bytes, Attr, Cookie, FsError, InodeNo, KillPriv, Time, TreeNo, BLOCK, INLINE_MAX, S_IFDIR,
+    S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID,
 };
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -338,32 +338,3 @@ pub(super) fn is_regular(mode: u32) -> bool {
 }
 
 pub(super) const SYMLINK_MODE: u32 = S_IFLNK | 0o777;
-
-/// Byte strings in one piece; serde takes a Vec<u8> byte by byte.
-mod as_bytes {
-    use serde::de::{Deserializer, Error, Visitor};
-    use serde::Serializer;
-    use std::fmt;
-
-    pub fn serialize<S: Serializer>(bytes: &[u8], s: S) -> Result<S::Ok, S::Error> {
-        s.serialize_bytes(bytes)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<u8>, D::Error> {
-        struct Bytes;
-
-        impl Visitor<'_> for Bytes {
-            type Value = Vec<u8>;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("bytes")
-            }
-
-            fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
-                Ok(bytes.to_vec())
-            }
-        }
-
-        d.deserialize_byte_buf(Bytes)
-    }
-}

@@ -480,11 +480,10 @@ impl Fused {
             (listed.map_err(fs_error)?.0, last)
         };
         for entry in &mut entries {
-            let is_queued = queued.contains(&entry.ino) || self.mounts.has_queued(entry.ino);
-            if self.is_unsure(entry.ino) || is_queued && !is_foreseen {
-                entry.attr = None;
-            }
-            entry.attr = entry.attr.take().map(|attr| self.show_attr(attr));
+            let is_queued = |ino| queued.contains(&ino) || self.mounts.has_queued(ino);
+            let is_sure = |ino| !self.is_unsure(ino) && (is_foreseen || !is_queued(ino));
+            let attr = entry.attr.take().filter(|_| is_sure(entry.ino));
+            entry.attr = attr.map(|attr| Box::new(self.show_attr(*attr)));
             entry.ino = self.shown(entry.ino).unwrap_or(entry.ino);
         }
         Ok(FsRep::Dirents { entries, last })
