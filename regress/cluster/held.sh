@@ -27,23 +27,8 @@ mount_more 2 "$STRICT" "strict yes"
 raftds() { for n in 1 2; do ctl pids "$n" | awk '$1 == "raftd"'; done; }
 raftds=$(raftds)
 python3 -B "$TOP/regress/cluster/nodes.py" $((4 * LIMIT)) <<'END' || fail "see above"
-import json
-
 def dfsctl(n, *args):
     return subprocess.check_output([os.environ["BIN"] + "/dfsctl", "-s", f"{CLUSTER}/n{n}/dfsd.sock", *args])
-
-def answered():
-    return json.loads(dfsctl(1, "-j", "show", "log"))["ahead"]
-
-def hold(d):
-    """Until node 1 answers ahead there."""
-    def is_held():
-        before = answered()
-        for _ in range(20):
-            mkfile(f"{A}/{d}/busy")
-            os.unlink(f"{A}/{d}/busy")
-        return answered() - before >= 40
-    eventually(is_held, d)
 
 def make(path, data):
     with open(path, "xb") as f:

@@ -26,6 +26,7 @@ part that hangs is left behind then, to be freed when its mount goes."""
 import ctypes
 import errno
 import faulthandler
+import json
 import linecache
 import mmap
 import os
@@ -117,6 +118,23 @@ def mkfile(path):
     if sys.platform == "linux":
         return os.mknod(path, stat.S_IFREG | 0o644)
     os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644))
+
+
+def answered():
+    """How many changes node 1 has answered ahead of agreement."""
+    dfsctl = [os.environ["BIN"] + "/dfsctl", "-s", f"{CLUSTER}/n1/dfsd.sock"]
+    return json.loads(subprocess.check_output([*dfsctl, "-j", "show", "log"]))["ahead"]
+
+
+def hold(d):
+    """Until node 1 answers ahead in that directory."""
+    def is_held():
+        before = answered()
+        for _ in range(20):
+            mkfile(f"{A}/{d}/busy")
+            os.unlink(f"{A}/{d}/busy")
+        return answered() - before >= 40
+    eventually(is_held, d)
 
 
 def put(path, data, flags=0, mode=0o644):

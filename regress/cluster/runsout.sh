@@ -23,17 +23,12 @@ export BIN
 
 raftds() { for n in $NODE_LIST; do ctl pids "$n" | awk '$1 == "raftd"'; done; }
 cat >"$CLUSTER/fill.py" <<'END'
-import json
 import subprocess
 
 
 def dfsctl(*args):
     sock = f"{CLUSTER}/n1/dfsd.sock"
     return subprocess.check_output([os.environ["BIN"] + "/dfsctl", "-s", sock, *args])
-
-
-def answered():
-    return json.loads(dfsctl("-j", "show", "log"))["ahead"]
 
 
 def bytes_of(n, size):

@@ -52,15 +52,6 @@ mount_more 1 "$X" "timeout 3"
 OTHERS=$(for n in 2 3; do ctl pids $n; done | awk '$1 == "raftd" { print $2 }')
 export OTHERS
 lockers $((3 * LIMIT)) <<'END' || fail "see above"
-def is_held():
-    def answered():
-        return json.loads(subprocess.check_output(dfsctl(1, "-j", "show", "log")))["ahead"]
-    before = answered()
-    for _ in range(20):
-        mkfile(f"{A}/busy")
-        os.unlink(f"{A}/busy")
-    return answered() - before >= 40
-
 def losses():
     return get(f"{CLUSTER}/n1/log").splitlines().count(b"no quorum")
 
@@ -80,7 +71,7 @@ def unagreed(name):
     writer, readers = os.open(f"{A}/{name}", os.O_WRONLY), []
     eventually(lambda: not readers.append(os.open(f"{os.environ['X']}/{name}", os.O_RDONLY)))
     reader, = readers
-    eventually(is_held)
+    hold(".")
     before = losses()
     # At once: ctl would take longer than the node goes on without them.
     for pid in os.environ["OTHERS"].split():
@@ -90,6 +81,7 @@ def unagreed(name):
     if in_time:
         eventually(lambda: losses() > before)
         fails(errno.EIO, os.pread, reader, 1000, 8192)
+        fails(errno.EIO, os.fstat, reader)
     ctl("resume", 2, 3)
     ctl("wait", 1, 2, 3)
     eventually(lambda: put(f"{A}/again", b"") is None)
