@@ -104,8 +104,7 @@ const MAX_BACKGROUND: u16 = 512;
 
 const S_IFCHR: u32 = 0o020000;
 
-/// What is asked of raftd for a listing, because the library does not tell the
-/// kernel's buffer: that of readdir(3).
+/// The buffer of readdir(3).
 const READDIR_SIZE: u32 = 32768;
 /// No kernel has a smaller buffer.
 const READDIR_MIN: usize = 4096;
@@ -747,8 +746,14 @@ impl Filesystem for Device {
             Err(e) => reply.error(errno(e)),
         });
         let (at, after) = ((ino(inode), Fh(fh.0)), Cookie(offset));
-        self.ops
-            .readdir(cred(req), at, after, READDIR_SIZE, false, entries);
+        self.ops.readdir(
+            cred(req),
+            at,
+            after,
+            readdir_size(&self.ops),
+            false,
+            entries,
+        );
     }
 
     fn readdirplus(
@@ -780,7 +785,7 @@ impl Filesystem for Device {
         });
         let (at, after) = ((ino(inode), Fh(fh.0)), Cookie(offset));
         self.ops
-            .readdir(cred(req), at, after, READDIR_SIZE, true, entries);
+            .readdir(cred(req), at, after, readdir_size(&self.ops), true, entries);
     }
 
     fn fallocate(
@@ -973,6 +978,16 @@ fn is_dot(listed: &Listed) -> bool {
 /// Whether the library can express the entry.
 fn has_attr(listed: &Listed) -> bool {
     listed.dirent.attr.is_some() || is_dot(listed)
+}
+
+/// What is asked of raftd for a listing, because the library does not tell the kernel's
+/// buffer.  That is one page before Linux 6.16, which has brought epochs as well; what does
+/// not fit would be read again for each.
+fn readdir_size(ops: &Ops) -> u32 {
+    match ops.has_epochs() {
+        true => READDIR_SIZE,
+        false => READDIR_MIN as u32,
+    }
 }
 
 /// Answers with as many entries as the kernel's buffer takes.
