@@ -90,49 +90,37 @@ const PEER_OPTIONS: &[Entry<PeerOptions>] = &[
     }),
 ];
 
-const MOUNT_OPTIONS: &[Entry<MountDraft>] = &[
-    one("ahead", |p, draft, _| {
-        p.yesno("ahead", draft.ahead.insert(DEFAULTS.ahead))
+const MOUNT_OPTIONS: &[Entry<Mount>] = &[
+    one("ahead", |p, mount, _| p.yesno("ahead", &mut mount.ahead)),
+    one("async close", |p, mount, _| {
+        p.yesno("async close", &mut mount.async_close)
     }),
-    one("async close", |p, draft, _| {
-        p.yesno("async close", &mut draft.mount.async_close)
+    one("auto", |p, mount, _| p.yesno("auto", &mut mount.auto)),
+    one("dirty", |p, mount, _| p.yesno("dirty", &mut mount.dirty)),
+    one("local lock", |p, mount, _| {
+        p.yesno("local lock", &mut mount.local_lock)
     }),
-    one("auto", |p, draft, _| p.yesno("auto", &mut draft.mount.auto)),
-    one("dirty", |p, draft, _| {
-        p.yesno("dirty", &mut draft.mount.dirty)
-    }),
-    one("local lock", |p, draft, _| {
-        p.yesno("local lock", &mut draft.mount.local_lock)
-    }),
-    one("maxage", |p, draft, at| {
+    one("maxage", |p, mount, at| {
         let seconds = p.number("maxage", conf::MAXAGE_RANGE, at)?;
-        draft.mount.maxage = Some(Duration::from_secs(seconds));
+        mount.maxage = Some(Duration::from_secs(seconds));
         Ok(())
     }),
-    one("noatime", |p, draft, _| {
-        p.yesno("noatime", &mut draft.mount.noatime)
+    one("noatime", |p, mount, _| {
+        p.yesno("noatime", &mut mount.noatime)
     }),
-    one("nodev", |p, draft, _| {
-        p.yesno("nodev", &mut draft.mount.nodev)
+    one("nodev", |p, mount, _| p.yesno("nodev", &mut mount.nodev)),
+    one("noexec", |p, mount, _| p.yesno("noexec", &mut mount.noexec)),
+    one("nosuid", |p, mount, _| p.yesno("nosuid", &mut mount.nosuid)),
+    one("read only", |p, mount, _| {
+        p.yesno("read only", &mut mount.read_only)
     }),
-    one("noexec", |p, draft, _| {
-        p.yesno("noexec", &mut draft.mount.noexec)
-    }),
-    one("nosuid", |p, draft, _| {
-        p.yesno("nosuid", &mut draft.mount.nosuid)
-    }),
-    one("read only", |p, draft, _| {
-        p.yesno("read only", &mut draft.mount.read_only)
-    }),
-    one("strict", |p, draft, _| {
-        p.yesno("strict", &mut draft.mount.strict)
-    }),
-    one("subtree", |p, draft, at| {
-        draft.mount.subtree = p.path("subtree", conf::PATH_MAX, at)?;
+    one("strict", |p, mount, _| p.yesno("strict", &mut mount.strict)),
+    one("subtree", |p, mount, at| {
+        mount.subtree = p.path("subtree", conf::PATH_MAX, at)?;
         Ok(())
     }),
-    one("timeout", |p, draft, at| {
-        draft.mount.timeout = Duration::from_secs(p.number("timeout", conf::TIMEOUT_RANGE, at)?);
+    one("timeout", |p, mount, at| {
+        mount.timeout = Duration::from_secs(p.number("timeout", conf::TIMEOUT_RANGE, at)?);
         Ok(())
     }),
 ];
@@ -384,12 +372,6 @@ struct Draft {
     discover: Vec<Source>,
     peers: Vec<(Peer, At)>,
     mounts: Vec<(Mount, At)>,
-}
-
-struct MountDraft {
-    mount: Mount,
-    /// Its default depends on the others.
-    ahead: Option<bool>,
 }
 
 #[derive(Default)]
@@ -1042,7 +1024,7 @@ impl Parser {
 
     fn mount(&mut self, draft: &mut Draft, at: &At) -> Parsed<()> {
         let point = self.path("mount", conf::PATH_MAX, at)?;
-        let mount = Mount {
+        let mut mount = Mount {
             id: MountId(u32::try_from(draft.mounts.len()).unwrap_or(u32::MAX)),
             point,
             subtree: DEFAULTS.subtree.into(),
@@ -1060,12 +1042,9 @@ impl Parser {
             ahead: DEFAULTS.ahead,
             auto: DEFAULTS.auto,
         };
-        let mut options = MountDraft { mount, ahead: None };
         if self.peek() == Kind::Open {
-            self.block("mount", MOUNT_OPTIONS, &mut options)?;
+            self.block("mount", MOUNT_OPTIONS, &mut mount)?;
         }
-        let MountDraft { mut mount, ahead } = options;
-        mount.ahead = ahead.unwrap_or(DEFAULTS.ahead && !mount.strict && !mount.dirty);
         self.add_mount(draft, mount, at);
         Ok(())
     }

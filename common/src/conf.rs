@@ -71,7 +71,7 @@ pub const DEFAULTS: Defaults = Defaults {
     dirty: false,
     local_lock: false,
     async_close: false,
-    ahead: true,
+    ahead: false,
     auto: true,
 };
 
