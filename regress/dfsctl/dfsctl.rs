@@ -501,7 +501,10 @@ fn differences() {
 #[test]
 fn words_may_be_short() {
     let socket = Socket::new("short");
-    let cases: [(&[&str], CtlReq); 12] = [
+    let cases: [(&[&str], CtlReq); 15] = [
+        (&["r"], CtlReq::Reload),
+        (&["re"], CtlReq::Reload),
+        (&["show", "s"], CtlReq::ShowSummary),
         (&["stat"], CtlReq::ShowSummary),
         (&["sh", "su"], CtlReq::ShowSummary),
         (&["sh", "p"], CtlReq::ShowPeers),

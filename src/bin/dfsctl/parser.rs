@@ -37,11 +37,15 @@ struct Token {
     then: Then,
 }
 
+/// The words that may stand at one position, in one group for each release that added
+/// any, oldest first.  A released group never changes, so that its abbreviations last.
+type Table = &'static [&'static [Token]];
+
 enum Then {
     Ask(CtlReq),
     /// Options and operands of its own.
     Parse(fn(&[String]) -> Result<CtlReq, Invalid>),
-    Next(&'static [Token]),
+    Next(Table),
     /// The words behind it are no words of ours.
     Lock,
     Recover,
@@ -71,62 +75,72 @@ const fn parsed(word: &'static str, by: fn(&[String]) -> Result<CtlReq, Invalid>
     }
 }
 
-const fn next(word: &'static str, table: &'static [Token]) -> Token {
+const fn next(word: &'static str, table: Table) -> Token {
     Token {
         word,
         then: Then::Next(table),
     }
 }
 
-const MAIN: &[Token] = &[
-    parsed("address", address),
-    parsed("cancel", cancel),
-    parsed("demote", |words| {
-        let votes = false;
-        number(words).map(|node| CtlReq::SetVotes { node, votes })
-    }),
-    parsed("init", init),
-    parsed("join", join),
-    ask("leave", CtlReq::Leave),
-    Token {
-        word: "lock",
-        then: Then::Lock,
-    },
-    next("log", LOG),
-    parsed("promote", |words| {
-        let votes = true;
-        number(words).map(|node| CtlReq::SetVotes { node, votes })
-    }),
-    parsed("quota", quota),
-    Token {
-        word: "recover",
-        then: Then::Recover,
-    },
-    ask("reload", CtlReq::Reload),
-    parsed("remove", |words| number(words).map(CtlReq::Remove)),
-    parsed("replace", |words| number(words).map(CtlReq::Replace)),
-    next("show", SHOW),
-    ask("status", CtlReq::ShowSummary),
-    ask("stop", CtlReq::Stop),
-    parsed("token", |words| optional(words).map(CtlReq::Invite)),
-    parsed("transfer", |words| optional(words).map(CtlReq::Transfer)),
-    ask("verify", CtlReq::Verify),
+const MAIN: Table = &[
+    &[
+        parsed("cancel", cancel),
+        Token {
+            word: "lock",
+            then: Then::Lock,
+        },
+        next("log", LOG),
+        parsed("quota", quota),
+        ask("reload", CtlReq::Reload),
+        next("show", SHOW),
+        ask("status", CtlReq::ShowSummary),
+        ask("stop", CtlReq::Stop),
+    ],
+    &[
+        parsed("address", address),
+        parsed("demote", |words| {
+            let votes = false;
+            number(words).map(|node| CtlReq::SetVotes { node, votes })
+        }),
+        parsed("init", init),
+        parsed("join", join),
+        ask("leave", CtlReq::Leave),
+        parsed("promote", |words| {
+            let votes = true;
+            number(words).map(|node| CtlReq::SetVotes { node, votes })
+        }),
+        Token {
+            word: "recover",
+            then: Then::Recover,
+        },
+        parsed("remove", |words| number(words).map(CtlReq::Remove)),
+        parsed("replace", |words| number(words).map(CtlReq::Replace)),
+        parsed("token", |words| optional(words).map(CtlReq::Invite)),
+        parsed("transfer", |words| optional(words).map(CtlReq::Transfer)),
+        ask("verify", CtlReq::Verify),
+    ],
+    // Not released yet: new commands go here.
+    &[],
 ];
 
-const LOG: &[Token] = &[
+const LOG: Table = &[&[
     ask("brief", CtlReq::LogVerbose(false)),
     ask("verbose", CtlReq::LogVerbose(true)),
-];
+]];
 
-const SHOW: &[Token] = &[
-    ask("discovery", CtlReq::ShowDiscovery),
-    ask("locks", CtlReq::ShowLocks),
-    ask("log", CtlReq::ShowLog),
-    ask("mounts", CtlReq::ShowMounts),
-    ask("peers", CtlReq::ShowPeers),
-    ask("recoveries", CtlReq::ShowRecoveries),
-    ask("summary", CtlReq::ShowSummary),
-    ask("sync", CtlReq::ShowSync),
+const SHOW: Table = &[
+    &[
+        ask("locks", CtlReq::ShowLocks),
+        ask("log", CtlReq::ShowLog),
+        ask("mounts", CtlReq::ShowMounts),
+        ask("peers", CtlReq::ShowPeers),
+        ask("summary", CtlReq::ShowSummary),
+    ],
+    &[
+        ask("discovery", CtlReq::ShowDiscovery),
+        ask("recoveries", CtlReq::ShowRecoveries),
+        ask("sync", CtlReq::ShowSync),
+    ],
 ];
 
 /// Why words are no command, and the words that would have been one here.
@@ -149,24 +163,32 @@ impl fmt::Display for Invalid {
     }
 }
 
-fn invalid(error: String, table: &[Token]) -> Invalid {
-    Invalid {
-        error,
-        valid: table.iter().map(|token| token.word).collect(),
-    }
+fn invalid(error: String, table: Table) -> Invalid {
+    let tokens = table.iter().copied().flatten();
+    let mut valid: Vec<_> = tokens.map(|token| token.word).collect();
+    valid.sort_unstable();
+    Invalid { error, valid }
 }
 
-/// Any beginning of a word will do that is the beginning of no other.
-fn match_token<'a>(word: &str, table: &'a [Token]) -> Result<&'a Token, Invalid> {
-    if let Some(token) = table.iter().find(|token| token.word == word) {
-        return Ok(token);
+/// The oldest group in which `word` is a word, or the prefix of exactly one, decides.
+/// A prefix that is ambiguous in one group can only be a whole word of a later one.
+fn match_token(word: &str, table: Table) -> Result<&'static Token, Invalid> {
+    let mut is_ambiguous = false;
+    for group in table {
+        if let Some(token) = group.iter().find(|token| token.word == word) {
+            return Ok(token);
+        }
+        let mut found = group.iter().filter(|token| token.word.starts_with(word));
+        match (found.next(), found.next()) {
+            (Some(token), None) if !is_ambiguous => return Ok(token),
+            (Some(_), _) => is_ambiguous = true,
+            (None, _) => {}
+        }
     }
-    let mut found = table.iter().filter(|token| token.word.starts_with(word));
-    match (found.next(), found.next()) {
-        (Some(token), None) => Ok(token),
-        (Some(_), Some(_)) => Err(invalid(format!("ambiguous argument: {word}"), table)),
-        (None, _) => Err(invalid(format!("unknown argument: {word}"), table)),
-    }
+    Err(match is_ambiguous {
+        true => invalid(format!("ambiguous argument: {word}"), table),
+        false => invalid(format!("unknown argument: {word}"), table),
+    })
 }
 
 pub fn parse(words: &[String]) -> Result<Parsed<'_>, Invalid> {
@@ -341,4 +363,75 @@ fn absolute(path: &str) -> Result<String, Invalid> {
     }
     let plain = plain.into_os_string().into_string();
     plain.map_err(|_| bad("not a text"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The words of each release, at each position.  Append here when a release is made.
+    const RELEASED: &[(Table, &str)] = &[
+        // 9942f08
+        (MAIN, "cancel lock log quota reload show status stop"),
+        (LOG, "brief verbose"),
+        (SHOW, "locks log mounts peers summary"),
+        // 174c48a
+        (
+            MAIN,
+            "address cancel demote init join leave lock log promote quota recover reload \
+             remove replace show status stop token transfer verify",
+        ),
+        (LOG, "brief verbose"),
+        (
+            SHOW,
+            "discovery locks log mounts peers recoveries summary sync",
+        ),
+    ];
+
+    fn meaning(word: &str, table: Table) -> Option<&'static str> {
+        match_token(word, table).ok().map(|token| token.word)
+    }
+
+    #[test]
+    fn released_abbreviations_keep_their_meaning() {
+        for (table, words) in RELEASED {
+            for word in words.split(' ') {
+                for prefix in (1..=word.len()).map(|len| &word[..len]) {
+                    let matches = words.split(' ').filter(|w| w.starts_with(prefix));
+                    if prefix == word || matches.count() == 1 {
+                        assert_eq!(meaning(prefix, table), Some(word), "{prefix}");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Fails for a new word that is an abbreviation of an older one.
+    #[test]
+    fn every_word_can_be_typed() {
+        for (table, _) in RELEASED {
+            for token in table.iter().copied().flatten() {
+                assert_eq!(meaning(token.word, table), Some(token.word));
+            }
+        }
+    }
+
+    #[test]
+    fn later_words_take_only_free_prefixes() {
+        const TABLE: Table = &[
+            &[ask("status", CtlReq::Stop), ask("stop", CtlReq::Stop)],
+            &[ask("stash", CtlReq::Stop), ask("st", CtlReq::Stop)],
+            &[ask("salvage", CtlReq::Stop)],
+        ];
+        for (word, want) in [
+            ("s", None),
+            ("st", Some("st")),
+            ("sta", Some("status")),
+            ("stas", Some("stash")),
+            ("sa", Some("salvage")),
+            ("x", None),
+        ] {
+            assert_eq!(meaning(word, TABLE), want, "{word}");
+        }
+    }
 }
