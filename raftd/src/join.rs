@@ -369,6 +369,9 @@ mod tests {
             cluster: "prod".into(),
         };
         let text = token.encode().unwrap();
+        let golden = "0101010101010101010101010101010102020202020202020202020202020202\
+                      0120010db8000000000000000000000001e8390470726f644ef141b0";
+        assert_eq!(text, golden);
         assert_eq!(Token::parse(&text), Some(token));
         for n in 0..text.len() {
             let mut other = text.clone().into_bytes();

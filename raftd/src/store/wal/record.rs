@@ -467,6 +467,45 @@ mod tests {
     }
 
     #[test]
+    fn golden_bytes() {
+        let bytes = |hex| common::conf::parse_hex(hex).unwrap();
+        let kinds = (0..=u8::MAX).filter_map(|n| Some((n, Kind::from_byte(n)?)));
+        let kinds = kinds.map(|(n, kind)| format!("{n}={}={kind:?}", kind as u8));
+        let want = "1=1=Base 2=2=Mark 3=3=Payload 4=4=Entry 5=5=Vote 6=6=Committed \
+                    7=7=Truncate 8=8=Purge 9=9=Placed";
+        assert_eq!(kinds.collect::<Vec<_>>().join(" "), want);
+
+        let mut record = Vec::new();
+        put(&mut record, 0x1122, &mut 5, Kind::Entry, 0x3344, b"abc");
+        let want = "64665752040000002211000000000000443300000000000003000000b73f4b36\
+                    58bd8593000000006162630000000000";
+        assert_eq!(record, bytes(want));
+
+        let (segment, offset) = (SegmentId(1), 2);
+        let mark = Mark {
+            durable: Pos { segment, offset },
+            offset: 3,
+            nonce: 4,
+        };
+        let want = "0100000000000000020000000000000003000000000000000400000000000000";
+        assert_eq!(mark.encode()[..], bytes(want));
+
+        let base = Base {
+            prev: Pos { segment, offset },
+            prev_chain: 3,
+            state: State {
+                live: Some((4, 5)),
+                vote: b"v".into(),
+                committed: b"c".into(),
+                purge: (6, b"p".into()),
+            },
+        };
+        let want = "0100000000000000020000000000000003000000000000000400000000000000\
+                    05000000000000000600000000000000017601630170";
+        assert_eq!(base.encode(), bytes(want));
+    }
+
+    #[test]
     fn ranges_are_cut() {
         let cases = [
             (Kind::Truncate, 3, None),

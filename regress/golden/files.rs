@@ -1,0 +1,194 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The files of a data directory, as the store writes them and reads them back.
+
+use crate::dir::Dir;
+use crate::samples::Samples;
+use common::fs::{InodeNo, NodeId};
+use raftd::fs::member::Identity;
+use raftd::store::key::{self, PublicKey};
+use raftd::store::met::{Met, StoreId};
+use raftd::store::meta::{self, Meta};
+use raftd::store::placed::Piece;
+use raftd::store::{fault, log_store, Options, Store, StoreError};
+use std::fs;
+use std::path::Path;
+
+const SEGMENT_SIZE: u64 = 1 << 16;
+
+fn open(dir: &Path, node: u64) -> Result<Store, StoreError> {
+    let mut opts = Options {
+        map_size: 1 << 20,
+        open_files: 16,
+        log: log_store::Options::default(),
+    };
+    opts.log.wal.segment_size = SEGMENT_SIZE;
+    Store::open(dir, "test", NodeId(node), &opts)
+}
+
+/// A new store of node 2 whose id is not random.
+pub fn store(dir: &Path) -> Store {
+    drop(open(dir, 2).unwrap());
+    let text = "dfsd data directory\nformat 12\nnode 2\nstore 0102030405060708\ncluster test\n";
+    fs::write(dir.join("identity"), text).unwrap();
+    open(dir, 2).unwrap()
+}
+
+fn check_text(samples: &mut Samples, name: &str, path: &Path) {
+    let text = fs::read(path).expect(name);
+    samples.check(name, &format!("\"{}\"", text.escape_ascii()));
+}
+
+fn identity(samples: &mut Samples) {
+    let dir = Dir::new("golden");
+    let store = store(&dir.0);
+    for (name, is_witness) in [("identity", false), ("identity of a witness", true)] {
+        store.give_to("test", NodeId(3), is_witness).unwrap();
+        check_text(samples, name, &dir.0.join("identity"));
+    }
+    drop(store);
+    assert!(open(&dir.0, 3).unwrap().is_witness());
+}
+
+fn peers(samples: &mut Samples) {
+    let dir = Dir::new("golden");
+    let path = dir.0.join("peers");
+    fs::write(&path, "1 00000000000000a1\n").unwrap();
+    let met = Met::open(&dir.0).unwrap();
+    met.meet(NodeId(2), StoreId(0xa2), PublicKey([2; 32]))
+        .unwrap();
+    for (node, addr) in [(3, "192.0.2.3:7400"), (4, "[2001:db8::4]:7401")] {
+        let identity = Identity {
+            store: 0xa0 + node,
+            key: [node as u8; 32],
+            addr: addr.parse().unwrap(),
+        };
+        met.introduce(NodeId(node), &identity).unwrap();
+    }
+    met.set_voters(&[NodeId(4)].into()).unwrap();
+    check_text(samples, "peers", &path);
+    let read = Met::open(&dir.0).unwrap();
+    assert_eq!((read.all(), read.addresses()), (met.all(), met.addresses()));
+    assert!(read.has_voters(&[NodeId(4)].into()));
+}
+
+/// The files that tell the next start what to do.
+fn markers(samples: &mut Samples) {
+    let dir = Dir::new("golden");
+    let path = |name: &str| dir.0.join(name);
+    let store = store(&dir.0);
+    fs::write(path("runs"), "99999999999\n").unwrap();
+    store.next_run().unwrap();
+    check_text(samples, "runs", &path("runs"));
+
+    let lost = vec![(NodeId(1), StoreId(0xa1)), (NodeId(3), StoreId(0xa3))];
+    store.go_alone(&lost).unwrap();
+    check_text(samples, "recover", &path("recover"));
+    store.end_recovery().unwrap();
+
+    store.begin_resync().unwrap();
+    check_text(samples, "resync begun", &path("resync"));
+    store.end_resync(77).unwrap();
+    check_text(samples, "resync whole", &path("resync"));
+    drop(store);
+    let store = open(&dir.0, 2).unwrap();
+    assert_eq!(store.taken_upto(), 77);
+    check_text(samples, "resync upto", &path("resync"));
+    drop(store);
+
+    fs::write(path("forgot"), "00000000000000b2\n").unwrap();
+    let store = open(&dir.0, 2).unwrap();
+    assert_eq!(store.id(), StoreId(0xb2));
+
+    store.never_again().unwrap();
+    check_text(samples, "copy", &path("copy"));
+    drop(store);
+    assert!(matches!(open(&dir.0, 2), Err(StoreError::Copy(_))));
+
+    fs::write(path("fault"), "").unwrap();
+    assert_eq!(fault::found(&dir.0).unwrap(), fault::Database::Suspect);
+    check_text(samples, "reading", &path("reading"));
+}
+
+/// The key pair is random: only its reading has a sample.
+fn key_pair(samples: &mut Samples) {
+    let prefix = "302e020100300506032b657004220420";
+    let pkcs8 = common::conf::parse_hex(&format!("{prefix}{}", "07".repeat(32))).unwrap();
+    samples.check_bytes("public key", &key::public(&pkcs8).unwrap().0);
+}
+
+fn log(samples: &mut Samples) {
+    let dir = Dir::new("golden");
+    let store = store(&dir.0);
+    let mut segment = fs::read(dir.0.join("wal/000001")).unwrap();
+    let (header, rest) = segment.split_at_mut(32);
+    assert_eq!(rest[..4], crc32c::crc32c(header).to_le_bytes());
+    assert_eq!(rest[4096 - 32..][..4], *b"dfWR");
+    header[16..24].fill(0);
+    samples.check_bytes("segment header without salt", header);
+
+    let words = [0x11u64, 0x22, 0x3000].map(u64::to_le_bytes).concat();
+    let lengths = [4096u32, 2].map(u32::to_le_bytes).concat();
+    let body = [&words, &lengths, &b"abxyz"[..]].concat();
+    let (piece, len) = Piece::decode(store.log().placed(), 5, &body).unwrap();
+    assert_eq!((piece.size(), len), (4096, 4101));
+    let payload = [&b"ab"[..], &[0; 4096], b"xyz"].concat();
+    samples.check_bytes("indirect append", &piece.encode(&payload));
+}
+
+fn block_checksums(samples: &mut Samples) {
+    let dir = Dir::new("golden");
+    let (store, ino) = (store(&dir.0), InodeNo(0x1abc));
+    let sums = [b"a", b"b", b"c"].map(|block| common::sums::sum(block));
+    store.set_sums(ino, 15, &sums).unwrap();
+    let view = store.meta().read();
+    let mut records = view.range(b"", meta::CONTENT_SUMS).unwrap();
+    let (key, value) = records.next().unwrap().unwrap();
+    samples.check_bytes("block checksums: key", key);
+    samples.check_bytes("block checksums: record", value);
+    let file = fs::read(dir.0.join("data/bc/1abc.sums")).unwrap();
+    samples.check_bytes("block checksums: file", &file);
+}
+
+fn database(samples: &mut Samples) {
+    let dir = Dir::new("golden");
+    let meta = Meta::open(&dir.0, 1 << 20).unwrap();
+    meta.write().put(b"sample", b"value".to_vec());
+    meta.write().put(meta::LAST_APPLIED, b"id".to_vec());
+    meta.write().put(meta::MEMBERSHIP, b"members".to_vec());
+    assert!(meta.freeze());
+    meta.commit_frozen().unwrap();
+    for record in meta.read().range(b"", b"").unwrap() {
+        let (key, value) = record.unwrap();
+        samples.check_bytes(&format!("record {}", key.escape_ascii()), value);
+    }
+    // In a page of LMDB the stored value follows its key.
+    let file = fs::read(dir.0.join("data.mdb")).unwrap();
+    let stored = file.windows(19).find(|bytes| bytes.starts_with(b"sample"));
+    samples.check_bytes("record with its checksums", stored.unwrap());
+}
+
+#[test]
+fn data_directory() {
+    let mut samples = Samples::open("files.ok");
+    identity(&mut samples);
+    peers(&mut samples);
+    markers(&mut samples);
+    key_pair(&mut samples);
+    log(&mut samples);
+    block_checksums(&mut samples);
+    database(&mut samples);
+    samples.finish();
+}

@@ -1,0 +1,494 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The keys and values that each log operation writes to the database.  They must be the
+//! same in every release, or a replayed log or a mixed cluster would diverge.
+//!
+//! A sample lists the records that one entry has changed: `key=value`, or the key alone
+//! when it was deleted.  New entries go at the end of the script.
+
+use crate::dir::Dir;
+use crate::sample::sample;
+use crate::samples::{hex, Samples};
+use common::ctl::MemberRole;
+use common::fs::*;
+use common::lock::{LockKind, LockRange};
+use common::xattr::{XattrHow, ACL_DEFAULT};
+use raftd::fs::apply::{apply, confirm, init};
+use raftd::fs::lock::Wish;
+use raftd::fs::member::Identity;
+use raftd::fs::op::{Check, Command, Op, Origin, RenameHow, WriteAt};
+use raftd::fs::replace::Step;
+use raftd::fs::scope::Scope;
+use raftd::fs::{dedup, dirent, run, space, Verdict};
+use raftd::payload::Payload;
+use raftd::store::meta::Meta;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const ROOT: InodeNo = InodeNo::ROOT;
+const CRED: Cred = Cred { uid: 10, gid: 20 };
+const CHECK: Check = Check::Kernel;
+const LEASE: Duration = Duration::from_secs(10);
+/// Longer lists of changes end in a checksum of the rest.
+const LISTED_MAX: usize = 12;
+
+struct Log {
+    samples: Samples,
+    meta: Meta,
+    index: u64,
+    records: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// Variants of Op, and first bytes of keys, that have occurred.
+    ops: BTreeSet<String>,
+    tags: BTreeSet<u8>,
+}
+
+impl Log {
+    fn command(&self, session: Option<SessionId>, op: Op, payload: &[u8]) -> Command {
+        let origin = session.map(|session| {
+            let known = dedup::session(&self.meta.read(), session).unwrap();
+            let seq = known.unwrap().next;
+            let acked = seq - 1;
+            Origin {
+                session,
+                seq,
+                acked,
+            }
+        });
+        let (sec, nsec) = (1_700_000_000 + self.index as i64, 7);
+        Command {
+            origin,
+            time: Time { sec, nsec },
+            op,
+            payload: Payload::new(payload.to_vec().into()),
+        }
+    }
+
+    /// Applies one entry, which must succeed, and returns its index.
+    fn entry(&mut self, session: Option<SessionId>, op: Op, payload: &[u8]) -> u64 {
+        self.index += 1;
+        let name = format!("{op:?}");
+        let name = name.split([' ', '(']).next().unwrap();
+        self.ops.insert(format!("Op::{name}"));
+        for (cmd, hold) in self.command(session, op, payload).steps().unwrap() {
+            let tx = &mut self.meta.write();
+            let applied = match hold {
+                Some(hold) => confirm(tx, self.index, &cmd, hold),
+                None => apply(tx, self.index, &cmd),
+            };
+            let (verdict, _) = applied.unwrap();
+            assert!(
+                matches!(verdict, Verdict::Done(Ok(_))),
+                "{name}: {verdict:?}"
+            );
+        }
+        self.check_changes(name);
+        self.index
+    }
+
+    fn check_changes(&mut self, name: &str) {
+        let view = self.meta.read();
+        let records = view.range(b"", b"").unwrap().map(Result::unwrap);
+        let records = records.filter(|(key, _)| key[0] != b'!');
+        let now: BTreeMap<_, _> = records.map(|(k, v)| (k.to_vec(), v.to_vec())).collect();
+        let mut changes = Vec::new();
+        // Reversed, so that long runs of extents come last.
+        let keys: BTreeSet<_> = now.keys().chain(self.records.keys()).collect();
+        for key in keys.into_iter().rev() {
+            if now.get(key) != self.records.get(key) {
+                self.tags.insert(key[0]);
+                let value = now.get(key).map(|value| format!("={}", hex(value)));
+                let (tag, rest) = (key[0] as char, hex(&key[1..]));
+                changes.push(format!("{tag}{rest}{}", value.unwrap_or_default()));
+            }
+        }
+        if changes.len() > LISTED_MAX {
+            let rest = changes.split_off(LISTED_MAX).concat();
+            changes.push(format!("...{:08x}", crc32c::crc32c(rest.as_bytes())));
+        }
+        changes.push(format!("digest {:016x}", view.sum().unwrap().0));
+        let name = format!("{} {name}", self.index);
+        self.samples.check(&name, &changes.join(" "));
+        self.records = now;
+    }
+
+    /// An entry that the leader makes on its own behalf.
+    fn leader(&mut self, op: Op) -> u64 {
+        self.entry(None, op, b"")
+    }
+
+    fn by(&mut self, session: SessionId, op: Op) -> u64 {
+        self.entry(Some(session), op, b"")
+    }
+
+    fn start(&mut self, node: u64, nonce: u64) -> SessionId {
+        let (node, lease) = (NodeId(node), LEASE);
+        SessionId(self.leader(Op::StartSession { node, nonce, lease }))
+    }
+
+    fn lookup(&self, parent: InodeNo, name: &str) -> InodeNo {
+        let attr = dirent::lookup(&self.meta.read(), parent, name.as_bytes());
+        attr.unwrap().ino
+    }
+
+    fn file(&mut self, session: SessionId, name: &str) -> InodeNo {
+        self.by(session, create(ROOT, name));
+        self.lookup(ROOT, name)
+    }
+}
+
+fn create(parent: InodeNo, name: &str) -> Op {
+    Op::Create {
+        parent,
+        name: name.into(),
+        mode: S_IFREG | 0o666,
+        umask: 0o022,
+        excl: true,
+        cred: CRED,
+    }
+}
+
+fn mkdir(name: &str) -> Op {
+    Op::Mkdir {
+        parent: ROOT,
+        name: name.into(),
+        mode: 0o2777,
+        umask: 0o022,
+        cred: CRED,
+    }
+}
+
+fn unlink(name: &str) -> Op {
+    Op::Unlink {
+        parent: ROOT,
+        name: name.into(),
+        check: CHECK,
+    }
+}
+
+fn write(ino: InodeNo, at: WriteAt) -> Op {
+    let kill_priv = KillPriv::Program;
+    Op::Write { ino, at, kill_priv }
+}
+
+fn truncate(ino: InodeNo, size: u64) -> Op {
+    let set = SetAttr {
+        size: Some(size),
+        ..SetAttr::default()
+    };
+    let check = CHECK;
+    Op::Setattr { ino, set, check }
+}
+
+fn fallocate(ino: InodeNo, how: FallocateHow, offset: u64, len: u64) -> Op {
+    let what = Fallocate {
+        how,
+        offset,
+        len,
+        keep_size: how == FallocateHow::Punch,
+        kill_priv: KillPriv::No,
+    };
+    Op::Fallocate { ino, what }
+}
+
+fn set_xattr(ino: InodeNo, name: &[u8]) -> Op {
+    Op::SetXattr {
+        ino,
+        name: name.into(),
+        how: XattrHow::Any,
+        cred: CRED,
+        check: CHECK,
+    }
+}
+
+fn names(log: &mut Log, s: SessionId) {
+    let (parent, cred, check) = (ROOT, CRED, CHECK);
+    let ino = log.file(s, "file");
+    log.by(s, mkdir("dir"));
+    let dir = log.lookup(ROOT, "dir");
+    let mknod = Op::Mknod {
+        parent,
+        name: "device".into(),
+        mode: 0o020666,
+        umask: 0o022,
+        rdev: 0x103,
+        cred,
+    };
+    log.by(s, mknod);
+    let symlink = Op::Symlink {
+        parent,
+        name: "symlink".into(),
+        target: "file".into(),
+        cred,
+    };
+    log.by(s, symlink);
+    let link = Op::Link {
+        ino,
+        parent,
+        name: "link".into(),
+        cred,
+    };
+    log.by(s, link);
+    for (name, how) in [
+        ("link", RenameHow::NoReplace),
+        ("symlink", RenameHow::Exchange),
+        ("device", RenameHow::Replace),
+    ] {
+        let rename = Op::Rename {
+            parent,
+            name: name.into(),
+            new_parent: dir,
+            new_name: "moved".into(),
+            how,
+            check,
+        };
+        log.by(s, rename);
+    }
+    log.by(s, mkdir("empty"));
+    let name = "empty".into();
+    let rmdir = Op::Rmdir {
+        parent,
+        name,
+        check,
+    };
+    log.by(s, rmdir);
+}
+
+fn contents(log: &mut Log, s: SessionId) {
+    let ino = log.file(s, "data");
+    log.entry(Some(s), write(ino, WriteAt::Offset(2)), b"inline");
+    log.entry(Some(s), write(ino, WriteAt::End), &[1; 5000]);
+    log.entry(Some(s), write(ino, WriteAt::EndAt(9)), &[2; 5000]);
+    log.by(s, fallocate(ino, FallocateHow::Punch, 4096, 4096));
+    log.by(s, fallocate(ino, FallocateHow::Zero, 1 << 20, 4096));
+    // Before the first Trim an entry does all of its work, after it only a part.
+    for _ in 0..2 {
+        log.by(s, fallocate(ino, FallocateHow::Reserve, 0, 1025 << 20));
+        log.by(s, fallocate(ino, FallocateHow::Reserve, 1 << 30, 2 << 20));
+        log.by(s, truncate(ino, 100));
+        log.leader(Op::Trim);
+    }
+}
+
+fn attributes(log: &mut Log, s: SessionId) {
+    let (ino, check) = (log.file(s, "attributes"), CHECK);
+    let set = SetAttr {
+        mode: Some(0o6755),
+        uid: Some(11),
+        gid: Some(21),
+        atime: Some(SetTime::At(Time { sec: -1, nsec: 2 })),
+        mtime: Some(SetTime::Now),
+        ..SetAttr::default()
+    };
+    log.by(s, Op::Setattr { ino, set, check });
+    let attr = raftd::fs::inode::getattr(&log.meta.read(), ino).unwrap();
+    let inodes = vec![(ino, attr.ctime)];
+    log.by(s, Op::Accessed { inodes });
+    log.entry(Some(s), set_xattr(ino, b"user.a"), b"value");
+    let name = "user.a".into();
+    log.by(s, Op::RemoveXattr { ino, name, check });
+
+    // Version 2; then tag, permissions and id of owner, user 12, group, mask and others.
+    let mut acl = vec![2, 0, 0, 0];
+    for (tag, id) in [(1, u32::MAX), (2, 12), (4, !0), (0x10, !0), (0x20, !0)] {
+        acl.extend([tag, 0, 5, 0].into_iter().chain(id.to_le_bytes()));
+    }
+    let dir = log.lookup(ROOT, "dir");
+    log.entry(Some(s), set_xattr(dir, ACL_DEFAULT), &acl);
+    log.by(s, create(dir, "inherits"));
+}
+
+fn quotas(log: &mut Log, s: SessionId) {
+    let (dir, bytes, inodes) = (log.lookup(ROOT, "dir"), Some(1 << 40), Some(1 << 30));
+    let set_quota = |ino| Op::SetQuota { ino, bytes, inodes };
+    log.by(s, set_quota(ROOT));
+    let tree = TreeNo(log.by(s, set_quota(dir)));
+    for max in [1, 100] {
+        log.leader(Op::Adopt { tree, max });
+    }
+    log.by(s, Op::DropQuota { ino: dir });
+}
+
+fn locks(log: &mut Log, s: SessionId, other: SessionId) {
+    let (ino, mount, range) = (log.file(s, "locked"), 5, LockRange::WHOLE);
+    let lock = |owner, kind| {
+        let wish = Wish {
+            owner,
+            pid: 77,
+            range,
+            kind,
+        };
+        let wait = true;
+        Op::Lock {
+            ino,
+            mount,
+            wish,
+            wait,
+        }
+    };
+    log.by(s, lock(1, LockKind::Exclusive));
+    let ticket = log.by(other, lock(2, LockKind::Shared));
+    log.by(other, Op::CancelLock { ino, ticket });
+    let unlock = Op::Unlock {
+        ino,
+        mount,
+        owner: 1,
+        range: LockRange { start: 3, end: 4 },
+    };
+    log.by(s, unlock);
+    log.by(other, lock(2, LockKind::Shared));
+    log.leader(Op::ExpireLocks { session: s });
+    log.by(s, Op::ResetLocks);
+    log.by(other, Op::UnlockMount { mount });
+}
+
+fn delegations(log: &mut Log, s: SessionId) {
+    let batch = |log: &Log, hold, ops: Vec<(Op, &[u8])>| {
+        let item = |(op, payload)| run::item(&log.command(None, op, payload)).unwrap();
+        let items = ops.into_iter().flat_map(item).collect();
+        Op::Run { hold, items }
+    };
+    let hold = log.by(s, Op::Hold);
+    let op = postcard::to_stdvec(&create(ROOT, "early")).unwrap();
+    let time = Time { sec: 9, nsec: 9 };
+    log.by(s, Op::Ahead { hold, time, op });
+    let append = || write(log.lookup(ROOT, "early"), WriteAt::End);
+    let op = batch(log, hold, vec![(append(), b"ab"), (append(), b"c")]);
+    let bytes = postcard::to_stdvec(&op).unwrap();
+    log.samples.check_bytes("items of a batch", &bytes);
+    log.entry(Some(s), op, b"abc");
+    log.by(s, Op::LetGo { session: s });
+
+    let scope = Scope::of([ROOT]);
+    let hold = log.by(s, Op::HoldPart { scope });
+    log.by(s, create(ROOT, "takes numbers"));
+    let op = batch(log, hold, vec![(create(ROOT, "uses one"), b"")]);
+    log.by(s, op);
+    log.leader(Op::LetGo { session: s });
+}
+
+fn orphans(log: &mut Log, s: SessionId, other: SessionId) {
+    let ino = log.file(s, "orphan");
+    log.by(s, unlink("orphan"));
+    log.by(s, Op::Release { inodes: vec![ino] });
+    log.leader(Op::Away { session: other });
+    log.leader(Op::Reap { max: 100 });
+    log.by(other, Op::Nop);
+}
+
+/// Only a wrong counter makes the record that asks for a recount.
+fn recount(log: &mut Log, s: SessionId) {
+    let mut counters = space::load(&log.meta.read()).unwrap();
+    counters.used_blocks = 0;
+    log.meta.write().save(b"s", &counters, "super").unwrap();
+    log.by(s, truncate(log.lookup(ROOT, "data"), 0));
+    log.leader(Op::Recount);
+}
+
+fn members(log: &mut Log) {
+    let identity = |n: u8| Identity {
+        store: 0x1000 + u64::from(n),
+        key: [n; 32],
+        addr: ([192, 0, 2, n], 7400).into(),
+    };
+    let (node, token, least) = (NodeId(1), [9; 32], NodeId(1));
+    log.leader(Op::Level(15));
+    let introduce = Op::Introduce {
+        node,
+        identity: identity(1),
+    };
+    log.leader(introduce);
+    let until = Time {
+        sec: 1 << 31,
+        nsec: 0,
+    };
+    log.leader(Op::Invite { token, until });
+    let join = Op::Join {
+        token,
+        identity: identity(2),
+        role: MemberRole::Learner,
+        least,
+    };
+    log.leader(join);
+    let (second, role) = (NodeId(2), MemberRole::Voter);
+    log.leader(Op::SetRole { node: second, role });
+    let rejoin = Op::Rejoin {
+        node: second,
+        store: 0x2002,
+        least,
+    };
+    log.leader(rejoin);
+    let (store, step) = (0x1001, Step::Leaving);
+    log.leader(Op::Replace { node, store, step });
+    let (last, lost) = (log.index, vec![(second, 0x1002)]);
+    log.leader(Op::Recover { node, last, lost });
+}
+
+fn script(log: &mut Log) {
+    let (node, nonce, lease) = (NodeId(1), 1, LEASE);
+    log.leader(Op::OpenSession { node, nonce, lease });
+    let (s, other) = (log.start(1, 2), log.start(2, 1));
+    let capacity = Op::Capacity {
+        node,
+        bytes: 1 << 41,
+        inodes: 1 << 31,
+    };
+    log.leader(capacity);
+    log.leader(Op::Crowded { node, is: true });
+    log.leader(Op::Floor { index: 3 });
+    names(log, s);
+    contents(log, s);
+    attributes(log, s);
+    quotas(log, s);
+    locks(log, s, other);
+    delegations(log, s);
+    orphans(log, s, other);
+    recount(log, s);
+    members(log);
+}
+
+/// The first byte of each key in the table at the top of fs/inode.rs.
+fn documented_tags() -> BTreeSet<char> {
+    let source = include_str!("../../raftd/src/fs/inode.rs");
+    let table = source.split("```").nth(1).unwrap();
+    let first_words = table.lines().filter_map(|row| row.split(' ').nth(1));
+    first_words.filter_map(|word| word.parse().ok()).collect()
+}
+
+#[test]
+fn each_operation_and_key() {
+    let dir = Dir::new("golden");
+    let mut log = Log {
+        samples: Samples::open("records.ok"),
+        meta: Meta::open(&dir.0, 16 << 20).unwrap(),
+        index: 0,
+        records: BTreeMap::new(),
+        ops: BTreeSet::new(),
+        tags: BTreeSet::new(),
+    };
+    init(&mut log.meta.write()).unwrap();
+    log.check_changes("init");
+    script(&mut log);
+    for variant in sample::<Op>("").unwrap().1.variants {
+        let name = variant.name;
+        assert!(log.ops.contains(&name), "{name}: not in the script");
+    }
+    let written: BTreeSet<char> = log.tags.into_iter().map(char::from).collect();
+    assert_eq!(
+        written,
+        documented_tags(),
+        "keys of the script and of fs/inode.rs"
+    );
+    log.samples.finish();
+}
