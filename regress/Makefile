@@ -21,7 +21,7 @@ REGRESS_ROOT_TARGETS =	cluster
 
 # Read by each line that needs it: finds the cargo that setup chose, and goes
 # to the source tree.
-RUST =	. ./lib.sh && find_cargo && source_tree
+RUST =	. ./lib.sh && find_cargo && cd ..
 
 .PHONY: all setup build demo test regress thorough agreed bench openbsd-kit clean
 .PHONY: fmt man semantics walls openbsd install clippy unit cluster

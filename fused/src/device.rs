@@ -17,8 +17,8 @@
 //! that names the FUSE library or a layout of the kernel.  A method here may
 //! not block, since it holds up every request behind it.
 //!
-//! What is not here the library answers with ENOSYS: TMPFILE, COPY_FILE_RANGE,
-//! POLL.  Linux then stops asking, falls back where it can and else says
+//! What is not here the library answers with ENOSYS: TMPFILE, STATX,
+//! COPY_FILE_RANGE, POLL.  Linux then stops asking, falls back where it can and else says
 //! EOPNOTSUPP.  A copy_file_range(2) it falls back to copies through its pages,
 //! as a program would; an operation of the log could not do it, since by a
 //! replay the source may have changed, so that the bytes would travel as those
@@ -27,14 +27,15 @@
 //! all here, since there ENOSYS would disable an operation for good.  ACCESS is
 //! not asked where the kernel checks permissions.  INTERRUPT, too, is answered so
 //! by the library: Linux then asks no more, and whoever waits for a lock cannot
-//! be killed before he has it.
+//! be killed before he has it.  The library passes flock(2) to `setlk` as a lock on the
+//! whole file.
 //!
-//! OpenBSD's kernel takes only one answer at a time.  The port patches the library
-//! for that, and nothing here writes past it there.
+//! OpenBSD's kernel takes only one reply at a time: every reply object goes into a
+//! `Serial` (device/serial.rs).
 //!
 //! The library says ENOSYS as well to what it cannot parse, ends when a header
-//! is cut, and panics at one that is shorter than itself, at a WRITE, SETXATTR
-//! or IOCTL of another size than it says, and at a time out of range.
+//! is cut, and panics at one that is shorter than itself, and at a WRITE or IOCTL
+//! of another size than it says.
 //!
 //! Notifications, written to the device as one message each, native endian:
 //!
@@ -68,6 +69,8 @@
 
 #![forbid(unsafe_code)]
 
+mod serial;
+
 use crate::cache::{EntryWork, Keeper};
 use crate::ops::contents::{At, Opening, Write};
 use crate::ops::locks::Wanted;
@@ -82,11 +85,12 @@ use common::lock::{LockInfo, LockKind, LockRange};
 use common::{log_debug, log_warn};
 use fuser::{
     BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
-    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, Session, SessionACL,
-    TimeOrNow, WriteFlags,
+    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, Session,
+    SessionACL, TimeOrNow, WriteFlags,
 };
+use serial::Serial;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, IoSlice, Read as _, Write as _};
@@ -103,6 +107,8 @@ const READERS: usize = 4;
 const MAX_BACKGROUND: u16 = 512;
 
 const S_IFCHR: u32 = 0o020000;
+
+const NANOS: u32 = 1_000_000_000;
 
 /// The buffer of readdir(3).
 const READDIR_SIZE: u32 = 32768;
@@ -123,9 +129,6 @@ const OUT_HEADER: usize = 16;
 
 /// The kernel wants room for the longest WRITE, and FUSE_MIN_READ_BUFFER.
 const READ_MIN: usize = 8192;
-/// The end of a mount is a matter of microseconds.
-const END_TRIES: u32 = 100;
-const END_POLL: Duration = Duration::from_millis(1);
 const HOLD_MAX: Duration = Duration::from_secs(5);
 
 struct Device {
@@ -165,26 +168,11 @@ pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::
         start_notifying(ops, &raw);
     }
     Ok(move || match session.run() {
-        Err(e) if e.kind() == io::ErrorKind::ConnectionAborted && is_unmounted(&raw) => Ok(()),
         Ok(()) if keeper == Keeper::Fused => {
             hold(raw);
             Ok(())
         }
         ended => ended,
-    })
-}
-
-/// Whether the mount has ended well, though a reader was told otherwise: that
-/// is what Linux says of a request that it was handing over at that moment,
-/// and for all that are left.
-fn is_unmounted(mut device: &File) -> bool {
-    let mut request = vec![0; IO_MAX + READ_MIN];
-    (0..END_TRIES).any(|_| match device.read(&mut request) {
-        Err(e) if e.raw_os_error() == Some(libc::ENODEV) => true,
-        _ => {
-            std::thread::sleep(END_POLL);
-            false
-        }
     })
 }
 
@@ -201,10 +189,11 @@ fn hold(raw: Arc<File>) {
     let _ = wait.recv_timeout(HOLD_MAX);
 }
 
+/// Only idmapped mounts omit the IDs, and those are not negotiated.
 fn cred(req: &Request) -> Cred {
     Cred {
-        uid: req.uid(),
-        gid: req.gid(),
+        uid: req.uid().unwrap_or(u32::MAX),
+        gid: req.gid().unwrap_or(u32::MAX),
     }
 }
 
@@ -216,18 +205,23 @@ fn errno(e: nix::errno::Errno) -> Errno {
     Errno::from_i32(e as i32)
 }
 
-/// Seconds before 1970 count backwards while nanoseconds count on, as in the
-/// kernel; the library's conversion of those mirrors the nanoseconds.
+/// As in a timespec, the nanoseconds count forward also from a negative second.
 fn time(time: SystemTime) -> Time {
     match time.duration_since(SystemTime::UNIX_EPOCH) {
         Ok(after) => Time {
             sec: i64::try_from(after.as_secs()).unwrap_or(i64::MAX),
             nsec: after.subsec_nanos(),
         },
-        Err(before) => Time {
-            sec: 0i64.saturating_sub_unsigned(before.duration().as_secs()),
-            nsec: before.duration().subsec_nanos(),
-        },
+        Err(before) => {
+            let before = before.duration();
+            let seconds = before
+                .as_secs()
+                .saturating_add(u64::from(before.subsec_nanos() > 0));
+            Time {
+                sec: 0i64.saturating_sub_unsigned(seconds),
+                nsec: (NANOS - before.subsec_nanos()) % NANOS,
+            }
+        }
     }
 }
 
@@ -283,8 +277,17 @@ fn file_attr(attr: &Attr) -> FileAttr {
     }
 }
 
+/// A callback that passes its argument to `send`, which writes the reply.
+fn serialized<R: Send + 'static, T: 'static>(
+    reply: R,
+    send: impl FnOnce(R, Result<T, nix::errno::Errno>) + Send + 'static,
+) -> Reply<T> {
+    let reply = Serial::new(reply);
+    Box::new(move |result| reply.send(|reply| send(reply, result)))
+}
+
 fn entry_reply(reply: ReplyEntry) -> Reply<Entry> {
-    Box::new(move |result| match result {
+    serialized(reply, |reply, result: Result<Entry, _>| match result {
         Ok(_) if ENDING.load(Ordering::Relaxed) => reply.error(Errno::ENXIO),
         Ok(entry) => reply.entry_with_ttls(
             &entry.attr_ttl,
@@ -297,23 +300,26 @@ fn entry_reply(reply: ReplyEntry) -> Reply<Entry> {
 }
 
 fn attr_reply(reply: ReplyAttr) -> Reply<Known> {
-    Box::new(move |result| match result {
+    serialized(reply, |reply, result: Result<Known, _>| match result {
         Ok(known) => reply.attr(&known.ttl, &file_attr(&known.attr)),
         Err(e) => reply.error(errno(e)),
     })
 }
 
 fn empty_reply(reply: ReplyEmpty) -> Reply<()> {
-    Box::new(move |result| match result {
+    serialized(reply, |reply, result: Result<(), _>| match result {
         Ok(()) => reply.ok(),
         Err(e) => reply.error(errno(e)),
     })
 }
 
 fn data_reply(reply: ReplyData) -> DataReply {
-    Box::new(move |result| match result {
-        Ok(data) => reply.data(data),
-        Err(e) => reply.error(errno(e)),
+    let reply = Serial::new(reply);
+    Box::new(move |result| {
+        reply.send(|reply| match result {
+            Ok(data) => reply.data(data),
+            Err(e) => reply.error(errno(e)),
+        });
     })
 }
 
@@ -346,10 +352,13 @@ fn wanted(
 
 /// Without a buffer it is asked how large one must be.
 fn xattr_reply(size: u32, reply: ReplyXattr) -> DataReply {
-    Box::new(move |result| match result {
-        Ok(data) if size == 0 => reply.size(data.len() as u32),
-        Ok(data) => reply.data(data),
-        Err(e) => reply.error(errno(e)),
+    let reply = Serial::new(reply);
+    Box::new(move |result| {
+        reply.send(|reply| match result {
+            Ok(data) if size == 0 => reply.size(data.len() as u32),
+            Ok(data) => reply.data(data),
+            Err(e) => reply.error(errno(e)),
+        });
     })
 }
 
@@ -413,6 +422,9 @@ impl Filesystem for Device {
         };
         self.ops.set_keeper(keeper);
         LINGERS.store(keeper == Keeper::Fused, Ordering::Relaxed);
+        if keeper == Keeper::Fused {
+            serial::enable();
+        }
         let v2 = InitFlags::FUSE_HANDLE_KILLPRIV_V2;
         self.killpriv_v2 = config.add_capabilities(v2).is_ok();
         if !self.killpriv_v2 {
@@ -422,6 +434,10 @@ impl Filesystem for Device {
         let _ = config.set_max_write(IO_MAX as u32);
         let _ = config.set_max_background(MAX_BACKGROUND);
         Ok(())
+    }
+
+    fn destroy(&self) {
+        serial::close();
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -455,6 +471,7 @@ impl Filesystem for Device {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let set = SetAttr {
@@ -483,6 +500,7 @@ impl Filesystem for Device {
         mode: u32,
         umask: u32,
         rdev: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let (mode, reply) = ((mode, umask), entry_reply(reply));
@@ -498,6 +516,7 @@ impl Filesystem for Device {
         name: &OsStr,
         mode: u32,
         umask: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let mode = (S_IFDIR | mode & 0o7777, umask);
@@ -524,6 +543,7 @@ impl Filesystem for Device {
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let (name, target) = (name.as_bytes(), target.as_os_str().as_bytes());
@@ -540,6 +560,7 @@ impl Filesystem for Device {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         self.ops.rename(
@@ -566,8 +587,15 @@ impl Filesystem for Device {
             .link(self.caller(req), ino(inode), ino(newparent), name, reply);
     }
 
-    fn open(&self, req: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let reply = Box::new(move |result: Result<Opening, _>| match result {
+    fn open(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
+        let reply = serialized(reply, |reply, result: Result<Opening, _>| match result {
             Ok(opening) => reply.opened(FileHandle(opening.fh.0), open_flags(&opening)),
             Err(e) => reply.error(errno(e)),
         });
@@ -623,7 +651,7 @@ impl Filesystem for Device {
         }
         let kills = match self.killpriv_v2 {
             true => write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
-            false => !mapped && req.uid() != 0,
+            false => !mapped && cred(req).uid != 0,
         };
         let at = At {
             ino: ino(inode),
@@ -643,13 +671,14 @@ impl Filesystem for Device {
             kill_priv: self.ops.kill_priv(writer, at.ino, kills),
         };
         let (ops, len, pid) = (self.ops.clone(), data.len() as u64, req.pid());
+        let reply = Serial::new(reply);
         let reply = Box::new(move |result| match result {
-            Ok(len) => reply.written(len),
+            Ok(len) => reply.send(|reply| reply.written(len)),
             Err(e) => {
                 if !mapped {
                     ops.write_refused(at, len, flags.0, pid, e);
                 }
-                reply.error(errno(e));
+                reply.send(|reply| reply.error(errno(e)));
             }
         });
         self.ops.write(cred(req), write, reply);
@@ -679,7 +708,7 @@ impl Filesystem for Device {
         reply: ReplyEmpty,
     ) {
         self.ops.release(Fh(fh.0));
-        reply.ok();
+        Serial::new(reply).send(ReplyEmpty::ok);
     }
 
     fn fsync(
@@ -695,7 +724,7 @@ impl Filesystem for Device {
     }
 
     fn opendir(&self, _req: &Request, inode: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let reply = Box::new(move |result: Result<(Fh, bool), _>| match result {
+        let reply = serialized(reply, |reply, result: Result<(Fh, bool), _>| match result {
             Ok((fh, keep)) => {
                 let mut flags = FopenFlags::empty();
                 flags.set(FopenFlags::FOPEN_CACHE_DIR, keep);
@@ -716,7 +745,7 @@ impl Filesystem for Device {
         reply: ReplyEmpty,
     ) {
         self.ops.releasedir(ino(inode), Fh(fh.0));
-        reply.ok();
+        Serial::new(reply).send(ReplyEmpty::ok);
     }
 
     fn readdir(
@@ -725,26 +754,26 @@ impl Filesystem for Device {
         inode: INodeNo,
         fh: FileHandle,
         offset: u64,
-        mut reply: ReplyDirectory,
+        reply: ReplyDirectory,
     ) {
-        let (unique, raw) = (req.unique().0, self.raw.clone());
-        let entries = Box::new(move |result: Result<Listing, _>| match result {
-            Ok(listing) if listing.cut => {
-                std::mem::forget(reply);
-                send_cut(&raw, unique);
-            }
-            Ok(listing) => {
-                for Listed { dirent, .. } in listing.entries {
-                    let (number, kind) = (INodeNo(dirent.ino.0), file_type(dirent.kind));
-                    let name = OsStr::from_bytes(&dirent.name);
-                    if reply.add(number, dirent.next.0, kind, name) {
-                        break;
+        let (unique, raw) = (req.request_id().0, self.raw.clone());
+        let entries = serialized(
+            reply,
+            move |mut reply, result: Result<Listing, _>| match result {
+                Ok(listing) if listing.cut => send_cut(reply, &raw, unique),
+                Ok(listing) => {
+                    for Listed { dirent, .. } in listing.entries {
+                        let (number, kind) = (INodeNo(dirent.ino.0), file_type(dirent.kind));
+                        let name = OsStr::from_bytes(&dirent.name);
+                        if reply.add(number, dirent.next.0, kind, name) {
+                            break;
+                        }
                     }
+                    reply.ok();
                 }
-                reply.ok();
-            }
-            Err(e) => reply.error(errno(e)),
-        });
+                Err(e) => reply.error(errno(e)),
+            },
+        );
         let (at, after) = ((ino(inode), Fh(fh.0)), Cookie(offset));
         self.ops.readdir(
             cred(req),
@@ -764,24 +793,25 @@ impl Filesystem for Device {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let (unique, raw, ops) = (req.unique().0, self.raw.clone(), self.ops.clone());
+        let (unique, raw, ops) = (req.request_id().0, self.raw.clone(), self.ops.clone());
+        let reply = Serial::new(reply);
         let entries = Box::new(move |result: Result<Listing, _>| match result {
-            Ok(listing) if listing.cut => {
-                std::mem::forget(reply);
-                send_cut(&raw, unique);
-            }
+            Ok(listing) if listing.cut => reply.send(|reply| send_cut(reply, &raw, unique)),
             Ok(Listing { entries, .. }) => {
-                let given = match entries.iter().all(has_attr) {
-                    true => reply_listing(reply, &entries),
-                    false => send_listing(reply, &raw, unique, &entries),
-                };
+                let mut given = 0;
+                reply.send(|reply| {
+                    given = match entries.iter().all(has_attr) {
+                        true => reply_listing(reply, &entries),
+                        false => send_listing(reply, &raw, unique, &entries),
+                    };
+                });
                 for left in entries.get(given..).unwrap_or(&[]) {
                     if left.dirent.attr.is_some() {
                         ops.forget(left.dirent.ino, 1);
                     }
                 }
             }
-            Err(e) => reply.error(errno(e)),
+            Err(e) => reply.send(|reply| reply.error(errno(e))),
         });
         let (at, after) = ((ino(inode), Fh(fh.0)), Cookie(offset));
         self.ops
@@ -812,7 +842,7 @@ impl Filesystem for Device {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let reply = Box::new(move |result| match result {
+        let reply = serialized(reply, |reply, result| match result {
             Ok(at) => reply.offset(at),
             Err(e) => reply.error(errno(e)),
         });
@@ -831,22 +861,25 @@ impl Filesystem for Device {
     }
 
     fn statfs(&self, req: &Request, _inode: INodeNo, reply: ReplyStatfs) {
-        let reply = Box::new(move |result: Result<common::fs::Statfs, _>| match result {
-            Ok(st) => {
-                let free = st.bytes_free / BLOCK;
-                reply.statfs(
-                    st.bytes / BLOCK,
-                    free,
-                    free,
-                    st.inodes,
-                    st.inodes_free,
-                    BLOCK as u32,
-                    NAME_MAX as u32,
-                    BLOCK as u32,
-                );
-            }
-            Err(e) => reply.error(errno(e)),
-        });
+        let reply = serialized(
+            reply,
+            |reply, result: Result<common::fs::Statfs, _>| match result {
+                Ok(st) => {
+                    let free = st.bytes_free / BLOCK;
+                    reply.statfs(
+                        st.bytes / BLOCK,
+                        free,
+                        free,
+                        st.inodes,
+                        st.inodes_free,
+                        BLOCK as u32,
+                        NAME_MAX as u32,
+                        BLOCK as u32,
+                    );
+                }
+                Err(e) => reply.error(errno(e)),
+            },
+        );
         self.ops.statfs(cred(req), reply);
     }
 
@@ -863,21 +896,24 @@ impl Filesystem for Device {
         reply: ReplyLock,
     ) {
         let Some(kind) = lock_kind(typ) else {
-            return reply.error(Errno::EINVAL);
+            return Serial::new(reply).send(|reply| reply.error(Errno::EINVAL));
         };
         let wanted = wanted(inode, fh, lock_owner, pid, start, end, kind);
-        let reply = Box::new(move |result: Result<Option<LockInfo>, _>| match result {
-            Ok(None) => reply.locked(start, end, F_UNLCK, 0),
-            Ok(Some(found)) => {
-                let typ = match found.kind {
-                    LockKind::Shared => F_RDLCK,
-                    LockKind::Exclusive => F_WRLCK,
-                };
-                let end = found.range.end.min(LockRange::WHOLE.end);
-                reply.locked(found.range.start, end, typ, found.pid);
-            }
-            Err(e) => reply.error(errno(e)),
-        });
+        let reply = serialized(
+            reply,
+            move |reply, result: Result<Option<LockInfo>, _>| match result {
+                Ok(None) => reply.locked(start, end, F_UNLCK, 0),
+                Ok(Some(found)) => {
+                    let typ = match found.kind {
+                        LockKind::Shared => F_RDLCK,
+                        LockKind::Exclusive => F_WRLCK,
+                    };
+                    let end = found.range.end.min(LockRange::WHOLE.end);
+                    reply.locked(found.range.start, end, typ, found.pid);
+                }
+                Err(e) => reply.error(errno(e)),
+            },
+        );
         self.ops.test_lock(cred(req), wanted, reply);
     }
 
@@ -906,7 +942,7 @@ impl Filesystem for Device {
                 let pid = self.caller(req).pid;
                 self.ops.unlock(pid, ino(inode), owner, range, reply);
             }
-            _ => reply.error(Errno::EINVAL),
+            _ => Serial::new(reply).send(|reply| reply.error(Errno::EINVAL)),
         }
     }
 
@@ -952,19 +988,25 @@ impl Filesystem for Device {
         mode: u32,
         umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
         reply: ReplyCreate,
     ) {
         let mode = (S_IFREG | mode & 0o7777, umask);
-        let reply = move |_: &Ops, result: Result<(Entry, Opening), _>| match result {
-            Ok((entry, opening)) => reply.created(
-                &entry.attr_ttl.min(entry.entry_ttl),
-                &file_attr(&entry.attr),
-                Generation(0),
-                FileHandle(opening.fh.0),
-                open_flags(&opening),
-            ),
-            Err(e) => reply.error(errno(e)),
-        };
+        let reply = serialized(
+            reply,
+            |reply, result: Result<(Entry, Opening), _>| match result {
+                Ok((entry, opening)) => reply.created(
+                    &entry.attr_ttl.min(entry.entry_ttl),
+                    &file_attr(&entry.attr),
+                    Generation(0),
+                    FileHandle(opening.fh.0),
+                    open_flags(&opening),
+                ),
+                Err(e) => reply.error(errno(e)),
+            },
+        );
+        let reply = move |_: &Ops, result| reply(result);
         let name = name.as_bytes();
         self.ops
             .create(self.caller(req), ino(parent), name, mode, flags, reply);
@@ -980,8 +1022,8 @@ fn has_attr(listed: &Listed) -> bool {
     listed.dirent.attr.is_some() || is_dot(listed)
 }
 
-/// What is asked of raftd for a listing, because the library does not tell the kernel's
-/// buffer.  That is one page before Linux 6.16, which has brought epochs as well; what does
+/// What is asked of raftd for a listing: the size of the kernel's buffer.
+/// That is one page before Linux 6.16, which has brought epochs as well; what does
 /// not fit would be read again for each.
 fn readdir_size(ops: &Ops) -> u32 {
     match ops.has_epochs() {
@@ -1018,10 +1060,8 @@ fn reply_listing(mut reply: ReplyDirectoryPlus, entries: &[Listed]) -> usize {
 /// The same, when the attributes of some are not known because they are about
 /// to change: those are listed and not looked up.  To the library that would
 /// be an entry with the number 0, for which readdir(3) skips it.  So the
-/// answer is written here, and the library's, which would be an error when
-/// dropped, is forgotten: it holds nothing yet but a reference count.
+/// answer is written here.
 fn send_listing(reply: ReplyDirectoryPlus, raw: &File, unique: u64, entries: &[Listed]) -> usize {
-    std::mem::forget(reply);
     let mut given = 0;
     let mut body = Vec::with_capacity(READDIR_MIN);
     for listed in entries {
@@ -1033,22 +1073,27 @@ fn send_listing(reply: ReplyDirectoryPlus, raw: &File, unique: u64, entries: &[L
         }
         given += 1;
     }
-    let mut header = Vec::with_capacity(OUT_HEADER);
-    put_header(&mut header, body.len(), 0, unique);
-    // It fails only when the mount is gone.
-    let _ = send(raw, &[IoSlice::new(&header), IoSlice::new(&body)]);
+    send_instead(reply, raw, unique, &body);
     given
 }
 
 /// There is no more for this reader, though there may be for others.  To the
 /// kernel an empty answer is the end of the directory, and what it was told
 /// until then the whole, which it keeps.  One too short for an entry only ends
-/// this listing.  The library's is forgotten, as above.
-fn send_cut(raw: &File, unique: u64) {
-    let body = [0; 8];
+/// this listing.
+fn send_cut<R>(reply: R, raw: &File, unique: u64) {
+    send_instead(reply, raw, unique, &[0; 8]);
+}
+
+/// Writes a reply that the library cannot express.  Linux only.
+fn send_instead<R>(reply: R, raw: &File, unique: u64, body: &[u8]) {
     let mut header = Vec::with_capacity(OUT_HEADER);
     put_header(&mut header, body.len(), 0, unique);
-    let _ = send(raw, &[IoSlice::new(&header), IoSlice::new(&body)]);
+    // It fails only when the mount is gone.
+    let _ = send(raw, &[IoSlice::new(&header), IoSlice::new(body)]);
+    // The library tracks a request until it has replied itself, so forgetting this would
+    // leak.  The kernel rejects the second reply: it never reuses a request number.
+    drop(reply);
 }
 
 fn put_header(out: &mut Vec<u8>, body: usize, code: i32, unique: u64) {
@@ -1235,16 +1280,11 @@ mod tests {
             };
             assert_eq!(exact, i128::from(sec) * 1_000_000_000 + i128::from(nsec));
         }
-        // What the library makes of -2 s and 250 ms.
-        let mirrored = SystemTime::UNIX_EPOCH - Duration::new(2, 250_000_000);
-        let (sec, nsec) = (-2, 250_000_000);
-        assert_eq!(time(mirrored), Time { sec, nsec });
-        let far = Time {
-            sec: i64::MIN,
-            nsec: 999_999_999,
-        };
-        // Nothing but that it does not panic.
-        let _ = system_time(far);
+        for sec in [i64::MIN, -2, -1, 0, i64::MAX] {
+            for nsec in [0, 1, 250_000_000, 999_999_999] {
+                assert_eq!(time(system_time(Time { sec, nsec })), Time { sec, nsec });
+            }
+        }
     }
 
     #[test]

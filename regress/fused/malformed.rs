@@ -22,7 +22,7 @@
 #![forbid(unsafe_code)]
 
 use crate::client::{fails, Client};
-use crate::kernel::{message, u32s, u64_at, u64s, Op, IN_HEADER};
+use crate::kernel::{message, u32_at, u32s, u64_at, u64s, Op, IN_HEADER};
 use crate::tree::Mode;
 use crate::{openbsd, unmounted, OpenBsd, Options};
 use nix::errno::Errno;
@@ -92,18 +92,19 @@ fn a_write_of_another_size_than_it_says() {
     );
 }
 
-/// Linux rounds it, so that there nobody can send it.
+/// Linux rounds the earliest second, so only another kernel can send it.
 #[test]
-fn a_time_that_cannot_be_expressed() {
-    ends(
-        |unique| {
-            let mut body = u32s(&[16, 0]);
-            body.extend(u64s(&[0, 0, 0, i64::MIN as u64, 0, 0]));
-            body.extend(u32s(&[1, 0, 0, 0, 0, 0, 0, 0]));
-            message(Op::Setattr as u32, unique, 1, 0, &body)
-        },
-        "panic",
-    );
+fn times_before_1970() {
+    let Some(m) = openbsd(Options::default()) else {
+        return;
+    };
+    for (sec, nsec) in [(-2, 250_000_000), (i64::MIN, 1)] {
+        let mut body = u32s(&[16, 0]);
+        body.extend(u64s(&[0, 0, 0, sec as u64, 0, 0]));
+        body.extend(u32s(&[nsec, 0, 0, 0, 0, 0, 0, 0]));
+        let attr = odd(&m, Op::Setattr as u32, 1, &body).unwrap();
+        assert_eq!((u64_at(&attr, 40) as i64, u32_at(&attr, 64)), (sec, nsec));
+    }
 }
 
 #[test]
@@ -456,8 +457,8 @@ fn anything() {
         Op::Setattr as u64,
         Op::Write as u64,
         Op::Destroy as u64,
-        // SETXATTR, IOCTL, BATCH_FORGET.
-        21,
+        // INTERRUPT, IOCTL, BATCH_FORGET.
+        36,
         39,
         42,
     ];

@@ -954,11 +954,9 @@ fn readers_share_an_end() {
     assert_eq!(read(next).unwrap().len(), 32);
 }
 
-/// That kernel can lose its way when two answers come at once.  The port's patch
-/// of the FUSE library keeps them apart, so openbsd-check runs this with it.
+/// That kernel can lose its way when two answers come at once.
 /// strace(1) has each answer take long.
 #[test]
-#[ignore = "wants the FUSE library as the port patches it"]
 fn answers_go_one_at_a_time() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;

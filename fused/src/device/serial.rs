@@ -1,0 +1,76 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Serializes replies for OpenBSD.  Its kernel finds a request in a list, remembers
+//! the preceding entry, and may sleep before it unlinks the request; a concurrent
+//! reply can free that entry meanwhile.
+//!
+//! The FUSE library has no such lock.  The only reply that it sends by itself to that
+//! kernel after INIT is the one to DESTROY, and `close` makes that the last one.
+
+#![forbid(unsafe_code)]
+
+use crate::lock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Mutex;
+
+static ENABLED: AtomicBool = AtomicBool::new(false);
+/// Held while a reply is written.  True after `close`.
+static CLOSED: Mutex<bool> = Mutex::new(false);
+
+/// To be called before the first request is read.
+pub fn enable() {
+    ENABLED.store(true, Ordering::Relaxed);
+}
+
+/// Waits for the reply in progress and discards later ones.  The kernel fails their
+/// requests when it ends the session.
+pub fn close() {
+    *lock(&CLOSED) = true;
+}
+
+/// A reply object of the FUSE library, which writes to the device when it is used or
+/// dropped.
+pub struct Serial<R>(Option<R>);
+
+impl<R> Serial<R> {
+    pub fn new(reply: R) -> Serial<R> {
+        Serial(Some(reply))
+    }
+
+    /// `write` must take no other lock.
+    pub fn send(mut self, write: impl FnOnce(R)) {
+        self.finish(write);
+    }
+
+    fn finish(&mut self, write: impl FnOnce(R)) {
+        let Some(reply) = self.0.take() else {
+            return;
+        };
+        if !ENABLED.load(Ordering::Relaxed) {
+            return write(reply);
+        }
+        let closed = lock(&CLOSED);
+        match *closed {
+            true => std::mem::forget(reply),
+            false => write(reply),
+        }
+    }
+}
+
+impl<R> Drop for Serial<R> {
+    fn drop(&mut self) {
+        self.finish(drop);
+    }
+}
