@@ -31,6 +31,10 @@
 //! deadline is sent again, if at all, as a Nop of the same seq, so that it
 //! does not happen long after its caller was told otherwise.
 //!
+//! Time alone causes no resend, since a slow link looks the same as a loss.  When
+//! results stop coming, a Nop is queued as a probe: if the leader has dropped
+//! anything before it, its verdict is a gap.
+//!
 //! What was answered ahead (ahead.rs) has no deadline.  What was refused because another
 //! node holds what it needs waits here, and so does all that is behind it.
 
@@ -57,6 +61,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::{oneshot, watch, Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::task::unconstrained;
 use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 
 /// Payload bytes of a node between the request and its apply.  Whatever else
@@ -73,7 +78,6 @@ const QUEUE_BYTES: usize = 64 << 20;
 /// One batch on its way to the leader.
 const BATCH_OPS: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
-const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// What nobody waits for waits for company so long, and for so much: one
 /// flush on every node then serves a write and the attributes set after it.
 const LAZY: Lazy = Lazy {
@@ -91,11 +95,16 @@ const LAZY_AHEAD: Lazy = Lazy {
 const TICK: Duration = Duration::from_millis(200);
 /// Before a leader that was lost is tried again.
 const RETRY: Duration = Duration::from_millis(20);
-/// Without a result for so long everything is sent again: openraft drops what
-/// it is given while it leads and has no lease.  Doubled each time, since what
-/// it has taken and cannot commit it keeps.
+/// A probe is sent after this long without a result: openraft silently drops a
+/// proposal that reaches it just as its lease expires.  Doubled for each further probe.
 const STALL_MIN: Duration = Duration::from_secs(1);
-const STALL_MAX: Duration = Duration::from_secs(64);
+const STALL_MAX: Duration = Duration::from_secs(16);
+/// The first probe also waits until a batch could have crossed a link this slow, in
+/// bytes a second.
+const SLOW_LINK: usize = 256 << 10;
+/// A leader whose lease has expired holds proposals this long for its renewal.  To
+/// refuse them would make the proposer resend those that are already logged.
+const LEASE_GRACE: Duration = Duration::from_secs(2);
 /// Operations and payloads that go together in one entry.  A larger payload is that of one.
 const RUN_BYTES: usize = 64 << 10;
 /// What was answered must happen.
@@ -156,6 +165,8 @@ struct Window {
     sending: bool,
     /// The seq that a Gap has asked for.
     gap: Option<u64>,
+    /// Seq of the latest probe, if nothing was resent after it was queued.
+    probe: Option<u64>,
     /// The first one was refused: others hold what it needs.
     held: bool,
     /// The leader's clock when this node last heard of it, and the last time that was
@@ -169,14 +180,34 @@ struct Window {
 }
 
 impl Window {
+    fn new() -> Window {
+        Window {
+            session: None,
+            first: 1,
+            pending: VecDeque::new(),
+            sent: 0,
+            resolved: 0,
+            local: false,
+            sending: false,
+            gap: None,
+            probe: None,
+            held: false,
+            clock: (Time::default(), Instant::now()),
+            told: Time::default(),
+            lazy: None,
+            rewinds: 0,
+        }
+    }
+
     /// The pending one that this verdict resolves.
     fn take(&mut self, seq: u64, verdict: &Verdict) -> Option<(Pending, Outcome)> {
         let outcome = match verdict {
             Verdict::Done(outcome) | Verdict::Duplicate(Some(outcome)) => outcome.clone(),
             Verdict::Duplicate(None) => return None,
             Verdict::Gap { expected } => {
-                // Of a burst of them the first is enough.
-                if self.gap.replace(*expected) != Some(*expected) {
+                // Of a burst of them the first is enough, unless the resend was lost too.
+                if self.gap.replace(*expected) != Some(*expected) || self.probe == Some(seq) {
+                    self.probe = None;
                     self.sent = self.sent.min(expected.saturating_sub(1));
                     self.rewinds += 1;
                 }
@@ -185,6 +216,7 @@ impl Window {
             Verdict::Held { .. } => {
                 // What was sent behind it comes upon a gap.
                 (self.held, self.gap) = (true, Some(seq));
+                self.probe = None;
                 self.sent = self.sent.min(seq.saturating_sub(1));
                 self.rewinds += 1;
                 return None;
@@ -209,7 +241,22 @@ impl Window {
         self.sent = self.first - 1;
         self.local = false;
         self.gap = None;
+        self.probe = None;
         self.rewinds += 1;
+    }
+
+    /// Queues a Nop whose verdict shows whether the leader has logged all before it.
+    fn queue_probe(&mut self) {
+        self.pending.push_back(Pending {
+            op: Op::Nop,
+            payload: Payload::none(),
+            deadline: Instant::now(),
+            done: None,
+            room: None,
+            from: None,
+            foreseen: None,
+        });
+        self.probe = Some(self.last());
     }
 
     /// Whether what is not sent may wait for more of its kind.
@@ -328,6 +375,13 @@ enum Route {
     },
 }
 
+impl Route {
+    /// Whether anything sent on it may have been lost.
+    fn has_losses(&self) -> bool {
+        matches!(self, Route::Remote { link, losses, .. } if link.losses() != *losses)
+    }
+}
+
 pub struct Proposer {
     raft: Raft,
     peers: Arc<Peers>,
@@ -359,21 +413,7 @@ impl Proposer {
             peers,
             nonce,
             lease,
-            window: Mutex::new(Window {
-                session: None,
-                first: 1,
-                pending: VecDeque::new(),
-                sent: 0,
-                resolved: 0,
-                local: false,
-                sending: false,
-                gap: None,
-                held: false,
-                clock: (Time::default(), Instant::now()),
-                told: Time::default(),
-                lazy: None,
-                rewinds: 0,
-            }),
+            window: Mutex::new(Window::new()),
             wake: Notify::new(),
             ops: Arc::new(Semaphore::new(WINDOW_OPS)),
             bytes: Arc::new(Semaphore::new(WINDOW_BYTES >> 10)),
@@ -653,8 +693,10 @@ impl Proposer {
             true => window.batch(),
             false => (Vec::new(), None),
         };
+        // tokio's task budget must not stop it halfway: the task would log all again.
+        let taken = unconstrained(take(&self.raft, &self.peers, batch));
         match last {
-            Some(seq) if take(&self.raft, &self.peers, batch).now_or_never() == Some(true) => {
+            Some(seq) if taken.now_or_never() == Some(true) => {
                 window.sent = seq;
                 if seq < window.last() {
                     self.wake.notify_one();
@@ -724,7 +766,7 @@ impl Proposer {
     pub async fn run(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         let mut route = Route::None;
-        let mut stall = Stall::default();
+        let mut stall = Stall::new(0, Instant::now());
         let mut asked = None;
         loop {
             self.expire();
@@ -732,9 +774,7 @@ impl Proposer {
                 let m = metrics.borrow_watched();
                 (m.current_leader, m.vote.leader_id.term)
             };
-            if stall.over(&self.window()) {
-                route = Route::None;
-            }
+            stall.probe_if_due(&mut self.window(), Instant::now());
             route = self.follow(route, leader, term);
             match self.send(&mut route, &mut asked).await {
                 Ok(true) => continue,
@@ -742,8 +782,12 @@ impl Proposer {
                 Err(e) => {
                     log_debug!("to the leader: {e}");
                     self.window().rewind();
-                    route = Route::None;
                     sleep(RETRY).await;
+                    if let Route::Remote { link, .. } = &route {
+                        let _ = timeout(TICK, link.up()).await;
+                    }
+                    route = Route::None;
+                    continue;
                 }
             }
             tokio::select! {
@@ -798,7 +842,7 @@ impl Proposer {
             }
             (Some(to), Route::Local { term }) if to == me && term == now => Route::Local { term },
             (Some(leader), route @ Route::Remote { term, to, .. })
-                if to == leader && term == now =>
+                if to == leader && term == now && !route.has_losses() =>
             {
                 route
             }
@@ -854,15 +898,18 @@ impl Proposer {
         match route {
             Route::None => return Ok(false),
             Route::Local { .. } => {
-                if !take(&self.raft, &self.peers, batch).await {
-                    return Err(io::Error::other("no longer the leader"));
+                // No rewind: earlier batches stay in the log while the term lasts.
+                if !may_write(&self.raft) || !take(&self.raft, &self.peers, batch).await {
+                    sleep(RETRY).await;
+                    return Ok(true);
                 }
             }
             Route::Remote { link, .. } => {
-                let tell = link.tell(PeerMsg::Propose(batch));
-                timeout(SEND_TIMEOUT, tell)
-                    .await
-                    .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+                match timeout(TICK, link.tell(PeerMsg::Propose(batch))).await {
+                    Ok(queued) => queued?,
+                    // The link is busy and has not taken the batch.
+                    Err(_) => return Ok(true),
+                }
             }
         }
         if let Some(seq) = last {
@@ -904,36 +951,38 @@ impl Drop for Sending<'_> {
     }
 }
 
-/// Since when nothing has been resolved.
+/// Decides when to send a probe.
 struct Stall {
+    /// `Window::resolved` when it last moved.
     resolved: u64,
+    /// The time of the last result or probe.
     since: Instant,
     limit: Duration,
 }
 
-impl Default for Stall {
-    fn default() -> Stall {
+impl Stall {
+    fn new(resolved: u64, since: Instant) -> Stall {
         Stall {
-            resolved: 0,
-            since: Instant::now(),
+            resolved,
+            since,
             limit: STALL_MIN,
         }
     }
-}
 
-impl Stall {
-    fn over(&mut self, window: &Window) -> bool {
-        if window.resolved != self.resolved || window.pending.is_empty() {
-            *self = Stall {
-                resolved: window.resolved,
-                ..Stall::default()
-            };
-        } else if self.since.elapsed() > self.limit {
-            self.since = Instant::now();
-            self.limit = (self.limit * 2).min(STALL_MAX);
-            return true;
+    fn probe_if_due(&mut self, window: &mut Window, now: Instant) {
+        let awaits_result = window.sent >= window.first && !window.held;
+        if window.resolved != self.resolved || !awaits_result {
+            *self = Stall::new(window.resolved, now);
+            return;
         }
-        false
+        let Some(late) = now.duration_since(self.since).checked_sub(self.limit) else {
+            return;
+        };
+        let bytes: usize = window.pending.iter().map(|p| p.payload.len as usize).sum();
+        if late.as_secs() >= (bytes.min(BATCH_BYTES) / SLOW_LINK) as u64 {
+            window.queue_probe();
+            (self.since, self.limit) = (now, STALL_MAX.min(2 * self.limit));
+        }
     }
 }
 
@@ -944,7 +993,7 @@ pub async fn take(raft: &Raft, peers: &Peers, batch: Vec<Proposal>) -> bool {
     let log = peers.me.store.log();
     let mut flushed = log.flushed();
     loop {
-        if !may_write(raft) {
+        if !await_lease(raft).await {
             return false;
         }
         if log.queued_bytes() <= QUEUE_BYTES {
@@ -979,10 +1028,29 @@ pub async fn take(raft: &Raft, peers: &Peers, batch: Vec<Proposal>) -> bool {
 /// take, and tells nobody: a leader whose lease has run out, as that of a new
 /// one before its first answer has, takes none.
 fn may_write(raft: &Raft) -> bool {
+    lease_age(raft).is_some_and(|age| age < LEASE)
+}
+
+/// Like `may_write`, but waits for the renewal of a lease that has just expired.
+async fn await_lease(raft: &Raft) -> bool {
+    loop {
+        match lease_age(raft) {
+            Some(age) if age < LEASE => return true,
+            Some(age) if age < LEASE + LEASE_GRACE => sleep(RETRY).await,
+            _ => return false,
+        }
+    }
+}
+
+/// The time since a quorum last acknowledged this node; None unless it is the leader.
+fn lease_age(raft: &Raft) -> Option<Duration> {
     let m = raft.metrics();
     let m = m.borrow_watched();
-    let alone = m.membership_config.voter_ids().count() == 1;
-    m.state.is_leader() && (alone || m.last_quorum_acked.is_some_and(|at| at.elapsed() < LEASE))
+    match m.membership_config.voter_ids().count() {
+        _ if !m.state.is_leader() => None,
+        1 => Some(Duration::ZERO),
+        _ => m.last_quorum_acked.map(|at| at.elapsed()),
+    }
 }
 
 fn later(time: Time, by: Duration) -> Time {
@@ -1001,5 +1069,49 @@ pub fn now() -> Time {
     Time {
         sec: since.as_secs() as i64,
         nsec: since.subsec_nanos(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A window in which three operations have been sent.
+    fn three_sent() -> Window {
+        let mut window = Window::new();
+        (0..3).for_each(|_| window.queue_probe());
+        (window.sent, window.probe) = (3, None);
+        window
+    }
+
+    #[test]
+    fn a_stall_sends_probes_and_resends_nothing() {
+        let (mut window, start) = (three_sent(), Instant::now());
+        let mut stall = Stall::new(0, start);
+        let mut probes = Vec::new();
+        for second in 0..50 {
+            stall.probe_if_due(&mut window, start + Duration::from_secs(second));
+            if window.sent < window.last() {
+                probes.push(second);
+                window.sent += 1;
+            }
+        }
+        assert_eq!(probes, [1, 3, 7, 15, 31, 47]);
+        assert_eq!(window.rewinds, 0);
+    }
+
+    #[test]
+    fn a_probe_finds_a_lost_resend() {
+        let mut window = three_sent();
+        let gap = Verdict::Gap { expected: 1 };
+        window.take(2, &gap);
+        assert_eq!(window.sent, 0);
+        window.sent = 3;
+        window.take(3, &gap);
+        assert_eq!(window.sent, 3, "one resend for a burst of gaps");
+        window.queue_probe();
+        window.sent = 4;
+        window.take(4, &gap);
+        assert_eq!(window.sent, 0);
     }
 }
