@@ -24,6 +24,7 @@
 
 use crate::engine::{Engine, CROWDED, NO_ROOM, ODD, WITNESS};
 use crate::members::can_go;
+use crate::peer::frame;
 use crate::peer::wire::PeerMsg;
 use crate::raft::HEARTBEAT;
 use crate::tick::tick;
@@ -39,9 +40,11 @@ const LOOK: Duration = Duration::from_millis(200);
 const LATE: Duration = Duration::from_secs(1);
 const WELL_AFTER: Duration = Duration::from_secs(10);
 /// Others have been elected by then, if they can be.
-const LEADERLESS: Duration = Duration::from_secs(3);
+const LEADERLESS: Duration = Duration::from_secs(2);
 /// A way can be long for a moment.
 const FAR_AFTER: Duration = Duration::from_secs(5);
+/// So many bytes within a second are bulk traffic, which fills the queues of a slow link.
+const BULK: u64 = 256 << 10;
 /// Before a leader that was to hand over tries again.
 const AGAIN: Duration = Duration::from_secs(2);
 /// All others have heard by then that this node is sick.
@@ -68,6 +71,39 @@ impl Late {
     }
 }
 
+/// Whether this node is much farther from a quorum than another voter.
+struct Distance {
+    near_at: Instant,
+    /// `frame::traffic` at the start of the present second.
+    sample: (u64, Instant),
+    bulk_at: Option<Instant>,
+}
+
+impl Distance {
+    fn new(traffic: u64, now: Instant) -> Distance {
+        Distance {
+            near_at: now,
+            sample: (traffic, now),
+            bulk_at: None,
+        }
+    }
+
+    /// Bulk traffic never makes a node far: it would delay any other leader as much.
+    fn is_far(&mut self, seems_far: bool, traffic: u64, now: Instant) -> bool {
+        if traffic - self.sample.0 >= BULK {
+            self.bulk_at = Some(now);
+        }
+        if now - self.sample.1 >= Duration::from_secs(1) {
+            self.sample = (traffic, now);
+        }
+        let is_loaded = self.bulk_at.is_some_and(|at| now - at < FAR_AFTER);
+        if !seems_far || is_loaded && now - self.near_at < FAR_AFTER {
+            self.near_at = now;
+        }
+        now - self.near_at >= FAR_AFTER
+    }
+}
+
 /// The task, which looks for ever.
 pub async fn watch(engine: Arc<Engine>) {
     let mut late = Late::default();
@@ -75,7 +111,8 @@ pub async fn watch(engine: Arc<Engine>) {
     let mut told = Vec::new();
     let mut tried = None;
     let (mut odd, mut is_counted) = (None, false);
-    let (mut led, mut near) = (Instant::now(), Instant::now());
+    let mut led = Instant::now();
+    let mut distance = Distance::new(frame::traffic(), led);
     loop {
         let now = Instant::now();
         let is_odd = engine.peers().is_odd();
@@ -92,20 +129,18 @@ pub async fn watch(engine: Arc<Engine>) {
             false => engine.is_crowded().then_some(CROWDED),
         };
         engine.set_ailment(why.filter(|why| *why != WITNESS));
-        if !engine.peers().is_far() {
-            near = now;
-        }
-        let is_far = now.duration_since(near) >= FAR_AFTER;
+        let is_far = distance.is_far(engine.peers().is_far(), frame::traffic(), now);
         let why = why.or(is_far.then_some("far from the others"));
         if why.is_some() {
             sick = Some(now);
         }
         let is_sick = sick.is_some_and(|at| now.duration_since(at) < WELL_AFTER);
         engine.peers().say_sick(is_sick);
-        if engine.metrics().current_leader.is_some() {
+        if engine.raft().is_leader() {
             led = now;
         }
-        let has_leader = now.duration_since(led) < LEADERLESS;
+        // Not by `current_leader`, which names a dead leader until the next election.
+        let has_leader = engine.peers().silent_for().min(now - led) < LEADERLESS;
         // Whoever has what this one has forgotten must lead, and be it later.
         let steps_back = is_old || is_sick && has_leader && engine.peers().is_any_well();
         if steps_back == told.is_empty() {
@@ -201,6 +236,25 @@ pub async fn watch_trees(engine: Arc<Engine>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The seconds in which a node that seems far all the time counts as far.
+    fn far_from(bytes_in_second: impl Fn(u64) -> u64) -> Vec<u64> {
+        let start = Instant::now();
+        let (mut distance, mut traffic) = (Distance::new(0, start), 0);
+        let is_far = |second: &u64| {
+            traffic += bytes_in_second(*second);
+            distance.is_far(true, traffic, start + Duration::from_secs(*second))
+        };
+        (0..20).filter(is_far).collect()
+    }
+
+    #[test]
+    fn bulk_traffic_changes_no_distance() {
+        assert_eq!(far_from(|_| 10_000), Vec::from_iter(5..20));
+        assert_eq!(far_from(|second| second % 2 * (1 << 20)), [0; 0]);
+        let later = |second| u64::from(second > 10) << 20;
+        assert_eq!(far_from(later), Vec::from_iter(5..20));
+    }
 
     #[test]
     fn late_is_what_was_committed_long_ago() {

@@ -20,7 +20,8 @@
 //!  offset size
 //!       0    4  length of the head, at most HEAD_MAX, little-endian as all
 //!       4    4  length of the payloads, at most PAYLOAD_MAX
-//!       8    4  number of the request; the answer to it has the same
+//!       8    4  number of the request; the answer to it has the same;
+//!               0 in a keep-alive, which answers nothing
 //!      12       head: a PeerMsg in postcard
 //!               payloads of its entries or proposals, in their order, whose
 //!               lengths and checksums are in the head
@@ -34,6 +35,7 @@ use crate::store::met::StoreId;
 use bytes::{Buf, Bytes, BytesMut};
 use common::fs::NodeId;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::io::{split, AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 const HEADER_LEN: usize = 12;
@@ -44,6 +46,13 @@ const STRANGER_MAX: usize = 256;
 const PAYLOAD_MAX: usize = 4 << 20;
 /// Payloads up to this total are copied behind the head, to go in one write.
 const COALESCE_MAX: usize = 64 << 10;
+
+static TRAFFIC: AtomicU64 = AtomicU64::new(0);
+
+/// Bytes that this process has sent to and received from all peers.
+pub fn traffic() -> u64 {
+    TRAFFIC.load(Ordering::Relaxed)
+}
 
 fn payload(entry: &mut Entry) -> Option<&mut Payload> {
     match &mut entry.body {
@@ -95,12 +104,22 @@ impl Conn {
                 buf: BytesMut::with_capacity(16 << 10),
                 head_max: HEAD_MAX,
             },
-            writer: FrameWriter { half: writer },
+            writer: FrameWriter {
+                half: writer,
+                written: 0,
+            },
             peer,
             store,
             version,
             run: Run::default(),
         }
+    }
+
+    /// Closes it and discards unsent data, which the kernel would otherwise still deliver
+    /// when an outage ends.
+    pub fn abort(self) {
+        let stream = self.reader.half.unsplit(self.writer.half);
+        let _ = stream.get_ref().0.get_ref().set_zero_linger();
     }
 }
 
@@ -124,21 +143,34 @@ impl FrameReader {
             if let Some(frame) = self.parse()? {
                 return Ok(Some(frame));
             }
-            let read = match self.half.read_buf(&mut self.buf).await {
-                // Nobody says goodbye in TLS: a frame tells whether it is whole.
-                Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => 0,
-                read => read?,
-            };
-            if read == 0 {
-                return match self.buf.is_empty() {
-                    true => Ok(None),
-                    false => Err(io::ErrorKind::UnexpectedEof.into()),
-                };
+            if !self.receive().await? {
+                return Ok(None);
             }
         }
     }
 
-    fn parse(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
+    /// Waits for more bytes, which `parse` takes; false at the end of the connection.
+    pub async fn receive(&mut self) -> io::Result<bool> {
+        let read = match self.half.read_buf(&mut self.buf).await {
+            // Nobody says goodbye in TLS: a frame tells whether it is whole.
+            Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => 0,
+            read => read?,
+        };
+        TRAFFIC.fetch_add(read as u64, Ordering::Relaxed);
+        match read {
+            0 if self.buf.is_empty() => Ok(false),
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(true),
+        }
+    }
+
+    /// Whether a part of a frame has been received and the rest has not.
+    pub fn is_in_frame(&self) -> bool {
+        !self.buf.is_empty()
+    }
+
+    /// The next message, if all of it has been received.
+    pub fn parse(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
         let Some(mut header) = self.buf.get(..HEADER_LEN) else {
             self.buf.reserve(HEADER_LEN);
             return Ok(None);
@@ -197,9 +229,15 @@ fn join(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
 
 pub struct FrameWriter {
     pub(super) half: WriteHalf<TlsStream>,
+    written: u64,
 }
 
 impl FrameWriter {
+    /// Bytes of all frames so far.
+    pub fn written(&self) -> u64 {
+        self.written
+    }
+
     pub async fn write(&mut self, id: RequestId, mut msg: PeerMsg) -> io::Result<()> {
         let mut buf = vec![0; HEADER_LEN];
         buf = postcard::to_extend(&msg, buf).map_err(|e| bad(format!("frame: {e}")))?;
@@ -214,14 +252,21 @@ impl FrameWriter {
         buf[8..HEADER_LEN].copy_from_slice(&id.0.to_le_bytes());
         if total <= COALESCE_MAX {
             payloads.iter().for_each(|p| buf.extend_from_slice(p));
-            self.half.write_all(&buf).await?;
+            self.send(&buf).await?;
         } else {
-            self.half.write_all(&buf).await?;
+            self.send(&buf).await?;
             for payload in &payloads {
-                self.half.write_all(payload).await?;
+                self.send(payload).await?;
             }
         }
         self.half.flush().await
+    }
+
+    async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.half.write_all(bytes).await?;
+        self.written += bytes.len() as u64;
+        TRAFFIC.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        Ok(())
     }
 }
 
