@@ -91,15 +91,23 @@ impl Barrier {
     /// Waits until this node has applied all that was acknowledged anywhere
     /// before the call.
     pub async fn wait(&self, deadline: Instant) -> Result<(), FsError> {
+        self.applied(self.index(deadline).await?, deadline).await
+    }
+
+    /// The leader's read index: `wait` without waiting for apply.
+    pub async fn index(&self, deadline: Instant) -> Result<u64, FsError> {
         let index = match self.raft.is_leader() {
             true => read_index(&self.raft, &self.peers).await,
             false => None,
         };
-        let index = match index {
-            Some(index) => index,
-            None => self.ask(deadline).await?,
-        };
-        self.applied(index, deadline).await
+        match index {
+            Some(index) => Ok(index),
+            None => self.ask(deadline).await,
+        }
+    }
+
+    pub fn last_applied(&self) -> u64 {
+        *self.applied.borrow()
     }
 
     /// Waits until this node has applied `index`.

@@ -308,18 +308,18 @@ impl Engine {
         }
     }
 
-    /// Opens the peer port, and runs for leader, one lease after the start: a
-    /// voter that has restarted does not know whom it promised to follow.
-    pub async fn serve_peers(self: Arc<Self>, listener: OwnedFd, connections: usize) {
-        sleep(raft::LEASE.saturating_sub(self.started.elapsed())).await;
-        tokio::spawn(self.clone().elect());
+    /// Opens the peer port at once.  The task serves it, and runs for leader, one lease
+    /// after the start: a voter that has restarted does not know whom it promised to follow.
+    pub fn serve_peers(self: Arc<Self>, listener: OwnedFd, connections: usize) {
         let listener = std::net::TcpListener::from(listener);
         let listening =
             common::sys::socket::listen(&listener).and_then(|()| TcpListener::from_std(listener));
-        match listening {
-            Ok(listener) => server::serve(listener, self, connections).await,
-            Err(e) => fatal!(e, "listen"),
-        }
+        let listener = listening.unwrap_or_else(|e| fatal!(e, "listen"));
+        tokio::spawn(async move {
+            sleep(raft::LEASE.saturating_sub(self.started.elapsed())).await;
+            tokio::spawn(self.clone().elect());
+            server::serve(listener, self, connections).await;
+        });
     }
 
     /// Runs for leader once all peers were met, and while it is fit to.
@@ -874,12 +874,24 @@ async fn probe(
     recovered: watch::Sender<bool>,
 ) {
     let mut last = Instant::now();
+    let mut applied = barrier.last_applied();
+    // The oldest read index that is not applied yet, and when it was asked for.
+    let mut awaited = None;
     loop {
-        let sent = Sent::now();
-        let asked = common::sys::clock::boottime();
-        let answer = barrier.wait(Instant::now() + PROBE_INTERVAL).await;
-        if answer.is_ok() {
+        let (sent, asked) = (Sent::now(), common::sys::clock::boottime());
+        let deadline = Instant::now() + PROBE_INTERVAL;
+        let answer = barrier.index(deadline).await;
+        awaited = awaited.or(answer.ok().map(|index| (index, sent, asked)));
+        let is_reached = match &awaited {
+            Some((index, ..)) => barrier.applied(*index, deadline).await.is_ok(),
+            None => false,
+        };
+        // A follower that is seconds behind on a slow link still has a quorum.
+        let has_moved = std::mem::replace(&mut applied, barrier.last_applied()) != applied;
+        if answer.is_ok() && (is_reached || has_moved) {
             last = Instant::now();
+        }
+        if let Some((_, sent, asked)) = awaited.take_if(|_| is_reached) {
             lease.renewed(sent);
             ahead.lease.renewed(sent);
             age.passed(asked.unwrap_or_default());

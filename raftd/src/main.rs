@@ -195,7 +195,7 @@ async fn run(channel: Channel, startup: Startup, store: Arc<Store>, part: usize,
     let engine = Engine::start(conf, me, nonce).await;
     let discovery = Discovery::start(&engine, sources);
     let clients = Control::new(engine.clone(), parent.clone(), discovery, part);
-    tokio::spawn(engine.clone().serve_peers(listener, part));
+    engine.clone().serve_peers(listener, part);
     tokio::spawn(clients.clone().serve(control_listener(control)));
     tokio::spawn(resync::watch(engine.clone(), parent.clone()));
     proc::child_ready(debug);

@@ -81,7 +81,6 @@ const FEW: u64 = 20;
 const PAUSE: Duration = Duration::from_millis(9);
 
 const ANSWER_MAX: Duration = Duration::from_secs(30);
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(1);
 const HEARD_AFTER: Duration = Duration::from_secs(3);
 const TRIES: u32 = 5;
@@ -232,16 +231,7 @@ async fn take_tree(engine: &Arc<Engine>) {
 /// Asks a node for what may take a while.
 pub async fn ask(engine: &Engine, node: NodeId, msg: PeerMsg) -> io::Result<PeerMsg> {
     let link = engine.peers().entries(node)?;
-    let keep_alive = async {
-        loop {
-            sleep(KEEP_ALIVE).await;
-            let _ = link.tell(PeerMsg::Ping).await;
-        }
-    };
-    let answer = tokio::select! {
-        answer = link.call(msg, ANSWER_MAX) => answer,
-        () = keep_alive => return Err(io::ErrorKind::TimedOut.into()),
-    };
+    let answer = link.call(msg, ANSWER_MAX).await;
     answer.map_err(|e| io::Error::new(e.kind(), format!("node {node}: {e}")))
 }
 

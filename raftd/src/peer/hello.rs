@@ -48,6 +48,7 @@
 //! reach node 0 as well, which is whoever has the key that its token tells (join.rs),
 //! and in place of the proof it shows the secret of that token.
 
+use super::dial::dial;
 use super::frame::Conn;
 use super::tls::{Session, Tls};
 use crate::fs::member;
@@ -330,7 +331,7 @@ pub async fn connect(
     limit: Duration,
 ) -> io::Result<Conn> {
     let connecting = async {
-        let stream = TcpStream::connect(addr).await?;
+        let stream = dial(addr).await?;
         stream.set_nodelay(true)?;
         let mut session = me.tls.connect(stream).await?;
         let hello = me.hello(to, None, Side::Client, &session);

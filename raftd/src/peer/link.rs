@@ -20,13 +20,18 @@
 //! connect, and then to be answered.  The answer to what was given up is dropped,
 //! not the connection.
 //!
+//! A connection on which no byte arrives for SILENCE is dead, and is replaced at once:
+//! TCP would take minutes to notice, and backs off as long as an outage has lasted.
+//! The peer sends keep-alives however busy it is (server.rs), so a slow link is not
+//! mistaken for a dead one.  A peer of version 15 sends none, and is pinged instead.
+//!
 //! ```text
 //!  class    what it carries
 //!  Control  votes, heartbeats, pings, questions of the read barrier
 //!  Entries  the log, from the leader; proposals, to the leader; with payloads
 //! ```
 
-use super::frame::Conn;
+use super::frame::{Conn, FrameReader};
 use super::wire::{PeerMsg, RequestId};
 use super::Peers;
 use crate::store::met::Met;
@@ -36,6 +41,7 @@ use common::sys::random::random_u64;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -46,14 +52,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between attempts to connect: at first, and at most, each time twice as long.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
-/// A peer that leaves a request unanswered and says nothing else for so long is
-/// taken for cut off.  Nobody may wait for the answer by then, but a ping has one
-/// whatever the peer does: without that the connection would be silent until TCP tries
-/// once more, which after a long cut takes as long again.
 const SILENCE: Duration = Duration::from_secs(2);
-const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Without a request for so long the peer hears that we are there.
-const KEEP_ALIVE: Duration = Duration::from_secs(30);
+/// Without keep-alives: a pong can wait behind a whole batch.
+const SILENCE_PINGED: Duration = Duration::from_secs(4);
+const PING_EVERY: Duration = Duration::from_millis(500);
+/// Without keep-alives a ping also follows each so many bytes, since the socket can
+/// take many seconds' worth at once.
+const PING_BYTES: u64 = 256 << 10;
+/// The peer closes a connection on which nothing arrives for minutes.
+const IDLE_PING: Duration = Duration::from_secs(30);
 /// Unanswered requests are looked through when there are so many.
 const WAITING_MAX: usize = 1024;
 /// Requests that wait for the connection to take them.
@@ -163,12 +170,14 @@ async fn keep(
     let mut pause = RETRY_MIN;
     let mut told = String::new();
     loop {
+        let began = Instant::now();
         let e = match peers.connect(to, CONNECT_TIMEOUT).await {
-            Ok(conn) => {
+            Ok(mut conn) => {
                 pause = RETRY_MIN;
                 told.clear();
                 state.send_modify(|state| state.down = None);
-                let Err(e) = carry(conn, &mut requests, &state, peers.me.store.met()).await;
+                let Err(e) = carry(&mut conn, &mut requests, &state, peers.me.store.met()).await;
+                conn.abort();
                 e
             }
             Err(e) => e,
@@ -187,13 +196,14 @@ async fn keep(
         if requests.is_closed() {
             return;
         }
-        sleep(jitter(pause)).await;
+        // An attempt that timed out was its own pause.
+        sleep(jitter(pause).saturating_sub(began.elapsed())).await;
         pause = RETRY_MAX.min(2 * pause);
     }
 }
 
-/// Who waits for which answer, and since when.
-type Waiting = HashMap<RequestId, (Instant, oneshot::Sender<PeerMsg>)>;
+/// The callers that wait for an answer.
+type Waiting = HashMap<RequestId, oneshot::Sender<PeerMsg>>;
 
 fn lock(waiting: &Mutex<Waiting>) -> MutexGuard<'_, Waiting> {
     waiting.lock().unwrap_or_else(|e| e.into_inner())
@@ -201,65 +211,62 @@ fn lock(waiting: &Mutex<Waiting>) -> MutexGuard<'_, Waiting> {
 
 /// All that goes over one connection, until it is lost.
 async fn carry(
-    conn: Conn,
+    conn: &mut Conn,
     requests: &mut mpsc::Receiver<Request>,
     state: &watch::Sender<State>,
     met: &Met,
 ) -> io::Result<Infallible> {
-    let Conn {
-        mut reader,
-        mut writer,
-        store,
-        ..
-    } = conn;
+    let (reader, writer, store) = (&mut conn.reader, &mut conn.writer, conn.store);
     let waiting = Mutex::<Waiting>::default();
-    // Since when nothing was heard.
-    let pinged = Mutex::<Option<Instant>>::default();
-    let pinged = || pinged.lock().unwrap_or_else(|e| e.into_inner());
+    let sends_keep_alives = AtomicBool::new(false);
     let write = async {
-        let mut id = RequestId::default();
+        let mut id = RequestId::KEEP_ALIVE;
+        let (mut pinged_at, mut pinged_after) = (Instant::now(), 0);
         loop {
-            let request = match timeout(KEEP_ALIVE, requests.recv()).await {
-                Ok(request) => request.ok_or_else(lost)?,
-                Err(_) => Request {
-                    msg: PeerMsg::Ping,
-                    answer: None,
+            let next_ping = match sends_keep_alives.load(Ordering::Relaxed) {
+                true => IDLE_PING,
+                false if writer.written() - pinged_after >= PING_BYTES => Duration::ZERO,
+                false => PING_EVERY,
+            };
+            let left = next_ping.checked_sub(pinged_at.elapsed());
+            let request = match left {
+                Some(left) => match timeout(left, requests.recv()).await {
+                    Ok(request) => request.ok_or_else(lost)?,
+                    Err(_) => continue,
                 },
+                None => {
+                    (pinged_at, pinged_after) = (Instant::now(), writer.written());
+                    let (msg, answer) = (PeerMsg::Ping, None);
+                    Request { msg, answer }
+                }
             };
             if met.is_lost(store) {
                 return Err(lost());
             }
-            id.0 = id.0.wrapping_add(1);
+            id = id.next();
             if let Some(answer) = request.answer {
-                if matches!(request.msg, PeerMsg::Ping) {
-                    pinged().get_or_insert_with(Instant::now);
-                }
                 let mut waiting = lock(&waiting);
                 if waiting.len() >= WAITING_MAX {
                     // A peer need not answer what nobody waits for any more.
-                    waiting.retain(|_, (_, answer)| !answer.is_closed());
+                    waiting.retain(|_, answer| !answer.is_closed());
                 }
-                waiting.insert(id, (Instant::now(), answer));
+                waiting.insert(id, answer);
             }
-            timeout(WRITE_TIMEOUT, writer.write(id, request.msg)).await??;
+            writer.write(id, request.msg).await?;
         }
     };
     let read = async {
+        let mut silence = SILENCE_PINGED;
         loop {
-            let Ok(read) = timeout(SILENCE, reader.read()).await else {
-                let mut waiting = lock(&waiting);
-                waiting.retain(|_, (_, answer)| !answer.is_closed());
-                let mut since = waiting.values().map(|(at, _)| *at).chain(*pinged());
-                match since.any(|at| at.elapsed() >= SILENCE) {
-                    true => return Err(io::ErrorKind::TimedOut.into()),
-                    false => continue,
-                }
-            };
-            let (id, msg) = read?.ok_or_else(lost)?;
-            *pinged() = None;
+            let (id, msg) = next_frame(reader, silence).await?;
+            if id == RequestId::KEEP_ALIVE {
+                sends_keep_alives.store(true, Ordering::Relaxed);
+                silence = SILENCE;
+                continue;
+            }
             let answer = lock(&waiting).remove(&id);
             match answer {
-                Some((_, answer)) => drop(answer.send(msg)),
+                Some(answer) => drop(answer.send(msg)),
                 None if matches!(msg, PeerMsg::NotLeader) => {
                     state.send_modify(|state| state.losses += 1);
                 }
@@ -270,5 +277,20 @@ async fn carry(
     tokio::select! {
         end = write => end,
         end = read => end,
+    }
+}
+
+/// A frame may take any time, as long as its bytes keep arriving.
+async fn next_frame(
+    reader: &mut FrameReader,
+    silence: Duration,
+) -> io::Result<(RequestId, PeerMsg)> {
+    loop {
+        if let Some(frame) = reader.parse()? {
+            return Ok(frame);
+        }
+        if !timeout(silence, reader.receive()).await?? {
+            return Err(lost());
+        }
     }
 }

@@ -19,7 +19,9 @@
 //! A peer is trusted to be who it is, not to make no mistake: every byte from it is
 //! checked before use.
 
+mod dial;
 pub mod frame;
+mod heartbeat;
 pub mod hello;
 pub mod link;
 pub mod network;
@@ -35,6 +37,8 @@ use crate::tick::tick;
 use common::fs::{NodeId, SessionId};
 use common::{log_info, log_warn, log_warnx};
 use frame::Conn;
+use futures_util::stream::FuturesUnordered;
+use futures_util::StreamExt;
 use hello::{Identity, Run, Standing, EXPELLED};
 use link::Link;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -608,25 +612,7 @@ impl Peers {
 
     /// A connection to that node, whose identity is checked.
     async fn connect(&self, to: NodeId, limit: Duration) -> io::Result<Conn> {
-        let known = self
-            .table()
-            .get(&to)
-            .map(|peer| (peer.addr, peer.elsewhere()));
-        let Some((addr, elsewhere)) = known else {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "no such peer"));
-        };
-        let at = |addr| hello::connect(&self.me, to, addr, limit);
-        let (mut conn, mut other) = (at(addr).await, None);
-        for there in elsewhere {
-            match &conn {
-                Err(e) if e.kind() != io::ErrorKind::InvalidData => {}
-                _ => break,
-            }
-            if let Ok(found) = at(there).await {
-                (conn, other) = (Ok(found), Some(there));
-            }
-        }
-        let conn = conn?;
+        let (conn, other) = self.connect_anywhere(to, limit).await?;
         if self.standing(to, conn.run).await == Standing::Twin {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -640,6 +626,39 @@ impl Peers {
             self.moved(to, other);
         }
         Ok(conn)
+    }
+
+    /// Tries the node's address and, if that fails or is slow to answer, its other
+    /// addresses as they become known.  Returns also the other address that worked.
+    async fn connect_anywhere(
+        &self,
+        to: NodeId,
+        limit: Duration,
+    ) -> io::Result<(Conn, Option<SocketAddr>)> {
+        let Some(addr) = self.table().get(&to).map(|peer| peer.addr) else {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "no such peer"));
+        };
+        let at = |addr| async move { (addr, hello::connect(&self.me, to, addr, limit).await) };
+        let mut attempts = FuturesUnordered::from_iter([at(addr)]);
+        let (mut tried, mut error) = (vec![addr], None);
+        loop {
+            match timeout(dial::STAGGER, attempts.next()).await {
+                Ok(Some((there, Ok(conn)))) => return Ok((conn, (there != addr).then_some(there))),
+                Ok(Some((there, Err(e)))) if there == addr => match e.kind() {
+                    io::ErrorKind::InvalidData => return Err(e),
+                    _ => error = Some(e),
+                },
+                Ok(None) => return Err(error.unwrap_or_else(|| io::ErrorKind::TimedOut.into())),
+                Ok(Some(_)) | Err(_) => {}
+            }
+            let elsewhere = self.table().get(&to).map(Peer::elsewhere);
+            for there in elsewhere.into_iter().flatten() {
+                if !tried.contains(&there) {
+                    tried.push(there);
+                    attempts.push(at(there));
+                }
+            }
+        }
     }
 
     /// Whether it is there now, whatever the last ping came to.

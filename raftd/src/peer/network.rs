@@ -53,8 +53,9 @@ const COMMIT_MAX: Duration = Duration::from_millis(5);
 const OWN_SINCE: u16 = 14;
 /// Smaller payloads are quicker sent than looked for.
 const OWN_MIN: u32 = 4096;
-/// A peer that leaves a batch unanswered for so long is taken for cut off.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
+/// For a peer that is connected but does not answer; the link itself notices when it is
+/// dead.  A batch that is merely slow must not be sent again behind itself.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Makes a Network for each peer.
 pub struct NetworkFactory {

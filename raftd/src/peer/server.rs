@@ -16,10 +16,9 @@
 //! impossible requests, so each is judged here before it sees it.
 
 use super::frame::{Conn, FrameReader, FrameWriter};
+use super::heartbeat;
 use super::hello::{self, Caller};
-use super::wire::{
-    Append, Appended, Body, Candidate, Denied, PeerMsg, Pong, Proposal, RequestId, Vote,
-};
+use super::wire::{Append, Body, Candidate, Denied, PeerMsg, Pong, Proposal, RequestId, Vote};
 use super::Peers;
 use crate::ahead::Wants;
 use crate::barrier;
@@ -32,6 +31,7 @@ use crate::raft::{LogId, Raft, TypeConfig};
 use crate::rejoin;
 use crate::store::met::StoreId;
 use crate::store::wal::ENTRY_MAX;
+use crate::tick::tick;
 use crate::transfer::{self, To};
 use crate::verify;
 use common::fs::NodeId;
@@ -53,7 +53,10 @@ use tokio::time::{sleep, timeout};
 /// Whoever has something to say to us says it more often; what is silent so
 /// long has died without a word.
 const IDLE_MAX: Duration = Duration::from_secs(120);
-const REPLY_MAX: Duration = Duration::from_secs(10);
+/// Several large answers can be queued for a slow link.
+const REPLY_MAX: Duration = Duration::from_secs(60);
+/// Between keep-alives, by which the peer knows that the connection works (link.rs).
+const KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// More than the log adds to a proposal.
 const ENTRY_HEAD: usize = 512;
 /// Appends read from one connection that openraft has not yet taken.
@@ -136,7 +139,8 @@ async fn serve_peer(
         ..
     } = conn;
     let writer = Arc::new(tokio::sync::Mutex::new(writer));
-    Server {
+    let alive = keep_alive(writer.clone());
+    let server = Server {
         engine,
         raft,
         peers,
@@ -146,9 +150,18 @@ async fn serve_peer(
         writer,
         appends: None,
         slow: JoinSet::new(),
+    };
+    tokio::select! {
+        end = server.run() => end,
+        end = alive => end,
     }
-    .run()
-    .await
+}
+
+async fn keep_alive(writer: Writer) -> io::Result<()> {
+    loop {
+        reply(&writer, RequestId::KEEP_ALIVE, PeerMsg::Refused).await?;
+        tick(KEEP_ALIVE).await;
+    }
 }
 
 fn invalid(what: &str) -> io::Error {
@@ -171,8 +184,7 @@ struct Server {
 impl Server {
     async fn run(mut self) -> io::Result<()> {
         loop {
-            let read = timeout(IDLE_MAX, self.reader.read()).await;
-            let Some((id, msg)) = read.map_err(io::Error::from)?? else {
+            let Some((id, msg)) = self.read().await? else {
                 return Ok(());
             };
             if self.peers.me.store.met().is_lost(self.store) {
@@ -183,6 +195,27 @@ impl Server {
                 false => self.serve(id, msg).await?,
             }
         }
+    }
+
+    async fn read(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
+        loop {
+            if let Some(frame) = self.reader.parse()? {
+                return Ok(Some(frame));
+            }
+            // On a slow link, heartbeats are lost or delayed among the packets of a
+            // batch.  Those packets show as well that the leader is alive.
+            if self.reader.is_in_frame() && self.appends.is_some() && self.is_leader() {
+                self.peers.follows();
+            }
+            if !timeout(IDLE_MAX, self.reader.receive()).await?? {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Whether the peer is the leader that this node follows.
+    fn is_leader(&self) -> bool {
+        self.raft.server_metrics().borrow_watched().current_leader == Some(self.peer)
     }
 
     /// What a node that has lost its log, or is without the tree, cannot tell.
@@ -283,12 +316,8 @@ impl Server {
         let rpc = rpc.try_into()?;
         let (raft, peers) = (self.raft.clone(), self.peers.clone());
         self.answer(id, async move {
-            let mut rep = Box::pin(raft.stream_append(stream::iter([rpc])));
-            let rep = Appended::from(rep.next().await?.ok()?);
-            if !matches!(rep, Appended::HigherVote(_)) {
-                peers.follows();
-            }
-            Some(PeerMsg::AppendRep(rep))
+            let answer = heartbeat::answer(&raft, &peers, rpc).await;
+            answer.map(PeerMsg::AppendRep)
         })
         .await
     }
@@ -404,7 +433,7 @@ impl Server {
     }
 
     /// Answers when it can, while others are answered; None refuses.  While the log
-    /// stands still no heartbeat is answered, but pings must be.
+    /// is stalled some answers wait, but pings must not.
     async fn answer(
         &mut self,
         id: RequestId,
@@ -653,7 +682,7 @@ mod tests {
         let addr = listener.local_addr().expect("addr");
         let Node { identity, dir } = me(1);
         let engine = Engine::start(conf(addr), identity, 1).await;
-        tokio::spawn(engine.clone().serve_peers(listener.into(), 16));
+        engine.clone().serve_peers(listener.into(), 16);
         (engine, addr, dir)
     }
 
@@ -668,12 +697,22 @@ mod tests {
         timeout(LIMIT, end).await.is_ok()
     }
 
+    /// The next frame that is not a keep-alive.
+    async fn answer(conn: &mut Conn) -> io::Result<Option<(RequestId, PeerMsg)>> {
+        loop {
+            match conn.reader.read().await {
+                Ok(Some((RequestId::KEEP_ALIVE, _))) => {}
+                other => return other,
+            }
+        }
+    }
+
     async fn answers(me: &Identity, at: SocketAddr) -> bool {
         let conn = connect(me, NodeId(1), at, LIMIT).await;
         let mut conn = conn.expect("connect");
         let said = conn.writer.write(RequestId(1), PeerMsg::Ping).await;
         said.expect("write");
-        let answer = timeout(LIMIT, conn.reader.read()).await.expect("in time");
+        let answer = timeout(LIMIT, answer(&mut conn)).await.expect("in time");
         matches!(answer, Ok(Some((RequestId(1), PeerMsg::Pong(_)))))
     }
 
@@ -812,8 +851,11 @@ mod tests {
             };
             for own in [0, 1] {
                 let msg = PeerMsg::AppendOwn(append.clone(), [own].into());
-                conn.writer.write(RequestId(own), msg).await.expect("write");
-                let answer = timeout(LIMIT, conn.reader.read()).await.expect("in time");
+                conn.writer
+                    .write(RequestId(own + 1), msg)
+                    .await
+                    .expect("write");
+                let answer = timeout(LIMIT, answer(&mut conn)).await.expect("in time");
                 assert!(matches!(answer, Ok(Some((_, PeerMsg::Refused)))), "{own}");
             }
             drop((engine, dir));

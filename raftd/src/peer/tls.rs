@@ -107,7 +107,7 @@ impl Tls {
         let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
         let stream = BufReader::with_capacity(READ_MAX, stream);
         let stream = self.connector.connect(name, stream).await;
-        let stream = stream.map_err(no_tls)?;
+        let stream = stream.map_err(hung_up)?;
         let binding = stream
             .get_ref()
             .1
@@ -126,13 +126,10 @@ impl Tls {
     }
 }
 
-/// The release before TLS hangs up on it without a word.
-fn no_tls(e: io::Error) -> io::Error {
+/// A peer that restarts closes the connections that it has not served yet.
+fn hung_up(e: io::Error) -> io::Error {
     match e.kind() {
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
-            let text = "it does not answer in TLS: an older version?";
-            io::Error::new(io::ErrorKind::InvalidData, text)
-        }
+        io::ErrorKind::UnexpectedEof => io::ErrorKind::ConnectionReset.into(),
         _ => e,
     }
 }

@@ -46,6 +46,15 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RequestId(pub u32);
 
+impl RequestId {
+    /// Marks a keep-alive: a `Refused` that answers no request.  Version 15 ignores it.
+    pub const KEEP_ALIVE: RequestId = RequestId(0);
+
+    pub fn next(self) -> RequestId {
+        RequestId(self.0.wrapping_add(1).max(1))
+    }
+}
+
 /// Requests are taken in their order, answers come in any.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerMsg {
@@ -425,12 +434,18 @@ impl From<LogId> for raft::LogId {
     }
 }
 
+/// A replication stream of openraft that outlives its term can pick up the commit index
+/// of a later one.  The follower would then apply entries that were replaced.
+fn commit_in_term(commit: Option<LogId>, vote: Vote) -> Option<LogId> {
+    commit.filter(|id| (id.term, id.node) <= (vote.term, vote.node))
+}
+
 impl From<AppendEntriesRequest<TypeConfig>> for Append {
     fn from(rpc: AppendEntriesRequest<TypeConfig>) -> Append {
         Append {
             vote: rpc.vote.into(),
             prev: rpc.prev_log_id.map(LogId::from),
-            commit: rpc.leader_commit.map(LogId::from),
+            commit: commit_in_term(rpc.leader_commit.map(LogId::from), rpc.vote.into()),
             entries: rpc.entries.into_iter().map(Entry::from).collect(),
         }
     }
@@ -444,7 +459,7 @@ impl TryFrom<Append> for AppendEntriesRequest<TypeConfig> {
         Ok(AppendEntriesRequest {
             vote: rpc.vote.into(),
             prev_log_id: rpc.prev.map(raft::LogId::from),
-            leader_commit: rpc.commit.map(raft::LogId::from),
+            leader_commit: commit_in_term(rpc.commit, rpc.vote).map(raft::LogId::from),
             entries: entries.collect::<io::Result<_>>()?,
         })
     }
@@ -550,6 +565,37 @@ impl From<TransferLeaderRequest<TypeConfig>> for PeerMsg {
             from: (*req.from_leader()).into(),
             to: *req.to_node_id(),
             last: req.last_log_id().copied().map(LogId::from),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_commit_index_of_a_later_term_is_dropped() {
+        let (node, committed) = (NodeId(1), true);
+        for (term, is_kept) in [(4, true), (5, true), (6, false)] {
+            let (vote, index) = (
+                Vote {
+                    term: 5,
+                    node,
+                    committed,
+                },
+                9,
+            );
+            let commit = Some(LogId { term, node, index });
+            let append = Append {
+                vote,
+                prev: None,
+                commit,
+                entries: Vec::new(),
+            };
+            let mut rpc = AppendEntriesRequest::try_from(append).unwrap();
+            assert_eq!(rpc.leader_commit.is_some(), is_kept, "received");
+            rpc.leader_commit = commit.map(raft::LogId::from);
+            assert_eq!(Append::from(rpc).commit.is_some(), is_kept, "sent");
         }
     }
 }

@@ -271,6 +271,11 @@ impl LogStore {
         &self.recovered
     }
 
+    /// The vote that is on the disk.
+    pub fn vote(&self) -> Option<Vote> {
+        self.shared.lock().vote
+    }
+
     /// The highest index that is on this node's disk; 0 before the first.
     pub fn flushed(&self) -> watch::Receiver<u64> {
         self.shared.flushed.subscribe()

@@ -1,0 +1,64 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! A follower's answer to a heartbeat.  raftd only.
+//!
+//! openraft answers a heartbeat only when all earlier appends are flushed, so bulk writes
+//! or slow disks would cost the leader its lease.  But the lease needs no entry to be
+//! durable.  It needs only that the follower's vote is, and that the follower has
+//! restarted its election timer.
+
+use super::wire::Appended;
+use super::Peers;
+use crate::raft::{Raft, TypeConfig};
+use futures_util::{stream, StreamExt};
+use openraft::raft::AppendEntriesRequest;
+use openraft::type_config::TypeConfigExt;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// openraft has this long for its own answer, which can also report a conflict.
+const FLUSH_WAIT: Duration = Duration::from_millis(20);
+
+/// None if openraft has stopped.
+pub async fn answer(
+    raft: &Raft,
+    peers: &Peers,
+    rpc: AppendEntriesRequest<TypeConfig>,
+) -> Option<Appended> {
+    let (vote, received) = (rpc.vote, TypeConfig::now());
+    let mut answers = Box::pin(raft.stream_append(stream::iter([rpc])));
+    let accepted = async {
+        let log = peers.me.store.log();
+        loop {
+            sleep(FLUSH_WAIT).await;
+            let is_renewed = raft.with_raft_state(move |state| {
+                *state.vote_ref() == vote && state.vote_last_modified() >= Some(received)
+            });
+            // A log without room will not flush at all, and must not count for a quorum.
+            if is_renewed.await.ok()? && log.vote() == Some(vote) && !log.stats().standing {
+                return Some(Appended::UpTo(None));
+            }
+        }
+    };
+    let answer = tokio::select! {
+        biased;
+        answer = answers.next() => Appended::from(answer?.ok()?),
+        answer = accepted => answer?,
+    };
+    if !matches!(answer, Appended::HigherVote(_)) {
+        peers.follows();
+    }
+    Some(answer)
+}
