@@ -66,6 +66,7 @@
 //! reader has either the old LMDB with frozen above it, or the new one with
 //! or without; each is the same contents.
 
+mod flush;
 mod key;
 
 use super::digest::Sum;
@@ -73,6 +74,7 @@ use super::disk;
 use crate::fs::inode::describe;
 use common::{fatal, log_warnx};
 use crc32c::{crc32c, crc32c_append};
+use flush::{durably, Flush};
 use heed::types::Bytes;
 use heed::{
     CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, MdbError, RoTxn, RwTxn, WithoutTls,
@@ -405,6 +407,7 @@ pub struct Meta {
     loan: Mutex<Option<Loan>>,
     db: Records,
     env: Env<WithoutTls>,
+    flush: Flush,
     path: PathBuf,
     map_size: usize,
     /// What was found, in words.
@@ -426,17 +429,21 @@ impl Meta {
             false => map_size,
         };
         let env = open_env(dir, begin, write_map)?;
+        let flush = flush::fsync(env.try_clone_inner_file()?);
+        // The last process may have been killed in a commit that is visible now, and not
+        // durable.  The log is about to be purged up to it.
+        durably(&flush, || env.force_sync())?;
         let txn = env.write_txn()?;
-        let db = env
-            .create_databases_and_commit(txn, |opener, txn| {
+        let created = durably(&flush, || {
+            env.create_databases_and_commit(txn, |opener, txn| {
                 let db = opener.create_database::<Bytes, Bytes>(txn, Some(RECORDS))?;
                 if db.is_empty(txn)? {
                     put(&db, txn, FORMAT_KEY, &FORMAT.to_be_bytes())?;
                 }
                 Ok::<_, MetaError>(CommitOrAbort::<_, MetaError>::Commit(db))
-            })?
-            .commit()
-            .ok_or(MetaError::Corrupt("database"))?;
+            })
+        });
+        let db = created?.commit().ok_or(MetaError::Corrupt("database"))?;
         let meta = Meta {
             state: RwLock::default(),
             turnstile: Mutex::default(),
@@ -446,6 +453,7 @@ impl Meta {
             loan: Mutex::default(),
             db,
             env,
+            flush,
             path: dir.join("data.mdb"),
             map_size: map_size.max(begin),
             damaged: Mutex::default(),
@@ -489,7 +497,7 @@ impl Meta {
         loop {
             let mut txn = self.env.write_txn()?;
             let done = write(&mut txn).and_then(|done| {
-                txn.commit()?;
+                durably(&self.flush, || txn.commit())?;
                 Ok(done)
             });
             match done {
@@ -928,7 +936,8 @@ fn preallocate(dir: &Path, map_size: usize) -> Result<usize, MetaError> {
         _ => fs::create_dir(&new)?,
     }
     let env = open_env(&new, HEAD, true)?;
-    env.force_sync()?;
+    let flush = flush::fsync(env.try_clone_inner_file()?);
+    durably(&flush, || env.force_sync())?;
     env.prepare_for_closing().wait();
     let file = File::options()
         .read(true)
@@ -1796,6 +1805,47 @@ mod tests {
         let stat = fs::metadata(dir.0.join("data.mdb")).unwrap();
         assert_eq!(stat.len(), 4 * MIB as u64);
         assert!(stat.blocks() * 512 >= 4 * MIB as u64);
+    }
+
+    /// The contents of the file at each flush are what a power cut can leave.
+    #[test]
+    fn a_writable_map_is_flushed_data_first() {
+        let (dir, crashed) = (Dir::new("order"), Dir::new("order-crashed"));
+        let mut meta = Meta::open_as(&dir.0, MIB, true).unwrap();
+        let images = Arc::new(Mutex::new(Vec::new()));
+        let (path, seen) = (meta.path.clone(), images.clone());
+        meta.flush = Arc::new(move || {
+            seen.lock().unwrap().push(fs::read(&path)?);
+            Ok(())
+        });
+        let recovered = |image: &[u8]| {
+            fs::write(crashed.0.join("data.mdb"), image).unwrap();
+            let meta = Meta::open_as(&crashed.0, MIB, true).unwrap();
+            let records = all(&meta.read(), "", "");
+            records
+        };
+        let meta_pages = 2 * meta.env.unnamed_database_stat().page_size as usize;
+        let check = |before: &str, after: &str| {
+            let images = std::mem::take(&mut *images.lock().unwrap());
+            assert_eq!(images.len(), 2);
+            assert_eq!(recovered(&images[0]), before);
+            assert_eq!(recovered(&images[1]), after);
+            assert!(images[0][meta_pages..] == images[1][meta_pages..]);
+        };
+        put(&meta, &[("a", "1")]);
+        checkpoint(&meta);
+        check("", "a=1");
+        meta.load(&[(b"b", b"2")]).unwrap();
+        check("a=1", "a=1 b=2");
+
+        // Neither a failed flush nor a missing one lets the meta page follow.
+        meta.flush = Arc::new(|| Err(io::Error::from_raw_os_error(libc::ENOSPC)));
+        let e = meta.load(&[(b"c", b"3")]).unwrap_err();
+        assert!(e.is_full_disk(false), "{e}");
+        let mut txn = meta.env.write_txn().unwrap();
+        super::put(&meta.db, &mut txn, b"c", b"3").unwrap();
+        assert!(txn.commit().is_err());
+        assert_eq!(recovered(&fs::read(&meta.path).unwrap()), "a=1 b=2");
     }
 
     /// While others read, to its bound, and not when the disk is full.

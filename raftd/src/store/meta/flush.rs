@@ -1,0 +1,71 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Makes LMDB's commits through a writable map durable.  Runs in raftd.
+//!
+//! LMDB commits such a map with two calls of msync(2): one for the data pages, then one
+//! for the meta page that refers to them.  On OpenBSD msync(2) only copies pages to the
+//! buffer cache, which reaches the disk later and in any order.  Each call therefore needs
+//! an fsync(2) before LMDB continues.  An fsync(2) after the commit is too late: by then
+//! the kernel may have written the meta page ahead of its data.
+//!
+//! LMDB has no hook between the two calls, so raftd is linked with `--wrap=msync`
+//! (build.rs).  Without that option it does not link.
+
+use nix::errno::Errno;
+use std::cell::RefCell;
+use std::ffi::{c_int, c_void};
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+/// What makes the buffered writes to a file durable.  Tests observe it.
+pub type Flush = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
+
+thread_local! {
+    /// For the database that this thread is committing.
+    static FLUSH: RefCell<Option<Flush>> = const { RefCell::new(None) };
+}
+
+pub fn fsync(file: File) -> Flush {
+    Arc::new(move || file.sync_all())
+}
+
+/// Runs `commit`, and `flush` after each msync(2) in it.
+pub fn durably<T>(flush: &Flush, commit: impl FnOnce() -> T) -> T {
+    FLUSH.set(Some(flush.clone()));
+    let result = commit();
+    FLUSH.set(None);
+    result
+}
+
+/// Fails outside `durably`, so that no commit can miss its flush unnoticed.
+#[allow(unsafe_code)]
+#[no_mangle]
+unsafe extern "C" fn __wrap_msync(addr: *mut c_void, len: usize, flags: c_int) -> c_int {
+    extern "C" {
+        fn __real_msync(addr: *mut c_void, len: usize, flags: c_int) -> c_int;
+    }
+    // SAFETY: the caller's own call, with its arguments unchanged.
+    if unsafe { __real_msync(addr, len, flags) } != 0 {
+        return -1;
+    }
+    let errno = match FLUSH.with_borrow(|flush| flush.as_ref().map(|flush| flush())) {
+        Some(Ok(())) => return 0,
+        Some(Err(e)) => e.raw_os_error().unwrap_or(libc::EIO),
+        None => libc::EINVAL,
+    };
+    Errno::set_raw(errno);
+    -1
+}
