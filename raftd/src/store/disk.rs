@@ -24,7 +24,7 @@ use common::sys::file::{LOST, O_DIRECT};
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 use std::fmt;
-use std::fs::{read_dir, rename, File, OpenOptions};
+use std::fs::{read_dir, remove_file, rename, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -281,8 +281,13 @@ pub fn replace(dir: &Path, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _alone = ONE_AT_A_TIME.lock();
     let new = dir.join(format!("{name}.new"));
+    // After a power cut in rename(2) on FFS this is a second name of the current file.
+    match remove_file(&new) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
+        _ => {}
+    }
     let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(mode);
+    options.write(true).create_new(true).mode(mode);
     let mut file = options.open(&new)?;
     file.write_all(bytes)?;
     file.sync_all()?;
@@ -338,6 +343,19 @@ mod tests {
         assert_eq!(log_limit(0, 0, 0), 256 * MIB);
         assert_eq!(reserve(65 * MIB, 2 * GIB), 65 * MIB);
         assert_eq!(log_limit(GIB, 2 * GIB, 0), GIB);
+    }
+
+    #[test]
+    fn replace_never_writes_into_the_current_file() {
+        let dir = std::env::temp_dir().join(format!("dfsd-replace-{}", std::process::id()));
+        std::fs::create_dir(&dir).unwrap();
+        replace(&dir, "f", 0o644, b"old").unwrap();
+        std::fs::hard_link(dir.join("f"), dir.join("f.new")).unwrap();
+        let old = File::open(dir.join("f")).unwrap();
+        replace(&dir, "f", 0o644, b"new").unwrap();
+        assert_eq!(io::read_to_string(old).unwrap(), "old");
+        assert_eq!(std::fs::read(dir.join("f")).unwrap(), b"new");
+        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]

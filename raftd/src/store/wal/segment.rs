@@ -33,7 +33,7 @@ use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
@@ -440,12 +440,11 @@ impl Pool {
 
     /// Makes one spare ready at once, if there is none.
     pub fn ensure(self: &Arc<Pool>) -> io::Result<()> {
-        let spares = lock(&self.spares);
-        if !spares.ready.is_empty() {
-            return Ok(());
+        // A free file that cannot be recycled is removed, and yields no spare.
+        while self.ready() == 0 {
+            self.prepare()?;
         }
-        drop(spares);
-        self.prepare()
+        Ok(())
     }
 
     pub fn close(&self) {
@@ -579,10 +578,12 @@ impl Pool {
     }
 
     /// Gives a file a new id and a new salt.  None if it is of another size
-    /// and was removed.
+    /// or has a second name, and was removed.
     fn recycle(self: &Arc<Pool>, old: SegmentId, id: SegmentId) -> io::Result<Option<Spare>> {
         let file = self.open_write(old)?;
-        if file.metadata()?.len() != self.size {
+        let stat = file.metadata()?;
+        // A power cut in rename(2) leaves both names on FFS; the other may be in use.
+        if stat.len() != self.size || stat.nlink() > 1 {
             self.remove(old)?;
             return Ok(None);
         }
@@ -691,6 +692,22 @@ mod tests {
         let failed = segment.read_exact_at(&mut [0; 8], 0).unwrap_err();
         assert!(pool.is_damaged(), "{failed}");
         assert!(WalError::from(failed).is_damage());
+        fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn the_old_name_of_an_interrupted_rename_is_not_recycled() {
+        let dir = std::env::temp_dir().join(format!("dfsd-linked-{}", std::process::id()));
+        let pool = Pool::new(&dir, 1 << 20).unwrap();
+        let (old, new) = (SegmentId(1), SegmentId(5));
+        pool.start(new, []);
+        let in_use = pool.take_any().unwrap();
+        fs::hard_link(pool.files.path(new), pool.files.path(old)).unwrap();
+        pool.give_back(old);
+        let next = pool.take_any().unwrap();
+        assert!(matches!(pool.open(new).unwrap(), Found::Segment(_)));
+        let inode = |spare: &Spare| spare.file.metadata().unwrap().ino();
+        assert_ne!(inode(&in_use), inode(&next));
         fs::remove_dir_all(dir).unwrap();
     }
 
