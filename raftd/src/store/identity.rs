@@ -24,21 +24,26 @@
 //!   witness     if it keeps no contents of files
 //! ```
 //!
-//! Formats: 11 has what fs/run.rs puts into the log, 12 what placed.rs does.
+//! Formats 5 and 12 were released; regress/formats has a sample of each, and every format
+//! from 5 on is opened (identity/migrate.rs).  11 has what fs/run.rs puts into the log, 12
+//! what placed.rs does.
 //!
-//! One of format 11 stays that until all members have this release: so the last one can
-//! be brought back on any of them, for as long as that is not so.
+//! A directory gets FORMAT only when the cluster version says that all members know it.
+//! Until then the previous release can still open it.
 //!
 //! While the directory is made the text of `identity` stands in `identity.new`.  What
 //! an interrupted first start has left is removed by the next.
 
 #![forbid(unsafe_code)]
 
+mod migrate;
+
 use super::data::Data;
 use super::met::StoreId;
 use super::{at, disk, key, StoreError};
 use common::fs::NodeId;
 use common::sys::random::random_u64;
+use migrate::OLDEST_FORMAT;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use std::fmt;
@@ -50,10 +55,8 @@ use std::time::{Duration, Instant};
 
 /// Version of the directory; moves when an old raftd could not use it.
 pub const FORMAT: u32 = 12;
-/// That of the last release.
+/// The format until the cluster version allows FORMAT.
 const LAST_FORMAT: u32 = 11;
-/// The oldest version that is taken over.
-const OLDEST_FORMAT: u32 = 10;
 const TITLE: &str = "dfsd data directory";
 pub(super) const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";
@@ -237,6 +240,7 @@ fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<Owner, StoreError> {
     if !cluster.is_empty() && owner.node != node {
         return Err(StoreError::Node(dir.to_owned(), owner.node));
     }
+    migrate::run(dir, found.format)?;
     if owner != found {
         owner.save(dir).map_err(at(path))?;
     }

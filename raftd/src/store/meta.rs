@@ -68,6 +68,7 @@
 
 mod flush;
 mod key;
+pub mod migrate;
 
 use super::digest::Sum;
 use super::disk;

@@ -1,0 +1,64 @@
+#!/bin/sh
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+# formats.sh [fixture]: the data directories that each release has left after kill -9 open
+# whole, with their log replayed, and go on working.  The fixtures are in ../formats.
+
+# shellcheck source=regress/formats/lib.sh
+. "$(dirname "$0")/../formats/lib.sh"
+
+if [ $# -eq 0 ]; then
+	for file in "$FIXTURES"/*.tar.xz; do
+		sh "$0" "$(basename "$file" .tar.xz)" || exit
+	done
+	exit 0
+fi
+fixture=$1
+newest=$(sed -n 's/^pub const FORMAT: u32 = \(.*\);$/\1/p' "$TOP/raftd/src/store/identity.rs")
+
+# It compares nodes, so it takes more than one.
+verify() { [ "$NODES" -eq 1 ] || dfsctl 1 verify || fail "$fixture: verify"; }
+
+fixture_up "$fixture"
+# The first release had no secret, and its configuration still has to do.
+[ "${fixture%-*}" != 5 ] || rm "$CLUSTER"/n*/dfsd.key || exit 1
+start_fixture
+for n in $NODE_LIST; do
+	must_list "$n" "$fixture"
+	must_within "$LIMIT" grep -qx "format $newest" "$CLUSTER/n$n/db/identity"
+done
+verify
+
+# Old files can be changed, and the locks of the killed processes are gone.
+old=$(mnt 1)/checkpointed
+cat "$old/size70001" "$old/size1537" >"$CLUSTER/want" || fail "read"
+cat "$old/size1537" >>"$old/size70001" || fail "append"
+cp "$CLUSTER/want" "$old/inherits/new" || fail "create"
+rm -r "$(mnt 1)/replayed" || fail "remove"
+dfsctl 1 lock -w "$LIMIT" "$(mnt 1)/held/locked" true || fail "lock"
+synced "$old/size70001"
+for n in $NODE_LIST; do
+	ctl kill "$n" || fail "kill"
+done
+start_fixture
+for n in $NODE_LIST; do
+	for file in size70001 inherits/new; do
+		cmp "$CLUSTER/want" "$(mnt "$n")/checkpointed/$file" || fail "node $n: $file"
+	done
+	dfsctl "$n" -j status | grep -q '"alarm":null' || fail "$(dfsctl "$n" status)"
+done
+verify
+if grep -iE 'panicked|another tree|diverged|checksum|corrupt' "$CLUSTER"/n*/log; then
+	fail "$fixture: see above"
+fi
