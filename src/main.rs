@@ -213,7 +213,7 @@ fn start(options: Options, conf: Conf, user: User) -> Result<Parent, String> {
     // token are known by it.
     let secret = match conf.peers.len() {
         0 | 1 => None,
-        _ => Some(secret::read(&options.file)?),
+        _ => secret::read(&options.file, &conf.data)?,
     };
     let given = Given::new(&conf, secret.clone(), &sources)?;
     narrow(&conf, options.debug).map_err(|e| format!("unveil: {}", reason(&e)))?;

@@ -20,6 +20,7 @@
 
 use common::conf::{parse_hex, Secret};
 use common::log::reason;
+use common::log_warnx;
 use common::sys::privilege;
 use std::fs::File;
 use std::io::{self, Read};
@@ -29,9 +30,18 @@ use std::path::Path;
 /// More than the 64 digits and a newline.
 const LEN_MAX: u64 = 128;
 
-pub fn read(conf: &Path) -> Result<Secret, String> {
+/// A node whose data directory already knows peers starts without it, because the first
+/// release had none.
+pub fn read(conf: &Path, data: &Path) -> Result<Option<Secret>, String> {
     let path = conf.with_file_name("dfsd.key");
-    read_secret(&path).map_err(|e| format!("{}: {e}", path.display()))
+    let found = path.symlink_metadata();
+    let is_missing = found.is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
+    if is_missing && data.join("peers").exists() {
+        log_warnx!("{}: missing: accepting known peers only", path.display());
+        return Ok(None);
+    }
+    let secret = read_secret(&path).map_err(|e| format!("{}: {e}", path.display()));
+    secret.map(Some)
 }
 
 /// Opens first and checks what was opened, so that nothing changes between.

@@ -274,7 +274,12 @@ impl Identity {
         // What it had was given up, and not its key.
         let was = member::get(&self.store.meta().read(), hello.from);
         let has_key = was.is_ok_and(|was| was.is_some_and(|was| was.identity.key == key.0));
-        if !known && !hello.proven && !has_key {
+        // Format 5 had neither keys nor a secret.  Unless a secret has been added since,
+        // its nodes recognize each other by their store ids, as they did then.
+        let is_migrated = self.secret.is_none()
+            && met.store_of(hello.from) == Some(hello.store)
+            && hello.ours == self.store.id().0;
+        if !known && !hello.proven && !has_key && !is_migrated {
             return Err(bad("it has another secret than this node"));
         }
         match hello.ours {
@@ -472,13 +477,17 @@ pub(super) mod tests {
         let name = format!("dfsd-hello-{}.{count}", std::process::id());
         let dir = std::env::temp_dir().join(name);
         std::fs::create_dir(&dir).expect("mkdir");
+        open_node(Dir(dir), cluster, node)
+    }
+
+    fn open_node(dir: Dir, cluster: &str, node: u64) -> Node {
         let mut opts = Options {
             map_size: 1 << 20,
             open_files: 16,
             log: log_store::Options::default(),
         };
         opts.log.wal.segment_size = 1 << 16;
-        let store = Store::open(&dir, cluster, NodeId(node), &opts).expect("store");
+        let store = Store::open(&dir.0, cluster, NodeId(node), &opts).expect("store");
         let key = store.key().expect("key");
         let identity = Identity {
             cluster: cluster.into(),
@@ -489,10 +498,7 @@ pub(super) mod tests {
             tls: Tls::new(&key).expect("TLS"),
             secret: SECRET,
         };
-        Node {
-            identity,
-            dir: Dir(dir),
-        }
+        Node { identity, dir }
     }
 
     pub fn me(node: u64) -> Node {
@@ -595,6 +601,32 @@ pub(super) mod tests {
                 assert_eq!(why(client), "it has another secret than this node");
                 assert_eq!(why(server), "it has another secret than this node");
                 assert!(!a.has_met(2) && !b.has_met(1));
+            }
+        });
+    }
+
+    #[test]
+    fn peers_of_format_5_need_no_secret_unless_there_is_one() {
+        let migrated = |node: u64, store: u64, secret| {
+            let Node { identity, dir } = me(node);
+            let (path, other) = (dir.0.join("identity"), 3 - node);
+            let text = std::fs::read_to_string(&path).expect("identity");
+            let text = text.replace(&identity.store.id().to_string(), &format!("{store:016x}"));
+            drop(identity);
+            std::fs::write(path, text).expect("identity");
+            std::fs::write(dir.0.join("peers"), format!("{other} {other:016x}\n")).expect("peers");
+            open_node(dir, "test", node).with_secret(secret)
+        };
+        run(async {
+            for (store, secret, is_accepted) in
+                [(1, None, true), (9, None, false), (1, SECRET, false)]
+            {
+                let (a, b) = (migrated(1, store, None), migrated(2, 2, secret));
+                assert_eq!(greet(&a, NodeId(2), &b).await.1.is_ok(), is_accepted);
+                let pinned = b.identity.store.met().key_of(NodeId(1));
+                assert_eq!(pinned, is_accepted.then_some(a.identity.key));
+                let impostor = migrated(1, store, None);
+                assert!(greet(&impostor, NodeId(2), &b).await.1.is_err());
             }
         });
     }
