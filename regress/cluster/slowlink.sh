@@ -21,17 +21,23 @@
 . "$(dirname "$0")/../lib.sh"
 MBIT=${MBIT:-8}
 SIZE=${SIZE:-4}
-cluster_up 3
+cluster_up 3 -g 'reserve 64M'
 grep -q '^net=netns' "$CLUSTER/cluster" || skip "no network namespaces"
+# On a shared disk the nodes would log each change of its free space.
+disks_up 2048 2048 2048
 # shellcheck disable=SC2086
 ctl slow "$MBIT" $NODE_LIST || skip "no tbf queueing discipline"
 random_file "$CLUSTER/data" $((SIZE * 1024))
 term() { dfsctl 1 -j status | sed 's/.*"term":\([0-9]*\).*/\1/'; }
+received() { ctl exec "$1" cat /proc/net/dev | awk '$1 == "eth0:" { print $2 }'; }
 
 # copies NODE...: at the same time, in writes of 128 KiB.
 copies() {
 	lead=$(leader) began=$(term) start=$(now_ms) pids=
 	entries=$(counted "$lead" last)
+	# This one is sent every payload that is logged, but for its own.
+	idle=$(others "$lead" "$1" | head -n 1)
+	bytes=$(received "$idle")
 	for n in "$@"; do
 		dd if="$CLUSTER/data" of="$(mnt "$n")/copy.$n.$#" bs=128k conv=fsync status=none &
 		pids="$pids $!"
@@ -40,17 +46,19 @@ copies() {
 		wait "$pid" || fail "copy on node $*"
 	done
 	entries=$(($(counted "$lead" last) - entries))
-	writes=$(($# * SIZE * 8))
-	echo "leader $lead, copy on node $*: $writes writes, $entries entries," \
-	    "$(($(now_ms) - start)) ms"
+	writes=$(($# * SIZE * 8)) took=$(($(now_ms) - start))
 	for m in $NODE_LIST; do
 		must_within "$LIMIT" cmp "$CLUSTER/data" "$(mnt "$m")/copy.$1.$#"
 	done
+	percent=$((($(received "$idle") - bytes) * 100 / ($# * SIZE << 20)))
+	echo "leader $lead, copy on node $*: $took ms, $writes writes, $entries entries," \
+	    "$percent% of the bytes sent to node $idle"
 	! grep '^no quorum' "$CLUSTER"/n*/log || fail "the quorum was lost"
 	# A new leader is sent all pending writes again.
 	[ "$(term)" = "$began" ] || return 1
-	# The others make the file, and report free space and what the log must keep.
-	[ "$entries" -le $((writes + writes / 10 + 12 * $#)) ] || fail "writes were logged again"
+	# Other entries make the file, and let the nodes free their logs.
+	[ "$entries" -le $((writes + writes / 20 + 12 * $#)) ] || fail "writes were logged again"
+	[ "$percent" -le 115 ] || fail "writes were sent again"
 }
 on_leader() { copies "$(leader)"; }
 on_follower() { copies "$(others "$(leader)" | head -n 1)"; }

@@ -17,6 +17,7 @@
 
 use super::ahead::Asked;
 use super::long::Rest;
+use super::pace::Share;
 use super::request::{Answer, How};
 use super::{locked, Fused};
 use crate::fs::op::{Check, Op, RenameHow, WriteAt};
@@ -56,6 +57,8 @@ pub(super) struct TreeChange {
     queued: Option<InodeNo>,
     /// What is to be done behind it.
     rest: Option<Rest>,
+    /// Its bytes, while they count as queued.
+    share: Option<Share>,
 }
 
 /// Whether the kernel judges ownership and the sticky bit before it asks.
@@ -87,6 +90,7 @@ impl Fused {
         let opens = matches!(op, FsOp::Create { .. });
         let sync = matches!(op, FsOp::Write { sync: true, .. });
         let waits = sync || matches!(op, FsOp::Write { append: true, .. });
+        let waits = waits || self.mounts.pace.is_full(bulk.len());
         let early = matches!(op, FsOp::Setattr { early: true, .. });
         let op = match self.to_log(cred, op) {
             Ok(op) => op,
@@ -131,6 +135,7 @@ impl Fused {
         };
         let change = TreeChange {
             id,
+            share: self.mounts.pace.add(bulk.len()),
             rest: Rest::of(&op),
             op,
             bulk,
@@ -271,6 +276,7 @@ impl Fused {
         let fused = self.clone();
         let TreeChange {
             id,
+            share,
             op,
             bulk,
             deadline,
@@ -286,6 +292,7 @@ impl Fused {
                 tokio::spawn(fused.finish(id, rest, deadline, (index, outcome)));
                 return;
             }
+            drop(share);
             let answer = fused.resolved(outcome, opens);
             match awaited {
                 true => fused.reply_change(id, index, answer, &dirs),

@@ -28,6 +28,7 @@ mod lock;
 mod long;
 mod look;
 mod open;
+mod pace;
 mod request;
 mod seek;
 mod short;
@@ -106,6 +107,7 @@ pub struct Mounts {
     away: watch::Sender<bool>,
     accesses: Accesses,
     short: Mutex<Short>,
+    pace: pace::Pace,
 }
 
 /// What mounts must know that show what this node has without asking others.
@@ -214,6 +216,7 @@ impl Mounts {
             away: watch::Sender::new(false),
             accesses: Accesses::default(),
             short: Mutex::default(),
+            pace: pace::Pace::default(),
         })
     }
 
