@@ -418,6 +418,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 return Ok(stream::iter([Ok(answer)]).boxed());
             }
             let link = self.peers.entries(self.target).map_err(unreachable)?;
+            // An error now would cost another RETRY, however soon the link is back.
+            let _ = timeout(RETRY, link.up()).await;
             link.check().map_err(unreachable)?;
             let waits = self.peers.waits(self.target);
             let appends = Appends {
