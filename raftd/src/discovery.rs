@@ -295,3 +295,30 @@ fn who(peers: &Peers, datagram: &[u8]) -> Option<(NodeId, SocketAddr, bool, u64)
         (node, there, claim.get_u8() == 1, claim.get_u64_le())
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::conf::parse_hex;
+
+    #[test]
+    fn golden_bytes() {
+        let pkcs8 = format!("302e020100300506032b657004220420{}", "07".repeat(32));
+        let pkcs8 = parse_hex(&pkcs8).unwrap();
+        for (addr, asks, ip_and_kind) in [
+            ("192.0.2.1:7400", true, "00000000000000000000ffffc000020101"),
+            (
+                "[2001:db8::1]:7400",
+                false,
+                "20010db800000000000000000000000100",
+            ),
+            ("0.0.0.0:7400", false, "0000000000000000000000000000000000"),
+        ] {
+            let datagram = here(NodeId(3), addr.parse().unwrap(), asks, 9, &pkcs8).unwrap();
+            let (claim, signature) = datagram.split_at(43);
+            let want = format!("64667364686572650300000000000000e81c{ip_and_kind}0900000000000000");
+            assert_eq!(claim, parse_hex(&want).unwrap());
+            assert!(key::public(&pkcs8).unwrap().has_signed(claim, signature));
+        }
+    }
+}

@@ -226,3 +226,24 @@ fn read(store: &Store, extent: &Extent, bytes: &mut Vec<u8>) -> io::Result<Vec<B
     }
     Ok(are)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_bytes() {
+        let want = common::conf::parse_hex("ba7816bf8f01cfea414140de5dae2223").unwrap();
+        assert_eq!(sum(b"abc")[..], want);
+
+        let dir = std::env::temp_dir().join(format!("dfsd-lend-{}", std::process::id()));
+        std::fs::create_dir(&dir).unwrap();
+        let meta = Meta::open(&dir, 1 << 20).unwrap();
+        meta.load(&[(b"a", b"xy"), (b"bc", b"")]).unwrap();
+        assert!(meta.lend(1).unwrap());
+        let packed = pack(&meta, 1, b"").unwrap().unwrap().records;
+        let want = b"\x01\0\0\0\x02\0\0\0axy\x02\0\0\0\0\0\0\0bc";
+        assert_eq!(packed.bytes().unwrap()[..], want[..]);
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+}

@@ -21,8 +21,8 @@
 //! in imsg.ok: there, raise IMSG_VERSION, delete the line and add it again.  After a
 //! rename, edit the names in the file by hand.
 //!
-//! The records of the log and the token are private to their modules, and have their
-//! samples in the unit tests there.
+//! Log records, tokens, resync records and discovery datagrams are private to their
+//! modules, and have their samples in the unit tests there.
 
 #![forbid(unsafe_code)]
 
