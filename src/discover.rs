@@ -45,13 +45,16 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, IntoRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::{ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// Of what a file or a command says.
 const TEXT_MAX: u64 = 65536;
 const ADDRESSES_MAX: usize = 16;
 const COMMAND_MAX: Duration = Duration::from_secs(4);
+/// How often a command that has closed its output is checked for its exit.
+const EXIT_POLL: Duration = Duration::from_millis(5);
 /// RFC 2782.
 const SRV: u16 = 33;
 
@@ -93,8 +96,10 @@ fn serve(source: &Source) -> io::Result<()> {
     // Meant for the parent.
     signal::ignore(Signal::SIGHUP)?;
     // Standard output and error, which a command would take something else for.
+    // They are opened now because pledge(2) forbids opening /dev/null for writing.
     for _ in 1..=2 {
-        let _ = File::open("/dev/null")?.into_raw_fd();
+        let null = File::options().read(true).write(true).open("/dev/null")?;
+        let _ = null.into_raw_fd();
     }
     become_user(user("nobody")?.ok_or(io::ErrorKind::NotFound)?)?;
     no_new_privs()?;
@@ -144,31 +149,51 @@ fn ask(source: &Source) -> io::Result<Vec<SocketAddr>> {
 }
 
 fn output(text: &str) -> io::Result<String> {
+    let until = Instant::now() + COMMAND_MAX;
     let mut child = Command::new("/bin/sh")
         .args(["-c", text])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
+        .stderr(io::stderr().as_fd().try_clone_to_owned()?)
         .process_group(0)
         .spawn()?;
-    let out = child.stdout.take().map(read_in_time);
-    // At its end already, unless it is late; with all that it has started.
+    let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe);
+    let finish = || {
+        let out = read_in_time(stdout?, until)?;
+        // A command can close its output some time before it exits.
+        match wait_in_time(&mut child, until)? {
+            status if status.success() => Ok(out),
+            status => Err(io::Error::other(status.to_string())),
+        }
+    };
+    let result = finish();
+    // The command if it is late, and any process that it has left behind.
     let group = Pid::from_raw(-(child.id() as i32));
     let _ = proc::kill(group, Signal::SIGKILL);
-    let status = child.wait()?;
-    match out.transpose()? {
-        Some(out) if status.success() => Ok(out),
-        _ => Err(io::Error::other(status.to_string())),
+    child.wait()?;
+    result
+}
+
+fn too_late() -> io::Error {
+    io::Error::other("takes too long")
+}
+
+fn wait_in_time(child: &mut Child, until: Instant) -> io::Result<ExitStatus> {
+    loop {
+        match child.try_wait()? {
+            Some(status) => return Ok(status),
+            None if Instant::now() >= until => return Err(too_late()),
+            None => sleep(EXIT_POLL),
+        }
     }
 }
 
-fn read_in_time(mut from: ChildStdout) -> io::Result<String> {
-    let (until, mut text) = (Instant::now() + COMMAND_MAX, Vec::new());
-    let mut some = [0; 4096];
+fn read_in_time(mut from: ChildStdout, until: Instant) -> io::Result<String> {
+    let (mut text, mut some) = (Vec::new(), [0; 4096]);
     while text.len() < TEXT_MAX as usize {
         let left = until.saturating_duration_since(Instant::now());
         if !poll::wait(from.as_fd(), PollFlags::POLLIN, Some(left))? {
-            return Err(io::Error::other("takes too long"));
+            return Err(too_late());
         }
         match from.read(&mut some)? {
             0 => break,
@@ -279,6 +304,15 @@ mod tests {
             found,
             ["192.0.2.1:7400", "[2001:db8::1]:7401", "192.0.2.4:7400"]
         );
+    }
+
+    #[test]
+    fn a_command_is_judged_by_its_exit_status() {
+        let error = |text| output(text).unwrap_err().to_string();
+        assert_eq!(output("echo a; exec >&-; sleep 0.2").unwrap(), "a\n");
+        assert_eq!(output("echo a; sleep 60 >&- &").unwrap(), "a\n");
+        assert_eq!(error("exec >&-; sleep 0.2; exit 3"), "exit status: 3");
+        assert_eq!(error("echo a; exec >&-; sleep 60"), "takes too long");
     }
 
     #[test]
