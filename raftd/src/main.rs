@@ -27,6 +27,7 @@ use raftd::parent::{self, Channel, Parent, Startup};
 use raftd::peer::hello::{Identity, NOBODY};
 use raftd::resync;
 use raftd::store::checkpoint::Checkpoint;
+use raftd::store::disk::inodes;
 use raftd::store::{fault, Options, Store};
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -52,6 +53,9 @@ fn main() {
     sys::malloc::limit_arenas();
     let (debug, verbose) = flags();
     let fd = proc::child_init("raftd", debug, verbose);
+    if !sys::file::ORDERS_ALLOCATION {
+        inodes::start().unwrap_or_else(|e| fatal!(e, "sync process"));
+    }
     let mut channel = Channel::new(fd, PARENT_FRAME_MAX);
     channel.allow_fdpass();
     let mut startup = parent::startup(&mut channel);

@@ -23,6 +23,10 @@ use std::os::fd::AsFd;
 /// file is either mapped or read and written, never both at a time.
 pub const MAP_SHOWS_WRITES: bool = cfg!(not(target_os = "openbsd"));
 
+/// Whether the allocation of a block or an inode reaches the disk in order with what depends
+/// on it.  OpenBSD's FFS delays such writes independently.
+pub const ORDERS_ALLOCATION: bool = cfg!(not(target_os = "openbsd"));
+
 /// open(2): no pages between the program and the file.  No bit where there is no
 /// such thing.
 #[cfg(target_os = "linux")]

@@ -18,6 +18,8 @@
 
 #![forbid(unsafe_code)]
 
+pub mod inodes;
+
 use common::fs::BLOCK;
 use common::log_warn;
 use common::sys::file::{LOST, O_DIRECT};
@@ -290,6 +292,7 @@ pub fn replace(dir: &Path, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()
     options.write(true).create_new(true).mode(mode);
     let mut file = options.open(&new)?;
     file.write_all(bytes)?;
+    inodes::register()?;
     file.sync_all()?;
     rename(&new, dir.join(name))?;
     sync_dir(dir)

@@ -947,6 +947,7 @@ fn preallocate(dir: &Path, map_size: usize) -> Result<usize, MetaError> {
     let mut head = Vec::new();
     io::Read::read_to_end(&mut &file, &mut head)?;
     file.write_all_at(&head, 0)?;
+    disk::inodes::register()?;
     fill(&file, head.len() as u64, map_size as u64)?;
     fs::rename(new.join("data.mdb"), &path)?;
     fs::remove_dir_all(&new)?;

@@ -45,7 +45,7 @@ pub(super) use piece::Pieces;
 pub(super) use turn::Turn;
 
 use super::data::backing_path;
-use super::disk::{sync_dir, Disk};
+use super::disk::{inodes, sync_dir, Disk};
 use common::fs::{InodeNo, BLOCK};
 use common::log_debug;
 use piece::Copy;
@@ -271,6 +271,9 @@ impl Placed {
             .write(true)
             .create(!is_named)
             .open(path)?;
+        if !is_named {
+            inodes::register_within(PATIENCE)?;
+        }
         Ok((file, dirs))
     }
 

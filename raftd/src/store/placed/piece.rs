@@ -35,7 +35,7 @@
 #![forbid(unsafe_code)]
 
 use super::{Append, Placed};
-use crate::store::disk::{open_patiently, read_full, read_patiently, sync_dir};
+use crate::store::disk::{inodes, open_patiently, read_full, read_patiently, sync_dir};
 use crate::store::wal::Take;
 use common::fs::InodeNo;
 use common::sys::random::random_u64;
@@ -243,6 +243,7 @@ impl Copy {
             for piece in pieces {
                 file.write_all(&salvage(from, piece)?)?;
             }
+            inodes::register()?;
             file.sync_all()?;
             fs::rename(&new, &path)
         };

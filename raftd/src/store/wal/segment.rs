@@ -629,6 +629,7 @@ impl Pool {
         }
         let salt = random_u64()?;
         file.write_all_at(&encode_header(id, salt, self.size), 0)?;
+        disk::inodes::register()?;
         file.sync_all()?;
         fs::rename(new, self.files.path(id))?;
         sync_dir(&self.files.dir)?;

@@ -1,0 +1,154 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Makes new inodes survive fsck(8) on OpenBSD.  Runs in raftd and in a child of it.
+//!
+//! FFS2 records in each cylinder group how many of its inodes are initialized, and
+//! fsck_ffs(8) discards all files beyond that count.  fsync(2) does not write the count,
+//! so a power cut soon after many files were created loses synced ones.  Only sync(2) and
+//! the kernel's periodic sync write it.  No promise of pledge(2) allows sync(2), so a
+//! child without one makes the call:
+//!
+//! ```text
+//! raftd sends a byte; the child calls sync(2) and sends it back
+//! ```
+//!
+//! sync(2) only starts the writes.  Callers follow it with fsync(2), whose writes queue
+//! behind them.  Without a child, as on Linux, these functions do nothing.
+
+#![forbid(unsafe_code)]
+
+use common::proc::{drop_privileges, setproctitle};
+use common::sys::poll::{self, PollFlags};
+use common::sys::process::fork_call;
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+/// sync(2) also waits for other file systems, dfsd's own mounts among them.  After this
+/// long the periodic sync, which comes every 30 seconds, has done the work.
+const PERIODIC_SYNC: Duration = Duration::from_secs(35);
+
+/// Unanswered requests beyond which `register_within` sends no more; the socket holds them.
+const PENDING_MAX: usize = 64;
+
+static CHILD: OnceLock<Mutex<Child>> = OnceLock::new();
+
+struct Child {
+    socket: UnixStream,
+    /// Requests sent and not answered yet.
+    pending: usize,
+}
+
+impl Child {
+    /// False if a sync(2) that began after this call has not returned within `limit`.
+    fn sync(&mut self, limit: Duration) -> io::Result<bool> {
+        let until = Instant::now() + limit;
+        self.socket.write_all(&[0])?;
+        self.pending += 1;
+        while self.pending > 0 {
+            let left = until.saturating_duration_since(Instant::now());
+            if !poll::wait(self.socket.as_fd(), PollFlags::POLLIN, Some(left))? {
+                return Ok(false);
+            }
+            self.socket.read_exact(&mut [0])?;
+            self.pending -= 1;
+        }
+        Ok(true)
+    }
+}
+
+/// Starts the child.  The caller is root, has one thread and knows no secret yet.
+pub fn start() -> io::Result<()> {
+    let (socket, theirs) = UnixStream::pair()?;
+    fork_call(Some(theirs.into()), || {
+        setproctitle("sync");
+        if drop_privileges(Path::new("/var/empty"), false).is_err() {
+            return 1;
+        }
+        let raftd = io::stdin().as_fd().try_clone_to_owned();
+        let served = raftd.and_then(|raftd| serve(raftd.into(), nix::unistd::sync));
+        i32::from(served.is_err())
+    })?;
+    CHILD.get_or_init(|| Mutex::new(Child { socket, pending: 0 }));
+    Ok(())
+}
+
+/// Answers all requests that are waiting with one call.
+fn serve(mut raftd: UnixStream, mut sync: impl FnMut()) -> io::Result<()> {
+    let mut requests = [0; 256];
+    loop {
+        let count = raftd.read(&mut requests)?;
+        if count == 0 {
+            return Ok(());
+        }
+        sync();
+        raftd.write_all(requests.get(..count).unwrap_or_default())?;
+    }
+}
+
+/// To be called after files were created and before anything depends on them.
+pub fn register() -> io::Result<()> {
+    let Some(child) = CHILD.get() else {
+        return Ok(());
+    };
+    let mut child = child.lock().unwrap_or_else(PoisonError::into_inner);
+    let synced = child.sync(PERIODIC_SYNC).map(drop);
+    synced.map_err(|e| io::Error::other(format!("sync process: {e}")))
+}
+
+/// `register` for a caller that has an alternative: fails if it would take longer than `limit`.
+pub fn register_within(limit: Duration) -> io::Result<()> {
+    match CHILD.get().map(Mutex::try_lock) {
+        None => Ok(()),
+        Some(Ok(mut child)) if child.pending < PENDING_MAX => match child.sync(limit)? {
+            true => Ok(()),
+            false => Err(io::ErrorKind::TimedOut.into()),
+        },
+        Some(_) => Err(io::ErrorKind::WouldBlock.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc;
+
+    #[test]
+    fn a_late_answer_does_not_count_for_the_next_request() {
+        let (socket, theirs) = UnixStream::pair().unwrap();
+        let (finish, finished) = mpsc::channel();
+        let (begin, begun) = mpsc::channel();
+        let sync = move || {
+            begin.send(()).unwrap();
+            finished.recv().unwrap()
+        };
+        let server = std::thread::spawn(move || serve(theirs, sync));
+        let mut child = Child { socket, pending: 0 };
+        let short = Duration::from_millis(50);
+
+        assert!(!child.sync(short).unwrap());
+        begun.recv().unwrap();
+        finish.send(()).unwrap();
+        assert!(!child.sync(short).unwrap());
+        finish.send(()).unwrap();
+        finish.send(()).unwrap();
+        assert!(child.sync(PERIODIC_SYNC).unwrap());
+        drop(child);
+        server.join().unwrap().unwrap();
+    }
+}
