@@ -124,6 +124,7 @@ fn copy_records(old: &Records, txn: &RoTxn<'_>, new: &Meta) -> Result<(), MetaEr
 
 #[cfg(test)]
 mod tests {
+    use super::super::flush::{durably, fsync};
     use super::*;
     use std::collections::BTreeMap;
     use std::path::PathBuf;
@@ -135,14 +136,16 @@ mod tests {
         let dir = std::env::temp_dir().join(name);
         fs::create_dir(&dir).unwrap();
         let env = open_env(&dir, 32 << 20, WRITE_MAP).unwrap();
-        let filled = env.create_databases_and_commit(env.write_txn().unwrap(), |opener, txn| {
-            let db = opener.create_database::<Bytes, Bytes>(txn, None)?;
-            for (key, value) in records {
-                db.put(txn, key, value)?;
-            }
-            Ok::<_, heed::Error>(CommitOrAbort::<_, ()>::Commit(db))
-        });
-        filled.unwrap();
+        let fill = || {
+            env.create_databases_and_commit(env.write_txn().unwrap(), |opener, txn| {
+                let db = opener.create_database::<Bytes, Bytes>(txn, None)?;
+                for (key, value) in records {
+                    db.put(txn, key, value)?;
+                }
+                Ok::<_, heed::Error>(CommitOrAbort::<_, ()>::Commit(db))
+            })
+        };
+        durably(&fsync(env.try_clone_inner_file().unwrap()), fill).unwrap();
         dir
     }
 
