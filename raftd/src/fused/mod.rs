@@ -41,6 +41,7 @@ use crate::fs::op::Op;
 use crate::fs::{dirent, inode, Change};
 use crate::locks::Locks;
 use crate::propose::{How, Proposer};
+use crate::peer::hello::NOBODY;
 use crate::store::state_machine::Applied;
 use crate::store::Store;
 use crate::tick::tick;
@@ -504,6 +505,8 @@ impl Mounts {
             let now = *quorum.borrow_and_update();
             match now {
                 true => log_info!("quorum"),
+                // Expected until dfsctl init or join.
+                false if self.store.owner().node == NOBODY => {}
                 false => log_warnx!("no quorum"),
             }
             for fused in self.all() {
