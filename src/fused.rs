@@ -30,6 +30,9 @@
 //! directory; a successor takes its place between two system calls, or is
 //! mounted on top of it (`mount::detaches_dead`).
 //!
+//! When dfsd stops, a mount whose directory would be writable (covered.rs) is not
+//! unmounted but aborted after LINGER, and stays as a dead mount too.
+//!
 //! unmount(2) comes while the fused still answers, and can take as long as that
 //! does: it runs in a process of its own, and a stop is over when both have
 //! ended.
@@ -43,9 +46,10 @@
 #![forbid(unsafe_code)]
 
 use crate::child::Child;
+use crate::covered::Covered;
 use crate::mount::{self, Found};
 use crate::parse::overlap;
-use crate::{lookup, Parent};
+use crate::{lookup, Parent, Stop};
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlAttach, CtlResult};
 use common::log::reason;
@@ -82,6 +86,7 @@ pub struct Slot {
     backoff: Duration,
     /// Dead mounts that the one of this fused is on top of.
     below: usize,
+    covered: Covered,
     /// Clients who wait for the end of the start or the stop.
     clients: Vec<u32>,
 }
@@ -100,6 +105,8 @@ enum State {
         /// The process that waits for unmount(2), until it has ended.
         unmount: Option<Pid>,
         kill_at: Instant,
+        /// At `kill_at` the mount is only aborted, so that the fused can end in order.
+        abort_first: bool,
         start_again: bool,
     },
     Lost {
@@ -118,6 +125,7 @@ impl Slot {
             state: State::Detached,
             backoff: BACKOFF_MIN,
             below: 0,
+            covered: Covered::Protected,
             clients: Vec::new(),
         }
     }
@@ -223,6 +231,11 @@ impl Slot {
         self.state = State::Lost { retry_at, device };
     }
 
+    /// Whether a dead mount has to take the place of this one in that state of dfsd.
+    fn stays_attached(&self, stop: &Stop) -> bool {
+        !matches!(stop, Stop::No) && self.covered == Covered::Writable && mount::detaches_dead()
+    }
+
     /// It was lost with raftd, which is there again.
     pub fn hurry(&mut self) {
         self.backoff = BACKOFF_MIN;
@@ -257,7 +270,8 @@ impl Parent {
         let started = self.start_fused(&m, device);
         let slot = self.mounts.entry(id).or_insert_with(|| Slot::new(&m.point));
         match started {
-            Ok(fused) => {
+            Ok((fused, covered)) => {
+                slot.covered = covered;
                 slot.point = m.point;
                 slot.below = below;
                 let since = Instant::now();
@@ -280,7 +294,11 @@ impl Parent {
     }
 
     /// All that can fail comes before the old mount, if there is one, goes.
-    fn start_fused(&mut self, m: &Mount, device: Option<OwnedFd>) -> Result<Fused, String> {
+    fn start_fused(
+        &mut self,
+        m: &Mount,
+        device: Option<OwnedFd>,
+    ) -> Result<(Fused, Covered), String> {
         let say = |what: &'static str| move |e: io::Error| format!("{what}: {}", reason(&e));
         let found = mount::check(&m.point)?;
         let device = match device {
@@ -303,15 +321,15 @@ impl Parent {
             let lookups = lookup::start(&m.point).map_err(say("fork"))?;
             fused.send(ParentToFused::LookupFd, Some(lookups));
         }
-        if found == Found::Dfsd {
+        let covered = if found == Found::Dfsd {
             log_info!("mount {}: replacing a dead mount", m.point.display());
-            mount::replace(device.as_fd(), cluster, m)?;
+            mount::replace(device.as_fd(), cluster, m)?
         } else {
-            mount::attach(device.as_fd(), cluster, m).map_err(say("mount"))?;
-        }
+            mount::attach(device.as_fd(), cluster, m).map_err(say("mount"))?
+        };
         fused.send(ParentToFused::FuseFd, Some(device));
         fused.send(ParentToFused::Startup, None);
-        Ok(fused)
+        Ok((fused, covered))
     }
 
     /// On behalf of mount_dfs(8), which is answered when the mount serves.
@@ -364,10 +382,16 @@ impl Parent {
         }
         match std::mem::replace(&mut slot.state, State::Detached) {
             State::Running { fused, .. } => {
+                let stays = slot.stays_attached(&self.stop);
+                let (unmount, limit) = match stays {
+                    true => (None, LINGER),
+                    false => (slot.begin_detach(), UNMOUNT_LIMIT),
+                };
                 slot.state = State::Stopping {
                     fused: Some(fused),
-                    unmount: slot.begin_detach(),
-                    kill_at: Instant::now() + UNMOUNT_LIMIT,
+                    unmount,
+                    kill_at: Instant::now() + limit,
+                    abort_first: stays,
                     start_again,
                 };
                 // Who waits for the start waits no longer.
@@ -428,7 +452,9 @@ impl Parent {
         };
         slot.state = State::Detached;
         slot.backoff = BACKOFF_MIN;
-        slot.detach();
+        if !slot.stays_attached(&self.stop) {
+            slot.detach();
+        }
         let left = match mount::stacked(&slot.point) {
             Ok(1..) => ", but a dead mount is left there",
             _ => "",
@@ -445,8 +471,15 @@ impl Parent {
 
     /// A mount that a reload has taken away is gone when it is detached.
     fn forget_removed(&mut self, id: MountId) {
-        if self.conf.mount(id).is_none() {
-            self.mounts.remove(&id);
+        if self.conf.mount(id).is_some() {
+            return;
+        }
+        let Some(slot) = self.mounts.remove(&id) else {
+            return;
+        };
+        // A later reload may have added it again.
+        if self.conf.mounts.iter().all(|m| m.point != slot.point) {
+            mount::release(&slot.point);
         }
     }
 
@@ -478,6 +511,14 @@ impl Parent {
                 State::Running { look_at, .. } => {
                     *look_at = now + LOOK;
                     slot.look(now);
+                }
+                State::Stopping {
+                    abort_first: abort_first @ true,
+                    kill_at,
+                    ..
+                } => {
+                    (*abort_first, *kill_at) = (false, now + LINGER);
+                    slot.abort();
                 }
                 State::Stopping {
                     fused: Some(_),

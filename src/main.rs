@@ -20,6 +20,7 @@
 #![forbid(unsafe_code)]
 
 mod child;
+mod covered;
 mod discover;
 mod fused;
 mod getopt;

@@ -19,6 +19,7 @@
 
 #![forbid(unsafe_code)]
 
+use crate::covered::{self, Covered};
 use common::conf::Mount;
 use common::fs::IO_MAX;
 use common::log::reason;
@@ -94,7 +95,14 @@ pub fn open_device() -> io::Result<OwnedFd> {
     mount::fuse_open()
 }
 
-pub fn attach(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<()> {
+/// Protects the directory, on which nothing is mounted, and mounts on it.
+pub fn attach(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<Covered> {
+    let covered = covered::protect(&m.point);
+    mount_on(device, cluster, m)?;
+    Ok(covered)
+}
+
+fn mount_on(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<()> {
     let flags = MountFlags {
         read_only: m.read_only,
         nosuid: m.nosuid,
@@ -108,23 +116,30 @@ pub fn attach(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<()
     mount::fuse_mount(device, &source, &point, flags, IO_MAX as u32)
 }
 
-/// The same in the place of a dead mount of dfsd, or on top of it where that
-/// has to stay.
+/// Mounts in the place of a dead mount of dfsd, or on top of it where that has to stay.
 ///
-/// XXX In between, the bare directory can be seen and written into.  To free a
-/// mount takes the kernel tens of milliseconds, so that it is held until the
-/// new one is there; some remain, for which dfsd(8) has advice.
-pub fn replace(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> Result<(), String> {
+/// In between the covered directory is visible.  The kernel takes tens of milliseconds
+/// to free a mount, so the dead one is held until the new one is attached.
+pub fn replace(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> Result<Covered, String> {
     let say = |what: &'static str| move |e: io::Error| format!("{what}: {}", reason(&e));
     if !detaches_dead() {
-        return attach(device, cluster, m).map_err(say("mount"));
+        mount_on(device, cluster, m).map_err(say("mount"))?;
+        // By the dead mount.
+        return Ok(Covered::Protected);
     }
     // Without it all takes longer, and that is all.
     let held = mount::hold(&m.point);
     detach(&m.point).map_err(say("unmount"))?;
-    attach(device, cluster, m).map_err(say("mount"))?;
+    let covered = attach(device, cluster, m).map_err(say("mount"))?;
     drop(held);
-    Ok(())
+    Ok(covered)
+}
+
+/// Gives a former mount point back to its users, unless something is mounted on it.
+pub fn release(point: &Path) {
+    if look(point).is_ok_and(|found| found == Found::Nothing) {
+        covered::release(point);
+    }
 }
 
 /// The kernel reads ahead of its own accord no more than 128 KiB, an eighth of what one

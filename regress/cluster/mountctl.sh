@@ -128,7 +128,7 @@ use_only() {
 	[ "$(dfsctl 1 reload)" = ok ] || fail "reload"
 }
 cp "$(ctl conf 1)" "$CLUSTER/conf.none"
-mkdir "$X/below" || exit 1
+must_within "$LIMIT" mkdir "$X/below"
 use_only "$X"
 must_within "$LIMIT" serving "$X"
 exec 5<"$X/file"

@@ -150,6 +150,7 @@ refuses "short secret" "$T/dfsd.key: not 64 hexadecimal digits"
 cp "$N1/dfsd.key" "$T/dfsd.key" || exit 1
 
 # Mount points.
+chattr -i "$T/mnt" 2>/dev/null || chflags nouchg "$T/mnt"
 rmdir "$T/mnt"
 refuses "no mount point" "mount $T/mnt: No such file or directory"
 : >"$T/mnt"

@@ -149,16 +149,20 @@ fn mounts() -> Vec<PathBuf> {
 
 impl Drop for Dir {
     fn drop(&mut self) {
-        let lazy = if cfg!(target_os = "linux") {
-            "-l"
-        } else {
-            "-f"
+        let (lazy, chflags, mutable) = match cfg!(target_os = "linux") {
+            true => ("-l", "chattr", "-i"),
+            false => ("-f", "chflags", "nouchg"),
         };
         let mut left = mounts();
         left.retain(|point| point.starts_with(&self.path));
         for point in left {
             let _ = Command::new("umount").arg(lazy).arg(point).status();
         }
+        // dfsd leaves its mount points immutable.
+        let _ = Command::new(chflags)
+            .args(["-R", mutable])
+            .arg(&self.path)
+            .output();
         let _ = fs::remove_dir_all(&self.path);
     }
 }

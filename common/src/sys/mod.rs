@@ -22,7 +22,7 @@
 //! | -------------------------- | ------------------------------------------ |
 //! | fused/src/device.rs        | how many threads may read the device       |
 //! | raftd/src/fused/change.rs  | whether the kernel judges ownership        |
-//! | regress/dfsd/dir.rs        | the option of umount(8)                    |
+//! | regress/dfsd/dir.rs        | umount(8), and how file flags are cleared  |
 //! | regress/fused/posix.rs     | calls that Linux alone has                 |
 //! | regress/imsg/proc.rs       | what can be seen of another process        |
 //!
@@ -35,6 +35,7 @@ pub mod daemon;
 pub mod errno;
 pub mod fault;
 pub mod file;
+pub mod flags;
 #[cfg(target_os = "linux")]
 mod landlock;
 pub mod malloc;
