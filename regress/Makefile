@@ -23,7 +23,7 @@ REGRESS_ROOT_TARGETS =	cluster
 # to the source tree.
 RUST =	. ./lib.sh && find_cargo && cd ..
 
-.PHONY: all setup build demo test regress thorough agreed bench openbsd-kit clean
+.PHONY: all setup build demo test regress thorough ahead bench openbsd-kit clean
 .PHONY: fmt man semantics walls openbsd install clippy unit cluster
 .NOTPARALLEL:
 
@@ -42,7 +42,7 @@ regress: test
 test: setup $(REGRESS_TARGETS) $(REGRESS_ROOT_TARGETS)
 
 # What the scripts do at length; some hours with two processors.  For the other
-# mode: OPTIONS="ahead no" make thorough.
+# mode: OPTIONS="ahead yes" make thorough.
 thorough: setup
 	OPS=100000 sh cluster/fsx.sh
 	RECORDS=10000 sh cluster/append.sh
@@ -58,10 +58,9 @@ thorough: setup
 	ROUNDS=30 sh cluster/powercut.sh
 	$(RUST) && SEEDS=100 $$CARGO test --locked --test state_machine in_any_order
 
-# Once more, with mounts on which everything is agreed before it is answered; half an
-# hour.
-agreed: setup
-	OPTIONS="ahead no" sh cluster/run
+# The cluster scripts once more, with early acknowledgement; half an hour.
+ahead: setup
+	OPTIONS="ahead yes" sh cluster/run
 
 # Not every system packages rustfmt and clippy with its compiler.
 fmt:

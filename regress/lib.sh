@@ -527,7 +527,7 @@ writer_kept() {
 		END { exit whole != n }'
 }
 
-# A maker makes numbered files in a directory of its own, each with its number, without
+# A maker makes numbered files, a hundred to a new directory, each with its number, without
 # an end or a pause; now and then one is synced, and noted, as is each that is closed.
 #
 #	$CLUSTER/NAME.synced	the last one
@@ -542,7 +542,9 @@ d, synced, closed, unsynced = sys.argv[1:]
 synced, closed = (os.open(path, os.O_WRONLY | os.O_CREAT) for path in (synced, closed))
 os.mkdir(d)
 for n in range(1000000):
-    fd = os.open(f"{d}/{n}", os.O_WRONLY | os.O_CREAT | os.O_EXCL)
+    if n % 100 == 0:
+        os.mkdir(f"{d}/{n // 100}")
+    fd = os.open(f"{d}/{n // 100}/{n}", os.O_WRONLY | os.O_CREAT | os.O_EXCL)
     os.write(fd, b"%05000d" % n)
     if n == 99 or n % 100 == 99 and not unsynced:
         os.fsync(fd)
@@ -566,12 +568,12 @@ maker_kept() {
 import os, sys
 d, kept = sys.argv[1], int(sys.argv[2])
 # Behind that the listing is as new.
-open(f"{d}/{kept}").close()
-there = sorted(int(name) for name in os.listdir(d))
+open(f"{d}/{kept // 100}/{kept}").close()
+there = sorted(int(name) for _, _, names in os.walk(d) for name in names)
 assert there == list(range(len(there))), "some are missing in between"
 assert len(there) > kept, f"{len(there)} files, {kept} was to be kept"
 for n in there:
-    got = open(f"{d}/{n}").read()
+    got = open(f"{d}/{n // 100}/{n}").read()
     # The last one was being made.
     assert got == f"{n:05000}" or n == there[-1] and got == "", f"{n}: {got}"
 print(f"{len(there)} files, {kept} was to be kept")

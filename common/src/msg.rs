@@ -165,8 +165,6 @@ pub enum FusedToRaftd {
     /// The request shall not wait for its lock any longer; it is answered as
     /// ever.
     CancelLock { id: ReqId, ino: InodeNo },
-    /// That Alone holds; all that was told to be done before is on its way.
-    Heard { number: u64 },
 }
 
 /// Inode numbers are those of the mount: its subtree's root is always 1.
@@ -458,15 +456,8 @@ pub enum RaftdToFused {
     Short(bool),
     /// The owner's locks of the inode are lost; then LockLostAck.
     LockLost { ino: InodeNo, owner: u64 },
-    /// To be answered with Heard.  Until then, by clock::boottime in milliseconds, only
-    /// this mount changes the tree, and nobody looks at what it has sent before that is
-    /// agreed; 0: no more.  With `plenty` there is room for all that it can write in a
-    /// moment.
-    Alone {
-        number: u64,
-        until: u64,
-        plenty: bool,
-    },
+    /// An acknowledged change to this open file is lost: its writers are to be told EIO.
+    Lost { ino: InodeNo },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -586,7 +577,6 @@ message!(FusedToRaftd, 5, {
     FusedToRaftd::LockLostAck { .. } => "IMSG_FS_LOCK_LOST_ACK",
     FusedToRaftd::Fenced { .. } => "IMSG_FS_FENCED",
     FusedToRaftd::CancelLock { .. } => "IMSG_FS_LOCK_CANCEL",
-    FusedToRaftd::Heard { .. } => "IMSG_FS_HEARD",
 }, bulk: FusedToRaftd::Req { op: FsOp::Write { len, .. } | FsOp::Setxattr { len, .. }, .. }
    | FusedToRaftd::ReqByPath { op: FsOp::Setxattr { len, .. }, .. } => *len as usize);
 
@@ -604,6 +594,6 @@ message!(RaftdToFused, 6, {
     RaftdToFused::Quorum(..) => "IMSG_QUORUM",
     RaftdToFused::Short(..) => "IMSG_FS_SHORT",
     RaftdToFused::LockLost { .. } => "IMSG_FS_LOCK_LOST",
-    RaftdToFused::Alone { .. } => "IMSG_FS_ALONE",
+    RaftdToFused::Lost { .. } => "IMSG_FS_LOST",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. },
    bulk: RaftdToFused::Rep { result: Ok(FsRep::Data { len }), .. } => *len as usize);

@@ -16,29 +16,20 @@
 //!
 //! Linux drops the attributes of one with each name that it makes or takes away, and
 //! asks for them before the next: raftd has told them by then.
-//!
-//! Before it makes a name it asks whether that is there.  Of a directory that this mount
-//! has made all names are known until another one changes it, which is told in the order
-//! of the log.  So as long as nobody else can (IMSG_FS_ALONE) it is known which are free.
 
 #![forbid(unsafe_code)]
 
 use common::fs::{Attr, InodeNo};
 use common::msg::FsOp;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 /// More than programs work in at a time.
 const DIRS_MAX: usize = 256;
-/// With more names and directories than this all are forgotten.
-const NAMES_MAX: usize = 65536;
 
 #[derive(Default)]
 pub struct Dirs {
     /// As the last change has left them, and by which entry.
     attrs: HashMap<InodeNo, (Attr, u64)>,
-    names: HashMap<InodeNo, HashSet<Vec<u8>>>,
-    /// Of names and of directories.
-    count: usize,
     changers: HashMap<InodeNo, Changer>,
     changes: u64,
 }
@@ -59,37 +50,13 @@ impl Dirs {
     /// This mount has done `op`, which has left these as they are, by that entry.
     pub fn changed(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
         match op {
-            FsOp::Create { parent, name, .. }
-            | FsOp::Mknod { parent, name, .. }
-            | FsOp::Mkdir { parent, name, .. }
-            | FsOp::Symlink { parent, name, .. }
-            | FsOp::Link { parent, name, .. } => {
-                self.attrs.remove(parent);
-                self.add(*parent, name);
-            }
-            FsOp::Unlink { parent, name } => {
-                self.attrs.remove(parent);
-                self.remove(*parent, name);
-            }
-            // The attributes are those of any of them.
-            FsOp::Rmdir { parent, name } => {
-                self.attrs.clear();
-                self.remove(*parent, name);
-            }
-            FsOp::Rename {
-                parent,
-                name,
-                new_parent,
-                new_name,
-                exchange,
-                ..
-            } => {
-                self.attrs.clear();
-                if !exchange {
-                    self.remove(*parent, name);
-                }
-                self.add(*new_parent, new_name);
-            }
+            FsOp::Create { parent, .. }
+            | FsOp::Mknod { parent, .. }
+            | FsOp::Mkdir { parent, .. }
+            | FsOp::Symlink { parent, .. }
+            | FsOp::Link { parent, .. }
+            | FsOp::Unlink { parent, .. } => self.forget(*parent),
+            // An rmdir or a rename may have changed any of them.
             _ => self.attrs.clear(),
         }
         if self.attrs.len() >= DIRS_MAX {
@@ -132,49 +99,7 @@ impl Dirs {
         self.attrs.get(&ino).cloned()
     }
 
-    /// This mount has made the directory.
-    pub fn made(&mut self, ino: InodeNo) {
-        self.names.insert(ino, HashSet::new());
-        self.counted(1);
-    }
-
-    fn counted(&mut self, more: usize) {
-        self.count += more;
-        if self.count > NAMES_MAX {
-            self.names.clear();
-            self.count = 0;
-        }
-    }
-
-    /// Whether it is known that the name is not there.
-    pub fn is_free(&self, parent: InodeNo, name: &[u8]) -> bool {
-        let names = self.names.get(&parent);
-        names.is_some_and(|names| !names.contains(name))
-    }
-
-    fn add(&mut self, parent: InodeNo, name: &[u8]) {
-        if let Some(names) = self.names.get_mut(&parent) {
-            let is_new = names.insert(name.to_vec());
-            self.counted(usize::from(is_new));
-        }
-    }
-
-    fn remove(&mut self, parent: InodeNo, name: &[u8]) {
-        if let Some(names) = self.names.get_mut(&parent) {
-            self.count -= usize::from(names.remove(name));
-        }
-    }
-
-    /// Others have changed it.
     pub fn forget(&mut self, ino: InodeNo) {
-        self.attrs.remove(&ino);
-        if let Some(names) = self.names.remove(&ino) {
-            self.count -= names.len() + 1;
-        }
-    }
-
-    /// The same of its attributes alone.
-    pub fn forget_attr(&mut self, ino: InodeNo) {
         self.attrs.remove(&ino);
     }
 
@@ -251,41 +176,5 @@ mod tests {
             assert_eq!(dirs.overtakes(first, &new), overtakes);
             assert!(!dirs.overtakes(first, &new), "once is enough");
         }
-    }
-
-    #[test]
-    fn names_that_are_free() {
-        let mut dirs = Dirs::default();
-        assert!(!dirs.is_free(DIR, b"x"), "others have made it");
-        dirs.made(DIR);
-        assert!(dirs.is_free(DIR, b"x"));
-        dirs.changed(&mkdir(DIR, b"x"), vec![], 1);
-        dirs.changed(&mkdir(DIR, b"x"), vec![], 1);
-        assert!(!dirs.is_free(DIR, b"x") && dirs.is_free(DIR, b"y"));
-        let rename = |exchange| FsOp::Rename {
-            parent: DIR,
-            name: b"x".to_vec(),
-            new_parent: DIR,
-            new_name: b"y".to_vec(),
-            no_replace: false,
-            exchange,
-        };
-        dirs.changed(&rename(true), vec![], 2);
-        assert!(!dirs.is_free(DIR, b"x") && !dirs.is_free(DIR, b"y"));
-        dirs.changed(&rename(false), vec![], 3);
-        assert!(dirs.is_free(DIR, b"x") && !dirs.is_free(DIR, b"y"));
-        let unlink = FsOp::Unlink {
-            parent: DIR,
-            name: b"y".to_vec(),
-        };
-        dirs.changed(&unlink, vec![], 4);
-        assert!(dirs.is_free(DIR, b"y"));
-        assert_eq!(dirs.count, 1);
-        dirs.forget(DIR);
-        assert!(!dirs.is_free(DIR, b"y") && dirs.count == 0);
-        for ino in 0..=NAMES_MAX as u64 {
-            dirs.made(InodeNo(ino));
-        }
-        assert!(dirs.names.is_empty() && dirs.count == 0);
     }
 }

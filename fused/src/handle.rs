@@ -127,9 +127,6 @@ pub struct Busy<W> {
     pub opens: u32,
     /// The open that made it.
     pub made: Option<Fh>,
-    /// And its attributes since then, if nobody else has changed it; with the count of
-    /// changes by which it could have got or lost a name.
-    pub attr: Option<(Box<Attr>, u64)>,
     pub backing: Option<Arc<Backing>>,
     /// Its place in the clock, if it has a backing file.
     place: u64,
@@ -138,8 +135,6 @@ pub struct Busy<W> {
     pub pending: Pending<W>,
     /// Pending writes that went over the control lane.
     pub quick: u32,
-    /// The others.
-    pub bulk: u32,
     ahead: Ahead,
 }
 
@@ -148,13 +143,11 @@ impl<W> Default for Busy<W> {
         Busy {
             opens: 0,
             made: None,
-            attr: None,
             backing: None,
             place: 0,
             used: false,
             pending: Pending::default(),
             quick: 0,
-            bulk: 0,
             ahead: Ahead::default(),
         }
     }
@@ -284,9 +277,6 @@ impl<W> Inode<W> {
     /// The kernel is told that bytes up to there are written.
     pub fn grow(&mut self, end: u64) {
         self.size = self.size.max(end);
-        if let Some((attr, _)) = self.if_busy().and_then(|busy| busy.attr.as_mut()) {
-            attr.size = attr.size.max(end);
-        }
     }
 
     /// Whether attributes as of that index are older than others before.

@@ -134,13 +134,6 @@ pub enum Then {
 /// What is done when changes under way are over.
 pub type Wake = Box<dyn FnOnce(&Ops) + Send>;
 
-/// What raftd has said about others last.
-#[derive(Default)]
-struct Alone {
-    until: Duration,
-    plenty: bool,
-}
-
 struct State {
     keeper: Keeper,
     /// Nothing may be kept that others could change.
@@ -149,11 +142,8 @@ struct State {
     handles: Handles,
     listings: Listings,
     dirs: Dirs,
-    /// Changes by which files got or lost names.
-    renames: u64,
     /// The last entry by which this mount may have cut some file.
     resized: u64,
-    alone: Alone,
     requests: Requests,
     changes: Changes,
     lost: LostNames,
@@ -281,12 +271,6 @@ impl State {
         self.keeper == Keeper::Kernel && !self.strict
     }
 
-    /// Nobody else changes the tree, nor sees it before what this mount has sent is agreed.
-    fn is_alone(&self) -> bool {
-        let now = sys::clock::boottime();
-        now.is_ok_and(|now| now < self.alone.until)
-    }
-
     /// Why a change need not even be sent.
     fn refuse(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
         let refused = changes_tree(op) && (mount.read_only || !self.quorum);
@@ -390,7 +374,7 @@ impl State {
     /// This mount has changed the inode with `index`, of which it is not told
     /// as of changes by others.  `attr`, if it is known, is as it is now.
     fn changed(&mut self, ino: InodeNo, attr: Option<&Attr>, index: u64) {
-        self.dirs.forget_attr(ino);
+        self.dirs.forget(ino);
         if self.keeper == Keeper::Kernel {
             return;
         }
@@ -436,11 +420,6 @@ impl State {
             }
         }
         self.dirs.changed(op, dirs, index);
-        let renames = matches!(
-            op,
-            FsOp::Link { .. } | FsOp::Unlink { .. } | FsOp::Rename { .. }
-        );
-        self.renames += u64::from(renames);
     }
 
     /// Drops what is not so any more.
@@ -527,9 +506,7 @@ impl Ops {
                 handles: Handles::default(),
                 listings: Listings::default(),
                 dirs: Dirs::default(),
-                renames: 0,
                 resized: 0,
-                alone: Alone::default(),
                 requests: Requests::default(),
                 changes: Changes::default(),
                 lost: LostNames::default(),

@@ -21,6 +21,7 @@
 //! nothing is known of it until a quorum has answered.
 
 use crate::fs::op::Op;
+use crate::fs::run;
 use crate::raft::EntryPayload;
 use crate::store::log_store::LogStore;
 use common::fs::InodeNo;
@@ -74,7 +75,7 @@ pub async fn unsure(log: &LogStore) -> io::Result<HashSet<InodeNo>> {
     let mut entries = std::pin::pin!(entries);
     while let Some(entry) = entries.try_next().await? {
         if let EntryPayload::Normal(cmd) = entry.payload {
-            touched.extend(cmd.ops().iter().flat_map(Op::inodes));
+            touched.extend(run::ops(&cmd.op).iter().flat_map(Op::inodes));
         }
     }
     Ok(touched)

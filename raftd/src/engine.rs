@@ -146,6 +146,7 @@ fn tell_applied(
             to.mounts.changed(&entry, from);
             to.proposer.applied(&entry);
             to.ahead.applied(&entry);
+            to.mounts.check_loss(&entry);
         }
         applied.send_replace(index);
     })
@@ -267,7 +268,6 @@ impl Engine {
         tokio::spawn(members::run(engine.clone()));
         tokio::spawn(health::watch_trees(engine.clone()));
         tokio::spawn(health::beat(engine.clone()));
-        tokio::spawn(transfer::follow_writer(engine.clone()));
         if !is_resyncing {
             tokio::spawn(repair::run(engine.clone()));
             tokio::spawn(repair::scrub(engine.clone()));
@@ -351,6 +351,7 @@ impl Engine {
     /// change at run time does.
     pub fn reconf(&self, mut conf: Conf) {
         self.peers.reconf(&conf.peers);
+        self.mounts.clear_loss_alarm();
         let me = &self.peers.me;
         (conf.cluster, conf.node) = (me.cluster.clone(), me.node);
         if let Err(e) = self.store.check_conf(&conf) {
@@ -403,10 +404,16 @@ impl Engine {
     /// the last checkpoint holds.
     pub async fn shutdown(&self, checkpoint: Checkpoint) {
         self.ahead().stop().await;
+        self.abandon_pending();
         self.hand_over().await;
         self.stopping.store(true, Ordering::Relaxed);
         let _ = timeout(HANDOVER, self.raft.shutdown()).await;
         block_in_place(|| checkpoint.shutdown());
+    }
+
+    /// Before raftd ends: logs what it has acknowledged early and cannot see committed.
+    pub fn abandon_pending(&self) {
+        self.mounts.abandon();
     }
 
     /// What is flushed of the log, and what is committed.
@@ -493,7 +500,8 @@ impl Engine {
             n => Some(format!("contents: {n} megabytes wrong, not repaired yet")),
         };
         let alarm = self.store.alarm().or(meta).or(log).or(miscounted).or(wrong);
-        alarm.or_else(|| self.differing())
+        let alarm = alarm.or_else(|| self.differing());
+        alarm.or_else(|| self.mounts.loss_alarm())
     }
 
     fn differing(&self) -> Option<String> {
@@ -672,7 +680,7 @@ impl Engine {
     /// The same, as it is everywhere by now.
     pub async fn find(&self, path: &Path, limit: Duration) -> Result<InodeNo, FsError> {
         let deadline = Instant::now() + limit;
-        self.ahead().flushed(deadline).await?;
+        self.proposer.flushed(deadline).await?;
         self.barrier.wait(deadline).await?;
         self.ahead().others(&Scope::all(), deadline).await?;
         self.resolve(path).map_err(fs_error)

@@ -27,8 +27,8 @@
 //! is applied it answers that node nothing: the lease could be renewed by an
 //! answer that does not cover it.
 //!
-//! In the same way, and on a shorter one, a session holds the tree or a part of it
-//! (ahead.rs): if others wait for that it is taken away.
+//! A write delegation (ahead.rs) rests on a shorter lease of the same kind.  The leader
+//! revokes it when that has expired and another node waits.
 //!
 //! A node that seems to be dead loses more, by Away (fs/away.rs): what it could
 //! hold open keeps its room.  It is answered nothing either until that is applied,
@@ -56,7 +56,7 @@ use std::time::Duration;
 /// Of a hold, for who has it; and how long the leader waits for that one.
 pub const HOLD: Duration = Duration::from_secs(1);
 const HOLD_MAX: Duration = Duration::from_secs(2);
-/// A part is taken away then though nobody waits: it keeps all from holding the whole.
+/// A delegation is revoked by then even if no node waits: it has a share of every quota.
 const PART_MAX: Duration = Duration::from_secs(30);
 /// The leader is in no hurry: clocks need not run at the same speed.  A tenth of
 /// the lease, which is more than what clocks are slewed by, but at least this.
@@ -269,7 +269,7 @@ pub async fn expire(raft: Raft, peers: Arc<Peers>, store: Arc<Store>) {
         }
         for (node, session) in silent_holders(&peers, &store) {
             if take(&raft, &peers, [Op::LetGo { session }]).await {
-                log_warnx!("node {node}: not heard of, the others go on without it");
+                log_warnx!("node {node}: unresponsive: revoking its delegation");
             }
         }
         for (node, session) in dead(&raft, &peers, &store, dead_after) {

@@ -38,9 +38,10 @@
 //! What was answered ahead (ahead.rs) has no deadline.  What was refused because another
 //! node holds what it needs waits here, and so does all that is behind it.
 
-use crate::ahead;
+mod speculative;
+
 use crate::fs::op::{Command, Op, Origin};
-use crate::fs::{run, Outcome, Verdict};
+use crate::fs::{Outcome, Verdict};
 use crate::fused::Attachment;
 use crate::payload::Payload;
 use crate::peer::link::Link;
@@ -57,7 +58,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::async_runtime::Instant as _;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::{oneshot, watch, Notify, OwnedSemaphorePermit, Semaphore};
@@ -107,11 +108,6 @@ const SLOW_LINK: usize = 256 << 10;
 const LEASE_GRACE: Duration = Duration::from_secs(2);
 /// Operations and payloads that go together in one entry.  A larger payload is that of one.
 const RUN_BYTES: usize = 64 << 10;
-/// What was answered must happen.
-const FOR_EVER: Duration = Duration::from_secs(365 * 86400);
-const NSEC: u64 = 1_000_000_000;
-/// By fewer seconds no clock goes back here: an entry can be that late.
-const SET_BACK: i64 = 5;
 
 /// Called once: when this node has applied the operation, with the index of
 /// its entry; or when it is given up, with index 0.
@@ -146,7 +142,7 @@ struct Pending {
     room: Option<Room>,
     /// The fused that asked.
     from: Option<Attachment>,
-    /// It was answered ahead, by this number; or by fused alone, 0.
+    /// Its number among the speculative operations, if it is one.
     foreseen: Option<u64>,
 }
 
@@ -221,7 +217,8 @@ impl Window {
                 self.rewinds += 1;
                 return None;
             }
-            Verdict::Lost => ahead::start_anew(),
+            // fused/loss.rs replaces it.
+            Verdict::Lost => return None,
             Verdict::Retired => fatalx!("session retired: another raftd runs as this node"),
         };
         if seq != self.first {
@@ -470,31 +467,29 @@ impl Proposer {
 
     /// Queues an operation behind all queued before.
     pub fn propose(&self, op: Op, bytes: Bytes, how: How, room: Room, done: Done) {
-        self.propose_as(None, op, bytes, how, room, done);
+        self.propose_checked(op, bytes, how, room, done, |_| Ok(()));
     }
 
-    /// The same of what its program may have been told to be done: it is lost with the
-    /// tree.
-    pub fn propose_told(&self, op: Op, bytes: Bytes, how: How, room: Room, done: Done) {
-        self.propose_as(Some(0), op, bytes, how, room, done);
-    }
-
-    fn propose_as(
+    /// Like `propose`, but `check` can refuse a mutation under the order lock.
+    pub fn propose_checked(
         &self,
-        foreseen: Option<u64>,
         op: Op,
         bytes: Bytes,
         how: How,
         room: Room,
         done: Done,
+        check: impl FnOnce(&Op) -> Result<(), FsError>,
     ) {
         let payload = match bytes.is_empty() {
             true => Payload::none(),
             false => Payload::new(bytes),
         };
-        // Nobody has foreseen what this comes to.
+        // The speculative state does not include this operation.
         let _order = op.changes_tree().then(|| self.stop_ahead());
-        self.queue(op, payload, how, room, done, foreseen);
+        match check(&op) {
+            Ok(()) => self.queue(op, payload, how, room, done, None),
+            Err(e) => done(0, Err(e)),
+        }
     }
 
     fn queue(
@@ -533,67 +528,6 @@ impl Proposer {
         self.send_now(&mut window);
     }
 
-    /// What is told while this is held is told in the order in which it was so.
-    pub fn order(&self) -> MutexGuard<'_, u64> {
-        self.order.lock().unwrap_or_else(|e| e.into_inner())
-    }
-
-    pub fn is_ahead(&self) -> bool {
-        self.ahead.load(Ordering::SeqCst)
-    }
-
-    /// From now on what this session proposes is foreseen; false as long as something
-    /// is on its way that was not.
-    pub fn begin_ahead(&self, _order: &MutexGuard<'_, u64>) -> bool {
-        let is_clear = !self.window().pending.iter().any(|p| p.op.changes_tree());
-        self.ahead.store(is_clear, Ordering::SeqCst);
-        is_clear
-    }
-
-    pub fn stop_ahead(&self) -> MutexGuard<'_, u64> {
-        let order = self.order();
-        self.ahead.store(false, Ordering::SeqCst);
-        order
-    }
-
-    /// Queues one that was answered, or will be when it is applied, but is foreseen.
-    pub fn propose_ahead(
-        &self,
-        number: u64,
-        (cmd, hold): (Command, u64),
-        from: Attachment,
-        awaited: bool,
-        room: Room,
-        done: Done,
-    ) {
-        let op = match run::item(&cmd) {
-            Ok(items) => Op::Run { hold, items },
-            Err(e) => fatalx!("ahead: {e}"),
-        };
-        let how = How {
-            deadline: Instant::now() + FOR_EVER,
-            from: Some(from),
-            awaited,
-        };
-        self.queue(op, cmd.payload, how, room, done, Some(number));
-    }
-
-    /// What the leader's clock shows, as far as this node can tell: not more, and for
-    /// what comes later more, though that clock was heard of late meanwhile: programs tell
-    /// by the ctime whether a file has changed.
-    pub fn leaders_time(&self) -> Time {
-        let mut window = self.window();
-        let (heard, at) = window.clock;
-        let now = later(heard, at.elapsed());
-        // Another leader may have another time, and one may be set back.
-        let is_other = now.sec + SET_BACK < window.told.sec;
-        window.told = match is_other {
-            true => now,
-            false => now.max(later(window.told, Duration::from_nanos(1))),
-        };
-        window.told
-    }
-
     /// Waits until all that is queued now is applied here, and answers by which entry.
     pub async fn flushed(&self, deadline: Instant) -> Result<u64, FsError> {
         let last = self.window().last();
@@ -626,13 +560,6 @@ impl Proposer {
         (found >= len).then(|| concat(payloads.iter()))
     }
 
-    /// Something was answered ahead, and is not agreed.
-    pub fn has_foreseen(&self) -> bool {
-        let window = self.window();
-        let mut pending = window.pending.iter();
-        pending.any(|p| p.foreseen.is_some())
-    }
-
     pub fn queued(&self) -> usize {
         self.window().pending.len()
     }
@@ -641,15 +568,6 @@ impl Proposer {
     pub async fn has_room(&self, most: usize) {
         let mut resolved = self.resolved.subscribe();
         while self.queued() > most && resolved.changed().await.is_ok() {}
-    }
-
-    /// Waits until nothing changes the tree any more, but not for long.
-    pub async fn is_clear(&self, until: Instant) {
-        let changes = || self.window().pending.iter().any(|p| p.op.changes_tree());
-        let mut resolved = self.resolved.subscribe();
-        self.hurry();
-        let clear = async { while changes() && resolved.changed().await.is_ok() {} };
-        let _ = timeout_at(until.into(), clear).await;
     }
 
     /// Those have let go for whom an operation was refused.
@@ -748,7 +666,6 @@ impl Proposer {
                 done(applied.index, outcome);
             }
         }
-        // Only now: it may have found that something told is not so.
         self.resolved.send_replace((last, applied.index));
     }
 
@@ -1050,14 +967,6 @@ fn lease_age(raft: &Raft) -> Option<Duration> {
         _ if !m.state.is_leader() => None,
         1 => Some(Duration::ZERO),
         _ => m.last_quorum_acked.map(|at| at.elapsed()),
-    }
-}
-
-fn later(time: Time, by: Duration) -> Time {
-    let nsec = u64::from(time.nsec) + by.as_nanos() as u64;
-    Time {
-        sec: time.sec + (nsec / NSEC) as i64,
-        nsec: (nsec % NSEC) as u32,
     }
 }
 

@@ -21,6 +21,7 @@ use crate::fs::op::Op;
 use crate::fs::quota::{self, Quota};
 use crate::fs::{dirent, space};
 use crate::fused::fs_error;
+use crate::store::meta::Meta;
 use common::ctl::{CtlQuota, CtlResult};
 use common::fs::{Cookie, FsError, InodeNo, BLOCK};
 use std::path::Path;
@@ -69,7 +70,7 @@ pub async fn show(engine: &Engine, path: Option<&str>) -> Result<Vec<CtlQuota>, 
     }
     for quota in quotas {
         // A directory that was removed meanwhile has no name.
-        if let Some(path) = path_of(engine, quota.root).map_err(broken)? {
+        if let Some(path) = path_of(engine.store.meta(), quota.root).map_err(broken)? {
             records.push(CtlQuota {
                 path: String::from_utf8_lossy(&path).into_owned(),
                 used_bytes: quota.used_blocks.saturating_mul(BLOCK),
@@ -108,18 +109,18 @@ fn whole(engine: &Engine) -> Result<CtlQuota, ReadError> {
 
 /// The path of a directory; None if it has lost its name, or one above it has
 /// been given another one just now.
-fn path_of(engine: &Engine, dir: InodeNo) -> Result<Option<Vec<u8>>, ReadError> {
+pub fn path_of(meta: &Meta, dir: InodeNo) -> Result<Option<Vec<u8>>, ReadError> {
     let mut path = Vec::new();
     let mut at = dir;
     while at != InodeNo::ROOT {
-        let inode = match inode::get(&engine.store.meta().read(), at)? {
+        let inode = match inode::get(&meta.read(), at)? {
             Some(inode) if inode.nlink > 0 => inode,
             _ => return Ok(None),
         };
         let Contents::Directory { parent, .. } = inode.contents else {
             return Ok(None);
         };
-        let Some(name) = name_of(engine, parent, at)? else {
+        let Some(name) = name_of(meta, parent, at)? else {
             return Ok(None);
         };
         path.splice(0..0, [b"/", name.as_slice()].concat());
@@ -128,12 +129,12 @@ fn path_of(engine: &Engine, dir: InodeNo) -> Result<Option<Vec<u8>>, ReadError> 
     Ok(Some(path))
 }
 
-fn name_of(engine: &Engine, parent: InodeNo, ino: InodeNo) -> Result<Option<Vec<u8>>, ReadError> {
+fn name_of(meta: &Meta, parent: InodeNo, ino: InodeNo) -> Result<Option<Vec<u8>>, ReadError> {
     // Behind `.` and `..`.
     let mut after = Cookie(2);
     loop {
         let (entries, eof) = {
-            let reader = engine.store.meta().read();
+            let reader = meta.read();
             dirent::readdir(&reader, parent, after, LISTING, false)?
         };
         after = entries.last().map_or(after, |e| e.next);

@@ -151,6 +151,7 @@ pub async fn watch(engine: Arc<Engine>, parent: Arc<Parent>) {
             };
             log_warnx!("{why}: takes the tree of others");
             until_done(|| engine.store.begin_resync()).await;
+            engine.abandon_pending();
         }
     }
     parent.send(&RaftdToParent::Restart);

@@ -14,23 +14,18 @@
 
 //! Leadership that goes to another node without an election that somebody waits
 //! for: at a clean stop, when the leader is sick (health.rs), when an administrator
-//! wants it (dfsctl transfer), whichever node he asks, and to who writes most.  raftd
-//! only.
+//! wants it (dfsctl transfer), whichever node he asks.  raftd only.
 //!
 //! From the moment on in which it hands over a leader logs nothing more and sends no
 //! heartbeats, whatever comes of it.  If the other one does not take over at once,
 //! somebody is elected a second later, and health.rs sees to it that it tries again.
 
 use crate::barrier::Barrier;
-use crate::engine::Engine;
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
 use crate::raft::{LogId, Raft};
-use crate::tick::tick;
 use common::fs::NodeId;
-use common::log_info;
 use openraft::async_runtime::watch::WatchReceiver;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
@@ -41,11 +36,6 @@ const CATCH_UP: Duration = Duration::from_secs(1);
 /// An administrator waits no longer.
 const TRANSFER: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
-/// Who alone holds anything for so long without a pause writes much.
-const MUCH: Duration = Duration::from_secs(5);
-/// So long at least a node leads before it hands over for that.
-const SETTLED: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum To {
@@ -131,107 +121,9 @@ pub async fn transfer(raft: &Raft, peers: &Peers, barrier: &Barrier, to: Option<
     false
 }
 
-/// What a leader has seen of who writes.
-struct Watch {
-    term: u64,
-    /// Since when it leads, or has last tried to hand over.
-    led: Instant,
-    /// Who alone has held anything at each look, and since when.
-    holder: Option<(NodeId, Instant)>,
-}
-
-impl Watch {
-    fn new(term: u64, now: Instant) -> Watch {
-        Watch {
-            term,
-            led: now,
-            holder: None,
-        }
-    }
-
-    /// Who is to lead, if anybody else.  `holder` alone holds anything now; no other one
-    /// has been given a hold for `alone`.
-    fn look(&mut self, now: Instant, holder: Option<NodeId>, alone: Duration) -> Option<NodeId> {
-        let same = self.holder.filter(|(was, _)| Some(*was) == holder);
-        self.holder = same.or(holder.map(|holder| (holder, now)));
-        let (writer, since) = self.holder?;
-        // Several may take turns, so quickly that always the same one is seen.
-        if now - self.led < SETTLED || now - since < MUCH || alone < MUCH {
-            return None;
-        }
-        self.led = now;
-        Some(writer)
-    }
-}
-
-/// The task by which leadership follows who writes most, for what he wants to be on the
-/// disks then takes one way less.  Slowly, since everybody waits a moment for it.
-pub async fn follow_writer(engine: Arc<Engine>) {
-    let (raft, ahead) = (engine.raft(), engine.ahead());
-    let mut watch: Option<Watch> = None;
-    loop {
-        tick(LOOK).await;
-        let term = raft.metrics().borrow_watched().current_term;
-        if !raft.is_leader() {
-            continue;
-        }
-        let now = Instant::now();
-        watch.take_if(|watch| watch.term != term);
-        let watch = watch.get_or_insert_with(|| Watch::new(term, now));
-        // One that is sick would hand over to another such.
-        let holder = ahead.only_other().filter(|_| !engine.peers().is_sick());
-        if let Some(writer) = watch.look(now, holder, ahead.has_one_writer()) {
-            if hand_over(raft, engine.peers(), To::Well(Some(writer))).await {
-                log_info!("node {writer}: writes most, is to lead");
-            }
-        }
-    }
-}
-
 /// That it is done is seen here.
 async fn ask(peers: &Peers, leader: NodeId, to: Option<NodeId>) {
     if let Ok(link) = peers.control(leader) {
         let _ = link.call(PeerMsg::HandOver(to), CATCH_UP + HANDOVER).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const LONG: Duration = Duration::from_secs(1000);
-
-    /// The seconds of two minutes at which a new leader hands over.
-    fn handovers(holder: impl Fn(u64) -> Option<NodeId>, alone: Duration) -> Vec<u64> {
-        let start = Instant::now();
-        let mut watch = Watch::new(1, start);
-        let hands_over = |second: &u64| {
-            let now = start + Duration::from_secs(*second);
-            let to = watch.look(now, holder(*second), alone);
-            assert!(to.is_none() || to == holder(*second));
-            to.is_some()
-        };
-        (0..120).filter(hands_over).collect()
-    }
-
-    #[test]
-    fn a_leader_stays_half_a_minute_and_tries_no_more_often() {
-        assert_eq!(handovers(|_| Some(NodeId(2)), LONG), [30, 60, 90]);
-    }
-
-    #[test]
-    fn a_writer_is_followed_after_five_seconds() {
-        let writes = |second| (50..70).contains(&second).then_some(NodeId(2));
-        assert_eq!(handovers(writes, LONG), [55]);
-    }
-
-    #[test]
-    fn bursts_and_turns_are_not_followed() {
-        let bursts = |second| (second % 6 != 0).then_some(NodeId(2));
-        assert_eq!(handovers(bursts, LONG), []);
-        let turns = |second| Some([NodeId(2), NodeId(3)][second as usize / 5 % 2]);
-        assert_eq!(handovers(turns, LONG), []);
-        // Between two looks.
-        assert_eq!(handovers(|_| Some(NodeId(2)), Duration::from_secs(4)), []);
     }
 }

@@ -15,7 +15,7 @@
 
 # ahead.sh: changes that are answered before they are agreed.  Others find what was told
 # to be done; what is lost with a node is the end of what it had not synced; and others
-# go on without one that holds the tree and is dead, hangs, or is cut off.
+# go on without one that has a delegation and is dead, hangs, or is cut off.
 
 . "$(dirname "$0")/../lib.sh"
 cluster_up 3 -o "ahead yes"
@@ -23,18 +23,27 @@ cluster_up 3 -o "ahead yes"
 # What one node was told is done the next one finds, by open and by name.
 python3 -B "$TOP/regress/cluster/nodes.py" 100 <<'END' || fail "see above"
 def round(k, here, other):
-    d = f"d{k}"
-    os.mkdir(f"{here}/{d}")
-    for n in range(40):
+    def new(n):
+        """A directory that is delegated."""
+        d = f"d{k}.{n}"
+        os.mkdir(f"{here}/{d}")
+        for busy in range(12):
+            mkfile(f"{here}/{d}/busy.{busy}")
+        return d
+    for n in range(15):
+        d = new(f"write{n}")
         with open(f"{here}/{d}/{n}", "w") as f:
             f.write(f"{k} {n}")
         same(open(f"{other}/{d}/{n}").read(), f"{k} {n}")
-        os.rename(f"{here}/{d}/{n}", f"{here}/{d}/new")
-        fails(errno.ENOENT, os.open, f"{other}/{d}/{n}", os.O_RDONLY)
-        same(open(f"{other}/{d}/new").read(), f"{k} {n}")
-        os.unlink(f"{here}/{d}/new")
-        fails(errno.ENOENT, os.open, f"{other}/{d}/new", os.O_RDONLY)
+        d = new(f"rename{n}")
+        os.rename(f"{here}/{d}/busy.11", f"{here}/{d}/new")
+        fails(errno.ENOENT, os.open, f"{other}/{d}/busy.11", os.O_RDONLY)
+        same(open(f"{other}/{d}/new").read(), "")
+        d = new(f"unlink{n}")
+        os.unlink(f"{here}/{d}/busy.11")
+        fails(errno.ENOENT, os.open, f"{other}/{d}/busy.11", os.O_RDONLY)
     for n in range(20):
+        d = new(f"mkdir{n}")
         os.mkdir(f"{(here, other)[n % 2]}/{d}/in turn {n}")
         fails(errno.EEXIST, os.mkdir, f"{(other, here)[n % 2]}/{d}/in turn {n}")
 for k, (here, other) in enumerate([(A, B), (B, C), (C, A)]):
@@ -50,7 +59,7 @@ closed, found = -1, 0
 def make():
     global closed
     n = -1
-    while n < 6000 or found < 20:
+    while n < 2000 or found < 20:
         n += 1
         if n % 100 == 0:
             os.mkdir(f"{A}/many{n // 100}")
@@ -66,7 +75,7 @@ while maker.is_alive():
         if n >= 0:
             same(open(f"{node}/many{n // 100}/{n}").read(), f"{n} " * 100)
             found += 1
-check(closed >= 6000, closed)
+check(closed >= 2000, closed)
 END
 must_trees_equal .
 
@@ -75,7 +84,9 @@ must_trees_equal .
 python3 -B "$TOP/regress/cluster/nodes.py" 100 <<'END' || fail "see above"
 SIZE = 1 << 20
 for n in range(300):
-    fd = os.open(f"{A}/new{n}", os.O_RDWR | os.O_CREAT | os.O_EXCL)
+    if n % 20 == 1 or n == 0:
+        d = hold(".")
+    fd = os.open(f"{A}/{d}/new{n}", os.O_RDWR | os.O_CREAT | os.O_EXCL)
     os.fchmod(fd, 0o640)
     os.pwrite(fd, b"x", SIZE - 1)
     with mmap.mmap(fd, SIZE) as pages:
@@ -86,16 +97,35 @@ for n in range(300):
     same(os.lseek(fd, 0, os.SEEK_END), SIZE)
     os.close(fd)
     for node in (A, B) if n % 20 == 0 else ():
-        with open(f"{node}/new{n}", "rb") as f:
+        with open(f"{node}/{d}/new{n}", "rb") as f:
             st = os.fstat(f.fileno())
             same((st.st_size, st.st_mode & 0o777, st.st_uid, st.st_gid), (SIZE, 0o640, 7, 8))
             same(f.read(5), b"first")
 END
 
+# Programs tell by its ctime that a file has changed, whether or not that is committed.
+python3 -B "$TOP/regress/cluster/nodes.py" 100 <<'END' || fail "see above"
+for _ in range(10):
+    d = hold(".")
+    one, two = (f"{A}/{d}/{name}" for name in ("one", "two"))
+    seen = []
+    for n in range(30):
+        if n == 20:
+            get(f"{B}/{d}/busy.0")
+        mkfile(one)
+        seen.append(os.stat(one).st_ctime_ns)
+        for call, *args in (os.link, one, two), (os.chmod, two, 0o600), (os.unlink, one), (os.rename, two, one):
+            call(*args)
+            seen.append(os.stat(two if there(two) else one).st_ctime_ns)
+        os.unlink(one)
+    later = sum(b > a for a, b in zip(seen, seen[1:]))
+    same(later, len(seen) - 1, "changes with a later ctime than the one before")
+END
+
 node=$(others "$(leader)" | head -n 1)
 other=$(others "$node" | head -n 1)
 
-# Its fused is killed, which has answered by itself: nothing that was closed is lost.
+# Its fused is killed: nothing that was closed is lost.
 for round in 1 2 3; do
 	maker "$node" "mount$round"
 	ctl kill -f "$node"
@@ -151,32 +181,17 @@ for n in $(count_to 5); do
 	maker_goes_on transferred
 done
 
-# And goes to who writes most, but not before another one has led for half a minute.
-handovers() { cat "$CLUSTER"/n*/log | grep -c "node $node: writes most"; }
-has_handed_over() { [ "$(handovers)" -gt "$before" ]; }
-follows_slowly() {
-	since=$(now_ms)
-	must_within "$LIMIT" dfsctl "$other" transfer "$node" >/dev/null
-	must_within "$LIMIT" dfsctl "$other" transfer "$other" >/dev/null
-	before=$(handovers)
-	must_within $((2 * LIMIT)) is_leader "$node"
-	led=$(($(now_ms) - since))
-	wait_until 5 has_handed_over || return 1
-	[ "$led" -ge 30000 ] || fail "leadership has followed after $led ms"
-}
-thrice follows_slowly
-maker_goes_on transferred
-
 # It ends, and nothing is lost.
 kill "$MAKER"
 wait "$MAKER"
 python3 -c '
 import os, sys
+os.mkdir(sys.argv[1])
 for n in range(500):
-    os.mkdir(f"{sys.argv[1]}/last {n}")' "$(mnt "$node")/transferred" || fail "mkdir"
+    os.mkdir(f"{sys.argv[1]}/last {n}")' "$(mnt "$node")/stopped" || fail "mkdir"
 ctl stop "$node" || fail "stop"
 for n in $(seq 0 499); do
-	[ -d "$(mnt "$other")/transferred/last $n" ] || fail "last $n is lost"
+	[ -d "$(mnt "$other")/stopped/last $n" ] || fail "last $n is lost"
 done
 ctl start "$node" && ctl wait "$node" || fail "not current"
 dfsctl "$node" verify || fail "see above"

@@ -34,31 +34,31 @@ def make(path, data):
     with open(path, "xb") as f:
         f.write(data)
 
-def acls(d):
-    subprocess.check_call(["setfacl", "-d", "-m", "u:65534:rw,o::-", f"{A}/{d}"])
-    hold(d)
+def acls(top):
+    subprocess.check_call(["setfacl", "-d", "-m", "u:65534:rwx,o::-", f"{A}/{top}"])
+    d = hold(top)
     make(f"{A}/{d}/f", b"inherits")
     for path in at(d, "f")[:3]:
         nobody(lambda: same(get(path), b"inherits"))
-    hold(d)
+    d = hold(top)
+    make(f"{A}/{d}/f", b"inherits")
     os.removexattr(f"{A}/{d}/f", "system.posix_acl_access")
     get(f"{B}/{d}/f")
     for path in at(d, "f")[:2]:
         nobody(lambda: fails(errno.EACCES, get, path))
 
-def orphans(d):
+def orphans(top):
+    d = hold(top)
     make(f"{A}/{d}/f", b"x" * 5000)
-    here, other = (os.open(path, os.O_RDWR) for path in at(d, "f")[:2])
-    hold(d)
+    here = os.open(f"{A}/{d}/f", os.O_RDWR)
     os.unlink(f"{A}/{d}/f")
     os.pwrite(here, b"y", 5000)
     os.fsync(here)
-    os.close(here)
     fails(errno.ENOENT, get, f"{B}/{d}/f")
-    eventually(lambda: os.pread(other, 6000, 0) == b"x" * 5000 + b"y")
-    os.close(other)
+    same(os.pread(here, 6000, 0), b"x" * 5000 + b"y")
+    os.close(here)
 
-def exclusive(d):
+def exclusive(top):
     def race(i):
         won = 0
         for n in range(100):
@@ -67,29 +67,28 @@ def exclusive(d):
                 won += 1
             except FileExistsError:
                 pass
-        make(f"{CLUSTER}/{d}.{i}", b"%d" % won)
+        make(f"{CLUSTER}/{top}.{i}", b"%d" % won)
         return True
-    hold(d)
+    d = hold(top)
     processes(3, race)
     winners = [get(f"{C}/{d}/{n}") for n in range(100)]
     for i in range(3):
-        same(winners.count(b"%d" % i), int(get(f"{CLUSTER}/{d}.{i}")), i)
+        same(winners.count(b"%d" % i), int(get(f"{CLUSTER}/{top}.{i}")), i)
 
-def strict(d):
-    there = f"{os.environ['STRICT']}/{d}"
-    for n in range(3):
-        hold(d)
-        make(f"{A}/{d}/{n}", b"z" * 2000)
-        same(sorted(os.listdir(there)), [f"{k}" for k in range(n + 1)])
-        hold(d)
-        os.chmod(f"{A}/{d}/{n}", 0o600)
-        same(os.stat(f"{there}/{n}").st_mode & 0o777, 0o600)
+def strict(top):
+    for _ in range(3):
+        d = hold(top)
+        there = f"{os.environ['STRICT']}/{d}"
+        make(f"{A}/{d}/f", b"z" * 2000)
+        same(sorted(os.listdir(there)), sorted(os.listdir(f"{A}/{d}")))
+        os.chmod(f"{A}/{d}/f", 0o600)
+        same(os.stat(f"{there}/f").st_mode & 0o777, 0o600)
 
-def locked(d):
-    make(f"{A}/{d}/lock", b"")
-    hold(d)
-    dfsctl(1, "lock", f"{A}/{d}/lock", "sh", "-c", f"for n in $(seq 50); do : >{A}/{d}/$n; done")
-    same(len(dfsctl(2, "lock", f"{B}/{d}/lock", "ls", f"{B}/{d}").split()), 51)
+def locked(top):
+    make(f"{A}/{top}/lock", b"")
+    fill = f"mkdir {A}/{top}/d; for n in $(seq 50); do : >{A}/{top}/d/$n; done"
+    dfsctl(1, "lock", f"{A}/{top}/lock", "sh", "-c", fill)
+    same(len(dfsctl(2, "lock", f"{B}/{top}/lock", "ls", f"{B}/{top}/d").split()), 50)
 
 for case in (acls, orphans, exclusive, strict, locked):
     os.mkdir(f"{A}/{case.__name__}")

@@ -29,6 +29,10 @@ def ctl(*words):
     subprocess.run(["sh", f"{TOP}/regress/cluster/ctl", "-d", CLUSTER, *map(str, words)], check=True)
 
 
+def pids_of(node):
+    return subprocess.check_output(["sh", f"{TOP}/regress/cluster/ctl", "-d", CLUSTER, "pids", str(node)])
+
+
 def die(node):
     """All at once: a raftd that outlives its fused would still unlock."""
     ctl("pause", node)

@@ -36,6 +36,7 @@ import stat
 import struct
 import subprocess
 import sys
+import threading
 import time
 import traceback
 
@@ -48,6 +49,7 @@ A, B, C = (MOUNTS + [None] * 3)[:3]
 RENAME_NOREPLACE = 1
 RENAME_EXCHANGE = 2
 AT_FDCWD = -100
+CLONE_FILES = 0x400
 libc = ctypes.CDLL(None, use_errno=True)
 # Linux has it, OpenBSD has not.
 HAVE_RENAMEAT2 = hasattr(libc, "renameat2")
@@ -126,15 +128,70 @@ def answered():
     return json.loads(subprocess.check_output([*dfsctl, "-j", "show", "log"]))["ahead"]
 
 
-def hold(d):
-    """Until node 1 answers ahead in that directory."""
-    def is_held():
+def hold(parent):
+    """Fills a new directory in parent until node 1 acknowledges early there; returns its path
+    below the mount.  That lasts for about half a second."""
+    end = time.monotonic() + LIMIT
+    while True:
+        d = f"{parent}/held.{time.monotonic_ns()}"
+        os.mkdir(f"{A}/{d}")
         before = answered()
-        for _ in range(20):
-            mkfile(f"{A}/{d}/busy")
-            os.unlink(f"{A}/{d}/busy")
-        return answered() - before >= 40
-    eventually(is_held, d)
+        for n in range(16):
+            mkfile(f"{A}/{d}/busy.{n}")
+        if answered() - before >= 4:
+            mkfile(f"{A}/{d}/busy.last")
+            return d
+        check(time.monotonic() < end, "no early acknowledgement", parent)
+
+
+class Filler(threading.Thread):
+    """Fills a new tree with small files until it is stopped or a call fails."""
+
+    def __init__(self, top):
+        super().__init__(daemon=True)
+        self.top, self.closed, self.error, self.stops = top, [], None, False
+        os.mkdir(top)
+        self.start()
+        self.goes_on()
+
+    def run(self):
+        # A child of another thread must not inherit the open file: its close would wait too.
+        same(libc.unshare(CLONE_FILES), 0)
+        try:
+            while not self.stops:
+                name = "%d/%d" % divmod(len(self.closed), 50)
+                if name.endswith("/0"):
+                    os.mkdir(f"{self.top}/{name[:-2]}")
+                fd = os.open(f"{self.top}/{name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL)
+                try:
+                    write(fd, self.contents(name))
+                finally:
+                    os.close(fd)
+                self.closed.append(name)
+        except OSError as e:
+            self.error = e
+
+    @staticmethod
+    def contents(name):
+        return name.encode() * (1, 1000)[int(name[-1]) % 2]
+
+    def goes_on(self):
+        want = len(self.closed) + 200
+        eventually(lambda: len(self.closed) >= want or self.error, self.top)
+        same(self.error, None)
+
+    def stop(self):
+        self.stops = True
+        self.join()
+
+    def missing(self, top):
+        """The closed files that are not whole below top, which is the tree on any node."""
+        def is_whole(name):
+            try:
+                return get(f"{top}/{name}") == self.contents(name)
+            except FileNotFoundError:
+                return False
+        return [name for name in list(self.closed) if not is_whole(name)]
 
 
 def put(path, data, flags=0, mode=0o644):

@@ -62,47 +62,45 @@ def make(path, data=b""):
     with open(path, "wb") as f:
         f.write(data)
 
-def busy(d):
-    """Enough to hold it."""
-    for _ in range(15):
-        make(f"{d}/busy")
-        os.unlink(f"{d}/busy")
-
 def worker(i):
     here, other = (f"{MOUNTS[n % 3]}/w{i}" for n in (i, i + 1))
-    os.makedirs(f"{here}/above/d")
+    os.mkdir(here)
     os.mkdir(f"{other}/links")
-    d, seen = f"{here}/above/d", f"{other}/above/d"
-    for n in range(30):
-        data = b"%d" % n * (1, 5000)[n % 2]
-        busy(d)
+
+    def new(name, data):
+        """A delegated directory with a file, as both nodes name it."""
+        d = f"{here}/{name}/d"
+        os.makedirs(d)
+        for n in range(12):
+            make(f"{d}/busy.{n}")
         make(f"{d}/new", data)
         os.rename(f"{d}/new", f"{d}/value")
+        return d, f"{other}/{name}/d"
+
+    for n in range(12):
+        data = b"%d" % n * (1, 5000)[n % 2]
+        d, seen = new(f"read{n}", data)
         same(get(f"{seen}/value"), data)
-        busy(d)
+        d, seen = new(f"link{n}", data)
         os.link(f"{d}/value", f"{here}/{n}")
         same(get(f"{other}/{n}"), data)
         make(f"{d}/value", b"by another name")
         same(get(f"{other}/{n}"), b"by another name")
         os.unlink(f"{here}/{n}")
         fails(errno.ENOENT, get, f"{other}/{n}")
-        get(f"{seen}/value")
-        busy(d)
-        make(f"{d}/new", b"to be linked")
-        os.rename(f"{d}/new", f"{d}/value")
+        d, seen = new(f"linked{n}", b"to be linked")
         os.link(f"{seen}/value", f"{other}/links/{n}")
         same(get(f"{other}/links/{n}"), b"to be linked")
-        busy(d)
+        d, seen = new(f"written{n}", data)
         make(f"{seen}/value", b"from outside")
         same(get(f"{d}/value"), b"from outside")
-        if n % 10 == 9:
-            busy(d)
-            os.rename(f"{other}/above", f"{other}/moved{n}")
-            os.makedirs(seen)
-            fails(errno.ENOENT, get, f"{d}/value")
-            make(f"{d}/value", b"in the new one")
-            same(get(f"{seen}/value"), b"in the new one")
-            same(get(f"{other}/moved{n}/d/value"), b"from outside")
+        d, seen = new(f"above{n}", data)
+        os.rename(f"{other}/above{n}", f"{other}/moved{n}")
+        os.makedirs(seen)
+        fails(errno.ENOENT, get, f"{d}/value")
+        make(f"{d}/value", b"in the new one")
+        same(get(f"{seen}/value"), b"in the new one")
+        same(get(f"{other}/moved{n}/d/value"), data)
     return True
 processes(3, worker)
 
@@ -178,14 +176,14 @@ if grep -q '^net=netns' "$CLUSTER/cluster"; then
 	ctl cut "$1"
 	kill "$MAKER"
 	flock -w "$LIMIT" "$(mnt "$lead")/still/file" true || fail "its lock is not to be had"
-	names=$(ls "$(mnt "$lead")/locked" | wc -l)
+	names=$(find "$(mnt "$lead")/locked" -type f | wc -l)
 	writers_stop
 	ctl heal
 	wait "$MAKER"
 	exec 5<&-
 	must_within "$LIMIT" put /dev/null "$(mnt "$1")/back"
 	maker_kept "$lead" locked || fail "see above"
-	[ "$(ls "$(mnt "$1")/locked" | wc -l)" -le $((names + 1)) ] ||
+	[ "$(find "$(mnt "$1")/locked" -type f | wc -l)" -le $((names + 1)) ] ||
 	    fail "more than $names files, and one that was not answered"
 fi
 must_within "$LIMIT" dfsctl 1 verify

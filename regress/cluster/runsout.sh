@@ -40,7 +40,9 @@ def fill(d, size, error):
     n = 0
     while True:
         try:
-            with open(f"{A}/{d}/{n}", "xb") as f:
+            if n % 100 == 0:
+                os.mkdir(f"{A}/{d}/{n // 100}")
+            with open(f"{A}/{d}/{n // 100}/{n}", "xb") as f:
                 f.write(bytes_of(n, size))
         except OSError as e:
             same(e.errno, error)
@@ -48,7 +50,7 @@ def fill(d, size, error):
         n += 1
 
 
-def runs_out(d, size, least, *quota):
+def runs_out(d, size, least, early, *quota):
     os.mkdir(f"{A}/{d}")
     if quota:
         dfsctl("quota", *quota, f"/{d}")
@@ -56,11 +58,11 @@ def runs_out(d, size, least, *quota):
     n = fill(d, size, errno.EDQUOT if quota else errno.ENOSPC)
     print(f"{d}: {n} files, {answered() - before} changes answered ahead")
     check(n >= least, n)
-    check(answered() - before > n // 2, "answered ahead")
+    check(answered() - before > early, "answered ahead")
     for path in at(d):
-        eventually(lambda: len(os.listdir(path)) in (n, n + 1), path)
+        eventually(lambda: sum(len(files) for _, _, files in os.walk(path)) in (n, n + 1), path)
         for k in range(n):
-            same(get(f"{path}/{k}"), bytes_of(k, size), f"{path}/{k}")
+            same(get(f"{path}/{k // 100}/{k}"), bytes_of(k, size), f"{path}/{k}")
 END
 # runs_out ARGUMENTS: those of that function.
 runs_out() {
@@ -70,11 +72,12 @@ runs_out() {
 	[ "$(raftds)" = "$before" ] || fail "raftd has started anew"
 }
 
-runs_out '"names", 100, 9990, "-i", "10000"'
-runs_out '"bytes", 5000, 4900, "-b", "40M"'
+# The last 8192 inodes and 192 MiB of a quota are taken by committed changes only.
+runs_out '"names", 100, 8890, 800, "-i", "9000"'
+runs_out '"bytes", 400000, 560, 40, "-b", "220M"'
 must_trees_equal .
 
 # The disks themselves.
 disks_up 640 640 640
-runs_out '"disk", 60000, 1000'
+runs_out '"disk", 60000, 1000, 500'
 must_trees_equal .

@@ -26,24 +26,23 @@ mount_more 1 "$X" "ahead yes"
 python3 -B "$TOP/regress/cluster/nodes.py" $((3 * LIMIT)) <<'END' || fail "see above"
 # To the middle of a block, and to its end.
 for step in (1000, 4096):
-    want = b"a" * 8192
-    put(f"{A}/{step}", want)
-    writer = os.open(f"{A}/{step}", os.O_WRONLY)
-    reader = os.open(f"{os.environ['X']}/{step}", os.O_RDONLY)
-    for n in range(100):
-        # So many changes are worth a hold.
-        for k in range(10):
-            mkfile(f"{A}/{step}.{n}.{k}")
-        more = bytes([n + 1]) * step
-        same(os.pwrite(writer, more, len(want)), step)
-        want += more
-        eventually(lambda: os.fstat(reader).st_size == len(want), step, n)
-        got = os.pread(reader, len(want) + 1, 0)
-        same(len(got), len(want), step, n)
-        check(got == want, step, n)
-        same(os.fstat(reader).st_size, len(want), step, n)
-    os.close(writer)
-    os.close(reader)
+    for _ in range(10):
+        name = hold(".") + "/file"
+        want = b"a" * 8192
+        writer = os.open(f"{A}/{name}", os.O_WRONLY | os.O_CREAT)
+        write(writer, want)
+        reader = os.open(f"{os.environ['X']}/{name}", os.O_RDONLY)
+        for n in range(10):
+            more = bytes([n + 1]) * step
+            same(os.pwrite(writer, more, len(want)), step)
+            want += more
+            eventually(lambda: os.fstat(reader).st_size == len(want), step, n)
+            got = os.pread(reader, len(want) + 1, 0)
+            same(len(got), len(want), step, n)
+            check(got == want, step, n)
+            same(os.fstat(reader).st_size, len(want), step, n)
+        os.close(writer)
+        os.close(reader)
 END
 [ "$(answered 1)" -gt 200 ] || fail "nothing is answered ahead"
 
@@ -67,12 +66,13 @@ def grows(fd, size, before):
     return False
 
 def unagreed(name):
+    eventually(lambda: not os.close(os.open(os.environ["X"], os.O_RDONLY)))
+    before = losses()
+    name = f"{hold('.')}/{name}"
     put(f"{A}/{name}", b"a" * 8192)
     writer, readers = os.open(f"{A}/{name}", os.O_WRONLY), []
     eventually(lambda: not readers.append(os.open(f"{os.environ['X']}/{name}", os.O_RDONLY)))
     reader, = readers
-    hold(".")
-    before = losses()
     # At once: ctl would take longer than the node goes on without them.
     for pid in os.environ["OTHERS"].split():
         os.kill(int(pid), signal.SIGSTOP)

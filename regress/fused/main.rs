@@ -23,9 +23,9 @@
 #[macro_use]
 #[path = "../built.rs"]
 mod built;
-mod alone;
 mod client;
 mod coherence;
+mod early;
 mod faults;
 mod kernel;
 mod malformed;

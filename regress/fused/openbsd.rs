@@ -560,28 +560,6 @@ fn what_is_made_is_open() {
     m.end();
 }
 
-/// The kernel looks up each name before it makes it, and remembers none that is missing.
-#[test]
-fn names_that_are_free_are_not_asked_for() {
-    let Some(mut m) = openbsd(Options::default()) else {
-        return;
-    };
-    m.keep_vnodes();
-    m.mkdir("d", 0o755).unwrap();
-    m.tree.alone(true);
-    let asked = m.tree.asked("lookup");
-    for n in 0..20 {
-        m.put(&format!("d/{n}"), b"x").unwrap();
-    }
-    assert_eq!(m.stat("d/theirs").err(), Some(Errno::ENOENT));
-    assert_eq!(m.tree.asked("lookup"), asked);
-
-    m.tree.alone(false);
-    m.tree.create("d/theirs", b"y");
-    assert_eq!(m.get("d/theirs").unwrap(), b"y");
-    m.end();
-}
-
 /// The kernel does not see by itself that a directory has another parent, whoever has
 /// moved it: what a program makes in ".." would be made in the old one.
 #[test]

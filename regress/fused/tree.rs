@@ -28,7 +28,6 @@ use common::fs::{
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX, SUMS_FIRST};
 use common::sums;
-use common::sys::clock::boottime;
 use common::xattr::XattrHow;
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -88,9 +87,6 @@ struct State {
     /// How often a name was taken away, and the other end told of it.
     moved: u64,
     fenced: u64,
-    /// The last word given, and heard.
-    word: u64,
-    heard: u64,
     mode: Mode,
     /// SETATTR is accepted before it is applied, as of a new file.
     held: Vec<Change>,
@@ -181,8 +177,6 @@ impl Tree {
             index: 1,
             moved: 0,
             fenced: 0,
-            word: 0,
-            heard: 0,
             mode: Mode::Apply,
             held: Vec::new(),
             deferred: Vec::new(),
@@ -230,7 +224,6 @@ impl Tree {
                 FusedToRaftd::RevokeAck { .. } => self.state().revoke_acks += 1,
                 FusedToRaftd::LockLostAck { .. } => self.state().lock_acks += 1,
                 FusedToRaftd::Fenced { number } => self.state().fenced = number,
-                FusedToRaftd::Heard { number } => self.state().heard = number,
                 // Here nobody waits for long.
                 FusedToRaftd::CancelLock { .. } => {}
             }
@@ -444,31 +437,11 @@ impl Tree {
         self.state().asked.get(op).copied().unwrap_or(0)
     }
 
-    /// Whether nobody else changes the tree, for a minute.
-    pub fn alone(&self, alone: bool) {
-        self.give_word(alone, true);
-    }
-
-    /// With `plenty` nothing that it writes can be refused for room.
-    pub fn give_word(&self, alone: bool, plenty: bool) {
-        let minute = Duration::from_secs(60);
-        let until = if alone {
-            boottime().unwrap() + minute
-        } else {
-            Duration::ZERO
-        };
-        let number = {
-            let mut state = self.state();
-            state.word += 1;
-            state.word
-        };
-        let word = RaftdToFused::Alone {
-            number,
-            until: until.as_millis() as u64,
-            plenty,
-        };
-        self.send(&word, None, &[]);
-        self.wait_state("heard", |s| s.heard == number);
+    /// An acknowledged change to the file is lost.
+    pub fn lose(&self, path: &str) {
+        let ino = self.attr(path).ino;
+        self.send(&RaftdToFused::Lost { ino }, None, &[]);
+        self.fence();
     }
 
     /// The lease of all locks has run out.

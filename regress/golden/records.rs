@@ -435,6 +435,21 @@ fn members(log: &mut Log) {
     log.leader(Op::Recover { node, last, lost });
 }
 
+/// The rules of cluster version 16.
+fn revocation(log: &mut Log) {
+    log.leader(Op::Level(16));
+    let (s, other) = (log.start(1, 3), log.start(4, 1));
+    let file = log.file(s, "delegated");
+    let scope = Scope::of([ROOT, file]);
+    let hold = log.by(s, Op::HoldPart { scope });
+    log.by(s, create(ROOT, "takes a global number"));
+    log.leader(Op::LetGo { session: s });
+    log.by(other, truncate(file, 1));
+    let items = run::item(&log.command(None, create(ROOT, "late"), b"")).unwrap();
+    log.by(s, Op::Run { hold, items });
+    log.by(s, Op::LetGo { session: s });
+}
+
 fn script(log: &mut Log) {
     let (node, nonce, lease) = (NodeId(1), 1, LEASE);
     log.leader(Op::OpenSession { node, nonce, lease });
@@ -456,6 +471,7 @@ fn script(log: &mut Log) {
     orphans(log, s, other);
     recount(log, s);
     members(log);
+    revocation(log);
 }
 
 /// The first byte of each key in the table at the top of fs/inode.rs.

@@ -40,6 +40,7 @@ mod hold;
 mod member;
 mod parts;
 mod quota;
+mod revoked;
 mod trim;
 
 const ROOT: InodeNo = InodeNo::ROOT;

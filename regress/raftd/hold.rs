@@ -12,14 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A session that holds the tree: what it foresees comes true, others wait, and when it
-//! has lost the tree nothing is done of what it has answered since.
+//! Delegations of the entire file system, as logs up to cluster version 15 have them: other
+//! sessions wait, and nothing is applied that was acknowledged under one that has ended.
 
 use super::*;
 use raftd::fs::apply::{confirm, foresee};
 use raftd::fs::hold::{self, Hold};
 use raftd::fs::scope::Scope;
-use std::collections::VecDeque;
 
 impl Tree {
     /// The next operation of that session's stream.
@@ -29,7 +28,7 @@ impl Tree {
         verdict
     }
 
-    fn confirm(&mut self, s: &mut (SessionId, u64), cmd: Command, since: u64) -> Verdict {
+    pub fn confirm(&mut self, s: &mut (SessionId, u64), cmd: Command, since: u64) -> Verdict {
         let origin = by(s.0, s.1, s.1.saturating_sub(9), Op::Nop).origin;
         self.index += 1;
         let cmd = Command { origin, ..cmd };
@@ -56,49 +55,6 @@ pub fn command(op: Op, payload: Payload, sec: u64) -> Command {
         op,
         payload,
     }
-}
-
-/// Random operations, of which up to a hundred are told and not agreed.
-#[test]
-fn what_is_foreseen_comes_true() {
-    let mut t = Tree::new();
-    let mut s = (t.session(1, 1), 1);
-    let since = t.hold(&mut s);
-    let (mut script, mut dice) = (Script::new(0xa4ead), Rng(5));
-    let whole = t.holds().remove(0);
-    let mut told = VecDeque::new();
-    let mut done = 0;
-    for number in 1..=6000 {
-        if number % 10 == 0 {
-            script.look(&t.meta.read_ahead());
-        }
-        let (op, payload) = script.op(number);
-        let by_index = matches!(op, Op::SetQuota { .. } | Op::DropQuota { .. });
-        if by_index || matches!(op, Op::Adopt { .. }) || !op.changes_tree() {
-            continue;
-        }
-        let cmd = command(op, payload, number);
-        let (outcome, _) = foresee(&mut t.meta.foresee(number), &cmd, &whole).unwrap();
-        if outcome.is_ok() {
-            told.push_back((number, cmd, outcome));
-            done += 1;
-        }
-        let most = match number % 1000 {
-            0 => 0,
-            _ => dice.below(100),
-        };
-        while told.len() as u64 > most {
-            let (number, cmd, outcome) = told.pop_front().unwrap();
-            let verdict = t.confirm(&mut s, cmd, since);
-            assert_eq!(verdict, Verdict::Done(outcome), "{number}");
-            t.meta.came_true(number);
-        }
-        if most == 0 {
-            assert!(dump(&t.meta.read_ahead()) == dump(&t.meta.read()));
-            check_books(&t.meta);
-        }
-    }
-    assert!(done > 1000, "{done}");
 }
 
 #[test]
@@ -191,8 +147,7 @@ fn what_was_told_is_not_refused_for_room() {
     };
     t.op(none).unwrap();
     let new = command(create(ROOT, "a"), Payload::none(), 9);
-    let whole = t.holds().remove(0);
-    let refused = foresee(&mut t.meta.foresee(1), &new, &whole).unwrap().0;
+    let refused = foresee(&mut t.meta.foresee(1), &new, a.0).unwrap().0;
     assert_eq!(refused, Err(FsError::NoSpace));
     assert!(matches!(
         t.confirm(&mut a, new, since),

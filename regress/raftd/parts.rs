@@ -18,7 +18,7 @@
 use super::hold::command;
 use super::*;
 use raftd::fs::apply::{confirm, foresee};
-use raftd::fs::hold::{Hold, AHEAD_MAX, RESERVE_INODES};
+use raftd::fs::hold::{is_current, Hold, AHEAD_MAX, RESERVE_INODES, SINCE};
 use raftd::fs::scope::Scope;
 use raftd::readers::{Busy, Progress};
 use std::collections::VecDeque;
@@ -46,8 +46,13 @@ struct Node {
 }
 
 fn nodes() -> Vec<Node> {
+    nodes_of(SINCE)
+}
+
+fn nodes_of(level: u16) -> Vec<Node> {
     let node = |n: usize| {
         let mut t = Tree::new();
+        t.op(Op::Level(level)).unwrap();
         let sessions = [1, 2, 3].map(|node| t.session(node, 1));
         Node {
             t,
@@ -84,7 +89,8 @@ impl Node {
         self.queue(command(op, Payload::none(), 1), None);
     }
 
-    /// Ahead if it can.  Unlike raftd it logs what it has refused, to see that that is right.
+    /// Speculatively if it can.  Unlike raftd it logs what it has refused, to check the
+    /// prediction, where the rules allow that.
     fn change(&mut self, cmd: Command) {
         let scope = Scope::touched(&self.t.meta.read_ahead(), &cmd.op).unwrap();
         let Some(hold) = self.hold().filter(|hold| hold.scope.covers(&scope)) else {
@@ -94,11 +100,12 @@ impl Node {
             return self.queue(cmd, None);
         };
         self.number += 1;
-        let foreseen = foresee(&mut self.t.meta.foresee(self.number), &cmd, &hold);
+        let foreseen = foresee(&mut self.t.meta.foresee(self.number), &cmd, hold.session);
         let answered = match foreseen.unwrap().0 {
             Err(FsError::NoSpace | FsError::Quota) => None,
             // No attributes are told of what was there.
             Ok(Reply::Entry { created: false, .. }) => return,
+            Err(_) if is_current(&self.t.meta.read()).unwrap() => return,
             outcome => Some((hold.since, self.number, outcome)),
         };
         self.queue(cmd, answered);
@@ -166,8 +173,8 @@ fn settle(nodes: &mut [Node], log: &mut Vec<Entry>) {
 }
 
 /// All work at once, and send and apply now and then.
-fn random_log(seed: u64) -> (Vec<Node>, Vec<Entry>) {
-    let (mut nodes, mut log) = (nodes(), Vec::new());
+fn random_log(seed: u64, level: u16) -> (Vec<Node>, Vec<Entry>) {
+    let (mut nodes, mut log) = (nodes_of(level), Vec::new());
     let mut scripts = [1, 2, 3].map(|n| Script::new(3 * seed + n));
     let mut dice = Rng(seed);
     for step in 1..=12_000 {
@@ -189,8 +196,8 @@ fn random_log(seed: u64) -> (Vec<Node>, Vec<Entry>) {
 
 #[test]
 fn what_several_foresee_comes_true() {
-    for seed in 1..=4 {
-        let (nodes, _) = random_log(seed);
+    for (seed, level) in [(1, SINCE), (2, SINCE), (3, SINCE), (4, SINCE - 1)] {
+        let (nodes, _) = random_log(seed, level);
         for node in &nodes {
             assert!(node.answered > 50, "{}", node.answered);
             assert!(node.refused > 10, "{}", node.refused);
@@ -238,9 +245,9 @@ fn a_quota_is_exact_beside_parts() {
     settle(&mut nodes, &mut log);
     for (node, dir) in nodes.iter_mut().zip(&dirs).take(2) {
         assert_eq!(node.answered, AHEAD_MAX);
-        let (hold, session) = (node.hold().unwrap(), node.session);
+        let session = node.session;
         let more = command(create(*dir, "more"), Payload::none(), 1);
-        let foreseen = foresee(&mut node.t.meta.foresee(9999), &more, &hold);
+        let foreseen = foresee(&mut node.t.meta.foresee(9999), &more, session);
         assert_eq!(foreseen.unwrap().0, Err(FsError::Quota));
         node.propose(Op::LetGo { session });
     }
@@ -354,7 +361,7 @@ fn lead(log: &[Entry], seed: u64) -> usize {
 #[test]
 fn nothing_changes_under_a_lease() {
     for seed in 5..=6 {
-        let (_, log) = random_log(seed);
+        let (_, log) = random_log(seed, SINCE);
         assert!(lead(&log, seed) > log.len() / 4);
     }
 }

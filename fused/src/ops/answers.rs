@@ -16,7 +16,7 @@
 
 #![forbid(unsafe_code)]
 
-use super::{attr_of, errno, unexpected, Alone, Answer, Known, Ops, State, Then, Wake};
+use super::{attr_of, errno, unexpected, Answer, Known, Ops, State, Then, Wake};
 use crate::backing::Backing;
 use crate::cache::Keeper;
 use crate::given::SETTLED;
@@ -210,11 +210,7 @@ impl Ops {
         state.inodes.changed(ino, data);
         state.forget_xattrs(ino);
         state.forget_access(ino);
-        // Its names are told by themselves.
-        state.dirs.forget_attr(ino);
-        if let Some(busy) = state.inodes.if_busy(ino) {
-            busy.attr = None;
-        }
+        state.dirs.forget(ino);
         if state.keeper == Keeper::Fused {
             // What is kept here may outlive what the kernel knows.
             return state.inodes.clear(ino, data.is_some());
@@ -350,10 +346,8 @@ impl Ops {
         }
     }
 
-    pub fn alone(&self, number: u64, until: u64, plenty: bool) {
-        let until = Duration::from_millis(until);
-        lock(&self.state).alone = Alone { until, plenty };
-        self.control.send(&FusedToRaftd::Heard { number });
+    pub fn lost(&self, ino: InodeNo) {
+        lock(&self.state).handles.fail(ino, None, FsError::Io);
     }
 
     pub fn short(&self, short: bool) {

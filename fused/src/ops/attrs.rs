@@ -24,8 +24,7 @@ use super::{
 use crate::cache::{Keeper, SHORT_TTL, TTL};
 use crate::lock;
 use common::fs::{
-    Attr, Cred, Fh, FsError, InodeNo, ReqId, SetAttr, SetTime, Statfs, FILE_MAX, S_IFDIR, S_ISGID,
-    S_ISUID,
+    Attr, Cred, Fh, FsError, InodeNo, ReqId, SetAttr, SetTime, Statfs, FILE_MAX, S_IFDIR,
 };
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
@@ -74,24 +73,6 @@ impl State {
             Some(told) => (told, FIRST_LOOK),
             None => (removed(ino), BRIEF),
         })
-    }
-
-    /// What a change will make of the attributes of a file that its caller has just made,
-    /// if he need not ask for them.
-    fn foresee(&mut self, ino: InodeNo, set: &SetAttr) -> Option<Attr> {
-        if !self.is_alone() || self.short {
-            return None;
-        }
-        let inode = self.inodes.get(ino)?;
-        let (attr, renames) = inode.if_busy()?.attr.as_mut()?;
-        // Others of its changes may have taken such a bit away.
-        if attr.mode & (S_ISUID | S_ISGID) != 0 || *renames != self.renames {
-            return None;
-        }
-        set.preview(attr);
-        let attr = Attr::clone(attr);
-        inode.foresee(&attr);
-        Some(attr)
     }
 
     /// A directory that the kernel comes back to, as it was told last.
@@ -291,20 +272,12 @@ impl Ops {
         mut state: MutexGuard<'_, State>,
         cred: Cred,
         (op, way): (FsOp, Way),
-        mut setting: Setting,
+        setting: Setting,
     ) {
-        let FsOp::Setattr {
-            ino, set, early, ..
-        } = &op
-        else {
+        let FsOp::Setattr { ino, set, .. } = &op else {
             unexpected();
         };
         let (ino, set_size) = (*ino, set.size.is_some());
-        let foreseen = match early {
-            true => state.foresee(ino, set),
-            false => None,
-        };
-        let now = foreseen.and_then(|attr| Some((attr, setting.reply.take()?)));
         let range = if set_size { 0..u64::MAX } else { 0..0 };
         let then = Then::Setattr(Box::new(setting));
         let id = self.register(&mut state, self.deadline(), &op, then);
@@ -314,18 +287,8 @@ impl Ops {
         inode.busy().pending.begin(id, range);
         let lane = self.lane_of(&state, ino);
         let req = state.request(way, id, cred, op);
-        if now.is_some() {
-            // Under the lock, so that it leaves before the next Heard.
-            lane.send(&req);
-            drop(state);
-        } else {
-            drop(state);
-            lane.send(&req);
-        }
-        if let Some((attr, reply)) = now {
-            let ttl = Duration::ZERO;
-            reply(Ok(Known { attr, ttl }));
-        }
+        drop(state);
+        lane.send(&req);
     }
 
     /// What is not cut because a WRITE has failed with that error.  The kernel
@@ -377,14 +340,6 @@ impl Ops {
         };
         if let Some(inode) = state.inodes.get(ino) {
             inode.version = Some(attr.data_version);
-            if let Some(busy) = inode.if_busy() {
-                match &mut busy.attr {
-                    // What is behind it may be answered already.
-                    Some(_) if busy.pending.is_any() && setting.reply.is_some() => busy.attr = None,
-                    Some((known, _)) if !busy.pending.is_any() => **known = attr.clone(),
-                    _ => (),
-                }
-            }
         }
         state.inodes.changed(ino, Some(attr.size));
         state.resized = state.resized.max(answer.index);

@@ -102,16 +102,6 @@ fn quick_cost(len: u32) -> u64 {
     u64::from(len) + 1024
 }
 
-impl State {
-    /// Whether what is under way for the inode counts as agreed already.
-    fn is_sent(&mut self, ino: InodeNo) -> bool {
-        let busy = self.inodes.if_busy(ino);
-        let is_behind = busy.is_some_and(|busy| busy.bulk > 0) || self.requests.is_late(ino);
-        // Somebody must hear of it if there is no room.
-        !is_behind && self.alone.plenty && !self.short && self.is_alone()
-    }
-}
-
 impl Ops {
     pub fn open(
         &self,
@@ -580,7 +570,6 @@ impl Ops {
         let busy = state.inodes.get_or_new(ino).busy();
         let quick = busy.quick > 0 || (write.data.len() <= SMALL && !late);
         busy.quick += u32::from(quick);
-        busy.bulk += u32::from(!quick);
         let at_once = quick && !sync && !append && !state.short && state.quick_bytes <= QUICK_MAX;
         state.quick_bytes += if quick { quick_cost(len) } else { 0 };
         let (now, later) = match at_once {
@@ -669,7 +658,6 @@ impl Ops {
         let mut ready = Vec::new();
         if let Some(busy) = state.inodes.if_busy(ino) {
             busy.quick -= u32::from(writing.quick);
-            busy.bulk -= u32::from(!writing.quick);
             ready = busy.pending.end(answer.id);
         }
         state.quick_bytes -= if writing.quick {
@@ -739,7 +727,6 @@ impl Ops {
         let mut state = lock(&self.state);
         let busy = state.inodes.if_busy(ino);
         let pending = busy.is_some_and(|busy| busy.pending.is_any());
-        let is_sent = state.is_sent(ino);
         let locked = state.locks.has(ino, owner);
         let settles = state.handles.get(fh).is_none_or(|handle| handle.settles);
         state.handles.closing(fh);
@@ -749,7 +736,7 @@ impl Ops {
                 ops.settle(ino, fh, State::close_error, Ok(()), reply);
             });
         }
-        if !settles || self.mount.async_close || is_sent {
+        if !settles || self.mount.async_close {
             let failed = lock(&self.state).close_error(fh);
             return reply(failed.map_or(Ok(()), |e| Err(errno(e))));
         }
@@ -797,7 +784,7 @@ impl Ops {
         });
     }
 
-    /// Names are durable when their operation returns, unless that is answered ahead.
+    /// Matters only with `ahead yes`: otherwise a name is committed when its call returns.
     pub fn fsyncdir(&self, cred: Cred, ino: InodeNo, reply: Reply<()>) {
         self.ask_done(cred, FsOp::Fsync { ino }, reply);
     }

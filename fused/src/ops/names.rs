@@ -124,18 +124,11 @@ impl Ops {
             }));
         }
         let hold = !is_dot(name) && state.retries.looks(caller.pid, Instant::now());
-        let is_free = !hold
-            && state.dirs.is_free(parent, name)
-            && state.is_alone()
-            && state.lost_on_the_way(parent).is_none();
         drop(state);
         if let Err(e) = check_name(name) {
             if !is_dot(name) {
                 return reply(Err(lookup_errno(keeper, e)));
             }
-        }
-        if is_free && !is_dot(name) {
-            return reply(Err(lookup_errno(keeper, FsError::NotFound)));
         }
         self.ask_name(caller, (parent, name.to_vec()), hold, LOOKUP_TRIES, reply);
     }
@@ -364,9 +357,6 @@ impl Ops {
     ) -> Entry {
         let mut state = lock(&self.state);
         state.tree_changed(op, dirs, index);
-        if self.mount.ahead && matches!(op, FsOp::Mkdir { .. }) {
-            state.dirs.made(attr.ino);
-        }
         let linked = matches!(op, FsOp::Link { .. });
         let counted = state.keeper == Keeper::Kernel || !linked;
         drop(state);
@@ -506,10 +496,7 @@ impl Ops {
                         let opening = state.open(ino, flags);
                         // Attributes set while it is new are awaited at close.
                         state.handles.made(opening.fh, pid);
-                        let renames = state.renames;
-                        let busy = state.inodes.get_or_new(ino).busy();
-                        busy.made = Some(opening.fh);
-                        busy.attr = Some((Box::new(attr.clone()), renames));
+                        state.inodes.get_or_new(ino).busy().made = Some(opening.fh);
                         Opening {
                             keep_cache,
                             no_flush: false,

@@ -12,13 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What nodes ask of one that holds something, from both ends.  raftd only.
+//! Recall of a delegation, at both ends.  raftd only.
 //!
-//! The answer is always the entry by which all is agreed that it has answered.  Who does not
-//! reach it asks by way of the leader, which so learns that somebody waits (../lease.rs).
+//! The holder replies with the log index by which all that it has acknowledged is committed.
+//! A node that cannot reach the holder asks through the leader, which thereby learns that the
+//! delegation is wanted (../lease.rs).
 
-use super::{locked, Ahead, ASK_TIMEOUT, RETRY};
-use crate::fs::hold::{self, Hold};
+use super::{locked, Ahead, ASK_TIMEOUT};
+use crate::fs::hold::Hold;
+use crate::fs::op::Op;
 use crate::fs::scope::Scope;
 use crate::peer::wire::PeerMsg;
 use common::fs::{FsError, NodeId, SessionId};
@@ -27,46 +29,45 @@ use futures_util::future::{join_all, try_join_all};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::sleep;
 
-/// What others want of a node that holds something.
+const RETRY: Duration = Duration::from_millis(20);
+
+/// What a recall asks of the holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wants {
-    /// To see all that it has answered.
-    Look,
-    /// To change something.
-    Change,
-    /// To hold it themselves.
-    Turn,
+    /// To commit all that it has acknowledged.
+    Flush,
+    /// To do that and return the delegation.
+    Return,
 }
 
 #[derive(Default)]
 pub(super) struct Recalls {
-    /// How many here have wanted to ask, and what each node was asked last.
-    came: AtomicU64,
-    asked: Mutex<HashMap<NodeId, Arc<tokio::sync::Mutex<Option<Question>>>>>,
-    /// For whom an operation of this node was refused, and waits.
+    /// Callers on this node so far, and the last recall sent to each holder.
+    callers: AtomicU64,
+    sent: Mutex<HashMap<NodeId, Arc<tokio::sync::Mutex<Option<Recall>>>>>,
+    /// The sessions whose delegations block the first pending operation of this node.
     in_the_way: watch::Sender<Vec<SessionId>>,
-    /// How often this node was asked.
-    count: AtomicU64,
+    received: AtomicU64,
 }
 
-/// It serves all who had come before it was sent.
-struct Question {
+/// One recall serves all callers that arrived before it was sent.
+struct Recall {
     wants: Wants,
-    came: u64,
+    callers: u64,
     flushed: Option<u64>,
 }
 
 impl Ahead {
-    /// How often others have waited for this node since its start.
+    /// How many recalls this node has received since its start.
     pub fn recalls(&self) -> u64 {
-        self.recalls.count.load(Ordering::Relaxed)
+        self.recalls.received.load(Ordering::Relaxed)
     }
 
-    /// Another node wants that of this one; or, of the leader, to pass it on.
+    /// Serves a recall for this node; the leader also forwards one for another.
     pub async fn flush(&self, holder: NodeId, wants: Wants) -> Option<u64> {
         if holder != self.peers.me.node {
             let is_known = self.of_others().iter().any(|(node, _)| *node == holder);
@@ -76,37 +77,57 @@ impl Ahead {
             self.peers.heard.is_wanted(holder);
             return self.ask_one(holder, holder, wants).await;
         }
-        self.recalls.count.fetch_add(1, Ordering::Relaxed);
-        let has_tree = self.has_tree();
-        let wants = match wants == Wants::Look && self.wish().yields_to_look(has_tree) {
-            true => Wants::Change,
-            false => wants,
-        };
-        let way = self.wish().way();
-        if wants == Wants::Turn {
-            let ends = self.wish().turn_ends();
-            sleep_until(ends.into()).await;
+        self.recalls.received.fetch_add(1, Ordering::Relaxed);
+        if wants == Wants::Return {
+            // The recall does not say which directory is shared now.
+            self.filling().clear();
+            self.let_go();
         }
-        if wants != Wants::Look {
-            if self.own().is_some() {
-                self.wish().lets_go(wants, way);
-            }
-            self.let_go().await;
-        }
-        self.flushed(Instant::now() + ASK_TIMEOUT).await.ok()
+        let flushed = self.proposer.flushed(Instant::now() + ASK_TIMEOUT);
+        flushed.await.ok()
     }
 
-    /// Behind a barrier: waits until what other nodes have answered ahead of these inodes is
-    /// applied here.  Who gets a hold later has answered nothing before the call.
+    /// Call after a read barrier.  Waits until this node has applied what other nodes have
+    /// acknowledged for these inodes.  A reader of particular inodes ends their delegation; one
+    /// that cannot name its inodes does not end all delegations for that.
     pub async fn others(&self, scope: &Scope, deadline: Instant) -> Result<(), FsError> {
-        let holds = self.of_others();
-        let met = holds.iter().filter(|(_, hold)| hold.scope.meets(scope));
-        let seen = met.map(|(node, hold)| self.see(*node, hold, deadline));
-        try_join_all(seen).await.map(drop)
+        let wants = match scope.is_all() {
+            true => Wants::Flush,
+            false => Wants::Return,
+        };
+        let mut holds = self.of_others();
+        holds.retain(|(_, hold)| hold.scope.meets(scope));
+        self.recall_all(&holds, wants, deadline).await
     }
 
-    async fn see(&self, node: NodeId, hold: &Hold, deadline: Instant) -> Result<(), FsError> {
-        let mut wants = Wants::Look;
+    /// The delegations of other nodes for which the log would refuse this operation.
+    pub fn in_the_way(&self, op: &Op) -> Vec<(NodeId, Hold)> {
+        let mut holds = self.of_others();
+        if !holds.is_empty() {
+            let touched = self.touched(op);
+            holds.retain(|(_, hold)| hold.scope.meets(&touched));
+        }
+        holds
+    }
+
+    pub async fn recall_all(
+        &self,
+        holds: &[(NodeId, Hold)],
+        wants: Wants,
+        deadline: Instant,
+    ) -> Result<(), FsError> {
+        let recall = |(node, hold)| self.recall(node, hold, wants, deadline);
+        let recalls = holds.iter().map(|(node, hold)| (*node, hold)).map(recall);
+        try_join_all(recalls.collect::<Vec<_>>()).await.map(drop)
+    }
+
+    async fn recall(
+        &self,
+        node: NodeId,
+        hold: &Hold,
+        mut wants: Wants,
+        deadline: Instant,
+    ) -> Result<(), FsError> {
         loop {
             if let Some(index) = self.ask_together(node, hold, wants).await {
                 return self.barrier.applied(index, deadline).await;
@@ -114,13 +135,12 @@ impl Ahead {
             if !self.lasts(hold) {
                 return Ok(());
             }
-            // It writes more in that time than can be agreed on: once it has let go, what
-            // comes later need not be waited for.
-            wants = Wants::Change;
+            // The holder may acknowledge faster than the log commits; a return has an end.
+            wants = Wants::Return;
             if Instant::now() > deadline {
                 return Err(FsError::TimedOut);
             }
-            // The leader ends the hold of one that is dead.
+            // The leader revokes the delegation of a dead node.
             sleep(RETRY).await;
         }
     }
@@ -130,31 +150,31 @@ impl Ahead {
         holds.iter().any(|(_, now)| now.since == hold.since)
     }
 
-    /// The same as `ask`, by one question for all who come meanwhile.
+    /// Shares one recall among all callers that arrive while another is in flight.
     async fn ask_together(&self, holder: NodeId, hold: &Hold, wants: Wants) -> Option<u64> {
-        let Recalls { came, asked, .. } = &self.recalls;
-        let number = came.fetch_add(1, Ordering::SeqCst) + 1;
-        let asked = locked(asked).entry(holder).or_default().clone();
-        let mut asked = asked.lock().await;
-        let is_enough = |wanted| wanted == wants || wanted == Wants::Change;
-        let serves = |q: &&Question| is_enough(q.wants) && q.came >= number;
-        if let Some(question) = asked.as_ref().filter(serves) {
-            return question.flushed;
+        let Recalls { callers, sent, .. } = &self.recalls;
+        let number = callers.fetch_add(1, Ordering::SeqCst) + 1;
+        let sent = locked(sent).entry(holder).or_default().clone();
+        let mut sent = sent.lock().await;
+        let is_enough = |wanted| wanted == wants || wanted == Wants::Return;
+        let serves = |recall: &&Recall| is_enough(recall.wants) && recall.callers >= number;
+        if let Some(recall) = sent.as_ref().filter(serves) {
+            return recall.flushed;
         }
         if !self.lasts(hold) {
             return None;
         }
-        let came = came.load(Ordering::SeqCst);
+        let callers = callers.load(Ordering::SeqCst);
         let flushed = self.ask(holder, wants).await;
-        *asked = Some(Question {
+        *sent = Some(Recall {
             wants,
-            came,
+            callers,
             flushed,
         });
         flushed
     }
 
-    /// Asks that one, or the leader to do it.
+    /// Asks the holder directly, and through the leader if that fails.
     async fn ask(&self, holder: NodeId, wants: Wants) -> Option<u64> {
         match self.ask_one(holder, holder, wants).await {
             None if self.barrier.is_leader() => {
@@ -171,26 +191,20 @@ impl Ahead {
 
     async fn ask_one(&self, node: NodeId, holder: NodeId, wants: Wants) -> Option<u64> {
         let link = self.peers.control(node).ok()?;
-        let msg = match wants {
-            Wants::Turn => PeerMsg::Turn(holder),
-            _ => PeerMsg::Flush {
-                holder,
-                let_go: wants == Wants::Change,
-            },
-        };
+        let let_go = wants == Wants::Return;
+        let msg = PeerMsg::Flush { holder, let_go };
         match link.call(msg, ASK_TIMEOUT).await {
             Ok(PeerMsg::Flushed(index)) => Some(index),
             Ok(_) => None,
             Err(e) => {
-                log_debug!("ahead: node {node}: {e}");
+                log_debug!("node {node}: recall: {e}");
                 None
             }
         }
     }
 
-    /// An operation of this node was, for these.
-    pub(super) fn refused(&self, by: &[SessionId]) {
-        self.wish().waits();
+    /// The log has refused an operation of this node for the delegations of these sessions.
+    pub(super) fn refused_for(&self, by: &[SessionId]) {
         self.recalls.in_the_way.send_replace(by.to_vec());
     }
 
@@ -201,12 +215,11 @@ impl Ahead {
             was_any && sessions.is_empty()
         });
         if was_last {
-            self.wish().goes_on();
             self.proposer.go_on();
         }
     }
 
-    /// The task that asks those to let go who are in the way of this node.
+    /// The task that recalls the delegations for which an operation of this node was refused.
     pub async fn run(self: Arc<Self>) {
         let mut in_the_way = self.recalls.in_the_way.subscribe();
         loop {
@@ -214,7 +227,7 @@ impl Ahead {
             let mut holds = self.of_others();
             holds.retain(|(_, hold)| sessions.contains(&hold.session));
             let recalls = async {
-                join_all(holds.iter().map(|(node, hold)| self.recall(*node, hold))).await;
+                join_all(holds.iter().map(|(node, hold)| self.end(*node, hold))).await;
                 std::future::pending().await
             };
             tokio::select! {
@@ -224,17 +237,10 @@ impl Ahead {
         }
     }
 
-    async fn recall(&self, node: NodeId, hold: &Hold) {
+    async fn end(&self, node: NodeId, hold: &Hold) {
         while self.lasts(hold) {
-            let does_many = self.wish().does_many();
-            let wants = match does_many && self.store.level() >= hold::SINCE {
-                true => Wants::Turn,
-                false => Wants::Change,
-            };
-            if let Some(index) = self.ask(node, wants).await {
-                let until = Instant::now() + ASK_TIMEOUT;
-                let _ = self.barrier.applied(index, until).await;
-            }
+            let deadline = Instant::now() + ASK_TIMEOUT;
+            let _ = self.recall(node, hold, Wants::Return, deadline).await;
             sleep(RETRY).await;
         }
     }

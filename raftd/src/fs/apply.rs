@@ -20,7 +20,7 @@
 
 #![forbid(unsafe_code)]
 
-use super::hold::Hold;
+use super::hold::{revoked, Hold};
 use super::inode::{self, Contents, Inode, ReadError, SYMLINK_MODE};
 use super::lock::{self, Owner};
 use super::op::{Check, Command, Op, RenameHow};
@@ -104,19 +104,18 @@ pub fn confirm(
     carry_out(tx, index, cmd, Some(hold))
 }
 
-/// What an operation will come to of which that hold has all that it touches.  NoSpace and
-/// Quota mean that only the log can tell.
+/// Predicts the result of an operation whose inodes are all delegated to `session`.  NoSpace
+/// and Quota mean that only the log can tell.
 pub fn foresee(
     tx: &mut Writer<'_>,
     cmd: &Command,
-    hold: &Hold,
+    session: SessionId,
 ) -> Result<(Outcome, Effects), MetaError> {
-    let is_part = !hold.is_whole();
     let terms = Terms {
-        part: is_part.then_some(hold.session),
+        part: Some(session),
         is_answered: false,
-        is_uncounted: is_part,
-        leaves_reserve: is_part,
+        is_uncounted: true,
+        leaves_reserve: true,
     };
     run(tx, 0, cmd, None, terms)
 }
@@ -141,11 +140,26 @@ fn carry_out(
     };
     let is_own = |hold: &mut Hold| hold.session == origin.session;
     let own = others.extract_if(.., is_own).next();
-    if answered.is_some() && answered != own.as_ref().map(|own| own.since) {
-        // Others may have changed what it went by.  Nor must anything be done that the
-        // session has proposed since: it would be there without this.
-        return Ok((Verdict::Lost, Effects::default()));
+    let revoked = match cmd.op.changes_tree() {
+        true => revoked::all(tx)?,
+        false => Vec::new(),
+    };
+    let changed = match revoked.is_empty() {
+        true => Scope::default(),
+        false => Scope::changed(tx, &cmd.op)?,
+    };
+    // The delegation under which an acknowledged operation is applied.
+    let under = own.as_ref().or_else(|| {
+        let is_own = |hold: &&Hold| hold.session == origin.session;
+        revoked
+            .iter()
+            .find(is_own)
+            .filter(|hold| hold.scope.covers(&changed))
+    });
+    if answered.is_some() && answered != under.map(|hold| hold.since) {
+        return hold::lose(tx, origin.session);
     }
+    let is_current = under.is_some() && hold::is_current(tx)?;
     let is_beside = answered.is_none() && !others.is_empty();
     if is_beside {
         let touched = Scope::touched(tx, &cmd.op)?;
@@ -165,7 +179,9 @@ fn carry_out(
         session.fenced = lock::has_lost(tx, origin.session)?;
     }
     let terms = Terms {
-        part: own.filter(|own| !own.is_whole()).map(|own| own.session),
+        part: under
+            .filter(|hold| !hold.is_whole() && (answered.is_some() || !is_current))
+            .map(|hold| hold.session),
         is_answered: answered.is_some(),
         is_uncounted: false,
         leaves_reserve: is_beside,
@@ -173,6 +189,12 @@ fn carry_out(
     let (outcome, effects) = run(tx, index, cmd, Some(origin.session), terms)?;
     if is_beside && outcome == Err(FsError::Quota) {
         return hold::refuse(tx, origin.session, &others);
+    }
+    if answered.is_some() && is_current && outcome.is_err() {
+        return hold::lose(tx, origin.session);
+    }
+    if !revoked.is_empty() && outcome.is_ok() {
+        revoked::conflict(tx, origin.session, &changed)?;
     }
     session.fenced &= cmd.op != Op::ResetLocks;
     dedup::record(tx, origin, session, &outcome)?;
@@ -424,9 +446,8 @@ impl Apply<'_, '_> {
         match (op, session) {
             (Op::Hold, Some(session)) => self.hold(session)?,
             (Op::HoldPart { scope }, Some(session)) => self.hold_part(session, scope)?,
-            (Op::LetGo { session: of }, _) if session.is_none_or(|session| session == *of) => {
-                self.let_go(*of)?;
-            }
+            (Op::LetGo { session: of }, Some(session)) if session == *of => self.let_go(session)?,
+            (Op::LetGo { session: of }, None) => self.revoke(*of)?,
             _ => return Err(FsError::Invalid.into()),
         }
         Ok(Reply::Done)
@@ -453,6 +474,8 @@ impl Apply<'_, '_> {
 
     fn lock_op(&mut self, op: &Op, session: Option<SessionId>) -> Result<Reply, ReadError> {
         if let (Op::ExpireLocks { session }, None) = (op, session) {
+            // What it acknowledged under its locks must not follow the next holder's changes.
+            revoked::remove(self.tx, *session)?;
             self.expire_locks(*session)?;
             return Ok(Reply::Done);
         }

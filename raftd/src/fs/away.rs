@@ -64,7 +64,7 @@ impl Apply<'_, '_> {
         }
         record.fenced = true;
         dedup::put(self.tx, session, &record)?;
-        self.let_go(session)?;
+        self.revoke(session)?;
         self.tx.save(&key(AWAY, session.0), &record.node, "away")?;
         self.sup.room = space::least(self.tx)?;
         self.reap_anew()

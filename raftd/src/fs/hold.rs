@@ -12,31 +12,34 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Which sessions hold what.  Runs in raftd, pure.
+//! Write delegations ("holds").  Runs in raftd, pure.
 //!
-//! As long as one holds an inode, no operation of another one is carried out that touches
-//! it (scope.rs): so its node knows what its own will come to before they are agreed on,
-//! and can answer them ahead (../ahead.rs).  The others ask it to let go; one that is not
-//! heard of has it taken away by the leader.
+//! While an inode is delegated to a session, operations of other sessions that touch it
+//! (scope.rs) are refused.  So the holder can predict the results of its own operations, and
+//! acknowledge them early (../ahead.rs).  A delegation has the directories that the session
+//! asked for, and the inodes that it creates speculatively.  Two shared resources are divided:
 //!
-//! Either one holds the whole tree, or several hold a part each: directories and files that
-//! they have asked for, and all that they make.  What parts have in common is dealt out:
+//! - Inode numbers.  Speculative operations take them from a range of their session, which
+//!   HoldPart refills.
+//! - Quotas.  The last RESERVE of each is kept for acknowledged operations.  A holder stops
+//!   speculating when it sees the reserve in use; another session that needs the reserve waits
+//!   until the delegations are returned.
 //!
-//! - Numbers.  Who holds a part makes inodes from a range of his own, which is refilled by
-//!   an operation that is not answered ahead, and is his until his session ends.
-//! - Quotas.  The last RESERVE of each is for what was answered by who holds a part.  He
-//!   answers nothing more when he sees that it is begun, so what comes after that was all on
-//!   its way at once, and fits.  Whoever else needs some of it waits for them to let go.
+//! A session whose operation is refused loses its own delegation, so that no two wait for each
+//! other.  That loses nothing: it does not speculate behind an ordinary operation.
 //!
-//! Who is refused an operation loses his part with that, so that no two wait for each other.
-//! Nothing is lost by it: he has answered nothing since he proposed that operation.
+//! Logs written below cluster version SINCE replay by the rules of their time: Op::Hold
+//! delegates the entire file system, every inode that a holder creates is from its range, and
+//! a revoked delegation leaves no record.
 
 #![forbid(unsafe_code)]
+
+pub mod revoked;
 
 use super::apply::Apply;
 use super::inode::{key, ReadError};
 use super::scope::Scope;
-use super::{dedup, space, Change, Effects, Verdict};
+use super::{dedup, member, space, Change, Effects, Verdict};
 use crate::store::meta::{decode, MetaError, View, Writer};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
 use serde::{Deserialize, Serialize};
@@ -45,8 +48,8 @@ use std::ops::Range;
 const WHOLE: &[u8] = b"H";
 const PARTS: &[u8] = b"P";
 const NUMBERS: u8 = b'N';
-/// All members must know this version (peer/hello.rs), which has brought runs and parts.
-pub const SINCE: u16 = 14;
+/// The cluster version (peer/hello.rs) from which the present rules apply.
+pub const SINCE: u16 = 16;
 
 const PARTS_MAX: usize = 8;
 /// A part with so many ranges gets nothing more that it asks for: each operation reads all.
@@ -127,6 +130,26 @@ fn let_go(tx: &mut Writer<'_>, session: SessionId) -> Result<Option<Change>, Met
     Ok(Some(Change::LetGo(session)))
 }
 
+/// Whether the log follows the rules of version SINCE at this point.
+pub fn is_current(v: &View<'_>) -> Result<bool, MetaError> {
+    Ok(member::level(v)? >= SINCE)
+}
+
+/// An acknowledged operation of the session cannot be applied, so none behind it may be.  The
+/// inode numbers that the session has handed out are never used again.
+pub(super) fn lose(
+    tx: &mut Writer<'_>,
+    session: SessionId,
+) -> Result<(Verdict, Effects), MetaError> {
+    let mut effects = Effects::default();
+    if is_current(tx)? {
+        effects.changes.extend(let_go(tx, session)?);
+        revoked::remove(tx, session)?;
+        tx.delete(&key(NUMBERS, session.0))?;
+    }
+    Ok((Verdict::Lost, effects))
+}
+
 /// An operation of the session has to wait until these have ended.
 pub(super) fn refuse(
     tx: &mut Writer<'_>,
@@ -161,6 +184,13 @@ impl Apply<'_, '_> {
         if is_full || asked.ranges() > RANGES_MAX || holds.iter().any(Hold::is_whole) {
             return Ok(());
         }
+        if revoked::of(self.tx, session)?.is_some() {
+            return Ok(());
+        }
+        if is_current(self.tx)? && numbers(self.tx, session)?.is_empty() {
+            let range = self.take_numbers(NUMBERS_AT_ONCE);
+            self.tx.save(&key(NUMBERS, session.0), &range, "numbers")?;
+        }
         let mut free = asked.clone();
         free.subtract(&unborn(self.tx)?);
         holds.iter().for_each(|hold| free.subtract(&hold.scope));
@@ -184,7 +214,17 @@ impl Apply<'_, '_> {
 
     pub(super) fn let_go(&mut self, session: SessionId) -> Result<(), MetaError> {
         self.effects.changes.extend(let_go(self.tx, session)?);
-        Ok(())
+        revoked::remove(self.tx, session)
+    }
+
+    /// The leader ends the delegation of an unresponsive node.
+    pub(super) fn revoke(&mut self, session: SessionId) -> Result<(), MetaError> {
+        let hold = all(self.tx)?.into_iter().find(|h| h.session == session);
+        self.effects.changes.extend(let_go(self.tx, session)?);
+        match hold {
+            Some(hold) if is_current(self.tx)? => revoked::add(self.tx, hold),
+            _ => Ok(()),
+        }
     }
 
     /// The session has ended; nobody gets those that it has left.

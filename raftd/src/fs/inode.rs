@@ -43,6 +43,7 @@
 //! b                         level: the version that all know  (member.rs)
 //! H                         who holds the whole, and since    (hold.rs)
 //! P                         each Hold of a part               (hold.rs)
+//! V                         each revoked Hold            (hold/revoked.rs)
 //! N session:8               numbers for inodes that it makes  (hold.rs)
 //! R entry:8                 Recovery: a node went on alone    (member.rs)
 //! x ino:8 name              value of an extended attribute    (xattr.rs)

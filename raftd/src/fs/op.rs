@@ -278,7 +278,7 @@ pub enum Op {
         least: NodeId,
     },
     // What follows came with version 13: see hold.rs.
-    /// The session wants to hold the whole tree.
+    /// The session wants a delegation of the entire file system.  Only in logs up to version 15.
     Hold,
     /// It lets go; or the leader takes away what that one holds.
     LetGo {
@@ -385,6 +385,33 @@ impl Op {
             // Locks are nothing of what is shown.
             Op::Lock { .. } | Op::Unlock { .. } | Op::UnlockMount { .. } => vec![],
             Op::CancelLock { .. } | Op::ExpireLocks { .. } | Op::ResetLocks => vec![],
+        }
+    }
+
+    /// Whether it creates an inode.
+    pub fn creates(&self) -> bool {
+        matches!(
+            self,
+            Op::Create { .. } | Op::Mknod { .. } | Op::Mkdir { .. } | Op::Symlink { .. }
+        )
+    }
+
+    /// The directory and the name that it adds or removes; for a rename the new ones.
+    pub fn entry(&self) -> Option<(InodeNo, &[u8])> {
+        match self {
+            Op::Create { parent, name, .. }
+            | Op::Mknod { parent, name, .. }
+            | Op::Mkdir { parent, name, .. }
+            | Op::Symlink { parent, name, .. }
+            | Op::Link { parent, name, .. }
+            | Op::Unlink { parent, name, .. }
+            | Op::Rmdir { parent, name, .. }
+            | Op::Rename {
+                new_parent: parent,
+                new_name: name,
+                ..
+            } => Some((*parent, name)),
+            _ => None,
         }
     }
 

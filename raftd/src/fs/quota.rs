@@ -145,13 +145,6 @@ pub fn short(v: &View<'_>) -> Result<HashSet<TreeNo>, MetaError> {
     Ok(short)
 }
 
-/// Bytes that the tree with the least room may still take.
-pub fn least_left(v: &View<'_>) -> Result<u64, MetaError> {
-    let left = |quota: Quota| quota.limit.left(quota.used_blocks);
-    let least = list(v)?.into_iter().map(left).min();
-    Ok(least.unwrap_or(u64::MAX))
-}
-
 /// A tree with something left to adopt, or to forget.
 pub fn unfinished(v: &View<'_>) -> Result<Option<TreeNo>, MetaError> {
     match v.range(&[], &[WALK])?.next() {

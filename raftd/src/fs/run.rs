@@ -86,14 +86,14 @@ impl Command {
             WriteAt::End => None,
         }
     }
+}
 
-    /// What they do.
-    pub fn ops(self) -> Vec<Op> {
-        match self.op {
-            Op::Ahead { op, .. } => vec![single(&op)],
-            Op::Run { items: run, .. } => items(&run).map(|(_, _, op)| op).collect(),
-            op => vec![op],
-        }
+/// The operations of an entry.
+pub fn ops(op: &Op) -> Vec<Op> {
+    match op {
+        Op::Ahead { op, .. } => vec![single(op)],
+        Op::Run { items: run, .. } => items(run).map(|(_, _, op)| op).collect(),
+        op => vec![op.clone()],
     }
 }
 

@@ -47,37 +47,37 @@ impl Scope {
         scope
     }
 
-    /// The inodes that the operation changes in that state, or on which it depends what it
-    /// comes to.  A directory that moves changes the path to all that is beneath it, and a
-    /// file does not know where it is: that takes the whole tree, as quotas do.
+    /// The inodes that the operation changes in that state, or on which its result depends.
+    /// Moving a directory changes the path of everything beneath it, and a file does not know
+    /// its directory: so that takes the entire file system, as quotas do.
     pub fn touched(v: &View<'_>, op: &Op) -> Result<Scope, MetaError> {
-        let named = match op {
-            Op::SetQuota { .. } | Op::DropQuota { .. } | Op::Adopt { .. } => {
-                return Ok(Scope::all());
+        let named @ [source, target] = named(v, op)?;
+        let needs_all = match op {
+            Op::SetQuota { .. } | Op::DropQuota { .. } | Op::Adopt { .. } => true,
+            Op::Rename { how, .. } => {
+                let moved = [source, target.filter(|_| *how == RenameHow::Exchange)];
+                moved.iter().flatten().any(|entry| entry.is_dir)
             }
-            Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name, .. } => {
-                [dirent::find(v, *parent, name)?, None]
-            }
-            Op::Rename {
-                parent,
-                name,
-                new_parent,
-                new_name,
-                how,
-                ..
-            } => {
-                let from = dirent::find(v, *parent, name)?;
-                let to = dirent::find(v, *new_parent, new_name)?;
-                let moved = [from, to.filter(|_| *how == RenameHow::Exchange)];
-                if moved.iter().flatten().any(dirent::Entry::is_dir) {
-                    return Ok(Scope::all());
-                }
-                [from, to]
-            }
-            _ => [None, None],
+            _ => false,
         };
+        Ok(match needs_all {
+            true => Scope::all(),
+            false => Scope::with_named(op, named),
+        })
+    }
+
+    /// Only the inodes that the operation itself changes in that state.
+    pub fn changed(v: &View<'_>, op: &Op) -> Result<Scope, MetaError> {
+        Ok(Scope::with_named(op, named(v, op)?))
+    }
+
+    fn with_named(op: &Op, named: [Option<Named>; 2]) -> Scope {
         let named = named.into_iter().flatten().map(|entry| entry.ino);
-        Ok(Scope::of(op.inodes().into_iter().chain(named)))
+        Scope::of(op.inodes().into_iter().chain(named))
+    }
+
+    pub fn inodes(&self) -> impl Iterator<Item = InodeNo> + '_ {
+        self.0.iter().cloned().flatten().map(InodeNo)
     }
 
     pub fn is_all(&self) -> bool {
@@ -140,15 +140,37 @@ impl Scope {
             self.0 = sides.filter(|side| !side.is_empty()).collect();
         }
     }
+}
 
-    /// With so many numbers before and behind each.
-    pub fn widened(&self, by: u64) -> Scope {
-        let mut wide = Scope::default();
-        for range in &self.0 {
-            wide.insert(range.start.saturating_sub(by)..range.end.saturating_add(by));
+/// An inode that an operation finds by name.
+#[derive(Clone, Copy)]
+pub struct Named {
+    pub ino: InodeNo,
+    is_dir: bool,
+}
+
+/// The inode that the operation removes or moves, and the one at the target of a rename.
+pub fn named(v: &View<'_>, op: &Op) -> Result<[Option<Named>; 2], MetaError> {
+    let find = |parent: &InodeNo, name: &[u8]| {
+        let entry = dirent::find(v, *parent, name)?;
+        Ok::<_, MetaError>(entry.map(|entry| Named {
+            ino: entry.ino,
+            is_dir: entry.is_dir(),
+        }))
+    };
+    Ok(match op {
+        Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name, .. } => {
+            [find(parent, name)?, None]
         }
-        wide
-    }
+        Op::Rename {
+            parent,
+            name,
+            new_parent,
+            new_name,
+            ..
+        } => [find(parent, name)?, find(new_parent, new_name)?],
+        _ => [None, None],
+    })
 }
 
 #[cfg(test)]
@@ -170,7 +192,7 @@ mod tests {
             rest.subtract(&of(b));
             assert_eq!((both, rest), (of(a | b), of(a & !b)));
         }
-        assert_eq!(of(0b0010_0001).widened(1), of(0b0111_0011));
+        assert!(of(0b0010_0011).inodes().eq([0, 1, 5].map(InodeNo)));
         assert!(Scope::all().covers(&of(255)) && !of(255).covers(&Scope::all()));
     }
 }

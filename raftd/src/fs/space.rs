@@ -155,17 +155,6 @@ pub(super) fn save(tx: &mut Writer<'_>, sup: &Super) -> Result<(), MetaError> {
     tx.save(SUPER, sup, "super")
 }
 
-/// Bytes that the whole tree may still take.
-pub fn left(v: &View<'_>) -> Result<u64, MetaError> {
-    let Some(sup) = find(v)? else {
-        return Ok(u64::MAX);
-    };
-    let taken = sup.taken().saturating_mul(BLOCK);
-    let room = sup.room.map_or(u64::MAX, |room| room.bytes);
-    let room = room.saturating_sub(taken);
-    Ok(room.min(sup.limit.left(sup.counted_blocks())))
-}
-
 /// Whether little room is left for the whole tree.
 pub fn is_short(v: &View<'_>) -> Result<bool, MetaError> {
     let Some(sup) = find(v)? else {

@@ -12,25 +12,25 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Changes that are answered ahead of agreement (../ahead.rs).  raftd only.
+//! Mutations that are acknowledged before their commit (../ahead.rs).  raftd only.
 //!
-//! What is told, here and by who looks, leaves in the order in which it was so: all
-//! answers about what this node holds have the same index until the next entry.
+//! All replies about delegated inodes carry the same index until the next entry is applied.
+//! They are sent under the proposer's order lock, so that a newer one is never overtaken.
 
-use super::long::Rest;
+use super::pace::Share;
 use super::request::How;
-use super::Fused;
-use crate::ahead::start_anew;
+use super::{locked, Fused};
+use crate::ahead::Place;
 use crate::fs::hold::{Hold, AHEAD_MAX};
 use crate::fs::op::{Command, Op};
 use crate::fs::scope::Scope;
-use crate::fs::{apply, Change, DataOp, Effects, Outcome, Reply};
+use crate::fs::{apply, inode, Change, DataOp, Effects, Outcome, Reply};
 use crate::payload::Payload;
 use crate::propose::{Done, Room};
 use bytes::Bytes;
-use common::fatal;
 use common::fs::{FsError, InodeNo, ReqId, Time};
 use common::msg::{Lane, RaftdToFused};
+use common::{fatal, log_warnx};
 use std::future::Future;
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
@@ -38,48 +38,34 @@ use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 use tokio::time::timeout_at;
 
-/// Changes that were not foreseen are over by then.
+/// How long speculation waits for the pending ordinary mutations to be applied.
 const CLEAR_MAX: Duration = Duration::from_millis(200);
+/// After waiting in vain it does not wait again for this long: the whole mount waits with it.
+const CLEAR_PAUSE: Duration = Duration::from_secs(10);
 
-/// A change as it was asked for.
+/// A mutation as fused requested it.
 pub(super) struct Asked {
     pub id: ReqId,
     pub op: Op,
     pub bulk: Bytes,
     pub how: How,
-    /// Its result is a file that is open then.
+    /// Its result is an open file.
     pub opens: bool,
-    /// Its caller wants it on the disks.
+    /// The caller wants it committed.
     pub sync: bool,
-    /// fused may have answered it already.
+    /// A setattr by the creator of a file that is still open.
     pub early: bool,
 }
 
-/// What it comes to, and what is told of it when.
-#[derive(Clone)]
-struct Told {
+/// A mutation that was executed speculatively.
+struct Predicted {
     id: ReqId,
-    opens: bool,
-    sync: bool,
-    is_write: bool,
-    /// The file in which bytes are only when apply has put them there.
-    bytes: Option<InodeNo>,
-    /// What is to be done behind it, and by when.
-    rest: Option<Rest>,
-    deadline: Instant,
     outcome: Outcome,
-}
-
-impl Told {
-    /// fused is answered when it is applied.
-    fn is_late(&self) -> bool {
-        self.sync || self.bytes.is_some()
-    }
-
-    /// The program waits for that, too.
-    fn is_awaited(&self) -> bool {
-        self.sync || self.bytes.is_some() && !self.is_write
-    }
+    place: Place,
+    /// The backing file that it writes to.  The bytes are there only after the apply, so fused
+    /// gets the final reply then.
+    written: Option<InodeNo>,
+    share: Option<Share>,
 }
 
 /// How far this node is, at one moment.
@@ -89,37 +75,27 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// Whether nobody knows anything newer of these inodes.
+    /// Whether no node can have a newer state of these inodes.
     pub fn is_last(&self, scope: impl FnOnce() -> Scope) -> bool {
-        let has = |hold: &Arc<Hold>| hold.is_whole() || hold.scope.covers(&scope());
-        self.hold.as_ref().is_some_and(has)
+        let covers = |hold: &Arc<Hold>| hold.scope.covers(&scope());
+        self.hold.as_ref().is_some_and(covers)
     }
 
-    /// As of which entry they are.  Of what this node holds, its own changes that are not
-    /// agreed yet are behind the last one, and those of others behind them; anything else
-    /// the very next entry may change.
+    /// The index as of which a reply about these inodes is true.  Speculative changes come
+    /// after the last applied entry, and before any change by another node.
     pub fn index(&self, scope: impl FnOnce() -> Scope) -> u64 {
         self.applied + u64::from(self.is_last(scope))
     }
 }
 
-/// Waits on this thread: those of the lanes are there for that.
+/// Blocks the thread of the lane.
 fn wait<T>(for_it: impl Future<Output = T>) -> T {
     block_in_place(|| Handle::current().block_on(for_it))
 }
 
-/// The inode of whose bytes it may change some.
-fn bytes_of(op: &Op) -> Option<InodeNo> {
-    match op {
-        Op::Write { ino, .. } => Some(*ino),
-        Op::Setattr { ino, set, .. } if set.size.is_some() => Some(*ino),
-        _ => None,
-    }
-}
-
-/// Whether that is what was told.  Others may have read the file since, and the leader
-/// have freed more of it.
-fn is_same(outcome: &Outcome, told: &Outcome) -> bool {
+/// Compares two outcomes, apart from the time of access, which reads on other nodes move, and
+/// the blocks, which the leader frees.
+fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
     let lasting = |outcome: &Outcome| {
         let mut outcome = outcome.clone();
         if let Ok(Reply::Attr(attr) | Reply::Entry { attr, .. } | Reply::Written { attr, .. }) =
@@ -129,11 +105,23 @@ fn is_same(outcome: &Outcome, told: &Outcome) -> bool {
         }
         outcome
     };
-    lasting(outcome) == lasting(told)
+    lasting(outcome) == lasting(predicted)
+}
+
+impl Asked {
+    /// Whether it must be committed first, wherever it is.  Truncation and fallocate(2) can
+    /// take several entries.
+    fn needs_commit(&self) -> bool {
+        match &self.op {
+            Op::Fallocate { .. } => true,
+            Op::Setattr { set, .. } => set.size.is_some(),
+            _ => self.sync,
+        }
+    }
 }
 
 impl Fused {
-    /// For who tells what is so now.
+    /// The order lock, for a reply that may describe delegated inodes.
     pub(super) fn in_order(&self) -> Option<MutexGuard<'_, u64>> {
         let holds = self.mounts.ahead.hold().is_some();
         holds.then(|| self.mounts.proposer.order())
@@ -147,8 +135,7 @@ impl Fused {
         }
     }
 
-    /// The other mounts of this node show the same.  They hear of it once more when it is
-    /// applied.
+    /// The other mounts of this node show the speculative state too.
     fn tell_others(self: &Arc<Self>, changes: &[Change], index: u64) {
         let shown = changes.iter().filter(|change| {
             matches!(
@@ -164,26 +151,20 @@ impl Fused {
         }
     }
 
-    /// Answers, if that can be done ahead; or gives it back.
+    /// Acknowledges the mutation early if that is allowed; otherwise gives it back.
     pub(super) fn change_ahead(self: &Arc<Self>, asked: Asked) -> Option<Asked> {
         let ahead = &self.mounts.ahead;
-        // Of what takes more than one entry the rest would be missing.
-        let is_long = matches!(asked.op, Op::Fallocate { .. });
-        if !self.conf.ahead || is_long || self.mounts.is_any_short() {
+        if !self.conf.ahead || asked.needs_commit() || self.mounts.is_whole_short() {
             return Some(asked);
         }
-        // Who writes a long file gains nothing from a hold, and others would wait for all
-        // of it.
-        if asked.how.lane == Lane::Control {
-            ahead.changes(&asked.op, bytes_of(&asked.op).is_some());
-        }
-        let Some(hold) = ahead.hold().filter(|_| ahead.is_clear()) else {
+        let touched = ahead.touched(&asked.op);
+        let Some(place) = ahead.place(&asked.op, &touched) else {
             return Some(asked);
         };
-        // Not to wait for others that lack something, only to find that this one does.
-        let is_behind = !self.mounts.proposer.is_ahead();
-        if let Some(lacks) = is_behind.then(|| ahead.lacks(&hold, &asked.op)).flatten() {
-            ahead.missed(lacks);
+        if !ahead.hold().is_some_and(|hold| hold.scope.covers(&touched)) {
+            return self.request_delegation(asked);
+        }
+        if !ahead.is_clear() || self.mounts.pace.is_full(asked.bulk.len()) {
             return Some(asked);
         }
         let Some(room) = self.room_ahead(asked.bulk.len(), asked.how.deadline) else {
@@ -192,30 +173,43 @@ impl Fused {
         let Some(mut order) = self.order_ahead() else {
             return Some(asked);
         };
-        let Some(hold) = ahead.foreseen() else {
-            return Some(asked);
+        // The delegation and the names may have changed while this waited.
+        let is_safe = |hold: &Arc<Hold>| {
+            hold.scope.covers(&ahead.touched(&asked.op)) && !self.is_for_orphan(&asked.op)
         };
-        if let Some(lacks) = ahead.lacks(&hold, &asked.op) {
-            ahead.missed(lacks);
-            return Some(asked);
+        match ahead.foreseen().filter(is_safe) {
+            Some(hold) => self.answer_ahead(asked, (&hold, place), room, &mut order),
+            None => Some(asked),
         }
-        self.answer_ahead(asked, &hold, room, &mut order)
     }
 
-    /// The order, once nothing is on its way that was not foreseen; None if that takes long.
+    fn request_delegation(&self, asked: Asked) -> Option<Asked> {
+        if let Some((dir, _)) = asked.op.entry().filter(|_| asked.op.creates()) {
+            self.mounts.ahead.request(dir);
+        }
+        Some(asked)
+    }
+
+    /// An orphan can be freed at any time, whether or not it is delegated.
+    fn is_for_orphan(&self, op: &Op) -> bool {
+        let meta = self.mounts.store.meta().read_ahead();
+        let is_linked = |ino| matches!(inode::get(&meta, ino), Ok(Some(inode)) if inode.nlink > 0);
+        op.entry().is_none() && !op.inodes().into_iter().all(is_linked)
+    }
+
+    /// The order lock, once every pending mutation is speculative; None if that takes long.
     fn order_ahead(&self) -> Option<MutexGuard<'_, u64>> {
-        let (ahead, proposer) = (&self.mounts.ahead, &self.mounts.proposer);
+        let proposer = &self.mounts.proposer;
         let take = || {
             let order = proposer.order();
             (proposer.is_ahead() || proposer.begin_ahead(&order)).then_some(order)
         };
         let mut order = take();
-        if order.is_none() && ahead.may_clear() {
+        let is_paused = || locked(&self.not_clear).is_some_and(|at| at.elapsed() < CLEAR_PAUSE);
+        if order.is_none() && !is_paused() {
             wait(proposer.is_clear(Instant::now() + CLEAR_MAX));
             order = take();
-            if order.is_none() && ahead.hold().is_some() {
-                ahead.is_not_clear();
-            }
+            *locked(&self.not_clear) = order.is_none().then(Instant::now);
         }
         order
     }
@@ -240,69 +234,59 @@ impl Fused {
     fn answer_ahead(
         self: &Arc<Self>,
         asked: Asked,
-        hold: &Hold,
+        (hold, place): (&Hold, Place),
         room: Room,
         order: &mut u64,
     ) -> Option<Asked> {
         let (cmd, outcome, effects) = self.foresee(&asked, hold, order);
         let (id, index) = (asked.id, self.applied() + 1);
-        match outcome {
-            // What others let go of meanwhile is not foreseen.
-            Err(FsError::NoSpace) => return Some(asked),
-            Err(FsError::Quota) => {
-                self.mounts.ahead.missed(Scope::all());
-                return Some(asked);
-            }
+        match &outcome {
+            // Only the log can decide these.  The inode numbers may have run out.
+            Err(FsError::NoSpace) => return self.request_delegation(asked),
+            Err(FsError::Quota) => return Some(asked),
             Err(_) | Ok(Reply::Entry { created: false, .. }) => {
                 self.reply(id, index, self.resolved(outcome, asked.opens));
                 return None;
             }
             Ok(_) => {}
         }
-        let is_data = |op: &DataOp| !matches!(op, DataOp::Remove { .. });
-        let told = Told {
-            id,
-            opens: asked.opens,
-            sync: asked.sync,
-            is_write: matches!(cmd.op, Op::Write { .. }),
-            bytes: bytes_of(&cmd.op).filter(|_| effects.data.iter().any(is_data)),
-            rest: Rest::of(&cmd.op),
-            deadline: asked.how.deadline,
-            outcome,
-        };
-        if let Some(ino) = told.bytes {
-            // Who asks for a change of them before it is agreed is told them so.
-            self.mounts.queue(ino, |attr| {
-                if let Ok(Reply::Attr(to) | Reply::Written { attr: to, .. }) = &told.outcome {
-                    attr.clone_from(to);
-                }
-            });
-        }
-        // Not before that: they may read at once, and must find something to wait for.
-        self.tell_others(&effects.changes, index);
-        // A small one that is not behind the end was answered by fused.
-        let is_asked =
-            asked.how.lane == Lane::Bulk || matches!(&cmd.op, Op::Write { at, .. } if at.is_end());
-        let dirs = cmd.op.dirs();
-        let (from, awaited) = (self.attachment, told.is_awaited());
-        let done = self.clone().when_agreed(told.clone());
-        let proposer = &self.mounts.proposer;
-        proposer.propose_ahead(*order, (cmd, hold.since), from, awaited, room, done);
-        if !told.is_late() {
-            let answer = self.resolved(told.outcome, told.opens);
-            match asked.early && self.may_be_told() {
-                true => self.reply_soon(id, index, answer),
-                false => self.reply_change(id, index, answer, &dirs),
+        *order += 1;
+        if let (Ok(Reply::Entry { attr, .. }), Some((dir, name))) = (&outcome, cmd.op.entry()) {
+            if cmd.op.creates() {
+                self.mounts.ahead.created(dir, name, attr);
             }
-        } else if is_asked && !awaited {
+        }
+        let has_data = |op: &DataOp| !matches!(op, DataOp::Remove { .. });
+        let written = effects.data.iter().find(|op| has_data(op)).map(DataOp::ino);
+        if let (Some(ino), Ok(Reply::Written { attr: to, .. })) = (written, &outcome) {
+            self.mounts.queue(ino, |attr| attr.clone_from(to));
+        }
+        // Only now: another mount may read at once, and must find the write to wait for.
+        self.tell_others(&effects.changes, index);
+        // fused itself acknowledges a small write, unless it appends or space is low.
+        let is_awaited = asked.how.lane == Lane::Bulk
+            || matches!(&cmd.op, Op::Write { at, .. } if at.is_end())
+            || self.mounts.is_any_short();
+        let dirs = cmd.op.dirs();
+        let done = self.clone().when_resolved(Predicted {
+            id,
+            outcome: outcome.clone(),
+            place,
+            written,
+            share: self.mounts.pace.add(asked.bulk.len()),
+        });
+        let proposer = &self.mounts.proposer;
+        proposer.propose_ahead(*order, (cmd, hold.since), self.attachment, room, done);
+        if written.is_none() {
+            self.reply_change(id, index, self.resolved(outcome, asked.opens), &dirs);
+        } else if is_awaited {
             self.push(&RaftdToFused::Accepted { id, attr: None });
         }
         None
     }
 
-    /// Carries it out on top of what is foreseen already.
-    fn foresee(&self, asked: &Asked, hold: &Hold, order: &mut u64) -> (Command, Outcome, Effects) {
-        *order += 1;
+    /// Executes the mutation on top of the speculative state, as the one after `order`.
+    fn foresee(&self, asked: &Asked, hold: &Hold, order: &u64) -> (Command, Outcome, Effects) {
         let cmd = Command {
             origin: None,
             time: self.mounts.proposer.leaders_time(),
@@ -312,33 +296,33 @@ impl Fused {
                 false => Payload::new(asked.bulk.clone()),
             },
         };
-        let mut tx = self.mounts.store.meta().foresee(*order);
-        match apply::foresee(&mut tx, &cmd, hold) {
+        let mut tx = self.mounts.store.meta().foresee(order + 1);
+        match apply::foresee(&mut tx, &cmd, hold.session) {
             Ok((outcome, effects)) => (cmd, outcome, effects),
             Err(e) => fatal!(e, "ahead"),
         }
     }
 
-    fn when_agreed(self: Arc<Self>, told: Told) -> Done {
+    fn when_resolved(self: Arc<Self>, predicted: Predicted) -> Done {
         Box::new(move |index, outcome| {
-            if !is_same(&outcome, &told.outcome) {
-                start_anew();
+            drop(predicted.share);
+            if outcome.is_err() {
+                let file = match &predicted.outcome {
+                    Ok(
+                        Reply::Attr(attr) | Reply::Entry { attr, .. } | Reply::Written { attr, .. },
+                    ) => Some(attr.ino),
+                    _ => None,
+                };
+                self.lose(predicted.place, file);
+            } else if !is_same(&outcome, &predicted.outcome) {
+                log_warnx!(
+                    "entry {index}: result {outcome:?}, predicted {:?}: dropping the caches",
+                    predicted.outcome
+                );
+                self.mounts.invalidate(index);
             }
-            let rest = told.rest.filter(|rest| self.goes_on(rest, &outcome));
-            match rest.filter(|_| told.is_late()) {
-                Some(rest) => {
-                    let first = (index, outcome);
-                    tokio::spawn(self.clone().finish(told.id, rest, told.deadline, first));
-                }
-                None if told.is_awaited() => {
-                    self.reply(told.id, index, self.resolved(outcome, told.opens));
-                }
-                None if told.is_late() => {
-                    self.reply_soon(told.id, index, self.resolved(outcome, told.opens));
-                }
-                None => {}
-            }
-            if let Some(ino) = told.bytes {
+            if let Some(ino) = predicted.written {
+                self.reply_soon(predicted.id, index, self.resolved(outcome, false));
                 self.mounts.unqueue(ino);
             }
         })

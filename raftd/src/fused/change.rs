@@ -20,6 +20,7 @@ use super::long::Rest;
 use super::pace::Share;
 use super::request::{Answer, How};
 use super::{locked, Fused};
+use crate::ahead::Wants;
 use crate::fs::op::{Check, Op, RenameHow, WriteAt};
 use crate::fs::{dirent, Outcome, Reply};
 use crate::propose::{self, Room};
@@ -30,13 +31,11 @@ use common::msg::{FsOp, FsRep, Lane, RaftdToFused};
 use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
+use tokio::task::block_in_place;
 use tokio::time::timeout_at;
 
 /// Bytes of writes that wait for room in the window, of one mount.
 const BACKLOG_MAX: usize = 16 << 20;
-
-/// What was told to be done is not given up.
-const FOR_EVER: Duration = Duration::from_secs(365 * 86400);
 
 /// How often a lane looks whether it may go on.
 const BACKLOG_WAIT: Duration = Duration::from_millis(100);
@@ -51,8 +50,6 @@ pub(super) struct TreeChange {
     opens: bool,
     /// Its caller waits for it.
     awaited: bool,
-    /// That one may have been told by fused that it is done.
-    told: bool,
     /// The inode that counts it as queued.
     queued: Option<InodeNo>,
     /// What is to be done behind it.
@@ -105,9 +102,27 @@ impl Fused {
             sync,
             early,
         };
-        if let Some(asked) = self.change_ahead(asked) {
-            self.change_later(asked, waits);
+        self.mounts.ahead.proposes(&asked.op);
+        let Some(asked) = self.change_ahead(asked) else {
+            return;
+        };
+        // Refused by the log, it would block every later mutation of this node.  Writes and
+        // early attributes must keep their order, and their file was recalled at open(2).
+        let holds = match early || matches!(asked.op, Op::Write { .. }) {
+            true => Vec::new(),
+            false => self.mounts.ahead.in_the_way(&asked.op),
+        };
+        if holds.is_empty() {
+            return self.change_later(asked, waits);
         }
+        let fused = self.clone();
+        tokio::spawn(async move {
+            let ahead = &fused.mounts.ahead;
+            match ahead.recall_all(&holds, Wants::Return, how.deadline).await {
+                Ok(()) => block_in_place(|| fused.change_later(asked, waits)),
+                Err(e) => fused.reply(id, 0, Err(e)),
+            }
+        });
     }
 
     /// Answered when it is agreed, or when it is queued unless its caller `waits`.
@@ -121,28 +136,20 @@ impl Fused {
             early,
             ..
         } = asked;
-        // Large ones fused waits for.
-        let is_quick = how.lane == Lane::Control && (early || matches!(op, Op::Write { .. }));
-        let told = is_quick && self.may_be_told();
         let waits = waits || matches!(op, Op::Write { ino, .. } if self.mounts.is_short(ino));
         let asks = how.lane == Lane::Bulk || self.mounts.is_any_short();
         let accepts = asks && !waits;
         let ordered = how.lane == Lane::Bulk || self.follows(&op);
         let (queued, accepted) = self.queue(id, &op, bulk.len() as u64, early, accepts);
-        let deadline = match told {
-            true => Instant::now() + FOR_EVER,
-            false => how.deadline,
-        };
         let change = TreeChange {
             id,
             share: self.mounts.pace.add(bulk.len()),
             rest: Rest::of(&op),
             op,
             bulk,
-            deadline,
+            deadline: how.deadline,
             opens,
             awaited: waits || queued.is_none(),
-            told,
             queued,
         };
         let mut backlog = locked(&self.backlog);
@@ -153,7 +160,7 @@ impl Fused {
         match room {
             Some(room) => self.propose_change(change, room),
             None => {
-                self.mounts.ahead.waits(change.told);
+                self.mounts.ahead.enters_backlog();
                 backlog.push_back(change);
                 self.backlogged.notify_one();
             }
@@ -220,14 +227,13 @@ impl Fused {
                 continue;
             };
             self.worked_off.notify_one();
-            let told = change.told;
             match room {
                 Ok(room) => {
                     self.propose_change(change, room);
-                    self.mounts.ahead.waits_no_more(told);
+                    self.mounts.ahead.leaves_backlog();
                 }
                 Err(_) => {
-                    self.mounts.ahead.waits_no_more(told);
+                    self.mounts.ahead.leaves_backlog();
                     drop(backlog);
                     self.settle(&change);
                     self.reply(change.id, 0, Err(FsError::TimedOut));
@@ -282,12 +288,23 @@ impl Fused {
             deadline,
             opens,
             awaited,
-            told,
             queued,
             rest,
         } = change;
         let dirs = op.dirs();
+        let creates = op.entry().filter(|_| self.conf.ahead && op.creates());
+        let creates = creates.map(|(dir, name)| (dir, name.to_vec()));
         let done = move |index, outcome| {
+            if let (
+                Some((dir, name)),
+                Ok(Reply::Entry {
+                    attr,
+                    created: true,
+                }),
+            ) = (&creates, &outcome)
+            {
+                fused.mounts.ahead.created(*dir, name, attr);
+            }
             if let Some(rest) = rest.filter(|rest| fused.goes_on(rest, &outcome)) {
                 tokio::spawn(fused.finish(id, rest, deadline, (index, outcome)));
                 return;
@@ -303,16 +320,7 @@ impl Fused {
                 fused.mounts.unqueue(ino);
             }
         };
-        if !told {
-            return self.propose(op, bulk, deadline, awaited, room, done);
-        }
-        let (from, proposer) = (Some(self.attachment), &self.mounts.proposer);
-        let how = propose::How {
-            deadline,
-            from,
-            awaited,
-        };
-        proposer.propose_told(op, bulk, how, room, Box::new(done));
+        self.propose(op, bulk, deadline, awaited, room, done);
     }
 
     pub(super) fn propose(
@@ -330,7 +338,8 @@ impl Fused {
             awaited,
         };
         let proposer = &self.mounts.proposer;
-        proposer.propose(op, bulk, how, room, Box::new(done));
+        let check = |op: &Op| self.mounts.check_publishes(op);
+        proposer.propose_checked(op, bulk, how, room, Box::new(done), check);
     }
 
     pub(super) fn resolved(&self, outcome: Outcome, opens: bool) -> Answer {

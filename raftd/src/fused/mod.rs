@@ -21,12 +21,12 @@
 
 mod accessed;
 mod ahead;
-mod alone;
 mod change;
 mod lane;
 mod lock;
 mod long;
 mod look;
+mod loss;
 mod open;
 mod pace;
 mod request;
@@ -46,7 +46,6 @@ use crate::store::state_machine::Applied;
 use crate::store::Store;
 use crate::tick::tick;
 use accessed::Accesses;
-use alone::Trust;
 use bytes::Bytes;
 use change::TreeChange;
 use common::conf::{Mount, MountId};
@@ -54,9 +53,9 @@ use common::ctl::{CtlMount, MountState};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::imsg::{Imsg, ImsgError};
 use common::msg::{FsRep, FusedToRaftd, Lane as LaneKind, RaftdToFused};
-use common::{log_info, log_warn, log_warnx};
+use common::{log_info, log_warnx};
 use lane::Lane;
-use request::begin;
+use loss::Losses;
 pub use request::fs_error;
 use short::Short;
 use std::collections::hash_map::Entry;
@@ -64,7 +63,7 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -109,6 +108,7 @@ pub struct Mounts {
     accesses: Accesses,
     short: Mutex<Short>,
     pace: pace::Pace,
+    losses: Mutex<Losses>,
 }
 
 /// What mounts must know that show what this node has without asking others.
@@ -163,7 +163,10 @@ pub struct Fused {
     moved: AtomicU64,
     /// The last fence that it has passed.
     fenced: watch::Sender<u64>,
-    trust: Mutex<Trust>,
+    /// An acknowledged operation of this mount was lost, and no fsync(2) has failed since.
+    has_lost: AtomicBool,
+    /// When speculation last waited in vain for ordinary mutations to end.
+    not_clear: Mutex<Option<Instant>>,
     handles: AtomicU64,
     /// Changes that wait for room in the window, in their order.
     backlog: Mutex<VecDeque<TreeChange>>,
@@ -218,6 +221,7 @@ impl Mounts {
             accesses: Accesses::default(),
             short: Mutex::default(),
             pace: pace::Pace::default(),
+            losses: Mutex::default(),
         })
     }
 
@@ -228,7 +232,6 @@ impl Mounts {
         tokio::spawn(self.clone().watch_room());
         tokio::spawn(self.clone().release_orphans());
         tokio::spawn(self.clone().come_back());
-        tokio::spawn(self.clone().pass_word());
         tokio::spawn(self.clone().note_accesses());
     }
 
@@ -259,7 +262,8 @@ impl Mounts {
             told: Mutex::new(Told::Some(HashSet::new())),
             moved: AtomicU64::new(0),
             fenced: watch::Sender::new(0),
-            trust: Mutex::default(),
+            has_lost: AtomicBool::new(false),
+            not_clear: Mutex::default(),
             handles: AtomicU64::new(0),
             backlog: Mutex::default(),
             backlogged: Notify::new(),
@@ -279,18 +283,10 @@ impl Mounts {
         fused.push(&RaftdToFused::Quorum(quorum));
         self.tell_short(&fused);
         tokio::spawn(fused.clone().work_off());
-        // One that was alone until now may have told its programs what is not here yet.
-        let ahead = self.ahead.clone();
-        begin(async move {
-            while ahead.words.take_back().await.is_none() {}
-            let control = fused.clone().start(LaneKind::Control, control_reader);
-            if let Err(e) = control.and_then(|()| fused.clone().start(LaneKind::Bulk, bulk_reader))
-            {
-                log_warn!(e, "mount {}", fused.conf.point.display());
-                fused.mounts.detach(&fused);
-            }
-        });
-        Ok(())
+        let control = fused.clone().start(LaneKind::Control, control_reader);
+        control
+            .and_then(|()| fused.clone().start(LaneKind::Bulk, bulk_reader))
+            .inspect_err(|_| self.detach(&fused))
     }
 
     /// Whether the mount has been detached, or replaced by another fused.
@@ -631,9 +627,6 @@ impl Fused {
             if let Err(e) = self.serve(lane, &mut reader) {
                 log_warnx!("mount {}: {e}", self.conf.point.display());
             }
-            if lane == LaneKind::Control {
-                self.died();
-            }
             self.mounts.detach(&self);
         })?;
         Ok(())
@@ -670,7 +663,6 @@ impl Fused {
                 });
             }
             FusedToRaftd::CancelLock { id, ino } => self.cancel_lock(id, ino),
-            FusedToRaftd::Heard { number } => self.heard(number),
         }
     }
 

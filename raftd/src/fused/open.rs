@@ -66,10 +66,13 @@ impl Fused {
         self.reply(id, index, answer.map(|()| FsRep::Done));
     }
 
-    /// Waits for the bytes of the file, and for its names, which may be answered ahead.
+    /// Waits for the data of the file, and for all that this node has acknowledged early.
     async fn synced(&self, ino: InodeNo, deadline: Instant) -> Result<(), FsError> {
-        self.mounts.settled(self.real(ino)?, deadline).await?;
-        self.mounts.ahead.synced(deadline).await.map(drop)
+        let ino = self.real(ino)?;
+        self.mounts.ahead.synced(ino);
+        self.mounts.settled(ino, deadline).await?;
+        self.mounts.proposer.flushed(deadline).await?;
+        self.take_loss(ino)
     }
 
     /// What the name means, held as if it were open.  One that is let go of

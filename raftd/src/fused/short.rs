@@ -29,15 +29,10 @@ use std::time::Duration;
 /// space::SHORT within that time hears of the error from fsync(2) or close(2).
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Bytes that are left where there is plenty.
-const PLENTY: u64 = 2 * space::SHORT;
-
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct Short {
     whole: bool,
     trees: HashSet<TreeNo>,
-    /// There may soon be little.
-    near: bool,
 }
 
 impl Short {
@@ -82,13 +77,11 @@ impl Mounts {
         Ok(Short {
             whole: space::is_short(&reader)?,
             trees: quota::short(&reader)?,
-            near: space::left(&reader)?.min(quota::least_left(&reader)?) < PLENTY,
         })
     }
 
-    /// Whether everywhere is room for more than a mount can write before it hears of it.
-    pub(super) fn has_plenty(&self) -> bool {
-        !locked(&self.short).near
+    pub(super) fn is_whole_short(&self) -> bool {
+        locked(&self.short).whole
     }
 
     pub(super) fn is_any_short(&self) -> bool {

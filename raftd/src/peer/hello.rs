@@ -73,7 +73,7 @@ use tokio::time::timeout;
 
 /// Of the messages in wire.rs, with the entries in them.  The last release had the first
 /// of these; it is not spoken any more when the tree has what only the later ones know.
-pub const VERSIONS: RangeInclusive<u16> = 14..=15;
+pub const VERSIONS: RangeInclusive<u16> = 15..=16;
 /// Who is in no cluster yet.
 pub const NOBODY: NodeId = NodeId(0);
 const MAGIC: &[u8; 8] = b"dfsdpeer";

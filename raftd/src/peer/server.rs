@@ -553,13 +553,13 @@ async fn in_time(engine: Arc<Engine>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         PeerMsg::Fetch(fetch) => lend::give(store, fetch).await.map(PeerMsg::FetchRep),
         PeerMsg::Flush { holder, let_go } => {
             let wants = match let_go {
-                true => Wants::Change,
-                false => Wants::Look,
+                true => Wants::Return,
+                false => Wants::Flush,
             };
             ahead.flush(holder, wants).await.map(PeerMsg::Flushed)
         }
         PeerMsg::Turn(holder) => {
-            let flushed = ahead.flush(holder, Wants::Turn).await;
+            let flushed = ahead.flush(holder, Wants::Return).await;
             flushed.map(PeerMsg::Flushed)
         }
         PeerMsg::HandOver(to) => {

@@ -147,7 +147,10 @@ fn or_all(scope: Result<Scope, MetaError>) -> Scope {
 
 fn held(v: &View<'_>) -> Result<Scope, MetaError> {
     let mut held = Scope::default();
-    hold::all(v)?.iter().for_each(|hold| held.add(&hold.scope));
+    // The holder of a revoked delegation may still log what it has acknowledged.
+    for hold in hold::all(v)?.iter().chain(&hold::revoked::all(v)?) {
+        held.add(&hold.scope);
+    }
     Ok(held)
 }
 

@@ -63,6 +63,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
 use tokio::sync::{watch, MutexGuard};
 use tokio::task::block_in_place;
 
@@ -87,8 +88,6 @@ pub struct Applied {
     pub origin: Option<Origin>,
     /// The leader's clock when it took the proposal.
     pub time: Time,
-    /// It was meant to, whatever has come of it.
-    pub changes_tree: bool,
     /// Of the operations in it, whose seqs follow each other.
     pub verdicts: Vec<Verdict>,
     pub changes: Vec<Change>,
@@ -168,6 +167,7 @@ impl StateMachine {
             tail: recovered.last.map(|id| id.index),
             sink,
             slow: false,
+            has_delegation: false,
         };
         StateMachine {
             applier: Arc::new(tokio::sync::Mutex::new(applier)),
@@ -202,6 +202,9 @@ struct Applier {
     tail: Option<u64>,
     sink: Sink,
     slow: bool,
+    /// Entries are applied off the runtime's thread then.  Otherwise the first write to a
+    /// stalled disk would silence this node, and the leader would revoke the delegation.
+    has_delegation: bool,
 }
 
 impl Applier {
@@ -222,7 +225,16 @@ impl Applier {
 
     async fn next(&mut self, entry: Entry) -> io::Result<()> {
         self.flushed(entry.log_id.index).await?;
-        let applied = self.entry(entry).await?;
+        let applied = match self.has_delegation {
+            true => block_in_place(|| Handle::current().block_on(self.entry(entry)))?,
+            false => self.entry(entry).await?,
+        };
+        let delegates = |change: &Change| matches!(change, Change::Hold(_) | Change::LetGo(_));
+        if applied.changes.iter().any(delegates) {
+            let holds = fs::hold::with_nodes(&self.store.meta.read()).unwrap_or_default();
+            let me = self.store.owner().node;
+            self.has_delegation = holds.iter().any(|(node, _)| *node == me);
+        }
         (self.sink)(applied);
         Ok(())
     }
@@ -253,7 +265,6 @@ impl Applier {
             opened: None,
             origin: None,
             time: Time::default(),
-            changes_tree: false,
             verdicts: Vec::new(),
             changes: Vec::new(),
         };
@@ -290,7 +301,6 @@ impl Applier {
     ) -> MutexGuard<'s, At> {
         let index = log_id.index;
         (applied.time, applied.origin) = (cmd.time, cmd.origin);
-        applied.changes_tree = cmd.op.changes_tree();
         let is_alone = at.position.membership.voter_ids().count() < 2;
         let steps = match blocking(self.slow, || cmd.steps()) {
             Ok(steps) => steps,
