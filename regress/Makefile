@@ -16,7 +16,7 @@
 # On OpenBSD "make regress" is "make test"; what needs root stands apart, as in
 # bsd.regress.mk, and is skipped aloud without it.
 
-REGRESS_TARGETS =	fmt man semantics walls openbsd install clippy unit
+REGRESS_TARGETS =	fmt lint man semantics walls openbsd install clippy unit
 REGRESS_ROOT_TARGETS =	cluster
 
 # Read by each line that needs it: finds the cargo that setup chose, and goes
@@ -24,7 +24,7 @@ REGRESS_ROOT_TARGETS =	cluster
 RUST =	. ./lib.sh && find_cargo && cd ..
 
 .PHONY: all setup build demo test regress thorough ahead bench openbsd-kit clean
-.PHONY: fmt man semantics walls openbsd install clippy unit cluster
+.PHONY: fmt lint man semantics walls openbsd install clippy unit cluster
 .NOTPARALLEL:
 
 all: test
@@ -70,6 +70,9 @@ fmt:
 	else \
 		echo "SKIPPED: fmt: no rustfmt"; \
 	fi
+
+lint:
+	@echo "==> lint" && sh ./lint
 
 clippy:
 	@$(RUST) && if $$CARGO clippy --version >/dev/null 2>&1; then \

@@ -867,8 +867,8 @@ fn foreign_directories() {
     assert_eq!(tail, "cluster test\n");
     fs::write(&identity, text.replace("format 11", "format 13")).unwrap();
     refused(&dir.0, ": format 13, need format 12");
-    fs::write(&identity, text.replace("format 11", "format 9")).unwrap();
-    refused(&dir.0, ": format 9, need format 12");
+    fs::write(&identity, text.replace("format 11", "format 4")).unwrap();
+    refused(&dir.0, ": format 4, need format 12");
     // The version before the last is taken over, though something was in the way.
     fs::write(&identity, text.replace("format 11", "format 10")).unwrap();
     fs::write(dir.0.join("identity.new"), b"dfsd da").unwrap();
