@@ -150,6 +150,14 @@ impl Slot {
         matches!(self.state, State::Detached)
     }
 
+    pub fn is_running(&self) -> bool {
+        matches!(self.state, State::Running { .. })
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        matches!(self.state, State::Stopping { .. })
+    }
+
     pub fn is_starting(&self) -> bool {
         matches!(self.state, State::Running { serving: false, .. })
     }
@@ -310,8 +318,10 @@ impl Parent {
         for (lane, bytes) in [(Lane::Control, CONTROL_BUF), (Lane::Bulk, BULK_BUF)] {
             let (ours, theirs) = lane_pair(bytes).map_err(say("socketpair"))?;
             fused.send(ParentToFused::SocketIpc { lane }, Some(ours));
-            let msg = ParentToRaftd::SocketIpc { mount: m.id, lane };
-            self.raftd.send(msg, Some(theirs));
+            self.lanes.push((m.id, lane, theirs));
+        }
+        if self.restart.is_none() {
+            self.pass_lanes();
         }
         let cluster = match self.conf.cluster.as_str() {
             "" => UNNAMED,
@@ -330,6 +340,17 @@ impl Parent {
         fused.send(ParentToFused::FuseFd, Some(device));
         fused.send(ParentToFused::Startup, None);
         Ok((fused, covered))
+    }
+
+    /// Gives raftd its ends of the channels to new fused processes.
+    pub fn pass_lanes(&mut self) {
+        for (mount, lane, socket) in std::mem::take(&mut self.lanes) {
+            // A reload during a restart may have removed it.
+            if self.conf.mount(mount).is_some() {
+                let msg = ParentToRaftd::SocketIpc { mount, lane };
+                self.raftd.send(msg, Some(socket));
+            }
+        }
     }
 
     /// On behalf of mount_dfs(8), which is answered when the mount serves.
@@ -370,6 +391,7 @@ impl Parent {
     /// another configuration.  One in use stays attached until its fused is
     /// killed: without the name there is no way to abort it.
     pub fn mount_stop(&mut self, id: MountId, start_again: bool) {
+        let is_replaced = self.is_replaced_in_place(start_again);
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
@@ -382,8 +404,9 @@ impl Parent {
         }
         match std::mem::replace(&mut slot.state, State::Detached) {
             State::Running { fused, .. } => {
-                let stays = slot.stays_attached(&self.stop);
+                let stays = is_replaced || slot.stays_attached(&self.stop);
                 let (unmount, limit) = match stays {
+                    true if is_replaced => (None, Duration::ZERO),
                     true => (None, LINGER),
                     false => (slot.begin_detach(), UNMOUNT_LIMIT),
                 };
@@ -400,6 +423,12 @@ impl Parent {
             State::Lost { .. } => self.mount_stopped(id, start_again),
             State::Detached | State::Stopping { .. } => self.forget_removed(id),
         }
+    }
+
+    /// Whether a stopping mount is aborted at once and left for its successor to replace,
+    /// which exposes the covered directory for the shortest time.
+    fn is_replaced_in_place(&self, start_again: bool) -> bool {
+        start_again && self.restart.is_some() && mount::detaches_dead()
     }
 
     /// The end of a process that has unmounted, or could not; false when it was
@@ -447,16 +476,17 @@ impl Parent {
     }
 
     fn mount_stopped(&mut self, id: MountId, start_again: bool) {
+        let is_replaced = self.is_replaced_in_place(start_again) && self.conf.mount(id).is_some();
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
         slot.state = State::Detached;
         slot.backoff = BACKOFF_MIN;
-        if !slot.stays_attached(&self.stop) {
+        if !is_replaced && !slot.stays_attached(&self.stop) {
             slot.detach();
         }
         let left = match mount::stacked(&slot.point) {
-            Ok(1..) => ", but a dead mount is left there",
+            Ok(1..) if !is_replaced => ", but a dead mount is left there",
             _ => "",
         };
         log_info!("mount {}: detached{left}", slot.point.display());
@@ -533,10 +563,6 @@ impl Parent {
                     let point = slot.point.display();
                     log_warnx!("mount {point}: unmount does not return: restart the machine");
                     self.mount_answer(id, CtlResult::Failed);
-                }
-                // Nobody would serve it.
-                State::Lost { retry_at, .. } if self.restart.is_some() => {
-                    *retry_at = now + BACKOFF_MIN
                 }
                 State::Lost { .. } => {
                     let _ = self.mount_start(id);

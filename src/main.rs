@@ -36,7 +36,7 @@ mod sock;
 use child::Child;
 use common::conf::{Conf, Mount, MountId, Secret, CONF_FILE};
 use common::log::{self, reason};
-use common::msg::{ParentToRaftd, RaftdToParent};
+use common::msg::{Lane, ParentToRaftd, RaftdToParent};
 use common::proc::{self, Exit};
 use common::sys::daemon;
 use common::sys::mount::FUSE_DEVICE;
@@ -106,6 +106,8 @@ struct Parent {
     stop: Stop,
     /// raftd ends to start anew, and is killed if it has not by then.
     restart: Option<Instant>,
+    /// Channels of the mounts started during a restart, for the next raftd.
+    lanes: Vec<(MountId, Lane, OwnedFd)>,
 }
 
 fn usage() -> ! {
@@ -233,6 +235,7 @@ fn start(options: Options, conf: Conf, user: User) -> Result<Parent, String> {
         reloads: VecDeque::new(),
         stop: Stop::No,
         restart: None,
+        lanes: Vec::new(),
         options,
         conf,
     };
@@ -390,6 +393,9 @@ impl Parent {
     fn timers(&mut self) {
         let now = Instant::now();
         self.mount_timers(now);
+        if self.restart.is_some() && !self.mounts.values().any(Slot::is_stopping) {
+            self.raftd.close();
+        }
         if let Some(kill_at) = self.restart.as_mut().filter(|at| **at <= now) {
             *kill_at = now + STOP_LIMIT;
             log_warnx!("raftd does not end: killed");
@@ -442,11 +448,14 @@ impl Parent {
         raftd.send(ParentToRaftd::Startup, None);
     }
 
-    /// On behalf of raftd, which has another tree then.  The mounts die with it and are
-    /// replaced, as when a fused is lost.
+    /// On behalf of raftd, which has another tree then.  The mounts are replaced first, so
+    /// that no fused loses its raftd; `timers` closes raftd when the old ones have ended.
     fn restart(&mut self) {
         self.restart = Some(Instant::now() + STOP_LIMIT);
-        self.raftd.close();
+        let running = self.mounts.iter().filter(|(_, slot)| slot.is_running());
+        for id in running.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.mount_stop(id, true);
+        }
     }
 
     fn start_again(&mut self) -> Result<(), String> {
@@ -456,6 +465,7 @@ impl Parent {
         // Who has waited for one was a client of the old one.
         self.reloads.clear();
         self.introduce(given);
+        self.pass_lanes();
         self.mounts.values_mut().for_each(Slot::hurry);
         Ok(())
     }
@@ -470,7 +480,7 @@ impl Parent {
             self.exit(0);
         }
         // Otherwise each fused sees it by itself, and ends in order.
-        if mount::detaches_dead() {
+        if mount::detaches_dead() && self.restart.is_none() {
             self.mounts.values().for_each(Slot::kill);
         }
         if self.restart.is_some() || exit == Exit::Exited(proc::RESTART) {

@@ -62,7 +62,7 @@ impl Parent {
                 }
                 RaftdToParent::Ready => fatalx!("dispatch_raftd: unexpected {}", msg.name()),
                 RaftdToParent::ReconfDone => self.reconf_done(),
-                RaftdToParent::Restart if stopping => {}
+                RaftdToParent::Restart if stopping || self.restart.is_some() => {}
                 RaftdToParent::Restart => self.restart(),
                 RaftdToParent::CtlStop { client } => {
                     self.answer(client, CtlResult::Ok);
