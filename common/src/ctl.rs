@@ -232,6 +232,8 @@ pub enum CtlRep {
     Token(String),
     /// Why it was not done, for people.
     Error(String),
+    /// A path of the file that the preceding Differs is about.
+    Path(String),
 }
 
 /// How far a node has come with the tree that it takes from others.
@@ -596,6 +598,7 @@ impl Message for CtlRep {
             CtlRep::Source(..) => "IMSG_CTL_SHOW_SOURCE",
             CtlRep::Token(..) => "IMSG_CTL_TOKEN",
             CtlRep::Error(..) => "IMSG_CTL_ERROR",
+            CtlRep::Path(..) => "IMSG_CTL_PATH",
         }
     }
 }

@@ -43,7 +43,7 @@ use crate::store::state_machine::{Applied, Sink, StateMachine};
 use crate::store::Store;
 use crate::tick::tick;
 use crate::transfer::{self, To};
-use crate::{members, repair, resync};
+use crate::{expelled, members, repair, resync, verify};
 use common::conf::{Conf, MountId};
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlRecovery, CtlSummary, CtlSync, MemberRole, PeerState,
@@ -110,6 +110,7 @@ pub struct Engine {
     stopping: AtomicBool,
     /// What has come of the tree of others.
     pub taken: resync::Progress,
+    pub differences: verify::Differences,
 }
 
 /// Those who learn of every applied entry.
@@ -252,6 +253,7 @@ impl Engine {
             ailment: Mutex::default(),
             stopping: AtomicBool::new(false),
             taken: resync::Progress::default(),
+            differences: verify::Differences::default(),
         });
         engine.peers.say_sick(is_resyncing);
         engine.start_tasks(is_resyncing);
@@ -271,6 +273,7 @@ impl Engine {
         if !is_resyncing {
             tokio::spawn(repair::run(engine.clone()));
             tokio::spawn(repair::scrub(engine.clone()));
+            tokio::spawn(verify::recheck(engine.clone()));
         }
         tokio::spawn(engine.clone().watch_leader());
     }
@@ -485,6 +488,9 @@ impl Engine {
         if members::has_left(self) {
             return Some("has left the cluster: begin with an empty data directory".into());
         }
+        if self.store.is_expelled() {
+            return Some(expelled::ALARM.into());
+        }
         if self.store.is_resyncing() {
             return Some(self.taken.to_string());
         }
@@ -501,7 +507,8 @@ impl Engine {
         };
         let alarm = self.store.alarm().or(meta).or(log).or(miscounted).or(wrong);
         let alarm = alarm.or_else(|| self.differing());
-        alarm.or_else(|| self.mounts.loss_alarm())
+        let alarm = alarm.or_else(|| self.mounts.loss_alarm());
+        alarm.or_else(|| self.differences.alarm())
     }
 
     fn differing(&self) -> Option<String> {

@@ -24,6 +24,7 @@ mod chores;
 pub mod control;
 pub mod discovery;
 pub mod engine;
+pub mod expelled;
 pub mod fs;
 pub mod fused;
 mod health;

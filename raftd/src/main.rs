@@ -25,10 +25,10 @@ use raftd::discovery::Discovery;
 use raftd::engine::Engine;
 use raftd::parent::{self, Channel, Parent, Startup};
 use raftd::peer::hello::{Identity, NOBODY};
-use raftd::resync;
 use raftd::store::checkpoint::Checkpoint;
 use raftd::store::disk::inodes;
 use raftd::store::{fault, Options, Store};
+use raftd::{expelled, resync};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -199,9 +199,12 @@ async fn run(channel: Channel, startup: Startup, store: Arc<Store>, part: usize,
     let engine = Engine::start(conf, me, nonce).await;
     let discovery = Discovery::start(&engine, sources);
     let clients = Control::new(engine.clone(), parent.clone(), discovery, part);
-    engine.clone().serve_peers(listener, part);
+    if !engine.store.is_expelled() {
+        engine.clone().serve_peers(listener, part);
+    }
     tokio::spawn(clients.clone().serve(control_listener(control)));
     tokio::spawn(resync::watch(engine.clone(), parent.clone()));
+    tokio::spawn(expelled::watch(engine.clone(), parent.clone()));
     proc::child_ready(debug);
     parent.send(&RaftdToParent::Ready);
     parent.serve(&engine, &clients, sockets).await;

@@ -45,7 +45,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::task::block_in_place;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout_at};
 
 const RETRY: Duration = Duration::from_secs(1);
 /// Somebody has written there; that may go on.
@@ -71,15 +71,59 @@ async fn replayed(store: &Store) {
     while !verify::has_applied(store, known).await {}
 }
 
+/// Whether files may be newer than their checksums.  Before a crash, apply may have gone
+/// beyond the commit index that the log has recorded.
+fn is_replaying(store: &Store) -> bool {
+    let last = [store.log().recovered().last, store.log().last()];
+    let tail = last.map(|id| id.map_or(0, |id| id.index)).into_iter().min();
+    verify::applied(store) < tail.unwrap_or(0).max(store.taken_upto())
+}
+
+/// Whether these bytes of an extent have a checksum mismatch.  Unverified blocks have none.
+pub fn mismatches(store: &Store, (ino, extent): At, bytes: &io::Result<Vec<u8>>) -> bool {
+    let bytes = match bytes {
+        Ok(bytes) => bytes,
+        Err(e) => return is_lost(e) || e.kind() == io::ErrorKind::NotFound,
+    };
+    let count = (bytes.len() as u64).div_ceil(BLOCK);
+    let known = store.sums(ino, extent * EXTENT_BYTES / BLOCK, count);
+    let mut blocks = bytes.chunks(BLOCK as usize).zip(known.unwrap_or_default());
+    blocks.any(|(block, known)| known != UNSURE && !are_right(block, &[known]))
+}
+
+/// Whether an extent is corrupt on the disk.  Pauses apply, so that no write is half done.
+pub fn is_corrupt(store: &Store, at: At) -> bool {
+    let (ino, extent) = at;
+    let between = store.between_entries_blocking();
+    if between.is_none() || store.is_witness() || store.is_resyncing() || is_replaying(store) {
+        return false;
+    }
+    len(store, ino, extent).is_ok_and(|len| {
+        let read = || {
+            store
+                .data()
+                .read_disk(ino, extent * EXTENT_BYTES, len as usize)
+        };
+        len > 0 && mismatches(store, at, &read())
+    })
+}
+
 /// The task that repairs, for ever.
 pub async fn run(engine: Arc<Engine>) {
     replayed(&engine.store).await;
     let wrong = &engine.store.wrong;
     let mut last = None;
     loop {
-        let Some(at) = wrong.next(last) else {
-            wrong.found.notified().await;
-            continue;
+        let at = match wrong.next(last) {
+            Ok(at) => at,
+            Err(Some(due)) => {
+                let _ = timeout_at(due.into(), wrong.found.notified()).await;
+                continue;
+            }
+            Err(None) => {
+                wrong.found.notified().await;
+                continue;
+            }
         };
         last = Some(at);
         let (ino, extent) = at;
@@ -92,7 +136,8 @@ pub async fn run(engine: Arc<Engine>) {
             Ok(Mended::Not) => sleep(SOON).await,
             Err(e) => {
                 log_debug!("inode {ino}: megabyte {extent}: {e}");
-                sleep(RETRY).await;
+                wrong.postpone(at);
+                sleep(SOON).await;
             }
         }
     }
@@ -151,16 +196,23 @@ fn find(store: &Store, (ino, extent): At) -> io::Result<Found> {
             store.data().read_disk(ino, at, size),
             store.data().read(ino, at, size),
         );
+        let rest = (u64::from(len) - begin).min(BLOCK) as usize;
+        // Readers take a file that ends too early for corrupt, also where it had zeros.
+        let memory = memory.ok().filter(|memory| memory.len() >= rest);
+        // The last block of a file is short, and only the first of these is padded.
+        let memory = memory.map(|mut memory| {
+            memory.resize(size, 0);
+            memory
+        });
         let found = disk
             .ok()
-            .filter(|disk| memory.is_ok_and(|memory| memory == *disk));
+            .filter(|disk| memory.is_some_and(|memory| memory == *disk));
         if !found
             .as_ref()
             .is_some_and(|found| are_right(found, &[*known]))
         {
             wrong.push(n);
         }
-        let rest = (u64::from(len) - begin).min(BLOCK) as usize;
         let sum = found.map(|mut found| {
             found.resize(rest, 0);
             lend::sum(&found)
@@ -191,6 +243,7 @@ async fn repair(engine: &Engine, at: At) -> io::Result<Mended> {
     let (store, (ino, extent)) = (&engine.store, at);
     let after = match store.between_entries().await {
         Some(_between) => {
+            block_in_place(|| store.recreate_missing(ino))?;
             store.wrong.watch(at);
             verify::applied(store)
         }
@@ -201,8 +254,14 @@ async fn repair(engine: &Engine, at: At) -> io::Result<Mended> {
     if found.wrong.is_empty() {
         return Ok(Mended::Was);
     }
-    if !found.is_unsure() {
-        log_warnx!("inode {ino}: wrong checksum in megabyte {extent}");
+    if !found.is_unsure() && !is_replaying(store) {
+        // A block that apply wrote while it was being read only seemed corrupt.
+        let between = store.between_entries().await;
+        let written = store.wrong.written(at);
+        let is_corrupt = |n: &usize| !written.has(*n) && found.known.get(*n) != Some(&UNSURE);
+        if between.is_some() && found.wrong.iter().any(is_corrupt) && store.wrong.confirm(at) {
+            log_warnx!("inode {ino}: wrong checksum in megabyte {extent}");
+        }
     }
     let is_alone = engine.metrics().membership_config.nodes().count() < 2;
     if is_alone || store.wrong.age(at) > DOUBT_MAX {

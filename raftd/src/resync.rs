@@ -48,7 +48,7 @@ use bytes::Bytes;
 use common::ctl::CtlSync;
 use common::fs::{InodeNo, NodeId, BLOCK};
 use common::msg::RaftdToParent;
-use common::sums::{self, are_right, BAD, UNKNOWN};
+use common::sums::{self, are_right, BAD, UNKNOWN, UNSURE};
 use common::{fatal, log_info, log_warn, log_warnx};
 use futures_util::stream::FuturesOrdered;
 use futures_util::StreamExt;
@@ -522,7 +522,7 @@ impl Taking {
             let is_same = was.is_some_and(|was| {
                 was.data_version == inode.data_version && was.contents == inode.contents
             });
-            if is_same {
+            if is_same && self.engine.store.data().has(ino) {
                 files += 1;
                 blocks_same += blocks;
                 same.push(ino);
@@ -732,7 +732,9 @@ async fn get(engine: &Engine, mut turn: usize, fetch: Fetch) -> Blocks {
                 ask(engine, *node, PeerMsg::Fetch(fetch.clone())).await
             {
                 // Another one may have it right.
-                tried += 1;
+                // After a crash it soon verifies the blocks that it cannot vouch for yet.
+                let mut are = blocks.are.iter().flatten();
+                tried += usize::from(!are.any(|is| *is == Block::Wrong(UNSURE)));
                 let is_right = blocks
                     .are
                     .iter()

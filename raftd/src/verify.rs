@@ -30,23 +30,29 @@
 //! Nothing stands still meanwhile.  So what differs is asked for again and again,
 //! each time when all have applied what any had seen the last time, until it is
 //! the same everywhere, or has been what it was on every node for some rounds.
+//!
+//! A checksum mismatch needs no comparison, so it is found on a single node too.  The node
+//! answers with a sum reserved for that.  It starts the repair only when it is asked for
+//! the sum of each key, or the damage would be gone before it could be named.
 
 use crate::engine::Engine;
 use crate::fs::inode::{self, describe, Contents};
-use crate::fs::member;
 use crate::fs::space::{extent_at, EXTENT, EXTENT_BYTES};
+use crate::fs::{member, path};
 use crate::peer::wire::{PeerMsg, Span, Summed};
+use crate::repair;
 use crate::store::digest::Sum;
 use crate::store::meta::{self, MetaError};
 use crate::store::Store;
 use common::ctl::{CtlDiffers, CtlRep, CtlVerified, MemberRole};
 use common::fs::{InodeNo, NodeId};
-use common::log_warn;
+use common::{log_warn, log_warnx};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::Sender;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -76,6 +82,10 @@ const ROUNDS: usize = 30;
 const ROUND: Duration = Duration::from_millis(100);
 /// After so many something else is wrong.
 const DIFFERENCES_MAX: usize = 100;
+/// Between two checks of whether a difference has been repaired.
+const RECHECK: Duration = Duration::from_secs(2);
+/// Bytes of a path that are shown.
+const PATH_MAX: usize = 4096;
 
 type Item = (Vec<u8>, Sum);
 
@@ -98,6 +108,11 @@ impl Part {
 /// What cannot be read is like nothing on any other node.
 fn unreadable(node: NodeId) -> Sum {
     Sum(u64::MAX - node.0)
+}
+
+/// The sum that a node gives for a record or extent with a checksum mismatch.
+fn corrupt(node: NodeId) -> Sum {
+    Sum(u64::MAX / 2 - node.0)
 }
 
 /// From that key up to another, so many records or extents at most.
@@ -142,7 +157,7 @@ fn read_records(
                 // The key may be what has changed, and end no range.
                 Err(MetaError::Damaged { key, cause: None }) => {
                     if key.as_slice() < to {
-                        items.push((key, unreadable(node)));
+                        items.push((key, corrupt(node)));
                     }
                     continue;
                 }
@@ -178,7 +193,13 @@ fn read_contents(
     let mut found = Part::default();
     for (key, extent) in extents(store, from, to, most, &mut found.next)? {
         let Extent { ino, offset, len } = extent;
-        let sum = match store.data().read_disk(ino, offset, len) {
+        let (at, read) = (
+            (ino, offset / EXTENT_BYTES),
+            store.data().read_disk(ino, offset, len),
+        );
+        let is_corrupt = repair::mismatches(store, at, &read) && repair::is_corrupt(store, at);
+        let sum = match read {
+            _ if is_corrupt => corrupt(node),
             Ok(bytes) => meta::part(&key, Some(&bytes)),
             Err(e) => {
                 // It may have been removed just now.
@@ -271,6 +292,11 @@ pub async fn sum_up(store: Arc<Store>, node: NodeId, span: Span) -> Option<Summe
     }
     let reading = tokio::task::spawn_blocking(move || {
         let part = read(&store, node, &span.from, &span.to, MORE)?;
+        for (key, sum) in part.items.iter().filter(|_| span.each) {
+            if *sum == corrupt(node) && key.first() == Some(&CONTENTS) {
+                store.wrong.report(extent_at(key)?);
+            }
+        }
         Ok::<_, MetaError>(Summed {
             applied: applied(&store),
             sum: part.sum(),
@@ -287,6 +313,11 @@ pub async fn sum_up(store: Arc<Store>, node: NodeId, span: Span) -> Option<Summe
     }
 }
 
+struct Difference {
+    key: Vec<u8>,
+    nodes: Vec<NodeId>,
+}
+
 /// The work, and who is told of it.
 pub struct Verify {
     engine: Arc<Engine>,
@@ -294,25 +325,18 @@ pub struct Verify {
     nodes: BTreeSet<NodeId>,
     done: CtlVerified,
     client: Sender<CtlRep>,
-    /// Files of which a difference has been told.
-    told: BTreeSet<Vec<u8>>,
+    /// The first difference of each file or record, by the key of that.
+    told: BTreeMap<Vec<u8>, Difference>,
 }
 
 impl Verify {
     pub fn new(engine: Arc<Engine>, client: Sender<CtlRep>) -> Verify {
-        let config = engine.metrics().membership_config;
-        let mut members: BTreeSet<NodeId> = config.nodes().map(|(id, _)| *id).collect();
-        for (node, member) in member::list(&engine.store.meta().read()).unwrap_or_default() {
-            if member.role == MemberRole::Witness {
-                members.remove(&node);
-            }
-        }
         Verify {
+            nodes: data_nodes(&engine),
             engine,
-            nodes: members,
             done: CtlVerified::default(),
             client,
-            told: BTreeSet::new(),
+            told: BTreeMap::new(),
         }
     }
 
@@ -323,12 +347,12 @@ impl Verify {
     /// To the end, or until the client has gone.
     pub async fn run(mut self) {
         let mut from = Vec::new();
-        while self.nodes.len() > 1 && self.told.len() < DIFFERENCES_MAX {
+        while !self.nodes.is_empty() && self.told.len() < DIFFERENCES_MAX {
             let began = Instant::now();
             match self.compare(from).await {
                 Ok(Some(next)) => from = next,
                 Ok(None) => {
-                    self.done.complete = self.nodes.len() > 1;
+                    self.done.complete = !self.nodes.is_empty();
                     break;
                 }
                 Err(e) => {
@@ -343,7 +367,48 @@ impl Verify {
             // Half of the time the disks are for others.
             sleep(began.elapsed()).await;
         }
+        self.tell_differences().await;
         let _ = self.tell().await;
+    }
+
+    /// Sends each difference with a path of its file.  One scan finds all paths.
+    async fn tell_differences(&self) {
+        let store = self.engine.store.clone();
+        let inodes = self.told.values().filter_map(|told| inode_of(&told.key));
+        let inodes = inodes.collect();
+        let paths = tokio::task::spawn_blocking(move || path::of(store.meta(), &inodes));
+        let paths = paths.await.unwrap_or_default();
+        for told in self.told.values() {
+            let differs = CtlDiffers {
+                nodes: told.nodes.clone(),
+                what: name(&told.key),
+            };
+            let _ = self.client.send(CtlRep::Differs(differs)).await;
+            if let Some(path) = inode_of(&told.key).and_then(|ino| paths.get(&ino)) {
+                let path = String::from_utf8_lossy(path.get(..PATH_MAX).unwrap_or(path));
+                let _ = self.client.send(CtlRep::Path(path.into())).await;
+            }
+        }
+    }
+
+    /// Notes a difference, and raises the alarm until it is gone.
+    fn note(&mut self, key: Vec<u8>, nodes: Vec<NodeId>) {
+        if self.is_told(&key) {
+            return;
+        }
+        for node in &nodes {
+            log_warnx!("verify: node {node}: {}", name(&key));
+        }
+        let mut open = self.engine.differences.lock();
+        if open.len() < DIFFERENCES_MAX {
+            open.insert(key.clone());
+        }
+        self.engine.differences.added.notify_one();
+        self.told.insert(file_of(&key), Difference { key, nodes });
+    }
+
+    fn is_told(&self, key: &[u8]) -> bool {
+        self.told.contains_key(&file_of(key)) || self.told.len() >= DIFFERENCES_MAX
     }
 
     async fn tell(&mut self) -> Result<(), ()> {
@@ -378,7 +443,8 @@ impl Verify {
         others.remove(&node);
         let others = self.ask(&others, &span).await;
         let mut next = part.next.clone();
-        if others.values().any(|summed| summed.sum != part.sum()) {
+        let is_corrupt = part.items.iter().any(|(_, sum)| *sum == corrupt(node));
+        if is_corrupt || others.values().any(|summed| summed.sum != part.sum()) {
             let nodes = self.nodes.clone();
             let from = span.from.clone();
             let each = self.ask(&nodes, &Span { each: true, ..span }).await;
@@ -387,6 +453,15 @@ impl Verify {
             next = told.chain(next).min();
             if next.as_ref().is_some_and(|next| *next <= from) {
                 return Err(MetaError::Corrupt("order of keys"));
+            }
+            let mut damaged = BTreeMap::<Vec<u8>, Vec<NodeId>>::new();
+            for (node, summed) in &each {
+                for (key, _) in summed.each.iter().filter(|(_, sum)| *sum == corrupt(*node)) {
+                    damaged.entry(key.clone()).or_default().push(*node);
+                }
+            }
+            for (key, nodes) in damaged {
+                self.note(key, nodes);
             }
             for key in differing(each.into_values()) {
                 self.look_again(key).await;
@@ -416,19 +491,10 @@ impl Verify {
 
     /// Whether the record, or the part of a file, differs in truth.
     async fn look_again(&mut self, key: Vec<u8>) {
-        let file = match key.first() {
-            Some(&CONTENTS) => key.get(..9).unwrap_or_default().to_vec(),
-            _ => key.clone(),
-        };
-        if self.told.contains(&file) || self.told.len() >= DIFFERENCES_MAX {
+        if self.is_told(&key) {
             return;
         }
-        let mut span = Span {
-            after: 0,
-            to: [&key[..], &[0]].concat(),
-            from: key,
-            each: false,
-        };
+        let mut span = span_of(&key);
         let (mut last, mut steady) = (BTreeMap::new(), 0);
         for _ in 0..ROUNDS {
             let nodes = self.nodes.clone();
@@ -441,20 +507,89 @@ impl Verify {
             }
             steady = if sums == last { steady + 1 } else { 0 };
             if steady == STEADY {
-                self.told.insert(file);
-                let differs = CtlRep::Differs(CtlDiffers {
-                    nodes: odd(&sums),
-                    what: name(&span.from),
-                });
-                // Its end is noticed with the next part.
-                let _ = self.client.send(differs).await;
-                return;
+                return self.note(key, odd(&sums));
             }
             last = sums;
             sleep(ROUND).await;
         }
         self.done.changing += 1;
     }
+}
+
+/// The members that keep file data.
+fn data_nodes(engine: &Engine) -> BTreeSet<NodeId> {
+    let config = engine.metrics().membership_config;
+    let mut members: BTreeSet<NodeId> = config.nodes().map(|(id, _)| *id).collect();
+    for (node, member) in member::list(&engine.store.meta().read()).unwrap_or_default() {
+        if member.role == MemberRole::Witness {
+            members.remove(&node);
+        }
+    }
+    members
+}
+
+/// The keys of the differences that verify has found and that still exist.
+#[derive(Default)]
+pub struct Differences {
+    keys: Mutex<BTreeSet<Vec<u8>>>,
+    added: Notify,
+}
+
+impl Differences {
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<Vec<u8>>> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn alarm(&self) -> Option<String> {
+        let first = name(self.lock().first()?);
+        Some(format!("verify: {first}: not repaired yet"))
+    }
+}
+
+/// The task that clears the alarm.  It checks one key until all nodes agree on it, so
+/// that damage beyond repair costs little.
+pub async fn recheck(engine: Arc<Engine>) {
+    let differences = &engine.differences;
+    loop {
+        let Some(key) = differences.lock().first().cloned() else {
+            differences.added.notified().await;
+            continue;
+        };
+        let mut sums = Vec::new();
+        for node in data_nodes(&engine) {
+            let sum = ask(&engine, node, span_of(&key))
+                .await
+                .map(|summed| summed.sum);
+            sums.push(sum.filter(|sum| *sum != corrupt(node)));
+        }
+        match sums.into_iter().collect::<Option<Vec<Sum>>>() {
+            Some(sums) if is_same(sums.iter().copied()) => drop(differences.lock().remove(&key)),
+            _ => sleep(RECHECK).await,
+        }
+    }
+}
+
+fn span_of(key: &[u8]) -> Span {
+    Span {
+        after: 0,
+        from: key.to_vec(),
+        to: [key, &[0]].concat(),
+        each: false,
+    }
+}
+
+/// The part of a key that all extents of one file share.
+fn file_of(key: &[u8]) -> Vec<u8> {
+    match key.first() {
+        Some(&CONTENTS) => key.get(..9).unwrap_or(key).to_vec(),
+        _ => key.to_vec(),
+    }
+}
+
+/// The file or directory that a key belongs to.  That of a quota names none.
+fn inode_of(key: &[u8]) -> Option<InodeNo> {
+    let (tag, rest) = key.split_first()?;
+    (*tag != b'q').then_some(InodeNo(u64::from_be_bytes(*rest.first_chunk()?)))
 }
 
 async fn ask(engine: &Engine, node: NodeId, span: Span) -> Option<Summed> {

@@ -14,7 +14,7 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 # verify.sh: dfsctl verify finds nothing while others write, nor anything else that
-# is not there; and finds a byte that a disk has changed in a large file, and an
+# is not there; and finds a byte that a disk has changed in a large file, which is repaired, and an
 # attribute that was changed with its checksums.  When that inode is used, the nodes
 # notice by themselves that they differ; the odd one does not lead, and takes the tree
 # of the others.
@@ -65,16 +65,17 @@ inode() { ls -id "$dir/$1" | awk '{ print $1 }'; }
 rotten=$(inode rotten)
 hex=$(printf %x "$rotten")
 file=$CLUSTER/n$odd/db/data/$(printf %02x $((rotten % 256)))/$hex
-printf xxxxxxxx | dd of="$file" bs=1 seek=3000000 conv=notrunc 2>/dev/null || fail "dd"
+no_alarm() { ! dfsctl "$1" status | grep "^alarm"; }
 for n in 1 $odd; do
+	printf xxxxxxxx | dd of="$file" bs=1 seek=3000000 conv=notrunc 2>/dev/null || fail "dd"
 	verify "$n" && fail "node $n: finds nothing"
 	says "^node $odd: inode $rotten: contents, bytes 2097152 to 3145727\$"
+	says "^    /d/rotten\$"
 	says "1 difference"
+	must_within "$LIMIT" cmp "$CLUSTER/random" "$file"
+	must_within "$LIMIT" no_alarm "$n"
 done
-# As dfsctl(8) has it.
-(cd "$dir" && cp -p rotten rotten.new && mv rotten.new rotten) || fail "copy"
-must_trees_equal .
-verify 1 || fail "the copy differs"
+verify 1 || fail "not repaired"
 
 # In the record of the inode, whose value is in the database with two checksums
 # before it: of the key, and of both.
@@ -117,6 +118,8 @@ ctl start $odd || fail "start"
 ctl wait $odd || fail "not current"
 verify 1 && fail "finds nothing"
 says "^node $odd: inode $ino\$"
+says "^    /d/small\$"
+dfsctl 1 status | grep -q "^alarm: verify: inode $ino: not repaired" || fail "no alarm"
 
 alarm() { dfsctl "$1" status | grep -q "^alarm: tree: not the same as $2"; }
 for n in $NODE_LIST; do
@@ -132,7 +135,6 @@ must_within "$LIMIT" alarm $odd "the others'"
 must_within "$LIMIT" is_not_leader $odd
 
 # It takes the tree of the others by itself.
-no_alarm() { ! dfsctl "$1" status | grep "^alarm"; }
 must_within "$LIMIT" grep -q "has taken the tree of others" "$(ctl log $odd)"
 for n in $NODE_LIST; do
 	must_within "$LIMIT" no_alarm "$n"

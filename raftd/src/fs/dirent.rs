@@ -39,7 +39,7 @@ const ATTR_COST: usize = 128;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub ino: InodeNo,
-    kind: u8,
+    pub kind: u8,
     pub cookie: Cookie,
 }
 
@@ -50,13 +50,13 @@ impl Entry {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Listed<'a> {
-    ino: InodeNo,
-    kind: u8,
-    name: &'a [u8],
+pub(super) struct Listed<'a> {
+    pub ino: InodeNo,
+    pub kind: u8,
+    pub name: &'a [u8],
 }
 
-fn name_key(parent: InodeNo, name: &[u8]) -> Vec<u8> {
+pub(super) fn name_key(parent: InodeNo, name: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(9 + name.len());
     key.push(BY_NAME);
     key.extend_from_slice(&parent.0.to_be_bytes());
@@ -142,7 +142,7 @@ pub(super) fn behind(
         .collect()
 }
 
-fn listed(value: &[u8]) -> Result<Listed<'_>, MetaError> {
+pub(super) fn listed(value: &[u8]) -> Result<Listed<'_>, MetaError> {
     match postcard::take_from_bytes(value) {
         Ok((listed, [])) => Ok(listed),
         _ => Err(MetaError::Corrupt("dirent")),

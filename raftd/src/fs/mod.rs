@@ -31,6 +31,7 @@ pub mod lock;
 pub mod member;
 pub mod op;
 pub mod orphan;
+pub mod path;
 pub mod quota;
 pub mod recount;
 pub mod replace;

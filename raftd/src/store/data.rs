@@ -124,10 +124,10 @@ pub struct Data {
 }
 
 impl Data {
-    /// Makes the directories in the empty directory `dir`, durably.
+    /// Makes those of the directories that are missing, durably.
     pub fn create(dir: &Path) -> io::Result<()> {
         for n in 0..=u8::MAX {
-            fs::create_dir(dir.join(format!("{n:02x}")))?;
+            fs::create_dir_all(dir.join(format!("{n:02x}")))?;
         }
         sync_dir(dir)
     }
@@ -386,11 +386,11 @@ impl Data {
                 Some(file) => file.sync_data(),
                 None => self.open_write(*ino, false).and_then(|f| f.sync_data()),
             };
-            synced.map_err(|e| named(e, &self.path(*ino)))?;
+            unless_missing(synced).map_err(|e| named(e, &self.path(*ino)))?;
         }
         for dir in &dirty.dirs {
             let dir = self.dir.join(format!("{dir:02x}"));
-            sync_dir(&dir).map_err(|e| named(e, &dir))?;
+            unless_missing(sync_dir(&dir)).map_err(|e| named(e, &dir))?;
         }
         Ok(())
     }
@@ -424,6 +424,18 @@ impl Data {
 
     pub fn has(&self, ino: InodeNo) -> bool {
         self.files().open.contains_key(&ino) || self.path(ino).exists()
+    }
+
+    /// Whether the backing file is gone.  If so, closes it and its checksums: writes must
+    /// not go on to an unlinked file.
+    pub fn is_missing(&self, ino: InodeNo) -> bool {
+        let is_missing = matches!(self.path(ino).try_exists(), Ok(false));
+        if is_missing {
+            let mut files = self.files();
+            files.open.remove(&ino);
+            files.open.remove(&sums_of(ino));
+        }
+        is_missing
     }
 
     /// Those that have a file in one of the 256 directories.
@@ -538,7 +550,13 @@ impl Data {
     fn open_write(&self, ino: InodeNo, create: bool) -> io::Result<File> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(create);
-        open_patiently(&options, &self.path(ino))
+        match open_patiently(&options, &self.path(ino)) {
+            Err(e) if create && e.kind() == io::ErrorKind::NotFound => {
+                Data::create(&self.dir)?;
+                open_patiently(&options, &self.path(ino))
+            }
+            opened => opened,
+        }
     }
 
     fn path(&self, ino: InodeNo) -> PathBuf {
@@ -555,6 +573,14 @@ pub(super) fn backing_path(dir: &Path, ino: InodeNo) -> PathBuf {
     let kind = if ino.0 & SUMS == 0 { "" } else { ".sums" };
     let (sub, ino) = (dir_of(ino), ino.0 & !SUMS);
     dir.join(format!("{sub:02x}/{ino:x}{kind}"))
+}
+
+/// A file that has disappeared is found and repaired when it is next used.
+fn unless_missing(synced: io::Result<()>) -> io::Result<()> {
+    match synced {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        synced => synced,
+    }
 }
 
 fn reserve_reached() -> io::Error {

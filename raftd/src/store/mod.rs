@@ -33,6 +33,7 @@
 //!   resync      the tree is being taken from other nodes       (resync.rs)
 //!   forgot      this node has lost its log or its database     (forgot.rs)
 //!   recover     this node shall go on alone                   (recover.rs)
+//!   expelled    another node has gone on without this one     (recover.rs)
 //!   fault       raftd has died by a signal                      (fault.rs)
 //!   copy        another node has it, or had what this is a copy of; empty
 //! ```
@@ -229,6 +230,7 @@ pub struct Store {
     forgotten: Option<StoreId>,
     /// Without these this node goes on alone, and the tree has not heard of it.
     lost: Mutex<Option<Vec<(NodeId, StoreId)>>>,
+    is_expelled: bool,
     map_size: usize,
     alarm: Mutex<Option<String>>,
     /// Held as long as the store is used.
@@ -299,6 +301,7 @@ impl Store {
             wrong: Wrong::default(),
             forgotten,
             lost: Mutex::new(lost),
+            is_expelled: recover::is_expelled(dir).map_err(at(dir))?,
             map_size: opts.map_size,
             alarm: Mutex::default(),
             _lock: lock,

@@ -23,6 +23,7 @@
 
 #![forbid(unsafe_code)]
 
+use super::data::Data;
 use super::fault::{self, Database};
 use super::identity::Owner;
 use super::log_store::LogStore;
@@ -62,6 +63,7 @@ pub(super) struct Opened {
 
 impl Found {
     pub fn of(dir: &Path, owner: Owner) -> Result<Found, StoreError> {
+        Data::create(&dir.join("data")).map_err(at(dir))?;
         let resync = match owner.node {
             // It wanted to be in a cluster, and has not heard of it.
             NodeId(0) => resync::end(dir).map(|()| None),

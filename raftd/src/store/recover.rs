@@ -18,22 +18,24 @@
 //! ```text
 //! recover    text, a line for each other node that this one has met:
 //!              N ID    id of the node, decimal; id of its store, 16 hexadecimal digits
+//! expelled   empty: another node has gone on without this one    (../expelled.rs)
 //! ```
 //!
-//! With this file the log gets an entry at the start, by which this node is all members,
+//! With `recover` the log gets an entry at the start, by which this node is all members,
 //! and none of those stores is talked to any more.  The tree hears of it when this node
 //! leads (../members.rs); then the file goes.  Until then all of that is done again.
 
 #![forbid(unsafe_code)]
 
-use super::disk;
 use super::met::StoreId;
+use super::{disk, Store};
 use common::fs::NodeId;
 use std::fs::{read_to_string, remove_file};
 use std::io;
 use std::path::Path;
 
-const NAME: &str = "recover";
+pub(super) const NAME: &str = "recover";
+pub(super) const EXPELLED: &str = "expelled";
 
 /// The lost ones; none: nothing is to be done.
 pub fn load(dir: &Path) -> io::Result<Option<Vec<(NodeId, StoreId)>>> {
@@ -54,6 +56,29 @@ pub fn save(dir: &Path, lost: &[(NodeId, StoreId)]) -> io::Result<()> {
     let lines = lost.iter().map(|(node, store)| format!("{node} {store}\n"));
     let text: String = lines.collect();
     disk::replace(dir, NAME, 0o644, text.as_bytes())
+}
+
+impl Store {
+    /// Whether this node had been expelled when raftd started.
+    pub fn is_expelled(&self) -> bool {
+        self.is_expelled
+    }
+
+    /// Takes effect at the next start.  Durable when this returns.
+    pub fn expel(&self) -> io::Result<()> {
+        disk::replace(&self.dir, EXPELLED, 0o644, b"")
+    }
+}
+
+/// Whether the node is expelled.  A recovery on this node ends that.
+pub fn is_expelled(dir: &Path) -> io::Result<bool> {
+    let is_expelled = dir.join(EXPELLED).try_exists()?;
+    if is_expelled && dir.join(NAME).exists() {
+        remove_file(dir.join(EXPELLED))?;
+        disk::sync_dir(dir)?;
+        return Ok(false);
+    }
+    Ok(is_expelled)
 }
 
 pub fn end(dir: &Path) -> io::Result<()> {

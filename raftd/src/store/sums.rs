@@ -36,14 +36,15 @@ use super::data::sums_of;
 use super::disk::is_lost;
 use super::meta::{Meta, MetaError, View, CONTENT_SUMS};
 use super::Store;
-use crate::fs::space::EXTENT_BYTES;
+use crate::fs::inode::{self, Contents};
+use crate::fs::space::{self, BITS, EXTENT_BYTES};
 use crate::fs::DataOp;
 use common::fs::{InodeNo, BLOCK};
-use common::log_warn;
 use common::sums::{self, sum, BAD, UNKNOWN, UNSURE};
+use common::{log_warn, log_warnx};
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -51,6 +52,9 @@ use tokio::sync::Notify;
 /// Blocks whose checksums are in the record.
 pub const IN_RECORD: u64 = 16;
 const SUM: usize = 4;
+/// Between two attempts to repair one extent.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
 
 fn key(ino: InodeNo) -> Vec<u8> {
     [CONTENT_SUMS, &ino.0.to_be_bytes()].concat()
@@ -95,16 +99,23 @@ impl Written {
 struct Extent {
     /// Since somebody repairs it.
     written: Written,
-    is_unsure: bool,
+    /// Repair has read it and found a checksum mismatch.
+    is_corrupt: bool,
     since: Instant,
+    /// When it was last reported, and when repair tries it next.
+    reported: Instant,
+    due: Instant,
 }
 
 impl Extent {
-    fn new(is_unsure: bool) -> Extent {
+    fn new() -> Extent {
+        let now = Instant::now();
         Extent {
             written: Written::default(),
-            is_unsure,
-            since: Instant::now(),
+            is_corrupt: false,
+            since: now,
+            reported: now,
+            due: now,
         }
     }
 }
@@ -125,37 +136,53 @@ fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Wrong {
+    /// Queues an extent for repair, which decides whether it is corrupt.
     pub fn report(&self, at: At) {
         let mut extents = locked(&self.extents);
-        extents.entry(at).or_insert_with(|| Extent::new(false));
+        let extent = extents.entry(at).or_insert_with(Extent::new);
+        extent.reported = Instant::now();
+        extent.due = extent.due.min(extent.reported + RETRY_MIN);
         self.found.notify_one();
     }
 
-    /// The same of one that may be right.
-    fn doubt(&self, at: At) {
+    /// The next extent that is due, round robin.  Otherwise when the first one will be.
+    pub fn next(&self, after: Option<At>) -> Result<At, Option<Instant>> {
+        let (extents, now) = (locked(&self.extents), Instant::now());
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut all = extents
+            .range((from, Bound::Unbounded))
+            .chain(extents.iter());
+        match all.find(|(_, extent)| extent.due <= now) {
+            Some((at, _)) => Ok(*at),
+            None => Err(extents.values().map(|extent| extent.due).min()),
+        }
+    }
+
+    /// Repair has failed.  The longer nobody has asked for the extent, the later it retries.
+    pub fn postpone(&self, at: At) {
+        if let Some(extent) = locked(&self.extents).get_mut(&at) {
+            let pause = (extent.reported.elapsed() / 16).clamp(RETRY_MIN, RETRY_MAX);
+            extent.due = Instant::now() + pause;
+        }
+    }
+
+    /// Marks a reported extent as corrupt.  Returns true the first time.
+    pub fn confirm(&self, at: At) -> bool {
         let mut extents = locked(&self.extents);
-        extents.entry(at).or_insert_with(|| Extent::new(true));
-        self.found.notify_one();
+        let extent = extents.get_mut(&at);
+        extent.is_some_and(|extent| !std::mem::replace(&mut extent.is_corrupt, true))
     }
 
-    /// The next one after that, and then from the first on.
-    pub fn next(&self, after: Option<At>) -> Option<At> {
-        let extents = locked(&self.extents);
-        let mut later = extents.keys().filter(|at| Some(**at) > after);
-        later.next().or(extents.keys().next()).copied()
-    }
-
-    /// Those that are wrong for certain.
+    /// The number of extents that are known to be corrupt.
     pub fn count(&self) -> usize {
         let extents = locked(&self.extents);
-        extents.values().filter(|extent| !extent.is_unsure).count()
+        extents.values().filter(|extent| extent.is_corrupt).count()
     }
 
     /// What is written there from now on is to be noticed.
     pub fn watch(&self, at: At) {
         let mut extents = locked(&self.extents);
-        let extent = extents.entry(at).or_insert_with(|| Extent::new(false));
-        extent.written = Written::default();
+        extents.entry(at).or_insert_with(Extent::new).written = Written::default();
     }
 
     pub fn written(&self, at: At) -> Written {
@@ -291,8 +318,7 @@ impl Store {
         let whole = (lead as usize + len).next_multiple_of(BLOCK as usize);
         let first = offset / BLOCK;
         let mut bytes = match self.data.read(ino, offset - lead, whole) {
-            // So it says itself that it has lost them.
-            Err(e) if is_lost(&e) => return Ok(None),
+            Err(e) if is_lost(&e) || e.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
         let known = self.sums(ino, first, (whole as u64) / BLOCK)?;
@@ -304,8 +330,46 @@ impl Store {
         Ok(Some(bytes))
     }
 
+    /// Replaces a missing backing file by a hole of the same size and queues it for repair.
+    /// The caller must keep apply from changing the file.
+    pub fn recreate_missing(&self, ino: InodeNo) -> io::Result<()> {
+        if !self.data.is_missing(ino) {
+            return Ok(());
+        }
+        let inode = inode::get(&self.meta.read(), ino).map_err(io::Error::other)?;
+        let Some(Contents::Backing { size, .. }) = inode.map(|inode| inode.contents) else {
+            return Ok(());
+        };
+        let extents = space::extents(&self.meta.read(), ino, 0, usize::MAX);
+        for (extent, bitmap) in extents.map_err(io::Error::other)? {
+            let first = extent * BITS;
+            let count = size.div_ceil(BLOCK).saturating_sub(first).min(BITS);
+            let mut sums = self.sums(ino, first, count)?;
+            sums.resize(count as usize, UNKNOWN);
+            // The checksums may be gone too, and without one the hole would pass for data.
+            for (block, sum) in (0..).zip(&mut sums) {
+                if bitmap.has(block) && *sum <= UNSURE {
+                    *sum = BAD;
+                }
+            }
+            self.set_sums(ino, first, &sums)?;
+            self.wrong.report((ino, extent));
+        }
+        self.data.truncate(ino, size)?;
+        self.hurry_checkpoint();
+        log_warnx!("inode {ino}: backing file is missing");
+        Ok(())
+    }
+
     /// To be called before the operation.
     pub(super) fn edges(&self, op: &DataOp, len: u64, is_replay: bool) -> Option<Edges> {
+        // Every backing file begins with a spill, also in a replay.
+        let needs_file = !matches!(op, DataOp::Spill { .. } | DataOp::Remove { .. });
+        if needs_file && !self.data.has(op.ino()) {
+            if let Err(e) = self.recreate_missing(op.ino()) {
+                log_warn!(e, "inode {}", op.ino());
+            }
+        }
         let (ino, from, to) = match op {
             DataOp::Write { ino, offset } => (*ino, *offset, offset.saturating_add(len)),
             DataOp::Zero { ino, offset, len } => (*ino, *offset, offset.saturating_add(*len)),
@@ -399,11 +463,7 @@ impl Store {
         self.wrong.touch(ino, from, to);
         for (block, mark) in wrong.into_iter().flatten() {
             self.set_sums(ino, block, &[mark])?;
-            let at = (ino, block * BLOCK / EXTENT_BYTES);
-            match mark {
-                UNSURE => self.wrong.doubt(at),
-                _ => self.wrong.report(at),
-            }
+            self.wrong.report((ino, block * BLOCK / EXTENT_BYTES));
         }
         if is_news {
             // A replay knows it only from there.

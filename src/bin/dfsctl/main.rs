@@ -162,7 +162,12 @@ fn ask(channel: &mut Channel, req: &CtlReq) -> Result<Answer, ImsgError> {
             CtlRep::Log(log) => records.log = Some(log),
             CtlRep::Quota(quota) => records.quotas.push(quota),
             CtlRep::Lock(lock) => records.locks.push(lock),
-            CtlRep::Differs(differs) => records.differing.push(differs),
+            CtlRep::Differs(differs) => records.differing.push((differs, None)),
+            CtlRep::Path(path) => {
+                if let Some((_, last)) = records.differing.last_mut() {
+                    *last = Some(path);
+                }
+            }
             CtlRep::Verified(verified) => {
                 show_progress(&output::compared(&verified));
                 records.verified = Some(verified);

@@ -38,7 +38,8 @@ pub struct Records {
     pub log: Option<CtlLog>,
     pub quotas: Vec<CtlQuota>,
     pub locks: Vec<CtlLock>,
-    pub differing: Vec<CtlDiffers>,
+    /// Each with a path of its file, if it has one.
+    pub differing: Vec<(CtlDiffers, Option<String>)>,
     pub verified: Option<CtlVerified>,
     pub syncs: Vec<CtlSync>,
     pub recoveries: Vec<CtlRecovery>,
@@ -293,8 +294,11 @@ fn source(s: &CtlSource) -> String {
 
 fn verify(records: &Records) -> String {
     let mut out = String::new();
-    for d in &records.differing {
+    for (d, path) in &records.differing {
         out += &format!("node {}: {}\n", nodes(&d.nodes), visible(&d.what));
+        if let Some(path) = path {
+            out += &format!("    {}\n", visible(path));
+        }
     }
     let Some(v) = &records.verified else {
         return out;
@@ -329,10 +333,13 @@ fn nodes(nodes: &[NodeId]) -> String {
 
 fn json_verify(o: &mut Object, records: &Records) {
     let numbers = |nodes: &[NodeId]| format!("[{}]", self::nodes(nodes).replace(' ', ""));
-    let differing = records.differing.iter().map(|d| {
+    let differing = records.differing.iter().map(|(d, path)| {
         let mut o = Object::default();
         o.field("nodes", &numbers(&d.nodes));
         o.string("what", Some(&d.what));
+        if let Some(path) = path {
+            o.string("path", Some(path));
+        }
         o.close()
     });
     let differing: Vec<String> = differing.collect();

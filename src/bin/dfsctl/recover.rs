@@ -33,7 +33,7 @@ goes on alone, from the last entry that it has:
   tell whether there is anything of that kind.
 - What this node had and the others had not agreed on counts as done from now on.
 - The others can never come back as what they were.  If any of them still runs,
-  there are two clusters of that name.
+  there are two clusters of that name until it reaches this node and stops.
 
 Type the name of the cluster to go on: ";
 

@@ -1,0 +1,85 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Paths of inodes, for messages.  Runs in raftd.  Nothing leads from a file to its names,
+//! so directory entries are scanned, a few at a time to let apply go on.
+
+#![forbid(unsafe_code)]
+
+use super::dirent::{listed, BY_COOKIE};
+use super::inode::{self, key, number, Contents};
+use crate::store::meta::Meta;
+use common::fs::InodeNo;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Directory entries that are read under one lock.
+const BATCH: usize = 500;
+/// Components of a path that are looked for.
+const DEPTH_MAX: usize = 2048;
+
+/// The directory and the name of each inode.
+type Names = BTreeMap<InodeNo, (InodeNo, Vec<u8>)>;
+
+/// One path for each of these inodes, from the root.  An inode whose names are removed or
+/// damaged has none.
+pub fn of(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> BTreeMap<InodeNo, Vec<u8>> {
+    let mut names = Names::new();
+    if !inodes.is_empty() {
+        scan(meta, &[BY_COOKIE], inodes, &mut names);
+    }
+    let path = |ino: &InodeNo| Some((*ino, path(meta, *ino, &mut names)?));
+    inodes.iter().filter_map(path).collect()
+}
+
+fn path(meta: &Meta, ino: InodeNo, names: &mut Names) -> Option<Vec<u8>> {
+    let (mut path, mut at) = (Vec::new(), ino);
+    for _ in 0..DEPTH_MAX {
+        if at == InodeNo::ROOT {
+            return Some(if path.is_empty() { b"/".into() } else { path });
+        }
+        if !names.contains_key(&at) {
+            let dir = inode::get(&meta.read(), at).ok()??;
+            let Contents::Directory { parent, .. } = dir.contents else {
+                return None;
+            };
+            scan(meta, &key(BY_COOKIE, parent.0), &[at].into(), names);
+        }
+        let (parent, name) = names.get(&at)?;
+        path.splice(0..0, [b"/", name.as_slice()].concat());
+        at = *parent;
+    }
+    None
+}
+
+/// Adds the names of the wanted inodes among the entries with that prefix.
+fn scan(meta: &Meta, prefix: &[u8], wanted: &BTreeSet<InodeNo>, names: &mut Names) {
+    let mut next = Some(prefix.to_vec());
+    while let Some(from) = next.take() {
+        let reader = meta.read();
+        let Ok(entries) = reader.scan(&from, prefix) else {
+            return;
+        };
+        for (key, value) in entries.take(BATCH).flatten() {
+            // A damaged page can lead backwards.
+            if key >= from.as_slice() {
+                next = Some([key, &[0]].concat());
+            }
+            if let (Ok(entry), Ok(parent)) = (listed(value), number(key, 1)) {
+                if wanted.contains(&entry.ino) {
+                    names.insert(entry.ino, (InodeNo(parent), entry.name.to_vec()));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,84 @@
+#!/bin/sh
+# Copyright (c) 2026 The dfsd authors
+#
+# Permission to use, copy, modify, and distribute this software for any
+# purpose with or without fee is hereby granted, provided that the above
+# copyright notice and this permission notice appear in all copies.
+#
+# THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+# WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+# MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+# ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+# WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+# ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+# OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+# lonesums.sh: checksums on a single node.  A crash causes no checksum error, whatever was
+# done to the files since the checkpoint.  Real damage is found by verify, named, logged
+# once and shown as an alarm.
+
+# shellcheck source=regress/lib.sh
+. "$(dirname "$0")/../lib.sh"
+cluster_up 1 -g "scrub 1G"
+
+restart() { if ! ctl start 1 || ! ctl wait 1; then fail "not current"; fi; }
+logged() { grep -c "$1" "$(ctl log 1)"; }
+# files DIRECTORY make|change
+files() {
+	python3 -B - "$@" <<'END' || fail "$2 in $1"
+import os
+import random
+import sys
+
+top, what = sys.argv[1:]
+random.seed(what)
+for n, size in enumerate([1537, 4096, 5000, 65536, 70001, 1048577] * 5):
+    fd = os.open(f"{top}/{n}", os.O_RDWR | os.O_CREAT)
+    if what == "make":
+        os.write(fd, random.randbytes(size))
+    elif n // 6 == 0:
+        os.pwrite(fd, b"overwritten", 100)
+    elif n // 6 == 1:
+        os.pwrite(fd, b"appended", size)
+    elif n // 6 == 2:
+        os.ftruncate(fd, size - 1000)
+    elif n // 6 == 3:
+        os.pwrite(fd, b"behind a hole", size + 9000)
+    else:
+        os.pwrite(fd, b"cut off", size - 10)
+        os.ftruncate(fd, 10)
+        os.ftruncate(fd, size + 1)
+    os.fsync(fd)
+    os.close(fd)
+END
+}
+
+mkdir "$CLUSTER/want" || exit 1
+files "$CLUSTER/want" make
+files "$CLUSTER/want" change
+files "$(mnt 1)" make
+ctl stop 1 || fail "stop"
+restart
+files "$(mnt 1)" change
+ctl kill 1 || fail "kill"
+restart
+dfsctl 1 verify || fail "verify after a crash"
+diff -r "$CLUSTER/want" "$(mnt 1)" || fail "after a crash"
+[ "$(logged 'wrong checksum')" -eq 0 ] || fail "a false checksum error"
+dfsctl 1 status | grep "^alarm" && fail "a false alarm"
+
+ino=$(python3 -c 'import os, sys; print(os.stat(sys.argv[1]).st_ino)' "$(mnt 1)/4")
+printf xxxx | dd of="$CLUSTER/n1/db/data/$(printf '%02x/%x' $((ino % 256)) "$ino")" \
+    bs=1 seek=9000 conv=notrunc 2>/dev/null || fail "dd"
+dfsctl 1 verify >"$CLUSTER/said" && fail "verify finds nothing"
+grep -qx "    /4" "$CLUSTER/said" || fail "$(cat "$CLUSTER/said")"
+grep -q "1 difference\$" "$CLUSTER/said" || fail "$(cat "$CLUSTER/said")"
+dfsctl 1 status | grep -q "^alarm" || fail "no alarm"
+has_retried() { [ "$(logged 'no other node has it')" -ge 3 ]; }
+must_within "$LIMIT" has_retried
+[ "$(logged 'wrong checksum')" -eq 1 ] || fail "not logged exactly once"
+
+rm "$(mnt 1)/4" || fail "rm"
+no_alarm() { ! dfsctl 1 status | grep "^alarm"; }
+must_within "$LIMIT" no_alarm
+dfsctl 1 verify || fail "see above"
