@@ -30,6 +30,7 @@ mod parse;
 mod printconf;
 mod raftd;
 mod reload;
+mod salvage;
 mod secret;
 mod sock;
 
@@ -64,6 +65,8 @@ const STOP_MOUNTS_LIMIT: Duration = Duration::from_secs(5);
 struct Options {
     debug: bool,
     configtest: bool,
+    /// Salvage instead of serving: with the name of the cluster for good, without as a trial.
+    salvage: Option<Option<String>>,
     verbose: bool,
     file: PathBuf,
     macros: Vec<(String, String)>,
@@ -111,7 +114,7 @@ struct Parent {
 }
 
 fn usage() -> ! {
-    eprintln!("usage: dfsd [-dnVv] [-D macro=value] [-f file]");
+    eprintln!("usage: dfsd [-dnsVv] [-D macro=value] [-f file] [-S cluster]");
     std::process::exit(1)
 }
 
@@ -125,11 +128,12 @@ fn options() -> Options {
     let mut options = Options {
         debug: false,
         configtest: false,
+        salvage: None,
         verbose: false,
         file: CONF_FILE.into(),
         macros: Vec::new(),
     };
-    let args = getopt::getopt(std::env::args_os().skip(1), "dD:f:nVv");
+    let args = getopt::getopt(std::env::args_os().skip(1), "dD:f:nS:sVv");
     let Some(args) = args.filter(|args| args.operands.is_empty()) else {
         usage();
     };
@@ -142,6 +146,8 @@ fn options() -> Options {
             },
             'f' => options.file = value.into(),
             'n' => options.configtest = true,
+            'S' => options.salvage = Some(Some(value)),
+            's' => options.salvage = Some(None),
             'V' => version(),
             _ => options.verbose = true,
         }
@@ -171,6 +177,10 @@ fn main() {
     };
     if let Err(e) = release::check() {
         fatalx!("{e}");
+    }
+
+    if let Some(cluster) = &options.salvage {
+        salvage::run(&conf, cluster.as_deref(), options.debug);
     }
 
     log::log_init("dfsd", options.debug, options.verbose);

@@ -27,8 +27,9 @@ use raftd::parent::{self, Channel, Parent, Startup};
 use raftd::peer::hello::{Identity, NOBODY};
 use raftd::store::checkpoint::Checkpoint;
 use raftd::store::disk::inodes;
-use raftd::store::{fault, Options, Store};
+use raftd::store::{self, fault, Options, Store};
 use raftd::{expelled, resync};
+use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -48,9 +49,19 @@ const NOFILE_LEAST: u64 = 256;
 /// large copies have threads of their own.
 const CPUS_PER_WORKER: usize = 2;
 const WORKERS_MAX: usize = 4;
+/// Backing files that a salvage keeps open.
+const SALVAGE_FILES: usize = 16;
 
 fn main() {
     sys::malloc::limit_arenas();
+    let args: Vec<_> = std::env::args_os().skip(1).collect();
+    match args.as_slice() {
+        [flag, data] if flag == "-s" => salvage(Path::new(data), None),
+        [flag, data, cluster] if flag == "-s" => {
+            salvage(Path::new(data), Some(&cluster.to_string_lossy()))
+        }
+        _ => {}
+    }
     let (debug, verbose) = flags();
     let fd = proc::child_init("raftd", debug, verbose);
     if !sys::file::ORDERS_ALLOCATION {
@@ -95,6 +106,31 @@ fn main() {
             std::process::exit(0);
         }
         Err(e) => fatal!(e, "runtime"),
+    }
+}
+
+/// dfsd -s, or with the name of the cluster dfsd -S.
+fn salvage(data: &Path, cluster: Option<&str>) -> ! {
+    common::log::log_init("raftd", true, false);
+    if !sys::file::ORDERS_ALLOCATION {
+        inodes::start().unwrap_or_else(|e| fatal!(e, "sync process"));
+    }
+    if let Err(e) = proc::drop_privileges(data, false) {
+        fatalx!("{e}");
+    }
+    pledge();
+    let opts = Options {
+        map_size: store::meta::MAP_SIZE,
+        open_files: SALVAGE_FILES,
+        log: Default::default(),
+    };
+    let report = match store::salvage::run(Path::new("/"), cluster, &opts) {
+        Ok(report) => report,
+        Err(e) => fatalx!("{}: {e}", data.display()),
+    };
+    match io::stdout().write_all(report.as_bytes()) {
+        Err(e) if e.kind() != io::ErrorKind::BrokenPipe => fatal!(e, "stdout"),
+        _ => std::process::exit(0),
     }
 }
 
@@ -146,6 +182,7 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     let store = match store {
         Ok(store) => store,
         // Paths in the error begin at the data directory.
+        Err(e) if e.is_damage() => fatalx!("{data}: {e}: see \"Salvage\" in dfsd(8)"),
         Err(e) => fatalx!("{data}: {e}"),
     };
     let owner = store.owner();

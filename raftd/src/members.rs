@@ -466,7 +466,7 @@ pub async fn recover(engine: &Engine, cluster: &str) -> Result<(), String> {
         let _ = until(|| store.taken_upto() == 0).await;
     }
     if store.is_resyncing() || store.taken_upto() > 0 {
-        return Err("this node does not have all of the tree".into());
+        return Err("this node does not have all of the tree: see \"Salvage\" in dfsd(8)".into());
     }
     let m = engine.metrics();
     let members = &m.membership_config;

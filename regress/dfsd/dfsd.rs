@@ -40,7 +40,7 @@ fn dfsd(args: &[&str]) -> Output {
 
 #[test]
 fn options() {
-    let usage = "usage: dfsd [-dnVv] [-D macro=value] [-f file]\n";
+    let usage = "usage: dfsd [-dnsVv] [-D macro=value] [-f file] [-S cluster]\n";
     for args in [&["-x"][..], &["-f"], &["-n", "conf"]] {
         let out = dfsd(args);
         assert_eq!((out.status.code(), text(&out)), (Some(1), usage.into()));

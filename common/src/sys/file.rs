@@ -67,6 +67,20 @@ pub fn read_uncached(_fd: impl AsFd, _buf: &mut [u8], _offset: u64) -> Option<io
     None
 }
 
+/// The first offset from that one on that may be no hole.  None if only holes follow.
+#[cfg(target_os = "linux")]
+pub fn next_data(fd: impl AsFd, offset: u64) -> Option<u64> {
+    match nix::unistd::lseek(fd, offset.try_into().ok()?, nix::unistd::Whence::SeekData) {
+        Err(nix::errno::Errno::ENXIO) => None,
+        found => Some(found.map_or(offset, |at| at as u64)),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub fn next_data(_fd: impl AsFd, offset: u64) -> Option<u64> {
+    Some(offset)
+}
+
 /// Brings all of the file system of `fd` to the disk at once.  None where no
 /// call does that and also tells errors.
 #[cfg(target_os = "linux")]

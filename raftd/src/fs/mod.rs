@@ -21,6 +21,7 @@ mod accessed;
 mod acl;
 pub mod apply;
 pub mod away;
+pub mod check;
 mod contents;
 pub mod dedup;
 pub mod dirent;

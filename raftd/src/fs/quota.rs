@@ -40,7 +40,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 
 pub(super) const QUOTA: u8 = b'q';
-const WALK: u8 = b'a';
+pub(super) const WALK: u8 = b'a';
 
 /// Entries that one Adopt looks at, at most: some milliseconds of apply.
 const BATCH_MAX: usize = 1000;

@@ -126,9 +126,9 @@ pub struct Data {
 impl Data {
     /// Makes those of the directories that are missing, durably.
     pub fn create(dir: &Path) -> io::Result<()> {
-        for n in 0..=u8::MAX {
-            fs::create_dir_all(dir.join(format!("{n:02x}")))?;
-        }
+        let all = (0..=u8::MAX).map(|n| dir.join(format!("{n:02x}")));
+        let mut missing = all.filter(|sub| !sub.is_dir());
+        missing.try_for_each(fs::create_dir_all)?;
         sync_dir(dir)
     }
 

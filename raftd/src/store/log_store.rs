@@ -26,6 +26,8 @@
 
 #![forbid(unsafe_code)]
 
+pub(super) mod remains;
+
 use super::placed::{self, Piece, Pieces, Placed};
 use super::wal::{self, payload_offset, Index, Kind, Place, Replayed, Segment, Wal, WalStats};
 use super::wal::{Before, Misfit, Record, SegmentId, WalError, Written};

@@ -69,6 +69,7 @@
 mod flush;
 mod key;
 pub mod migrate;
+pub mod pages;
 
 use super::digest::Sum;
 use super::disk;
@@ -415,6 +416,8 @@ pub struct Meta {
     damaged: Mutex<BTreeSet<String>>,
     /// LMDB has told an error: its transaction is good for nothing more.
     broken: AtomicBool,
+    /// In a salvage: the keys whose absence proves nothing.
+    lost: pages::Lost,
 }
 
 impl Meta {
@@ -459,6 +462,7 @@ impl Meta {
             map_size: map_size.max(begin),
             damaged: Mutex::default(),
             broken: AtomicBool::new(false),
+            lost: pages::Lost::default(),
         };
         match format(meta.get_committed(FORMAT_KEY)?.as_deref())? {
             FORMAT => {}
@@ -610,6 +614,11 @@ impl Meta {
             state.sum = Some(sum);
         }
         Ok(())
+    }
+
+    /// From now on it is an error to read these keys, unless they have been written.
+    pub fn set_lost(&mut self, lost: pages::Lost) {
+        self.lost = lost;
     }
 
     /// Bytes changed since the last freeze.
@@ -812,6 +821,9 @@ impl Meta {
 
     /// The record as it is, or that there is none.
     fn stored<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> Result<Option<&'t [u8]>, MetaError> {
+        if self.lost.has(key) {
+            return Err(MetaError::Corrupt("record"));
+        }
         let before = match self.db.get_lower_than_or_equal_to(txn, key) {
             Ok(Some((found, stored))) if found == key => return Ok(Some(stored)),
             found => self.checked(key, found)?,
@@ -1034,6 +1046,9 @@ impl<'m> View<'m> {
     /// All keys with this prefix from `from` on, in order.
     pub fn range(&self, from: &[u8], prefix: &[u8]) -> Result<Range<'_>, MetaError> {
         let first = from.max(prefix);
+        if self.meta.lost.meets(first, prefix) {
+            return Err(MetaError::Corrupt("record"));
+        }
         if !first.is_empty() {
             // What it would begin with could stand there.
             let before = self.meta.db.get_lower_than(self.txn()?, first);

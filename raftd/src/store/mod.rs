@@ -34,6 +34,7 @@
 //!   forgot      this node has lost its log or its database     (forgot.rs)
 //!   recover     this node shall go on alone                   (recover.rs)
 //!   expelled    another node has gone on without this one     (recover.rs)
+//!   salvage     a damaged log or database is being replaced   (salvage/install.rs)
 //!   fault       raftd has died by a signal                      (fault.rs)
 //!   copy        another node has it, or had what this is a copy of; empty
 //! ```
@@ -58,6 +59,7 @@ mod open;
 pub mod placed;
 mod recover;
 mod resync;
+pub mod salvage;
 pub mod state_machine;
 pub mod sums;
 mod sweep;
@@ -147,6 +149,13 @@ impl fmt::Display for StoreError {
             StoreError::Log(e) => write!(f, "log: {e}"),
             StoreError::TooSmall(e) => e.fmt(f),
         }
+    }
+}
+
+impl StoreError {
+    /// Whether the log or the database is damaged.
+    pub fn is_damage(&self) -> bool {
+        !open::damaged(self).is_empty()
     }
 }
 

@@ -17,6 +17,7 @@
 //!
 //! What is damaged is set aside, and this node goes on as one that has forgotten
 //! (forgot.rs): but only if others have the same, or it would be the last that there is.
+//! The only voter rebuilds a damaged log if that loses nothing (salvage/install.rs).
 //!
 //! An empty log is right only for a node that has said nothing yet: one that is new, and
 //! has met no voter, or one that has forgotten, until it has the tree of others.
@@ -31,7 +32,7 @@ use super::met::{Met, StoreId};
 use super::meta::{Meta, MetaError};
 use super::resync::{self, Resync};
 use super::state_machine::Position;
-use super::{at, forgot, recover, Options, StoreError};
+use super::{at, forgot, recover, salvage, Options, StoreError};
 use crate::fs;
 use common::fs::NodeId;
 use common::log_warnx;
@@ -63,6 +64,7 @@ pub(super) struct Opened {
 
 impl Found {
     pub fn of(dir: &Path, owner: Owner) -> Result<Found, StoreError> {
+        salvage::finish(dir).map_err(at(dir))?;
         Data::create(&dir.join("data")).map_err(at(dir))?;
         let resync = match owner.node {
             // It wanted to be in a cluster, and has not heard of it.
@@ -165,10 +167,22 @@ impl Found {
         let mut opts = opts.log.clone();
         opts.wal.data = self.dir.join("data");
         let open = || LogStore::open_with(&wal, &opts).map_err(StoreError::Log);
+        let mut log = match open() {
+            Err(e) if e.is_damage() && !self.may_forget() && self.resync != Some(Resync::Begun) => {
+                log_warnx!("{e}");
+                let node = self.owner.node;
+                match salvage::rebuild_log(&self.dir, node, position, &opts).map_err(at(&wal))? {
+                    true => open()?,
+                    false => return Err(e),
+                }
+            }
+            opened => opened?,
+        };
         if self.lost.is_some() {
-            open()?.go_alone(self.owner.node).map_err(at(&wal))?;
+            log.go_alone(self.owner.node).map_err(at(&wal))?;
+            drop(log);
+            log = open()?;
         }
-        let log = open()?;
         let is_empty = log.recovered().vote.is_none() && log.recovered().last.is_none();
         let taken = match self.resync {
             Some(Resync::Whole(_)) => position.last_applied,
@@ -218,7 +232,7 @@ impl Found {
 }
 
 /// Which parts are of no use then.
-fn damaged(e: &StoreError) -> &'static [&'static str] {
+pub(super) fn damaged(e: &StoreError) -> &'static [&'static str] {
     match e {
         StoreError::Meta(e) if e.is_damage() => &["wal", "meta"],
         StoreError::Log(e) if e.is_damage() => &["wal"],

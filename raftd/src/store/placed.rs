@@ -74,7 +74,7 @@ const ROOM_MIN: u64 = 4 * BYTES_MAX;
 const GAP_MAX: u64 = 64 << 20;
 /// The log waits no longer for a file that is being changed.
 const PATIENCE: Duration = Duration::from_millis(200);
-const MARK: &str = "file.";
+pub(super) const MARK: &str = "file.";
 
 /// The payload of an entry, and where in its file it is expected.
 pub(super) struct Append<'a> {

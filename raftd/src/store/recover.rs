@@ -34,8 +34,8 @@ use std::fs::{read_to_string, remove_file};
 use std::io;
 use std::path::Path;
 
-pub(super) const NAME: &str = "recover";
-pub(super) const EXPELLED: &str = "expelled";
+const NAME: &str = "recover";
+const EXPELLED: &str = "expelled";
 
 /// The lost ones; none: nothing is to be done.
 pub fn load(dir: &Path) -> io::Result<Option<Vec<(NodeId, StoreId)>>> {

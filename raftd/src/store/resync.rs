@@ -89,6 +89,12 @@ impl Resync {
     }
 }
 
+/// Whether `meta.new`, if it exists, has all metadata of another node.
+pub(super) fn is_whole(dir: &Path) -> bool {
+    let text = fs::read_to_string(dir.join(MARK)).unwrap_or_default();
+    matches!(Resync::parse(&text), Some(Resync::Whole(_)))
+}
+
 /// An empty directory for the metadata of another node.
 pub(super) fn new_meta(dir: &Path) -> io::Result<PathBuf> {
     let new = dir.join(META_NEW);

@@ -32,7 +32,7 @@
 
 #![forbid(unsafe_code)]
 
-use super::data::sums_of;
+use super::data::{sums_of, Data};
 use super::disk::is_lost;
 use super::meta::{Meta, MetaError, View, CONTENT_SUMS};
 use super::Store;
@@ -246,32 +246,14 @@ pub(super) struct Edges {
 }
 
 impl Store {
-    /// Of so many blocks from that one on; fewer where the rest are not known.
-    pub fn sums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
-        let mut found = Vec::new();
-        if from < IN_RECORD {
-            let meta = self.meta.read();
-            let record = record(&meta, ino)?.unwrap_or_default();
-            let record = record.chunks(SUM).map(number);
-            found.extend(record.skip(from as usize).take(count as usize));
-        }
-        let (first, end) = (from.max(IN_RECORD), from.saturating_add(count));
-        if first < end && self.has_more_sums(ino) {
-            found.resize((first - from) as usize, UNKNOWN);
-            let at = (first - IN_RECORD).saturating_mul(SUM as u64);
-            let len = (end - first) as usize * SUM;
-            match self.data.read(sums_of(ino), at, len) {
-                Ok(bytes) => found.extend(bytes.chunks(SUM).map(number)),
-                // They are made anew.
-                Err(e) if is_lost(&e) => {}
-                Err(e) => return Err(e),
-            }
-        }
-        Ok(found)
+    fn checksums(&self) -> Checksums<'_> {
+        let (meta, data) = (&self.meta, &self.data);
+        Checksums { meta, data }
     }
 
-    fn has_more_sums(&self, ino: InodeNo) -> bool {
-        self.data.has(sums_of(ino))
+    /// Of so many blocks from that one on; fewer where the rest are not known.
+    pub fn sums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
+        self.checksums().sums(ino, from, count)
     }
 
     pub fn set_sums(&self, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
@@ -280,35 +262,8 @@ impl Store {
 
     /// The same with the records in another database than that in use.
     pub fn put_sums(&self, meta: &Meta, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
-        let in_record = IN_RECORD.saturating_sub(from).min(sums.len() as u64) as usize;
-        let (first, rest) = sums.split_at(in_record);
-        if !first.is_empty() {
-            let mut meta = meta.write();
-            let mut value = record(&meta, ino)?.unwrap_or_default().to_vec();
-            let at = from as usize * SUM;
-            let end = at + first.len() * SUM;
-            value.resize(value.len().max(end), 0);
-            let into = value.get_mut(at..end).unwrap_or_default();
-            for (into, sum) in into.chunks_mut(SUM).zip(first) {
-                into.copy_from_slice(&sum.to_be_bytes());
-            }
-            meta.put(&key(ino), value);
-        }
-        if !rest.is_empty() {
-            let at = (from.max(IN_RECORD) - IN_RECORD) * SUM as u64;
-            let bytes: Vec<u8> = rest.iter().flat_map(|sum| sum.to_be_bytes()).collect();
-            let into = sums_of(ino);
-            match self.data.write(into, at, &bytes) {
-                Err(e) if is_lost(&e) => {
-                    for block in at / BLOCK..(at + bytes.len() as u64).div_ceil(BLOCK) {
-                        self.data.blank(into, block * BLOCK)?;
-                    }
-                    self.data.write(into, at, &bytes)?;
-                }
-                written => written?,
-            }
-        }
-        Ok(())
+        let data = &self.data;
+        Checksums { meta, data }.put_sums(ino, from, sums)
     }
 
     /// What there is of a file from there on, which begins with a block, unless it is
@@ -438,17 +393,18 @@ impl Store {
                 *ino
             }
             DataOp::Spill { ino, contents } => {
-                self.cut_sums(*ino, contents.len() as u64)?;
+                self.checksums().cut_sums(*ino, contents.len() as u64)?;
                 self.sum_bytes(*ino, 0, contents)?;
                 *ino
             }
             DataOp::Truncate { ino, size } => {
-                self.cut_sums(*ino, *size)?;
+                self.checksums().cut_sums(*ino, *size)?;
                 self.sum_edge(*ino, *size)?;
                 *ino
             }
             DataOp::Zero { ino, .. } => {
-                self.forget_sums(*ino, from.div_ceil(BLOCK), to / BLOCK)?;
+                self.checksums()
+                    .forget_sums(*ino, from.div_ceil(BLOCK), to / BLOCK)?;
                 self.sum_edge(*ino, from)?;
                 self.sum_edge(*ino, to)?;
                 *ino
@@ -501,9 +457,77 @@ impl Store {
         let bytes = self.data.read(ino, block * BLOCK, BLOCK as usize)?;
         self.set_sums(ino, block, &[sum(&bytes)])
     }
+}
+
+/// The checksums in a database and beside the backing files.
+pub(super) struct Checksums<'a> {
+    pub meta: &'a Meta,
+    pub data: &'a Data,
+}
+
+impl Checksums<'_> {
+    /// Of so many blocks from that one on; fewer where the rest are not known.
+    pub fn sums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
+        let mut found = Vec::new();
+        if from < IN_RECORD {
+            let meta = self.meta.read();
+            let record = record(&meta, ino)?.unwrap_or_default();
+            let record = record.chunks(SUM).map(number);
+            found.extend(record.skip(from as usize).take(count as usize));
+        }
+        let (first, end) = (from.max(IN_RECORD), from.saturating_add(count));
+        if first < end && self.has_more_sums(ino) {
+            found.resize((first - from) as usize, UNKNOWN);
+            let at = (first - IN_RECORD).saturating_mul(SUM as u64);
+            let len = (end - first) as usize * SUM;
+            match self.data.read(sums_of(ino), at, len) {
+                Ok(bytes) => found.extend(bytes.chunks(SUM).map(number)),
+                // They are made anew.
+                Err(e) if is_lost(&e) => {}
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(found)
+    }
+
+    fn has_more_sums(&self, ino: InodeNo) -> bool {
+        self.data.has(sums_of(ino))
+    }
+
+    pub fn put_sums(&self, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
+        let in_record = IN_RECORD.saturating_sub(from).min(sums.len() as u64) as usize;
+        let (first, rest) = sums.split_at(in_record);
+        if !first.is_empty() {
+            let mut meta = self.meta.write();
+            let mut value = record(&meta, ino)?.unwrap_or_default().to_vec();
+            let at = from as usize * SUM;
+            let end = at + first.len() * SUM;
+            value.resize(value.len().max(end), 0);
+            let into = value.get_mut(at..end).unwrap_or_default();
+            for (into, sum) in into.chunks_mut(SUM).zip(first) {
+                into.copy_from_slice(&sum.to_be_bytes());
+            }
+            meta.put(&key(ino), value);
+        }
+        if !rest.is_empty() {
+            let at = (from.max(IN_RECORD) - IN_RECORD) * SUM as u64;
+            let bytes: Vec<u8> = rest.iter().flat_map(|sum| sum.to_be_bytes()).collect();
+            let into = sums_of(ino);
+            match self.data.write(into, at, &bytes) {
+                Err(e) if is_lost(&e) => {
+                    for block in at / BLOCK..(at + bytes.len() as u64).div_ceil(BLOCK) {
+                        self.data.blank(into, block * BLOCK)?;
+                    }
+                    self.data.write(into, at, &bytes)?;
+                }
+                written => written?,
+            }
+        }
+        Ok(())
+    }
 
     /// The file has that size.
-    fn cut_sums(&self, ino: InodeNo, size: u64) -> io::Result<()> {
+    pub fn cut_sums(&self, ino: InodeNo, size: u64) -> io::Result<()> {
         let blocks = size.div_ceil(BLOCK);
         self.forget_sums(ino, blocks, u64::MAX)?;
         if self.has_more_sums(ino) {
@@ -514,7 +538,7 @@ impl Store {
     }
 
     /// Of blocks that have become holes.
-    fn forget_sums(&self, ino: InodeNo, from: u64, to: u64) -> io::Result<()> {
+    pub fn forget_sums(&self, ino: InodeNo, from: u64, to: u64) -> io::Result<()> {
         if from >= to {
             return Ok(());
         }

@@ -88,6 +88,7 @@
 mod flush;
 mod record;
 mod recovery;
+pub(super) mod scan;
 mod segment;
 
 pub(super) use record::Take;

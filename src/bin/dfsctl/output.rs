@@ -274,7 +274,12 @@ fn recoveries(recoveries: &[CtlRecovery]) -> String {
     let line = |r: &CtlRecovery| {
         let ago = Age(now.saturating_sub(r.time.max(0) as u64));
         let (node, index, lost) = (r.node, r.index, nodes(&r.lost));
-        format!("{ago} ago node {node} went on alone from entry {index}, without node {lost}\n")
+        let without = if lost.is_empty() {
+            ""
+        } else {
+            ", without node "
+        };
+        format!("{ago} ago node {node} went on alone from entry {index}{without}{lost}\n")
     };
     recoveries.iter().map(line).collect()
 }

@@ -99,7 +99,7 @@ pub(super) struct Head {
 }
 
 impl Head {
-    fn decode(bytes: &[u8], salt: u64) -> Option<Head> {
+    pub fn decode(bytes: &[u8], salt: u64) -> Option<Head> {
         let mut take = Take(bytes);
         if take.u32()? != MAGIC {
             return None;
@@ -121,7 +121,7 @@ impl Head {
     }
 
     /// Whether it follows the record whose chain value this is.
-    fn follows(&self, chain: u32) -> bool {
+    pub fn follows(&self, chain: u32) -> bool {
         crc32c::crc32c_append(chain, &self.raw) == self.chain
     }
 

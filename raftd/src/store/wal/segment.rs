@@ -655,7 +655,7 @@ fn encode_header(id: SegmentId, salt: u64, size: u64) -> Vec<u8> {
     out
 }
 
-fn decode_header(head: &[u8]) -> Option<(SegmentId, u64, u64)> {
+pub(super) fn decode_header(head: &[u8]) -> Option<(SegmentId, u64, u64)> {
     let mut take = Take(head);
     let fields = take.bytes(32)?;
     if take.u32()? != crc32c::crc32c(fields) {

@@ -1,0 +1,453 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Makes a file system consistent from which any records may be missing, for
+//! store/salvage.rs.  Runs in raftd while it serves nobody.
+//!
+//! A directory entry is restored from either of its two records.  A directory without its
+//! inode gets a new one, an inode without a name gets one in lost+found, and a name without
+//! its inode is removed.  Sessions and all that they hold are dropped.  All counts are
+//! recomputed.
+
+#![forbid(unsafe_code)]
+
+use super::dirent::{self, listed, name_key, Entry, BY_COOKIE, BY_NAME, FIRST_COOKIE};
+use super::inode::{self, key, key2, kind_bits, number, Contents, Inode, INODE};
+use super::op::{Command, Op};
+use super::quota::{Quota, QUOTA, WALK};
+use super::space::{self, Plan, EXTENT};
+use super::xattr::XATTR;
+use crate::payload::Payload;
+use crate::store::meta::pages::Lost;
+use crate::store::meta::{decode, Meta, MetaError, Writer};
+use common::fs::{Cookie, InodeNo, Time, TreeNo, BLOCK, S_IFDIR, S_IFREG, S_ISGID, S_ISUID};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// The tags of the records that outlive all sessions.
+const LASTING: &[u8] = b"!sidcexqazjpbR";
+/// Records that are read at a time, and bytes of changes that are kept in memory.
+const BATCH: usize = 1000;
+const OVERLAY_MAX: usize = 16 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    Inode(InodeNo),
+    /// A name in a directory.
+    Name(InodeNo, Vec<u8>),
+    Other(String),
+}
+
+/// What has happened to files, for the administrator.
+pub type Notes = BTreeSet<(Subject, &'static str)>;
+
+/// Calls `each` for the records with that tag; it may change any.
+fn for_each(
+    meta: &Meta,
+    tag: &[u8],
+    mut each: impl FnMut(&[u8], &[u8]) -> Result<(), MetaError>,
+) -> Result<(), MetaError> {
+    let mut from = Vec::new();
+    loop {
+        let mut batch = Vec::new();
+        for record in meta.read().range(&from, tag)?.take(BATCH) {
+            batch.push(record.map(|(key, value)| (key.to_vec(), value.to_vec()))?);
+        }
+        let Some((last, _)) = batch.last() else {
+            return Ok(());
+        };
+        from = [last, &[0][..]].concat();
+        batch.iter().try_for_each(|(key, value)| each(key, value))?;
+        if meta.overlay_bytes() > OVERLAY_MAX && meta.freeze() {
+            meta.commit_frozen()?;
+        }
+    }
+}
+
+/// Calls `each` for all inodes; it may change any record.
+pub fn for_each_inode(
+    meta: &Meta,
+    mut each: impl FnMut(InodeNo, Inode) -> Result<(), MetaError>,
+) -> Result<(), MetaError> {
+    for_each(meta, &[INODE], |key, value| {
+        each(InodeNo(number(key, 1)?), decode(value, "inode")?)
+    })
+}
+
+/// An inode in place of a lost one, for root alone.
+fn bare(kind: u32, time: Time) -> Inode {
+    let (mode, contents) = match kind {
+        S_IFDIR => (S_IFDIR | 0o700, Dir::default().contents()),
+        _ => (S_IFREG | 0o600, Contents::Backing { size: 0, blocks: 0 }),
+    };
+    Inode {
+        mode,
+        nlink: 1,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        atime: time,
+        mtime: time,
+        ctime: time,
+        data_version: 0,
+        contents,
+        xattrs: 0,
+        tree: TreeNo::NONE,
+    }
+}
+
+/// Gives a file a backing file of that size, and an inode if it has none.
+pub fn set_size(tx: &mut Writer<'_>, ino: InodeNo, size: u64, time: Time) -> Result<(), MetaError> {
+    let mut inode = inode::get(tx, ino)?.unwrap_or(bare(S_IFREG, time));
+    inode.contents = Contents::Backing { size, blocks: 0 };
+    space::free(tx, ino, size.div_ceil(BLOCK)..u64::MAX, usize::MAX)?;
+    inode::put(tx, ino, &inode)
+}
+
+/// Notes that these bytes of a file take room.
+pub fn allocate(tx: &mut Writer<'_>, ino: InodeNo, bytes: Range<u64>) -> Result<(), MetaError> {
+    let mut plan = Plan::new(ino);
+    plan.add(tx, bytes)?;
+    plan.save(tx);
+    Ok(())
+}
+
+/// Removes an inode.  `run` removes what refers to it.
+pub fn remove(tx: &mut Writer<'_>, ino: InodeNo) -> Result<(), MetaError> {
+    inode::delete(tx, ino)
+}
+
+/// Takes in a record of unknown age in place of a lost one, if it is the newest of its key
+/// so far.  Returns the inode that it is about.
+pub fn take_stray(
+    tx: &mut Writer<'_>,
+    lost: &Lost,
+    key: &[u8],
+    value: &[u8],
+) -> Result<Option<InodeNo>, MetaError> {
+    let old = tx.get(key)?.map(<[u8]>::to_vec);
+    match key.first().copied().unwrap_or_default() {
+        INODE => {
+            let age = |inode: &Inode| (inode.data_version, inode.ctime.sec, inode.ctime.nsec);
+            let (ino, mut new) = (InodeNo(number(key, 1)?), decode(value, "inode")?);
+            if inode::get(tx, ino)?.is_some_and(|old| age(&old) >= age(&new)) {
+                return Ok(None);
+            }
+            // The privilege may have been taken away since.
+            if !new.is_dir() {
+                new.mode &= !(S_ISUID | S_ISGID);
+            }
+            inode::put(tx, ino, &new)?;
+            Ok(Some(ino))
+        }
+        BY_NAME => {
+            let new: Entry = decode(value, "dirent")?;
+            let old: Option<Entry> = old.map(|old| decode(&old, "dirent")).transpose()?;
+            // Otherwise the entry's other record says whether it still exists.
+            let is_unknown = lost.has(&key2(BY_COOKIE, number(key, 1)?, new.cookie.0));
+            let is_newer = old.is_none_or(|old| (old.cookie, old.ino) < (new.cookie, new.ino));
+            if !is_unknown || !is_newer {
+                return Ok(None);
+            }
+            tx.put(key, value.to_vec());
+            Ok(Some(new.ino))
+        }
+        XATTR if old.is_none() => {
+            tx.put(key, value.to_vec());
+            Ok(Some(InodeNo(number(key, 1)?)))
+        }
+        b's' | QUOTA if old.is_none() => {
+            tx.put(key, value.to_vec());
+            Ok(None)
+        }
+        _ => Ok(None),
+    }
+}
+
+/// What the entries of a directory add up to.
+#[derive(Clone, Default)]
+struct Dir {
+    /// Its own entry.
+    name: Option<(InodeNo, Vec<u8>, Cookie)>,
+    last_cookie: u64,
+    entries: u64,
+    subdirs: u32,
+    /// Entries that were removed, and listed by name.
+    removed: u64,
+}
+
+impl Dir {
+    fn contents(&self) -> Contents {
+        Contents::Directory {
+            parent: self.name.as_ref().map_or(InodeNo::ROOT, |name| name.0),
+            cookie: FIRST_COOKIE.max(Cookie(self.last_cookie + 1)),
+            entries: self.entries,
+        }
+    }
+}
+
+struct Check<'a> {
+    meta: &'a Meta,
+    notes: &'a mut Notes,
+    time: Time,
+    dirs: BTreeMap<InodeNo, Dir>,
+    /// The number of names of each inode that is no directory.
+    links: BTreeMap<InodeNo, u32>,
+    /// The highest inode number that any record has.
+    last: u64,
+}
+
+/// Repairs the metadata.  `last` is the highest number that a backing file has had.  Returns
+/// the inodes that had been unlinked and were still open.
+pub fn run(
+    meta: &Meta,
+    notes: &mut Notes,
+    time: Time,
+    last: InodeNo,
+) -> Result<Vec<InodeNo>, MetaError> {
+    for tag in (0..=u8::MAX).filter(|tag| !LASTING.contains(tag)) {
+        for_each(meta, &[tag], |key, _| meta.write().delete(key))?;
+    }
+    let mut check = Check {
+        meta,
+        notes,
+        time,
+        dirs: [(InodeNo::ROOT, Dir::default())].into(),
+        links: BTreeMap::new(),
+        last: last.0,
+    };
+    if space::find(&meta.read())?.is_none() {
+        let what = Subject::Other("the quota of /, if there was one".into());
+        check.notes.insert((what, "lost"));
+        let mut tx = meta.write();
+        let root = inode::get(&tx, InodeNo::ROOT)?;
+        super::apply::init(&mut tx)?;
+        match root {
+            Some(root) => inode::put(&mut tx, InodeNo::ROOT, &root)?,
+            None => inode::delete(&mut tx, InodeNo::ROOT)?,
+        }
+    }
+    for_each(meta, &[BY_COOKIE], |key, value| check.listing(key, value))?;
+    for_each(meta, &[BY_NAME], |key, value| check.name(key, value))?;
+    for ino in check.dirs.keys().copied().collect::<Vec<_>>() {
+        check.ensure_dir(&mut meta.write(), ino)?;
+        check.break_loop(ino)?;
+    }
+    let unlinked = check.adopt_unnamed()?;
+    for_each_inode(meta, |ino, inode| check.count(ino, inode))?;
+    for (tag, at) in [(EXTENT, 1), (XATTR, 1), (WALK, 9)] {
+        for_each(meta, &[tag], |key, _| {
+            let mut tx = meta.write();
+            match inode::get(&tx, InodeNo(number(key, at)?))? {
+                Some(_) => Ok(()),
+                None => tx.delete(key),
+            }
+        })?;
+    }
+    for_each(meta, &[QUOTA], |key, value| check.quota(key, value))?;
+    let mut tx = meta.write();
+    let mut sup = space::load(&tx)?;
+    (sup.next_ino, sup.room) = (sup.next_ino.max(InodeNo(check.last + 1)), None);
+    space::save(&mut tx, &sup)?;
+    let recount = Command {
+        origin: None,
+        time,
+        op: Op::Recount,
+        payload: Payload::none(),
+    };
+    super::apply::apply(&mut tx, 0, &recount)?;
+    Ok(unlinked)
+}
+
+impl Check<'_> {
+    /// Restores the record by name from that by cookie.
+    fn listing(&mut self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
+        let (parent, cookie) = (InodeNo(number(key, 1)?), Cookie(number(key, 9)?));
+        let (entry, mut tx) = (listed(value)?, self.meta.write());
+        match dirent::find(&tx, parent, entry.name)? {
+            Some(found) if (found.cookie, found.ino) == (cookie, entry.ino) => Ok(()),
+            Some(_) => tx.delete(key),
+            None => {
+                let mode = kind_bits(entry.kind);
+                dirent::set(&mut tx, parent, entry.name, cookie, entry.ino, mode)
+            }
+        }
+    }
+
+    /// Counts a directory entry, or removes it.
+    fn name(&mut self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
+        let (parent, name) = (InodeNo(number(key, 1)?), key.get(9..).unwrap_or_default());
+        let (entry, mut tx): (Entry, _) = (decode(value, "dirent")?, self.meta.write());
+        self.last = self.last.max(entry.ino.0).max(parent.0);
+        let by_cookie = key2(BY_COOKIE, parent.0, entry.cookie.0);
+        let other = tx.get(&by_cookie)?.map(listed).transpose()?;
+        if other.as_ref().is_some_and(|other| other.name != name) {
+            return tx.delete(key);
+        }
+        let is_listed = other.is_some();
+        let is_named = self
+            .dirs
+            .get(&entry.ino)
+            .is_some_and(|dir| dir.name.is_some());
+        if entry.is_dir() && !is_named {
+            self.ensure_dir(&mut tx, entry.ino)?;
+        }
+        let inode = inode::get(&tx, entry.ino)?;
+        let Some(inode) = inode.filter(|_| !is_named && entry.ino != InodeNo::ROOT) else {
+            self.notes
+                .insert((Subject::Name(parent, name.to_vec()), "lost"));
+            self.dirs.entry(parent).or_default().removed += 1;
+            tx.delete(&by_cookie)?;
+            return tx.delete(key);
+        };
+        if !is_listed {
+            dirent::set(&mut tx, parent, name, entry.cookie, entry.ino, inode.mode)?;
+        }
+        self.link(parent, name, entry.cookie, entry.ino, inode.is_dir());
+        Ok(())
+    }
+
+    fn link(&mut self, parent: InodeNo, name: &[u8], cookie: Cookie, ino: InodeNo, is_dir: bool) {
+        let dir = self.dirs.entry(parent).or_default();
+        dir.last_cookie = dir.last_cookie.max(cookie.0);
+        dir.entries += 1;
+        dir.subdirs += u32::from(is_dir);
+        match is_dir {
+            true => self.dirs.entry(ino).or_default().name = Some((parent, name.to_vec(), cookie)),
+            false => *self.links.entry(ino).or_default() += 1,
+        }
+    }
+
+    fn ensure_dir(&mut self, tx: &mut Writer<'_>, ino: InodeNo) -> Result<(), MetaError> {
+        if inode::get(tx, ino)?.is_some_and(|inode| inode.is_dir()) {
+            return Ok(());
+        }
+        self.notes
+            .insert((Subject::Inode(ino), "owner, mode and times lost"));
+        inode::put(tx, ino, &bare(S_IFDIR, self.time))
+    }
+
+    /// Removes the name of a directory that is its own ancestor, as records of different
+    /// ages can make it.
+    fn break_loop(&mut self, ino: InodeNo) -> Result<(), MetaError> {
+        let parent = |ino: &InodeNo| Some(self.dirs.get(ino)?.name.as_ref()?.0);
+        let mut above = std::iter::successors(parent(&ino), parent).take(self.dirs.len());
+        if !above.any(|above| above == ino) {
+            return Ok(());
+        }
+        let Some((parent, name, cookie)) = self.dirs.entry(ino).or_default().name.take() else {
+            return Ok(());
+        };
+        let dir = self.dirs.entry(parent).or_default();
+        (dir.entries, dir.subdirs) = (dir.entries - 1, dir.subdirs - 1);
+        let mut tx = self.meta.write();
+        tx.delete(&name_key(parent, &name))?;
+        tx.delete(&key2(BY_COOKIE, parent.0, cookie.0))
+    }
+
+    /// Gives each inode a name, or removes it if it was unlinked.  Returns the latter.
+    fn adopt_unnamed(&mut self) -> Result<Vec<InodeNo>, MetaError> {
+        let (meta, mut unnamed, mut unlinked) = (self.meta, Vec::new(), Vec::new());
+        for_each_inode(meta, |ino, inode| {
+            self.last = self.last.max(ino.0);
+            let dir = self.dirs.get(&ino);
+            let is_named = self.links.contains_key(&ino) || dir.is_some_and(|d| d.name.is_some());
+            match inode.nlink == 0 && dir.is_none() {
+                _ if is_named || ino == InodeNo::ROOT => {}
+                true => unlinked.push(ino),
+                false => unnamed.push((ino, inode.mode, inode.is_dir())),
+            }
+            Ok(())
+        })?;
+        let mut tx = meta.write();
+        unlinked
+            .iter()
+            .try_for_each(|ino| inode::delete(&mut tx, *ino))?;
+        if unnamed.is_empty() {
+            return Ok(unlinked);
+        }
+        self.last = self.last.max(space::load(&tx)?.next_ino.0) + 1;
+        let (home, mut name) = (InodeNo(self.last), b"lost+found".to_vec());
+        for n in 1.. {
+            if dirent::find(&tx, InodeNo::ROOT, &name)?.is_none() {
+                break;
+            }
+            name = format!("lost+found.{n}").into_bytes();
+        }
+        inode::put(&mut tx, home, &bare(S_IFDIR, self.time))?;
+        self.add(&mut tx, InodeNo::ROOT, &name, (home, S_IFDIR, true))?;
+        for file in unnamed {
+            self.notes.insert((Subject::Inode(file.0), "name lost"));
+            self.add(&mut tx, home, file.0.to_string().as_bytes(), file)?;
+        }
+        Ok(unlinked)
+    }
+
+    fn add(
+        &mut self,
+        tx: &mut Writer<'_>,
+        parent: InodeNo,
+        name: &[u8],
+        (ino, mode, is_dir): (InodeNo, u32, bool),
+    ) -> Result<(), MetaError> {
+        let last = self.dirs.get(&parent).map_or(0, |dir| dir.last_cookie);
+        let cookie = FIRST_COOKIE.max(Cookie(last + 1));
+        self.link(parent, name, cookie, ino, is_dir);
+        dirent::set(tx, parent, name, cookie, ino, mode)
+    }
+
+    /// Sets the counts in an inode.
+    fn count(&mut self, ino: InodeNo, old: Inode) -> Result<(), MetaError> {
+        let (mut new, mut tx) = (old.clone(), self.meta.write());
+        new.nlink = self.links.get(&ino).copied().unwrap_or(1);
+        match &mut new.contents {
+            Contents::Backing { blocks, .. } => *blocks = space::count(&tx, ino)?,
+            Contents::Directory { entries, .. } => {
+                let dir = self.dirs.remove(&ino).unwrap_or_default();
+                if dir.entries + dir.removed < *entries {
+                    self.notes
+                        .insert((Subject::Inode(ino), "some entries lost"));
+                }
+                (new.nlink, new.contents) = (2 + dir.subdirs, dir.contents());
+            }
+            _ => {}
+        }
+        let prefix = key(XATTR, ino.0);
+        new.xattrs = 0;
+        for xattr in tx.range(&[], &prefix)? {
+            let (key, value) = xattr?;
+            new.xattrs += (key.len() - prefix.len() + value.len()) as u32;
+        }
+        if new.xattrs < old.xattrs {
+            self.notes
+                .insert((Subject::Inode(ino), "extended attributes or ACL lost"));
+        }
+        match new == old {
+            true => Ok(()),
+            false => inode::put(&mut tx, ino, &new),
+        }
+    }
+
+    /// Removes a quota whose directory no longer belongs to it.
+    fn quota(&mut self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
+        let (quota, mut tx): (Quota, _) = (decode(value, "quota")?, self.meta.write());
+        let tree = TreeNo(number(key, 1)?);
+        if inode::get(&tx, quota.root)?.is_some_and(|root| root.tree == tree) {
+            return Ok(());
+        }
+        self.notes
+            .insert((Subject::Inode(quota.root), "quota lost"));
+        tx.delete(key)
+    }
+}

@@ -1,0 +1,281 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The entries that are left of a damaged log (wal/scan.rs), and a new log made of some of
+//! them.  Runs in raftd.  Purged entries count as long as their segment exists: a database
+//! that is older than the log may need them.
+
+#![forbid(unsafe_code)]
+
+use super::{decode, encode, payload, LogStore, Options};
+use crate::raft::{Entry, EntryPayload, LogId, Vote};
+use crate::store::disk::sync_dir;
+use crate::store::placed::{Piece, Placed, MARK};
+use crate::store::wal::scan::{body_offset, scan, Item};
+use crate::store::wal::{Kind, Record, SegmentId};
+use std::collections::BTreeMap;
+use std::fs::{read_dir, remove_file, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{mpsc, Arc};
+use std::time::Duration;
+
+/// Bytes that wait in memory while a new log is written.
+const QUEUE_MAX: usize = 16 << 20;
+
+/// Where the payload of an entry is.
+struct Stored {
+    segment: SegmentId,
+    offset: u64,
+    len: usize,
+    piece: Option<Arc<Piece>>,
+}
+
+pub struct Remains {
+    dir: PathBuf,
+    pub placed: Arc<Placed>,
+    entries: BTreeMap<u64, (Entry, Option<Stored>)>,
+    /// Entries below this index are not kept.
+    from: u64,
+    /// One beyond the last entry, whether it is readable or not.
+    next: u64,
+    /// One beyond the last entry that is known to be committed.
+    committed: u64,
+    /// The highest term of any vote or entry.
+    pub term: u64,
+    /// Damage follows the last entry, or nothing was read: there may have been more.
+    pub is_open_ended: bool,
+    /// The segment and offset of each damaged place.
+    pub damage: Vec<(SegmentId, u64)>,
+    unused: Vec<SegmentId>,
+}
+
+impl Remains {
+    /// Reads the log in `dir`, which may be missing, from the entry `from` on.  `data` has
+    /// the backing files.
+    pub fn read(dir: &Path, data: &Path, from: u64) -> io::Result<Remains> {
+        let mut log = Remains {
+            dir: dir.to_owned(),
+            placed: Placed::new(dir, data),
+            entries: BTreeMap::new(),
+            from,
+            next: 0,
+            committed: 0,
+            term: 0,
+            is_open_ended: false,
+            damage: Vec::new(),
+            unused: Vec::new(),
+        };
+        if dir.is_dir() {
+            let mut stored = None;
+            log.unused = scan(dir, |segment, at, item| {
+                stored = log.take(segment, at, item, stored.take());
+            })?;
+            log.placed.recovered()?;
+        }
+        log.is_open_ended |= log.end() == 0;
+        Ok(log)
+    }
+
+    /// Takes in an item, given the payload before it.  Returns the item if it is a payload.
+    fn take(
+        &mut self,
+        segment: SegmentId,
+        at: u64,
+        item: Item<'_>,
+        stored: Option<Stored>,
+    ) -> Option<Stored> {
+        let Item::Record { kind, index, body } = item else {
+            self.damage.push((segment, at));
+            match item {
+                Item::Gap => self.is_open_ended = true,
+                Item::Damaged {
+                    kind: Kind::Entry,
+                    index,
+                } => self.push(index, None, None),
+                Item::Damaged {
+                    kind: Kind::Purge,
+                    index,
+                } => self.committed = self.committed.max(index.saturating_add(1)),
+                _ => {}
+            }
+            return None;
+        };
+        let (offset, len) = (body_offset(at), body.len());
+        let mut here = Stored {
+            segment,
+            offset,
+            len,
+            piece: None,
+        };
+        let mut commit = |id: Option<LogId>| {
+            self.committed = self.committed.max(id.map_or(0, |id| id.index + 1));
+        };
+        match kind {
+            Kind::Payload => return Some(here),
+            Kind::Placed => {
+                let (piece, len) = Piece::decode(&self.placed, index, body)?;
+                // What the piece does not have of the payload ends the record.
+                here.len = len as usize - piece.size();
+                here.offset += (body.len() - here.len) as u64;
+                here.piece = Some(piece);
+                return Some(here);
+            }
+            Kind::Entry => self.push(index, decode(body), stored),
+            Kind::Committed => commit(decode(body).flatten()),
+            Kind::Purge => commit(decode(body)),
+            Kind::Truncate => self.truncate(index),
+            Kind::Vote => {
+                let term = decode(body).map(|vote: Vote| vote.leader_id.term);
+                self.term = self.term.max(term.unwrap_or(0));
+            }
+            Kind::Base | Kind::Mark => {}
+        }
+        None
+    }
+
+    fn truncate(&mut self, from: u64) {
+        self.entries.split_off(&from);
+        self.next = self.next.min(from);
+    }
+
+    /// An entry replaces all from its index on, also if the truncate record is lost.
+    fn push(&mut self, index: u64, entry: Option<Entry>, stored: Option<Stored>) {
+        if index < self.next {
+            self.truncate(index);
+        }
+        let entry = entry.filter(|entry| entry.log_id.index == index);
+        if let Some(entry) = entry {
+            let term = entry.log_id.leader_id.term;
+            let before = self.entries.last_key_value();
+            let is_new = before.is_some_and(|(_, (last, _))| last.log_id.leader_id.term != term);
+            if self.is_open_ended && is_new && !matches!(entry.payload, EntryPayload::Blank) {
+                // A term began in the gap, and may have replaced uncommitted entries.
+                self.entries.split_off(&self.committed);
+            }
+            self.term = self.term.max(term);
+            if index >= self.from {
+                self.entries.insert(index, (entry, stored));
+            }
+        }
+        self.next = index.saturating_add(1);
+        self.is_open_ended = false;
+    }
+
+    /// One beyond the last entry that is known to have existed.
+    pub fn end(&self) -> u64 {
+        self.next.max(self.committed)
+    }
+
+    /// The readable entries from that index on, without their payloads.
+    pub fn from(&self, index: u64) -> impl Iterator<Item = &Entry> {
+        self.entries.range(index..).map(|(_, (entry, _))| entry)
+    }
+
+    /// An entry with its payload in memory, verified.
+    pub fn entry(&self, index: u64) -> io::Result<Entry> {
+        let missing = || super::invalid(format!("entry {index} is damaged"));
+        let (entry, stored) = self.entries.get(&index).ok_or_else(missing)?;
+        let mut entry = entry.clone();
+        if payload(&entry).is_none_or(|payload| payload.len == 0) {
+            return Ok(entry);
+        }
+        let stored = stored.as_ref().ok_or_else(missing)?;
+        let mut bytes = vec![0; stored.len];
+        let segment = File::open(self.dir.join(stored.segment.to_string()))?;
+        segment.read_exact_at(&mut bytes, stored.offset)?;
+        if let Some(piece) = &stored.piece {
+            bytes = piece.join(&bytes)?;
+        }
+        if let EntryPayload::Normal(cmd) = &mut entry.payload {
+            cmd.payload.join(bytes.into())?;
+        }
+        Ok(entry)
+    }
+
+    /// The last of the whole entries that follow `after` without a hole, or else `after`.
+    pub fn reach(&self, after: Option<LogId>) -> Option<LogId> {
+        let same = after.and_then(|id| self.entries.get(&id.index));
+        if same.is_some_and(|(entry, _)| Some(entry.log_id) != after) {
+            // This log is of another history than the database.
+            return after;
+        }
+        let mut last = after;
+        while let Ok(entry) = self.entry(last.map_or(0, |id| id.index + 1)) {
+            if Some(entry.log_id) < last {
+                break;
+            }
+            last = Some(entry.log_id);
+        }
+        last
+    }
+
+    /// Removes the segments that contain nothing, to make room for a new log.
+    pub fn remove_unused(&self) -> io::Result<()> {
+        let mut paths = self.unused.iter().map(|id| self.dir.join(id.to_string()));
+        paths.try_for_each(remove_file)
+    }
+
+    /// Makes a log in the empty directory `dir`, durably.  It has that vote, begins behind
+    /// `purged`, and has the entries of this one up to `last`.
+    pub fn write(
+        &self,
+        dir: &Path,
+        opts: &Options,
+        vote: Vote,
+        (purged, last): (Option<LogId>, Option<LogId>),
+    ) -> io::Result<()> {
+        let log = LogStore::open_with(dir, opts)?;
+        let flush = || {
+            let (sender, receiver) = mpsc::channel();
+            let mut record = Record::new(Kind::Vote, 0, encode(&vote)?);
+            record.done = Some(Box::new(move |result| drop(sender.send(result))));
+            log.wal.push(vec![record])?;
+            // On a full disk the log waits for room, and nobody would make any.
+            loop {
+                match receiver.recv_timeout(Duration::from_secs(1)) {
+                    Ok(result) => return result,
+                    Err(_) if log.stats().standing => return Err(io::ErrorKind::StorageFull.into()),
+                    Err(mpsc::RecvTimeoutError::Timeout) => {}
+                    Err(e) => return Err(io::Error::other(e)),
+                }
+            }
+        };
+        if let Some(id) = purged {
+            log.shared.purge(&log.wal, id)?;
+        }
+        let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
+        for index in next(purged)..next(last) {
+            let entries = vec![self.entry(index)?];
+            log.shared.append(&log.wal, entries, Box::new(drop))?;
+            if log.queued_bytes() > QUEUE_MAX {
+                flush()?;
+            }
+        }
+        log.wal.set_committed(encode(&last)?);
+        flush()
+    }
+
+    /// Tells the log in `dir` which backing files may be longer than their inodes say.
+    pub fn copy_marks(&self, dir: &Path) -> io::Result<()> {
+        for entry in read_dir(&self.dir)? {
+            let name = entry?.file_name();
+            if name.to_string_lossy().starts_with(MARK) {
+                File::create(dir.join(name))?;
+            }
+        }
+        sync_dir(dir)
+    }
+}

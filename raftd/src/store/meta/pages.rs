@@ -1,0 +1,306 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Reads what is left of a damaged database, page by page and without LMDB, which trusts
+//! its file.  Runs in raftd.  Only records with valid checksums (../meta.rs) are passed on.
+//! Integers are in the byte order of the machine; W is the size of its word.
+//!
+//! ```text
+//! page:       offset  size
+//!                  0     W  its number
+//!              W + 2     2  flags: 1 branch, 2 leaf
+//!              W + 4     2  end of the node offsets
+//!              W + 6     2  start of the nodes
+//!              W + 8        node offsets, 2 bytes each; or a value, in an overflow page
+//!
+//! node:            0     4  size of the value; in a branch, low bits of the child's number
+//!                  4     2  1: the value is in overflow pages; in a branch, high bits
+//!                  6     2  size of the key
+//!                  8        the key, then the value or the number of its first page
+//!
+//! pages 0, 1:  W + 8     4  magic
+//!           3 W + 16        two trees, 5 W + 8 bytes each.  The first begins with the
+//!                           page size; the second has the tree of each named database.
+//!                           A tree ends in the number of its root.
+//! ```
+//!
+//! Pages 0 and 1 describe the last two commits.
+
+#![forbid(unsafe_code)]
+
+use super::{is_key, value, RECORDS};
+use std::collections::HashSet;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+const W: usize = size_of::<usize>();
+const HEAD: usize = W + 8;
+const TREES: usize = 3 * W + 16;
+const TREE: usize = 5 * W + 8;
+const NODE: usize = 8;
+const MAGIC: usize = 0xbeef_c0de;
+const BRANCH: usize = 1;
+const LEAF: usize = 2;
+const OVERFLOW: usize = 1;
+const PAGE_SIZES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
+const DEPTH_MAX: usize = 32;
+const ROOTS_MAX: usize = 64;
+const VALUE_MAX: usize = 64 << 20;
+/// Behind all keys.
+const END: &[u8] = &[0xff];
+
+/// Ranges of keys in which records may be missing, in order.
+#[derive(Clone, Debug, Default)]
+pub struct Lost(pub Vec<Range<Vec<u8>>>);
+
+impl Lost {
+    pub fn has(&self, key: &[u8]) -> bool {
+        self.first_behind(key).is_some_and(|start| start <= key)
+    }
+
+    /// Whether a key from `from` on with that prefix may be missing.
+    pub fn meets(&self, from: &[u8], prefix: &[u8]) -> bool {
+        let start = self.first_behind(from);
+        start.is_some_and(|start| start <= from || start.starts_with(prefix))
+    }
+
+    /// The start of the first range that ends behind the key.
+    fn first_behind(&self, key: &[u8]) -> Option<&[u8]> {
+        let before = self.0.partition_point(|range| range.end.as_slice() <= key);
+        self.0.get(before).map(|range| range.start.as_slice())
+    }
+}
+
+pub type Each<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
+
+/// The outcome of a walk over a tree.
+#[derive(Default)]
+pub struct Walked {
+    pub lost: Lost,
+    reached: HashSet<usize>,
+    /// Behind the last key that was read, and whether damage has followed that.
+    next: Vec<u8>,
+    is_in_gap: bool,
+}
+
+impl Walked {
+    fn end_gap(&mut self, key: &[u8]) {
+        if std::mem::take(&mut self.is_in_gap) {
+            self.lost.0.push(self.next.clone()..key.to_vec());
+        }
+    }
+}
+
+pub struct Pages {
+    file: File,
+    size: usize,
+    count: usize,
+}
+
+/// An integer of that many bytes.
+fn int(bytes: &[u8], at: usize, len: usize) -> Option<usize> {
+    let bytes = bytes.get(at..)?.get(..len)?;
+    match len {
+        2 => Some(usize::from(u16::from_ne_bytes(bytes.try_into().ok()?))),
+        4 => Some(u32::from_ne_bytes(bytes.try_into().ok()?) as usize),
+        _ => Some(usize::from_ne_bytes(bytes.try_into().ok()?)),
+    }
+}
+
+struct Node<'a> {
+    size: usize,
+    flags: usize,
+    key: &'a [u8],
+    rest: &'a [u8],
+}
+
+impl Node<'_> {
+    fn at(page: &[u8], at: usize) -> Option<Node<'_>> {
+        let key = int(page, at + 6, 2)?;
+        let (key, rest) = page.get(at + NODE..)?.split_at_checked(key)?;
+        Some(Node {
+            size: int(page, at, 4)?,
+            flags: int(page, at + 4, 2)?,
+            key,
+            rest,
+        })
+    }
+
+    fn child(&self) -> usize {
+        self.size | self.flags.checked_shl(32).unwrap_or(0)
+    }
+
+    /// The room that it takes in a leaf.
+    fn room(&self) -> usize {
+        let value = if self.flags & OVERFLOW == 0 {
+            self.size
+        } else {
+            W
+        };
+        value.saturating_add(NODE + self.key.len() + 1) & !1
+    }
+}
+
+fn nodes(page: &[u8]) -> Vec<Option<Node<'_>>> {
+    let end = int(page, W + 4, 2).unwrap_or(0).min(page.len());
+    let node = |slot| Node::at(page, int(page, slot, 2)?);
+    (HEAD..end).step_by(2).map(node).collect()
+}
+
+impl Pages {
+    /// None if there is no database in that directory.
+    pub fn open(dir: &Path) -> io::Result<Option<Pages>> {
+        let file = match File::open(dir.join("data.mdb")) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        let len = file.metadata()?.len() as usize;
+        let (size, count) = (PAGE_SIZES[0], 0);
+        let mut pages = Pages { file, size, count };
+        let word = |at| int(&pages.read(at, 4)?, 0, 4);
+        let is_it = |size: &usize| word(size + HEAD) == Some(MAGIC);
+        let said = word(TREES).filter(|size| PAGE_SIZES.contains(size));
+        pages.size = PAGE_SIZES.into_iter().find(is_it).or(said).unwrap_or(size);
+        pages.count = len / pages.size;
+        Ok(Some(pages))
+    }
+
+    fn read(&self, at: usize, len: usize) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        self.file.read_exact_at(&mut bytes, at as u64).ok()?;
+        Some(bytes)
+    }
+
+    fn page(&self, number: usize) -> Option<Vec<u8>> {
+        self.read(number.checked_mul(self.size)?, self.size)
+    }
+
+    /// The roots of the records as of the last two commits; None where one is unreadable.
+    pub fn roots(&self) -> [Option<usize>; 2] {
+        [0, 1].map(|number| self.root_in(int(&self.page(number)?, TREES + 2 * TREE - W, W)?))
+    }
+
+    /// The roots of all commits of which a trace is left, found without pages 0 and 1.
+    /// Most are of trees whose pages have been used again.
+    pub fn other_roots(&self) -> Vec<usize> {
+        let roots = (0..self.count).filter_map(|number| self.root_in(number));
+        roots.take(ROOTS_MAX).collect()
+    }
+
+    /// The root of the records, if that page lists the named databases.
+    fn root_in(&self, number: usize) -> Option<usize> {
+        let page = self.page(number)?;
+        let node = Node::at(&page, int(&page, HEAD, 2)?)?;
+        let is_it = node.key.starts_with(RECORDS.as_bytes()) && node.size == TREE;
+        int(node.rest, TREE - W, W).filter(|_| is_it)
+    }
+
+    /// The checksums and the value of a record, as stored.
+    fn stored(&self, node: &Node<'_>) -> Option<Vec<u8>> {
+        if node.flags & OVERFLOW == 0 {
+            return node.rest.get(..node.size).map(<[u8]>::to_vec);
+        }
+        let at = int(node.rest, 0, W)?.checked_mul(self.size)?;
+        (node.size <= VALUE_MAX).then(|| self.read(at.checked_add(HEAD)?, node.size))?
+    }
+
+    /// Passes on the valid records of the tree with that root, in order.
+    pub fn walk(&self, root: Option<usize>, each: Each<'_>) -> Walked {
+        let mut walked = Walked::default();
+        match root {
+            Some(root) => self.descend(root, &[]..END, DEPTH_MAX, &mut walked, each),
+            None => walked.is_in_gap = true,
+        }
+        walked.end_gap(END);
+        walked
+    }
+
+    fn descend(
+        &self,
+        number: usize,
+        keys: Range<&[u8]>,
+        depth: usize,
+        w: &mut Walked,
+        each: Each<'_>,
+    ) {
+        let page = self.page(number);
+        let Some(page) = page.filter(|_| depth > 0 && !w.reached.contains(&number)) else {
+            w.is_in_gap = true;
+            return;
+        };
+        let nodes = nodes(&page);
+        w.is_in_gap |= nodes.is_empty();
+        if int(&page, W + 2, 2).is_some_and(|flags| flags & BRANCH != 0) {
+            w.reached.insert(number);
+            let mut start = keys.start;
+            for (n, node) in nodes.iter().enumerate() {
+                let next = nodes.get(n + 1).and_then(Option::as_ref);
+                let end = next.map_or(keys.end, |next| next.key.min(keys.end));
+                match node {
+                    Some(node) => self.descend(node.child(), start..end, depth - 1, w, each),
+                    None => w.is_in_gap = true,
+                }
+                start = next.map_or(start, |next| next.key);
+            }
+            return;
+        }
+        let (mut room, mut is_whole) = (int(&page, W + 6, 2).unwrap_or(0), true);
+        for node in &nodes {
+            let node = node.as_ref().filter(|node| keys.contains(&node.key));
+            let node = node.filter(|node| node.key >= w.next.as_slice());
+            let stored = node.and_then(|node| Some((node, self.stored(node)?)));
+            let Some((node, stored)) = stored.filter(|(node, stored)| is_key(node.key, stored))
+            else {
+                (w.is_in_gap, is_whole) = (true, false);
+                continue;
+            };
+            room = room.saturating_add(node.room());
+            w.end_gap(node.key);
+            w.next = [node.key, &[0]].concat();
+            match value(node.key, &stored) {
+                Some(value) => each(node.key, value),
+                None => w.lost.0.push(node.key.to_vec()..w.next.clone()),
+            }
+        }
+        // The nodes fill the page without a hole, unless its count of them is too low.
+        w.is_in_gap |= is_whole && room != self.size;
+        if is_whole {
+            w.reached.insert(number);
+        }
+    }
+
+    /// Passes on the records in the lost ranges that leaves outside the tree have.  Such a
+    /// leaf is below a damaged branch, or is free and has the records of an earlier time.
+    pub fn strays(&self, walked: &Walked, each: Each<'_>) {
+        if walked.lost.0.is_empty() {
+            return;
+        }
+        for number in (0..self.count).filter(|number| !walked.reached.contains(number)) {
+            let page = self.page(number).unwrap_or_default();
+            if (int(&page, 0, W), int(&page, W + 2, 2)) != (Some(number), Some(LEAF)) {
+                continue;
+            }
+            let nodes = nodes(&page).into_iter().flatten();
+            for node in nodes.filter(|node| walked.lost.has(node.key)) {
+                let stored = self.stored(&node).unwrap_or_default();
+                if let Some(value) = value(node.key, &stored) {
+                    each(node.key, value);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,224 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Chooses the database to salvage, and copies what is left of it.  Runs in raftd.
+//!
+//! The candidates are the commits that each database in the directory still has, and the
+//! empty state from which a log begins.  An older one that is whole is preferred if the log
+//! reaches as far from there.  A database is whole if its records add up to its digest.
+
+#![forbid(unsafe_code)]
+
+use super::next;
+use crate::fs::check::{take_stray, Notes, Subject};
+use crate::fs::inode::describe;
+use crate::raft::LogId;
+use crate::store::digest::Sum;
+use crate::store::log_store::remains::Remains;
+use crate::store::meta::pages::{Lost, Pages, Walked};
+use crate::store::meta::{decode, part, Meta, MetaError, DIGEST, LAST_APPLIED};
+use std::fmt;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+
+/// Bytes of records that are committed at a time.
+const LOAD: usize = 16 << 20;
+/// Behind the keys of this node alone, which are not needed.
+const SHARED: &[u8] = b"\"";
+
+#[derive(Default)]
+pub struct Database {
+    /// The directory, its file and the root of the records.
+    source: Option<(&'static str, Rc<Pages>, Option<usize>)>,
+    walked: Walked,
+    /// It has every record of the file system.
+    pub is_whole: bool,
+    /// The last entry in it, and the last that the log can add.
+    pub position: Option<LogId>,
+    pub reach: Option<LogId>,
+}
+
+impl Database {
+    pub fn choose(dir: &Path, log: &Remains) -> io::Result<Database> {
+        let mut best = Database {
+            is_whole: true,
+            reach: log.reach(None),
+            ..Database::default()
+        };
+        let mut names = vec!["meta", "meta.bad"];
+        if crate::store::resync::is_whole(dir) {
+            names.push("meta.new");
+        }
+        for name in names {
+            let Some(pages) = Pages::open(&dir.join(name))?.map(Rc::new) else {
+                continue;
+            };
+            let survey = |root| Database::survey(name, pages.clone(), root, log);
+            let mut found: Vec<_> = pages.roots().into_iter().filter_map(survey).collect();
+            if found.iter().filter(|found| found.is_whole).count() < 2 {
+                let others = pages.other_roots().into_iter().map(Some);
+                let others = others.filter(|root| !pages.roots().contains(root));
+                found.extend(others.filter_map(survey).filter(|found| found.is_whole));
+            }
+            for found in found {
+                if found.rank() > best.rank() {
+                    best = found;
+                }
+            }
+        }
+        Ok(best)
+    }
+
+    fn rank(&self) -> (u64, bool, u64) {
+        // Without any entry, a few records are more than the empty state.
+        let has_records = self.source.is_some() && !self.is_whole;
+        let reach = next(self.reach).max(u64::from(has_records));
+        (reach, self.is_whole, next(self.position))
+    }
+
+    /// None if it has no record of the file system.
+    fn survey(
+        name: &'static str,
+        pages: Rc<Pages>,
+        root: Option<usize>,
+        log: &Remains,
+    ) -> Option<Self> {
+        let (mut sum, mut digest, mut applied, mut has_records) =
+            (Sum::default(), None, None, false);
+        let mut walked = pages.walk(root, &mut |key, value| {
+            sum = sum.with(part(key, Some(value)));
+            has_records |= key >= SHARED;
+            match key {
+                DIGEST => {
+                    digest = value
+                        .split_first_chunk()
+                        .map(|(sum, of)| (*sum, of.to_vec()))
+                }
+                LAST_APPLIED => applied = Some(value.to_vec()),
+                _ => {}
+            }
+        });
+        let digest = digest.filter(|(_, of)| applied.as_ref().is_none_or(|applied| applied == of));
+        let is_right = digest
+            .as_ref()
+            .map(|(noted, _)| u64::from_be_bytes(*noted) == sum.0);
+        let applied = applied.or(digest.map(|(_, of)| of));
+        let id = |value: &[u8]| decode::<LogId>(value, "last applied").ok();
+        let mut position = applied.as_deref().and_then(id);
+        let is_located = walked.lost.meets(SHARED, b"");
+        let is_whole = position.is_some() && is_right.unwrap_or(!is_located);
+        // Entries can be applied only if it is known where they would miss a record.
+        let can_replay = position.is_some() && (is_whole || is_located);
+        if is_whole {
+            walked.lost = Lost::default();
+        } else if position.is_none() {
+            pages.strays(&walked, &mut |key, value| {
+                has_records |= key >= SHARED;
+                position = position.max(id(value).filter(|_| key == LAST_APPLIED));
+            });
+        }
+        has_records.then(|| Database {
+            reach: if can_replay {
+                log.reach(position)
+            } else {
+                position
+            },
+            source: Some((name, pages, root)),
+            walked,
+            is_whole,
+            position,
+        })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.source.is_none()
+    }
+
+    pub fn lost(&self) -> &Lost {
+        &self.walked.lost
+    }
+
+    /// Commits the valid records of the tree to another database.
+    pub fn copy_to(&self, meta: &Meta) -> Result<(), MetaError> {
+        let Some((_, pages, root)) = &self.source else {
+            return Ok(());
+        };
+        let (mut batch, mut bytes, mut done) = (Vec::new(), 0, Ok(()));
+        let load = |batch: Vec<(Vec<u8>, Vec<u8>)>| {
+            let records: Vec<_> = batch
+                .iter()
+                .map(|(key, value)| (&key[..], &value[..]))
+                .collect();
+            meta.load(&records)
+        };
+        pages.walk(*root, &mut |key, value| {
+            if key == DIGEST || done.is_err() {
+                return;
+            }
+            batch.push((key.to_vec(), value.to_vec()));
+            bytes += key.len() + value.len();
+            if bytes > LOAD {
+                (bytes, done) = (0, load(std::mem::take(&mut batch)));
+            }
+        });
+        done.and_then(|()| load(batch))
+    }
+
+    /// Fills in lost records from pages outside the tree.
+    pub fn add_strays(&self, meta: &Meta, notes: &mut Notes) -> Result<(), MetaError> {
+        let Some((_, pages, _)) = &self.source else {
+            return Ok(());
+        };
+        let mut done = Ok(());
+        pages.strays(&self.walked, &mut |key, value| match take_stray(
+            &mut meta.write(),
+            self.lost(),
+            key,
+            value,
+        ) {
+            Ok(Some(ino)) => {
+                let what = "restored from a copy that may be outdated";
+                notes.insert((Subject::Inode(ino), what));
+            }
+            Ok(None) | Err(MetaError::Corrupt(_)) => {}
+            Err(e) => done = Err(e),
+        });
+        done
+    }
+}
+
+impl fmt::Display for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some((name, ..)) = &self.source else {
+            return f.write_str("none");
+        };
+        match self.position {
+            Some(id) => write!(f, "{name}, as of entry {}", id.index)?,
+            None => write!(f, "{name}, as of an unknown entry")?,
+        }
+        if !self.is_whole {
+            f.write_str(", damaged")?;
+        }
+        for range in &self.lost().0 {
+            let first = range.start.strip_suffix(&[0]).unwrap_or(&range.start);
+            match range.end.strip_suffix(&[0]) == Some(&range.start) {
+                true => write!(f, "\ndatabase: damaged: {}", describe(&range.start))?,
+                false if first.is_empty() => write!(f, "\ndatabase: damaged at the beginning")?,
+                false => write!(f, "\ndatabase: damaged after {}", describe(first))?,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,186 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Makes the inodes of a salvage agree with the backing files.  Runs in raftd.
+//!
+//! Backing files are written in place, so they can be newer than the salvaged metadata, and
+//! their earlier bytes are gone.  They are kept as they are found, with new checksums, and
+//! listed.  One that has no inode gets one.
+
+#![forbid(unsafe_code)]
+
+use super::Salvage;
+use crate::fs::check::{self, Subject};
+use crate::fs::inode::{self, Contents};
+use crate::fs::space::{self, Bitmap, BITS, EXTENT_BYTES};
+use crate::store::data::sums_of;
+use crate::store::disk::is_lost;
+use crate::store::meta::MetaError;
+use common::fs::{InodeNo, BLOCK};
+use common::sums::{sum, UNKNOWN, UNSURE};
+use common::sys::file::next_data;
+use std::fs::File;
+use std::io;
+
+const DIFFERS: &str = "data is newer or corrupt, kept as found";
+
+impl Salvage<'_> {
+    /// Returns the highest number of a backing file.
+    pub(super) fn match_files(&mut self) -> Result<InodeNo, MetaError> {
+        let mut highest = self.dead.last().copied().unwrap_or(InodeNo::ROOT);
+        for dir in 0..=u8::MAX {
+            for ino in self.data.inodes(dir)? {
+                let ino = ino?;
+                if self.data.has(ino) {
+                    highest = highest.max(ino);
+                    self.adopt(ino)?;
+                }
+            }
+        }
+        let meta = self.meta;
+        check::for_each_inode(meta, |ino, inode| match inode.contents {
+            Contents::Backing { size, .. } if inode.nlink > 0 => self.check(ino, size),
+            _ => Ok(()),
+        })?;
+        Ok(highest)
+    }
+
+    fn open(&self, ino: InodeNo) -> io::Result<(File, u64)> {
+        let file = File::from(self.data.open_read(ino)?);
+        let len = file.metadata()?.len();
+        Ok((file, len))
+    }
+
+    /// Whether what a file has beyond its size is known to be of no committed write.
+    fn has_surplus(&self, ino: InodeNo) -> bool {
+        self.is_complete && self.log.placed.is_marked(ino)
+    }
+
+    /// Takes in a backing file that the metadata do not know.
+    fn adopt(&mut self, ino: InodeNo) -> Result<(), MetaError> {
+        let inode = inode::get(&self.meta.read(), ino)?;
+        let what = match inode.map(|inode| inode.contents) {
+            None if self.dead.contains(&ino) => return Ok(()),
+            None => "owner, mode and times lost",
+            Some(Contents::Inline(_)) => DIFFERS,
+            Some(_) => return Ok(()),
+        };
+        let (_, len) = self.open(ino)?;
+        if len == 0 || self.has_surplus(ino) {
+            self.dead.insert(ino);
+            return Ok(());
+        }
+        self.notes.insert((Subject::Inode(ino), what));
+        check::set_size(&mut self.meta.write(), ino, len, self.time)
+    }
+
+    fn check(&mut self, ino: InodeNo, size: u64) -> Result<(), MetaError> {
+        if !self.is_real && self.spilled.contains(&ino) {
+            return Ok(());
+        }
+        let (file, len) = match self.open(ino) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                self.dead.insert(ino);
+                return check::remove(&mut self.meta.write(), ino);
+            }
+            opened => opened?,
+        };
+        self.dead.remove(&ino);
+        if !self.is_real {
+            return Ok(());
+        }
+        let len = if self.has_surplus(ino) {
+            len.min(size)
+        } else {
+            len
+        };
+        self.data.shorten(ino, len)?;
+        let mut differs = len != size;
+        if differs {
+            check::set_size(&mut self.meta.write(), ino, len, self.time)?;
+        }
+        self.checksums().cut_sums(ino, len)?;
+        let mut from = 0;
+        loop {
+            let known = space::extents(&self.meta.read(), ino, from, 1)?.pop();
+            let written = next_data(&file, from * EXTENT_BYTES).map(|at| at / EXTENT_BYTES);
+            let extent = written
+                .into_iter()
+                .chain(known.map(|(extent, _)| extent))
+                .min();
+            let Some(extent) = extent.filter(|extent| *extent < len.div_ceil(EXTENT_BYTES)) else {
+                break;
+            };
+            let bitmap = known.filter(|(of, _)| *of == extent).unwrap_or_default().1;
+            differs |= self.check_extent(ino, extent, bitmap, len)?;
+            from = extent + 1;
+        }
+        if differs {
+            self.notes.insert((Subject::Inode(ino), DIFFERS));
+        }
+        Ok(())
+    }
+
+    /// Makes the checksums and the bitmap of an extent agree with its bytes.  Returns whether
+    /// a checksum was wrong.
+    fn check_extent(
+        &self,
+        ino: InodeNo,
+        extent: u64,
+        bitmap: Bitmap,
+        size: u64,
+    ) -> Result<bool, MetaError> {
+        let (first, offset) = (extent * BITS, extent * EXTENT_BYTES);
+        let count = (size - offset).div_ceil(BLOCK).min(BITS);
+        let mut known = self.checksums().sums(ino, first, count)?;
+        known.resize(count as usize, UNKNOWN);
+        let (mut sums, mut differs) = (Vec::new(), false);
+        for (n, known) in (0..).zip(&known) {
+            let at = offset + n * BLOCK;
+            let block = match self.data.read(ino, at, BLOCK as usize) {
+                Err(e) if is_lost(&e) => {
+                    differs = true;
+                    self.data.blank(ino, at).map(|()| Vec::new())?
+                }
+                block => block?,
+            };
+            let has_data = block.iter().any(|byte| *byte != 0);
+            if has_data && !bitmap.has(n) {
+                check::allocate(&mut self.meta.write(), ino, at..at + 1)?;
+            }
+            differs |= ![UNKNOWN, UNSURE, sum(&block)].contains(known);
+            sums.push(if has_data || bitmap.has(n) {
+                sum(&block)
+            } else {
+                UNKNOWN
+            });
+        }
+        if sums != known {
+            self.checksums().put_sums(ino, first, &sums)?;
+        }
+        Ok(differs)
+    }
+
+    /// Unlinks the files of removed inodes, and makes all changes of backing files durable.
+    pub(super) fn remove_dead(&self) -> io::Result<()> {
+        self.data.sync(&self.data.take_dirty())?;
+        let dead: Vec<_> = self
+            .dead
+            .iter()
+            .flat_map(|ino| [*ino, sums_of(*ino)])
+            .collect();
+        self.data.unlink(&dead);
+        self.data.sync(&self.data.take_dirty())
+    }
+}

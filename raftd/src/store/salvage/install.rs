@@ -1,0 +1,213 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Puts a salvaged log and database in the place of the damaged ones, atomically across
+//! crashes.  Runs in raftd.  The damaged ones are renamed, never removed.
+//!
+//! ```text
+//! salvage          text, one line:
+//!                    begun    backing files are being changed: only a salvage may go on
+//!                    log N    wal.salvaged is complete and takes the place of wal
+//!                    all N    so are meta.salvaged and the report
+//! wal.salvaged/    the new log
+//! meta.salvaged/   the new database
+//! salvage.N        the report of the Nth salvage
+//! PART.damaged.N/  what PART was before it: wal, meta, wal.bad, meta.bad, meta.new
+//! ```
+
+#![forbid(unsafe_code)]
+
+use super::next;
+use crate::raft::{EntryPayload, Vote};
+use crate::store::disk::{self, sync_dir};
+use crate::store::log_store::{remains::Remains, Options};
+use crate::store::state_machine::Position;
+use common::fs::NodeId;
+use common::log_warnx;
+use std::fs::{create_dir, read_to_string, remove_dir_all, remove_file, rename};
+use std::io;
+use std::path::{Path, PathBuf};
+
+const MARK: &str = "salvage";
+const BEGUN: &str = "begun\n";
+/// What a salvage replaces, and what else it keeps.
+const PARTS: [&str; 2] = ["wal", "meta"];
+const ASIDE: [&str; 3] = ["wal.bad", "meta.bad", "meta.new"];
+/// Files that describe the old log and database.
+const OBSOLETE: [&str; 4] = ["forgot", "resync", "fault", "reading"];
+
+fn unless_missing(done: io::Result<()>) -> io::Result<()> {
+    match done {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        done => done,
+    }
+}
+
+fn staged(dir: &Path, part: &str) -> PathBuf {
+    dir.join(format!("{part}.salvaged"))
+}
+
+fn damaged(dir: &Path, part: &str, number: u32) -> PathBuf {
+    dir.join(format!("{part}.damaged.{number}"))
+}
+
+fn report_name(number: u32) -> String {
+    format!("{MARK}.{number}")
+}
+
+/// The new log and database while they are made.
+pub struct Stage<'a>(&'a Path);
+
+impl Stage<'_> {
+    pub fn new(dir: &Path) -> io::Result<Stage<'_>> {
+        let stage = Stage(dir);
+        stage.discard()?;
+        PARTS
+            .iter()
+            .try_for_each(|part| create_dir(staged(dir, part)))?;
+        Ok(stage)
+    }
+
+    pub fn wal(&self) -> PathBuf {
+        staged(self.0, "wal")
+    }
+
+    pub fn meta(&self) -> PathBuf {
+        staged(self.0, "meta")
+    }
+
+    pub fn discard(&self) -> io::Result<()> {
+        let remove = |part| unless_missing(remove_dir_all(staged(self.0, part)));
+        PARTS.into_iter().try_for_each(remove)
+    }
+
+    /// From now on the node does not start before a salvage is complete.
+    pub fn begin(&self) -> io::Result<()> {
+        disk::replace(self.0, MARK, 0o644, BEGUN.as_bytes())
+    }
+
+    pub fn commit(&self, report: &str) -> io::Result<()> {
+        let number = self.number();
+        sync_dir(&self.meta())?;
+        disk::replace(self.0, &report_name(number), 0o600, report.as_bytes())?;
+        self.install("all", number)
+    }
+
+    /// The first that no damaged part has.
+    fn number(&self) -> u32 {
+        let is_free = |number: &u32| {
+            let mut parts = PARTS.iter().chain(&ASIDE);
+            !parts.any(|part| damaged(self.0, part, *number).exists())
+        };
+        (1..u32::MAX).find(is_free).unwrap_or(0)
+    }
+
+    fn install(&self, what: &str, number: u32) -> io::Result<()> {
+        // The staged directories must not be lost behind the mark.
+        sync_dir(self.0)?;
+        disk::replace(self.0, MARK, 0o644, format!("{what} {number}\n").as_bytes())?;
+        finish(self.0)
+    }
+}
+
+fn mark(dir: &Path) -> io::Result<Option<String>> {
+    match read_to_string(dir.join(MARK)) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text.map(Some),
+    }
+}
+
+/// Completes an installation that was interrupted.  Returns its report if it has one.
+pub fn resume(dir: &Path) -> io::Result<Option<String>> {
+    match mark(dir)?.filter(|text| text != BEGUN) {
+        None => Ok(None),
+        Some(text) => {
+            let (is_all, number) = parse(&text)?;
+            finish(dir)?;
+            is_all
+                .then(|| read_to_string(dir.join(report_name(number))))
+                .transpose()
+        }
+    }
+}
+
+/// Whether the database is replaced too, and the number.
+fn parse(text: &str) -> io::Result<(bool, u32)> {
+    match text
+        .trim_end()
+        .split_once(' ')
+        .map(|(what, number)| (what, number.parse()))
+    {
+        Some((what @ ("log" | "all"), Ok(number))) => Ok((what == "all", number)),
+        _ => Err(io::Error::other(
+            "a salvage was interrupted: run dfsd -S again",
+        )),
+    }
+}
+
+/// Does what is left of an installation.  Fails if a salvage has not come that far.
+pub fn finish(dir: &Path) -> io::Result<()> {
+    let Some(text) = mark(dir)? else {
+        return Ok(());
+    };
+    let (is_all, number) = parse(&text)?;
+    let keep = |part| unless_missing(rename(dir.join(part), damaged(dir, part, number)));
+    for part in PARTS.into_iter().filter(|part| is_all || *part == "wal") {
+        if staged(dir, part).exists() {
+            keep(part)?;
+            sync_dir(dir)?;
+            rename(staged(dir, part), dir.join(part))?;
+        }
+    }
+    if is_all {
+        ASIDE.into_iter().try_for_each(keep)?;
+        let remove = |name| unless_missing(remove_file(dir.join(name)));
+        OBSOLETE.into_iter().try_for_each(remove)?;
+    }
+    sync_dir(dir)?;
+    Stage(dir).discard()?;
+    remove_file(dir.join(MARK))?;
+    sync_dir(dir)
+}
+
+/// Replaces the damaged log of the only voter if that loses nothing: every entry behind the
+/// checkpoint is whole.  The membership is in the checkpoint and in those entries.  A lost
+/// vote was for this node, which votes again in a later term.  Returns whether it did.
+pub fn rebuild_log(dir: &Path, node: NodeId, at: &Position, opts: &Options) -> io::Result<bool> {
+    let from = at.index().unwrap_or(0);
+    let log = Remains::read(&dir.join("wal"), &dir.join("data"), from)?;
+    let last = log.reach(at.last_applied);
+    let changes = log.from(from).filter_map(|entry| match &entry.payload {
+        EntryPayload::Membership(members) => Some(members),
+        _ => None,
+    });
+    let members = changes.last().unwrap_or(at.membership.membership());
+    if log.is_open_ended || next(last) != log.end() || !members.voter_ids().eq([node]) {
+        return Ok(false);
+    }
+    let stage = Stage::new(dir)?;
+    log.remove_unused()?;
+    let term = log.term.max(last.map_or(0, |id| id.leader_id.term));
+    log.write(
+        &stage.wal(),
+        opts,
+        Vote::new(term + 1, node),
+        (at.last_applied, last),
+    )?;
+    log.copy_marks(&stage.wal())?;
+    let number = stage.number();
+    stage.install("log", number)?;
+    log_warnx!("log: rebuilt without loss: the damaged one is in wal.damaged.{number}");
+    Ok(true)
+}

@@ -1,0 +1,174 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Applies the entries that a salvage keeps, and lists those that it cannot.  Runs in raftd.
+
+#![forbid(unsafe_code)]
+
+use super::{next, Salvage};
+use crate::fs::check::Subject;
+use crate::fs::inode;
+use crate::fs::op::Op;
+use crate::fs::{apply, run, DataOp};
+use crate::raft::{EntryPayload, LogId};
+use crate::store::log_store::remains::Remains;
+use crate::store::meta::{Meta, MetaError};
+use common::fs::BLOCK;
+use std::io;
+use std::ops::Range;
+
+/// Applies an entry to the metadata.  `each` gets each change of a backing file, with the
+/// size that the file had and the payload.
+fn apply(
+    meta: &Meta,
+    log: &Remains,
+    index: u64,
+    mut each: impl FnMut(&DataOp, u64, &[u8]) -> io::Result<()>,
+) -> Result<LogId, MetaError> {
+    let entry = log.entry(index)?;
+    let EntryPayload::Normal(cmd) = entry.payload else {
+        return Ok(entry.log_id);
+    };
+    for (cmd, delegation) in cmd.steps()? {
+        let mut tx = meta.write();
+        let size = match cmd.op {
+            Op::Write { ino, .. } | Op::Setattr { ino, .. } | Op::Fallocate { ino, .. } => {
+                inode::get(&tx, ino)?.map_or(0, |inode| inode.size())
+            }
+            _ => 0,
+        };
+        let (_, effects) = match delegation {
+            Some(delegation) => apply::confirm(&mut tx, index, &cmd, delegation)?,
+            None => apply::apply(&mut tx, index, &cmd)?,
+        };
+        drop(tx);
+        for op in &effects.data {
+            each(op, size, &cmd.payload.bytes()?)?;
+        }
+    }
+    Ok(entry.log_id)
+}
+
+/// The last entry behind `after`, up to `reach`, that can be applied.  The metadata must be
+/// discarded afterwards.
+pub fn trial(
+    meta: &Meta,
+    log: &Remains,
+    after: Option<LogId>,
+    reach: Option<LogId>,
+) -> Option<LogId> {
+    let indexes = next(after)..next(reach);
+    let applied = indexes.map_while(|index| apply(meta, log, index, |_, _, _| Ok(())).ok());
+    applied.last().or(after)
+}
+
+impl Salvage<'_> {
+    pub(super) fn replay(&mut self, indexes: Range<u64>) -> Result<(), MetaError> {
+        let (meta, log) = (self.meta, self.log);
+        for index in indexes {
+            log.placed.set_applied(index.saturating_sub(1));
+            apply(meta, log, index, |op, size, bytes| {
+                self.change(op, size, bytes)
+            })?;
+        }
+        log.placed.set_applied(u64::MAX);
+        Ok(())
+    }
+
+    /// Changes a backing file.  The checksums of what changes are made anew afterwards.
+    fn change(&mut self, op: &DataOp, size: u64, bytes: &[u8]) -> io::Result<()> {
+        let ino = op.ino();
+        let (offset, len) = match op {
+            DataOp::Remove { .. } => {
+                self.dead.insert(ino);
+                return Ok(());
+            }
+            DataOp::Spill { .. } => {
+                self.spilled.insert(ino);
+                (0, None)
+            }
+            DataOp::Write { offset, .. } => (*offset, Some(bytes.len() as u64)),
+            DataOp::Zero { offset, len, .. } => (*offset, Some(*len)),
+            DataOp::Truncate { size: new, .. } => (size.min(*new), None),
+            DataOp::Reserve { .. } => (0, Some(0)),
+        };
+        // A file that was lost must not come back with holes in place of its data.
+        if !self.is_real || !self.spilled.contains(&ino) && !self.data.has(ino) {
+            return Ok(());
+        }
+        match op {
+            // All that the file has beyond is from later entries, which may be lost.
+            DataOp::Spill { contents, .. } if !self.is_complete => {
+                self.data.write(ino, 0, contents)?
+            }
+            _ => drop(self.data.apply(op, size, bytes)?),
+        }
+        let first = offset / BLOCK;
+        match len {
+            Some(len) => {
+                let end = offset.saturating_add(len).div_ceil(BLOCK);
+                self.checksums().forget_sums(ino, first, end)
+            }
+            None => self.checksums().cut_sums(ino, first * BLOCK),
+        }
+    }
+
+    /// Notes what the readable entries from that index on have done.
+    pub(super) fn note_lost_entries(&mut self, from: u64) {
+        let commands = self
+            .log
+            .from(from)
+            .filter_map(|entry| match &entry.payload {
+                EntryPayload::Normal(cmd) => Some(&cmd.op),
+                _ => None,
+            });
+        let meta = self.meta.read();
+        for op in commands.flat_map(run::ops) {
+            let note = match op {
+                Op::Create { parent, name, .. }
+                | Op::Mknod { parent, name, .. }
+                | Op::Mkdir { parent, name, .. }
+                | Op::Symlink { parent, name, .. }
+                | Op::Link { parent, name, .. } => (Subject::Name(parent, name), "creation lost"),
+                Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name, .. } => {
+                    (Subject::Name(parent, name), "removal lost")
+                }
+                Op::Rename {
+                    parent,
+                    name,
+                    new_parent,
+                    new_name,
+                    ..
+                } => {
+                    self.notes
+                        .insert((Subject::Name(parent, name), "rename from here lost"));
+                    (Subject::Name(new_parent, new_name), "rename to here lost")
+                }
+                Op::Write { ino, .. }
+                | Op::Setattr { ino, .. }
+                | Op::Fallocate { ino, .. }
+                | Op::SetXattr { ino, .. }
+                | Op::RemoveXattr { ino, .. }
+                | Op::SetQuota { ino, .. }
+                | Op::DropQuota { ino }
+                    if matches!(inode::get(&meta, ino), Ok(Some(_))) =>
+                {
+                    (Subject::Inode(ino), "later changes may be lost")
+                }
+                _ => continue,
+            };
+            self.notes.insert(note);
+        }
+    }
+}

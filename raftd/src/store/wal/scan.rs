@@ -1,0 +1,214 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Reads what is left of a damaged log, without changing it.  Runs in raftd.
+//!
+//! Where recovery.rs gives up, this goes on with the next record that has the salt of the
+//! segment and a valid checksum.  One flipped bit in a header is corrected, so that a
+//! damaged record is known by kind and index.  Invalid bytes that no mark and no later
+//! segment calls durable are the torn end of the segment, not damage.
+
+#![forbid(unsafe_code)]
+
+use super::record::{Base, Head, Kind, Mark, Take, HEAD, SEGMENT_HEADER};
+use super::segment::{decode_header, SegmentId};
+use crate::store::disk::{is_lost, read_full};
+use std::collections::BTreeMap;
+use std::fs::{read_dir, File};
+use std::io;
+use std::path::Path;
+
+const START: usize = SEGMENT_HEADER as usize;
+const SEGMENT_HEAD: usize = 36;
+/// The largest segment that is read.
+const SEGMENT_MAX: u64 = 1 << 30;
+const PAGE: usize = 4096;
+static ZEROS: [u8; PAGE] = [0; PAGE];
+/// No base takes this much room, and a base with an entry behind it takes no less.
+const BASE_AND_ENTRY: usize = 144;
+
+pub enum Item<'a> {
+    Record {
+        kind: Kind,
+        index: u64,
+        body: &'a [u8],
+    },
+    /// A record of which only the kind and the index are known.
+    Damaged { kind: Kind, index: u64 },
+    /// Any number of records of any kind.
+    Gap,
+}
+
+/// Passes each item to `each` in log order, with its segment and offset.  Returns the
+/// segments that contain no record.
+pub fn scan(
+    dir: &Path,
+    mut each: impl FnMut(SegmentId, u64, Item<'_>),
+) -> io::Result<Vec<SegmentId>> {
+    let mut ids = Vec::new();
+    for entry in read_dir(dir)? {
+        let name = entry?.file_name();
+        let id = name.to_str().and_then(|name| name.parse().ok());
+        ids.extend(id.map(SegmentId).filter(|id| *name == *id.to_string()));
+    }
+    ids.sort();
+    let path = |id: SegmentId| dir.join(id.to_string());
+    let mut ends = BTreeMap::new();
+    for id in &ids {
+        let bytes = read(&path(*id), 2 * SEGMENT_HEADER)?;
+        let base = salt(&bytes, *id).and_then(|salt| base(&bytes, salt));
+        let prev = base.map(|base| base.prev).filter(|prev| prev.segment < *id);
+        ends.extend(prev.map(|prev| (prev.segment, prev.offset as usize)));
+    }
+    let mut unused = Vec::new();
+    for id in ids {
+        let bytes = read(&path(id), SEGMENT_MAX)?;
+        let Some(salt) = salt(&bytes, id) else {
+            let follows_spare = unused.last() == Some(&SegmentId(id.0.saturating_sub(1)));
+            match header(&bytes).is_some() || follows_spare {
+                // It was being recycled, or is a spare itself.
+                true => unused.push(id),
+                false => each(id, 0, Item::Gap),
+            }
+            continue;
+        };
+        let items = items(&bytes, id, salt, ends.get(&id).copied());
+        if items.is_empty() {
+            unused.push(id);
+        }
+        if let Some(Base { state, .. }) = base(&bytes, salt) {
+            for (kind, index, body) in [
+                (Kind::Purge, state.purge.0, &state.purge.1),
+                (Kind::Vote, 0, &state.vote),
+                (Kind::Committed, 0, &state.committed),
+            ] {
+                each(id, SEGMENT_HEADER, Item::Record { kind, index, body });
+            }
+        }
+        for (at, item) in items {
+            each(id, at as u64, item);
+        }
+    }
+    Ok(unused)
+}
+
+/// Where the body of the record at that offset begins.
+pub fn body_offset(record: u64) -> u64 {
+    record + HEAD as u64
+}
+
+/// The first bytes of a file, with zeros for the pages that the disk cannot read.
+fn read(path: &Path, most: u64) -> io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    let mut bytes = vec![0; file.metadata()?.len().min(most) as usize];
+    if read_full(&file, &mut bytes, 0, 1).is_err() {
+        for (page, at) in bytes.chunks_mut(PAGE).zip((0..).step_by(PAGE)) {
+            match read_full(&file, page, at, 1) {
+                Err(e) if is_lost(&e) => page.fill(0),
+                read => drop(read?),
+            }
+        }
+    }
+    Ok(bytes)
+}
+
+/// Decodes these bytes as they are, or with one bit flipped.
+fn corrected<T>(bytes: &[u8], decode: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
+    let mut flips = (0..8 * bytes.len()).map(|bit| {
+        let mut flipped = bytes.to_vec();
+        *flipped.get_mut(bit / 8)? ^= 1 << (bit % 8);
+        decode(&flipped)
+    });
+    decode(bytes).or_else(|| flips.find_map(|decoded| decoded))
+}
+
+fn header(bytes: &[u8]) -> Option<(SegmentId, u64, u64)> {
+    corrected(bytes.get(..SEGMENT_HEAD)?, decode_header)
+}
+
+/// The salt of a segment.  Without a header it is that of a mark which names this segment;
+/// the marks of a former life of the file name another.
+fn salt(bytes: &[u8], id: SegmentId) -> Option<u64> {
+    if let Some((named, salt, _)) = header(bytes) {
+        return (named == id).then_some(salt);
+    }
+    (START..bytes.len()).step_by(8).find_map(|at| {
+        let salt = Take(bytes.get(at + 8..)?).u64()?;
+        let head = Head::decode(bytes.get(at..)?, salt)?;
+        durable(id, at, head.kind, body(bytes, at, &head)?).map(|_| salt)
+    })
+}
+
+fn body<'a>(bytes: &'a [u8], at: usize, head: &Head) -> Option<&'a [u8]> {
+    let body = bytes.get(at + HEAD..)?.get(..head.len as usize)?;
+    (crc32c::crc32c(body) == head.crc).then_some(body)
+}
+
+fn base(bytes: &[u8], salt: u64) -> Option<Base> {
+    let head = Head::decode(bytes.get(START..)?, salt).filter(|head| head.kind == Kind::Base)?;
+    Base::decode(body(bytes, START, &head)?)
+}
+
+/// Up to where a record calls its own segment durable, if it is a mark.
+fn durable(id: SegmentId, at: usize, kind: Kind, body: &[u8]) -> Option<usize> {
+    let mark = Mark::decode(body).filter(|mark| mark.offset == at as u64)?;
+    (kind == Kind::Mark && mark.durable.segment == id).then_some(mark.durable.offset as usize)
+}
+
+/// The items of one segment.  `end` is where the next segment says that it ends.
+fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usize, Item<'_>)> {
+    let (mut items, mut durable_to) = (Vec::new(), end.unwrap_or(0));
+    let (mut at, mut chain) = (START, None);
+    while at < end.unwrap_or(usize::MAX) {
+        let raw = bytes.get(at..at + HEAD);
+        let head = raw.and_then(|raw| match chain {
+            Some(chain) => corrected(raw, |raw| {
+                Head::decode(raw, salt).filter(|head| head.follows(chain))
+            }),
+            None => Head::decode(raw, salt).filter(|head| {
+                let is_base = head.kind == Kind::Base;
+                is_base == (at == START) && body(bytes, at, head).is_some()
+            }),
+        });
+        let Some(head) = head else {
+            if chain.take().is_some() || at == START {
+                items.push((at, Item::Gap));
+            }
+            match raw {
+                Some(_) if at % PAGE == 0 && bytes.get(at..at + PAGE) == Some(&ZEROS) => at += PAGE,
+                Some(_) => at += 8,
+                None => break,
+            }
+            continue;
+        };
+        if let ([(START, first @ Item::Gap)], true) = (&mut items[..], at < START + BASE_AND_ENTRY)
+        {
+            let (kind, index) = (Kind::Base, 0);
+            *first = Item::Damaged { kind, index };
+        }
+        let Head { kind, index, .. } = head;
+        match body(bytes, at, &head) {
+            Some(body) => {
+                durable_to = durable_to.max(durable(id, at, kind, body).unwrap_or(0));
+                items.push((at, Item::Record { kind, index, body }));
+            }
+            None => items.push((at, Item::Damaged { kind, index })),
+        }
+        (at, chain) = (head.next(at as u64) as usize, Some(head.chain));
+    }
+    let is_torn =
+        |(at, item): &(usize, Item<'_>)| *at >= durable_to && !matches!(item, Item::Record { .. });
+    items.truncate(items.iter().position(is_torn).unwrap_or(usize::MAX));
+    items
+}

@@ -1,0 +1,43 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsd -s and -S: runs raftd on the data directory alone, and waits for it.  Runs in dfsd,
+//! the parent, which reads nothing of that directory.
+
+#![forbid(unsafe_code)]
+
+use crate::sock;
+use common::conf::Conf;
+use common::proc::{self, Exit};
+use common::sys::socket::socketpair;
+use common::{fatal, fatalx};
+
+/// Without the name of the cluster, raftd only reports what a salvage would give.
+pub fn run(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
+    if let Err(e) = sock::check_running(&conf.socket) {
+        fatalx!("{e}");
+    }
+    let Some(data) = conf.data.to_str() else {
+        fatalx!("{}: not UTF-8", conf.data.display());
+    };
+    let args: Vec<&str> = ["-s", data].into_iter().chain(cluster).collect();
+    let raftd = proc::libexec("raftd", debug);
+    // Every child gets a channel; this one has nothing to say on it.
+    let child = socketpair().and_then(|(_, channel)| proc::spawn(&raftd, &args, channel, true));
+    match child.and_then(proc::wait) {
+        Ok(Exit::Exited(code)) => std::process::exit(i32::from(code != 0)),
+        Ok(exit) => fatalx!("raftd {exit}"),
+        Err(e) => fatal!(e, "exec: {}", raftd.display()),
+    }
+}
