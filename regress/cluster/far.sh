@@ -67,6 +67,17 @@ ctl far 100 3 || fail "far"
 # shellcheck disable=SC2086
 ctl wait $NODE_LIST || fail "node 3 far: not current"
 survives one 1
+
+# The far node declines to lead, but must when only it has all of the log.
+declines() { grep '\(does not\|may\) lead' "$CLUSTER/n3/log" | tail -n 1 | grep -q 'does not'; }
+must_within "$LIMIT" declines
+must_within "$LIMIT" dfsctl 2 transfer 2
+ctl stop 1 || fail "stop"
+random_file "$CLUSTER/data" 1
+put "$CLUSTER/data" "$(mnt 2)/missed" || fail "write"
+{ ctl kill 2 && ctl start 1 && ctl wait 1; } || fail "no leader beside the far node"
+cmp "$CLUSTER/data" "$(mnt 1)/missed" || fail "the far node's log was lost"
+{ ctl start 2 && ctl wait 2; } || fail "node 2: not current again"
 ctl heal || fail "heal"
 
 # Each damage ends a connection, for TLS sees it.
