@@ -30,6 +30,7 @@ use crate::raft::HEARTBEAT;
 use crate::tick::tick;
 use common::fs::NodeId;
 use common::{log_info, log_warn, log_warnx};
+use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -193,6 +194,8 @@ pub async fn beat(engine: Arc<Engine>) {
     loop {
         tick(HEARTBEAT).await;
         let leads = raft.is_leader();
+        let members = raft.metrics().borrow_watched().membership_config.clone();
+        engine.peers().check_quorum(members.get_joint_config());
         let is_led = leads || engine.peers().silent_for() < 2 * HEARTBEAT;
         raft.runtime_config().tick(!is_led);
         if leads && raft.trigger().heartbeat().await.is_err() {

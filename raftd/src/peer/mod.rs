@@ -78,6 +78,7 @@ pub struct Peers {
     pub handing_over: tokio::sync::Mutex<()>,
     /// This node should not lead.
     sick: AtomicBool,
+    in_minority: AtomicBool,
     /// Who has asked this node as the leader, and when.
     pub heard: Heard,
     /// Who may read without asking, by this node as the leader; and what it may itself.
@@ -222,6 +223,8 @@ pub struct PeerView {
 }
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// A voter that answers neither pings nor heartbeats for this long is out of reach.
+const LOST_AFTER: Duration = Duration::from_secs(2);
 /// Whoever can answer has done so by then.
 const RECALL_MAX: Duration = Duration::from_secs(3);
 const RECALL_AGAIN: Duration = Duration::from_millis(100);
@@ -242,6 +245,7 @@ impl Peers {
             handed_over: AtomicU64::new(0),
             handing_over: tokio::sync::Mutex::default(),
             sick: AtomicBool::new(false),
+            in_minority: AtomicBool::new(false),
             heard: Heard::default(),
             readers: Readers::default(),
             reading: Reading::default(),
@@ -503,6 +507,26 @@ impl Peers {
             0 => Some(Duration::ZERO),
             needed => ways.get(needed - 1).copied(),
         }
+    }
+
+    /// Notes whether a quorum has been out of reach for some time.  `members` is as for
+    /// `led_at`.
+    pub fn check_quorum(&self, members: &[BTreeSet<NodeId>]) {
+        let table = self.table();
+        let is_lost = |p: &Peer| {
+            let has_followed = p.followed.is_some_and(|(_, at)| at.elapsed() < LOST_AFTER);
+            !p.up && !has_followed && p.since.elapsed() >= PING_INTERVAL
+        };
+        let is_there = |id: &&NodeId| **id == self.me.node || !table.get(id).is_some_and(is_lost);
+        let lacks = |set: &BTreeSet<NodeId>| 2 * set.iter().filter(is_there).count() <= set.len();
+        self.in_minority
+            .store(members.iter().any(lacks), Ordering::Relaxed);
+    }
+
+    /// A follower refuses its vote while it hears a leader, and a majority may need that
+    /// vote.  So a leader in a minority sends heartbeats only to the nodes that it has lost.
+    fn withholds_heartbeat(&self, id: NodeId) -> bool {
+        self.in_minority.load(Ordering::Relaxed) && self.view(id).is_some_and(|peer| peer.up)
     }
 
     /// Whether another node could lead that is much nearer to a majority.

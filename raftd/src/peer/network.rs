@@ -108,6 +108,9 @@ impl Network {
     /// same, and for how long this node leads is not judged by openraft's word,
     /// but by `Peers::led_at`.
     async fn heartbeat(&mut self, rpc: Append) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
+        if self.peers.withholds_heartbeat(self.target) {
+            return Err(unreachable(io::Error::other("no quorum")));
+        }
         let (at, term, prev) = (Instant::now(), rpc.vote.leader_id.term, rpc.prev_log_id);
         self.peers.will_answer(commit_of(&rpc));
         let link = self.peers.control(self.target).map_err(unreachable)?;
