@@ -52,6 +52,9 @@ thorough: setup
 	ROUNDS=300 sh cluster/seen.sh
 	FILES=300000 sh cluster/away.sh
 	ROUNDS=50 SEED=$$(date +%s) sh cluster/joinkills.sh
+	ROUNDS=50 SEED=$$(date +%s) sh cluster/majority.sh
+	CUT=30 sh cluster/deadlink.sh
+	SIZE=50 TOGETHER=yes sh cluster/slowlink.sh
 	ROUNDS=300 sh cluster/rot.sh
 	ROUNDS=100 SEED=$$(date +%s) sh cluster/rotany.sh
 	ROUNDS=20 sh cluster/turnkills.sh
