@@ -861,16 +861,16 @@ fn foreign_directories() {
     let identity = dir.0.join("identity");
     let text = fs::read_to_string(&identity).unwrap();
     let (head, tail) = text.split_once("store ").unwrap();
-    assert_eq!(head, "dfsd data directory\nformat 11\nnode 1\n");
+    assert_eq!(head, "dfsd data directory\nformat 12\nnode 1\n");
     let (id, tail) = tail.split_once('\n').unwrap();
     assert!(id.len() == 16 && u64::from_str_radix(id, 16).unwrap() != 0);
     assert_eq!(tail, "cluster test\n");
-    fs::write(&identity, text.replace("format 11", "format 13")).unwrap();
-    refused(&dir.0, ": format 13, need format 12");
-    fs::write(&identity, text.replace("format 11", "format 4")).unwrap();
-    refused(&dir.0, ": format 4, need format 12");
+    fs::write(&identity, text.replace("format 12", "format 14")).unwrap();
+    refused(&dir.0, ": format 14, need format 13");
+    fs::write(&identity, text.replace("format 12", "format 4")).unwrap();
+    refused(&dir.0, ": format 4, need format 13");
     // The version before the last is taken over, though something was in the way.
-    fs::write(&identity, text.replace("format 11", "format 10")).unwrap();
+    fs::write(&identity, text.replace("format 12", "format 10")).unwrap();
     fs::write(dir.0.join("identity.new"), b"dfsd da").unwrap();
     drop(open(&dir.0).unwrap());
     assert_eq!(fs::read_to_string(&identity).unwrap(), text);

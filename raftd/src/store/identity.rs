@@ -26,7 +26,7 @@
 //!
 //! Formats 5 and 12 were released; regress/formats has a sample of each, and every format
 //! from 5 on is opened (identity/migrate.rs).  11 has what fs/run.rs puts into the log, 12
-//! what placed.rs does.
+//! what placed.rs does, and 13 a log that replays by the rules of fs/hold.rs at version 16.
 //!
 //! A directory gets FORMAT only when the cluster version says that all members know it.
 //! Until then the previous release can still open it.
@@ -54,9 +54,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// Version of the directory; moves when an old raftd could not use it.
-pub const FORMAT: u32 = 12;
-/// The format until the cluster version allows FORMAT.
-const LAST_FORMAT: u32 = 11;
+pub const FORMAT: u32 = 13;
+/// The cluster version (peer/hello.rs) from which a directory has FORMAT.
+pub const FORMAT_SINCE: u16 = 16;
+/// The format until then, that of the last release.
+const LAST_FORMAT: u32 = 12;
 const TITLE: &str = "dfsd data directory";
 pub(super) const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";

@@ -413,14 +413,11 @@ impl Store {
     /// in the directory.
     pub fn set_level(&self, level: u16) -> io::Result<()> {
         self.level.store(level, Ordering::Relaxed);
-        if level < placed::SINCE {
-            return Ok(());
-        }
         let (format, owner) = (identity::FORMAT, self.owner.clone());
-        if owner.format != format {
+        if level >= identity::FORMAT_SINCE && owner.format != format {
             Owner { format, ..owner }.save(&self.dir)?;
         }
-        if !self.is_witness() && !self.is_resyncing() {
+        if level >= placed::SINCE && !self.is_witness() && !self.is_resyncing() {
             self.log.placed().allow();
         }
         Ok(())
