@@ -50,4 +50,3 @@ pub mod store;
 mod tick;
 mod transfer;
 mod verify;
-pub mod word;

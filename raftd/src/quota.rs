@@ -16,22 +16,18 @@
 //! fs/quota.rs.
 
 use crate::engine::Engine;
-use crate::fs::inode::{self, Contents, ReadError};
+use crate::fs::inode::{self, ReadError};
 use crate::fs::op::Op;
 use crate::fs::quota::{self, Quota};
-use crate::fs::{dirent, space};
+use crate::fs::{path, space};
 use crate::fused::fs_error;
-use crate::store::meta::Meta;
 use common::ctl::{CtlQuota, CtlResult};
-use common::fs::{Cookie, FsError, InodeNo, BLOCK};
+use common::fs::{FsError, InodeNo, BLOCK};
 use std::path::Path;
 use std::time::Duration;
 
 /// For an operation to be carried out.
 const LIMIT: Duration = Duration::from_secs(10);
-/// Bytes of a listing in which a name is looked for at a time, so that apply
-/// never waits long.
-const LISTING: usize = 64 << 10;
 
 fn broken(e: ReadError) -> CtlResult {
     CtlResult::Refused(fs_error(e))
@@ -70,7 +66,7 @@ pub async fn show(engine: &Engine, path: Option<&str>) -> Result<Vec<CtlQuota>, 
     }
     for quota in quotas {
         // A directory that was removed meanwhile has no name.
-        if let Some(path) = path_of(engine.store.meta(), quota.root).map_err(broken)? {
+        if let Some(path) = path::of_directory(engine.store.meta(), quota.root) {
             records.push(CtlQuota {
                 path: String::from_utf8_lossy(&path).into_owned(),
                 used_bytes: quota.used_blocks.saturating_mul(BLOCK),
@@ -105,42 +101,4 @@ fn whole(engine: &Engine) -> Result<CtlQuota, ReadError> {
         limit_inodes: sup.limit.inodes,
         counting: false,
     })
-}
-
-/// The path of a directory; None if it has lost its name, or one above it has
-/// been given another one just now.
-pub fn path_of(meta: &Meta, dir: InodeNo) -> Result<Option<Vec<u8>>, ReadError> {
-    let mut path = Vec::new();
-    let mut at = dir;
-    while at != InodeNo::ROOT {
-        let inode = match inode::get(&meta.read(), at)? {
-            Some(inode) if inode.nlink > 0 => inode,
-            _ => return Ok(None),
-        };
-        let Contents::Directory { parent, .. } = inode.contents else {
-            return Ok(None);
-        };
-        let Some(name) = name_of(meta, parent, at)? else {
-            return Ok(None);
-        };
-        path.splice(0..0, [b"/", name.as_slice()].concat());
-        at = parent;
-    }
-    Ok(Some(path))
-}
-
-fn name_of(meta: &Meta, parent: InodeNo, ino: InodeNo) -> Result<Option<Vec<u8>>, ReadError> {
-    // Behind `.` and `..`.
-    let mut after = Cookie(2);
-    loop {
-        let (entries, eof) = {
-            let reader = meta.read();
-            dirent::readdir(&reader, parent, after, LISTING, false)?
-        };
-        after = entries.last().map_or(after, |e| e.next);
-        let found = entries.into_iter().find(|e| e.ino == ino);
-        if found.is_some() || eof {
-            return Ok(found.map(|e| e.name));
-        }
-    }
 }

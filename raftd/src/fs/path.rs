@@ -42,6 +42,11 @@ pub fn of(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> BTreeMap<InodeNo, Vec<u8>>
     inodes.iter().filter_map(path).collect()
 }
 
+/// The path of a directory.  Only the directories above it are scanned.
+pub fn of_directory(meta: &Meta, dir: InodeNo) -> Option<Vec<u8>> {
+    path(meta, dir, &mut Names::new())
+}
+
 fn path(meta: &Meta, ino: InodeNo, names: &mut Names) -> Option<Vec<u8>> {
     let (mut path, mut at) = (Vec::new(), ino);
     for _ in 0..DEPTH_MAX {

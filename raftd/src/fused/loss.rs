@@ -24,7 +24,7 @@ use crate::ahead::Place;
 use crate::fs::inode::{self, Contents};
 use crate::fs::op::{Op, RenameHow};
 use crate::fs::scope::Scope;
-use crate::fs::{scope, Verdict};
+use crate::fs::{path, scope, Verdict};
 use crate::store::state_machine::Applied;
 use common::fs::{FsError, InodeNo};
 use common::log_warnx;
@@ -116,12 +116,9 @@ impl Mounts {
             paths.entry(place.base).or_default().insert(place.path);
         }
         for (base, paths) in paths {
-            let found = block_in_place(|| {
-                crate::quota::path_of(self.store.meta(), base)
-                    .ok()
-                    .flatten()
-            });
+            let found = block_in_place(|| path::of_directory(self.store.meta(), base));
             let base = match found {
+                Some(_) if base == InodeNo::ROOT => String::new(),
                 Some(path) => String::from_utf8_lossy(&path).into_owned(),
                 None => format!("(directory {base})"),
             };
