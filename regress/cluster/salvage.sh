@@ -68,10 +68,10 @@ ctl kill 1 2 || fail "kill"
 # Node 1 loses what is behind the damage, node 3 was down, and node 2 has it all.
 flip 1 middle-entry
 dd if=/dev/zero of="$(db 2)/meta/data.mdb" bs=4096 count=2 conv=notrunc 2>/dev/null
-flip 3 small.1
+rm -r "$(db 3)/wal" || fail "rm"
 ctl start 1 2 3 || fail "start"
 for n in $NODE_LIST; do
-	must_within "$LIMIT" test -d "$(db "$n")/wal.bad"
+	must_within "$LIMIT" grep -q "log or metadata are lost" "$(ctl log "$n")"
 done
 echo test | dfsctl 2 recover 2>&1 | grep -q Salvage || fail "recover gives no hint"
 
@@ -84,6 +84,7 @@ for n in 1 3; do
 	[ "$(entry 2)" -gt "$(entry $n)" ] || fail "node $n seems to be newer"
 done
 grep -q "^/d/last: creation lost" "$CLUSTER/report.1" || fail "the loss is not listed"
+grep -q "^log: missing" "$CLUSTER/report.3" || fail "the missing log is not reported"
 salvage 2 -S other && fail "salvages another cluster"
 salvage 2 -S test || fail "salvage"
 for part in wal.bad meta.bad; do

@@ -39,14 +39,15 @@ fn start() {
     }
 }
 
-/// Whether strace(1) has killed it when one of its threads came to that call so many times.
-fn is_killed(dir: &Path, call: &str, when: u32) -> bool {
+/// Whether strace(1) has killed that test when one of its threads came to that call so many
+/// times.
+fn is_killed(test: &str, dir: &Path, call: &str, when: u32) -> bool {
     let inject = format!("inject={call}:signal=KILL:when={when}");
     let mut strace = Process::new("strace");
     strace.args(["-f", "-qq", "-o", "/dev/null"]);
     strace.args(["-e", &format!("trace={call}"), "-e", &inject]);
     strace.arg(std::env::current_exe().unwrap());
-    strace.args(["--exact", "forgot::start"]);
+    strace.args(["--exact", test]);
     let done = strace.env("DFSD_REGRESS_START", dir).output().unwrap();
     let is_killed = done.status.signal() == Some(9);
     assert!(
@@ -58,6 +59,11 @@ fn is_killed(dir: &Path, call: &str, when: u32) -> bool {
 
 /// Kills it wherever it can be, each time with another copy of that directory.
 fn at_each_step(dir: &Path, check: impl Fn(&Path)) {
+    kill_at_each_step("forgot::start", dir, check);
+}
+
+/// `test` finds the directory in DFSD_REGRESS_START.
+pub fn kill_at_each_step(test: &str, dir: &Path, check: impl Fn(&Path)) {
     if Process::new("strace").arg("-V").output().is_err() {
         eprintln!("SKIPPED: no strace");
         return;
@@ -72,7 +78,7 @@ fn at_each_step(dir: &Path, check: impl Fn(&Path)) {
         for when in 1.. {
             fs::create_dir(&copy).unwrap();
             copy_to(dir, &copy);
-            let is_killed = is_killed(&copy, call, when);
+            let is_killed = is_killed(test, &copy, call, when);
             println!("{call} {when}");
             check(&copy);
             fs::remove_dir_all(&copy).unwrap();

@@ -60,6 +60,7 @@ mod dir;
 mod forgot;
 mod placed;
 mod run;
+mod salvage;
 mod sums;
 
 const ROOT: InodeNo = InodeNo::ROOT;

@@ -42,7 +42,7 @@ use super::log_store::remains::Remains;
 use super::met::{Met, StoreId};
 use super::meta::{self, Meta, MetaError};
 use super::sums::Checksums;
-use super::{at, checkpoint, recover, Options, StoreError};
+use super::{at, checkpoint, forgot, recover, Options, StoreError};
 use crate::fs::check::{self, Notes, Subject};
 use crate::fs::{self, member, path};
 use crate::raft::{self, LogId, StoredMembership, Vote};
@@ -137,7 +137,9 @@ fn build(
     Data::create(&files).map_err(at(&files))?;
     let read = |name| Remains::read(&dir.join(name), &files, 0).map_err(at(dir));
     let (used, aside) = (read("wal")?, read("wal.bad")?);
-    let (log_name, log) = match aside.end() > used.end() {
+    // The log that replaced a damaged one says nothing about losses until it has entries.
+    let has_forgotten = !matches!(forgot::load(dir), Ok(None));
+    let (log_name, log) = match has_forgotten && used.from(aside.end()).next().is_none() {
         true => ("wal.bad", aside),
         false => ("wal", used),
     };

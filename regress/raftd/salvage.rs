@@ -1,0 +1,449 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! A node without peers, and damage in its log or its database: it starts by itself when
+//! nothing is lost, and after a salvage every file is whole or listed.
+//!
+//! SEEDS=number: how often the database is damaged at random (20).
+
+use super::forgot::kill_at_each_step;
+use super::*;
+use raftd::fs::space;
+use raftd::store::salvage;
+
+const PAGE: usize = 4096;
+const ENTRY: u8 = 4;
+const PAYLOAD: u8 = 3;
+
+/// The contents of all files, by path.
+type Files = BTreeMap<String, Vec<u8>>;
+
+/// A directory in memory, for speed, with a data directory `node` in it.
+struct Scratch {
+    _tmpfs: Option<Tmpfs>,
+    dir: Dir,
+}
+
+impl Scratch {
+    fn new() -> Scratch {
+        let dir = Dir::new("salvage");
+        let _tmpfs = Tmpfs::mount(dir.0.clone(), "512m");
+        fs::create_dir(dir.0.join("node")).unwrap();
+        Scratch { _tmpfs, dir }
+    }
+
+    fn node(&self) -> PathBuf {
+        self.dir.0.join("node")
+    }
+
+    /// A new copy of the data directory, in place of the last.
+    fn copy(&self) -> PathBuf {
+        let copy = self.dir.0.join("copy");
+        let _ = fs::remove_dir_all(&copy);
+        fs::create_dir(&copy).unwrap();
+        copy_to(&self.node(), &copy);
+        copy
+    }
+}
+
+/// Makes a directory with so many files, of which every third has a backing file.
+fn populate(node: &mut Node, dir: &str, count: u64) {
+    let mkdir = Op::Mkdir {
+        parent: ROOT,
+        name: dir.into(),
+        mode: 0o755,
+        umask: 0,
+        cred: SUPER,
+    };
+    let Ok(Reply::Entry { attr, .. }) = node.op(mkdir, b"") else {
+        panic!("mkdir {dir}");
+    };
+    for n in 0..count {
+        let mut op = create(&format!("file{n}"));
+        if let Op::Create { parent, .. } = &mut op {
+            *parent = attr.ino;
+        }
+        let Ok(Reply::Entry { attr, .. }) = node.op(op, b"") else {
+            panic!("create {n}");
+        };
+        let bytes = format!("<{dir} {n}>").repeat(if n % 3 == 0 { 700 } else { 7 });
+        node.op(write(attr.ino, WriteAt::End), bytes.as_bytes())
+            .unwrap();
+    }
+}
+
+fn purge(node: &mut Node, index: u64) {
+    node.rt.block_on(node.log.purge(log_id(index))).unwrap();
+}
+
+/// /old is in the checkpoint, and /new in the log behind it.  The log has records of all
+/// kinds.  Returns the files and the index of the checkpoint.
+fn history(dir: &Path, old: u64, new: u64) -> (Files, u64) {
+    let mut node = Node::open(dir);
+    node.rt
+        .block_on(node.log.save_vote(&Vote::new(1, ME)))
+        .unwrap();
+    node.run(head());
+    node.append(vec![normal(FIRST, create("truncated"), b"")]);
+    let truncated = node.log.truncate_after(Some(log_id(SESSION)));
+    node.rt.block_on(truncated).unwrap();
+    populate(&mut node, "old", old);
+    node.checkpoint();
+    let checkpoint = node.applied().unwrap();
+    let committed = node.log.save_committed(Some(log_id(checkpoint)));
+    node.rt.block_on(committed).unwrap();
+    purge(&mut node, SESSION);
+    if new > 0 {
+        populate(&mut node, "new", new);
+    }
+    (files(&node), checkpoint)
+}
+
+/// Reads all files through their checksums, and checks the counts on the way.
+fn files(node: &Node) -> Files {
+    let (mut files, mut dirs, mut inodes) = (Files::new(), vec![(String::new(), ROOT)], 0);
+    let mut names = BTreeMap::<InodeNo, u32>::new();
+    let load = |ino| inode::load(&node.store.meta().read(), ino).unwrap();
+    while let Some((path, dir)) = dirs.pop() {
+        let listed = dirent::readdir(&node.store.meta().read(), dir, Cookie(2), 1 << 30, false);
+        let (listed, before) = (listed.unwrap().0, dirs.len());
+        let counted = load(dir);
+        let is_counted = |n: &u64| *n == listed.len() as u64;
+        assert!(
+            matches!(&counted.contents, Contents::Directory { entries, .. } if is_counted(entries))
+        );
+        for entry in listed {
+            let path = format!("{path}/{}", String::from_utf8_lossy(&entry.name));
+            let found = dirent::lookup(&node.store.meta().read(), dir, &entry.name);
+            assert_eq!(found.unwrap().ino, entry.ino, "{path}");
+            let bytes = match load(entry.ino).contents {
+                Contents::Inline(bytes) => bytes,
+                Contents::Backing { size, .. } => {
+                    let read = node.store.read_right(entry.ino, 0, size as usize);
+                    read.unwrap().expect("checksums")
+                }
+                _ => {
+                    dirs.push((path, entry.ino));
+                    continue;
+                }
+            };
+            *names.entry(entry.ino).or_default() += 1;
+            files.insert(path, bytes);
+        }
+        assert_eq!(counted.nlink as usize, 2 + dirs.len() - before, "{path}");
+        inodes += 1;
+    }
+    assert!(names.iter().all(|(ino, names)| load(*ino).nlink == *names));
+    let counters = space::load(&node.store.meta().read()).unwrap();
+    assert_eq!(counters.used_inodes, inodes + names.len() as u64);
+    assert!(names.keys().all(|ino| *ino < counters.next_ino));
+    files
+}
+
+/// The files that the node has when it has started.
+fn started(dir: &Path) -> Files {
+    let mut node = Node::unapplied(dir);
+    node.rt.block_on(node.sm.replay()).unwrap();
+    let from = node.applied().map_or(0, |index| index + 1);
+    node.apply(from);
+    files(&node)
+}
+
+fn salvaged(dir: &Path) -> (String, Files) {
+    let report = salvage::run(dir, Some("test"), &options()).unwrap();
+    println!("{report}");
+    (report, started(dir))
+}
+
+/// The offset, kind, index and length of body of each record in the first segment.
+fn records(dir: &Path) -> Vec<(usize, u8, u64, usize)> {
+    let bytes = fs::read(dir.join("wal/000001")).unwrap();
+    let (mut at, mut records) = (PAGE, Vec::new());
+    while bytes[at..].starts_with(b"dfWR") {
+        let index = u64::from_le_bytes(bytes[at + 16..at + 24].try_into().unwrap());
+        let len = u32::from_le_bytes(bytes[at + 24..at + 28].try_into().unwrap()) as usize;
+        records.push((at, bytes[at + 4], index, len));
+        at += 40 + len.next_multiple_of(8);
+    }
+    records
+}
+
+fn change(path: &Path, how: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = fs::read(path).unwrap();
+    how(&mut bytes);
+    fs::write(path, bytes).unwrap();
+}
+
+fn flip(dir: &Path, at: usize) {
+    change(&dir.join("wal/000001"), |bytes| bytes[at] ^= 1 << (at % 7));
+}
+
+/// Flips a bit in the body of that entry.
+fn damage_entry(dir: &Path, index: u64) {
+    let mut records = records(dir).into_iter();
+    let (at, ..) = records.rfind(|r| (r.1, r.2) == (ENTRY, index)).unwrap();
+    flip(dir, at + 41);
+}
+
+#[test]
+fn a_flipped_bit_that_the_checkpoint_covers() {
+    for new in [0, 1] {
+        let scratch = Scratch::new();
+        let (want, checkpoint) = history(&scratch.node(), 1, new);
+        let records = records(&scratch.node());
+        let kinds: BTreeSet<u8> = records.iter().map(|record| record.1).collect();
+        assert_eq!(kinds, (1..=8).collect());
+        let mut places = vec![0, 8, 16, 24, 32];
+        for (n, &(at, kind, index, len)) in records.iter().enumerate() {
+            // Those at the end of the log hide most; of the others, one field each.
+            let fields = [0, 4, 8, 16, 24, 28, 32].into_iter().enumerate();
+            let is_tried = |field| n == 0 || n + 6 > records.len() || field == n % 7;
+            places.extend(fields.filter(|f| is_tried(f.0)).map(|f| at + f.1));
+            if len > 0 && (index <= checkpoint || ![ENTRY, PAYLOAD].contains(&kind)) {
+                places.push(at + 40 + len / 2);
+            }
+        }
+        for at in places {
+            println!("offset {at}");
+            let dir = scratch.copy();
+            flip(&dir, at);
+            assert!(started(&dir) == want);
+            assert!(open(&dir).unwrap().log().recovered().vote >= Some(Vote::new(1, ME)));
+        }
+    }
+}
+
+#[test]
+fn whole_pages_that_the_checkpoint_covers() {
+    let scratch = Scratch::new();
+    let (want, _) = history(&scratch.node(), 9, 2);
+    for pages in [0..1, 1..2, 0..3, 2..4] {
+        let dir = scratch.copy();
+        change(&dir.join("wal/000001"), |bytes| {
+            bytes[pages.start * PAGE..pages.end * PAGE].fill(0)
+        });
+        let damaged = fs::read(dir.join("wal/000001")).unwrap();
+        assert!(started(&dir) == want, "{pages:?}");
+        assert!(fs::read(dir.join("wal.damaged.1/000001")).unwrap() == damaged);
+    }
+}
+
+#[test]
+fn damage_behind_the_checkpoint_needs_a_salvage() {
+    let scratch = Scratch::new();
+    let (want, checkpoint) = history(&scratch.node(), 4, 7);
+    // The entry that creates /new/file2.
+    let dir = scratch.copy();
+    damage_entry(&dir, checkpoint + 6);
+    assert!(open(&dir).is_err_and(|e| e.is_damage()));
+    let trial = salvage::run(&dir, None, &options()).unwrap();
+    assert!(open(&dir).is_err_and(|e| e.is_damage()));
+    assert!(salvage::run(&dir, Some("other"), &options()).is_err());
+    let damaged = fs::read(dir.join("wal/000001")).unwrap();
+    let (report, got) = salvaged(&dir);
+    assert_eq!(report, trial);
+    assert_eq!(report, fs::read_to_string(dir.join("salvage.1")).unwrap());
+    assert!(report.contains(&format!("state: term 1, entry {}", checkpoint + 5)));
+    assert!(report.contains("/new/file4: creation lost"));
+    assert!(fs::read(dir.join("wal.damaged.1/000001")).unwrap() == damaged);
+    for (path, bytes) in &want {
+        let is_found = |(at, found): (&String, _)| at.starts_with("/lost+found/") && found == bytes;
+        match path.strip_prefix("/new/file") {
+            None | Some("0" | "1") => assert!(got[path] == *bytes, "{path}"),
+            Some("3" | "6") => assert!(got.iter().any(is_found), "{path}"),
+            Some(_) => assert!(!got.contains_key(path), "{path}"),
+        }
+    }
+
+    // Nothing tells how many entries were in the last bytes.
+    let dir = scratch.copy();
+    let (at, ..) = records(&dir).into_iter().rfind(|r| r.1 == ENTRY).unwrap();
+    change(&dir.join("wal/000001"), |bytes| bytes[at..at + 40].fill(0));
+    assert!(open(&dir).is_err_and(|e| e.is_damage()));
+    assert!(salvaged(&dir).0.contains("the end is missing"));
+}
+
+#[test]
+fn files_that_are_newer_than_a_missing_log_are_kept() {
+    let scratch = Scratch::new();
+    let dir = scratch.node();
+    history(&dir, 10, 0);
+    let mut node = Node::open(&dir);
+    let ino = |n| {
+        dirent::walk(
+            &node.store.meta().read(),
+            ROOT,
+            format!("old/file{n}").as_bytes(),
+        )
+    };
+    let [overwritten, spilled, longer, shorter, gone] = [0, 1, 3, 6, 9].map(|n| ino(n).unwrap());
+    node.op(write(overwritten, WriteAt::Offset(10)), b"later")
+        .unwrap();
+    node.op(write(spilled, WriteAt::End), &[1; 9000]).unwrap();
+    node.op(write(longer, WriteAt::Offset(5 << 20)), b"later")
+        .unwrap();
+    node.op(resize(shorter, 2000), b"").unwrap();
+    let mut want = files(&node);
+    drop(node);
+    fs::remove_dir_all(dir.join("wal")).unwrap();
+    fs::remove_file(dir.join(format!("data/{0:02x}/{0:x}", gone.0))).unwrap();
+    assert!(open(&dir).is_err_and(|e| e.is_damage()));
+    let (report, got) = salvaged(&dir);
+    want.remove("/old/file9");
+    assert!(got == want);
+    assert!(report.contains("log: missing") && report.contains("/old/file9: lost"));
+    for n in [0, 1, 3, 6] {
+        assert!(
+            report.contains(&format!("/old/file{n}: data is newer")),
+            "{n}"
+        );
+    }
+    assert!(report.contains("5 listed"));
+}
+
+#[test]
+fn the_log_makes_up_for_an_old_or_missing_database() {
+    let scratch = Scratch::new();
+    history(&scratch.node(), 4, 0);
+    let old = fs::read(scratch.node().join("meta/data.mdb")).unwrap();
+    let mut node = Node::open(&scratch.node());
+    populate(&mut node, "new", 4);
+    node.checkpoint();
+    let (want, last) = (files(&node), node.applied().unwrap());
+    purge(&mut node, last);
+    drop(node);
+    for database in [old, Vec::new(), vec![0x55; 1 << 16]] {
+        let dir = scratch.copy();
+        fs::write(dir.join("meta/data.mdb"), database).unwrap();
+        assert!(open(&dir).is_err_and(|e| e.is_damage()));
+        let (report, got) = salvaged(&dir);
+        assert!(got == want && report.contains("lost nothing"));
+    }
+}
+
+/// Where the database has these bytes.
+fn places(bytes: &[u8], what: &[u8]) -> Vec<usize> {
+    let found = bytes.windows(what.len()).enumerate();
+    found
+        .filter(|(_, bytes)| *bytes == what)
+        .map(|(at, _)| at)
+        .collect()
+}
+
+#[test]
+fn a_damaged_record_costs_only_itself() {
+    let scratch = Scratch::new();
+    let (mut want, _) = history(&scratch.node(), 9, 4);
+    let dir = scratch.node();
+    // The log no longer reaches from the beginning.
+    damage_entry(&dir, FIRST);
+    change(&dir.join("meta/data.mdb"), |bytes| {
+        // A small file, the inode of a large one, and one of the two records of a name.
+        let name = [&b"d"[..], &2u64.to_be_bytes(), b"file5"].concat();
+        for what in [&b"<old 4>"[..], &inode::inode_key(InodeNo(6)), &name] {
+            for at in places(bytes, what) {
+                bytes[at + 3] ^= 1;
+            }
+        }
+    });
+    let (report, got) = salvaged(&dir);
+    want.remove("/old/file4");
+    assert!(got == want);
+    assert!(report.contains("/old/file4: lost") && report.contains("/old/file3: owner, mode"));
+}
+
+#[test]
+fn a_database_that_is_damaged_anywhere() {
+    let scratch = Scratch::new();
+    history(&scratch.node(), 150, 0);
+    let mut node = Node::open(&scratch.node());
+    populate(&mut node, "more", 30);
+    node.checkpoint();
+    populate(&mut node, "new", 3);
+    let want = files(&node);
+    drop(node);
+    // Neither the empty state nor the checkpoint before the last reach to the end.
+    let last = records(&scratch.node())
+        .into_iter()
+        .rfind(|r| r.1 == ENTRY)
+        .unwrap()
+        .2;
+    damage_entry(&scratch.node(), last - 10);
+    let seeds = std::env::var("SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
+    for seed in 0..seeds {
+        println!("seed {seed}");
+        let (dir, mut r) = (scratch.copy(), Random::new(seed));
+        change(&dir.join("meta/data.mdb"), |bytes| {
+            let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() / PAGE + 1;
+            let page = r.below(used as u64) as usize * PAGE;
+            match seed % 5 {
+                _ if seed == 0 => bytes[..2 * PAGE].fill(0),
+                0 => bytes.truncate(page.max(used / 2 * PAGE)),
+                1 => bytes[page..page + PAGE].copy_from_slice(&r.bytes(PAGE as u64)),
+                2 => bytes[page..page + PAGE].fill(0),
+                3 => bytes[page + r.below(40) as usize] ^= 1 << r.below(8),
+                _ => (0..20).for_each(|_| bytes[r.below((used * PAGE) as u64) as usize] ^= 4),
+            }
+        });
+        let (report, got) = salvaged(&dir);
+        let has = |bytes: &Vec<u8>| got.values().any(|found| found == bytes);
+        for (path, bytes) in want
+            .iter()
+            .filter(|(path, bytes)| got.get(*path) != Some(bytes))
+        {
+            assert!(bytes.len() <= INLINE_MAX || has(bytes), "{path}: data lost");
+            let (dir, _) = path.rsplit_once('/').unwrap();
+            let is_listed = |path| report.contains(&format!("\n{path}: "));
+            let is_unnamed = report.contains(" lost\n") && !got.contains_key(path);
+            assert!(
+                is_listed(&path[..]) || is_listed(dir) || is_unnamed,
+                "{path}"
+            );
+        }
+    }
+}
+
+/// Not a test but the process that is killed.
+#[test]
+fn run() {
+    if let Ok(dir) = std::env::var("DFSD_REGRESS_START") {
+        salvage::run(Path::new(&dir), Some("test"), &options()).unwrap();
+    }
+}
+
+#[test]
+fn a_salvage_that_is_killed() {
+    let scratch = Scratch::new();
+    let (_, checkpoint) = history(&scratch.node(), 2, 4);
+    damage_entry(&scratch.node(), checkpoint + 6);
+    let damaged = fs::read(scratch.node().join("wal/000001")).unwrap();
+    let (_, want) = salvaged(&scratch.copy());
+    kill_at_each_step("salvage::run", &scratch.node(), |dir| {
+        if open(dir).is_err() {
+            salvage::run(dir, Some("test"), &options()).unwrap();
+        }
+        assert!(started(dir) == want);
+        assert!(fs::read(dir.join("wal.damaged.1/000001")).unwrap() == damaged);
+    });
+}
+
+#[test]
+fn a_rebuild_of_the_log_that_is_killed() {
+    let scratch = Scratch::new();
+    let (want, checkpoint) = history(&scratch.node(), 2, 2);
+    damage_entry(&scratch.node(), checkpoint);
+    kill_at_each_step("forgot::start", &scratch.node(), |dir| {
+        assert!(started(dir) == want)
+    });
+}
