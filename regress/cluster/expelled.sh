@@ -24,9 +24,9 @@ cluster_up 3 -o "timeout 3"
 recover() { echo demo | dfsctl "$1" recover; }
 has_alarm() { dfsctl "$1" status | grep "^alarm: removed from the cluster"; }
 can_write() { put "$CLUSTER/data" "$(mnt "$1")/$2"; }
-# Whether the mount is back since raftd last started.
+# Whether the mount is back since the node last started or stopped serving.
 is_mounted() {
-	awk '/^--- start|raftd starts anew/ { is = 0 } /: serving$/ { is = 1 }
+	awk '/^--- start|stopping service/ { is = 0 } /: serving$/ { is = 1 }
 	    END { exit !is }' "$(ctl log "$1")"
 }
 have_stopped() {
