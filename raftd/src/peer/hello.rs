@@ -265,7 +265,7 @@ impl Identity {
     /// Whether it is who it says, and both still have the stores that they had when
     /// they met.  To be asked of peers only: it remembers whom it has not met
     /// before.
-    fn meet(&self, hello: &Hello, key: PublicKey) -> io::Result<()> {
+    fn meet(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
         let met = self.store.met();
         if hello.store.0 == 0 {
             return Err(bad("hello: no store"));
@@ -275,8 +275,10 @@ impl Identity {
         let was = member::get(&self.store.meta().read(), hello.from);
         let has_key = was.is_ok_and(|was| was.is_some_and(|was| was.identity.key == key.0));
         // Format 5 had neither keys nor a secret.  Unless a secret has been added since,
-        // its nodes recognize each other by their store ids, as they did then.
+        // a node trusts what answers at a peer's address with its store id.  A caller
+        // could be anywhere, and learns the store ids from our own hello.
         let is_migrated = self.secret.is_none()
+            && matches!(from, Side::Server)
             && met.store_of(hello.from) == Some(hello.store)
             && hello.ours == self.store.id().0;
         if !known && !hello.proven && !has_key && !is_migrated {
@@ -347,7 +349,7 @@ pub async fn connect(
         if peer != to {
             return Err(bad(format!("hello: node {peer} answers for node {to}")));
         }
-        me.meet(&hello, session.key)?;
+        me.meet(&hello, session.key, Side::Server)?;
         let conn = Conn::new(session.stream, peer, hello.store, hello.version);
         let run = hello.run;
         Ok(Conn { run, ..conn })
@@ -418,7 +420,7 @@ pub async fn accept<F: Future<Output = Standing>>(
         if let Some((_, why)) = why {
             return Err(bad(why));
         }
-        me.meet(&hello, session.key)?;
+        me.meet(&hello, session.key, Side::Client)?;
         let (peer, store) = (hello.from, hello.store);
         let conn = Conn::new(session.stream, peer, store, hello.version);
         Ok(Caller::Peer(conn))
@@ -622,6 +624,11 @@ pub(super) mod tests {
                 [(1, None, true), (9, None, false), (1, SECRET, false)]
             {
                 let (a, b) = (migrated(1, store, None), migrated(2, 2, secret));
+                assert!(
+                    greet(&a, NodeId(2), &b).await.1.is_err(),
+                    "a caller is trusted"
+                );
+                assert_eq!(greet(&b, NodeId(1), &a).await.0.is_ok(), is_accepted);
                 assert_eq!(greet(&a, NodeId(2), &b).await.1.is_ok(), is_accepted);
                 let pinned = b.identity.store.met().key_of(NodeId(1));
                 assert_eq!(pinned, is_accepted.then_some(a.identity.key));
