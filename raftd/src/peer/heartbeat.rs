@@ -30,6 +30,8 @@ use tokio::time::sleep;
 
 /// openraft has this long for its own answer, which can also report a conflict.
 const FLUSH_WAIT: Duration = Duration::from_millis(20);
+/// How often a heartbeat that waits for room in the log is looked at again.
+const STALLED_WAIT: Duration = Duration::from_secs(1);
 
 /// None if openraft has stopped.
 pub async fn answer(
@@ -41,14 +43,22 @@ pub async fn answer(
     let mut answers = Box::pin(raft.stream_append(stream::iter([rpc])));
     let accepted = async {
         let log = peers.me.store.log();
+        let mut wait = FLUSH_WAIT;
         loop {
-            sleep(FLUSH_WAIT).await;
+            sleep(wait).await;
             let is_renewed = raft.with_raft_state(move |state| {
                 *state.vote_ref() == vote && state.vote_last_modified() >= Some(received)
             });
+            if !is_renewed.await.ok()? || log.vote() != Some(vote) {
+                continue;
+            }
             // A log without room will not flush at all, and must not count for a quorum.
-            if is_renewed.await.ok()? && log.vote() == Some(vote) && !log.stats().standing {
+            if !log.stats().standing {
                 return Some(Appended::UpTo(None));
+            }
+            if wait == FLUSH_WAIT {
+                peers.follows();
+                wait = STALLED_WAIT;
             }
         }
     };
