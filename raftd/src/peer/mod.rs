@@ -667,7 +667,22 @@ impl Peers {
         let (mut tried, mut error) = (vec![addr], None);
         loop {
             match timeout(dial::STAGGER, attempts.next()).await {
-                Ok(Some((there, Ok(conn)))) => return Ok((conn, (there != addr).then_some(there))),
+                Ok(Some((there, Ok(conn)))) if there == addr => return Ok((conn, None)),
+                Ok(Some((there, Ok(conn)))) => {
+                    // A peer that has just started answers late, at all of its addresses.
+                    let known = async {
+                        while let Some((at, result)) = attempts.next().await {
+                            if at == addr {
+                                return result.ok();
+                            }
+                        }
+                        None
+                    };
+                    return Ok(match timeout(dial::STAGGER, known).await {
+                        Ok(Some(conn)) => (conn, None),
+                        _ => (conn, Some(there)),
+                    });
+                }
                 Ok(Some((there, Err(e)))) if there == addr => match e.kind() {
                     io::ErrorKind::InvalidData => return Err(e),
                     _ => error = Some(e),
