@@ -37,16 +37,19 @@
 
 #![forbid(unsafe_code)]
 
+mod ffs;
+
 use super::disk::{self, open_patiently, read_full, sync_dir, write_zeros};
 use super::placed::{Placed, Turn};
 use crate::fs::DataOp;
 use common::fs::{InodeNo, BLOCK};
-use common::sys::file::{preallocate, punch, syncfs};
+use common::sys::file::{preallocate, punch, syncfs, ORDERS_ALLOCATION};
 use common::{log_warn, log_warnx};
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::mem;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -76,6 +79,8 @@ pub(super) fn sums_of(ino: InodeNo) -> InodeNo {
 pub struct Dirty {
     /// Written since the last checkpoint.
     files: BTreeSet<InodeNo>,
+    /// Created since, so that a replay rewrites all of them.  Only kept for ffs.rs.
+    spilled: BTreeSet<InodeNo>,
     /// Directories with entries made or removed since.
     dirs: BTreeSet<u8>,
     /// Files whose inode is gone.
@@ -180,12 +185,13 @@ impl Data {
                 self.ask_room(bytes.len() as u64)?;
                 let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
                 turn.grow(&file, was, offset..offset + bytes.len() as u64)?;
-                return turn.write(&file, offset, bytes);
+                let range = offset..offset + bytes.len() as u64;
+                return self.change(ino, &file, range, || turn.write(&file, offset, bytes));
             }
             DataOp::Truncate { ino, size } => {
                 let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
                 turn.grow(&file, was, size..size)?;
-                turn.truncate(&file, size)?;
+                self.change(ino, &file, size..size, || turn.truncate(&file, size))?;
             }
             DataOp::Spill { ino, ref contents } => self.spill(ino, contents)?,
             DataOp::Zero { ino, offset, len } => self.zero(ino, offset, len)?,
@@ -210,14 +216,18 @@ impl Data {
     pub fn write(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.ask_room(bytes.len() as u64)?;
         let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
-        turn.write(&file, offset, bytes).map(drop)
+        let range = offset..offset + bytes.len() as u64;
+        self.change(ino, &file, range, || {
+            turn.write(&file, offset, bytes).map(drop)
+        })
     }
 
     /// The same with what should have been there all along.
     pub fn mend(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.ask_room(bytes.len() as u64)?;
         let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
-        turn.mend(&file, offset, bytes)
+        let range = offset..offset + bytes.len() as u64;
+        self.change(ino, &file, range, || turn.mend(&file, offset, bytes))
     }
 
     /// Writes zeros over the whole block there, which can be done where the disk cannot
@@ -235,7 +245,7 @@ impl Data {
     /// Gives the file this size; what is new is a hole.
     pub fn truncate(&self, ino: InodeNo, size: u64) -> io::Result<()> {
         let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
-        turn.truncate(&file, size)
+        self.change(ino, &file, size..size, || turn.truncate(&file, size))
     }
 
     /// The same, if the file is longer.
@@ -283,6 +293,9 @@ impl Data {
     pub fn spill(&self, ino: InodeNo, contents: &[u8]) -> io::Result<()> {
         self.ask_room(contents.len() as u64)?;
         let (turn, file) = (self.placed.turn(ino), self.writable_new(ino)?);
+        if !ORDERS_ALLOCATION {
+            self.files().dirty.spilled.extend([ino, sums_of(ino)]);
+        }
         turn.write(&file, 0, contents)?;
         // Mostly it is new, and ext4 would bring one that is cut to nothing to the disk
         // when it is closed.
@@ -377,6 +390,9 @@ impl Data {
             if let Some(result) = syncfs(&self.root) {
                 return result.map_err(|e| named(e, &self.dir));
             }
+        }
+        if !dirty.dirs.is_empty() {
+            disk::inodes::register()?;
         }
         for ino in &dirty.files {
             // An error of a write that happened while the file was not open
@@ -493,6 +509,25 @@ impl Data {
         }
         self.files().unasked = 0;
         Ok(())
+    }
+
+    /// Runs `change`, which writes that range of the file or, if it is empty, sets the size,
+    /// so that a replay after a power cut restores the file.
+    fn change<T>(
+        &self,
+        ino: InodeNo,
+        file: &File,
+        range: Range<u64>,
+        change: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        if ORDERS_ALLOCATION || self.files().dirty.spilled.contains(&ino) {
+            return change();
+        }
+        let (result, must_sync) = ffs::guard(file, range, change)?;
+        if must_sync {
+            file.sync_data()?;
+        }
+        Ok(result)
     }
 
     /// The file, made if it is not there, and taken down as dirty.
