@@ -25,6 +25,7 @@ ctl start 2 || fail "start"
 
 dfsctl 1 status >"$CLUSTER/status"
 grep -q "in no cluster" "$CLUSTER/status" || fail "$(cat "$CLUSTER/status")"
+grep -E "no quorum|version" "$CLUSTER/status" && fail "status before init"
 
 dfsctl 1 init prod || fail "init"
 echo hello >"$(mnt 1)/file" || fail "write"

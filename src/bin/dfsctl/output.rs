@@ -77,7 +77,9 @@ fn summary(s: &CtlSummary) -> String {
         (role, _) => role.to_string(),
     };
     out += &format!(", term {}, applied {}", s.term, s.applied);
-    if !s.quorum {
+    // A node that waits for init or join has no cluster to be compared with.
+    let is_member = s.node != NodeId(0);
+    if is_member && !s.quorum {
         out += ", no quorum";
     }
     match (s.current, s.age) {
@@ -85,7 +87,7 @@ fn summary(s: &CtlSummary) -> String {
         (false, Some(age)) => out += &format!(", not current for {}", Age(age)),
         (false, None) => out += ", not current since its start",
     }
-    if s.level < s.newest {
+    if is_member && s.level < s.newest {
         out += &format!(", version {} of {}", s.level, s.newest);
     }
     if let Some(alarm) = &s.alarm {
