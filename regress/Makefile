@@ -58,7 +58,11 @@ thorough: setup
 	ROUNDS=300 sh cluster/rot.sh
 	ROUNDS=100 SEED=$$(date +%s) sh cluster/rotany.sh
 	ROUNDS=20 sh cluster/turnkills.sh
-	ROUNDS=30 sh cluster/powercut.sh
+	for fs in ext4 xfs btrfs; do \
+	    DISKFS=$$fs ROUNDS=30 sh cluster/powercut.sh && \
+	    DISKFS=$$fs sh cluster/diskfull.sh && \
+	    DISKFS=$$fs COUNT=3 sh cluster/overwrite.sh || exit; \
+	done
 	$(RUST) && SEEDS=100 $$CARGO test --locked --test state_machine in_any_order
 
 # The cluster scripts once more, with early acknowledgement; half an hour.

@@ -246,7 +246,7 @@ cluster_down() {
 }
 
 # disks_up SIZE...: each node of a new cluster gets a disk of its own, of so
-# many MiB, in place of its data directory.
+# many MiB, in place of its data directory.  DISKFS names the file system (tmpfs).
 disks_up() {
 	[ "$(uname -s)" = Linux ] || skip "needs tmpfs"
 	# shellcheck disable=SC2086
@@ -255,7 +255,7 @@ disks_up() {
 	for disk_n in $NODE_LIST; do
 		rm -rf "$CLUSTER/n$disk_n/db" && mkdir "$CLUSTER/n$disk_n/db" ||
 		    exit 1
-		disk_mount "$disk_n" "$1" || skip "no tmpfs"
+		disk_mount "$disk_n" "$1" || skip "no $(disk_fs "$disk_n" tmpfs)"
 		shift
 	done
 	# shellcheck disable=SC2086
@@ -264,8 +264,28 @@ disks_up() {
 	ctl wait $NODE_LIST || fail "not current"
 }
 
+# disk_fs N DEFAULT: the file system of that node.  The nodes take the words of DISKFS in
+# turn.
+disk_fs() { echo "${DISKFS:-$2}" | awk -v n="$1" '{ print $((n - 1) % NF + 1) }'; }
+
+# disk_image N SIZE TYPE: $CLUSTER/disk.N, an empty file system of so many MiB.
+disk_image() {
+	rm -f "$CLUSTER/disk.$1" && truncate -s "${2}M" "$CLUSTER/disk.$1" || return 1
+	case $3 in
+	ext4)	mkfs.ext4 -q -F -m 0 -E lazy_itable_init=0,lazy_journal_init=0 "$CLUSTER/disk.$1" ;;
+	*)	"mkfs.$3" -q "$CLUSTER/disk.$1" >/dev/null ;;
+	esac
+}
+
 # disk_mount N SIZE: an empty one.
 disk_mount() {
+	disk_type=$(disk_fs "$1" tmpfs)
+	if [ "$disk_type" != tmpfs ]; then
+		disk_image "$1" "$2" "$disk_type" &&
+		    mount -o loop,noatime "$CLUSTER/disk.$1" "$CLUSTER/n$1/db" &&
+		    chown _dfsd:_dfsd "$CLUSTER/n$1/db" && chmod 700 "$CLUSTER/n$1/db"
+		return
+	fi
 	disk_how=size=${2}m,mode=700
 	disk_how=$disk_how,uid=$(id -u _dfsd),gid=$(id -g _dfsd)
 	mount -t tmpfs -o "$disk_how" none "$CLUSTER/n$1/db"
@@ -281,17 +301,15 @@ disks_down() {
 	cluster_down
 }
 
-# Each node's data directory on an ext4 of its own, so that what its device is
-# written and flushed can be counted.
+# Each node's data directory on a loop device of its own, so that what that is
+# written and flushed can be counted.  DISKFS names the file system (ext4).
 loops_up() {
 	trap loops_down EXIT
 	# shellcheck disable=SC2086
 	ctl stop $NODE_LIST || fail "stop"
 	for loop_n in $NODE_LIST; do
 		rm -rf "$CLUSTER/n$loop_n/db" && mkdir "$CLUSTER/n$loop_n/db" || exit 1
-		truncate -s 4G "$CLUSTER/disk.$loop_n" &&
-		    mkfs.ext4 -q -F -E lazy_itable_init=0,lazy_journal_init=0 \
-		    "$CLUSTER/disk.$loop_n" || return 1
+		disk_image "$loop_n" 4096 "$(disk_fs "$loop_n" ext4)" || return 1
 		loop=$(losetup -f --show "$CLUSTER/disk.$loop_n") || return 1
 		echo "${loop#/dev/}" >"$CLUSTER/loop.$loop_n"
 		mount -o noatime "$loop" "$CLUSTER/n$loop_n/db" || return 1

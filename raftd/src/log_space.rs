@@ -26,8 +26,11 @@
 //! dfsd.conf, or else by the smallest disk among the nodes that are up: when that
 //! one is full, the cluster may stand still.
 
+mod overwrites;
+
 use crate::engine::Engine;
 use crate::fs::op::Op;
+use crate::fs::overwrite::{self, Limits};
 use crate::fs::space::{self, Capacity};
 use crate::lease;
 use crate::propose::{How, Proposer};
@@ -42,9 +45,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::block_in_place;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const CAPACITY_INTERVAL: Duration = Duration::from_secs(1);
+/// With fewer bytes left, writers can use them up within that interval.  The disk is then
+/// measured again when this part of them is written, but not sooner than after CHECK.
+const HEADROOM_LOW: u64 = 2 << 30;
+const HEADROOM_SHARE: u64 = 8;
+const CHECK: Duration = Duration::from_millis(10);
 const UNSURE_LOOKS: u32 = 3;
 /// A new node's users wait until it has said what its disk can hold.
 pub const FIRST_INTERVAL: Duration = Duration::from_millis(20);
@@ -83,12 +91,19 @@ pub async fn report_capacity(engine: Arc<Engine>, proposer: Arc<Proposer>) {
     }
     let (mut told, mut told_crowded) = (None, None);
     let mut crowd = Crowd::default();
+    let mut overwrites = overwrites::Reporter::default();
     loop {
-        let session = proposer.session();
+        let (session, start) = (proposer.session(), traffic(&engine));
         let room = match session {
             Some(_) => look(&engine).await,
             None => None,
         };
+        let due = room.as_ref().and_then(Room::step).map(|step| start + step);
+        if let Some(room) = room.as_ref().filter(|room| room.is_whole) {
+            for op in overwrites.report(&engine, &room.limits, room.budget) {
+                propose(&proposer, op, FOREVER).await;
+            }
+        }
         if let Some(room) = room.filter(|room| !crowd.is_unsure(room, &engine.store)) {
             // While apply stands the tree does not hear what it was told.
             let was = told_crowded.unwrap_or_else(|| engine.is_crowded());
@@ -115,7 +130,26 @@ pub async fn report_capacity(engine: Arc<Engine>, proposer: Arc<Proposer>) {
             None => FIRST_INTERVAL,
             Some(_) => CAPACITY_INTERVAL,
         };
-        tick(interval).await;
+        match due {
+            Some(due) => drop(timeout(interval, until_written(&engine, due)).await),
+            None => tick(interval).await,
+        }
+    }
+}
+
+/// Bytes written to the log and to backing files since the start.
+fn traffic(engine: &Engine) -> u64 {
+    engine.store.log().stats().written + engine.store.data().written()
+}
+
+/// Returns when `traffic` has reached `due`.
+async fn until_written(engine: &Engine, due: u64) {
+    let mut metrics = engine.raft().metrics();
+    loop {
+        sleep(CHECK).await;
+        if traffic(engine) >= due || metrics.changed().await.is_err() {
+            return;
+        }
     }
 }
 
@@ -133,6 +167,22 @@ struct Room {
     /// That, the log, the metadata, and all that is free: what others do not have.
     /// None while files are removed.
     ours: Option<u64>,
+    /// Bytes written since the start.
+    written: u64,
+    /// Bytes that may be overwritten; None if that takes no space.
+    budget: Option<u64>,
+    limits: Limits,
+}
+
+impl Room {
+    /// After how many written bytes the disk must be measured again, if that can be soon.
+    fn step(&self) -> Option<u64> {
+        let left = [Some(self.free.bytes), self.budget].into_iter().flatten();
+        let headroom = left
+            .filter(|bytes| (1..HEADROOM_LOW).contains(bytes))
+            .min()?;
+        Some((headroom / HEADROOM_SHARE).max(1 << 20))
+    }
 }
 
 /// Whether others have filled the disk.  The room of the smallest disk is that of the
@@ -141,6 +191,8 @@ struct Room {
 struct Crowd {
     /// The most that was ours since the start, and the least that the tree had.
     had: Option<(u64, u64)>,
+    /// `Room::ours` and `Room::written` at the last look that knew both.
+    last: (u64, u64),
     /// For so many looks nobody knows who has what.
     unsure: u32,
 }
@@ -166,6 +218,12 @@ impl Crowd {
         let mut took_more = false;
         if let Some(ours) = room.ours {
             let (most, least) = self.had.unwrap_or((ours, room.tree));
+            // Space that vanishes as files are overwritten was not taken by other programs.
+            let (was_ours, was_written) = std::mem::replace(&mut self.last, (ours, room.written));
+            let copies = was_ours
+                .saturating_sub(ours)
+                .min(room.written - was_written);
+            let most = most.saturating_sub(room.budget.map_or(0, |_| copies));
             let (most, least) = (most.max(ours), least.min(room.tree));
             self.had = Some((most, least));
             // Neither is exact.
@@ -181,6 +239,11 @@ impl Crowd {
 
 async fn look(engine: &Engine) -> Option<Room> {
     let store = &engine.store;
+    let is_cow = store.data().is_cow();
+    if is_cow {
+        // Before apply is paused.  An error comes again below.
+        let _ = block_in_place(|| store.data().exact_room());
+    }
     // What an entry takes is charged before the disk has it.
     let between = store.between_entries().await;
     let measured = || io::Result::Ok((store.taken()?, store.data().room()?, store.taken()?));
@@ -199,8 +262,10 @@ async fn look(engine: &Engine) -> Option<Room> {
         }
     };
     let tree = space::load(&store.meta().read()).ok()?;
+    let limits = overwrite::load(&store.meta().read()).ok()?;
     let reserve = disk::reserve(engine.conf().reserve, room.all);
-    let kept = reserve.saturating_add(room.short + store.log().placed().bytes());
+    let placed = store.log().placed().bytes();
+    let kept = reserve.saturating_add(room.short + placed);
     // A disk that is full of contents still has room for names: half of the
     // reserve is theirs.
     let grows = map.growth.min(room.bytes.saturating_sub(reserve / 2));
@@ -222,6 +287,9 @@ async fn look(engine: &Engine) -> Option<Room> {
         is_whole: between.is_some(),
         tree: files,
         ours: (taken == still && store.data().is_settled()).then_some(ours),
+        written: store.data().written(),
+        budget: is_cow.then(|| overwrites::budget(room.bytes.saturating_sub(placed), reserve)),
+        limits,
     })
 }
 
@@ -427,6 +495,8 @@ pub async fn purge(engine: Arc<Engine>) {
             }
             continue;
         }
+        // openraft must learn of a release, even if it now leads and wants those entries.
+        let upto = upto.max(log.purged().map_or(0, |id| id.index));
         if upto <= purged || !noticed(&engine, upto).await {
             continue;
         }
@@ -503,6 +573,9 @@ mod tests {
                 is_whole: true,
                 tree: tree * MIB,
                 ours: ours.map(|ours| ours * MIB),
+                written: 0,
+                budget: None,
+                limits: Limits::default(),
             };
             crowd.is_crowded(&room, was)
         };

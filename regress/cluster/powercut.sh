@@ -19,9 +19,11 @@
 # Nobody reads what a backing file has behind its end.
 #
 #	ROUNDS=number	power cuts (3)
+#	DISKFS=names	file systems of the nodes (ext4 xfs btrfs)
 
 . "$(dirname "$0")/../lib.sh"
 [ -c /dev/loop-control ] || skip "no loop devices"
+DISKFS=${DISKFS:-ext4 xfs btrfs}
 cluster_up 3
 loops_up || skip "no disks of their own"
 ROUNDS=${ROUNDS:-3}
@@ -74,15 +76,26 @@ END
 steps() { python3 -B "$CLUSTER/steps.py" "$1" "$(mnt "$2")/$3" "$CLUSTER/notes.$3"; }
 has_steps() { [ "$(wc -l <"$CLUSTER/notes.$1")" -ge "$2" ]; }
 
-# power_cut N: by EXT4_IOC_SHUTDOWN, without a flush of the journal.
+# power_cut N: the device shrinks to one sector, so that no further write reaches the disk.
 power_cut() {
 	db=$CLUSTER/n$1/db
+	device=/dev/$(cat "$CLUSTER/loop.$1")
+	limit_size "$device" 512 || fail "power cut"
+	must_within "$LIMIT" umount "$db"
+	limit_size "$device" 0 || fail "power on"
+	must_within "$LIMIT" mount -o noatime "$device" "$db"
+}
+
+# limit_size DEVICE BYTES: sets lo_sizelimit of a loop device; 0 is no limit.
+limit_size() {
 	python3 -c '
 import fcntl, os, struct, sys
-fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack("I", 2))
-' "$db" || fail "power cut"
-	must_within "$LIMIT" umount "$db"
-	must_within "$LIMIT" mount -o noatime "/dev/$(cat "$CLUSTER/loop.$1")" "$db"
+SET_STATUS64, GET_STATUS64 = 0x4C04, 0x4C05
+device, info = os.open(sys.argv[1], os.O_RDWR), bytearray(232)
+fcntl.ioctl(device, GET_STATUS64, info)
+struct.pack_into("Q", info, 32, int(sys.argv[2]))
+fcntl.ioctl(device, SET_STATUS64, info)
+' "$1" "$2"
 }
 
 for round in $(count_to "$ROUNDS"); do

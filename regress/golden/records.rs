@@ -450,6 +450,15 @@ fn revocation(log: &mut Log) {
     log.by(s, Op::LetGo { session: s });
 }
 
+fn overwrites(log: &mut Log) {
+    let (node, s) = (NodeId(1), log.start(1, 9));
+    let ino = log.file(s, "overwritten");
+    let limit = Some(300);
+    log.leader(Op::OverwriteLimit { node, limit });
+    log.entry(Some(s), write(ino, WriteAt::Offset(0)), &[1; 5000]);
+    log.leader(Op::OverwriteLimit { node, limit: None });
+}
+
 fn script(log: &mut Log) {
     let (node, nonce, lease) = (NodeId(1), 1, LEASE);
     log.leader(Op::OpenSession { node, nonce, lease });
@@ -472,6 +481,7 @@ fn script(log: &mut Log) {
     recount(log, s);
     members(log);
     revocation(log);
+    overwrites(log);
 }
 
 /// The first byte of each key in the table at the top of fs/inode.rs.

@@ -1734,6 +1734,42 @@ fn who_fills_a_disk_holds_up_one_node() {
 }
 
 #[test]
+fn overwrites_are_limited() {
+    let mut t = Tree::new();
+    let (bytes, inodes) = (1 << 30, 1000);
+    for node in [1, 2, 3].map(NodeId) {
+        t.op(Op::Capacity {
+            node,
+            bytes,
+            inodes,
+        })
+        .unwrap();
+    }
+    let (ino, node) = (t.make(create(ROOT, "f")), NodeId(2));
+    let limit = |t: &mut Tree, limit| t.op(Op::OverwriteLimit { node, limit }).unwrap();
+    let write = |t: &mut Tree, offset, blocks: usize| {
+        t.write(ino, offset, blocks * BLOCK as usize).0.map(drop)
+    };
+    write(&mut t, 0, 8).unwrap();
+    limit(&mut t, Some(5));
+    write(&mut t, 0, 4).unwrap();
+    assert_eq!(write(&mut t, 1, 1), Err(FsError::NoSpace), "two blocks");
+    write(&mut t, 0, 1).unwrap();
+    // Appends are judged by the capacity, and count.
+    write(&mut t, 8 * BLOCK, 2).unwrap();
+    limit(&mut t, Some(7));
+    assert_eq!(write(&mut t, 0, 1), Err(FsError::NoSpace));
+    // A disk that other programs have filled does not count.
+    t.op(Op::Crowded { node, is: true }).unwrap();
+    write(&mut t, 0, 1).unwrap();
+    t.op(Op::Crowded { node, is: false }).unwrap();
+    assert_eq!(write(&mut t, 0, 1), Err(FsError::NoSpace));
+    limit(&mut t, None);
+    write(&mut t, 0, 10).unwrap();
+    check_books(&t.meta);
+}
+
+#[test]
 fn removed_directories() {
     use FsError::*;
     let mut t = Tree::new();

@@ -15,6 +15,9 @@
 //! What a disk has changed in a file that is mapped can lead its reader anywhere, and
 //! the system says so by a signal: there is no error to handle.  So the process notes
 //! for its next run that it has died, and how.
+//!
+//! A store through a map also ends in SIGBUS when the disk has no space for the page.  That
+//! is noted under another name.
 
 use super::signal::{self, Signal};
 use nix::sys::signal::{sigaction, SaFlags, SigAction, SigHandler, SigSet};
@@ -27,29 +30,56 @@ use std::sync::OnceLock;
 /// SIGABRT is what an assertion of C ends in.
 const SIGNALS: [Signal; 3] = [Signal::SIGBUS, Signal::SIGSEGV, Signal::SIGABRT];
 
-/// The file, and how the process exits.
-static NOTE: OnceLock<(CString, c_int)> = OnceLock::new();
+/// A disk that takes so many bytes had space for a page.
+const PROBE: usize = 64 << 10;
+static ZEROS: [u8; PROBE] = [0; PROBE];
 
-extern "C" fn handler(_: c_int) {
-    // SAFETY: open(2) and _exit(2) may be called in a handler, and the name lives as long
-    // as the process.
+struct Note {
+    fault: CString,
+    no_space: CString,
+    code: c_int,
+}
+
+static NOTE: OnceLock<Note> = OnceLock::new();
+
+extern "C" fn handler(signal: c_int) {
+    // SAFETY: open(2), write(2), unlink(2) and _exit(2) may be called in a handler, and the
+    // names and the buffer live as long as the process.
     unsafe {
-        let Some((name, code)) = NOTE.get() else {
+        let Some(note) = NOTE.get() else {
             libc::_exit(1)
         };
         // Without the note the next run would not know, and end here again.
-        match libc::open(name.as_ptr(), libc::O_CREAT | libc::O_WRONLY, 0o600) {
+        let create = |name: &CString| match libc::open(
+            name.as_ptr(),
+            libc::O_CREAT | libc::O_WRONLY | libc::O_APPEND,
+            0o600,
+        ) {
             -1 => libc::_exit(1),
-            _ => libc::_exit(*code),
+            fd => fd,
+        };
+        if signal == libc::SIGBUS {
+            let probe = create(&note.no_space);
+            if libc::write(probe, ZEROS.as_ptr().cast(), PROBE) != PROBE as isize {
+                libc::_exit(note.code)
+            }
+            libc::unlink(note.no_space.as_ptr());
         }
+        create(&note.fault);
+        libc::_exit(note.code)
     }
 }
 
-/// From now on such a signal makes an empty file there, and the process exits with that
-/// code.  Once per process.
-pub fn note(file: &Path, code: c_int) -> io::Result<()> {
-    let name = CString::new(file.as_os_str().as_bytes())?;
-    if NOTE.set((name, code)).is_err() {
+/// From now on such a signal creates the file `fault`, or `no_space` if the disk is full,
+/// and the process exits with that code.  Once per process.
+pub fn note(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
+    let name = |path: &Path| CString::new(path.as_os_str().as_bytes());
+    let note = Note {
+        fault: name(fault)?,
+        no_space: name(no_space)?,
+        code,
+    };
+    if NOTE.set(note).is_err() {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
     // On the stack that each thread has for the case that its own is at its end.

@@ -21,11 +21,26 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 /// FS_IMMUTABLE_FL on Linux, UF_IMMUTABLE on OpenBSD.  The latter binds root as well, and
 /// unlike SF_IMMUTABLE it can be cleared at any securelevel.
 const IMMUTABLE: u32 = if cfg!(target_os = "linux") { 0x10 } else { 0x2 };
+/// FS_NOCOW_FL; OpenBSD has no such flag.
+const NOCOW: u32 = if cfg!(target_os = "linux") {
+    0x80_0000
+} else {
+    0
+};
 
 /// Sets or clears the flag that forbids any change to a file, or to the entries of a
 /// directory.
 pub fn set_immutable(fd: BorrowedFd<'_>, on: bool) -> io::Result<()> {
     change(fd, IMMUTABLE, on)
+}
+
+/// Makes btrfs overwrite a file in place, or the files that are created in a directory.
+pub fn set_nocow(fd: BorrowedFd<'_>) -> io::Result<()> {
+    change(fd, NOCOW, true)
+}
+
+pub fn is_nocow(fd: BorrowedFd<'_>) -> io::Result<bool> {
+    Ok(get(fd)? & NOCOW != 0)
 }
 
 fn change(fd: BorrowedFd<'_>, flag: u32, on: bool) -> io::Result<()> {

@@ -36,6 +36,7 @@ pub mod errno;
 pub mod fault;
 pub mod file;
 pub mod flags;
+pub mod fskind;
 #[cfg(target_os = "linux")]
 mod landlock;
 pub mod malloc;

@@ -248,7 +248,12 @@ impl Promised {
                 STDIO
             }
             "rpath" => RPATH,
-            "wpath" => WPATH,
+            "wpath" => {
+                for request in [libc::FS_IOC_GETFLAGS, libc::FS_IOC_SETFLAGS] {
+                    self.add_if(libc::SYS_ioctl, [is(1, request as u32)])?;
+                }
+                WPATH
+            }
             "cpath" => CPATH,
             "flock" => &[libc::SYS_flock],
             "inet" => {

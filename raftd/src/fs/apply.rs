@@ -27,7 +27,7 @@ use super::op::{Check, Command, Op, RenameHow};
 use super::quota::Limit;
 use super::scope::Scope;
 use super::space::{self, Capacity, Super};
-use super::{away, dedup, dirent, hold, trim, Change, Effects, Outcome, Reply, Verdict};
+use super::{away, dedup, dirent, hold, overwrite, trim, Change, Effects, Outcome, Reply, Verdict};
 use crate::payload::Payload;
 use crate::store::meta::{MetaError, Writer};
 use common::fs::{
@@ -317,6 +317,10 @@ impl Apply<'_, '_> {
             Op::Crowded { node, is } => {
                 space::crowd(self.tx, *node, *is)?;
                 self.sup.room = space::least(self.tx)?;
+                Ok(Reply::Done)
+            }
+            Op::OverwriteLimit { node, limit } => {
+                overwrite::set(self.tx, *node, *limit)?;
                 Ok(Reply::Done)
             }
             Op::Replace { node, store, step } => {

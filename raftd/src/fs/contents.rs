@@ -25,7 +25,7 @@ use super::space::{self, Freed, Plan};
 use super::{Change, DataOp, Reply};
 use crate::payload::Payload;
 use crate::store::meta::MetaError;
-use common::fs::{FsError, InodeNo, KillPriv, TreeNo, FILE_MAX, INLINE_MAX};
+use common::fs::{FsError, InodeNo, KillPriv, TreeNo, BLOCK, FILE_MAX, INLINE_MAX};
 
 /// Only regular files have bytes to write or cut.
 pub(super) fn check_file(inode: &Inode) -> Result<(), FsError> {
@@ -88,7 +88,10 @@ impl Apply<'_, '_> {
             plan.add(self.tx, 0..bytes.len() as u64)?;
         }
         plan.add(self.tx, offset..end)?;
+        let blocks = end.div_ceil(BLOCK) - offset / BLOCK;
+        let limits = self.admit_write(blocks, offset < inode.size() && plan.blocks < blocks)?;
         self.take(ino, inode, &plan)?;
+        self.count_write(&limits)?;
         if let Contents::Backing { size, .. } = &mut inode.contents {
             *size = end.max(*size);
         }

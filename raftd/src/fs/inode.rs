@@ -36,6 +36,7 @@
 //! y session:8               NodeId: it seems to be dead         (away.rs)
 //! k node:8                  Capacity                          (space.rs)
 //! u node:8                  1: others have filled its disk    (space.rs)
+//! O                         Limits of overwrites          (overwrite.rs)
 //! m                         1: counters are wrong             (recount.rs)
 //! j store:8                 Lost: that directory is           (replace.rs)
 //! p node:8                  Member                            (member.rs)

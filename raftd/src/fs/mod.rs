@@ -32,6 +32,7 @@ pub mod lock;
 pub mod member;
 pub mod op;
 pub mod orphan;
+pub mod overwrite;
 pub mod path;
 pub mod quota;
 pub mod recount;

@@ -301,6 +301,12 @@ pub enum Op {
     HoldPart {
         scope: Scope,
     },
+    /// Since version 16: the count of written blocks up to which the node accepts
+    /// overwrites; None for no limit.  See overwrite.rs.
+    OverwriteLimit {
+        node: NodeId,
+        limit: Option<u64>,
+    },
 }
 
 impl Op {
@@ -336,6 +342,7 @@ impl Op {
             Op::Nop
                 | Op::Capacity { .. }
                 | Op::Crowded { .. }
+                | Op::OverwriteLimit { .. }
                 | Op::Floor { .. }
                 | Op::Accessed { .. }
                 | Op::Release { .. }
@@ -357,6 +364,7 @@ impl Op {
         match self {
             Op::Nop | Op::OpenSession { .. } | Op::StartSession { .. } => vec![],
             Op::Capacity { .. } | Op::Crowded { .. } | Op::Floor { .. } => vec![],
+            Op::OverwriteLimit { .. } => vec![],
             Op::Replace { .. } | Op::Level(_) | Op::Invite { .. } | Op::Join { .. } => vec![],
             Op::Introduce { .. } | Op::SetRole { .. } | Op::Recover { .. } => vec![],
             Op::Rejoin { .. } | Op::Hold | Op::HoldPart { .. } | Op::LetGo { .. } => vec![],

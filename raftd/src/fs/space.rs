@@ -28,6 +28,7 @@
 
 use super::away;
 use super::inode::{self, key, key2, number};
+use super::overwrite;
 use super::quota::{self, Limit};
 use crate::store::meta::{MetaError, View, Writer};
 use common::fs::{FsError, InodeNo, NodeId, Statfs, BLOCK};
@@ -116,7 +117,7 @@ impl Super {
         self.used_blocks.saturating_add(self.records())
     }
 
-    /// May this many blocks be taken?  Giving back and overwriting always may.
+    /// May this many blocks be taken?  Giving back always may; for overwrites see overwrite.rs.
     pub(super) fn check_blocks(&self, blocks: u64) -> Result<(), FsError> {
         let room = self.room.map_or(u64::MAX, |r| r.bytes / BLOCK);
         if blocks > 0 && self.taken().saturating_add(blocks) > room {
@@ -252,33 +253,33 @@ pub(super) fn crowd(tx: &mut Writer<'_>, node: NodeId, is: bool) -> Result<(), M
 
 /// The node is no member any more.
 pub(super) fn forget(tx: &mut Writer<'_>, node: NodeId) -> Result<(), MetaError> {
+    overwrite::set(tx, node, None)?;
     tx.delete(&key(CAPACITY, node.0))?;
     tx.delete(&key(CROWDED, node.0))
 }
 
-/// The least that any can hold which is not away, and whose disk others have not
-/// filled.  If that leaves no majority, the least of those that are not away; or,
-/// should all be, of any.
+/// The least that any node can hold whose disk counts.
 pub(super) fn least(v: &View<'_>) -> Result<Option<Capacity>, MetaError> {
+    let capacities = counted(v)?.into_iter();
+    Ok(capacities.fold(None, |least, (_, c)| Some(c.least(least))))
+}
+
+/// The nodes whose disks count: those that are not away, and whose disk other programs have
+/// not filled.  If that leaves no majority, those that are not away; if none is left, all.
+pub(super) fn counted(v: &View<'_>) -> Result<Vec<(NodeId, Capacity)>, MetaError> {
     let away = away::nodes(v)?;
-    let (mut with_room, mut here, mut all) = (None, None, None);
-    let (mut count, mut of) = (0, 0);
-    for item in capacities(v)? {
-        let (node, c) = item?;
-        of += 1;
-        all = Some(c.least(all));
-        if away.contains(&node) {
-            continue;
-        }
-        here = Some(c.least(here));
+    let all: Vec<_> = capacities(v)?.collect::<Result<_, _>>()?;
+    let (mut here, mut with_room) = (Vec::new(), Vec::new());
+    for &(node, capacity) in all.iter().filter(|(node, _)| !away.contains(node)) {
+        here.push((node, capacity));
         if !is_crowded(v, node)? {
-            count += 1;
-            with_room = Some(c.least(with_room));
+            with_room.push((node, capacity));
         }
     }
-    Ok(match 2 * count > of {
-        true => with_room,
-        false => here.or(all),
+    Ok(match (2 * with_room.len() > all.len(), here.is_empty()) {
+        (true, _) => with_room,
+        (false, false) => here,
+        (false, true) => all,
     })
 }
 

@@ -322,7 +322,7 @@ fn checkpoint(store: &Store) -> bool {
 fn commit(store: &Store, dead: &[InodeNo]) -> bool {
     let mut told = false;
     loop {
-        let full = || store.data.room().is_ok_and(|room| room.bytes == 0);
+        let full = || store.data.exact_room().is_ok_and(|room| room.bytes == 0);
         match store.meta.commit_frozen() {
             Ok(()) => break,
             Err(e) if e.is_full_disk(full()) => {

@@ -39,21 +39,23 @@
 
 mod ffs;
 
+use super::cow;
 use super::disk::{self, open_patiently, read_full, sync_dir, write_zeros};
 use super::placed::{Placed, Turn};
 use crate::fs::DataOp;
 use common::fs::{InodeNo, BLOCK};
 use common::sys::file::{preallocate, punch, syncfs, ORDERS_ALLOCATION};
+use common::sys::fskind::FsKind;
 use common::{log_warn, log_warnx};
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::mem;
 use std::ops::Range;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The disk is asked for its room after so many bytes, a file counting as
@@ -62,6 +64,9 @@ const ASK_ROOM: u64 = 1 << 20;
 /// With fewer free bytes than this, or a 32nd of a small disk, writes stop.
 /// What is left is for the checkpoint, the log and whoever comes to help.
 const RESERVE: u64 = 64 << 20;
+/// XFS reserves up to the size of a growing file behind its end.  With fewer free bytes than
+/// this that is prevented, because the cluster counts on the space.
+const XFS_LOW: u64 = 1 << 30;
 /// From this many files on, syncing the whole file system is cheaper than
 /// one flush for each of them.
 const SYNC_ALL: usize = 16;
@@ -120,6 +125,13 @@ pub struct Data {
     /// The directory itself, open for as long as errors of the file system
     /// are to be told to us.
     root: File,
+    kind: FsKind,
+    /// Bytes written since the start.
+    written: AtomicU64,
+    /// The part of `written` that a copy-on-write file system is known to count as used.
+    counted: AtomicU64,
+    /// Appends allocate exactly their own range first; see XFS_LOW.
+    allocates: AtomicBool,
     /// So many backing files are kept open.
     open_max: usize,
     /// Writes stop before the disk is full.
@@ -138,9 +150,14 @@ impl Data {
     }
 
     pub fn open(dir: &Path, open_max: usize, placed: Arc<Placed>) -> io::Result<Data> {
+        let root = File::open(dir)?;
         Ok(Data {
             dir: dir.to_owned(),
-            root: File::open(dir)?,
+            kind: FsKind::of(root.as_fd()),
+            root,
+            written: AtomicU64::new(0),
+            counted: AtomicU64::new(0),
+            allocates: AtomicBool::new(false),
             open_max,
             keep_reserve: AtomicBool::new(true),
             files: Mutex::default(),
@@ -185,7 +202,12 @@ impl Data {
                 self.ask_room(bytes.len() as u64)?;
                 let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
                 turn.grow(&file, was, offset..offset + bytes.len() as u64)?;
-                let range = offset..offset + bytes.len() as u64;
+                let len = bytes.len() as u64;
+                if offset + len > was && self.allocates.load(Ordering::Relaxed) {
+                    // The write reports what is wrong.
+                    let _ = preallocate(&*file, offset, len);
+                }
+                let range = offset..offset + len;
                 return self.change(ino, &file, range, || turn.write(&file, offset, bytes));
             }
             DataOp::Truncate { ino, size } => {
@@ -384,11 +406,17 @@ impl Data {
     /// meanwhile.  After an error the process must end: what was not written
     /// may already be forgotten by the kernel.
     pub fn sync(&self, dirty: &Dirty) -> io::Result<()> {
-        if dirty.files.len() >= SYNC_ALL {
+        // A copy-on-write file system also brings its free space up to date by it.
+        if dirty.files.len() >= SYNC_ALL || self.is_cow() {
+            let written = self.written();
             // It takes other files along, but their bytes have to go to the
             // disk anyway, while a flush for each would hold up the log.
             if let Some(result) = syncfs(&self.root) {
-                return result.map_err(|e| named(e, &self.dir));
+                result.map_err(|e| named(e, &self.dir))?;
+                self.counted.fetch_max(written, Ordering::Relaxed);
+                if self.kind.syncfs_reports_errors() {
+                    return Ok(());
+                }
             }
         }
         if !dirty.dirs.is_empty() {
@@ -466,6 +494,27 @@ impl Data {
         }))
     }
 
+    /// Whether an overwrite may need free space.
+    pub fn is_cow(&self) -> bool {
+        self.kind.is_cow()
+    }
+
+    /// Bytes written since the start.
+    pub fn written(&self) -> u64 {
+        self.written.load(Ordering::Relaxed)
+    }
+
+    /// Like `room`, but exact on a nearly full copy-on-write file system too.  It may wait
+    /// for the disk.
+    pub fn exact_room(&self) -> io::Result<Room> {
+        let written = self.written();
+        if self.is_cow() && cow::commit_if_low(&self.dir) {
+            self.counted.fetch_max(written, Ordering::Relaxed);
+        }
+        self.room()
+    }
+
+    /// On a copy-on-write file system, assumes that all recent writes take new space.
     pub fn room(&self) -> io::Result<Room> {
         let st = nix::sys::statvfs::fstatvfs(&self.root)?;
         // The widths of these differ between systems.
@@ -478,10 +527,15 @@ impl Data {
         #[allow(clippy::unnecessary_cast)]
         let (files, files_free) = (st.files() as u64, st.files_available() as u64);
         let all = blocks.saturating_mul(unit);
-        let reserve = RESERVE.min(all / 32);
+        let mut free = free.saturating_mul(unit);
+        if self.is_cow() {
+            let counted = self.counted.load(Ordering::Relaxed);
+            free = free.saturating_sub(self.written().saturating_sub(counted));
+        }
+        let reserve = apply_reserve(all);
         Ok(Room {
-            bytes: free.saturating_mul(unit).saturating_sub(reserve),
-            short: reserve.saturating_sub(free.saturating_mul(unit)),
+            bytes: free.saturating_sub(reserve),
+            short: reserve.saturating_sub(free),
             // Some file systems make inodes as they go, and say 0.
             inodes: if files == 0 { 1 << 32 } else { files_free },
             all,
@@ -493,7 +547,14 @@ impl Data {
         self.keep_reserve.store(keep, Ordering::Relaxed);
     }
 
+    /// To be called before so many bytes are written.
     fn ask_room(&self, len: u64) -> io::Result<()> {
+        self.check_reserve(len)?;
+        self.written.fetch_add(len, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn check_reserve(&self, len: u64) -> io::Result<()> {
         if !self.keep_reserve.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -504,7 +565,13 @@ impl Data {
                 return Ok(());
             }
         }
-        if self.room()?.bytes < len {
+        let free = self.room()?.bytes;
+        let allocates = self.kind == FsKind::Xfs && free < XFS_LOW;
+        if !self.allocates.swap(allocates, Ordering::Relaxed) && allocates {
+            // XFS frees what it has reserved when the file is closed.
+            self.files().open.clear();
+        }
+        if free < len && self.exact_room()?.bytes < len {
             return Err(reserve_reached());
         }
         self.files().unasked = 0;
@@ -616,6 +683,11 @@ fn unless_missing(synced: io::Result<()>) -> io::Result<()> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         synced => synced,
     }
+}
+
+/// Free bytes at which apply stops writing, on a disk of that size.
+pub(super) fn apply_reserve(all: u64) -> u64 {
+    RESERVE.min(all / 32)
 }
 
 fn reserve_reached() -> io::Error {

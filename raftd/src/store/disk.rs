@@ -105,6 +105,12 @@ impl Disk {
         })
     }
 
+    /// Like `of`, but up to date on a nearly full btrfs too.  It may wait for the disk.
+    pub fn exact(dir: &Path) -> io::Result<Disk> {
+        super::cow::commit_if_low(dir);
+        Disk::of(dir)
+    }
+
     /// Whether a node can begin there.
     pub fn check_new(&self, reserve: u64) -> Result<(), TooSmall> {
         let need = LOG.saturating_add(reserve);

@@ -20,20 +20,28 @@
 //! ```text
 //! fault     raftd has died by a signal; empty           (common/src/sys/fault.rs)
 //! reading   the database is being read for that reason; empty
+//! nospace   the signal came on a full disk, and says nothing about the database
 //! ```
 
 #![forbid(unsafe_code)]
 
-use super::disk;
+use super::disk::{self, Disk};
 use common::log_warnx;
 use common::proc::RESTART;
 use common::sys::fault;
 use std::fs::{remove_file, rename};
 use std::io;
 use std::path::Path;
+use std::thread::sleep;
+use std::time::Duration;
 
 const FAULT: &str = "fault";
 const READING: &str = "reading";
+const NO_SPACE: &str = "nospace";
+/// Free bytes that end the wait for space.
+const SPACE_MIN: u64 = 1 << 20;
+/// The wait is bounded, because raftd does not notice meanwhile that dfsd stops.
+const SPACE_WAIT_SECONDS: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Database {
@@ -45,6 +53,7 @@ pub enum Database {
 
 /// What the last runs have come to.
 pub fn found(dir: &Path) -> io::Result<Database> {
+    wait_for_space(dir)?;
     match (dir.join(FAULT).exists(), dir.join(READING).exists()) {
         (false, false) => Ok(Database::Good),
         (true, true) => {
@@ -63,9 +72,24 @@ pub fn found(dir: &Path) -> io::Result<Database> {
     }
 }
 
+/// After a death on a full disk, delays the next attempt.
+fn wait_for_space(dir: &Path) -> io::Result<()> {
+    if !dir.join(NO_SPACE).exists() {
+        return Ok(());
+    }
+    log_warnx!("metadata: disk full: waiting for space");
+    for _ in 0..SPACE_WAIT_SECONDS {
+        sleep(Duration::from_secs(1));
+        if Disk::exact(dir)?.free >= SPACE_MIN {
+            break;
+        }
+    }
+    remove_file(dir.join(NO_SPACE))
+}
+
 /// raftd notes in that data directory when it dies, and is started anew.
 pub fn watch(dir: &Path) -> io::Result<()> {
-    fault::note(&dir.join(FAULT), RESTART)
+    fault::note(&dir.join(FAULT), &dir.join(NO_SPACE), RESTART)
 }
 
 /// The database was read, or is a new one.

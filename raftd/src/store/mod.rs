@@ -45,6 +45,7 @@
 //! `data` at C or anywhere later, and the log from C on makes both whole.
 
 pub mod checkpoint;
+mod cow;
 pub mod data;
 pub mod digest;
 pub mod disk;
@@ -259,6 +260,7 @@ impl Store {
         if dir.join(COPY).exists() {
             return Err(StoreError::Copy(dir.to_owned()));
         }
+        cow::disable(dir);
         let mut found = Found::of(dir, owner)?;
         let Opened {
             log,

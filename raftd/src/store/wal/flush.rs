@@ -14,7 +14,7 @@
 
 //! The flush thread: takes all that is queued, writes it as one group, syncs
 //! once, tells everyone who waits.  Runs in raftd.  It alone writes to the
-//! log once that is open, and never tries anything again that has failed.
+//! log once that is open, and retries only a write that found no space.
 
 #![forbid(unsafe_code)]
 
@@ -25,7 +25,7 @@ use super::{add, lock, Done, Failure, Index, Kind, Options, Record, Shared, Writ
 use crate::store::placed::{Append, Piece, Pieces};
 use bytes::Bytes;
 use common::sys::random::random_u64;
-use common::{log_warn, log_warnx};
+use common::{log_info, log_warn, log_warnx};
 use nix::errno::Errno;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -50,6 +50,8 @@ const COPY_MAX: usize = 1024;
 const COPIED_MAX: usize = 1 << 20;
 /// Most pieces that one pwritev(2) takes.
 const IOV_MAX: usize = 1024;
+/// Between two attempts to write on a full disk.
+const RETRY: Duration = Duration::from_secs(1);
 
 /// A segment of the chain.
 pub(super) struct Live {
@@ -541,7 +543,8 @@ impl Flusher {
             (rest, at) = (tail, *before);
         }
         pieces.push(IoSlice::new(rest));
-        write_all(&self.file, &mut pieces, self.start).map_err(|err| self.told("write", err))?;
+        write_all(&self.shared, &self.file, &mut pieces, self.start)
+            .map_err(|err| self.told("write", err))?;
         self.sync().map_err(|err| self.told("fdatasync", err))?;
         add(&self.shared.counters.written, end - self.start);
         self.copied.clear();
@@ -631,7 +634,15 @@ impl Flusher {
     }
 }
 
-fn write_all(file: &File, mut pieces: &mut [IoSlice<'_>], mut at: u64) -> io::Result<()> {
+/// On a copy-on-write file system even a segment that is filled with zeros may need space.
+/// A write that is refused has lost nothing, unlike a failed sync, and can be repeated.
+fn write_all(
+    shared: &Shared,
+    file: &File,
+    mut pieces: &mut [IoSlice<'_>],
+    mut at: u64,
+) -> io::Result<()> {
+    let (standing, mut has_waited) = (&shared.counters.standing, false);
     // Empty pieces at the front would look like an end.
     IoSlice::advance_slices(&mut pieces, 0);
     while !pieces.is_empty() {
@@ -643,8 +654,19 @@ fn write_all(file: &File, mut pieces: &mut [IoSlice<'_>], mut at: u64) -> io::Re
                 IoSlice::advance_slices(&mut pieces, n);
             }
             Err(Errno::EINTR) => {}
+            Err(Errno::ENOSPC | Errno::EDQUOT) if !lock(&shared.queue).closed => {
+                if !std::mem::replace(&mut has_waited, true) {
+                    log_warnx!("wal: disk full: waiting for space");
+                    standing.store(true, Ordering::Relaxed);
+                }
+                std::thread::sleep(RETRY);
+            }
             Err(errno) => return Err(errno.into()),
         }
+    }
+    if has_waited {
+        log_info!("wal: space available: writing again");
+        standing.store(false, Ordering::Relaxed);
     }
     Ok(())
 }

@@ -24,7 +24,10 @@
 
 use super::record::{Cursor, Kind, Take, SEGMENT_HEADER};
 use super::{lock, Shared};
+use crate::store::cow::{self, lacks_nocow};
+use crate::store::data::apply_reserve;
 use crate::store::disk::{self, open_patiently, sync_dir, Disk};
+use common::sys::file::preallocate;
 use common::sys::random::random_u64;
 use common::{log_info, log_warn};
 use nix::errno::Errno;
@@ -56,10 +59,10 @@ const SPARES_OVER: usize = 2;
 const LEISURE: Duration = Duration::from_secs(10);
 /// What such a spare must leave free on the disk.
 const LEISURE_ROOM: u64 = 1 << 30;
-/// What any spare must leave free, or this part of a small disk: a checkpoint
-/// needs some room, and gives more back.
-const LEAST_ROOM: u64 = 32 << 20;
-const LEAST_SHARE: u64 = 64;
+/// Any spare must leave the reserve of apply free, and this part of its size beyond: if
+/// apply stopped in the middle of an entry, no checkpoint could free the log.  Where
+/// overwrites take space it leaves its whole size, for those that are already admitted.
+const MARGIN_SHARE: u64 = 4;
 /// Between attempts to make a spare on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
 /// Segments that are kept open for readers: a peer that is behind reads one after
@@ -510,11 +513,21 @@ impl Pool {
     /// Whether a spare can be made that leaves the least room; one of a free
     /// file takes none.
     fn leaves_room(&self) -> bool {
-        let Ok(disk) = Disk::of(&self.files.dir) else {
+        let has_free = !lock(&self.spares).free.is_empty();
+        has_free || self.has_room_for_new()
+    }
+
+    fn has_room_for_new(&self) -> bool {
+        let Ok(disk) = Disk::exact(&self.files.dir) else {
             return true;
         };
-        let least = LEAST_ROOM.min(disk.all / LEAST_SHARE);
-        !lock(&self.spares).free.is_empty() || disk.free >= least.saturating_add(self.size)
+        let share = if cow::is_cow(&self.files.dir) {
+            1
+        } else {
+            MARGIN_SHARE
+        };
+        let least = apply_reserve(disk.all) + self.size / share;
+        disk.free >= least.saturating_add(self.size)
     }
 
     fn has_work(&self, spares: &Spares) -> bool {
@@ -587,6 +600,11 @@ impl Pool {
             self.remove(old)?;
             return Ok(None);
         }
+        // Writes to a segment must need no space, and the attribute cannot be added later.
+        if lacks_nocow(&file, &self.files.dir) && self.has_room_for_new() {
+            self.remove(old)?;
+            return self.create(id).map(Some);
+        }
         let salt = random_u64()?;
         file.write_all_at(&encode_header(id, salt, self.size), 0)?;
         file.sync_all()?;
@@ -617,6 +635,8 @@ impl Pool {
             .truncate(true)
             .mode(0o600)
             .open(new)?;
+        // Otherwise XFS reserves up to as much again behind the growing file.
+        preallocate(&file, 0, self.size).unwrap_or(Ok(()))?;
         let zeros = vec![0; self.size.min(1 << 20) as usize];
         let mut at = 0;
         while at < self.size {

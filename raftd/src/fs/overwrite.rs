@@ -1,0 +1,96 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Admission of overwrites for nodes whose file system copies on write.  Runs in raftd,
+//! pure.
+//!
+//! On such a node an overwrite may take space although the file system does not grow.  If
+//! apply ran out of space for a committed write, it could not reach the later entries that
+//! remove files.  So the log counts all written blocks, each such node reports up to which
+//! count its disk is sure to last, and an overwrite beyond that fails with ENOSPC.  Without
+//! such a node nothing is counted.
+//!
+//! ```text
+//! key    value
+//! O      Limits
+//! ```
+
+#![forbid(unsafe_code)]
+
+use super::apply::Apply;
+use super::inode::ReadError;
+use super::space;
+use crate::store::meta::{MetaError, View, Writer};
+use common::fs::{FsError, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// The cluster version that has `Op::OverwriteLimit`.
+pub const SINCE: u16 = 16;
+
+const LIMITS: &[u8] = b"O";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Limits {
+    /// Blocks written while any node had a limit.
+    pub written: u64,
+    /// The value of `written` up to which each node accepts overwrites, by node ID.
+    pub nodes: Vec<(NodeId, u64)>,
+}
+
+impl Limits {
+    pub fn of(&self, node: NodeId) -> Option<u64> {
+        let found = self.nodes.iter().find(|(id, _)| *id == node);
+        found.map(|(_, limit)| *limit)
+    }
+}
+
+pub fn load(v: &View<'_>) -> Result<Limits, MetaError> {
+    Ok(v.load(LIMITS, "overwrite limits")?.unwrap_or_default())
+}
+
+/// Sets or removes the limit of a node.
+pub(super) fn set(tx: &mut Writer<'_>, node: NodeId, limit: Option<u64>) -> Result<(), MetaError> {
+    let mut limits = load(tx)?;
+    if limits.of(node) == limit {
+        return Ok(());
+    }
+    limits.nodes.retain(|(id, _)| *id != node);
+    limits.nodes.extend(limit.map(|limit| (node, limit)));
+    limits.nodes.sort_unstable();
+    tx.save(LIMITS, &limits, "overwrite limits")
+}
+
+impl Apply<'_, '_> {
+    /// Checks a write to so many blocks.  Returns the record for `count_write`.
+    pub(super) fn admit_write(&self, blocks: u64, overwrites: bool) -> Result<Limits, ReadError> {
+        let mut limits = load(self.tx)?;
+        limits.written = limits.written.saturating_add(blocks);
+        let is_over = |node| limits.of(node).is_some_and(|limit| limit < limits.written);
+        let is_any_over = limits.nodes.iter().any(|(node, _)| is_over(*node));
+        if overwrites && is_any_over && !self.terms.is_answered {
+            let counted = space::counted(self.tx)?;
+            if counted.into_iter().any(|(node, _)| is_over(node)) {
+                return Err(FsError::NoSpace.into());
+            }
+        }
+        Ok(limits)
+    }
+
+    pub(super) fn count_write(&mut self, limits: &Limits) -> Result<(), MetaError> {
+        match limits.nodes.is_empty() || self.terms.is_uncounted {
+            true => Ok(()),
+            false => self.tx.save(LIMITS, limits, "overwrite limits"),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! A data directory on a copy-on-write file system.  Runs in raftd.
+//!
+//! Such a file system writes changed blocks to a new place, and btrfs frees an old extent
+//! only when none of it is in use.  On btrfs new files are therefore created with the
+//! no-copy attribute.  Overwrites still take space after a snapshot and in files that were
+//! created without it, so the cluster also limits them (fs/overwrite.rs).
+
+#![forbid(unsafe_code)]
+
+use super::disk::Disk;
+use common::log_warn;
+use common::sys::file::syncfs;
+use common::sys::flags::{is_nocow, set_nocow};
+use common::sys::fskind::FsKind;
+use std::fs::{remove_file, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::path::Path;
+
+/// Below so many free bytes the exact figure is worth a transaction commit.
+const LOW: u64 = 1 << 30;
+/// LMDB's lock file is replaced only if so many bytes are free.
+const LOCK_SPACE: u64 = 4 << 20;
+
+/// Sets the no-copy attribute on all directories, from which new files inherit it.  To be
+/// called with the data directory locked and the database closed.
+pub(super) fn disable(dir: &Path) {
+    if let Err(e) = try_disable(dir) {
+        log_warn!(e, "data directory: cannot disable copy-on-write");
+    }
+}
+
+fn try_disable(dir: &Path) -> io::Result<()> {
+    if FsKind::of(File::open(dir)?.as_fd()) != FsKind::Btrfs {
+        return Ok(());
+    }
+    let parts = ["", "wal", "meta", "data"].map(String::from).into_iter();
+    for part in parts.chain((0..=u8::MAX).map(|n| format!("data/{n:02x}"))) {
+        match File::open(dir.join(part)) {
+            // It will inherit the attribute.
+            Err(e) if e.kind() == io::ErrorKind::NotFound => (),
+            opened => set_nocow(opened?.as_fd())?,
+        }
+    }
+    // LMDB writes this file through a map, where a full disk is SIGBUS, and recreates it.
+    let lock = dir.join("meta/lock.mdb");
+    let is_cow = File::open(&lock).is_ok_and(|file| lacks_nocow(&file, dir));
+    if is_cow && Disk::of(dir)?.free >= LOCK_SPACE {
+        remove_file(lock)?;
+    }
+    Ok(())
+}
+
+/// Whether the file lacks the no-copy attribute that a new one in `dir` would get.
+pub(super) fn lacks_nocow(file: &File, dir: &Path) -> bool {
+    let has = |file: &File| is_nocow(file.as_fd()).unwrap_or(false);
+    !has(file) && File::open(dir).is_ok_and(|dir| has(&dir))
+}
+
+/// btrfs counts space as used or free only when a transaction commits, by default every
+/// 30 seconds.  Forces a commit if space is low, and returns whether it did.
+pub(super) fn commit_if_low(dir: &Path) -> bool {
+    // A descriptor of its own, so that the checkpoint's still reports a failed write.
+    let commit = |file: File| matches!(syncfs(&file), Some(Ok(())));
+    is_cow(dir)
+        && Disk::of(dir).is_ok_and(|disk| disk.free < LOW)
+        && File::open(dir).is_ok_and(commit)
+}
+
+/// Whether an overwrite in that directory may need free space.
+pub(super) fn is_cow(dir: &Path) -> bool {
+    File::open(dir).is_ok_and(|dir| FsKind::of(dir.as_fd()).is_cow())
+}
