@@ -240,6 +240,28 @@ fn whole_pages_that_the_checkpoint_covers() {
 }
 
 #[test]
+fn a_truncated_log_needs_a_salvage() {
+    let scratch = Scratch::new();
+    let (_, checkpoint) = history(&scratch.node(), 2, 4);
+    let mut records = records(&scratch.node()).into_iter();
+    let (entry, ..) = records
+        .rfind(|r| (r.1, r.2) == (ENTRY, checkpoint + 3))
+        .unwrap();
+    for len in [entry, entry + 20, PAGE] {
+        let dir = scratch.copy();
+        change(&dir.join("wal/000001"), |bytes| bytes.truncate(len));
+        assert!(open(&dir).is_err_and(|e| e.is_damage()), "{len}");
+        let (report, _) = salvaged(&dir);
+        assert!(
+            report.contains("the end is missing") || len == PAGE,
+            "{report}"
+        );
+        assert!(!report.contains("has lost nothing"), "{report}");
+        assert!(dir.join("wal.damaged.1/000001").exists());
+    }
+}
+
+#[test]
 fn damage_behind_the_checkpoint_needs_a_salvage() {
     let scratch = Scratch::new();
     let (want, checkpoint) = history(&scratch.node(), 4, 7);

@@ -17,7 +17,8 @@
 //! Where recovery.rs gives up, this goes on with the next record that has the salt of the
 //! segment and a valid checksum.  One flipped bit in a header is corrected, so that a
 //! damaged record is known by kind and index.  Invalid bytes that no mark and no later
-//! segment calls durable are the torn end of the segment, not damage.
+//! segment calls durable are the torn end of the segment, not damage, unless the file is
+//! too short or the disk cannot read it there.
 
 #![forbid(unsafe_code)]
 
@@ -66,14 +67,14 @@ pub fn scan(
     let path = |id: SegmentId| dir.join(id.to_string());
     let mut ends = BTreeMap::new();
     for id in &ids {
-        let bytes = read(&path(*id), 2 * SEGMENT_HEADER)?;
+        let (bytes, _) = read(&path(*id), 2 * SEGMENT_HEADER)?;
         let base = salt(&bytes, *id).and_then(|salt| base(&bytes, salt));
         let prev = base.map(|base| base.prev).filter(|prev| prev.segment < *id);
         ends.extend(prev.map(|prev| (prev.segment, prev.offset as usize)));
     }
     let mut unused = Vec::new();
     for id in ids {
-        let bytes = read(&path(id), SEGMENT_MAX)?;
+        let (bytes, unreadable) = read(&path(id), SEGMENT_MAX)?;
         let Some(salt) = salt(&bytes, id) else {
             let follows_spare = unused.last() == Some(&SegmentId(id.0.saturating_sub(1)));
             match header(&bytes).is_some() || follows_spare {
@@ -83,7 +84,12 @@ pub fn scan(
             }
             continue;
         };
-        let items = items(&bytes, id, salt, ends.get(&id).copied());
+        let mut items = items(&bytes, id, salt, ends.get(&id).copied());
+        // The marks that would prove later records durable can be gone with them.
+        let is_short = header(&bytes).is_some_and(|(_, _, size)| (bytes.len() as u64) < size);
+        let missing = is_short.then_some(bytes.len()).or(unreadable);
+        let last = items.last().map_or(0, |(at, _)| *at);
+        items.extend(missing.filter(|at| *at > last).map(|at| (at, Item::Gap)));
         if items.is_empty() {
             unused.push(id);
         }
@@ -108,19 +114,24 @@ pub fn body_offset(record: u64) -> u64 {
     record + HEAD as u64
 }
 
-/// The first bytes of a file, with zeros for the pages that the disk cannot read.
-fn read(path: &Path, most: u64) -> io::Result<Vec<u8>> {
+/// The first bytes of a file, with zeros for the pages that the disk cannot read, and the
+/// offset of the last such page.
+fn read(path: &Path, most: u64) -> io::Result<(Vec<u8>, Option<usize>)> {
+    let mut unreadable = None;
     let file = File::open(path)?;
     let mut bytes = vec![0; file.metadata()?.len().min(most) as usize];
     if read_full(&file, &mut bytes, 0, 1).is_err() {
         for (page, at) in bytes.chunks_mut(PAGE).zip((0..).step_by(PAGE)) {
             match read_full(&file, page, at, 1) {
-                Err(e) if is_lost(&e) => page.fill(0),
+                Err(e) if is_lost(&e) => {
+                    page.fill(0);
+                    unreadable = Some(at as usize);
+                }
                 read => drop(read?),
             }
         }
     }
-    Ok(bytes)
+    Ok((bytes, unreadable))
 }
 
 /// Decodes these bytes as they are, or with one bit flipped.
