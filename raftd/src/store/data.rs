@@ -439,6 +439,15 @@ impl Data {
         Ok(())
     }
 
+    /// Makes the checksum file of `ino` durable, if it has one.
+    pub(super) fn sync_sums(&self, ino: InodeNo) -> io::Result<()> {
+        self.sync(&Dirty {
+            files: [sums_of(ino)].into(),
+            dirs: [dir_of(sums_of(ino))].into(),
+            ..Dirty::default()
+        })
+    }
+
     /// Unlinks files whose removal is committed.  One that cannot be is
     /// answered, to be tried again with the next checkpoint.
     pub fn unlink(&self, dead: &[InodeNo]) -> Vec<InodeNo> {

@@ -310,6 +310,8 @@ impl Store {
             self.set_sums(ino, first, &sums)?;
             self.wrong.report((ino, extent));
         }
+        // After a power cut the hole must not exist without these marks.
+        self.data.sync_sums(ino)?;
         self.data.truncate(ino, size)?;
         self.hurry_checkpoint();
         log_warnx!("inode {ino}: backing file is missing");
