@@ -493,8 +493,15 @@ impl Parent {
         self.mount_answer(id, CtlResult::Ok);
         self.forget_removed(id);
         if start_again && self.mounts.contains_key(&id) {
-            // A failure is in the log.
-            let _ = self.mount_start(id);
+            // A failure is in the log.  If it leaves the old mount attached, try again.
+            let has_failed = self.mount_start(id).is_err();
+            if let Some(slot) = self
+                .mounts
+                .get_mut(&id)
+                .filter(|_| has_failed && is_replaced)
+            {
+                slot.lost(Instant::now());
+            }
         }
         self.start_added();
     }

@@ -23,6 +23,7 @@ use crate::covered::{self, Covered};
 use common::conf::Mount;
 use common::fs::IO_MAX;
 use common::log::reason;
+use common::log_warnx;
 use common::proc::Pid;
 use common::sys::mount::{self, MountEntry, MountFlags, FSTYPE};
 use std::fs;
@@ -137,8 +138,13 @@ pub fn replace(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> Result<Cover
 
 /// Gives a former mount point back to its users, unless something is mounted on it.
 pub fn release(point: &Path) {
-    if look(point).is_ok_and(|found| found == Found::Nothing) {
-        covered::release(point);
+    match look(point) {
+        Ok(Found::Nothing) => covered::release(point),
+        Ok(_) => log_warnx!(
+            "{}: still mounted: not clearing the immutable flag",
+            point.display()
+        ),
+        Err(_) => {}
     }
 }
 
