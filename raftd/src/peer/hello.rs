@@ -521,7 +521,7 @@ pub(super) mod tests {
         let stream = listener.accept().await.expect("accept").0;
         let standing = |id, run: Run| {
             ready(match id {
-                NodeId(1) => Standing::Peer,
+                NodeId(1 | 2) => Standing::Peer,
                 NodeId(4) => Standing::Gone,
                 NodeId(5) if run != Run::default() => Standing::Twin,
                 _ => Standing::Stranger,
