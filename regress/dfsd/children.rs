@@ -331,6 +331,8 @@ fn mounts_by_hand() {
 
     // What is in the way is not covered up.
     must(mount_dfs(&dir, &["-u", name]), 0, "");
+    let covered = fs::File::open(&hand).expect("open");
+    common::sys::flags::set_immutable(std::os::fd::AsFd::as_fd(&covered), false).expect("flags");
     fs::remove_dir(&hand).expect("rmdir");
     let failed = format!("mount_dfs: {name}: mount failed: see the log\n");
     must(mount_dfs(&dir, &[name]), 1, &failed);
