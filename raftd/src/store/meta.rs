@@ -140,6 +140,8 @@ const SPINS: usize = 100;
 const MAX_READERS: u32 = 1024;
 /// LMDB read transactions kept for the next reader.
 const MAX_IDLE: usize = 16;
+/// Idle ones that are begun when there is none.
+const SPARE_READS: usize = 3;
 /// Pages that a checkpoint may need before it gives others back.
 const COPIES: u64 = 64 << 20;
 /// What the overlay may hold while the disk is full.
@@ -577,11 +579,11 @@ impl Meta {
     /// checkpoint writes each page that it changes anew, so there must be some
     /// to begin with.
     pub fn room(&self) -> Result<MapRoom, MetaError> {
-        let state = self.shared();
+        let view = self.read();
+        let state = view.state();
         let frozen = state.frozen.as_ref().map_or(0, |f| f.bytes);
         let overlay = state.active.bytes + frozen;
-        let txn = self.env.read_txn()?;
-        let stat = self.db.stat(&txn)?;
+        let stat = self.db.stat(view.txn()?)?;
         let page = u64::from(stat.page_size);
         let pages = stat.branch_pages + stat.leaf_pages + stat.overflow_pages;
         let used = page * pages as u64;
@@ -845,6 +847,16 @@ impl Meta {
         }
     }
 
+    /// Begins a read transaction, and some idle ones.  Beginning one writes to the mapped lock
+    /// file, which blocks while the disk is stalled; using an idle one does not.
+    fn begin_reads(&self) -> Result<ReadTxn, MetaError> {
+        for _ in 0..SPARE_READS {
+            let spare = self.env.clone().static_read_txn()?;
+            self.idle().push(spare);
+        }
+        Ok(self.env.clone().static_read_txn()?)
+    }
+
     fn shared(&self) -> RwLockReadGuard<'_, State> {
         if self.writers.load(Ordering::Relaxed) > 0 {
             drop(locked(
@@ -886,7 +898,11 @@ fn locked<G>(attempt: impl Fn() -> TryLockResult<G>, wait: impl FnOnce() -> Lock
             Err(TryLockError::WouldBlock) => spin_loop(),
         }
     }
-    let wait = || wait().unwrap_or_else(PoisonError::into_inner);
+    off_runtime(|| wait().unwrap_or_else(PoisonError::into_inner))
+}
+
+/// Runs what may block while the runtime's other tasks go on in another thread.
+fn off_runtime<T>(wait: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(wait),
         _ => wait(),
@@ -1121,7 +1137,7 @@ impl<'m> View<'m> {
         let idle = self.meta.idle().pop();
         let txn = match idle {
             Some(txn) => txn,
-            None => self.meta.env.clone().static_read_txn()?,
+            None => off_runtime(|| self.meta.begin_reads())?,
         };
         Ok(self.txn.get_or_init(|| txn))
     }
