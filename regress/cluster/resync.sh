@@ -47,14 +47,14 @@ change() { dd if="$CLUSTER/random" of="$1" bs=4k count=1 seek="$2" conv=notrunc 
 first() { dfsctl "$1" show log | awk 'NR == 2 { print $1 }'; }
 last() { dfsctl "$1" show log | awk 'NR == 2 { print $2 }'; }
 ctl kill "$away" || fail "kill"
-has=$(last "$here")
+next=$(($(last "$here") + 1))
 change "$dir/changed" 1234 && change "$dir/holes" 3000 || fail "change"
 truncate -s 5000000 "$dir/cut" && truncate -s 10000000 "$dir/cut" || fail "cut"
 put "$CLUSTER/random" "$dir/new" && cat "$dir/small/xaaa" >>"$dir/longer" &&
     rm "$dir/gone" "$dir/small/xaab" || fail "write"
 fallocate -l 3M "$dir/room" 2>/dev/null
 random_file "$CLUSTER/large" 30000
-until is_gone && [ "$(first "$lead")" -gt "$has" ] && [ "$(first "$here")" -gt "$has" ]; do
+until is_gone && [ "$(first "$lead")" -gt "$next" ] && [ "$(first "$here")" -gt "$next" ]; do
 	put "$CLUSTER/large" "$dir/large" || fail "write"
 done
 rm "$dir/large" || fail "rm"
