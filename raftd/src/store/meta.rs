@@ -687,6 +687,10 @@ impl Meta {
     /// Lends out all records as of the last checkpoint, by that number, one at a time.
     /// False while another is read.
     pub fn lend(&self, number: u64) -> Result<bool, MetaError> {
+        off_runtime(|| self.begin_loan(number))
+    }
+
+    fn begin_loan(&self, number: u64) -> Result<bool, MetaError> {
         let _no_resize = self.shared();
         let mut loan = self.loan();
         // Who only looks whether all is right can do that later.
@@ -696,7 +700,7 @@ impl Meta {
         }
         *loan = Some(Loan {
             number,
-            txn: self.env.clone().static_read_txn()?,
+            txn: self.take_read()?,
             used: Instant::now(),
             pages: self.env.info().last_page_number,
         });
@@ -727,7 +731,8 @@ impl Meta {
                 return Ok(true);
             }
         }
-        *slot = None;
+        // Ending a transaction writes to the lock file too.
+        off_runtime(|| *slot = None);
         Ok(true)
     }
 
@@ -845,6 +850,12 @@ impl Meta {
             Ok(None) => Ok(None),
             Err(e) => Err(self.damaged(key, Some(e))),
         }
+    }
+
+    /// An idle read transaction, or a new one.  The caller holds the lock.
+    fn take_read(&self) -> Result<ReadTxn, MetaError> {
+        let idle = self.idle().pop();
+        idle.map_or_else(|| off_runtime(|| self.begin_reads()), Ok)
     }
 
     /// Begins a read transaction, and some idle ones.  Beginning one writes to the mapped lock
@@ -1134,11 +1145,7 @@ impl<'m> View<'m> {
         if let Some(txn) = self.txn.get() {
             return Ok(txn);
         }
-        let idle = self.meta.idle().pop();
-        let txn = match idle {
-            Some(txn) => txn,
-            None => off_runtime(|| self.meta.begin_reads())?,
-        };
+        let txn = self.meta.take_read()?;
         Ok(self.txn.get_or_init(|| txn))
     }
 }
