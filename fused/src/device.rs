@@ -26,9 +26,9 @@
 //! OpenBSD never asks, nor does it for extended attributes; what it does ask is
 //! all here, since there ENOSYS would disable an operation for good.  ACCESS is
 //! not asked where the kernel checks permissions.  INTERRUPT, too, is answered so
-//! by the library: Linux then asks no more, and whoever waits for a lock cannot
-//! be killed before he has it.  The library passes flock(2) to `setlk` as a lock on the
-//! whole file.
+//! by the library: Linux then asks no more, and a process that waits for a lock cannot
+//! be killed until the lock is granted.  The library passes flock(2) to `setlk` as a lock
+//! on the whole file.
 //!
 //! OpenBSD's kernel takes only one reply at a time: every reply object goes into a
 //! `Serial` (device/serial.rs).

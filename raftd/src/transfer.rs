@@ -14,7 +14,7 @@
 
 //! Leadership that goes to another node without an election that somebody waits
 //! for: at a clean stop, when the leader is sick (health.rs), when an administrator
-//! wants it (dfsctl transfer), whichever node he asks.  raftd only.
+//! wants it (dfsctl transfer), on any node.  raftd only.
 //!
 //! From the moment on in which it hands over a leader logs nothing more and sends no
 //! heartbeats, whatever comes of it.  If the other one does not take over at once,

@@ -49,7 +49,7 @@ impl Reporter {
         }
         let peers = engine.peers();
         let own = self.own(peers.me.node, limits, budget, Instant::now());
-        // A node that is down cannot raise its limit, and must not stop the others.
+        // A node that is down cannot raise its limit, and must not block the live nodes.
         let is_down = |node: &NodeId| {
             let view = peers.view(*node).filter(|_| *node != peers.me.node);
             view.is_some_and(|view| !view.up && view.since > DOWN_AFTER)

@@ -269,7 +269,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
     async fn send(&mut self, req: Option<Append>) -> Option<io::Result<()>> {
         let req = req?;
         // Entries that a stalled log has freed by itself read as none.  openraft would ask
-        // for them for ever, unless the stream ends and lets it catch up with the purge.
+        // for them indefinitely, unless the stream ends and lets it catch up with the purge.
         if req.entries.is_empty() && req.prev_log_id < self.net.peers.me.store.log().purged() {
             return Some(Err(io::Error::other("entries purged")));
         }

@@ -484,7 +484,7 @@ impl Checksums<'_> {
             let len = (end - first) as usize * SUM;
             match self.data.read(sums_of(ino), at, len) {
                 Ok(bytes) => found.extend(bytes.chunks(SUM).map(number)),
-                // They are made anew.
+                // Lost checksums are recomputed.
                 Err(e) if is_lost(&e) => {}
                 Err(e) => return Err(e),
             }

@@ -86,7 +86,7 @@ impl Salvage<'_> {
         Ok(())
     }
 
-    /// Changes a backing file.  The checksums of what changes are made anew afterwards.
+    /// Changes a backing file.  The checksums of the changed blocks are recomputed afterwards.
     fn change(&mut self, op: &DataOp, size: u64, bytes: &[u8]) -> io::Result<()> {
         let ino = op.ino();
         let (offset, len) = match op {
