@@ -14,7 +14,7 @@
 
 //! Who may know where the other nodes are by now: a child of the parent for each source
 //! of dfsd.conf, which asks it whenever raftd wants to know.  It proposes addresses, and
-//! raftd finds out who is there (raftd/src/discovery.rs); so it needs no trust, and is
+//! raftd finds out who is there (raftd/src/cluster/discovery.rs); so it needs no trust, and is
 //! nobody.  It ends when the parent does.
 //!
 //! ```text

@@ -17,36 +17,15 @@
 
 #![deny(unsafe_code)]
 
-pub mod age;
-pub mod ahead;
-pub mod barrier;
-mod chores;
-pub mod control;
-pub mod discovery;
-pub mod engine;
-pub mod expelled;
+pub mod cluster;
+pub mod env;
 pub mod fs;
-pub mod fused;
-mod health;
-mod join;
-pub mod lease;
-mod lend;
-pub mod locks;
-pub mod log_space;
-mod members;
-pub mod parent;
-pub mod payload;
+pub mod meta;
+pub mod mount;
+pub mod node;
 pub mod peer;
-pub mod propose;
-pub mod quota;
 pub mod raft;
-pub mod readers;
-pub mod ready;
-mod rejoin;
-mod repair;
-mod replace;
-pub mod resync;
+pub mod repair;
+pub mod session;
+pub mod space;
 pub mod store;
-mod tick;
-mod transfer;
-mod verify;

@@ -20,15 +20,17 @@
 
 use common::msg::{RaftdToParent, PARENT_FRAME_MAX};
 use common::{fatal, fatalx, log_info, proc, sys};
-use raftd::control::Control;
-use raftd::discovery::Discovery;
-use raftd::engine::Engine;
-use raftd::parent::{self, Channel, Parent, Startup};
-use raftd::peer::hello::{Identity, NOBODY};
+use raftd::cluster::discovery::Discovery;
+use raftd::cluster::expelled;
+use raftd::node::control::Control;
+use raftd::node::parent::{self, Channel, Parent, Startup};
+use raftd::node::Engine;
+use raftd::peer::handshake::{Identity, NOBODY};
+use raftd::repair::resync;
 use raftd::store::checkpoint::Checkpoint;
+use raftd::store::datadir::crash;
 use raftd::store::disk::inodes;
-use raftd::store::{self, fault, Options, Store};
-use raftd::{expelled, resync};
+use raftd::store::{self, Options, Store};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -84,7 +86,7 @@ fn main() {
     proc::setproctitle("raft engine");
     pledge();
 
-    if let Err(e) = fault::watch(Path::new("/")) {
+    if let Err(e) = crash::watch(Path::new("/")) {
         fatal!(e, "signal");
     }
     let store = open_store(&startup, 2 * part);
@@ -120,7 +122,7 @@ fn salvage(data: &Path, cluster: Option<&str>) -> ! {
     }
     pledge();
     let opts = Options {
-        map_size: store::meta::MAP_SIZE,
+        map_size: raftd::meta::MAP_SIZE,
         open_files: SALVAGE_FILES,
         log: Default::default(),
     };

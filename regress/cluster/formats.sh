@@ -25,7 +25,7 @@ if [ $# -eq 0 ]; then
 	exit 0
 fi
 fixture=$1
-newest=$(sed -n 's/^pub const FORMAT: u32 = \(.*\);$/\1/p' "$TOP/raftd/src/store/identity.rs")
+newest=$(sed -n 's/^pub const FORMAT: u32 = \(.*\);$/\1/p' "$TOP/raftd/src/store/datadir/identity.rs")
 
 # It compares nodes, so it takes more than one.
 verify() { [ "$NODES" -eq 1 ] || dfsctl 1 verify || fail "$fixture: verify"; }

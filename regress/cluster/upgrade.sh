@@ -30,8 +30,8 @@ export OPTIONS="$1"
 
 # Of the last release.
 OLD_FORMAT=12 OLD_VERSION=15
-FORMAT=$(sed -n 's/^pub const FORMAT: u32 = \(.*\);$/\1/p' "$TOP/raftd/src/store/identity.rs")
-VERSION=$(sed -n 's/^pub const VERSIONS: .*\.\.=\(.*\);$/\1/p' "$TOP/raftd/src/peer/hello.rs")
+FORMAT=$(sed -n 's/^pub const FORMAT: u32 = \(.*\);$/\1/p' "$TOP/raftd/src/store/datadir/identity.rs")
+VERSION=$(sed -n 's/^pub const VERSIONS: .*\.\.=\(.*\);$/\1/p' "$TOP/raftd/src/peer/handshake.rs")
 
 # change N RELEASE: the node is stopped, and goes on with that one.
 change() {

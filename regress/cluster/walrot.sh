@@ -22,7 +22,7 @@
 cluster_up 3
 
 # wal.py DIRECTORY rot|payload|tear [ENTRY]: on the newest segment, whose layout is told in
-# raftd/src/store/wal.rs.  rot flips a bit in a record in the middle of what a mark
+# raftd/src/store/wal/mod.rs.  rot flips a bit in a record in the middle of what a mark
 # calls durable; tear writes half a record behind the last one.  payload flips one in
 # the first record with contents of a file behind that entry, in whatever segment.
 cat >"$CLUSTER/wal.py" <<'EOF'

@@ -13,7 +13,7 @@
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 """census.py directory checkpoint: says what a log has after that index.
 
-The layout of the log is in raftd/src/store/wal.rs.  The names of the operations are
+The layout of the log is in raftd/src/store/wal/mod.rs.  The names of the operations are
 taken from their golden bytes.
 """
 

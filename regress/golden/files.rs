@@ -18,11 +18,12 @@ use crate::dir::Dir;
 use crate::samples::Samples;
 use common::fs::{InodeNo, NodeId};
 use raftd::fs::member::Identity;
-use raftd::store::key::{self, PublicKey};
-use raftd::store::met::{Met, StoreId};
-use raftd::store::meta::{self, Meta};
-use raftd::store::placed::Piece;
-use raftd::store::{fault, log_store, Options, Store, StoreError};
+use raftd::meta::{self, Meta};
+use raftd::store::datadir::crash;
+use raftd::store::datadir::key::{self, PublicKey};
+use raftd::store::datadir::known_peers::{Met, StoreId};
+use raftd::store::indirect::Piece;
+use raftd::store::{log_store, Options, Store, StoreError};
 use std::fs;
 use std::path::Path;
 
@@ -118,7 +119,7 @@ fn markers(samples: &mut Samples) {
     assert!(matches!(open(&dir.0, 2), Err(StoreError::Copy(_))));
 
     fs::write(path("fault"), "").unwrap();
-    assert_eq!(fault::found(&dir.0).unwrap(), fault::Database::Suspect);
+    assert_eq!(crash::found(&dir.0).unwrap(), crash::Database::Suspect);
     check_text(samples, "reading", &path("reading"));
 }
 

@@ -26,14 +26,14 @@ use common::fs::*;
 use common::lock::{LockKind, LockRange};
 use common::xattr::{XattrHow, ACL_DEFAULT};
 use raftd::fs::apply::{apply, confirm, init};
+use raftd::fs::inode_set::Scope;
 use raftd::fs::lock::Wish;
 use raftd::fs::member::Identity;
 use raftd::fs::op::{Check, Command, Op, Origin, RenameHow, WriteAt};
+use raftd::fs::payload::Payload;
 use raftd::fs::replace::Step;
-use raftd::fs::scope::Scope;
-use raftd::fs::{dedup, dirent, run, space, Verdict};
-use raftd::payload::Payload;
-use raftd::store::meta::Meta;
+use raftd::fs::{batch, dirent, session, space, Verdict};
+use raftd::meta::Meta;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ struct Log {
 impl Log {
     fn command(&self, session: Option<SessionId>, op: Op, payload: &[u8]) -> Command {
         let origin = session.map(|session| {
-            let known = dedup::session(&self.meta.read(), session).unwrap();
+            let known = session::session(&self.meta.read(), session).unwrap();
             let seq = known.unwrap().next;
             let acked = seq - 1;
             Origin {
@@ -355,7 +355,7 @@ fn locks(log: &mut Log, s: SessionId, other: SessionId) {
 
 fn delegations(log: &mut Log, s: SessionId) {
     let batch = |log: &Log, hold, ops: Vec<(Op, &[u8])>| {
-        let item = |(op, payload)| run::item(&log.command(None, op, payload)).unwrap();
+        let item = |(op, payload)| batch::item(&log.command(None, op, payload)).unwrap();
         let items = ops.into_iter().flat_map(item).collect();
         Op::Run { hold, items }
     };
@@ -445,7 +445,7 @@ fn revocation(log: &mut Log) {
     log.by(s, create(ROOT, "takes a global number"));
     log.leader(Op::LetGo { session: s });
     log.by(other, truncate(file, 1));
-    let items = run::item(&log.command(None, create(ROOT, "late"), b"")).unwrap();
+    let items = batch::item(&log.command(None, create(ROOT, "late"), b"")).unwrap();
     log.by(s, Op::Run { hold, items });
     log.by(s, Op::LetGo { session: s });
 }

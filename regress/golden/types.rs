@@ -21,7 +21,7 @@ use common::imsg::Message;
 use common::{ctl, msg};
 use raftd::fs::{self, op};
 use raftd::peer::wire::PeerMsg;
-use raftd::raft;
+use raftd::raft::config;
 use serde::de::DeserializeOwned;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -85,14 +85,14 @@ fn stored_and_sent_to_peers() {
     types.check::<op::Command>("Command");
 
     // openraft's own types, as the log and the database have them.
-    types.check::<raft::Entry>("raft::Entry");
-    types.check::<raft::Vote>("raft::Vote");
-    types.check::<raft::LogId>("raft::LogId");
-    types.check::<raft::StoredMembership>("raft::StoredMembership");
+    types.check::<config::Entry>("config::Entry");
+    types.check::<config::Vote>("config::Vote");
+    types.check::<config::LogId>("config::LogId");
+    types.check::<config::StoredMembership>("config::StoredMembership");
 
     types.check::<fs::Outcome>("Outcome");
-    types.check::<fs::dedup::Session>("Session");
-    types.check::<fs::hold::Hold>("Hold");
+    types.check::<fs::session::Session>("Session");
+    types.check::<fs::delegation::Hold>("Hold");
     types.check::<fs::inode::Inode>("Inode");
     types.check::<fs::lock::Locks>("Locks");
     types.check::<fs::member::Member>("Member");

@@ -26,11 +26,11 @@ use common::xattr::{XattrHow, ACL_ACCESS, ACL_DEFAULT, CAPABILITY};
 use raftd::fs::apply::{apply, init};
 use raftd::fs::inode::{Contents, Inode, ReadError};
 use raftd::fs::op::{Check, Command, Op, Origin, RenameHow, WriteAt};
-use raftd::fs::{dedup, dirent, inode, orphan, recount, space};
+use raftd::fs::payload::Payload;
+use raftd::fs::{dirent, inode, orphan, recount, session, space};
 use raftd::fs::{Change, DataOp, Effects, Outcome, Reply, Verdict};
-use raftd::payload::Payload;
-use raftd::store::digest::Sum;
-use raftd::store::meta::{part, Meta, View};
+use raftd::meta::digest::Sum;
+use raftd::meta::{part, Meta, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
@@ -1507,11 +1507,11 @@ fn sessions() {
     // The retry of an opening that worked opens nothing.
     t.session(1, 100);
     let live = |t: &Tree| {
-        let sessions = dedup::sessions(&t.meta.read()).unwrap();
+        let sessions = session::sessions(&t.meta.read()).unwrap();
         sessions.into_iter().map(|(id, _)| id).collect::<Vec<_>>()
     };
     assert_eq!(live(&t), [a, b]);
-    let find = |t: &Tree, n, nonce| dedup::find(&t.meta.read(), NodeId(n), nonce).unwrap();
+    let find = |t: &Tree, n, nonce| session::find(&t.meta.read(), NodeId(n), nonce).unwrap();
     assert_eq!(find(&t, 1, 100), Some(a));
     assert_eq!(find(&t, 1, 101), None);
 
@@ -1526,14 +1526,14 @@ fn sessions() {
     assert_eq!(dump(&t.meta.read()).len(), clean + 1);
     let old = t.apply(&by(a, 11, 0, create(ROOT, "x"))).0;
     assert_eq!(old, Verdict::Retired);
-    let session = dedup::session(&t.meta.read(), b).unwrap().unwrap();
+    let session = session::session(&t.meta.read(), b).unwrap().unwrap();
     assert_eq!((session.next, session.acked), (11, 9));
 }
 
 // Orphans.
 
 fn release(t: &mut Tree, s: SessionId, inodes: &[InodeNo]) -> Effects {
-    let next = dedup::session(&t.meta.read(), s).unwrap().unwrap().next;
+    let next = session::session(&t.meta.read(), s).unwrap().unwrap().next;
     let inodes = inodes.to_vec();
     let (verdict, effects) = t.apply(&by(s, next, 0, Op::Release { inodes }));
     assert_eq!(verdict, Verdict::Done(Ok(Reply::Done)));
@@ -2012,7 +2012,7 @@ struct Script {
     /// Not long ago these were there.
     dirs: Vec<InodeNo>,
     others: Vec<InodeNo>,
-    sessions: Vec<(SessionId, dedup::Session)>,
+    sessions: Vec<(SessionId, session::Session)>,
     nonce: u64,
     unfinished: Option<TreeNo>,
     /// Directories with a quota.
@@ -2036,7 +2036,7 @@ impl Script {
     /// Sees what has become of the commands.
     fn look(&mut self, v: &View<'_>) {
         self.inodes = space::load(v).unwrap().next_ino.0 + 2;
-        self.sessions = dedup::sessions(v).unwrap();
+        self.sessions = session::sessions(v).unwrap();
         self.unfinished = raftd::fs::quota::unfinished(v).unwrap();
         let quotas = raftd::fs::quota::list(v).unwrap();
         self.roots = quotas.iter().map(|quota| quota.root).collect();
@@ -2383,7 +2383,7 @@ fn run(seed: u64, count: u64) {
         if index % 10 == 0 || matches!(cmd.op, Op::OpenSession { .. }) {
             script.look(&plain.meta.read());
         }
-        script.sessions = dedup::sessions(&plain.meta.read()).unwrap();
+        script.sessions = session::sessions(&plain.meta.read()).unwrap();
         match dice.below(400) {
             0 => {
                 other.meta.freeze();

@@ -17,7 +17,7 @@
 
 use super::*;
 use raftd::fs::inode::ReadError;
-use raftd::store::meta::MetaError;
+use raftd::meta::MetaError;
 
 /// Changes these bytes wherever the database has them.
 fn rot(dir: &Path, what: &[u8]) {

@@ -17,8 +17,8 @@
 
 use super::*;
 use raftd::fs::apply::{confirm, foresee};
-use raftd::fs::hold::{self, Hold};
-use raftd::fs::scope::Scope;
+use raftd::fs::delegation::{self, Hold};
+use raftd::fs::inode_set::Scope;
 
 impl Tree {
     /// The next operation of that session's stream.
@@ -44,7 +44,7 @@ impl Tree {
     }
 
     pub fn holds(&self) -> Vec<Hold> {
-        hold::all(&self.meta.read()).unwrap()
+        delegation::all(&self.meta.read()).unwrap()
     }
 }
 

@@ -18,9 +18,9 @@
 use super::hold::command;
 use super::*;
 use raftd::fs::apply::{confirm, foresee};
-use raftd::fs::hold::{is_current, Hold, AHEAD_MAX, RESERVE_INODES, SINCE};
-use raftd::fs::scope::Scope;
-use raftd::readers::{Busy, Progress};
+use raftd::fs::delegation::{is_current, Hold, AHEAD_MAX, RESERVE_INODES, SINCE};
+use raftd::fs::inode_set::Scope;
+use raftd::raft::read_lease::{Busy, Progress};
 use std::collections::VecDeque;
 use std::time::Instant;
 

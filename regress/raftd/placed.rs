@@ -24,7 +24,7 @@ const MIB: u64 = 1 << 20;
 /// A node that places, and has applied nothing since its checkpoint.
 fn placing(dir: &Path) -> Node {
     let node = Node::unapplied(dir);
-    node.store.set_level(raftd::store::placed::SINCE).unwrap();
+    node.store.set_level(raftd::store::indirect::SINCE).unwrap();
     node
 }
 

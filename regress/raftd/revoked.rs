@@ -18,8 +18,8 @@
 use super::hold::command;
 use super::*;
 use raftd::fs::apply::foresee;
-use raftd::fs::hold::{revoked, SINCE};
-use raftd::fs::scope::Scope;
+use raftd::fs::delegation::{revoked, SINCE};
+use raftd::fs::inode_set::Scope;
 
 type Stream = (SessionId, u64);
 

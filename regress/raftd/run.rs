@@ -16,13 +16,16 @@
 //! come to the same.
 
 use super::*;
-use raftd::fs::run;
+use raftd::fs::batch;
 
 const HOLD: u64 = FIRST;
 
 /// Some of these operations, the first of which has that seq.
 fn together(index: u64, seq: u64, ops: &[Command]) -> Entry {
-    let items = ops.iter().flat_map(|cmd| run::item(cmd).unwrap()).collect();
+    let items = ops
+        .iter()
+        .flat_map(|cmd| batch::item(cmd).unwrap())
+        .collect();
     let bytes: Vec<u8> = ops
         .iter()
         .flat_map(|cmd| cmd.payload.bytes().unwrap())

@@ -34,13 +34,15 @@ use openraft::{RaftLogReader, RaftSnapshotBuilder};
 use raftd::fs::dirent;
 use raftd::fs::inode::{self, Contents};
 use raftd::fs::op::{Check, Command, Op, Origin, RenameHow, WriteAt};
+use raftd::fs::payload::Payload;
 use raftd::fs::{Change, Outcome, Reply, Verdict};
-use raftd::payload::Payload;
-use raftd::raft::{Entry, EntryPayload, LogId, PeerNode, Raft, SnapshotData, TypeConfig, Vote};
+use raftd::raft::config::{
+    Entry, EntryPayload, LogId, PeerNode, Raft, SnapshotData, TypeConfig, Vote,
+};
 use raftd::store::checkpoint::Checkpoint;
 use raftd::store::data::Data;
+use raftd::store::datadir::known_peers::StoreId;
 use raftd::store::log_store::{self, LogStore};
-use raftd::store::met::StoreId;
 use raftd::store::state_machine::{Applied, StateMachine};
 use raftd::store::{wal, Options, Store, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -1109,7 +1111,7 @@ impl RaftNetworkV2<TypeConfig> for Alone {
 }
 
 async fn raft(store: &Arc<Store>) -> Raft {
-    let config = raftd::raft::checked(raftd::raft::config("test")).unwrap();
+    let config = raftd::raft::config::checked(raftd::raft::config::config("test")).unwrap();
     let sm = StateMachine::new(store.clone(), Box::new(|_| {}));
     let log = store.log().clone();
     let raft = Raft::new(ME, config, Alone, log, sm).await.unwrap();

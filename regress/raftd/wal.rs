@@ -23,8 +23,8 @@ use openraft::alias::LeaderIdOf;
 use openraft::storage::{IOFlushed, LeaderBoundedStreamError, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use raftd::fs::op::{Command, Op};
-use raftd::payload::{At, Payload};
-use raftd::raft::{Entry, EntryPayload, LogId, TypeConfig, Vote};
+use raftd::fs::payload::{At, Payload};
+use raftd::raft::config::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 use raftd::store::log_store::{LogStore, Options};
 use raftd::store::wal::{
     self, Index, Kind, Misfit, Record, Replayed, SegmentId, Wal, WalError, Written,

@@ -20,16 +20,18 @@
 
 #![forbid(unsafe_code)]
 
-use super::hold::{revoked, Hold};
+use super::delegation::{revoked, Hold};
 use super::inode::{self, Contents, Inode, ReadError, SYMLINK_MODE};
+use super::inode_set::Scope;
 use super::lock::{self, Owner};
 use super::op::{Check, Command, Op, RenameHow};
+use super::payload::Payload;
 use super::quota::Limit;
-use super::scope::Scope;
 use super::space::{self, Capacity, Super};
-use super::{away, dedup, dirent, hold, overwrite, trim, Change, Effects, Outcome, Reply, Verdict};
-use crate::payload::Payload;
-use crate::store::meta::{MetaError, Writer};
+use super::{
+    delegation, dirent, evict, overwrite, session, trim, Change, Effects, Outcome, Reply, Verdict,
+};
+use crate::meta::{MetaError, Writer};
 use common::fs::{
     check_name, Attr, Cred, FsError, InodeNo, KillPriv, SessionId, SetAttr, SetTime, Time, TreeNo,
     LINK_MAX, SYMLINK_MAX, S_IFDIR, S_IFMT, S_IFREG, S_ISGID, S_ISVTX,
@@ -130,12 +132,12 @@ fn carry_out(
         let (outcome, effects) = run(tx, index, cmd, None, Terms::default())?;
         return Ok((Verdict::Done(outcome), effects));
     };
-    let mut session = match dedup::admit(tx, origin)? {
-        dedup::Admit::Next(session) => session,
-        dedup::Admit::No(verdict) => return Ok((verdict, Effects::default())),
+    let mut session = match session::admit(tx, origin)? {
+        session::Admit::Next(session) => session,
+        session::Admit::No(verdict) => return Ok((verdict, Effects::default())),
     };
     let mut others = match cmd.op.changes_tree() {
-        true => hold::all(tx)?,
+        true => delegation::all(tx)?,
         false => Vec::new(),
     };
     let is_own = |hold: &mut Hold| hold.session == origin.session;
@@ -157,23 +159,23 @@ fn carry_out(
             .filter(|hold| hold.scope.covers(&changed))
     });
     if answered.is_some() && answered != under.map(|hold| hold.since) {
-        return hold::lose(tx, origin.session);
+        return delegation::lose(tx, origin.session);
     }
-    let is_current = under.is_some() && hold::is_current(tx)?;
+    let is_current = under.is_some() && delegation::is_current(tx)?;
     let is_beside = answered.is_none() && !others.is_empty();
     if is_beside {
         let touched = Scope::touched(tx, &cmd.op)?;
         let meets = |hold: &mut Hold| hold.is_whole() || hold.scope.meets(&touched);
         let in_the_way: Vec<Hold> = others.extract_if(.., meets).collect();
         if !in_the_way.is_empty() {
-            return hold::refuse(tx, origin.session, &in_the_way);
+            return delegation::refuse(tx, origin.session, &in_the_way);
         }
     }
     if session.fenced {
-        away::back(tx, origin.session)?;
+        evict::back(tx, origin.session)?;
         if is_fenced(tx, origin.session, &cmd.op)? {
             let outcome = Err(FsError::Io);
-            dedup::record(tx, origin, session, &outcome)?;
+            session::record(tx, origin, session, &outcome)?;
             return Ok((Verdict::Done(outcome), Effects::default()));
         }
         session.fenced = lock::has_lost(tx, origin.session)?;
@@ -188,16 +190,16 @@ fn carry_out(
     };
     let (outcome, effects) = run(tx, index, cmd, Some(origin.session), terms)?;
     if is_beside && outcome == Err(FsError::Quota) {
-        return hold::refuse(tx, origin.session, &others);
+        return delegation::refuse(tx, origin.session, &others);
     }
     if answered.is_some() && is_current && outcome.is_err() {
-        return hold::lose(tx, origin.session);
+        return delegation::lose(tx, origin.session);
     }
     if !revoked.is_empty() && outcome.is_ok() {
         revoked::conflict(tx, origin.session, &changed)?;
     }
     session.fenced &= cmd.op != Op::ResetLocks;
-    dedup::record(tx, origin, session, &outcome)?;
+    session::record(tx, origin, session, &outcome)?;
     Ok((Verdict::Done(outcome), effects))
 }
 

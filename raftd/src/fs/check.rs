@@ -25,12 +25,12 @@
 use super::dirent::{self, listed, name_key, Entry, BY_COOKIE, BY_NAME, FIRST_COOKIE};
 use super::inode::{self, key, key2, kind_bits, number, Contents, Inode, INODE};
 use super::op::{Command, Op};
+use super::payload::Payload;
 use super::quota::{Quota, QUOTA, WALK};
 use super::space::{self, Plan, EXTENT};
 use super::xattr::XATTR;
-use crate::payload::Payload;
-use crate::store::meta::pages::Lost;
-use crate::store::meta::{decode, Meta, MetaError, Writer};
+use crate::meta::pages::Lost;
+use crate::meta::{decode, Meta, MetaError, Writer};
 use common::fs::{Cookie, InodeNo, Time, TreeNo, BLOCK, S_IFDIR, S_IFREG, S_ISGID, S_ISUID};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -21,10 +21,10 @@
 use super::apply::Apply;
 use super::inode::{self, is_regular, Contents, Inode, ReadError};
 use super::op::WriteAt;
+use super::payload::Payload;
 use super::space::{self, Freed, Plan};
 use super::{Change, DataOp, Reply};
-use crate::payload::Payload;
-use crate::store::meta::MetaError;
+use crate::meta::MetaError;
 use common::fs::{FsError, InodeNo, KillPriv, TreeNo, BLOCK, FILE_MAX, INLINE_MAX};
 
 /// Only regular files have bytes to write or cut.

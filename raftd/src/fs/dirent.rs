@@ -19,7 +19,7 @@
 #![forbid(unsafe_code)]
 
 use super::inode::{self, key, key2, kind_bits, kind_byte, Contents, Inode, ReadError};
-use crate::store::meta::{MetaError, View, Writer};
+use crate::meta::{MetaError, View, Writer};
 use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, NAME_MAX, S_IFDIR};
 use serde::{Deserialize, Serialize};
 

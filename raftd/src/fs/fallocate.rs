@@ -25,7 +25,7 @@ use super::contents::check_file;
 use super::inode::{self, Contents, Inode, ReadError};
 use super::space::{self, Plan, BITS};
 use super::{trim, DataOp, Reply};
-use crate::store::meta::MetaError;
+use crate::meta::MetaError;
 use common::fs::{Fallocate, FallocateHow, FsError, InodeNo, BLOCK, FILE_MAX, INLINE_MAX};
 use std::ops::Range;
 

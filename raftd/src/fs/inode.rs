@@ -63,7 +63,7 @@
 #![forbid(unsafe_code)]
 
 use super::{dirent, lock, orphan, quota, space, xattr};
-use crate::store::meta::{decode, MetaError, View, Writer, DIGEST};
+use crate::meta::{decode, MetaError, View, Writer, DIGEST};
 use common::fs::{
     as_bytes, Attr, Cookie, FsError, InodeNo, KillPriv, Time, TreeNo, BLOCK, INLINE_MAX, S_IFDIR,
     S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID,

@@ -32,10 +32,10 @@
 #![forbid(unsafe_code)]
 
 use super::apply::Apply;
-use super::dedup;
 use super::inode::{self, key, number, ReadError};
+use super::session;
 use super::{Change, Reply};
-use crate::store::meta::{decode, MetaError, View};
+use crate::meta::{decode, MetaError, View};
 use common::fs::{FsError, InodeNo, SessionId};
 use common::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
@@ -371,7 +371,7 @@ impl Apply<'_, '_> {
 
     /// The session's lease ran out.
     pub(super) fn expire_locks(&mut self, session: SessionId) -> Result<(), MetaError> {
-        let Some(mut record) = dedup::session(self.tx, session)? else {
+        let Some(mut record) = session::session(self.tx, session)? else {
             return Ok(());
         };
         let held = held_by(self.tx, session)?;
@@ -389,7 +389,7 @@ impl Apply<'_, '_> {
             self.tx.put(&keys(FENCED, &[session.0, ino.0]), vec![1]);
         }
         record.fenced = true;
-        dedup::put(self.tx, session, &record)?;
+        session::put(self.tx, session, &record)?;
         let lost = held.into_iter().map(|(ino, o)| (ino, o.mount, o.id));
         let locks = lost.collect();
         self.effects

@@ -31,8 +31,8 @@
 use super::apply::Apply;
 use super::inode::{key, number, ReadError};
 use super::replace::{self, Step};
-use super::{dedup, space, Change};
-use crate::store::meta::{decode, MetaError, View};
+use super::{session, space, Change};
+use crate::meta::{decode, MetaError, View};
 use common::conf::NODE_RANGE;
 pub use common::ctl::MemberRole;
 use common::fs::{FsError, NodeId, Time};
@@ -187,7 +187,7 @@ impl Apply<'_, '_> {
         let members = list(self.tx)?;
         let known = members.iter().find(|(_, m)| m.identity.key == identity.key);
         if let Some((node, known)) = known {
-            let mut sessions = dedup::sessions(self.tx)?.into_iter();
+            let mut sessions = session::sessions(self.tx)?.into_iter();
             // Once it has heard its number it does not ask: then this is a copy of it.
             let has_come = sessions.any(|(_, session)| session.node == *node);
             return match *known == (Member { identity, role }) && !has_come {

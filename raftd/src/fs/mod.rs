@@ -17,34 +17,35 @@
 //! no local state, and never waits: the same log gives the same bytes
 //! everywhere.
 
-mod accessed;
 mod acl;
 pub mod apply;
-pub mod away;
+mod atime;
+pub mod batch;
 pub mod check;
 mod contents;
-pub mod dedup;
+pub mod delegation;
 pub mod dirent;
+pub mod evict;
 pub mod fallocate;
-pub mod hold;
 pub mod inode;
+pub mod inode_set;
 pub mod lock;
 pub mod member;
 pub mod op;
 pub mod orphan;
 pub mod overwrite;
 pub mod path;
+pub mod payload;
 pub mod quota;
 pub mod recount;
 pub mod replace;
-pub mod run;
-pub mod scope;
+pub mod session;
 pub mod space;
 pub mod trim;
 pub mod xattr;
 
+use self::delegation::Hold;
 use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId};
-use hold::Hold;
 use member::Member;
 use serde::{Deserialize, Serialize};
 

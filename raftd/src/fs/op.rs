@@ -15,11 +15,11 @@
 //! The replicated operations: what an entry of the raft log says.  They are
 //! the wire and the log format; variants and fields are only ever appended.
 
+use super::inode_set::Scope;
 use super::lock::Wish;
 use super::member::{Hash, Identity};
+use super::payload::Payload;
 use super::replace::Step;
-use super::scope::Scope;
-use crate::payload::Payload;
 use common::ctl::MemberRole;
 use common::fs::{Cred, Fallocate, InodeNo, KillPriv, NodeId, SessionId, SetAttr, Time, TreeNo};
 use common::lock::LockRange;

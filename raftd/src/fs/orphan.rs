@@ -24,8 +24,8 @@
 use super::apply::Apply;
 use super::inode::{self, key, number, Contents, Inode};
 use super::space::Freed;
-use super::{dedup, Change, DataOp};
-use crate::store::meta::{decode, MetaError, View};
+use super::{session, Change, DataOp};
+use crate::meta::{decode, MetaError, View};
 use common::fs::{InodeNo, SessionId};
 
 pub(super) const ORPHAN: u8 = b'o';
@@ -59,7 +59,7 @@ pub fn is_unreaped(v: &View<'_>) -> Result<bool, MetaError> {
 impl Apply<'_, '_> {
     /// Takes in an inode whose last name is gone.
     pub(super) fn orphan(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
-        let sessions = dedup::holders(self.tx)?;
+        let sessions = session::holders(self.tx)?;
         if sessions.is_empty() {
             return self.free(ino, inode);
         }
@@ -112,7 +112,7 @@ impl Apply<'_, '_> {
         let some = some?;
         let next = some.last().map(|(last, _)| InodeNo(last.0 + 1));
         let all = some.len() < max;
-        let live = dedup::holders(self.tx)?;
+        let live = session::holders(self.tx)?;
         for (ino, sessions) in some {
             self.retain(ino, sessions, |s| live.contains(s))?;
         }

@@ -31,7 +31,7 @@
 use super::apply::Apply;
 use super::inode::ReadError;
 use super::space;
-use crate::store::meta::{MetaError, View, Writer};
+use crate::meta::{MetaError, View, Writer};
 use common::fs::{FsError, NodeId};
 use serde::{Deserialize, Serialize};
 

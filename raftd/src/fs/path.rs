@@ -19,7 +19,7 @@
 
 use super::dirent::{listed, BY_COOKIE};
 use super::inode::{self, key, number, Contents};
-use crate::store::meta::Meta;
+use crate::meta::Meta;
 use common::fs::InodeNo;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -30,11 +30,11 @@
 #![forbid(unsafe_code)]
 
 use super::apply::Apply;
-use super::hold::{RESERVE_BLOCKS, RESERVE_INODES};
+use super::delegation::{RESERVE_BLOCKS, RESERVE_INODES};
 use super::inode::{self, key, key2, number, Contents, Inode, ReadError};
 use super::space::SHORT;
 use super::{dirent, Reply};
-use crate::store::meta::{decode, MetaError, View, Writer};
+use crate::meta::{decode, MetaError, View, Writer};
 use common::fs::{Cookie, FsError, InodeNo, Statfs, TreeNo, BLOCK};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};

@@ -26,7 +26,7 @@ use super::apply::Apply;
 use super::inode::{Contents, Inode, INODE};
 use super::space::EXTENT;
 use super::Change;
-use crate::store::meta::{decode, MetaError, View};
+use crate::meta::{decode, MetaError, View};
 use common::fs::TreeNo;
 use std::collections::BTreeMap;
 

@@ -29,7 +29,7 @@
 use super::apply::Apply;
 use super::inode::{key, number, ReadError};
 use super::Change;
-use crate::store::meta::{decode, MetaError, View, Writer};
+use crate::meta::{decode, MetaError, View, Writer};
 use common::fs::{FsError, NodeId};
 use serde::{Deserialize, Serialize};
 

@@ -26,11 +26,11 @@
 
 #![forbid(unsafe_code)]
 
-use super::away;
+use super::evict;
 use super::inode::{self, key, key2, number};
 use super::overwrite;
 use super::quota::{self, Limit};
-use crate::store::meta::{MetaError, View, Writer};
+use crate::meta::{MetaError, View, Writer};
 use common::fs::{FsError, InodeNo, NodeId, Statfs, BLOCK};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -209,7 +209,7 @@ fn capacities<'v>(
 ) -> Result<impl Iterator<Item = Result<(NodeId, Capacity), MetaError>> + 'v, MetaError> {
     Ok(v.range(&[], &[CAPACITY])?.map(|item| {
         let (key, value) = item?;
-        let capacity = crate::store::meta::decode(value, "capacity")?;
+        let capacity = crate::meta::decode(value, "capacity")?;
         Ok((NodeId(number(key, 1)?), capacity))
     }))
 }
@@ -267,7 +267,7 @@ pub(super) fn least(v: &View<'_>) -> Result<Option<Capacity>, MetaError> {
 /// The nodes whose disks count: those that are not away, and whose disk other programs have
 /// not filled.  If that leaves no majority, those that are not away; if none is left, all.
 pub(super) fn counted(v: &View<'_>) -> Result<Vec<(NodeId, Capacity)>, MetaError> {
-    let away = away::nodes(v)?;
+    let away = evict::nodes(v)?;
     let all: Vec<_> = capacities(v)?.collect::<Result<_, _>>()?;
     let (mut here, mut with_room) = (Vec::new(), Vec::new());
     for &(node, capacity) in all.iter().filter(|(node, _)| !away.contains(node)) {

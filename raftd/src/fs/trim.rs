@@ -29,7 +29,7 @@
 use super::apply::Apply;
 use super::inode::{self, key, number, Contents};
 use super::space::{self, Freed};
-use crate::store::meta::{MetaError, View};
+use crate::meta::{MetaError, View};
 use common::fs::{InodeNo, TreeNo, BLOCK};
 
 pub(super) const TRIM: u8 = b'z';

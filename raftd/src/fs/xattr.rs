@@ -25,9 +25,9 @@ use super::acl::Acl;
 use super::apply::{must_own, Apply};
 use super::inode::{self, is_regular, key, Inode, ReadError};
 use super::op::Check;
+use super::payload::Payload;
 use super::Reply;
-use crate::payload::Payload;
-use crate::store::meta::{MetaError, View};
+use crate::meta::{MetaError, View};
 use common::fs::{
     Cred, FsError, InodeNo, KillPriv, TreeNo, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFMT, S_ISGID,
 };

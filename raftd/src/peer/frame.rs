@@ -27,11 +27,11 @@
 //!               lengths and checksums are in the head
 //! ```
 
-use super::hello::Run;
+use super::handshake::Run;
 use super::tls::TlsStream;
 use super::wire::{Body, Entry, PeerMsg, RequestId};
-use crate::payload::{At, Payload};
-use crate::store::met::StoreId;
+use crate::fs::payload::{At, Payload};
+use crate::store::datadir::known_peers::StoreId;
 use bytes::{Buf, Bytes, BytesMut};
 use common::fs::NodeId;
 use std::io;
@@ -290,10 +290,10 @@ fn load(msg: &mut PeerMsg) -> io::Result<Vec<Bytes>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::hello::tests::{greet, me, run};
     use super::super::wire::Proposal;
     use super::*;
     use crate::fs::op::Op;
+    use crate::peer::handshake::tests::{greet, me, run};
 
     async fn pair() -> (Conn, Conn) {
         let (client, server) = greet(&me(1), NodeId(2), &me(2)).await;

@@ -21,7 +21,7 @@
 
 use super::wire::Appended;
 use super::Peers;
-use crate::raft::{Raft, TypeConfig};
+use crate::raft::config::{Raft, TypeConfig};
 use futures_util::{stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::TypeConfigExt;

@@ -34,7 +34,7 @@
 use super::frame::{Conn, FrameReader};
 use super::wire::{PeerMsg, RequestId};
 use super::Peers;
-use crate::store::met::Met;
+use crate::store::datadir::known_peers::Met;
 use common::fs::NodeId;
 use common::log_debug;
 use common::sys::random::random_u64;

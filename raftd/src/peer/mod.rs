@@ -21,25 +21,24 @@
 
 mod dial;
 pub mod frame;
+pub mod handshake;
 mod heartbeat;
-pub mod hello;
 pub mod link;
-pub mod network;
 pub mod server;
 pub mod tls;
 pub mod wire;
 
-use crate::lease::Heard;
-use crate::raft::Raft;
-use crate::readers::{Readers, Reading};
-use crate::store::digest::Digest;
-use crate::tick::tick;
+use self::handshake::{Identity, Run, Standing, EXPELLED};
+use crate::env::clock::tick;
+use crate::meta::digest::Digest;
+use crate::raft::config::Raft;
+use crate::raft::read_lease::{Readers, Reading};
+use crate::session::lease::Heard;
 use common::fs::{NodeId, SessionId};
 use common::{log_info, log_warn, log_warnx};
 use frame::Conn;
 use futures_util::stream::FuturesUnordered;
 use futures_util::StreamExt;
-use hello::{Identity, Run, Standing, EXPELLED};
 use link::Link;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -525,7 +524,7 @@ impl Peers {
 
     /// A follower refuses its vote while it hears a leader, and a majority may need that
     /// vote.  So a leader in a minority sends heartbeats only to the nodes that it has lost.
-    fn withholds_heartbeat(&self, id: NodeId) -> bool {
+    pub(crate) fn withholds_heartbeat(&self, id: NodeId) -> bool {
         self.in_minority.load(Ordering::Relaxed) && self.view(id).is_some_and(|peer| peer.up)
     }
 
@@ -662,7 +661,7 @@ impl Peers {
         let Some(addr) = self.table().get(&to).map(|peer| peer.addr) else {
             return Err(io::Error::new(io::ErrorKind::NotFound, "no such peer"));
         };
-        let at = |addr| async move { (addr, hello::connect(&self.me, to, addr, limit).await) };
+        let at = |addr| async move { (addr, handshake::connect(&self.me, to, addr, limit).await) };
         let mut attempts = FuturesUnordered::from_iter([at(addr)]);
         let (mut tried, mut error) = (vec![addr], None);
         loop {
@@ -738,7 +737,7 @@ impl Peers {
         if self.table().iter().any(is_tried) {
             return false;
         }
-        let found = match hello::connect(&self.me, id, there, FIND_MAX).await {
+        let found = match handshake::connect(&self.me, id, there, FIND_MAX).await {
             Ok(conn) => self.standing(id, conn.run).await == Standing::Peer,
             Err(_) => false,
         };
@@ -1035,7 +1034,7 @@ impl Peer {
 
 #[cfg(test)]
 mod tests {
-    use super::hello::tests::me;
+    use super::handshake::tests::me;
     use super::*;
 
     #[test]

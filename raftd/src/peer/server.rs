@@ -16,24 +16,24 @@
 //! impossible requests, so each is judged here before it sees it.
 
 use super::frame::{Conn, FrameReader, FrameWriter};
+use super::handshake::{self, Caller};
 use super::heartbeat;
-use super::hello::{self, Caller};
 use super::wire::{Append, Body, Candidate, Denied, PeerMsg, Pong, Proposal, RequestId, Vote};
 use super::Peers;
-use crate::ahead::Wants;
-use crate::barrier;
-use crate::engine::Engine;
-use crate::join;
-use crate::lend;
-use crate::members;
-use crate::propose;
-use crate::raft::{LogId, Raft, TypeConfig};
-use crate::rejoin;
-use crate::store::met::StoreId;
+use crate::cluster::join;
+use crate::cluster::membership;
+use crate::cluster::rejoin;
+use crate::env::clock::tick;
+use crate::node::Engine;
+use crate::raft::config::{LogId, Raft, TypeConfig};
+use crate::raft::proposer;
+use crate::raft::read_index;
+use crate::raft::transfer::{self, To};
+use crate::repair::source;
+use crate::repair::verify;
+use crate::session::delegation::Wants;
+use crate::store::datadir::known_peers::StoreId;
 use crate::store::wal::ENTRY_MAX;
-use crate::tick::tick;
-use crate::transfer::{self, To};
-use crate::verify;
 use common::fs::NodeId;
 use common::log_debug;
 use futures_util::stream;
@@ -101,7 +101,7 @@ pub async fn serve(listener: TcpListener, engine: Arc<Engine>, connections: usiz
                 let peers = peers.clone();
                 async move { peers.standing(id, run).await }
             };
-            let greeted = hello::accept(&peers.me, standing, stream).await;
+            let greeted = handshake::accept(&peers.me, standing, stream).await;
             let from = addr.ip().to_canonical();
             let (conn, slot) = match (greeted, slots.try_acquire_owned()) {
                 (Ok(Caller::New(conn, secret, key)), _) => {
@@ -267,7 +267,7 @@ impl Server {
             }
             PeerMsg::Propose(batch) => self.propose(id, batch).await,
             PeerMsg::Members => {
-                let members = members::there(&self.engine);
+                let members = membership::there(&self.engine);
                 self.reply(id, PeerMsg::MembersRep(members)).await
             }
             PeerMsg::HowFar => {
@@ -376,7 +376,7 @@ impl Server {
         let (raft, peers, peer) = (self.raft.clone(), self.peers.clone(), self.peer);
         self.answer(id, async move {
             let answer = match may {
-                true => barrier::answer(&raft, &peers, reader).await,
+                true => read_index::answer(&raft, &peers, reader).await,
                 false => PeerMsg::ReadIndexRep(None),
             };
             peers.waits(peer).reads();
@@ -389,7 +389,7 @@ impl Server {
         check_proposals(&batch)?;
         let session = batch.first().and_then(|p| p.origin).map(|o| o.session);
         self.peers.waits(self.peer).proposes(session);
-        match propose::take(&self.raft, &self.peers, batch).await {
+        match proposer::take(&self.raft, &self.peers, batch).await {
             true => Ok(()),
             false => self.reply(id, PeerMsg::NotLeader).await,
         }
@@ -547,10 +547,10 @@ async fn in_time(engine: Arc<Engine>, peer: NodeId, msg: PeerMsg) -> Option<Peer
     let store = peers.me.store.clone();
     match msg {
         PeerMsg::Borrow { loan, from } => {
-            let part = lend::lend(raft, peers, peer, loan, from).await;
+            let part = source::lend(raft, peers, peer, loan, from).await;
             part.map(PeerMsg::BorrowRep)
         }
-        PeerMsg::Fetch(fetch) => lend::give(store, fetch).await.map(PeerMsg::FetchRep),
+        PeerMsg::Fetch(fetch) => source::give(store, fetch).await.map(PeerMsg::FetchRep),
         PeerMsg::Flush { holder, let_go } => {
             let wants = match let_go {
                 true => Wants::Return,
@@ -635,12 +635,12 @@ fn check_entries(rpc: &Append) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::hello::tests::{me, run, Dir, Node};
-    use super::super::hello::{connect, Identity};
     use super::super::wire::{Entry, JoinReq, LogId};
     use super::*;
     use crate::fs::op::{Command, Op, Origin};
-    use crate::payload::Payload;
+    use crate::fs::payload::Payload;
+    use crate::peer::handshake::tests::{me, run, Dir, Node};
+    use crate::peer::handshake::{connect, Identity};
     use common::conf::{Conf, Peer, DEFAULTS};
     use common::ctl::MemberRole;
     use common::fs::{SessionId, Time};

@@ -17,7 +17,7 @@
 //! side proves that it has the private half of a bare public key (RFC 7250), and
 //! hello.rs judges whose key that must be.
 
-use crate::store::key::PublicKey;
+use crate::store::datadir::key::PublicKey;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::{ring, verify_tls13_signature_with_raw_key, WebPkiSupportedAlgorithms};

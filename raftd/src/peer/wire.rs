@@ -21,13 +21,13 @@
 //! (hello.rs).  So with operations: the leader logs none that a member may not
 //! know.
 
+use crate::fs::inode_set::Scope;
 use crate::fs::member::Identity;
 use crate::fs::op::{Command, Op, Origin};
-use crate::fs::scope::Scope;
-use crate::payload::Payload;
-use crate::raft::{self, TypeConfig};
-use crate::readers::LeaseId;
-use crate::store::digest::{Digest, Sum};
+use crate::fs::payload::Payload;
+use crate::meta::digest::{Digest, Sum};
+use crate::raft::config::{self, TypeConfig};
+use crate::raft::read_lease::LeaseId;
 use common::ctl::{CtlSync, MemberRole};
 use common::fs::{FsError, InodeNo, NodeId};
 use openraft::raft::{
@@ -392,8 +392,8 @@ pub struct Voted {
     pub last: Option<LogId>,
 }
 
-impl From<raft::Vote> for Vote {
-    fn from(vote: raft::Vote) -> Vote {
+impl From<config::Vote> for Vote {
+    fn from(vote: config::Vote) -> Vote {
         Vote {
             term: vote.leader_id.term,
             node: vote.leader_id.node_id,
@@ -402,10 +402,10 @@ impl From<raft::Vote> for Vote {
     }
 }
 
-impl From<Vote> for raft::Vote {
-    fn from(vote: Vote) -> raft::Vote {
-        raft::Vote {
-            leader_id: raft::LeaderId {
+impl From<Vote> for config::Vote {
+    fn from(vote: Vote) -> config::Vote {
+        config::Vote {
+            leader_id: config::LeaderId {
                 term: vote.term,
                 node_id: vote.node,
             },
@@ -414,8 +414,8 @@ impl From<Vote> for raft::Vote {
     }
 }
 
-impl From<raft::LogId> for LogId {
-    fn from(id: raft::LogId) -> LogId {
+impl From<config::LogId> for LogId {
+    fn from(id: config::LogId) -> LogId {
         LogId {
             term: id.leader_id.term,
             node: id.leader_id.node_id,
@@ -424,13 +424,13 @@ impl From<raft::LogId> for LogId {
     }
 }
 
-impl From<LogId> for raft::LogId {
-    fn from(id: LogId) -> raft::LogId {
-        let leader = raft::LeaderId {
+impl From<LogId> for config::LogId {
+    fn from(id: LogId) -> config::LogId {
+        let leader = config::LeaderId {
             term: id.term,
             node_id: id.node,
         };
-        raft::LogId::new(leader, id.index)
+        config::LogId::new(leader, id.index)
     }
 }
 
@@ -458,15 +458,15 @@ impl TryFrom<Append> for AppendEntriesRequest<TypeConfig> {
         let entries = rpc.entries.into_iter().map(Entry::into_raft);
         Ok(AppendEntriesRequest {
             vote: rpc.vote.into(),
-            prev_log_id: rpc.prev.map(raft::LogId::from),
-            leader_commit: commit_in_term(rpc.commit, rpc.vote).map(raft::LogId::from),
+            prev_log_id: rpc.prev.map(config::LogId::from),
+            leader_commit: commit_in_term(rpc.commit, rpc.vote).map(config::LogId::from),
             entries: entries.collect::<io::Result<_>>()?,
         })
     }
 }
 
-impl From<raft::Entry> for Entry {
-    fn from(entry: raft::Entry) -> Entry {
+impl From<config::Entry> for Entry {
+    fn from(entry: config::Entry) -> Entry {
         Entry {
             id: entry.log_id.into(),
             body: match entry.payload {
@@ -482,14 +482,14 @@ impl From<raft::Entry> for Entry {
 }
 
 impl Entry {
-    fn into_raft(self) -> io::Result<raft::Entry> {
-        Ok(raft::Entry {
+    fn into_raft(self) -> io::Result<config::Entry> {
+        Ok(config::Entry {
             log_id: self.id.into(),
             payload: match self.body {
                 Body::Blank => EntryPayload::Blank,
                 Body::Command(command) => EntryPayload::Normal(command),
                 Body::Members { voters, nodes } => {
-                    let nodes = raft::members(nodes);
+                    let nodes = config::members(nodes);
                     let members = Membership::new(voters, nodes);
                     let invalid = |e| io::Error::new(io::ErrorKind::InvalidData, e);
                     EntryPayload::Membership(members.map_err(invalid)?)
@@ -512,7 +512,7 @@ impl From<StreamAppendResult<TypeConfig>> for Appended {
 impl From<Appended> for StreamAppendResult<TypeConfig> {
     fn from(appended: Appended) -> StreamAppendResult<TypeConfig> {
         match appended {
-            Appended::UpTo(id) => Ok(id.map(raft::LogId::from)),
+            Appended::UpTo(id) => Ok(id.map(config::LogId::from)),
             Appended::Conflict(id) => Err(StreamAppendError::Conflict(id.into())),
             Appended::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
         }
@@ -533,7 +533,7 @@ impl From<Candidate> for VoteRequest<TypeConfig> {
     fn from(candidate: Candidate) -> VoteRequest<TypeConfig> {
         VoteRequest {
             vote: candidate.vote.into(),
-            last_log_id: candidate.last.map(raft::LogId::from),
+            last_log_id: candidate.last.map(config::LogId::from),
             leadership_transfer: candidate.transfer,
         }
     }
@@ -554,7 +554,7 @@ impl From<Voted> for VoteResponse<TypeConfig> {
         VoteResponse {
             vote: voted.vote.into(),
             vote_granted: voted.granted,
-            last_log_id: voted.last.map(raft::LogId::from),
+            last_log_id: voted.last.map(config::LogId::from),
         }
     }
 }
@@ -594,7 +594,7 @@ mod tests {
             };
             let mut rpc = AppendEntriesRequest::try_from(append).unwrap();
             assert_eq!(rpc.leader_commit.is_some(), is_kept, "received");
-            rpc.leader_commit = commit.map(raft::LogId::from);
+            rpc.leader_commit = commit.map(config::LogId::from);
             assert_eq!(Append::from(rpc).commit.is_some(), is_kept, "sent");
         }
     }

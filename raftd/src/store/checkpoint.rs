@@ -69,8 +69,8 @@
 
 #![forbid(unsafe_code)]
 
-use super::meta::{self, Meta, MetaError};
 use super::Store;
+use crate::meta::{self, Meta, MetaError};
 use common::fs::InodeNo;
 use common::log::reason;
 use common::proc::RESTART;

@@ -41,7 +41,7 @@ mod ffs;
 
 use super::cow;
 use super::disk::{self, open_patiently, read_full, sync_dir, write_zeros};
-use super::placed::{Placed, Turn};
+use super::indirect::{Placed, Turn};
 use crate::fs::DataOp;
 use common::fs::{InodeNo, BLOCK};
 use common::sys::file::{preallocate, punch, syncfs, ORDERS_ALLOCATION};

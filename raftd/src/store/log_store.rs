@@ -28,11 +28,11 @@
 
 pub(super) mod remains;
 
-use super::placed::{self, Piece, Pieces, Placed};
+use super::indirect::{self, Piece, Pieces, Placed};
 use super::wal::{self, payload_offset, Index, Kind, Place, Replayed, Segment, Wal, WalStats};
 use super::wal::{Before, Misfit, Record, SegmentId, WalError, Written};
-use crate::payload::{At, Payload};
-use crate::raft::{self, Entry, EntryPayload, LogId, TypeConfig, Vote};
+use crate::fs::payload::{At, Payload};
+use crate::raft::config::{self, Entry, EntryPayload, LogId, TypeConfig, Vote};
 use bytes::Bytes;
 use common::fs::NodeId;
 use futures_util::{stream, Stream};
@@ -250,7 +250,7 @@ impl LogStore {
         ];
         let term = terms.into_iter().flatten().max().unwrap_or(0) + 1;
         let vote = Vote::new(term, node);
-        let members = Membership::new(vec![[node].into()], raft::members([node]));
+        let members = Membership::new(vec![[node].into()], config::members([node]));
         let entry = Entry {
             log_id: LogId {
                 leader_id: vote.leader_id,
@@ -749,7 +749,7 @@ fn record(entry: &Entry) -> io::Result<Record> {
         record.payload_crc = payload.crc;
     }
     if let EntryPayload::Normal(cmd) = &entry.payload {
-        if record.payload.len() >= placed::WRITE_MIN {
+        if record.payload.len() >= indirect::WRITE_MIN {
             record.target = cmd.target();
         }
     }

@@ -45,42 +45,41 @@
 //! `data` at C or anywhere later, and the log from C on makes both whole.
 
 pub mod checkpoint;
+pub mod checksum;
 mod cow;
 pub mod data;
-pub mod digest;
+pub mod datadir;
 pub mod disk;
-pub mod fault;
-mod forgot;
-pub mod identity;
-pub mod key;
+pub mod indirect;
 pub mod log_store;
-pub mod met;
-pub mod meta;
 mod open;
-pub mod placed;
-mod recover;
-mod resync;
 pub mod salvage;
 pub mod state_machine;
-pub mod sums;
 mod sweep;
 pub mod wal;
 
+use self::checksum::Wrong;
+use crate::meta;
+use crate::meta::digest::Digests;
+use crate::meta::{Meta, MetaError};
+use crate::store::datadir::identity;
+use crate::store::datadir::identity::Owner;
+use crate::store::datadir::key;
+use crate::store::datadir::known_peers::{Met, StoreId};
+use crate::store::datadir::quarantine;
+use crate::store::datadir::recover;
+use crate::store::datadir::resync;
+use crate::store::datadir::resync::Resync;
 use checkpoint::Asked;
 use common::conf::Conf;
 use common::fs::NodeId;
 use common::proc::RESTART;
 use common::{log_warn, log_warnx};
 use data::Data;
-use digest::Digests;
 use disk::{Disk, TooSmall};
-use identity::Owner;
 use log_store::LogStore;
-use met::{Met, StoreId};
-use meta::{Meta, MetaError};
 use nix::fcntl::Flock;
 use open::{Found, Opened};
-use resync::Resync;
 use state_machine::{At, Position};
 use std::fmt;
 use std::fs::{read_to_string, File};
@@ -89,7 +88,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
-use sums::Wrong;
 use tokio::sync::watch;
 use wal::WalError;
 
@@ -378,7 +376,7 @@ impl Store {
             return;
         }
         log_warnx!("the disk has changed the log");
-        match forgot::begin(&self.dir).and_then(|_| forgot::set_aside(&self.dir, "wal")) {
+        match quarantine::begin(&self.dir).and_then(|_| quarantine::set_aside(&self.dir, "wal")) {
             Ok(()) => std::process::exit(RESTART),
             Err(e) => log_warn!(e, "log"),
         }
@@ -419,7 +417,7 @@ impl Store {
         if level >= identity::FORMAT_SINCE && owner.format != format {
             Owner { format, ..owner }.save(&self.dir)?;
         }
-        if level >= placed::SINCE && !self.is_witness() && !self.is_resyncing() {
+        if level >= indirect::SINCE && !self.is_witness() && !self.is_resyncing() {
             self.log.placed().allow();
         }
         Ok(())

@@ -25,15 +25,16 @@
 #![forbid(unsafe_code)]
 
 use super::data::Data;
-use super::fault::{self, Database};
-use super::identity::Owner;
+use super::datadir::crash::{self, Database};
+use super::datadir::identity::Owner;
+use super::datadir::known_peers::{Met, StoreId};
+use super::datadir::resync::{self, Resync};
+use super::datadir::{quarantine, recover};
 use super::log_store::LogStore;
-use super::met::{Met, StoreId};
-use super::meta::{Meta, MetaError};
-use super::resync::{self, Resync};
 use super::state_machine::Position;
-use super::{at, forgot, recover, salvage, Options, StoreError};
+use super::{at, salvage, Options, StoreError};
 use crate::fs;
+use crate::meta::{Meta, MetaError};
 use common::fs::NodeId;
 use common::log_warnx;
 use std::path::{Path, PathBuf};
@@ -72,14 +73,14 @@ impl Found {
             _ => Resync::of(dir),
         };
         let resync = resync.map_err(at(dir))?;
-        let mut forgotten = forgot::load(dir).map_err(at(&dir.join("forgot")))?;
+        let mut forgotten = quarantine::load(dir).map_err(at(&dir.join("forgot")))?;
         if forgotten.is_some() {
-            forgot::make(dir).map_err(at(dir))?;
+            quarantine::make(dir).map_err(at(dir))?;
         }
         let has_tree = matches!(resync, None | Some(Resync::Upto(_)));
         if forgotten == Some(owner.store) && has_tree {
             // What it had may be the last that there is, until it has the tree of others.
-            forgot::end(dir).map_err(at(dir))?;
+            quarantine::end(dir).map_err(at(dir))?;
             forgotten = None;
         }
         Ok(Found {
@@ -87,7 +88,7 @@ impl Found {
             forgotten: forgotten.filter(|store| *store != owner.store),
             met: Met::open(dir).map_err(at(&dir.join("peers")))?,
             lost: recover::load(dir).map_err(at(&dir.join("recover")))?,
-            database: fault::found(dir).map_err(at(dir))?,
+            database: crash::found(dir).map_err(at(dir))?,
             dir: dir.to_owned(),
             owner,
             resync,
@@ -113,12 +114,12 @@ impl Found {
 
     fn forget(&mut self, why: &StoreError) -> Result<(), StoreError> {
         log_warnx!("{why}");
-        let store = forgot::begin(&self.dir).map_err(at(&self.dir))?;
+        let store = quarantine::begin(&self.dir).map_err(at(&self.dir))?;
         Resync::Begun.mark(&self.dir).map_err(at(&self.dir))?;
         for part in damaged(why) {
-            forgot::set_aside(&self.dir, part).map_err(at(&self.dir))?;
+            quarantine::set_aside(&self.dir, part).map_err(at(&self.dir))?;
             if *part == "meta" {
-                fault::end(&self.dir, Database::Broken).map_err(at(&self.dir))?;
+                crash::end(&self.dir, Database::Broken).map_err(at(&self.dir))?;
                 self.database = Database::Good;
             }
         }
@@ -158,7 +159,7 @@ impl Found {
         if self.database == Database::Suspect {
             meta.read_all()?;
         }
-        fault::end(&self.dir, self.database).map_err(at(&self.dir))?;
+        crash::end(&self.dir, self.database).map_err(at(&self.dir))?;
         Ok(meta)
     }
 
@@ -212,7 +213,7 @@ impl Found {
             upto.mark(dir).map_err(at(dir))?;
             self.resync = Some(upto);
             if self.is_new && self.forgotten.is_none() {
-                forgot::end(dir).map_err(at(dir))?;
+                quarantine::end(dir).map_err(at(dir))?;
             }
         }
         if let Some(store) = self.forgotten {

@@ -41,15 +41,15 @@
 
 #![forbid(unsafe_code)]
 
-use super::meta::{self, MetaError, View, Writer};
-use super::sums::Edges;
+use super::checksum::Edges;
 use super::Store;
+use crate::fs::batch::Step;
 use crate::fs::inode::inode_key;
 use crate::fs::op::{Command, Op, Origin};
-use crate::fs::run::Step;
+use crate::fs::payload::Payload;
 use crate::fs::{self, Change, DataOp, Effects, Verdict};
-use crate::payload::Payload;
-use crate::raft::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
+use crate::meta::{self, MetaError, View, Writer};
+use crate::raft::config::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
 use bytes::Bytes;
 use common::fs::{InodeNo, NodeId, Time};
 use common::log::reason;
@@ -231,7 +231,7 @@ impl Applier {
         };
         let delegates = |change: &Change| matches!(change, Change::Hold(_) | Change::LetGo(_));
         if applied.changes.iter().any(delegates) {
-            let holds = fs::hold::with_nodes(&self.store.meta.read()).unwrap_or_default();
+            let holds = fs::delegation::with_nodes(&self.store.meta.read()).unwrap_or_default();
             let me = self.store.owner().node;
             self.has_delegation = holds.iter().any(|(node, _)| *node == me);
         }

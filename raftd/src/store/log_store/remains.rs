@@ -19,9 +19,9 @@
 #![forbid(unsafe_code)]
 
 use super::{decode, encode, payload, LogStore, Options};
-use crate::raft::{Entry, EntryPayload, LogId, Vote};
+use crate::raft::config::{Entry, EntryPayload, LogId, Vote};
 use crate::store::disk::sync_dir;
-use crate::store::placed::{Piece, Placed, MARK};
+use crate::store::indirect::{Piece, Placed, MARK};
 use crate::store::wal::scan::{body_offset, scan, Item};
 use crate::store::wal::{Kind, Record, SegmentId};
 use std::collections::BTreeMap;

@@ -23,11 +23,11 @@
 use super::next;
 use crate::fs::check::{take_stray, Notes, Subject};
 use crate::fs::inode::describe;
-use crate::raft::LogId;
-use crate::store::digest::Sum;
+use crate::meta::digest::Sum;
+use crate::meta::pages::{Lost, Pages, Walked};
+use crate::meta::{decode, part, Meta, MetaError, DIGEST, LAST_APPLIED};
+use crate::raft::config::LogId;
 use crate::store::log_store::remains::Remains;
-use crate::store::meta::pages::{Lost, Pages, Walked};
-use crate::store::meta::{decode, part, Meta, MetaError, DIGEST, LAST_APPLIED};
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -58,7 +58,7 @@ impl Database {
             ..Database::default()
         };
         let mut names = vec!["meta", "meta.bad"];
-        if crate::store::resync::is_whole(dir) {
+        if crate::store::datadir::resync::is_whole(dir) {
             names.push("meta.new");
         }
         for name in names {

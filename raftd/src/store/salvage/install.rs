@@ -29,7 +29,7 @@
 #![forbid(unsafe_code)]
 
 use super::next;
-use crate::raft::{EntryPayload, Vote};
+use crate::raft::config::{EntryPayload, Vote};
 use crate::store::disk::{self, sync_dir};
 use crate::store::log_store::{remains::Remains, Options};
 use crate::store::state_machine::Position;

@@ -20,10 +20,10 @@ use super::{next, Salvage};
 use crate::fs::check::Subject;
 use crate::fs::inode;
 use crate::fs::op::Op;
-use crate::fs::{apply, run, DataOp};
-use crate::raft::{EntryPayload, LogId};
+use crate::fs::{apply, batch, DataOp};
+use crate::meta::{Meta, MetaError};
+use crate::raft::config::{EntryPayload, LogId};
 use crate::store::log_store::remains::Remains;
-use crate::store::meta::{Meta, MetaError};
 use common::fs::BLOCK;
 use std::io;
 use std::ops::Range;
@@ -134,7 +134,7 @@ impl Salvage<'_> {
                 _ => None,
             });
         let meta = self.meta.read();
-        for op in commands.flat_map(run::ops) {
+        for op in commands.flat_map(batch::ops) {
             let note = match op {
                 Op::Create { parent, name, .. }
                 | Op::Mknod { parent, name, .. }

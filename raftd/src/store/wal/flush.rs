@@ -22,7 +22,7 @@ use super::record::{pad, put, put_head, record_len, Base, Mark, Pos, State, MARK
 use super::recovery::Opened;
 use super::segment::{Pool, Segment, SegmentId, Spare, KEPT};
 use super::{add, lock, Done, Failure, Index, Kind, Options, Record, Shared, Written, GROUP_MAX};
-use crate::store::placed::{Append, Piece, Pieces};
+use crate::store::indirect::{Append, Piece, Pieces};
 use bytes::Bytes;
 use common::sys::random::random_u64;
 use common::{log_info, log_warn, log_warnx};

@@ -36,7 +36,7 @@ use super::record::{cut, put, Base, Cursor, Head, Kind, Pos, State, ENTRY_MAX, H
 use super::record::{Mark, SEGMENT_HEADER};
 use super::segment::{Found, Pool, Segment, SegmentId, Spare};
 use super::{Before, Index, Misfit, Replayed, WalError, GROUP_MAX};
-use crate::store::placed::{Piece, Pieces, Placed};
+use crate::store::indirect::{Piece, Pieces, Placed};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::unix::fs::FileExt;

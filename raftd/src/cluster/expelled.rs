@@ -1,0 +1,56 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! A node that the cluster has removed stops serving.  raftd only.
+//!
+//! After `dfsctl recover` the nodes that were taken for lost can return and form a majority
+//! of their own.  A node that hears from a known peer that it is no longer a member records
+//! that in its data directory and restarts.  From then on it neither stands for election nor
+//! accepts peers, so it is part of no quorum.
+
+use super::membership;
+use crate::env::clock::tick;
+use crate::node::parent::Parent;
+use crate::node::Engine;
+use common::msg::RaftdToParent;
+use common::{fatal, log_warnx};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::block_in_place;
+
+const LOOK: Duration = Duration::from_millis(200);
+
+pub const ALARM: &str = "removed from the cluster: not serving, see dfsd(8)";
+
+/// The task, which ends when this node has been expelled.
+pub async fn watch(engine: Arc<Engine>, parent: Arc<Parent>) {
+    let (store, peers) = (&engine.store, engine.peers());
+    if store.is_expelled() {
+        return log_warnx!("{ALARM}");
+    }
+    let by = loop {
+        tick(LOOK).await;
+        let mut nodes = peers.nodes().into_keys();
+        // A node that has left on request is stopped by that request.
+        match nodes.find(|node| peers.expels(*node) && peers.knows(*node)) {
+            Some(node) if !membership::has_left(&engine) => break node,
+            _ => {}
+        }
+    };
+    log_warnx!("node {by}: has gone on without this node: stopping service");
+    if let Err(e) = block_in_place(|| store.expel()) {
+        fatal!(e, "expelled");
+    }
+    parent.send(&RaftdToParent::Restart);
+}

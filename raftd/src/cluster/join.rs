@@ -1,0 +1,384 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! How a node comes into a cluster: the first one by itself (dfsctl init), every other by
+//! a token (dfsctl token, dfsctl join).  raftd only.
+//!
+//! ```text
+//!  new node                        who has made the token
+//!    hello, with the secret  --->  looks whether the tree knows it, has the node taken
+//!                                  down as a member, and the token as used
+//!    <-------------  JoinRep       its number, and all members
+//! ```
+//!
+//! Then the new node is in the cluster, and takes the tree of the others (resync.rs).
+//! If it does not hear the answer it may ask again, since it has the same key.
+//!
+//! ```text
+//! token, in hexadecimal: Token in postcard, and its CRC-32C, 4 bytes, little-endian
+//! ```
+
+use super::membership;
+use crate::fs::member::{self, Hash, Identity};
+use crate::fs::op::Op;
+use crate::mount::fs_error;
+use crate::node::Engine;
+use crate::peer::frame::Conn;
+use crate::peer::handshake::{self, NOBODY};
+use crate::peer::wire::{Denied, JoinReq, Joined, PeerMsg, RequestId};
+use crate::raft::proposer::now;
+use crate::store::datadir::key::PublicKey;
+use common::conf::{is_cluster_name, parse_hex};
+use common::ctl::MemberRole;
+use common::fs::{FsError, NodeId, Time};
+use common::log::reason;
+use common::log_info;
+use common::sys::random::random_u64;
+use ring::digest::{digest, SHA256};
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::task::block_in_place;
+use tokio::time::timeout;
+
+const LIMIT: Duration = Duration::from_secs(10);
+const REACH_MAX: Duration = Duration::from_secs(3);
+/// How long a token is good for, in seconds.
+const LIFETIME: i64 = 3600;
+/// What the log of the others may come to when dfsd.conf does not say.
+const WITNESS_ROOM: u64 = 4 << 30;
+
+/// What a token tells to who has it.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Token {
+    secret: [u8; 16],
+    /// The beginning of the SHA-256 of the public key of whom to ask.
+    fingerprint: [u8; 16],
+    addr: SocketAddr,
+    cluster: String,
+}
+
+impl Token {
+    fn encode(&self) -> Option<String> {
+        let mut bytes = postcard::to_stdvec(self).ok()?;
+        bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+        Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+
+    fn parse(text: &str) -> Option<Token> {
+        let bytes = parse_hex(text)?;
+        let (token, crc) = bytes.split_last_chunk()?;
+        let is_whole = crc32c::crc32c(token) == u32::from_le_bytes(*crc);
+        let token: Token = postcard::from_bytes(token).ok().filter(|_| is_whole)?;
+        is_cluster_name(&token.cluster).then_some(token)
+    }
+}
+
+fn sha256(bytes: &[u8]) -> Hash {
+    let digest = digest(&SHA256, bytes);
+    digest.as_ref().try_into().unwrap_or_default()
+}
+
+fn fingerprint(key: &PublicKey) -> [u8; 16] {
+    let hash = sha256(&key.0);
+    hash.first_chunk().copied().unwrap_or_default()
+}
+
+/// Where others reach this node, if anything says so.
+pub fn own_addr(engine: &Engine) -> Option<SocketAddr> {
+    let (me, conf) = (&engine.peers().me, engine.conf());
+    let known = me.store.met().addresses();
+    let known = known.into_iter().find(|(node, _)| *node == me.node);
+    let said = conf.peer(me.node).map(|peer| peer.addr);
+    let listens = Some(conf.listen).filter(|addr| !addr.ip().is_unspecified());
+    said.or(known.map(|(_, addr)| addr)).or(listens)
+}
+
+/// Makes a cluster of this node alone, from the next start on.
+pub fn init(engine: &Engine, cluster: &str, addr: Option<IpAddr>) -> Result<(), String> {
+    let me = &engine.peers().me;
+    if me.node != NOBODY {
+        return Err(format!("this node is in cluster {} already", me.cluster));
+    }
+    if !is_cluster_name(cluster) {
+        return Err(format!("{cluster}: not the name of a cluster"));
+    }
+    let conf = engine.conf();
+    if !conf.cluster.is_empty() && conf.cluster != cluster {
+        return Err(format!("dfsd.conf has cluster {}", conf.cluster));
+    }
+    let listen = conf.listen;
+    let addr = SocketAddr::new(addr.unwrap_or(listen.ip()), listen.port());
+    if addr.ip().is_unspecified() {
+        return Err("which address of this node do others reach?  Add it".into());
+    }
+    let identity = Identity {
+        store: me.store.id().0,
+        key: me.key.0,
+        addr,
+    };
+    let node = NodeId(1);
+    let made = block_in_place(|| {
+        me.store.met().introduce(node, &identity)?;
+        me.store.give_to(cluster, node, false)
+    });
+    made.map_err(|e| reason(&e))
+}
+
+/// Lets another node join once, in place of that one if it is down.
+pub async fn invite(engine: &Engine, lost: Option<NodeId>) -> Result<String, String> {
+    if engine.conf().peers.len() == 1 {
+        // With an empty directory it would begin another cluster of that name.
+        return Err("remove cluster, node and peer from dfsd.conf first, and restart".into());
+    }
+    if engine.peers().me.node == NOBODY {
+        return Err("this node is in no cluster".into());
+    }
+    let me = &engine.peers().me;
+    let addr = own_addr(engine).ok_or("no address of this node")?;
+    if let Some(node) = lost.filter(|node| !me.store.met().is_gone(*node)) {
+        membership::remove(engine, node).await?;
+    }
+    let halves = [random_u64(), random_u64()];
+    let [Ok(one), Ok(other)] = halves else {
+        return Err("no random numbers".into());
+    };
+    let mut secret = [0; 16];
+    secret[..8].copy_from_slice(&one.to_le_bytes());
+    secret[8..].copy_from_slice(&other.to_le_bytes());
+    let now = now();
+    let op = Op::Invite {
+        token: sha256(&secret),
+        until: Time {
+            sec: now.sec.saturating_add(LIFETIME),
+            ..now
+        },
+    };
+    let invited = engine.proposer.carry_out(op, LIMIT).await;
+    invited.map_err(|e| e.to_string())?;
+    let token = Token {
+        secret,
+        fingerprint: fingerprint(&me.key),
+        addr,
+        cluster: me.cluster.clone(),
+    };
+    token.encode().ok_or_else(|| "no token".into())
+}
+
+fn invalid(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+/// Serves a new node that has connected from there.
+pub async fn admit(
+    engine: &Engine,
+    conn: Conn,
+    from: IpAddr,
+    proof: [u8; 32],
+    key: PublicKey,
+) -> io::Result<()> {
+    let Conn {
+        mut reader,
+        mut writer,
+        store,
+        ..
+    } = conn;
+    reader.limit();
+    let asked = timeout(LIMIT, reader.read()).await?;
+    let Some((id, PeerMsg::Join(wish))) = asked? else {
+        return Err(invalid("a new node that does not ask to join"));
+    };
+    let secret = proof.first_chunk::<16>().copied().unwrap_or_default();
+    let identity = Identity {
+        store: store.0,
+        key: key.0,
+        addr: SocketAddr::new(wish.addr.unwrap_or(from), wish.port),
+    };
+    let joined = add_member(engine, &secret, identity, wish.role).await;
+    if let Ok(joined) = &joined {
+        log_info!("node {} at {} joins", joined.node, identity.addr);
+    }
+    writer.write(id, PeerMsg::JoinRep(joined)).await
+}
+
+async fn add_member(
+    engine: &Engine,
+    secret: &[u8],
+    identity: Identity,
+    role: MemberRole,
+) -> Result<Joined, Denied> {
+    if identity.store == 0
+        || !matches!(
+            role,
+            MemberRole::Voter | MemberRole::Learner | MemberRole::Witness
+        )
+    {
+        return Err(Denied::Failed);
+    }
+    let token = sha256(secret);
+    // Strangers cost no entry of the log.
+    let known = member::refusal(&engine.store.meta().read(), &token, &identity, now());
+    known.map_err(fs_error)?;
+    let members = member::list(&engine.store.meta().read()).unwrap_or_default();
+    // One that asks again is counted already.
+    let is_known = members.iter().any(|(_, m)| m.identity.key == identity.key);
+    if role != MemberRole::Learner && !is_known && !membership::has_room(engine) {
+        return Err(Denied::Full);
+    }
+    // It would fill, and never vote.
+    match timeout(REACH_MAX, TcpStream::connect(identity.addr)).await {
+        Ok(Ok(_)) => {}
+        _ => return Err(Denied::Unreachable(identity.addr)),
+    }
+    let op = Op::Join {
+        token,
+        identity,
+        role,
+        least: least(engine),
+    };
+    engine.proposer.carry_out(op, LIMIT).await?;
+    Ok(joined(engine, |other| other.key == identity.key)?)
+}
+
+/// Lower numbers belong, or have belonged, to nodes of dfsd.conf.
+pub fn least(engine: &Engine) -> NodeId {
+    let (members, conf) = (engine.metrics().membership_config, engine.conf());
+    let ids = members.nodes().map(|(id, _)| *id);
+    let last = ids.chain(conf.peers.iter().map(|peer| peer.id)).max();
+    NodeId(last.map_or(1, |last| last.0 + 1))
+}
+
+/// What a new member is told: the last one that is it.
+pub fn joined(engine: &Engine, is_it: impl Fn(&Identity) -> bool) -> Result<Joined, FsError> {
+    let members = member::list(&engine.store.meta().read()).map_err(|_| FsError::Io)?;
+    let own = members.iter().rev().find(|(_, m)| is_it(&m.identity));
+    let (node, own) = own.ok_or(FsError::Io)?;
+    let there = members.iter().filter(|(_, m)| m.role != MemberRole::Gone);
+    Ok(Joined {
+        node: *node,
+        role: own.role,
+        members: there.map(|(node, m)| (*node, m.identity)).collect(),
+    })
+}
+
+/// Becomes a member of the cluster that the token tells, from the next start on.
+pub async fn join(engine: &Engine, token: &str, role: MemberRole) -> Result<(), String> {
+    let me = &engine.peers().me;
+    if me.node != NOBODY {
+        return Err(format!("this node is in cluster {} already", me.cluster));
+    }
+    let token = Token::parse(token).ok_or("not a token, or not all of it")?;
+    let conf = engine.conf();
+    if !conf.cluster.is_empty() && conf.cluster != token.cluster {
+        let (cluster, conf) = (token.cluster, conf.cluster);
+        return Err(format!(
+            "that is of cluster {cluster}, dfsd.conf has {conf}"
+        ));
+    }
+    if conf.listen.ip().is_unspecified() && conf.listen.is_ipv4() && token.addr.is_ipv6() {
+        return Err("that cluster talks IPv6: add \"listen on ::\" to dfsd.conf".into());
+    }
+    if role == MemberRole::Witness {
+        check_witness(engine)?;
+    }
+    let joined = ask(engine, &token, role).await.map_err(|e| {
+        let (addr, why) = (token.addr, reason(&e));
+        format!("{addr}: {why}")
+    })?;
+    let joined = joined.map_err(|e| e.to_string())?;
+    let done = block_in_place(|| {
+        for (node, identity) in &joined.members {
+            me.store.met().introduce(*node, identity)?;
+        }
+        // In this order: a node of that cluster with an empty log would make its own.
+        me.store.begin_resync()?;
+        let is_witness = joined.role == MemberRole::Witness;
+        me.store.give_to(&token.cluster, joined.node, is_witness)
+    });
+    done.map_err(|e| reason(&e))
+}
+
+/// It keeps the log like all others, whatever the size of its disk.
+fn check_witness(engine: &Engine) -> Result<(), String> {
+    let conf = engine.conf();
+    if !conf.mounts.is_empty() {
+        return Err("a witness has no contents to mount: remove it from dfsd.conf".into());
+    }
+    let room = engine.store.data().room().map_err(|e| reason(&e))?;
+    let need = match conf.log_limit {
+        0 => WITNESS_ROOM,
+        limit => limit,
+    };
+    match room.bytes < need {
+        true => Err(format!(
+            "a witness needs {} MB free for the log",
+            need >> 20
+        )),
+        false => Ok(()),
+    }
+}
+
+async fn ask(
+    engine: &Engine,
+    token: &Token,
+    role: MemberRole,
+) -> io::Result<Result<Joined, Denied>> {
+    let is_it = |key: &PublicKey| fingerprint(key) == token.fingerprint;
+    let me = &engine.peers().me;
+    let mut conn = handshake::join(me, &token.cluster, token.addr, is_it, &token.secret).await?;
+    let listen = engine.conf().listen;
+    let wish = JoinReq {
+        addr: Some(listen.ip()).filter(|ip| !ip.is_unspecified()),
+        port: listen.port(),
+        role,
+    };
+    let msg = PeerMsg::Join(wish);
+    conn.writer.write(RequestId(1), msg).await?;
+    match timeout(2 * LIMIT, conn.reader.read()).await?? {
+        Some((_, PeerMsg::JoinRep(joined))) => Ok(joined),
+        Some(_) => Err(invalid("another answer")),
+        None => Err(invalid(
+            "refused: its log says why after dfsctl log verbose",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_whole_or_none() {
+        let token = Token {
+            secret: [1; 16],
+            fingerprint: [2; 16],
+            addr: "[2001:db8::1]:7400".parse().unwrap(),
+            cluster: "prod".into(),
+        };
+        let text = token.encode().unwrap();
+        let golden = "0101010101010101010101010101010102020202020202020202020202020202\
+                      0120010db8000000000000000000000001e8390470726f644ef141b0";
+        assert_eq!(text, golden);
+        assert_eq!(Token::parse(&text), Some(token));
+        for n in 0..text.len() {
+            let mut other = text.clone().into_bytes();
+            other[n] = if other[n] == b'0' { b'1' } else { b'0' };
+            assert_eq!(Token::parse(std::str::from_utf8(&other).unwrap()), None);
+            assert_eq!(Token::parse(&text[..n]), None);
+        }
+        assert_eq!(Token::parse("\u{fc}\u{fc}"), None);
+    }
+}

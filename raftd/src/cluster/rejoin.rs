@@ -1,0 +1,75 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! A node that has forgotten (store/forgot.rs) becomes a member again, under another
+//! number.  raftd only.
+//!
+//! Until then it says nothing but that it is there: it neither votes, nor follows, nor
+//! reads.  Who asks for it proves by its key that it is the one that it was; so nobody has
+//! to look for a token.  Then it takes the tree as every new node does (resync.rs), of the
+//! contents of its files no more than what is wrong.
+
+use super::join;
+use super::membership::LIMIT;
+use crate::fs::op::Op;
+use crate::node::Engine;
+use crate::peer::wire::{Joined, PeerMsg};
+use common::fs::{FsError, NodeId};
+use common::{log_debug, log_warn, log_warnx};
+use std::io;
+use std::time::Duration;
+use tokio::task::block_in_place;
+use tokio::time::sleep;
+
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Until others have taken this node in; the next start goes on from there.
+pub async fn rejoin(engine: &Engine, store: u64) {
+    log_warnx!("log or metadata are lost: joins anew under another number");
+    loop {
+        for node in engine.peers().nodes().into_keys() {
+            let Ok(link) = engine.peers().control(node) else {
+                continue;
+            };
+            match link.call(PeerMsg::Rejoin(store), 2 * LIMIT).await {
+                Ok(PeerMsg::JoinRep(Ok(joined))) => {
+                    match block_in_place(|| take(engine, &joined)) {
+                        Ok(()) => return,
+                        Err(e) => log_warn!(e, "join"),
+                    }
+                }
+                Ok(PeerMsg::JoinRep(Err(e))) => log_debug!("node {node}: {e}"),
+                Ok(_) => log_debug!("node {node}: refused"),
+                Err(e) => log_debug!("node {node}: {e}"),
+            }
+        }
+        sleep(RETRY).await;
+    }
+}
+
+fn take(engine: &Engine, joined: &Joined) -> io::Result<()> {
+    let store = &engine.store;
+    for (node, identity) in &joined.members {
+        store.met().introduce(*node, identity)?;
+    }
+    store.become_new(joined.node)
+}
+
+/// On behalf of that member, whose next store this is.
+pub async fn readmit(engine: &Engine, node: NodeId, store: u64) -> Result<Joined, FsError> {
+    let least = join::least(engine);
+    let op = Op::Rejoin { node, store, least };
+    engine.proposer.carry_out(op, LIMIT).await?;
+    join::joined(engine, |identity| identity.store == store)
+}

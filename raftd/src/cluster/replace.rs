@@ -1,0 +1,167 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsctl replace: a node that has lost its data directory comes back with an empty
+//! one.  raftd only.  The same is done, without anybody asking for it, for a node of
+//! dfsd.conf that has lost only its log or its database: it still has its key.
+//!
+//! It has forgotten what it acknowledged and for whom it voted.  So it must leave
+//! before it can join again: a majority of the others then knows all that was ever
+//! agreed on with its help.  The nodes talk to the new one only when they have applied
+//! that (fs/replace.rs), and it talks to no other.  It learns first, by the log or as
+//! resync.rs has it, and votes when it has nearly all.
+//!
+//! The leader takes the steps, as members.rs has it.
+
+use super::membership::{self, change, LIMIT};
+use crate::fs::member;
+use crate::fs::op::Op;
+use crate::fs::replace::{self, Lost, Step};
+use crate::node::Engine;
+use crate::raft::config::PeerNode;
+use common::ctl::{CtlResult, MemberRole};
+use common::fs::{FsError, NodeId};
+use common::log_info;
+use openraft::ChangeMembers;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+const LOOK: Duration = Duration::from_millis(200);
+
+/// Those that have not come back.
+pub fn unfinished(engine: &Engine) -> Vec<(u64, Lost)> {
+    let mut lost = replace::list(&engine.store.meta().read()).unwrap_or_default();
+    lost.retain(|(_, lost)| lost.step != Step::Member);
+    lost
+}
+
+/// Those that have lost their logs, and the stores that they had.
+pub fn forgotten(engine: &Engine) -> Vec<(NodeId, u64)> {
+    let (peers, met) = (engine.peers(), engine.store.met());
+    let mut forgot = met.forgot();
+    // What is there as well is no copy of a disk, but the node.
+    forgot.retain(|node| peers.view(*node).is_some_and(|view| !view.up));
+    let store = |node| Some((node, met.store_of(node)?.0));
+    forgot.into_iter().filter_map(store).collect()
+}
+
+/// Begins with such a node.
+pub async fn take_back(engine: &Engine, node: NodeId, store: u64) -> Result<(), String> {
+    let step = Step::Leaving;
+    let op = Op::Replace { node, store, step };
+    let done = engine.proposer.carry_out(op, LIMIT).await;
+    done.map(drop).map_err(|e| e.to_string())
+}
+
+/// Takes the next step.
+pub async fn advance(engine: &Engine, store: u64, Lost { node, step }: Lost) -> Result<(), String> {
+    let m = engine.metrics();
+    let config = &m.membership_config;
+    let is_voter = config.voter_ids().any(|id| id == node);
+    let is_member = config.nodes().any(|(id, _)| *id == node);
+    let is_up = engine.peers().view(node).is_some_and(|view| view.up);
+    let member = member::get(&engine.store.meta().read(), node);
+    let is_learner = matches!(member, Ok(Some(m)) if m.role == MemberRole::Learner);
+    let next = match step {
+        Step::Leaving if is_up && is_voter => Step::Alive,
+        Step::Leaving if is_voter => {
+            return change(engine, ChangeMembers::RemoveVoters([node].into()), false).await;
+        }
+        Step::Leaving if is_member => {
+            return change(engine, ChangeMembers::RemoveNodes([node].into()), false).await;
+        }
+        Step::Leaving if membership::has_locks(engine, node) => {
+            return Err(format!("node {node} may still count on its locks"));
+        }
+        Step::Leaving => Step::Joining,
+        Step::Joining if is_voter => Step::Member,
+        Step::Joining if !is_member => {
+            let added = engine.raft().add_learner(node, PeerNode, false).await;
+            return added.map(drop).map_err(|e| e.to_string());
+        }
+        Step::Joining if !membership::is_nearly_current(engine, node) => return Ok(()),
+        Step::Joining if is_learner => Step::Member,
+        Step::Joining => {
+            return change(engine, ChangeMembers::AddVoterIds([node].into()), false).await;
+        }
+        Step::Member | Step::Alive => return Ok(()),
+    };
+    let op = Op::Replace {
+        node,
+        store,
+        step: next,
+    };
+    let done = engine.proposer.carry_out(op, LIMIT).await;
+    done.map_err(|e| e.to_string())?;
+    match next {
+        Step::Member => log_info!("node {node}: votes again"),
+        Step::Alive => log_info!("node {node}: is up, and not replaced"),
+        _ => log_info!("node {node}: can come with an empty data directory"),
+    }
+    Ok(())
+}
+
+/// On behalf of an administrator who says that the data of that node are lost: until
+/// it can come back.
+pub async fn replace(engine: &Engine, node: NodeId) -> CtlResult {
+    let until = Instant::now() + LIMIT;
+    if let Err(e) = engine.barrier.wait(until).await {
+        return CtlResult::Refused(e);
+    }
+    let peers = engine.peers();
+    if peers.view(node).is_none() {
+        return CtlResult::NoSuchNode;
+    }
+    if node == peers.me.node || peers.answers(node).await {
+        return CtlResult::NodeIsUp;
+    }
+    if engine.conf().peer(node).is_none() {
+        return CtlResult::NotInConf;
+    }
+    let members = engine.metrics().membership_config;
+    let is_member = members.nodes().any(|(id, _)| *id == node);
+    let is_begun = unfinished(engine).iter().any(|(_, lost)| lost.node == node);
+    let store = match peers.me.store.met().store_of(node) {
+        Some(store) if is_member || is_begun => store.0,
+        // It can join: that is when nobody knows its directory any more.
+        None if is_begun => return CtlResult::Ok,
+        None if is_member => return CtlResult::NeverMet,
+        _ => return CtlResult::NoSuchNode,
+    };
+    let step = || {
+        let lost = replace::list(&engine.store.meta().read()).unwrap_or_default();
+        let found = lost.into_iter().find(|(lost, _)| *lost == store);
+        found.map(|(_, lost)| lost.step)
+    };
+    if step().is_none() {
+        let op = Op::Replace {
+            node,
+            store,
+            step: Step::Leaving,
+        };
+        if let Err(e) = engine.proposer.carry_out(op, LIMIT).await {
+            return CtlResult::Refused(e);
+        }
+    }
+    loop {
+        match step() {
+            // Locks that nobody renews last as long as that.
+            Some(Step::Leaving) if Instant::now() < until + LIMIT => sleep(LOOK).await,
+            Some(Step::Leaving) => return CtlResult::Refused(FsError::TimedOut),
+            Some(_) => return CtlResult::Ok,
+            // The leader hears it.
+            None => return CtlResult::NodeIsUp,
+        }
+    }
+}

@@ -1,0 +1,131 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Operations that were answered ahead, many in one entry.  Runs in raftd, pure.
+//!
+//! The items of Op::Run stand one behind the other, each in postcard:
+//!
+//! ```text
+//!  time     Time   when it was answered
+//!  payload  u32    length of its part of the entry's payload
+//!  op       Op
+//! ```
+//!
+//! The first one has the seq of the entry's origin, and each other the next.  Their
+//! session knows what they come to: no reply is kept.
+
+#![forbid(unsafe_code)]
+
+use super::op::{Command, Op, Origin, WriteAt};
+use super::payload::Payload;
+use bytes::Bytes;
+use common::fs::{InodeNo, Time, FILE_MAX};
+use std::io;
+
+/// What an entry has to have done, and if that was answered before, by which Hold.
+pub type Step = (Command, Option<u64>);
+
+type Item = (Time, u32, Op);
+
+pub fn item(cmd: &Command) -> Result<Vec<u8>, postcard::Error> {
+    postcard::to_stdvec(&(cmd.time, cmd.payload.len, &cmd.op))
+}
+
+/// Of what stands behind one that cannot be read nothing is done: it will be sent again.
+fn items(mut bytes: &[u8]) -> impl Iterator<Item = Item> + '_ {
+    std::iter::from_fn(move || {
+        let (item, rest) = postcard::take_from_bytes(bytes).ok()?;
+        bytes = rest;
+        Some(item)
+    })
+}
+
+/// Whoever has made it notices that it does not come to what he has told.
+fn single(op: &[u8]) -> Op {
+    postcard::from_bytes(op).unwrap_or(Op::Nop)
+}
+
+impl Command {
+    /// One after the other.  An error: the log has lost the payload.
+    pub fn steps(self) -> io::Result<Vec<Step>> {
+        match &self.op {
+            Op::Ahead { hold, time, op } => {
+                let (hold, time, op) = (*hold, *time, single(op));
+                Ok(vec![(Command { time, op, ..self }, Some(hold))])
+            }
+            Op::Run { hold, items } => {
+                let steps = split(items, self.origin, &self.payload)?;
+                Ok(steps.into_iter().map(|cmd| (cmd, Some(*hold))).collect())
+            }
+            _ => Ok(vec![(self, None)]),
+        }
+    }
+
+    /// The file and the offset at which all of the payload is expected to be written.
+    pub fn target(&self) -> Option<(InodeNo, u64)> {
+        let op = match &self.op {
+            Op::Run { items: run, .. } => &items(run).find(|item| item.1 == self.payload.len)?.2,
+            op => op,
+        };
+        let Op::Write { ino, at, .. } = *op else {
+            return None;
+        };
+        match at {
+            WriteAt::Offset(at) | WriteAt::EndAt(at) => (at < FILE_MAX).then_some((ino, at)),
+            WriteAt::End => None,
+        }
+    }
+}
+
+/// The operations of an entry.
+pub fn ops(op: &Op) -> Vec<Op> {
+    match op {
+        Op::Ahead { op, .. } => vec![single(op)],
+        Op::Run { items: run, .. } => items(run).map(|(_, _, op)| op).collect(),
+        op => vec![op.clone()],
+    }
+}
+
+fn split(run: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<Vec<Command>> {
+    let mut bytes: Option<Bytes> = None;
+    let step = |(i, (time, len, op)): (u64, Item)| {
+        let payload = match len {
+            0 => Payload::none(),
+            // All of it may stay where it is.
+            _ if len == payload.len => payload.clone(),
+            _ => {
+                let left = match &mut bytes {
+                    Some(left) => left,
+                    None => bytes.insert(payload.bytes()?),
+                };
+                Payload::new(left.split_to(left.len().min(len as usize)))
+            }
+        };
+        let origin = origin.map(|origin| {
+            let seq = origin.seq.saturating_add(i);
+            Origin {
+                seq,
+                acked: seq,
+                ..origin
+            }
+        });
+        Ok(Command {
+            origin,
+            time,
+            op,
+            payload,
+        })
+    };
+    (0..).zip(items(run)).map(step).collect()
+}

@@ -1,0 +1,185 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Converts a database of format 1, which has the bare values in LMDB's unnamed database.
+//! Runs in raftd, before the database is opened.
+//!
+//! ```text
+//! meta/migrating/   the converted copy, until its file replaces meta/data.mdb
+//! ```
+//!
+//! The original is only read, so the release that wrote it can open it until that rename.
+
+#![forbid(unsafe_code)]
+
+use super::digest::Sum;
+use super::{format, open_env, part, Meta, MetaError, Records};
+use super::{DIGEST, FORMAT_KEY, HEAD, LAST_APPLIED, MAP_SIZE, RECORDS, WRITE_MAP};
+use crate::store::disk::sync_dir;
+use heed::types::Bytes;
+use heed::{CommitOrAbort, RoTxn};
+use std::fs;
+use std::io;
+use std::path::Path;
+
+const WITHOUT_CHECKSUMS: u32 = 1;
+const FILE: &str = "data.mdb";
+const COPY: &str = "migrating";
+/// Bytes of records copied in one transaction.
+const BATCH: usize = 4 << 20;
+
+/// Does nothing if the database has them already, or does not exist.  Durable when it returns.
+pub fn add_checksums(dir: &Path) -> Result<(), MetaError> {
+    let copy = dir.join(COPY);
+    remove(&copy)?;
+    let replaced = convert(dir, &copy).and_then(|is_converted| match is_converted {
+        true => Ok(fs::rename(copy.join(FILE), dir.join(FILE))?),
+        false => Ok(()),
+    });
+    // Also after an error, which may be a full disk.
+    let removed = remove(&copy);
+    replaced?;
+    removed?;
+    Ok(sync_dir(dir)?)
+}
+
+fn remove(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Returns whether there was anything to convert.
+fn convert(dir: &Path, copy: &Path) -> Result<bool, MetaError> {
+    let len = match fs::metadata(dir.join(FILE)) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
+        found => found?.len() as usize,
+    };
+    let env = open_env(dir, len.max(1).next_multiple_of(HEAD), WRITE_MAP)?;
+    let opened = env.open_databases_and_commit(env.read_txn()?, |opener, txn| {
+        let db = opener.open_database::<Bytes, Bytes>(txn, None)?;
+        Ok::<_, MetaError>(db.map_or(CommitOrAbort::Abort(()), CommitOrAbort::Commit))
+    });
+    let old: Records = opened?.commit().ok_or(MetaError::Corrupt("database"))?;
+    let txn = env.read_txn()?;
+    let Some(found) = old.get(&txn, FORMAT_KEY)? else {
+        // A converted database has only the name of RECORDS here.
+        let names = u64::from(old.get(&txn, RECORDS.as_bytes())?.is_some());
+        return match old.len(&txn)? == names {
+            true => Ok(false),
+            false => Err(MetaError::Corrupt("format")),
+        };
+    };
+    match format(Some(found))? {
+        WITHOUT_CHECKSUMS => {}
+        found => return Err(MetaError::Format { found }),
+    }
+    fs::create_dir(copy)?;
+    copy_records(&old, &txn, &Meta::open(copy, MAP_SIZE)?)?;
+    Ok(true)
+}
+
+fn copy_records(old: &Records, txn: &RoTxn<'_>, new: &Meta) -> Result<(), MetaError> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let (mut sum, mut previous, mut count) = (Sum::default(), None, 0);
+    for record in old.iter(txn)? {
+        let (key, value) = record?;
+        // Order and count are the only redundancy that format 1 has.
+        if previous.replace(key).is_some_and(|before| before >= key) {
+            return Err(MetaError::Corrupt("database: keys out of order"));
+        }
+        count += 1;
+        if key == FORMAT_KEY {
+            continue;
+        }
+        sum = sum.with(part(key, Some(value)));
+        bytes += key.len() + value.len();
+        batch.push((key, value));
+        if bytes >= BATCH {
+            new.load(&std::mem::take(&mut batch))?;
+            bytes = 0;
+        }
+    }
+    if count != old.len(txn)? {
+        return Err(MetaError::Corrupt("database: records missing"));
+    }
+    // The scrub and a resync compare the records of a checkpoint with its digest.
+    let applied = old.get(txn, LAST_APPLIED)?;
+    let digest = applied.map(|applied| [&sum.0.to_be_bytes()[..], applied].concat());
+    batch.extend(digest.as_deref().map(|digest| (DIGEST, digest)));
+    new.load(&batch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::flush::{durably, fsync};
+    use std::collections::BTreeMap;
+    use std::path::PathBuf;
+
+    type Map = BTreeMap<Vec<u8>, Vec<u8>>;
+
+    fn database_of_format_1(name: &str, records: &Map) -> PathBuf {
+        let name = format!("dfsd-migrate-{}-{name}", std::process::id());
+        let dir = std::env::temp_dir().join(name);
+        fs::create_dir(&dir).unwrap();
+        let env = open_env(&dir, 32 << 20, WRITE_MAP).unwrap();
+        let fill = || {
+            env.create_databases_and_commit(env.write_txn().unwrap(), |opener, txn| {
+                let db = opener.create_database::<Bytes, Bytes>(txn, None)?;
+                for (key, value) in records {
+                    db.put(txn, key, value)?;
+                }
+                Ok::<_, heed::Error>(CommitOrAbort::<_, ()>::Commit(db))
+            })
+        };
+        durably(&fsync(env.try_clone_inner_file().unwrap()), fill).unwrap();
+        dir
+    }
+
+    #[test]
+    fn several_batches_are_converted_once() {
+        let record = |n: u32| ([b"i", &n.to_be_bytes()[..]].concat(), vec![n as u8; 1000]);
+        let mut records: Map = (0..10_000).map(record).collect();
+        records.insert(LAST_APPLIED.into(), b"id".into());
+        records.insert(FORMAT_KEY.into(), vec![0, 0, 0, 1]);
+        let dir = database_of_format_1("batches", &records);
+        records.remove(FORMAT_KEY);
+        for _ in 0..2 {
+            add_checksums(&dir).unwrap();
+            assert!(!dir.join(COPY).exists());
+            let meta = Meta::open(&dir, 32 << 20).unwrap();
+            assert!(meta.is_whole().unwrap());
+            let view = meta.read();
+            let found = view.range(b"", b"").unwrap().map(Result::unwrap);
+            let found = found.filter(|(key, _)| ![FORMAT_KEY, DIGEST].contains(key));
+            assert!(found.eq(records.iter().map(|(k, v)| (&k[..], &v[..]))));
+        }
+        fs::remove_dir_all(dir).unwrap();
+    }
+
+    /// It must not pass for an empty database.
+    #[test]
+    fn a_damaged_format_record_is_an_error() {
+        for (key, value) in [(&b"!formaT"[..], 1), (FORMAT_KEY, 9)] {
+            let records = Map::from([(key.into(), vec![0, 0, 0, value])]);
+            let dir = database_of_format_1("damaged", &records);
+            let before = fs::read(dir.join(FILE)).unwrap();
+            assert!(add_checksums(&dir).is_err());
+            assert!(fs::read(dir.join(FILE)).unwrap() == before);
+            fs::remove_dir_all(dir).unwrap();
+        }
+    }
+}

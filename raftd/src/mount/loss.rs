@@ -1,0 +1,194 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Operations that were acknowledged early and cannot be committed.  raftd only.
+//!
+//! The mounts stay.  The speculative state and the kernels' caches are dropped, and the loss
+//! is reported four ways: each path in syslog, an alarm, EIO from the next fsync(2) on the
+//! mount, and EIO from the next fsync(2), rename(2) or link(2) of each file concerned and of each
+//! directory above it, in case another program has taken the first error.
+
+use super::{locked, Fused, Mounts};
+use crate::fs::inode::{self, Contents};
+use crate::fs::inode_set::Scope;
+use crate::fs::op::{Op, RenameHow};
+use crate::fs::{inode_set, path, Verdict};
+use crate::session::delegation::Place;
+use crate::store::state_machine::Applied;
+use common::fs::{FsError, InodeNo};
+use common::log_warnx;
+use common::msg::RaftdToFused;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::atomic::Ordering;
+use tokio::task::block_in_place;
+
+#[derive(Default)]
+pub(super) struct Losses {
+    /// The places of lost operations that are not logged yet.
+    unlogged: Vec<Place>,
+    /// The inodes whose next fsync(2) fails.
+    unsynced: HashSet<InodeNo>,
+    /// Lost operations since the alarm was last cleared.
+    count: usize,
+}
+
+impl Mounts {
+    /// Called for each applied entry, after the proposer has resolved what it could.
+    pub fn check_loss(&self, applied: &Applied) {
+        let lost = applied.verdicts.iter().position(|v| *v == Verdict::Lost);
+        let Some((origin, at)) = applied.origin.zip(lost) else {
+            return;
+        };
+        // A copy of an entry whose loss is known changes nothing.
+        let seq = origin.seq.saturating_add(at as u64);
+        if self.proposer.is_oldest_speculative(origin.session, seq) {
+            self.discard(applied.index);
+            self.log_losses("lost");
+        }
+    }
+
+    /// Before raftd ends.  The operations may be in the log, but this node cannot tell.
+    pub fn abandon(&self) {
+        if self.proposer.has_foreseen() {
+            let applied = *self.applied.borrow();
+            self.discard(applied + 1);
+            self.log_losses("possibly lost");
+        }
+    }
+
+    /// Fails the speculative operations, and the pending ones that build on them: a rename
+    /// must not publish an incomplete file or tree.
+    fn discard(&self, index: u64) {
+        let order = self.proposer.stop_ahead();
+        let failed = self.proposer.take_speculative(&order, |op, lost: &Scope| {
+            self.ahead.touched(op).meets(lost)
+        });
+        for done in failed {
+            done(0, Err(FsError::Io));
+        }
+        self.mark_directories();
+        self.store.meta().came_true(u64::MAX);
+        self.invalidate(index);
+    }
+
+    /// Every directory above a lost change is incomplete.
+    fn mark_directories(&self) {
+        let parents: Vec<InodeNo> = (locked(&self.losses).unlogged.iter())
+            .map(|place| place.parent)
+            .collect();
+        let (meta, mut dirs) = (self.store.meta().read_ahead(), HashSet::new());
+        for mut dir in parents {
+            while dirs.insert(dir) {
+                let inode = inode::get(&meta, dir).ok().flatten();
+                if let Some(Contents::Directory { parent, .. }) = inode.map(|i| i.contents) {
+                    dir = parent;
+                }
+            }
+        }
+        locked(&self.losses).unsynced.extend(dirs);
+    }
+
+    pub(super) fn invalidate(&self, index: u64) {
+        for fused in self.all() {
+            fused.push(&RaftdToFused::InvalAll { index });
+        }
+    }
+
+    fn log_losses(&self, state: &str) {
+        let places = std::mem::take(&mut locked(&self.losses).unlogged);
+        log_warnx!(
+            "{} acknowledged changes: not committed: {state}",
+            places.len()
+        );
+        let mut paths: BTreeMap<InodeNo, BTreeSet<Vec<u8>>> = BTreeMap::new();
+        for place in places {
+            paths.entry(place.base).or_default().insert(place.path);
+        }
+        for (base, paths) in paths {
+            let found = block_in_place(|| path::of_directory(self.store.meta(), base));
+            let base = match found {
+                Some(_) if base == InodeNo::ROOT => String::new(),
+                Some(path) => String::from_utf8_lossy(&path).into_owned(),
+                None => format!("(directory {base})"),
+            };
+            for path in paths {
+                log_warnx!("{base}{}: change {state}", String::from_utf8_lossy(&path));
+            }
+        }
+    }
+
+    /// Fails the first rename or link of a file or tree that a loss has left incomplete: that is
+    /// how programs publish their work.  To be called under the order lock.
+    pub(super) fn check_publishes(&self, op: &Op) -> Result<(), FsError> {
+        if locked(&self.losses).unsynced.is_empty() {
+            return Ok(());
+        }
+        let published = match op {
+            Op::Link { ino, .. } => [Some(*ino), None],
+            Op::Rename { how, .. } => {
+                let named = inode_set::named(&self.store.meta().read_ahead(), op);
+                let [source, target] = named.unwrap_or_default().map(|n| n.map(|n| n.ino));
+                [source, target.filter(|_| *how == RenameHow::Exchange)]
+            }
+            _ => return Ok(()),
+        };
+        let unsynced = &mut locked(&self.losses).unsynced;
+        let incomplete = published
+            .iter()
+            .flatten()
+            .filter(|ino| unsynced.remove(ino));
+        match incomplete.count() {
+            0 => Ok(()),
+            _ => Err(FsError::Io),
+        }
+    }
+
+    pub fn loss_alarm(&self) -> Option<String> {
+        let count = locked(&self.losses).count;
+        (count > 0).then(|| {
+            format!("{count} acknowledged changes: lost: see syslog, then use dfsctl reload")
+        })
+    }
+
+    pub fn clear_loss_alarm(&self) {
+        let mut losses = locked(&self.losses);
+        losses.count = 0;
+        losses.unsynced = HashSet::new();
+    }
+}
+
+impl Fused {
+    /// An operation of this mount at `place` is lost.  `file` is the inode that it created or
+    /// changed, unless it changed only names.
+    pub(super) fn lose(&self, place: Place, file: Option<InodeNo>) {
+        self.has_lost.store(true, Ordering::SeqCst);
+        if let Some(ino) = file.filter(|ino| self.has_open(*ino)) {
+            self.push(&RaftdToFused::Lost { ino });
+        }
+        let mut losses = locked(&self.mounts.losses);
+        losses.unsynced.extend(file);
+        losses.unlogged.push(place);
+        losses.count += 1;
+    }
+
+    /// For fsync(2) of `ino`, after all pending operations are resolved.
+    pub(super) fn take_loss(&self, ino: InodeNo) -> Result<(), FsError> {
+        let of_mount = self.has_lost.swap(false, Ordering::SeqCst);
+        let of_inode = locked(&self.mounts.losses).unsynced.remove(&ino);
+        match of_mount || of_inode {
+            true => Err(FsError::Io),
+            false => Ok(()),
+        }
+    }
+}

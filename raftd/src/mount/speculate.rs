@@ -1,0 +1,330 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Mutations that are acknowledged before their commit (../ahead.rs).  raftd only.
+//!
+//! All replies about delegated inodes carry the same index until the next entry is applied.
+//! They are sent under the proposer's order lock, so that a newer one is never overtaken.
+
+use super::pace::Share;
+use super::request::How;
+use super::{locked, Fused};
+use crate::fs::delegation::{Hold, AHEAD_MAX};
+use crate::fs::inode_set::Scope;
+use crate::fs::op::{Command, Op};
+use crate::fs::payload::Payload;
+use crate::fs::{apply, inode, Change, DataOp, Effects, Outcome, Reply};
+use crate::raft::proposer::{Done, Room};
+use crate::session::delegation::Place;
+use bytes::Bytes;
+use common::fs::{FsError, InodeNo, ReqId, Time};
+use common::msg::{Lane, RaftdToFused};
+use common::{fatal, log_warnx};
+use std::future::Future;
+use std::sync::{Arc, MutexGuard};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
+use tokio::time::timeout_at;
+
+/// How long speculation waits for the pending ordinary mutations to be applied.
+const CLEAR_MAX: Duration = Duration::from_millis(200);
+/// After waiting in vain it does not wait again for this long: the whole mount waits with it.
+const CLEAR_PAUSE: Duration = Duration::from_secs(10);
+
+/// A mutation as fused requested it.
+pub(super) struct Asked {
+    pub id: ReqId,
+    pub op: Op,
+    pub bulk: Bytes,
+    pub how: How,
+    /// Its result is an open file.
+    pub opens: bool,
+    /// The caller wants it committed.
+    pub sync: bool,
+    /// A setattr by the creator of a file that is still open.
+    pub early: bool,
+}
+
+/// A mutation that was executed speculatively.
+struct Predicted {
+    id: ReqId,
+    outcome: Outcome,
+    place: Place,
+    /// The backing file that it writes to.  The bytes are there only after the apply, so fused
+    /// gets the final reply then.
+    written: Option<InodeNo>,
+    share: Option<Share>,
+}
+
+/// How far this node is, at one moment.
+pub(super) struct Seen {
+    applied: u64,
+    hold: Option<Arc<Hold>>,
+}
+
+impl Seen {
+    /// Whether no node can have a newer state of these inodes.
+    pub fn is_last(&self, scope: impl FnOnce() -> Scope) -> bool {
+        let covers = |hold: &Arc<Hold>| hold.scope.covers(&scope());
+        self.hold.as_ref().is_some_and(covers)
+    }
+
+    /// The index as of which a reply about these inodes is true.  Speculative changes come
+    /// after the last applied entry, and before any change by another node.
+    pub fn index(&self, scope: impl FnOnce() -> Scope) -> u64 {
+        self.applied + u64::from(self.is_last(scope))
+    }
+}
+
+/// Blocks the thread of the lane.
+fn wait<T>(for_it: impl Future<Output = T>) -> T {
+    block_in_place(|| Handle::current().block_on(for_it))
+}
+
+/// Compares two outcomes, apart from the time of access, which reads on other nodes move, and
+/// the blocks, which the leader frees.
+fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
+    let lasting = |outcome: &Outcome| {
+        let mut outcome = outcome.clone();
+        if let Ok(Reply::Attr(attr) | Reply::Entry { attr, .. } | Reply::Written { attr, .. }) =
+            &mut outcome
+        {
+            (attr.atime, attr.blocks) = (Time::default(), 0);
+        }
+        outcome
+    };
+    lasting(outcome) == lasting(predicted)
+}
+
+impl Asked {
+    /// Whether it must be committed first, wherever it is.  Truncation and fallocate(2) can
+    /// take several entries.
+    fn needs_commit(&self) -> bool {
+        match &self.op {
+            Op::Fallocate { .. } => true,
+            Op::Setattr { set, .. } => set.size.is_some(),
+            _ => self.sync,
+        }
+    }
+}
+
+impl Fused {
+    /// The order lock, for a reply that may describe delegated inodes.
+    pub(super) fn in_order(&self) -> Option<MutexGuard<'_, u64>> {
+        let holds = self.mounts.ahead.hold().is_some();
+        holds.then(|| self.mounts.proposer.order())
+    }
+
+    /// To be called before the state is read, which may be newer, never older.
+    pub(super) fn seen(&self) -> Seen {
+        Seen {
+            applied: self.applied(),
+            hold: self.mounts.ahead.foreseen(),
+        }
+    }
+
+    /// The other mounts of this node show the speculative state too.
+    fn tell_others(self: &Arc<Self>, changes: &[Change], index: u64) {
+        let shown = changes.iter().filter(|change| {
+            matches!(
+                change,
+                Change::Inode { .. } | Change::Owner { .. } | Change::Entry { .. }
+            )
+        });
+        let others = self.mounts.all().into_iter();
+        for other in others.filter(|other| !Arc::ptr_eq(other, self)) {
+            for change in shown.clone() {
+                other.change(change, index, false);
+            }
+        }
+    }
+
+    /// Acknowledges the mutation early if that is allowed; otherwise gives it back.
+    pub(super) fn change_ahead(self: &Arc<Self>, asked: Asked) -> Option<Asked> {
+        let ahead = &self.mounts.ahead;
+        if !self.conf.ahead || asked.needs_commit() || self.mounts.is_whole_short() {
+            return Some(asked);
+        }
+        let touched = ahead.touched(&asked.op);
+        let Some(place) = ahead.place(&asked.op, &touched) else {
+            return Some(asked);
+        };
+        if !ahead.hold().is_some_and(|hold| hold.scope.covers(&touched)) {
+            return self.request_delegation(asked);
+        }
+        if !ahead.is_clear() || self.mounts.pace.is_full(asked.bulk.len()) {
+            return Some(asked);
+        }
+        let Some(room) = self.room_ahead(asked.bulk.len(), asked.how.deadline) else {
+            return Some(asked);
+        };
+        let Some(mut order) = self.order_ahead() else {
+            return Some(asked);
+        };
+        // The delegation and the names may have changed while this waited.
+        let is_safe = |hold: &Arc<Hold>| {
+            hold.scope.covers(&ahead.touched(&asked.op)) && !self.is_for_orphan(&asked.op)
+        };
+        match ahead.foreseen().filter(is_safe) {
+            Some(hold) => self.answer_ahead(asked, (&hold, place), room, &mut order),
+            None => Some(asked),
+        }
+    }
+
+    fn request_delegation(&self, asked: Asked) -> Option<Asked> {
+        if let Some((dir, _)) = asked.op.entry().filter(|_| asked.op.creates()) {
+            self.mounts.ahead.request(dir);
+        }
+        Some(asked)
+    }
+
+    /// An orphan can be freed at any time, whether or not it is delegated.
+    fn is_for_orphan(&self, op: &Op) -> bool {
+        let meta = self.mounts.store.meta().read_ahead();
+        let is_linked = |ino| matches!(inode::get(&meta, ino), Ok(Some(inode)) if inode.nlink > 0);
+        op.entry().is_none() && !op.inodes().into_iter().all(is_linked)
+    }
+
+    /// The order lock, once every pending mutation is speculative; None if that takes long.
+    fn order_ahead(&self) -> Option<MutexGuard<'_, u64>> {
+        let proposer = &self.mounts.proposer;
+        let take = || {
+            let order = proposer.order();
+            (proposer.is_ahead() || proposer.begin_ahead(&order)).then_some(order)
+        };
+        let mut order = take();
+        let is_paused = || locked(&self.not_clear).is_some_and(|at| at.elapsed() < CLEAR_PAUSE);
+        if order.is_none() && !is_paused() {
+            wait(proposer.is_clear(Instant::now() + CLEAR_MAX));
+            order = take();
+            *locked(&self.not_clear) = order.is_none().then(Instant::now);
+        }
+        order
+    }
+
+    fn room_ahead(&self, bytes: usize, deadline: Instant) -> Option<Room> {
+        let proposer = &self.mounts.proposer;
+        if let Some(room) = proposer
+            .try_room(bytes)
+            .filter(|_| proposer.queued() < AHEAD_MAX)
+        {
+            return Some(room);
+        }
+        proposer.hurry();
+        let room = async {
+            proposer.has_room(AHEAD_MAX / 2).await;
+            proposer.room(bytes).await
+        };
+        let until = deadline.min(Instant::now() + self.mounts.ahead.lease.left());
+        wait(timeout_at(until.into(), room)).ok()
+    }
+
+    fn answer_ahead(
+        self: &Arc<Self>,
+        asked: Asked,
+        (hold, place): (&Hold, Place),
+        room: Room,
+        order: &mut u64,
+    ) -> Option<Asked> {
+        let (cmd, outcome, effects) = self.foresee(&asked, hold, order);
+        let (id, index) = (asked.id, self.applied() + 1);
+        match &outcome {
+            // Only the log can decide these.  The inode numbers may have run out.
+            Err(FsError::NoSpace) => return self.request_delegation(asked),
+            Err(FsError::Quota) => return Some(asked),
+            Err(_) | Ok(Reply::Entry { created: false, .. }) => {
+                self.reply(id, index, self.resolved(outcome, asked.opens));
+                return None;
+            }
+            Ok(_) => {}
+        }
+        *order += 1;
+        if let (Ok(Reply::Entry { attr, .. }), Some((dir, name))) = (&outcome, cmd.op.entry()) {
+            if cmd.op.creates() {
+                self.mounts.ahead.created(dir, name, attr);
+            }
+        }
+        let has_data = |op: &DataOp| !matches!(op, DataOp::Remove { .. });
+        let written = effects.data.iter().find(|op| has_data(op)).map(DataOp::ino);
+        if let (Some(ino), Ok(Reply::Written { attr: to, .. })) = (written, &outcome) {
+            self.mounts.queue(ino, |attr| attr.clone_from(to));
+        }
+        // Only now: another mount may read at once, and must find the write to wait for.
+        self.tell_others(&effects.changes, index);
+        // fused itself acknowledges a small write, unless it appends or space is low.
+        let is_awaited = asked.how.lane == Lane::Bulk
+            || matches!(&cmd.op, Op::Write { at, .. } if at.is_end())
+            || self.mounts.is_any_short();
+        let dirs = cmd.op.dirs();
+        let done = self.clone().when_resolved(Predicted {
+            id,
+            outcome: outcome.clone(),
+            place,
+            written,
+            share: self.mounts.pace.add(asked.bulk.len()),
+        });
+        let proposer = &self.mounts.proposer;
+        proposer.propose_ahead(*order, (cmd, hold.since), self.attachment, room, done);
+        if written.is_none() {
+            self.reply_change(id, index, self.resolved(outcome, asked.opens), &dirs);
+        } else if is_awaited {
+            self.push(&RaftdToFused::Accepted { id, attr: None });
+        }
+        None
+    }
+
+    /// Executes the mutation on top of the speculative state, as the one after `order`.
+    fn foresee(&self, asked: &Asked, hold: &Hold, order: &u64) -> (Command, Outcome, Effects) {
+        let cmd = Command {
+            origin: None,
+            time: self.mounts.proposer.leaders_time(),
+            op: asked.op.clone(),
+            payload: match asked.bulk.is_empty() {
+                true => Payload::none(),
+                false => Payload::new(asked.bulk.clone()),
+            },
+        };
+        let mut tx = self.mounts.store.meta().foresee(order + 1);
+        match apply::foresee(&mut tx, &cmd, hold.session) {
+            Ok((outcome, effects)) => (cmd, outcome, effects),
+            Err(e) => fatal!(e, "ahead"),
+        }
+    }
+
+    fn when_resolved(self: Arc<Self>, predicted: Predicted) -> Done {
+        Box::new(move |index, outcome| {
+            drop(predicted.share);
+            if outcome.is_err() {
+                let file = match &predicted.outcome {
+                    Ok(
+                        Reply::Attr(attr) | Reply::Entry { attr, .. } | Reply::Written { attr, .. },
+                    ) => Some(attr.ino),
+                    _ => None,
+                };
+                self.lose(predicted.place, file);
+            } else if !is_same(&outcome, &predicted.outcome) {
+                log_warnx!(
+                    "entry {index}: result {outcome:?}, predicted {:?}: dropping the caches",
+                    predicted.outcome
+                );
+                self.mounts.invalidate(index);
+            }
+            if let Some(ino) = predicted.written {
+                self.reply_soon(predicted.id, index, self.resolved(outcome, false));
+                self.mounts.unqueue(ino);
+            }
+        })
+    }
+}

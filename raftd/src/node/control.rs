@@ -1,0 +1,490 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The control socket: serves dfsctl(8) and mount_dfs(8).  raftd only.  Who
+//! a client is comes from the kernel; what it may ask depends on that.  A
+//! client that sends nonsense is closed, and nothing else happens.  Nobody can
+//! keep others out: whoever makes raftd wait is closed soon, and where there
+//! are too many the newest takes the place of the oldest, root only of root.
+
+use super::parent::Parent;
+use super::quota;
+use super::socket::{read_ready, readiness, write_ready};
+use super::{Engine, SHOW_TIMEOUT};
+use crate::cluster::discovery::Discovery;
+use crate::cluster::join;
+use crate::cluster::membership;
+use crate::cluster::replace;
+use crate::fs::lock::Wish;
+use crate::fs::op::Op;
+use crate::raft::transfer;
+use crate::repair::verify::Verify;
+use common::ctl::{CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
+use common::fs::{FsError, ReqId};
+use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
+use common::lock::{LockKind, LockRange};
+use common::msg::RaftdToParent;
+use common::{log_debug, log_warn, sys};
+use std::collections::{HashMap, VecDeque};
+use std::io;
+use std::iter::once;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{mpsc, oneshot, Semaphore};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// A client that takes longer to ask, or to read an answer, is closed.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+/// The parent answers an action at the latest when a start has timed out.
+const ACTION_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Clone)]
+pub struct Control {
+    engine: Arc<Engine>,
+    parent: Arc<Parent>,
+    discovery: Arc<Discovery>,
+    /// Clients that wait for the parent.
+    waiting: Arc<Mutex<HashMap<u32, oneshot::Sender<CtlResult>>>>,
+    next: Arc<AtomicU32>,
+    /// So many of root are served, as many of all others, and as many that hold
+    /// a lock or wait for one.
+    clients: usize,
+    lock_slots: Arc<Semaphore>,
+    verifying: Arc<Semaphore>,
+    /// Taken for good by who has raftd start anew.
+    restarting: Arc<Semaphore>,
+}
+
+impl Control {
+    pub fn new(
+        engine: Arc<Engine>,
+        parent: Arc<Parent>,
+        discovery: Arc<Discovery>,
+        clients: usize,
+    ) -> Control {
+        Control {
+            engine,
+            parent,
+            discovery,
+            waiting: Arc::default(),
+            next: Arc::new(AtomicU32::new(1)),
+            clients,
+            lock_slots: Arc::new(Semaphore::new(clients)),
+            verifying: Arc::new(Semaphore::new(1)),
+            restarting: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// Accepts for ever.
+    pub async fn serve(self, listener: UnixListener) {
+        let (mut root, mut others) = (Crowd::default(), Crowd::default());
+        loop {
+            match accept(&listener).await {
+                Ok((fd, uid)) => {
+                    let place = match uid {
+                        0 => root.enter(self.clients),
+                        _ => others.enter(self.clients),
+                    };
+                    let control = self.clone();
+                    tokio::spawn(async move {
+                        if let Err(e) = control.serve_client(fd, uid, place).await {
+                            log_debug!("control: {e}");
+                        }
+                    });
+                }
+                Err(e) => {
+                    log_warn!(e, "accept");
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            }
+        }
+    }
+
+    /// As long as it has its place.  With a lock, or in the wait for one, it
+    /// needs none.
+    async fn serve_client(&self, fd: OwnedFd, uid: u32, place: Place) -> Result<(), ImsgError> {
+        let mut client = Client {
+            socket: readiness(&fd)?,
+            imsgbuf: Imsgbuf::new(fd, CTL_FRAME_MAX),
+        };
+        let long = tokio::select! {
+            long = self.serve_requests(&mut client, uid) => long?,
+            _ = place => return Ok(()),
+        };
+        match long {
+            Some(CtlReq::Lock { path, pid, wait }) => {
+                self.serve_lock(client, path, pid, wait).await
+            }
+            Some(CtlReq::Verify) => self.serve_verify(client).await,
+            Some(req) => self.serve_restart(client, req).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Until the client has gone, or wants what lasts as long as it stays.
+    async fn serve_requests(
+        &self,
+        client: &mut Client,
+        uid: u32,
+    ) -> Result<Option<CtlReq>, ImsgError> {
+        while let Some(req) = client.next().await? {
+            let reps = match (uid == 0 || req.is_show(), req) {
+                (false, _) => vec![CtlRep::Result(CtlResult::Permission)],
+                (true, req) if has_own_way(&req) => return Ok(Some(req)),
+                (true, req) => self.answer(req).await,
+            };
+            client.send(reps).await?;
+        }
+        Ok(None)
+    }
+
+    async fn answer(&self, req: CtlReq) -> Vec<CtlRep> {
+        match req.is_show() {
+            true => match self.show(req).await {
+                Ok(reps) => ended(reps),
+                Err(result) => vec![CtlRep::Result(result)],
+            },
+            false => self.carry_out(req).await,
+        }
+    }
+
+    async fn show(&self, req: CtlReq) -> Result<Vec<CtlRep>, CtlResult> {
+        let engine = &self.engine;
+        let peers = || engine.show_peers().into_iter().map(CtlRep::Peer);
+        let mounts = || engine.show_mounts().into_iter().map(CtlRep::Mount);
+        Ok(match req {
+            CtlReq::ShowSummary => {
+                let summary = CtlRep::Summary(engine.show_summary().await);
+                once(summary).chain(peers()).chain(mounts()).collect()
+            }
+            CtlReq::ShowPeers => peers().collect(),
+            CtlReq::ShowMounts => mounts().collect(),
+            CtlReq::ShowLog => vec![CtlRep::Log(engine.show_log())],
+            CtlReq::ShowLocks => engine.show_locks().into_iter().map(CtlRep::Lock).collect(),
+            CtlReq::ShowSync => {
+                let syncs = engine.show_syncs().await.into_iter();
+                syncs.map(CtlRep::Sync).collect()
+            }
+            CtlReq::ShowDiscovery => {
+                let known = self.discovery.ask().await.into_iter();
+                known.map(CtlRep::Source).collect()
+            }
+            CtlReq::ShowRecoveries => {
+                let recoveries = engine.show_recoveries().into_iter();
+                recoveries.map(CtlRep::Recovery).collect()
+            }
+            CtlReq::ShowQuota(path) => {
+                let quotas = quota::show(engine, path.as_deref()).await?;
+                quotas.into_iter().map(CtlRep::Quota).collect()
+            }
+            _ => return Err(CtlResult::Failed),
+        })
+    }
+
+    async fn carry_out(&self, req: CtlReq) -> Vec<CtlRep> {
+        let engine = &self.engine;
+        let result = match req {
+            CtlReq::CancelLock(ticket) => {
+                match timeout(ACTION_MAX, engine.locks().cancel(ticket)).await {
+                    Ok(Ok(())) => CtlResult::Ok,
+                    Ok(Err(FsError::NotFound)) => CtlResult::NoSuchWaiter,
+                    _ => CtlResult::Failed,
+                }
+            }
+            CtlReq::Invite(lost) => match join::invite(engine, lost).await {
+                Ok(token) => return vec![CtlRep::Token(token)],
+                Err(e) => return vec![CtlRep::Error(e)],
+            },
+            CtlReq::Leave => match membership::leave(engine).await {
+                Ok(()) => self.ask_parent(CtlReq::Stop).await,
+                Err(e) => return vec![CtlRep::Error(e)],
+            },
+            CtlReq::Remove(node) => return done(membership::remove(engine, node).await),
+            CtlReq::SetVotes { node, votes } => {
+                return done(membership::set_votes(engine, node, votes).await)
+            }
+            CtlReq::SetAddress { node, addr } => {
+                return done(membership::set_address(engine, node, addr).await)
+            }
+            CtlReq::Transfer(to) => {
+                let (raft, peers) = (engine.raft(), engine.peers());
+                match transfer::transfer(raft, peers, &engine.barrier, to).await {
+                    true => CtlResult::Ok,
+                    false => CtlResult::NotFit,
+                }
+            }
+            CtlReq::Replace(node) => replace::replace(engine, node).await,
+            CtlReq::SetQuota {
+                path,
+                bytes,
+                inodes,
+            } => {
+                let set = |ino| Op::SetQuota { ino, bytes, inodes };
+                quota::change(engine, &path, set).await
+            }
+            CtlReq::DropQuota(path) => {
+                let drop = |ino| Op::DropQuota { ino };
+                quota::change(engine, &path, drop).await
+            }
+            req => self.ask_parent(req).await,
+        };
+        vec![CtlRep::Result(result)]
+    }
+
+    /// From here on the client has the lock, or waits for it, as long as it
+    /// stays; nothing else is heard from it.
+    async fn serve_lock(
+        &self,
+        mut client: Client,
+        path: String,
+        pid: u32,
+        wait: bool,
+    ) -> Result<(), ImsgError> {
+        let Ok(_lock_slot) = self.lock_slots.clone().try_acquire_owned() else {
+            let full = CtlResult::Lock(FsError::NoLocks);
+            return client.send(vec![CtlRep::Result(full)]).await;
+        };
+        let locks = self.engine.locks().clone();
+        let (tx, mut events) = mpsc::unbounded_channel();
+        let lost = tx.clone();
+        let locker = locks.join(Box::new(move |_, _| {
+            let _ = lost.send(CtlRep::LockLost);
+            false
+        }));
+        let asked = async {
+            let ino = match self.engine.find(Path::new(&path), SHOW_TIMEOUT).await {
+                Ok(ino) => ino,
+                Err(e) => return drop(tx.send(CtlRep::Result(CtlResult::Lock(e)))),
+            };
+            let wish = Wish {
+                owner: 0,
+                pid,
+                range: LockRange::WHOLE,
+                kind: LockKind::Exclusive,
+            };
+            let answer = tx.clone();
+            let done = Box::new(move |_, result: Result<u64, FsError>| {
+                drop(answer.send(match result {
+                    Ok(fence) => CtlRep::Locked(fence),
+                    Err(e) => CtlRep::Result(CtlResult::Lock(e)),
+                }));
+            });
+            locks.lock((locker, ReqId(0)), ino, wish, wait, done).await;
+        };
+        asked.await;
+        let served = client.serve_events(&self.engine, &mut events).await;
+        locks.leave(locker);
+        served
+    }
+
+    /// What this node is when raftd has started anew.
+    async fn serve_restart(&self, mut client: Client, req: CtlReq) -> Result<(), ImsgError> {
+        let Ok(one) = self.restarting.try_acquire() else {
+            return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
+        };
+        let engine = &self.engine;
+        let begun = match req {
+            CtlReq::Init { cluster, addr } => join::init(engine, &cluster, addr),
+            CtlReq::Join { token, role } => join::join(engine, &token, role).await,
+            CtlReq::Recover(cluster) => membership::recover(engine, &cluster).await,
+            _ => return Ok(()),
+        };
+        let is_begun = begun.is_ok();
+        let sent = client.send(done(begun)).await;
+        if is_begun {
+            one.forget();
+            self.parent.send(&RaftdToParent::Restart);
+        }
+        sent
+    }
+
+    /// One at a time; it ends when the client goes.
+    async fn serve_verify(&self, mut client: Client) -> Result<(), ImsgError> {
+        let Ok(_one) = self.verifying.try_acquire() else {
+            return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
+        };
+        let (tx, mut found) = mpsc::channel(16);
+        let mut work = JoinSet::new();
+        work.spawn(Verify::new(self.engine.clone(), tx).run());
+        loop {
+            let rep = tokio::select! {
+                rep = found.recv() => rep,
+                gone = client.gone() => return gone,
+            };
+            match rep {
+                Some(rep) => client.send(vec![rep]).await?,
+                None => return client.send(vec![CtlRep::End]).await,
+            }
+        }
+    }
+
+    /// Has the parent do it, and waits for what it says.
+    async fn ask_parent(&self, req: CtlReq) -> CtlResult {
+        let client = self.next.fetch_add(1, Ordering::Relaxed);
+        let msg = match req {
+            CtlReq::LogVerbose(verbose) => RaftdToParent::CtlLogVerbose { client, verbose },
+            CtlReq::Reload => RaftdToParent::CtlReload { client },
+            CtlReq::Stop => RaftdToParent::CtlStop { client },
+            CtlReq::Mount(mount) => RaftdToParent::CtlMount { client, mount },
+            CtlReq::Umount(mount) => RaftdToParent::CtlUmount { client, mount },
+            _ => return CtlResult::Failed,
+        };
+        let (tx, rx) = oneshot::channel();
+        self.waiting().insert(client, tx);
+        self.parent.send(&msg);
+        let result = match timeout(ACTION_MAX, rx).await {
+            Ok(Ok(result)) => result,
+            _ => CtlResult::Failed,
+        };
+        self.waiting().remove(&client);
+        result
+    }
+
+    fn waiting(&self) -> std::sync::MutexGuard<'_, HashMap<u32, oneshot::Sender<CtlResult>>> {
+        self.waiting.lock().unwrap_or_else(|e| e.into_inner())
+    }
+
+    /// The parent's answer to an action; the client may have gone.
+    pub fn result(&self, client: u32, result: CtlResult) {
+        if let Some(tx) = self.waiting().remove(&client) {
+            let _ = tx.send(result);
+        }
+    }
+}
+
+/// Who is served now, the oldest first.
+#[derive(Default)]
+struct Crowd(VecDeque<oneshot::Sender<()>>);
+
+/// Comes to its end when another client needs it.
+type Place = oneshot::Receiver<()>;
+
+impl Crowd {
+    fn enter(&mut self, most: usize) -> Place {
+        self.0.retain(|client| !client.is_closed());
+        if self.0.len() >= most {
+            self.0.pop_front();
+        }
+        let (client, place) = oneshot::channel();
+        self.0.push_back(client);
+        place
+    }
+}
+
+/// The next client, and the user who it is.
+async fn accept(listener: &UnixListener) -> io::Result<(OwnedFd, u32)> {
+    let (stream, _) = listener.accept().await?;
+    let fd = OwnedFd::from(stream.into_std()?);
+    let (uid, _) = sys::socket::getpeereid(fd.as_fd())?;
+    Ok((fd, uid))
+}
+
+/// Whether the client stays for long, or this raftd does not.
+fn has_own_way(req: &CtlReq) -> bool {
+    matches!(
+        req,
+        CtlReq::Lock { .. }
+            | CtlReq::Verify
+            | CtlReq::Init { .. }
+            | CtlReq::Join { .. }
+            | CtlReq::Recover(_)
+    )
+}
+
+fn done(done: Result<(), String>) -> Vec<CtlRep> {
+    vec![match done {
+        Ok(()) => CtlRep::Result(CtlResult::Ok),
+        Err(e) => CtlRep::Error(e),
+    }]
+}
+
+fn ended(mut reps: Vec<CtlRep>) -> Vec<CtlRep> {
+    reps.push(CtlRep::End);
+    reps
+}
+
+struct Client {
+    imsgbuf: Imsgbuf<CtlRep, CtlReq>,
+    socket: UnixStream,
+}
+
+impl Client {
+    async fn next(&mut self) -> Result<Option<CtlReq>, ImsgError> {
+        let next = async {
+            loop {
+                if let Some(imsg) = self.imsgbuf.get()? {
+                    return Ok(Some(imsg.msg));
+                }
+                let status = read_ready(&self.socket, || self.imsgbuf.read()).await?;
+                if status == ReadStatus::Closed {
+                    return Ok(None);
+                }
+            }
+        };
+        timeout(IDLE_MAX, next).await.map_err(io::Error::from)?
+    }
+
+    /// Passes on what happens until the client goes or has an error.
+    async fn serve_events(
+        &mut self,
+        engine: &Engine,
+        events: &mut mpsc::UnboundedReceiver<CtlRep>,
+    ) -> Result<(), ImsgError> {
+        loop {
+            let rep = tokio::select! {
+                rep = events.recv() => rep,
+                gone = self.gone() => return gone,
+            };
+            let Some(rep) = rep else {
+                return Ok(());
+            };
+            let over = !matches!(rep, CtlRep::Locked(_));
+            if !over {
+                // The command shall see what was done under the lock before.
+                engine.fence().await;
+            }
+            self.send(vec![rep]).await?;
+            if over {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits for its end; whatever it says is one, too.
+    async fn gone(&mut self) -> Result<(), ImsgError> {
+        loop {
+            if self.imsgbuf.get()?.is_some() {
+                return Ok(());
+            }
+            let status = read_ready(&self.socket, || self.imsgbuf.read()).await?;
+            if status == ReadStatus::Closed {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn send(&mut self, reps: Vec<CtlRep>) -> Result<(), ImsgError> {
+        for rep in &reps {
+            self.imsgbuf.compose(rep, 0, None, &[])?;
+        }
+        let written = timeout(IDLE_MAX, write_ready(&self.socket, || self.imsgbuf.write()));
+        written.await.map_err(io::Error::from)??;
+        Ok(())
+    }
+}

@@ -1,0 +1,104 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Quotas as dfsctl sets and shows them.  raftd only; the rules are in
+//! fs/quota.rs.
+
+use super::Engine;
+use crate::fs::inode::{self, ReadError};
+use crate::fs::op::Op;
+use crate::fs::quota::{self, Quota};
+use crate::fs::{path, space};
+use crate::mount::fs_error;
+use common::ctl::{CtlQuota, CtlResult};
+use common::fs::{FsError, InodeNo, BLOCK};
+use std::path::Path;
+use std::time::Duration;
+
+/// For an operation to be carried out.
+const LIMIT: Duration = Duration::from_secs(10);
+
+fn broken(e: ReadError) -> CtlResult {
+    CtlResult::Refused(fs_error(e))
+}
+
+/// What the path means, with all that was done before the call.
+async fn resolve(engine: &Engine, path: &str) -> Result<InodeNo, CtlResult> {
+    let found = engine.find(Path::new(path), LIMIT).await;
+    found.map_err(CtlResult::Refused)
+}
+
+/// Sets or takes away the quota of what is at the path.
+pub async fn change(engine: &Engine, path: &str, op: impl FnOnce(InodeNo) -> Op) -> CtlResult {
+    let ino = match resolve(engine, path).await {
+        Ok(ino) => ino,
+        Err(result) => return result,
+    };
+    let op = op(ino);
+    let drops = matches!(op, Op::DropQuota { .. });
+    match engine.proposer.carry_out(op, LIMIT).await {
+        Ok(_) => CtlResult::Ok,
+        Err(FsError::CrossTree) => CtlResult::NestedQuota,
+        Err(FsError::NotFound) if drops => CtlResult::NoQuota,
+        Err(e) => CtlResult::Refused(e),
+    }
+}
+
+/// The quota of the tree that the path lies in, or without one all of them,
+/// that of the whole first.
+pub async fn show(engine: &Engine, path: Option<&str>) -> Result<Vec<CtlQuota>, CtlResult> {
+    let ino = resolve(engine, path.unwrap_or("/")).await?;
+    let quotas = found(engine, path.map(|_| ino)).map_err(broken)?;
+    let mut records = Vec::new();
+    if quotas.is_empty() || path.is_none() {
+        records.push(whole(engine).map_err(broken)?);
+    }
+    for quota in quotas {
+        // A directory that was removed meanwhile has no name.
+        if let Some(path) = path::of_directory(engine.store.meta(), quota.root) {
+            records.push(CtlQuota {
+                path: String::from_utf8_lossy(&path).into_owned(),
+                used_bytes: quota.used_blocks.saturating_mul(BLOCK),
+                limit_bytes: quota.limit.bytes,
+                used_inodes: quota.used_inodes,
+                limit_inodes: quota.limit.inodes,
+                counting: quota.counting,
+            });
+        }
+    }
+    Ok(records)
+}
+
+fn found(engine: &Engine, ino: Option<InodeNo>) -> Result<Vec<Quota>, ReadError> {
+    let reader = engine.store.meta().read();
+    match ino {
+        None => Ok(quota::list(&reader)?),
+        Some(ino) => {
+            let inode = inode::load(&reader, ino)?;
+            Ok(quota::of(&reader, &inode)?.into_iter().collect())
+        }
+    }
+}
+
+fn whole(engine: &Engine) -> Result<CtlQuota, ReadError> {
+    let sup = space::load(&engine.store.meta().read())?;
+    Ok(CtlQuota {
+        path: "/".into(),
+        used_bytes: sup.counted_blocks().saturating_mul(BLOCK),
+        limit_bytes: sup.limit.bytes,
+        used_inodes: sup.used_inodes,
+        limit_inodes: sup.limit.inodes,
+        counting: false,
+    })
+}

@@ -1,0 +1,714 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! How two nodes come to trust each other.  raftd only; every byte here comes
+//! from the network, and a wrong one closes the connection.
+//!
+//! First there is a TLS session, in which each side proves that it has a key
+//! (tls.rs).  In it each side says hello, who connects first, 144 bytes:
+//!
+//! ```text
+//!  offset size
+//!       0    8  "dfsdpeer"
+//!       8    2  lowest version that the sender speaks, little-endian as all
+//!               that follows
+//!      10    2  highest version; both go on in the highest that both speak
+//!      12    1  length of the cluster's name
+//!      13    3  number of the sender's run, random; 0 from a version without
+//!      16    8  id of the sender
+//!      24    8  id of whom it means to reach
+//!      32   64  name of the cluster, zero-padded
+//!      96    8  id of the sender's store
+//!     104    8  id of the other one's store as the sender knows it; 0 if they
+//!               have not met; or why it wants nothing of the other: GONE, TWIN
+//!     112   32  proof that the sender has the cluster's secret; zero without
+//! ```
+//!
+//! The proof is the HMAC-SHA-256, by the secret, of the side ('c' of who connects,
+//! 's' of who accepts), of what TLS exports for this session, and of bytes 0 to
+//! 111.  So it is worth nothing in another session, nor to the other side of this
+//! one.
+//!
+//! It counts at the first meeting alone.  There each notes the key and the store of
+//! the other (met.rs), and from then on the key must be that: who knows the
+//! secret cannot pass for a node that the others have met.
+//!
+//! Who wants to become a member has no id yet, and says that it is node 0.  It means to
+//! reach node 0 as well, which is whoever has the key that its token tells (join.rs),
+//! and in place of the proof it shows the secret of that token.
+
+use super::dial::dial;
+use super::frame::Conn;
+use super::tls::{Session, Tls};
+use crate::fs::member;
+use crate::store::datadir::key::{self, PublicKey};
+use crate::store::datadir::known_peers::{Meeting, StoreId};
+use crate::store::Store;
+use bytes::Buf;
+use common::conf::{Conf, Secret};
+use common::fs::NodeId;
+use common::sys::random::random_u64;
+use common::{fatal, fatalx};
+use ring::hmac;
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// Of the messages in wire.rs, with the entries in them.  The last release had the first
+/// of these; it is not spoken any more when the tree has what only the later ones know.
+pub const VERSIONS: RangeInclusive<u16> = 15..=16;
+/// Who is in no cluster yet.
+pub const NOBODY: NodeId = NodeId(0);
+const MAGIC: &[u8; 8] = b"dfsdpeer";
+const HELLO_LEN: usize = 144;
+/// Without the proof.
+const CLAIM_LEN: usize = 112;
+const NAME_LEN: usize = 64;
+const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What this node says of itself in a hello, and whom it has met.
+pub struct Identity {
+    pub cluster: String,
+    pub node: NodeId,
+    pub store: Arc<Store>,
+    pub key: PublicKey,
+    run: Run,
+    tls: Tls,
+    /// Of the cluster; none where dfsd.conf has no other peer.
+    secret: Option<Secret>,
+}
+
+#[derive(Clone, Copy)]
+#[repr(u8)]
+enum Side {
+    Client = b'c',
+    Server = b's',
+}
+
+/// What the other side's hello says.
+struct Hello {
+    from: NodeId,
+    store: StoreId,
+    /// Our store, as it knows it.
+    ours: u64,
+    run: Run,
+    /// It has our secret.
+    proven: bool,
+    /// The highest version that it speaks.
+    version: u16,
+    proof: [u8; 32],
+}
+
+/// Which run of raftd on a data directory it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Run([u8; 3]);
+
+impl Run {
+    fn new() -> io::Result<Run> {
+        let [a, b, c, ..] = random_u64()?.to_le_bytes();
+        Ok(Run([a | 1, b, c]))
+    }
+
+    /// Of two that are known.
+    pub fn is_other(self, run: Run) -> bool {
+        self != run && self != Run::default() && run != Run::default()
+    }
+}
+
+/// What a node is to the one that it connects to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    Peer,
+    Stranger,
+    /// No member any more.
+    Gone,
+    /// Another one has its data directory as well, or a copy of it, and answers.
+    Twin,
+}
+
+/// In place of the id of a store.
+const GONE: u64 = u64::MAX;
+const TWIN: u64 = u64::MAX - 1;
+
+/// What a node hears that others have removed.
+pub const EXPELLED: &str = "this node is no member any more";
+
+/// Who has connected.
+pub enum Caller {
+    Peer(Conn),
+    /// It wants to become a member: the secret that it shows, and its key.
+    New(Conn, [u8; 32], PublicKey),
+}
+
+fn bad(what: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.into())
+}
+
+impl Identity {
+    pub fn new(conf: &Conf, store: Arc<Store>, secret: Option<Secret>) -> io::Result<Identity> {
+        let key = store.key()?;
+        Ok(Identity {
+            cluster: conf.cluster.clone(),
+            node: conf.node,
+            key: key::public(&key)?,
+            run: Run::new()?,
+            tls: Tls::new(&key).map_err(io::Error::other)?,
+            store,
+            secret,
+        })
+    }
+
+    /// With `no` in place of the store that it knows.
+    fn hello(&self, to: NodeId, no: Option<u64>, side: Side, session: &Session) -> [u8; HELLO_LEN] {
+        let mut buf = [0; HELLO_LEN];
+        let name = self.cluster.as_bytes();
+        let len = name.len().min(NAME_LEN);
+        buf[..8].copy_from_slice(MAGIC);
+        buf[8..10].copy_from_slice(&self.lowest().to_le_bytes());
+        buf[10..12].copy_from_slice(&VERSIONS.end().to_le_bytes());
+        buf[12] = len as u8;
+        buf[13..16].copy_from_slice(&self.run.0);
+        buf[16..24].copy_from_slice(&self.node.0.to_le_bytes());
+        buf[24..32].copy_from_slice(&to.0.to_le_bytes());
+        buf[32..32 + len].copy_from_slice(&name[..len]);
+        buf[96..104].copy_from_slice(&self.store.id().0.to_le_bytes());
+        let known = self.store.met().store_of(to).map_or(0, |id| id.0);
+        let known = no.unwrap_or(known);
+        buf[104..112].copy_from_slice(&known.to_le_bytes());
+        if let Some(key) = self.hmac_key() {
+            let (claim, proof) = buf.split_at_mut(CLAIM_LEN);
+            let tag = hmac::sign(&key, &proved(side, session, claim));
+            proof.copy_from_slice(tag.as_ref());
+        }
+        buf
+    }
+
+    fn lowest(&self) -> u16 {
+        self.store.level().max(*VERSIONS.start())
+    }
+
+    /// What the other one has acknowledged since this one does not have, and never must
+    /// it take its place.
+    fn end_as_copy(&self) -> ! {
+        match tokio::task::block_in_place(|| self.store.never_again()) {
+            Ok(()) => fatalx!("this is the copy of a node that runs: empty it, and join anew"),
+            Err(e) => fatal!(e, "this is the copy of a node that runs"),
+        }
+    }
+
+    fn hmac_key(&self) -> Option<hmac::Key> {
+        let secret = self.secret.as_ref()?;
+        Some(hmac::Key::new(hmac::HMAC_SHA256, &secret.0))
+    }
+
+    /// Checks the hello of that side.
+    fn check(&self, hello: &[u8; HELLO_LEN], side: Side, session: &Session) -> io::Result<Hello> {
+        let (claim, proof) = hello.split_at(CLAIM_LEN);
+        let proven = self
+            .hmac_key()
+            .is_some_and(|key| hmac::verify(&key, &proved(side, session, claim), proof).is_ok());
+        let mut hello = claim;
+        let mut magic = [0; 8];
+        hello.copy_to_slice(&mut magic);
+        if &magic != MAGIC {
+            return Err(bad("hello: not a dfsd peer"));
+        }
+        let (lowest, highest) = (hello.get_u16_le(), hello.get_u16_le());
+        if lowest > *VERSIONS.end() || highest < self.lowest() {
+            let (from, to) = (self.lowest(), VERSIONS.end());
+            return Err(bad(format!(
+                "hello: versions {lowest} to {highest}, want {from} to {to}"
+            )));
+        }
+        let len = hello.get_u8() as usize;
+        let mut run = Run::default();
+        hello.copy_to_slice(&mut run.0);
+        let from = NodeId(hello.get_u64_le());
+        let to = NodeId(hello.get_u64_le());
+        match hello.get(..len.min(NAME_LEN)) {
+            Some(name) if name == self.cluster.as_bytes() => {}
+            _ => return Err(bad("hello: another cluster")),
+        }
+        let is_new = from == NOBODY && to == NOBODY && self.node != NOBODY;
+        if to != self.node && !is_new {
+            return Err(bad(format!("hello: meant for node {to}")));
+        }
+        hello.advance(NAME_LEN);
+        Ok(Hello {
+            from,
+            store: StoreId(hello.get_u64_le()),
+            ours: hello.get_u64_le(),
+            run,
+            proven,
+            version: highest,
+            proof: proof.try_into().unwrap_or_default(),
+        })
+    }
+
+    /// Whether it is who it says, and both still have the stores that they had when
+    /// they met.  To be asked of peers only: it remembers whom it has not met
+    /// before.
+    fn meet(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
+        let met = self.store.met();
+        if hello.store.0 == 0 {
+            return Err(bad("hello: no store"));
+        }
+        let known = met.key_of(hello.from).is_some();
+        // What it had was given up, and not its key.
+        let was = member::get(&self.store.meta().read(), hello.from);
+        let has_key = was.is_ok_and(|was| was.is_some_and(|was| was.identity.key == key.0));
+        // Format 5 had neither keys nor a secret.  Unless a secret has been added since,
+        // a node trusts what answers at a peer's address with its store id.  A caller
+        // could be anywhere, and learns the store ids from our own hello.
+        let is_migrated = self.secret.is_none()
+            && matches!(from, Side::Server)
+            && met.store_of(hello.from) == Some(hello.store)
+            && hello.ours == self.store.id().0;
+        if !known && !hello.proven && !has_key && !is_migrated {
+            return Err(bad("it has another secret than this node"));
+        }
+        match hello.ours {
+            0 => {}
+            // Whoever is at its address could say that, but not with its key.
+            GONE if met.key_of(hello.from).is_none_or(|known| known == key) => {
+                return Err(bad(EXPELLED))
+            }
+            GONE => return Err(bad("it has another key than before")),
+            TWIN if met.key_of(hello.from) == Some(key) => self.end_as_copy(),
+            TWIN => return Err(bad("this is the copy of a node that runs")),
+            ours if ours == self.store.id().0 => {}
+            _ => return Err(bad("it knows another data directory of this node")),
+        }
+        let meet = || met.meet(hello.from, hello.store, key);
+        let meeting = match known {
+            true => meet(),
+            false => tokio::task::block_in_place(meet),
+        };
+        match meeting? {
+            Meeting::First | Meeting::Again => Ok(()),
+            Meeting::AnotherStore => Err(bad("it has another data directory than before")),
+            Meeting::Forgot => Err(bad("it has lost its log: it is to be taken in again")),
+            Meeting::AnotherKey => Err(bad("it has another key than before")),
+            Meeting::GivenUp => Err(bad("its data directory was given up")),
+        }
+    }
+}
+
+/// What a proof is of.
+fn proved(side: Side, session: &Session, claim: &[u8]) -> Vec<u8> {
+    [&[side as u8], &session.binding[..], claim].concat()
+}
+
+async fn read_hello(session: &mut Session) -> io::Result<[u8; HELLO_LEN]> {
+    let mut hello = [0; HELLO_LEN];
+    match session.stream.read_exact(&mut hello).await {
+        // What rustls says of it is for programmers.
+        Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Err(e.kind().into()),
+        read => read.map(|_| hello),
+    }
+}
+
+async fn say(session: &mut Session, hello: [u8; HELLO_LEN]) -> io::Result<()> {
+    session.stream.write_all(&hello).await?;
+    session.stream.flush().await
+}
+
+/// Connects to a node and makes sure that it is the one meant.
+pub async fn connect(
+    me: &Identity,
+    to: NodeId,
+    addr: SocketAddr,
+    limit: Duration,
+) -> io::Result<Conn> {
+    let connecting = async {
+        let stream = dial(addr).await?;
+        stream.set_nodelay(true)?;
+        let mut session = me.tls.connect(stream).await?;
+        let hello = me.hello(to, None, Side::Client, &session);
+        say(&mut session, hello).await?;
+        let hello = read_hello(&mut session).await?;
+        let hello = me.check(&hello, Side::Server, &session)?;
+        let peer = hello.from;
+        if peer != to {
+            return Err(bad(format!("hello: node {peer} answers for node {to}")));
+        }
+        me.meet(&hello, session.key, Side::Server)?;
+        let conn = Conn::new(session.stream, peer, hello.store, hello.version);
+        let run = hello.run;
+        Ok(Conn { run, ..conn })
+    };
+    timeout(limit, connecting)
+        .await
+        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+/// Connects to whoever has that key there, to become a member of its cluster by the
+/// secret of a token.
+pub async fn join(
+    me: &Identity,
+    cluster: &str,
+    addr: SocketAddr,
+    is_it: impl Fn(&PublicKey) -> bool,
+    secret: &[u8],
+) -> io::Result<Conn> {
+    let connecting = async {
+        let stream = TcpStream::connect(addr).await?;
+        stream.set_nodelay(true)?;
+        let mut session = me.tls.connect(stream).await?;
+        if !is_it(&session.key) {
+            return Err(bad("another node is there than the token says"));
+        }
+        let mut hello = me.hello(NOBODY, None, Side::Client, &session);
+        hello[12] = cluster.len() as u8;
+        hello[32..32 + cluster.len()].copy_from_slice(cluster.as_bytes());
+        hello[CLAIM_LEN..CLAIM_LEN + secret.len()].copy_from_slice(secret);
+        say(&mut session, hello).await?;
+        let store = StoreId(0);
+        Ok(Conn::new(session.stream, NOBODY, store, *VERSIONS.end()))
+    };
+    timeout(HELLO_TIMEOUT, connecting)
+        .await
+        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+/// The other side of connect() and join(); `standing` tells what a node is here.
+pub async fn accept<F: Future<Output = Standing>>(
+    me: &Identity,
+    standing: impl Fn(NodeId, Run) -> F,
+    stream: TcpStream,
+) -> io::Result<Caller> {
+    let greeting = async {
+        stream.set_nodelay(true)?;
+        let mut session = me.tls.accept(stream).await?;
+        let hello = read_hello(&mut session).await?;
+        let hello = me.check(&hello, Side::Client, &session)?;
+        if hello.from == NOBODY {
+            let conn = Conn::new(session.stream, NOBODY, hello.store, hello.version);
+            return Ok(Caller::New(conn, hello.proof, session.key));
+        }
+        let why = match standing(hello.from, hello.run).await {
+            Standing::Peer => None,
+            Standing::Stranger => return Err(bad("hello: not a peer of ours")),
+            Standing::Gone => Some((GONE, "hello: not a peer of ours any more")),
+            Standing::Twin => Some((TWIN, "hello: the same node as another one that answers")),
+        };
+        // Also to one that is refused, so that it learns why.
+        let ours = me.hello(
+            hello.from,
+            why.map(|(code, _)| code),
+            Side::Server,
+            &session,
+        );
+        say(&mut session, ours).await?;
+        if let Some((_, why)) = why {
+            return Err(bad(why));
+        }
+        me.meet(&hello, session.key, Side::Client)?;
+        let (peer, store) = (hello.from, hello.store);
+        let conn = Conn::new(session.stream, peer, store, hello.version);
+        Ok(Caller::Peer(conn))
+    };
+    timeout(HELLO_TIMEOUT, greeting)
+        .await
+        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::store::{log_store, Options};
+    use std::future::ready;
+    use std::path::PathBuf;
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use tokio::net::TcpListener;
+
+    const SECRET: Option<Secret> = Some(Secret([7; 32]));
+
+    /// A node with a data directory of its own, removed at the end.
+    pub struct Node {
+        pub identity: Identity,
+        pub dir: Dir,
+    }
+
+    pub struct Dir(PathBuf);
+
+    impl Drop for Dir {
+        fn drop(&mut self) {
+            let _ = std::fs::remove_dir_all(&self.0);
+        }
+    }
+
+    impl Node {
+        /// The same with another key, as if somebody had copied all but that.
+        fn with_key_of(mut self, other: &Node) -> Node {
+            let key = other.identity.store.key().expect("key");
+            self.identity.tls = Tls::new(&key).expect("TLS");
+            self
+        }
+
+        fn with_secret(mut self, secret: Option<Secret>) -> Node {
+            self.identity.secret = secret;
+            self
+        }
+
+        fn has_met(&self, node: u64) -> bool {
+            self.identity.store.met().store_of(NodeId(node)).is_some()
+        }
+    }
+
+    fn node_of(cluster: &str, node: u64) -> Node {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        let count = COUNT.fetch_add(1, Ordering::Relaxed);
+        let name = format!("dfsd-hello-{}.{count}", std::process::id());
+        let dir = std::env::temp_dir().join(name);
+        std::fs::create_dir(&dir).expect("mkdir");
+        open_node(Dir(dir), cluster, node)
+    }
+
+    fn open_node(dir: Dir, cluster: &str, node: u64) -> Node {
+        let mut opts = Options {
+            map_size: 1 << 20,
+            open_files: 16,
+            log: log_store::Options::default(),
+        };
+        opts.log.wal.segment_size = 1 << 16;
+        let store = Store::open(&dir.0, cluster, NodeId(node), &opts).expect("store");
+        let key = store.key().expect("key");
+        let identity = Identity {
+            cluster: cluster.into(),
+            node: NodeId(node),
+            store: Arc::new(store),
+            key: key::public(&key).expect("key"),
+            run: Run::new().expect("run"),
+            tls: Tls::new(&key).expect("TLS"),
+            secret: SECRET,
+        };
+        Node { identity, dir }
+    }
+
+    pub fn me(node: u64) -> Node {
+        node_of("test", node)
+    }
+
+    /// Who connects to whom, and what both say.
+    pub async fn greet(from: &Node, to: NodeId, at: &Node) -> (io::Result<Conn>, io::Result<Conn>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+        let addr = listener.local_addr().expect("addr");
+        tokio::join!(
+            async { connect(&from.identity, to, addr, HELLO_TIMEOUT).await },
+            take(&listener, at),
+        )
+    }
+
+    async fn take(listener: &TcpListener, at: &Node) -> io::Result<Conn> {
+        let stream = listener.accept().await.expect("accept").0;
+        let standing = |id, run: Run| {
+            ready(match id {
+                NodeId(1 | 2) => Standing::Peer,
+                NodeId(4) => Standing::Gone,
+                NodeId(5) if run != Run::default() => Standing::Twin,
+                _ => Standing::Stranger,
+            })
+        };
+        match accept(&at.identity, standing, stream).await? {
+            Caller::Peer(conn) => Ok(conn),
+            Caller::New(..) => Err(bad("a new node")),
+        }
+    }
+
+    pub fn run<F: Future>(f: F) -> F::Output {
+        tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .expect("runtime")
+            .block_on(f)
+    }
+
+    fn why(met: io::Result<Conn>) -> String {
+        met.err().expect("refused").to_string()
+    }
+
+    #[test]
+    fn strangers_are_refused() {
+        run(async {
+            let at = me(2);
+            for (from, to) in [(node_of("other", 1), 2), (me(1), 3), (me(7), 2)] {
+                let (client, server) = greet(&from, NodeId(to), &at).await;
+                assert!(client.is_err());
+                assert!(server.is_err());
+            }
+            assert!(!at.has_met(1));
+        });
+    }
+
+    #[test]
+    fn who_is_refused_learns_why() {
+        run(async {
+            let at = me(2);
+            for (from, said) in [
+                (4, "this node is no member any more"),
+                (5, "this is the copy of a node that runs"),
+            ] {
+                let (client, server) = greet(&me(from), NodeId(2), &at).await;
+                assert_eq!(why(client), said);
+                assert!(server.is_err() && !at.has_met(from));
+            }
+        });
+    }
+
+    #[test]
+    fn an_emptied_node_is_refused() {
+        run(async {
+            let (a, b) = (me(1), me(2));
+            for _ in 0..2 {
+                let (client, server) = greet(&a, NodeId(2), &b).await;
+                assert!(client.is_ok() && server.is_ok());
+            }
+            // Either side of the connection may be the one that remembers.
+            let (client, server) = greet(&me(1), NodeId(2), &b).await;
+            assert_eq!(why(client), "it knows another data directory of this node");
+            assert_eq!(why(server), "it has another data directory than before");
+            let (client, server) = greet(&a, NodeId(2), &me(2)).await;
+            assert_eq!(why(client), "it has another data directory than before");
+            assert_eq!(why(server), "it knows another data directory of this node");
+            let (client, server) = greet(&a, NodeId(2), &b).await;
+            assert!(client.is_ok() && server.is_ok());
+        });
+    }
+
+    #[test]
+    fn a_first_meeting_takes_the_secret() {
+        run(async {
+            for secret in [None, Some(Secret([8; 32]))] {
+                let (a, b) = (me(1).with_secret(secret), me(2));
+                let (client, server) = greet(&a, NodeId(2), &b).await;
+                assert_eq!(why(client), "it has another secret than this node");
+                assert_eq!(why(server), "it has another secret than this node");
+                assert!(!a.has_met(2) && !b.has_met(1));
+            }
+        });
+    }
+
+    #[test]
+    fn peers_of_format_5_need_no_secret_unless_there_is_one() {
+        let migrated = |node: u64, store: u64, secret| {
+            let Node { identity, dir } = me(node);
+            let (path, other) = (dir.0.join("identity"), 3 - node);
+            let text = std::fs::read_to_string(&path).expect("identity");
+            let text = text.replace(&identity.store.id().to_string(), &format!("{store:016x}"));
+            drop(identity);
+            std::fs::write(path, text).expect("identity");
+            std::fs::write(dir.0.join("peers"), format!("{other} {other:016x}\n")).expect("peers");
+            open_node(dir, "test", node).with_secret(secret)
+        };
+        run(async {
+            for (store, secret, is_accepted) in
+                [(1, None, true), (9, None, false), (1, SECRET, false)]
+            {
+                let (a, b) = (migrated(1, store, None), migrated(2, 2, secret));
+                assert!(
+                    greet(&a, NodeId(2), &b).await.1.is_err(),
+                    "a caller is trusted"
+                );
+                assert_eq!(greet(&b, NodeId(1), &a).await.0.is_ok(), is_accepted);
+                assert_eq!(greet(&a, NodeId(2), &b).await.1.is_ok(), is_accepted);
+                let pinned = b.identity.store.met().key_of(NodeId(1));
+                assert_eq!(pinned, is_accepted.then_some(a.identity.key));
+                let impostor = migrated(1, store, None);
+                assert!(greet(&impostor, NodeId(2), &b).await.1.is_err());
+            }
+        });
+    }
+
+    #[test]
+    fn the_key_counts_from_then_on() {
+        run(async {
+            let (a, b) = (me(1), me(2));
+            let (client, server) = greet(&a, NodeId(2), &b).await;
+            assert!(client.is_ok() && server.is_ok());
+            // Whoever has the secret and knows the stores, but not the key.
+            let thief = me(3);
+            let a = a.with_key_of(&thief);
+            let (client, server) = greet(&a, NodeId(2), &b).await;
+            drop(client);
+            assert_eq!(why(server), "it has another key than before");
+            // And the other way round, with another secret.
+            let own = a.identity.store.key().expect("key");
+            let mut a = a.with_secret(None);
+            a.identity.tls = Tls::new(&own).expect("TLS");
+            let (client, server) = greet(&a, NodeId(2), &b).await;
+            assert!(client.is_ok() && server.is_ok());
+            let b = b.with_key_of(&thief);
+            let (client, _) = greet(&a, NodeId(2), &b).await;
+            assert_eq!(why(client), "it has another key than before");
+        });
+    }
+
+    /// Somebody has a session with each of them, and passes on what they say.
+    #[test]
+    fn a_proof_is_for_one_session() {
+        run(async {
+            let (a, b, thief) = (me(1), me(2), me(3));
+            let front = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+            let back = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+            let (front_addr, back_addr) = (front.local_addr(), back.local_addr());
+            let (front_addr, back_addr) = (front_addr.expect("addr"), back_addr.expect("addr"));
+            let between = async {
+                let tls = &thief.identity.tls;
+                let stream = front.accept().await.expect("accept").0;
+                let mut one = tls.accept(stream).await.expect("accept").stream;
+                let stream = TcpStream::connect(back_addr).await.expect("connect");
+                let mut other = tls.connect(stream).await.expect("connect").stream;
+                let _ = tokio::io::copy_bidirectional(&mut one, &mut other).await;
+            };
+            let (client, server, ()) = tokio::join!(
+                connect(&a.identity, NodeId(2), front_addr, HELLO_TIMEOUT),
+                take(&back, &b),
+                between,
+            );
+            assert_eq!(why(client), "it has another secret than this node");
+            assert_eq!(why(server), "it has another secret than this node");
+            assert!(!a.has_met(2) && !b.has_met(1));
+        });
+    }
+
+    #[test]
+    fn in_clear_there_is_no_answer() {
+        run(async {
+            let at = me(2);
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+            let addr = listener.local_addr().expect("addr");
+            let older = async {
+                let mut stream = TcpStream::connect(addr).await.expect("connect");
+                let mut hello = [0; 112];
+                hello[..8].copy_from_slice(MAGIC);
+                stream.write_all(&hello).await.expect("write");
+                let mut answer = Vec::new();
+                let _ = stream.read_to_end(&mut answer).await;
+                answer
+            };
+            let (answer, server) = tokio::join!(older, take(&listener, &at));
+            assert!(server.is_err());
+            // At most an alert of TLS.
+            assert!(answer.len() <= 7, "{answer:?}");
+        });
+    }
+}

@@ -1,0 +1,523 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! What openraft sends to another node: the implementation of its network
+//! traits over the links of link.rs.  raftd only.
+
+use super::config::{Entry, EntryPayload, PeerNode, SnapshotData, TypeConfig, Vote};
+use crate::peer::link::Link;
+use crate::peer::wire::{PeerMsg, Voted};
+use crate::peer::{Peers, Waits};
+use common::fs::NodeId;
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
+use futures_util::{FutureExt, Stream, StreamExt};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use std::collections::{BTreeSet, VecDeque};
+use std::future::Future;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+use tokio::time::{sleep_until, timeout};
+
+/// Requests and payload bytes under way to one peer: enough to fill a long
+/// link, little enough that a slow peer costs no memory.
+const INFLIGHT_MAX: usize = 64;
+const INFLIGHT_BYTES: usize = 8 << 20;
+/// Heartbeats under way: more than the longest way holds.
+const HEARTBEATS_MAX: usize = 32;
+/// How often replication looks whether a peer that was down is there.
+const RETRY: Duration = Duration::from_millis(300);
+/// The news that something is committed, and nothing else, waits so long for
+/// entries to go with: most of the messages of one writer would be such.
+const COMMIT_MAX: Duration = Duration::from_millis(5);
+/// All members must know this version to send each other AppendOwn.
+const OWN_SINCE: u16 = 14;
+/// Smaller payloads are quicker sent than looked for.
+const OWN_MIN: u32 = 4096;
+/// For a peer that is connected but does not answer; the link itself notices when it is
+/// dead.  A batch that is merely slow must not be sent again behind itself.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Makes a Network for each peer.
+pub struct NetworkFactory {
+    pub peers: Arc<Peers>,
+}
+
+impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
+    type Network = Network;
+
+    async fn new_client(&mut self, target: NodeId, _node: &PeerNode) -> Network {
+        Network {
+            peers: self.peers.clone(),
+            target,
+            heartbeats: None,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &PeerNode) -> Network {
+        Network {
+            heartbeats: Some(FuturesUnordered::new()),
+            ..self.new_client(target, node).await
+        }
+    }
+}
+
+/// The connection is lost with whatever was under way.
+fn lost(e: io::Error) -> RpcError {
+    NetworkError::new(&e).into()
+}
+
+/// One client of one peer.
+pub struct Network {
+    peers: Arc<Peers>,
+    target: NodeId,
+    /// If it is for these: those without an answer.
+    heartbeats: Option<FuturesUnordered<Sent>>,
+}
+
+type Append = AppendEntriesRequest<TypeConfig>;
+type RpcError = RPCError<TypeConfig>;
+type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>;
+
+fn unexpected() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "unexpected answer")
+}
+
+impl Network {
+    /// openraft waits for an answer no longer than until the next heartbeat.
+    /// Where the way is longer, that to an earlier one is as good: it says the
+    /// same, and for how long this node leads is not judged by openraft's word,
+    /// but by `Peers::led_at`.
+    async fn heartbeat(&mut self, rpc: Append) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
+        if self.peers.withholds_heartbeat(self.target) {
+            return Err(unreachable(io::Error::other("no quorum")));
+        }
+        let (at, term, prev) = (Instant::now(), rpc.vote.leader_id.term, rpc.prev_log_id);
+        self.peers.will_answer(commit_of(&rpc));
+        let link = self.peers.control(self.target).map_err(unreachable)?;
+        let answer = link.request(PeerMsg::Heartbeat(rpc.into())).await;
+        let answer = answer.map_err(unreachable)?;
+        let under_way = self.heartbeats.get_or_insert_default();
+        if under_way.len() >= HEARTBEATS_MAX {
+            under_way.clear();
+        }
+        under_way.push(Sent {
+            at,
+            bytes: 0,
+            answer,
+        });
+        // After a time without any the last one counts.
+        let mut last = under_way.next().await;
+        while let Some(Some(next)) = under_way.next().now_or_never() {
+            last = Some(next);
+        }
+        match last {
+            Some((sent, Ok(PeerMsg::AppendRep(rep)))) => {
+                let rep = rep.into();
+                self.followed(term, sent, &rep);
+                match &rep {
+                    // openraft takes it for the answer to this one, which has asked
+                    // for another entry or for none.
+                    Err(StreamAppendError::Conflict(lacks)) if Some(lacks) != prev.as_ref() => {
+                        Ok(Ok(None))
+                    }
+                    _ => Ok(rep),
+                }
+            }
+            Some((_, Err(e))) => Err(lost(e)),
+            Some(_) | None => Err(lost(unexpected())),
+        }
+    }
+
+    /// Whoever has a higher vote follows another.
+    fn followed(&self, term: u64, sent: Instant, rep: &StreamAppendResult<TypeConfig>) {
+        if !matches!(rep, Err(StreamAppendError::HigherVote(_))) {
+            self.peers.followed(self.target, term, sent);
+        }
+    }
+
+    fn voted(&self, rep: Voted) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let last = rep.last.map_or(0, |id| id.index);
+        match rep.granted && !self.peers.counts(self.target, last) {
+            true => Err(lost(io::Error::other("its vote is of an old copy"))),
+            false => Ok(rep.into()),
+        }
+    }
+
+    async fn call(&self, msg: PeerMsg, limit: Duration) -> Result<PeerMsg, RpcError> {
+        let link = self.peers.control(self.target).map_err(unreachable)?;
+        link.call(msg, limit).await.map_err(lost)
+    }
+}
+
+fn unreachable(e: io::Error) -> RpcError {
+    Unreachable::new(&e).into()
+}
+
+/// A request without an answer.
+struct Sent {
+    at: Instant,
+    /// Of its payloads.
+    bytes: usize,
+    answer: oneshot::Receiver<PeerMsg>,
+}
+
+/// The answer, and when the request was sent.
+impl Future for Sent {
+    type Output = (Instant, io::Result<PeerMsg>);
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let answer = Pin::new(&mut self.answer).poll(cx);
+        answer.map(|answer| {
+            let answer = answer.map_err(|_| io::ErrorKind::ConnectionReset.into());
+            (self.at, answer)
+        })
+    }
+}
+
+/// A run of pipelined appends.
+struct Appends<'s, S> {
+    net: &'s mut Network,
+    link: Arc<Link>,
+    /// Of the leader, which is the same in all of them.
+    term: u64,
+    input: Option<S>,
+    /// A request without entries, and until when it may wait for one with
+    /// some, which then tells all that it would.
+    held: Option<(Append, Instant)>,
+    waits: Arc<Waits>,
+    inflight: VecDeque<Sent>,
+    bytes: usize,
+}
+
+impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
+    /// The next answer; sends on while there is room.  None when all is
+    /// answered and the input has ended.
+    async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RpcError>> {
+        loop {
+            let room = self.inflight.len() < INFLIGHT_MAX && self.bytes < INFLIGHT_BYTES;
+            let waiting = !self.inflight.is_empty();
+            if self.input.is_none() && !waiting && self.held.is_none() {
+                return None;
+            }
+            tokio::select! {
+                biased;
+                rep = answer_of(&mut self.inflight), if waiting => {
+                    return Some(self.answered(rep).await);
+                }
+                req = next_of(&mut self.input), if self.input.is_some() && room => {
+                    let now = self.hold(req);
+                    if let Some(Err(e)) = self.send(now).await {
+                        return Some(Err(self.fail(e)));
+                    }
+                }
+                () = held_back(&self.held, &self.waits), if self.held.is_some() => {
+                    let now = self.held.take().map(|(req, _)| req);
+                    if let Some(Err(e)) = self.send(now).await {
+                        return Some(Err(self.fail(e)));
+                    }
+                }
+            }
+        }
+    }
+
+    /// What is to be sent now that the input has given this.  A request that
+    /// was held is part of the next one: openraft takes the answer to that for
+    /// an answer to both.
+    fn hold(&mut self, req: Option<Append>) -> Option<Append> {
+        let held = self.held.take();
+        match req {
+            Some(req) if req.entries.is_empty() && !self.waits.has_proposed() => {
+                let until = held.map_or_else(|| Instant::now() + COMMIT_MAX, |(_, until)| until);
+                self.held = Some((req, until));
+                None
+            }
+            Some(req) => Some(req),
+            None => {
+                self.input = None;
+                held.map(|(req, _)| req)
+            }
+        }
+    }
+
+    fn fail(&mut self, e: io::Error) -> RpcError {
+        self.input = None;
+        self.held = None;
+        self.inflight.clear();
+        lost(e)
+    }
+
+    async fn send(&mut self, req: Option<Append>) -> Option<io::Result<()>> {
+        let req = req?;
+        // Entries that a stalled log has freed by itself read as none.  openraft would ask
+        // for them indefinitely, unless the stream ends and lets it catch up with the purge.
+        if req.entries.is_empty() && req.prev_log_id < self.net.peers.me.store.log().purged() {
+            return Some(Err(io::Error::other("entries purged")));
+        }
+        let own = self.own(&req);
+        let (at, bytes) = (Instant::now(), payload_bytes(&req, &own));
+        self.term = req.vote.leader_id.term;
+        self.net.peers.will_answer(commit_of(&req));
+        let request = self.link.request(match own.is_empty() {
+            true => PeerMsg::Append(req.into()),
+            false => PeerMsg::AppendOwn(req.into(), own),
+        });
+        let answer = match timeout(APPEND_TIMEOUT, request).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(e)) => return Some(Err(e)),
+            Err(_) => return Some(Err(io::ErrorKind::TimedOut.into())),
+        };
+        self.bytes += bytes;
+        self.inflight.push_back(Sent { at, bytes, answer });
+        Some(Ok(()))
+    }
+
+    /// Which of them the peer has proposed, and so has the bytes of.
+    fn own(&self, req: &Append) -> BTreeSet<u32> {
+        if self.net.peers.me.store.level() < OWN_SINCE {
+            return BTreeSet::new();
+        }
+        let is_own = |entry: &Entry| match &entry.payload {
+            EntryPayload::Normal(cmd) if cmd.payload.len >= OWN_MIN => {
+                let session = cmd.origin.map(|origin| origin.session);
+                session.is_some_and(|session| self.waits.keeps(session, entry.log_id.index))
+            }
+            _ => false,
+        };
+        let own = (0..).zip(&req.entries).filter(|(_, e)| is_own(e));
+        own.map(|(i, _)| i).collect()
+    }
+
+    async fn answered(
+        &mut self,
+        (sent, rep): (Instant, io::Result<PeerMsg>),
+    ) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
+        let rep = match rep {
+            Ok(PeerMsg::AppendRep(rep)) => StreamAppendResult::from(rep),
+            Ok(PeerMsg::Refused) => {
+                // Nothing of what is in the log by now is refused for that again.
+                let last = self.net.peers.me.store.log().last();
+                self.waits.lacks(last.map_or(0, |id| id.index));
+                self.inflight.pop_front();
+                self.drain().await;
+                return Err(self.fail(io::Error::other("refused")));
+            }
+            Ok(_) => return Err(self.fail(unexpected())),
+            Err(e) => return Err(self.fail(e)),
+        };
+        self.bytes -= self.inflight.pop_front().map_or(0, |sent| sent.bytes);
+        self.net.followed(self.term, sent, &rep);
+        if rep.is_err() {
+            self.drain().await;
+        }
+        Ok(rep)
+    }
+
+    /// openraft reads no further, and begins anew.  The peer takes none of those that are
+    /// under way, and must have said so before.
+    async fn drain(&mut self) {
+        self.input = None;
+        self.held = None;
+        let all = std::mem::take(&mut self.inflight);
+        let refused = FuturesUnordered::from_iter(all).for_each(|_| async {});
+        let _ = timeout(APPEND_TIMEOUT, refused).await;
+    }
+}
+
+/// The answer to the first of them, which stays there.
+async fn answer_of(inflight: &mut VecDeque<Sent>) -> (Instant, io::Result<PeerMsg>) {
+    let Some(sent) = inflight.front_mut() else {
+        return std::future::pending().await;
+    };
+    let at = sent.at;
+    timeout(APPEND_TIMEOUT, sent)
+        .await
+        .unwrap_or_else(|_| (at, Err(io::ErrorKind::TimedOut.into())))
+}
+
+/// Until what is held has waited long enough, or the peer waits for it.
+async fn held_back(held: &Option<(Append, Instant)>, waits: &Waits) {
+    let until = held.as_ref().map_or_else(Instant::now, |(_, until)| *until);
+    tokio::select! {
+        () = sleep_until(until.into()) => {}
+        () = waits.begun() => {}
+    }
+}
+
+async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
+    match input {
+        Some(input) => input.next().await,
+        None => None,
+    }
+}
+
+fn commit_of(req: &Append) -> u64 {
+    req.leader_commit.map_or(0, |id| id.index)
+}
+
+/// Of those that are sent.
+fn payload_bytes(req: &Append, own: &BTreeSet<u32>) -> usize {
+    let entries = (0..).zip(&req.entries);
+    let bytes = entries.map(|(i, e)| match &e.payload {
+        EntryPayload::Normal(cmd) if !own.contains(&i) => cmd.payload.len as usize,
+        _ => 0,
+    });
+    bytes.sum()
+}
+
+impl RaftNetworkV2<TypeConfig> for Network {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        rpc: Append,
+        _option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+        self.peers.will_answer(commit_of(&rpc));
+        match self
+            .call(PeerMsg::Append(rpc.into()), APPEND_TIMEOUT)
+            .await?
+        {
+            PeerMsg::AppendRep(rep) => Ok(StreamAppendResult::from(rep).into()),
+            _ => Err(lost(unexpected())),
+        }
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _option: RPCOption,
+    ) -> Pin<Box<dyn Future<Output = Result<AppendResults<'s>, RpcError>> + Send + 's>>
+    where
+        S: Stream<Item = Append> + Send + Unpin + 'static,
+    {
+        Box::pin(async move {
+            // What openraft delays after an error is the first request; to look
+            // for a connection before it is there would be to try without a
+            // pause.
+            let mut input = input.peekable();
+            if Pin::new(&mut input).peek().await.is_none() {
+                return Ok(stream::empty().boxed());
+            }
+            if self.heartbeats.is_some() {
+                let Some(rpc) = input.next().await else {
+                    return Ok(stream::empty().boxed());
+                };
+                let answer = self.heartbeat(rpc).await?;
+                return Ok(stream::iter([Ok(answer)]).boxed());
+            }
+            let link = self.peers.entries(self.target).map_err(unreachable)?;
+            // An error now would cost another RETRY, however soon the link is back.
+            let _ = timeout(RETRY, link.up()).await;
+            link.check().map_err(unreachable)?;
+            let waits = self.peers.waits(self.target);
+            let appends = Appends {
+                net: self,
+                link,
+                term: 0,
+                input: Some(input),
+                held: None,
+                waits,
+                inflight: VecDeque::new(),
+                bytes: 0,
+            };
+            let results = stream::unfold(Some(appends), |appends| async {
+                let mut appends = appends?;
+                match appends.next().await {
+                    Some(Ok(Ok(log_id))) => Some((Ok(Ok(log_id)), Some(appends))),
+                    Some(failed) => Some((failed, None)),
+                    None => None,
+                }
+            });
+            let results: AppendResults<'s> = Box::pin(results);
+            Ok(results)
+        })
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RETRY)))
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        match self
+            .call(PeerMsg::Vote(rpc.into()), option.soft_ttl())
+            .await?
+        {
+            PeerMsg::VoteRep(rep) => self.voted(rep),
+            _ => Err(lost(unexpected())),
+        }
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        match self
+            .call(PeerMsg::PreVote(rpc.into()), option.soft_ttl())
+            .await?
+        {
+            PeerMsg::VoteRep(rep) => self.voted(rep),
+            _ => Err(lost(unexpected())),
+        }
+    }
+
+    /// No snapshot is sent: a peer whose log is gone is told so, and takes the tree
+    /// by itself (resync.rs).  The answer comes when it has all up to where the log
+    /// begins, which is what the snapshot is of (state_machine.rs).
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: openraft::alias::SnapshotOf<TypeConfig, SnapshotData>,
+        _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let begins = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+        // One that has an old copy had applied it, and lacks it.
+        let last = self.peers.view(self.target).map_or(0, |p| p.last_index);
+        if self.peers.applied(self.target).min(last) >= begins {
+            return Ok(SnapshotResponse::new(vote));
+        }
+        self.peers.gave_up(self.target);
+        if let Ok(link) = self.peers.control(self.target) {
+            let (from, first) = (vote.into(), begins + 1);
+            let _ = link.tell(PeerMsg::LogGone { from, first }).await;
+        }
+        let e = io::Error::new(io::ErrorKind::Unsupported, "needs resync");
+        Err(Unreachable::new(&e).into())
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
+        match self.call(req.into(), option.soft_ttl()).await? {
+            PeerMsg::TransferLeaderRep(true) => Ok(Ok(())),
+            _ => Err(lost(unexpected())),
+        }
+    }
+}

@@ -1,0 +1,1026 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The stream of proposals of this node's session.  raftd only.
+//!
+//! Whoever wants the tree changed queues an operation here.  It gets the next
+//! seq, and one task sends the queue, in order, to whoever leads.  The result
+//! comes from this node's own apply, never from the leader: an error on the
+//! way to the leader says nothing about what the log has.
+//!
+//! ```text
+//!   propose() --> pending --(one task, in order)--> leader's log
+//!                    ^                                   |
+//!                    +---- applied() <--- own apply <----+
+//! ```
+//!
+//! An issued seq is never dropped.  When the leader changes, a connection
+//! breaks or a gap is found, everything pending goes again with the seqs it
+//! has; the state machine carries out the first of each.  What outlives its
+//! deadline is sent again, if at all, as a Nop of the same seq, so that it
+//! does not happen long after its caller was told otherwise.
+//!
+//! Time alone causes no resend, since a slow link looks the same as a loss.  When
+//! results stop coming, a Nop is queued as a probe: if the leader has dropped
+//! anything before it, its verdict is a gap.
+//!
+//! What was answered ahead (ahead.rs) has no deadline.  What was refused because another
+//! node holds what it needs waits here, and so does all that is behind it.
+
+mod speculative;
+
+use super::config::{Raft, LEASE};
+use crate::env::clock::tick;
+use crate::fs::op::{Command, Op, Origin};
+use crate::fs::payload::Payload;
+use crate::fs::{Outcome, Verdict};
+use crate::mount::Attachment;
+use crate::peer::link::Link;
+use crate::peer::wire::{PeerMsg, Proposal};
+use crate::peer::Peers;
+use crate::store::state_machine::Applied;
+use bytes::Bytes;
+use common::fs::{FsError, NodeId, SessionId, Time};
+use common::{fatalx, log_debug, log_info};
+use futures_util::FutureExt;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::async_runtime::Instant as _;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tokio::sync::{oneshot, watch, Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::task::unconstrained;
+use tokio::time::{sleep, sleep_until, timeout, timeout_at};
+
+/// Payload bytes of a node between the request and its apply.  Whatever else
+/// is proposed waits behind them in the log, so this is what a stream of writes
+/// costs everybody else: as little as keeps disks and links busy.
+const WINDOW_BYTES: usize = 8 << 20;
+/// Those of small payloads, which do not wait for room beside large ones.
+const SMALL_BYTES: usize = 2 << 20;
+const SMALL: usize = 16 << 10;
+/// Operations of a node between the request and their apply.
+const WINDOW_OPS: usize = 4096;
+/// What the leader's own log may have in memory, of all nodes.
+const QUEUE_BYTES: usize = 64 << 20;
+/// One batch on its way to the leader.
+const BATCH_OPS: usize = 256;
+const BATCH_BYTES: usize = 1 << 20;
+/// What nobody waits for waits for company so long, and for so much: one
+/// flush on every node then serves a write and the attributes set after it.
+const LAZY: Lazy = Lazy {
+    time: Duration::from_millis(2),
+    ops: 32,
+    bytes: 64 << 10,
+};
+/// The same of what was answered ahead.
+const LAZY_AHEAD: Lazy = Lazy {
+    time: Duration::from_millis(20),
+    ops: 256,
+    bytes: 256 << 10,
+};
+/// How often deadlines are looked at, and the session is asked for.
+const TICK: Duration = Duration::from_millis(200);
+/// Before a leader that was lost is tried again.
+const RETRY: Duration = Duration::from_millis(20);
+/// A probe is sent after this long without a result: openraft silently drops a
+/// proposal that reaches it just as its lease expires.  Doubled for each further probe.
+const STALL_MIN: Duration = Duration::from_secs(1);
+const STALL_MAX: Duration = Duration::from_secs(16);
+/// The first probe also waits until a batch could have crossed a link this slow, in
+/// bytes a second.
+const SLOW_LINK: usize = 256 << 10;
+/// A leader whose lease has expired holds proposals this long for its renewal.  To
+/// refuse them would make the proposer resend those that are already logged.
+const LEASE_GRACE: Duration = Duration::from_secs(2);
+/// Operations and payloads that go together in one entry.  A larger payload is that of one.
+const RUN_BYTES: usize = 64 << 10;
+
+/// Called once: when this node has applied the operation, with the index of
+/// its entry; or when it is given up, with index 0.
+pub type Done = Box<dyn FnOnce(u64, Outcome) + Send>;
+
+/// By when an operation is given up, for whom it is, and whether that one
+/// waits for it.
+#[derive(Clone, Copy)]
+pub struct How {
+    pub deadline: Instant,
+    pub from: Option<Attachment>,
+    pub awaited: bool,
+}
+
+struct Lazy {
+    time: Duration,
+    ops: usize,
+    bytes: usize,
+}
+
+/// A share of the window, given back when its operation is resolved.
+pub struct Room {
+    _ops: OwnedSemaphorePermit,
+    _bytes: Option<OwnedSemaphorePermit>,
+}
+
+struct Pending {
+    op: Op,
+    payload: Payload,
+    deadline: Instant,
+    done: Option<Done>,
+    room: Option<Room>,
+    /// The fused that asked.
+    from: Option<Attachment>,
+    /// Its number among the speculative operations, if it is one.
+    foreseen: Option<u64>,
+}
+
+struct Window {
+    session: Option<SessionId>,
+    /// Seq of the first pending one; all below are resolved.
+    first: u64,
+    pending: VecDeque<Pending>,
+    /// All up to this seq have been sent on the present route.
+    sent: u64,
+    /// Moves with each resolved one.
+    resolved: u64,
+    /// This node leads, and nothing is on another way.
+    local: bool,
+    /// The task has a batch in its hands.
+    sending: bool,
+    /// The seq that a Gap has asked for.
+    gap: Option<u64>,
+    /// Seq of the latest probe, if nothing was resent after it was queued.
+    probe: Option<u64>,
+    /// The first one was refused: others hold what it needs.
+    held: bool,
+    /// The leader's clock when this node last heard of it, and the last time that was
+    /// told by that.
+    clock: (Time, Instant),
+    told: Time,
+    /// Until when something may wait that nobody waits for.
+    lazy: Option<Instant>,
+    /// Moves when `sent` goes back, so that a batch under way notices.
+    rewinds: u64,
+}
+
+impl Window {
+    fn new() -> Window {
+        Window {
+            session: None,
+            first: 1,
+            pending: VecDeque::new(),
+            sent: 0,
+            resolved: 0,
+            local: false,
+            sending: false,
+            gap: None,
+            probe: None,
+            held: false,
+            clock: (Time::default(), Instant::now()),
+            told: Time::default(),
+            lazy: None,
+            rewinds: 0,
+        }
+    }
+
+    /// The pending one that this verdict resolves.
+    fn take(&mut self, seq: u64, verdict: &Verdict) -> Option<(Pending, Outcome)> {
+        let outcome = match verdict {
+            Verdict::Done(outcome) | Verdict::Duplicate(Some(outcome)) => outcome.clone(),
+            Verdict::Duplicate(None) => return None,
+            Verdict::Gap { expected } => {
+                // Of a burst of them the first is enough, unless the resend was lost too.
+                if self.gap.replace(*expected) != Some(*expected) || self.probe == Some(seq) {
+                    self.probe = None;
+                    self.sent = self.sent.min(expected.saturating_sub(1));
+                    self.rewinds += 1;
+                }
+                return None;
+            }
+            Verdict::Held { .. } => {
+                // What was sent behind it comes upon a gap.
+                (self.held, self.gap) = (true, Some(seq));
+                self.probe = None;
+                self.sent = self.sent.min(seq.saturating_sub(1));
+                self.rewinds += 1;
+                return None;
+            }
+            // fused/loss.rs replaces it.
+            Verdict::Lost => return None,
+            Verdict::Retired => fatalx!("session retired: another raftd runs as this node"),
+        };
+        if seq != self.first {
+            return None;
+        }
+        let pending = self.pending.pop_front()?;
+        // One that was refused may have been given up.
+        self.held = false;
+        self.first += 1;
+        self.sent = self.sent.max(seq);
+        self.resolved += 1;
+        Some((pending, outcome))
+    }
+
+    /// Everything pending is to be sent again.
+    fn rewind(&mut self) {
+        self.sent = self.first - 1;
+        self.local = false;
+        self.gap = None;
+        self.probe = None;
+        self.rewinds += 1;
+    }
+
+    /// Queues a Nop whose verdict shows whether the leader has logged all before it.
+    fn queue_probe(&mut self) {
+        self.pending.push_back(Pending {
+            op: Op::Nop,
+            payload: Payload::none(),
+            deadline: Instant::now(),
+            done: None,
+            room: None,
+            from: None,
+            foreseen: None,
+        });
+        self.probe = Some(self.last());
+    }
+
+    /// Whether what is not sent may wait for more of its kind.
+    fn is_lazy(&self) -> bool {
+        self.lazy.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Operations that are not sent, and their bytes, if these are few.
+    fn unsent(&self, few: usize) -> (usize, usize) {
+        let skip = (self.sent + 1).saturating_sub(self.first) as usize;
+        let unsent = self.pending.len().saturating_sub(skip);
+        let bytes = self.pending.iter().rev().take(unsent.min(few));
+        (unsent, bytes.map(|p| p.payload.len as usize).sum())
+    }
+
+    fn last(&self) -> u64 {
+        self.first + self.pending.len() as u64 - 1
+    }
+
+    /// The next operations to send, and the last of them.
+    fn batch(&self) -> (Vec<Proposal>, Option<u64>) {
+        let Some(session) = self.session else {
+            return (Vec::new(), None);
+        };
+        let skip = (self.sent + 1).saturating_sub(self.first) as usize;
+        let (mut bytes, mut last, mut of_run) = (0, None, 0);
+        let mut runs: Vec<Vec<&Pending>> = Vec::new();
+        for (i, p) in self.pending.iter().enumerate().skip(skip).take(BATCH_OPS) {
+            let len = p.payload.len as usize + p.op.run_len();
+            (bytes, of_run) = (bytes + len, of_run + len);
+            let is_held = self.held && p.op.changes_tree();
+            if is_held || bytes > BATCH_BYTES && last.is_some() {
+                break;
+            }
+            last = Some(self.first + i as u64);
+            let goes_with = |run: &&mut Vec<&Pending>| run.last().is_some_and(|q| p.is_like(q));
+            match runs.last_mut().filter(goes_with) {
+                Some(run) if of_run <= RUN_BYTES => run.push(p),
+                _ => {
+                    runs.push(vec![p]);
+                    of_run = len;
+                }
+            }
+        }
+        let mut origin = Origin {
+            session,
+            seq: self.first + skip as u64,
+            acked: self.first - 1,
+        };
+        let proposal = |run: Vec<&Pending>| {
+            let first = Some(origin);
+            origin.seq += run.len() as u64;
+            let (op, payload) = joined(&run);
+            Proposal {
+                origin: first,
+                op,
+                payload,
+            }
+        };
+        (runs.into_iter().map(proposal).collect(), last)
+    }
+}
+
+impl Pending {
+    /// Whether both can be in one entry: answered ahead, and for the same fused.
+    fn is_like(&self, other: &Pending) -> bool {
+        match (&self.op, &other.op) {
+            (Op::Run { hold: a, .. }, Op::Run { hold: b, .. }) => a == b && self.from == other.from,
+            _ => false,
+        }
+    }
+}
+
+/// Those of what is queued are in memory.
+fn concat<'p>(payloads: impl Iterator<Item = &'p Payload> + Clone) -> Payload {
+    let payloads = payloads.filter(|payload| payload.len > 0);
+    match payloads.clone().count() {
+        0 | 1 => payloads.clone().next().cloned().unwrap_or_default(),
+        _ => {
+            let bytes = payloads.filter_map(|payload| payload.bytes().ok());
+            Payload::new(bytes.collect::<Vec<_>>().concat().into())
+        }
+    }
+}
+
+/// All of them as one.
+fn joined(run: &[&Pending]) -> (Op, Payload) {
+    let [first, others @ ..] = run else {
+        return (Op::Nop, Payload::none());
+    };
+    let mut op = first.op.clone();
+    let Op::Run { items, .. } = &mut op else {
+        return (op, first.payload.clone());
+    };
+    for p in others {
+        if let Op::Run { items: more, .. } = &p.op {
+            items.extend_from_slice(more);
+        }
+    }
+    let payload = concat(run.iter().map(|p| &p.payload));
+    (op, payload)
+}
+
+/// The way to the leader: in which term, and who.
+enum Route {
+    None,
+    Local {
+        term: u64,
+    },
+    Remote {
+        term: u64,
+        to: NodeId,
+        link: Arc<Link>,
+        /// Of the link, before anything was sent.
+        losses: u64,
+    },
+}
+
+impl Route {
+    /// Whether anything sent on it may have been lost.
+    fn has_losses(&self) -> bool {
+        matches!(self, Route::Remote { link, losses, .. } if link.losses() != *losses)
+    }
+}
+
+pub struct Proposer {
+    raft: Raft,
+    peers: Arc<Peers>,
+    nonce: u64,
+    lease: Duration,
+    window: Mutex<Window>,
+    wake: Notify,
+    ops: Arc<Semaphore>,
+    /// In units of 1 KiB.
+    bytes: Arc<Semaphore>,
+    small_bytes: Arc<Semaphore>,
+    /// Up to which seq all are resolved, and by which entry.
+    resolved: watch::Sender<(u64, u64)>,
+    /// Operations are answered ahead, of which this is the number of the last.
+    order: Mutex<u64>,
+    ahead: AtomicBool,
+}
+
+/// Kibibytes, rounded up, as the semaphore counts.
+fn kib(bytes: usize) -> u32 {
+    bytes.div_ceil(1024) as u32
+}
+
+impl Proposer {
+    /// `nonce` tells this run of raftd from all others of the node.
+    pub fn new(raft: Raft, peers: Arc<Peers>, nonce: u64, lease: Duration) -> Arc<Proposer> {
+        Arc::new(Proposer {
+            raft,
+            peers,
+            nonce,
+            lease,
+            window: Mutex::new(Window::new()),
+            wake: Notify::new(),
+            ops: Arc::new(Semaphore::new(WINDOW_OPS)),
+            bytes: Arc::new(Semaphore::new(WINDOW_BYTES >> 10)),
+            small_bytes: Arc::new(Semaphore::new(SMALL_BYTES >> 10)),
+            resolved: watch::Sender::new((0, 0)),
+            order: Mutex::new(0),
+            ahead: AtomicBool::new(false),
+        })
+    }
+
+    fn window(&self) -> MutexGuard<'_, Window> {
+        self.window.lock().unwrap_or_else(|e| e.into_inner())
+    }
+
+    pub fn session(&self) -> Option<SessionId> {
+        self.window().session
+    }
+
+    fn bytes(&self, payload: usize) -> Arc<Semaphore> {
+        match payload <= SMALL {
+            true => self.small_bytes.clone(),
+            false => self.bytes.clone(),
+        }
+    }
+
+    /// Waits for room in the window; back-pressure is this wait.
+    pub async fn room(&self, bytes: usize) -> Room {
+        let ops = self.ops.clone().acquire_owned().await;
+        let bytes = match bytes {
+            0 => None,
+            n => self.bytes(n).acquire_many_owned(kib(n)).await.ok(),
+        };
+        match ops {
+            Ok(ops) => Room {
+                _ops: ops,
+                _bytes: bytes,
+            },
+            Err(e) => fatalx!("proposal window: {e}"),
+        }
+    }
+
+    /// The same, if there is room at once.
+    pub fn try_room(&self, bytes: usize) -> Option<Room> {
+        let ops = self.ops.clone().try_acquire_owned().ok()?;
+        let bytes = match bytes {
+            0 => None,
+            n => Some(self.bytes(n).try_acquire_many_owned(kib(n)).ok()?),
+        };
+        Some(Room {
+            _ops: ops,
+            _bytes: bytes,
+        })
+    }
+
+    /// Queues an operation behind all queued before.
+    pub fn propose(&self, op: Op, bytes: Bytes, how: How, room: Room, done: Done) {
+        self.propose_checked(op, bytes, how, room, done, |_| Ok(()));
+    }
+
+    /// Like `propose`, but `check` can refuse a mutation under the order lock.
+    pub fn propose_checked(
+        &self,
+        op: Op,
+        bytes: Bytes,
+        how: How,
+        room: Room,
+        done: Done,
+        check: impl FnOnce(&Op) -> Result<(), FsError>,
+    ) {
+        let payload = match bytes.is_empty() {
+            true => Payload::none(),
+            false => Payload::new(bytes),
+        };
+        // The speculative state does not include this operation.
+        let _order = op.changes_tree().then(|| self.stop_ahead());
+        match check(&op) {
+            Ok(()) => self.queue(op, payload, how, room, done, None),
+            Err(e) => done(0, Err(e)),
+        }
+    }
+
+    fn queue(
+        &self,
+        op: Op,
+        payload: Payload,
+        how: How,
+        room: Room,
+        done: Done,
+        foreseen: Option<u64>,
+    ) {
+        let mut window = self.window();
+        window.pending.push_back(Pending {
+            op,
+            payload,
+            deadline: how.deadline,
+            done: Some(done),
+            room: Some(room),
+            from: how.from,
+            foreseen,
+        });
+        let lazy = match foreseen {
+            Some(_) => LAZY_AHEAD,
+            None => LAZY,
+        };
+        let (ops, bytes) = window.unsent(lazy.ops);
+        if !how.awaited && ops < lazy.ops && bytes < lazy.bytes {
+            let until = Instant::now() + lazy.time;
+            if window.lazy.is_none_or(|other| other > until) {
+                window.lazy = Some(until);
+                // It looks after the delay.
+                self.wake.notify_one();
+            }
+            return;
+        }
+        self.send_now(&mut window);
+    }
+
+    /// Waits until all that is queued now is applied here, and answers by which entry.
+    pub async fn flushed(&self, deadline: Instant) -> Result<u64, FsError> {
+        let last = self.window().last();
+        self.hurry();
+        let mut resolved = self.resolved.subscribe();
+        let wait = resolved.wait_for(|(seq, _)| *seq >= last);
+        let waited = timeout_at(deadline.into(), wait).await;
+        match waited.map(|resolved| resolved.map(|resolved| resolved.1)) {
+            Ok(Ok(index)) => Ok(index),
+            Ok(Err(_)) => Err(FsError::Io),
+            Err(_) => Err(FsError::TimedOut),
+        }
+    }
+
+    /// So many bytes that this node has proposed from that operation on, as long as that
+    /// is not resolved.
+    pub fn kept(&self, origin: Origin, len: u32) -> Option<Payload> {
+        let window = self.window();
+        let own = window.session == Some(origin.session);
+        let at = origin.seq.checked_sub(window.first).filter(|_| own)?;
+        let (mut payloads, mut found) = (Vec::new(), 0);
+        for pending in window.pending.iter().skip(usize::try_from(at).ok()?) {
+            if found >= len {
+                break;
+            }
+            found += pending.payload.len;
+            payloads.push(pending.payload.clone());
+        }
+        drop(window);
+        (found >= len).then(|| concat(payloads.iter()))
+    }
+
+    pub fn queued(&self) -> usize {
+        self.window().pending.len()
+    }
+
+    /// Waits until no more than so many are queued.
+    pub async fn has_room(&self, most: usize) {
+        let mut resolved = self.resolved.subscribe();
+        while self.queued() > most && resolved.changed().await.is_ok() {}
+    }
+
+    /// Those have let go for whom an operation was refused.
+    pub fn go_on(&self) {
+        self.window().held = false;
+        self.wake.notify_one();
+    }
+
+    /// Proposes what nobody else has asked for, and waits until this node has
+    /// applied it.
+    pub async fn carry_out(&self, op: Op, limit: Duration) -> Outcome {
+        let room = self.room(0).await;
+        let how = How {
+            deadline: Instant::now() + limit,
+            from: None,
+            awaited: true,
+        };
+        let (tx, rx) = oneshot::channel();
+        let done = Box::new(move |_, outcome| {
+            let _ = tx.send(outcome);
+        });
+        self.propose(op, Bytes::new(), how, room, done);
+        rx.await.unwrap_or(Err(FsError::Io))
+    }
+
+    /// Somebody waits for what was queued.
+    pub fn hurry(&self) {
+        let mut window = self.window();
+        if window.lazy.is_some() {
+            self.send_now(&mut window);
+        }
+    }
+
+    /// On the leader what is not sent goes to openraft without a switch to the
+    /// task, unless that is in the middle of a batch.  The lock keeps the
+    /// order; if this node leads no longer, the task will see that, and rewind.
+    /// The metadata is read under that lock: who has a view of it must not propose.
+    fn send_now(&self, window: &mut Window) {
+        window.lazy = None;
+        let (batch, last) = match window.local && !window.sending {
+            true => window.batch(),
+            false => (Vec::new(), None),
+        };
+        // tokio's task budget must not stop it halfway: the task would log all again.
+        let taken = unconstrained(take(&self.raft, &self.peers, batch));
+        match last {
+            Some(seq) if taken.now_or_never() == Some(true) => {
+                window.sent = seq;
+                if seq < window.last() {
+                    self.wake.notify_one();
+                }
+            }
+            _ => self.wake.notify_one(),
+        }
+    }
+
+    /// The fused of this node that asked for the entry and waits for it.
+    pub fn source(&self, applied: &Applied) -> Option<Attachment> {
+        let origin = applied.origin?;
+        let window = self.window();
+        // Some of a run may have been carried out before.
+        let seqs = origin.seq..origin.seq + applied.verdicts.len() as u64;
+        if window.session != Some(origin.session) || !seqs.contains(&window.first) {
+            return None;
+        }
+        let pending = window.pending.front()?;
+        pending.done.as_ref().and(pending.from)
+    }
+
+    /// What the state machine did with an entry; called in log order.
+    pub fn applied(&self, applied: &Applied) {
+        if applied.opened == Some((self.peers.me.node, self.nonce)) {
+            self.opened(SessionId(applied.index));
+        }
+        let Some(origin) = applied.origin else {
+            return;
+        };
+        let (resolved, last) = {
+            let mut window = self.window();
+            if window.session != Some(origin.session) {
+                return;
+            }
+            window.clock = (applied.time, Instant::now());
+            let verdicts = (origin.seq..).zip(&applied.verdicts);
+            let resolved = verdicts.filter_map(|(seq, verdict)| window.take(seq, verdict));
+            (resolved.collect::<Vec<_>>(), window.first - 1)
+        };
+        if resolved.is_empty() {
+            return self.wake.notify_one();
+        }
+        if let Some(number) = resolved.iter().filter_map(|(p, _)| p.foreseen).max() {
+            self.peers.me.store.meta().came_true(number);
+        }
+        for (mut pending, outcome) in resolved {
+            if let Some(done) = pending.done.take() {
+                done(applied.index, outcome);
+            }
+        }
+        self.resolved.send_replace((last, applied.index));
+    }
+
+    fn opened(&self, session: SessionId) {
+        let mut window = self.window();
+        if window.session.is_none() {
+            window.session = Some(session);
+            log_info!("session {session} opened");
+            drop(window);
+            self.wake.notify_one();
+        }
+    }
+
+    /// The task that sends; runs for ever.
+    pub async fn run(self: Arc<Self>) {
+        let mut metrics = self.raft.server_metrics();
+        let mut route = Route::None;
+        let mut stall = Stall::new(0, Instant::now());
+        let mut asked = None;
+        loop {
+            self.expire();
+            let (leader, term) = {
+                let m = metrics.borrow_watched();
+                (m.current_leader, m.vote.leader_id.term)
+            };
+            stall.probe_if_due(&mut self.window(), Instant::now());
+            route = self.follow(route, leader, term);
+            match self.send(&mut route, &mut asked).await {
+                Ok(true) => continue,
+                Ok(false) => {}
+                Err(e) => {
+                    log_debug!("to the leader: {e}");
+                    self.window().rewind();
+                    sleep(RETRY).await;
+                    if let Route::Remote { link, .. } = &route {
+                        let _ = timeout(TICK, link.up()).await;
+                    }
+                    route = Route::None;
+                    continue;
+                }
+            }
+            tokio::select! {
+                _ = self.wake.notified() => {}
+                changed = metrics.changed() => if changed.is_err() {
+                    // openraft has stopped, and so does raftd.
+                    return;
+                },
+                () = loses(&route) => {
+                    route = Route::None;
+                    sleep(RETRY).await;
+                }
+                () = self.pause() => {}
+            }
+        }
+    }
+
+    /// Until the task must look again.
+    async fn pause(&self) {
+        let lazy = self.window().lazy;
+        match lazy {
+            Some(until) => sleep_until(until.into()).await,
+            None => tick(TICK).await,
+        }
+    }
+
+    /// Gives up what has outlived its deadline; its seq stays.
+    fn expire(&self) {
+        let now = Instant::now();
+        let mut expired = Vec::new();
+        for p in self.window().pending.iter_mut() {
+            if p.done.is_some() && p.deadline <= now {
+                p.op = Op::Nop;
+                p.payload = Payload::none();
+                p.room = None;
+                expired.extend(p.done.take());
+            }
+        }
+        for done in expired {
+            done(0, Err(FsError::TimedOut));
+        }
+    }
+
+    /// Keeps to the leader of the term, or goes over to a new one, who is
+    /// then sent everything.
+    fn follow(&self, route: Route, leader: Option<NodeId>, now: u64) -> Route {
+        let me = self.peers.me.node;
+        match (leader, route) {
+            (None, _) => {
+                self.window().rewind();
+                Route::None
+            }
+            (Some(to), Route::Local { term }) if to == me && term == now => Route::Local { term },
+            (Some(leader), route @ Route::Remote { term, to, .. })
+                if to == leader && term == now && !route.has_losses() =>
+            {
+                route
+            }
+            (Some(to), _) => {
+                self.window().rewind();
+                if to == me {
+                    self.window().local = true;
+                    return Route::Local { term: now };
+                }
+                match self.peers.entries(to) {
+                    Ok(link) => Route::Remote {
+                        term: now,
+                        to,
+                        losses: link.losses(),
+                        link,
+                    },
+                    Err(e) => {
+                        log_debug!("leader {to}: {e}");
+                        Route::None
+                    }
+                }
+            }
+        }
+    }
+
+    /// Sends one batch; true if there may be more.
+    async fn send(&self, route: &mut Route, asked: &mut Option<Instant>) -> io::Result<bool> {
+        if matches!(route, Route::None) {
+            return Ok(false);
+        }
+        let (mut batch, mut last, rewinds) = {
+            let mut window = self.window();
+            if window.is_lazy() {
+                return Ok(false);
+            }
+            window.lazy = None;
+            let (batch, last) = window.batch();
+            window.sending = !batch.is_empty();
+            (batch, last, window.rewinds)
+        };
+        let _sending = Sending(self);
+        if self.session().is_none() {
+            if asked.is_some_and(|at: Instant| at.elapsed() < 5 * TICK) {
+                return Ok(false);
+            }
+            *asked = Some(Instant::now());
+            batch = vec![self.open_session()];
+            last = None;
+        }
+        if batch.is_empty() {
+            return Ok(false);
+        }
+        match route {
+            Route::None => return Ok(false),
+            Route::Local { .. } => {
+                // No rewind: earlier batches stay in the log while the term lasts.
+                if !may_write(&self.raft) || !take(&self.raft, &self.peers, batch).await {
+                    sleep(RETRY).await;
+                    return Ok(true);
+                }
+            }
+            Route::Remote { link, .. } => {
+                match timeout(TICK, link.tell(PeerMsg::Propose(batch))).await {
+                    Ok(queued) => queued?,
+                    // The link is busy and has not taken the batch.
+                    Err(_) => return Ok(true),
+                }
+            }
+        }
+        if let Some(seq) = last {
+            let mut window = self.window();
+            if window.rewinds == rewinds {
+                window.sent = window.sent.max(seq);
+            }
+        }
+        Ok(last.is_some())
+    }
+
+    fn open_session(&self) -> Proposal {
+        Proposal {
+            origin: None,
+            op: Op::StartSession {
+                node: self.peers.me.node,
+                nonce: self.nonce,
+                lease: self.lease,
+            },
+            payload: Payload::none(),
+        }
+    }
+}
+
+/// Waits until the leader says that it is not, or the connection ends.
+async fn loses(route: &Route) {
+    match route {
+        Route::Remote { link, losses, .. } => link.loses(*losses).await,
+        _ => std::future::pending().await,
+    }
+}
+
+/// While it lives, the task has a batch in its hands.
+struct Sending<'a>(&'a Proposer);
+
+impl Drop for Sending<'_> {
+    fn drop(&mut self) {
+        self.0.window().sending = false;
+    }
+}
+
+/// Decides when to send a probe.
+struct Stall {
+    /// `Window::resolved` when it last moved.
+    resolved: u64,
+    /// The time of the last result or probe.
+    since: Instant,
+    limit: Duration,
+}
+
+impl Stall {
+    fn new(resolved: u64, since: Instant) -> Stall {
+        Stall {
+            resolved,
+            since,
+            limit: STALL_MIN,
+        }
+    }
+
+    fn probe_if_due(&mut self, window: &mut Window, now: Instant) {
+        let awaits_result = window.sent >= window.first && !window.held;
+        if window.resolved != self.resolved || !awaits_result {
+            *self = Stall::new(window.resolved, now);
+            return;
+        }
+        let Some(late) = now.duration_since(self.since).checked_sub(self.limit) else {
+            return;
+        };
+        let bytes: usize = window.pending.iter().map(|p| p.payload.len as usize).sum();
+        if late.as_secs() >= (bytes.min(BATCH_BYTES) / SLOW_LINK) as u64 {
+            window.queue_probe();
+            (self.since, self.limit) = (now, STALL_MAX.min(2 * self.limit));
+        }
+    }
+}
+
+/// The leader's part: stamps proposals with its clock and logs them in their
+/// order.  False if this node does not lead; what was logged before that was
+/// noticed does no harm, since it will be sent again under the same seqs.
+pub async fn take(raft: &Raft, peers: &Peers, batch: Vec<Proposal>) -> bool {
+    let log = peers.me.store.log();
+    let mut flushed = log.flushed();
+    loop {
+        if !await_lease(raft).await {
+            return false;
+        }
+        if log.queued_bytes() <= QUEUE_BYTES {
+            break;
+        }
+        // The others may go on without this node's disk, see health.rs.
+        let _ = timeout(RETRY, flushed.changed()).await;
+    }
+    if batch.iter().any(|p| p.op.is_seen()) {
+        let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
+        peers.readers.end_for(peers, &ops).await;
+        // That may have taken a while.
+        if !may_write(raft) {
+            return false;
+        }
+    }
+    for p in batch {
+        let command = Command {
+            origin: p.origin,
+            time: now(),
+            op: p.op,
+            payload: p.payload,
+        };
+        if raft.client_write_ff(command, None).await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
+/// Whether openraft would take a proposal.  It drops one that it does not
+/// take, and tells nobody: a leader whose lease has run out, as that of a new
+/// one before its first answer has, takes none.
+fn may_write(raft: &Raft) -> bool {
+    lease_age(raft).is_some_and(|age| age < LEASE)
+}
+
+/// Like `may_write`, but waits for the renewal of a lease that has just expired.
+async fn await_lease(raft: &Raft) -> bool {
+    loop {
+        match lease_age(raft) {
+            Some(age) if age < LEASE => return true,
+            Some(age) if age < LEASE + LEASE_GRACE => sleep(RETRY).await,
+            _ => return false,
+        }
+    }
+}
+
+/// The time since a quorum last acknowledged this node; None unless it is the leader.
+fn lease_age(raft: &Raft) -> Option<Duration> {
+    let m = raft.metrics();
+    let m = m.borrow_watched();
+    match m.membership_config.voter_ids().count() {
+        _ if !m.state.is_leader() => None,
+        1 => Some(Duration::ZERO),
+        _ => m.last_quorum_acked.map(|at| at.elapsed()),
+    }
+}
+
+/// The wall clock; only a leader's ever enters the log.
+pub fn now() -> Time {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    Time {
+        sec: since.as_secs() as i64,
+        nsec: since.subsec_nanos(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A window in which three operations have been sent.
+    fn three_sent() -> Window {
+        let mut window = Window::new();
+        (0..3).for_each(|_| window.queue_probe());
+        (window.sent, window.probe) = (3, None);
+        window
+    }
+
+    #[test]
+    fn a_stall_sends_probes_and_resends_nothing() {
+        let (mut window, start) = (three_sent(), Instant::now());
+        let mut stall = Stall::new(0, start);
+        let mut probes = Vec::new();
+        for second in 0..50 {
+            stall.probe_if_due(&mut window, start + Duration::from_secs(second));
+            if window.sent < window.last() {
+                probes.push(second);
+                window.sent += 1;
+            }
+        }
+        assert_eq!(probes, [1, 3, 7, 15, 31, 47]);
+        assert_eq!(window.rewinds, 0);
+    }
+
+    #[test]
+    fn a_probe_finds_a_lost_resend() {
+        let mut window = three_sent();
+        let gap = Verdict::Gap { expected: 1 };
+        window.take(2, &gap);
+        assert_eq!(window.sent, 0);
+        window.sent = 3;
+        window.take(3, &gap);
+        assert_eq!(window.sent, 3, "one resend for a burst of gaps");
+        window.queue_probe();
+        window.sent = 4;
+        window.take(4, &gap);
+        assert_eq!(window.sent, 0);
+    }
+}

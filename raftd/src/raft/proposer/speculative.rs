@@ -1,0 +1,159 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Proposals that were executed speculatively (../ahead.rs).  raftd only.
+//!
+//! The speculative state must include every pending mutation.  So an ordinary mutation stops
+//! speculation, which can begin again when no mutation is pending.
+
+use super::{Done, How, Proposer, Room};
+use crate::fs::batch;
+use crate::fs::inode_set::Scope;
+use crate::fs::op::{Command, Op};
+use crate::fs::payload::Payload;
+use crate::mount::Attachment;
+use common::fatalx;
+use common::fs::{SessionId, Time};
+use std::sync::atomic::Ordering;
+use std::sync::MutexGuard;
+use std::time::{Duration, Instant};
+use tokio::time::timeout_at;
+
+/// An acknowledged operation never times out.
+const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
+const NSEC: u64 = 1_000_000_000;
+/// An entry can be this many seconds late, so a smaller step back is no change of the clock.
+const SET_BACK: i64 = 5;
+
+impl Proposer {
+    /// The order lock, which counts the speculative operations.  Replies that are sent under
+    /// it leave in the order of the states that they describe.
+    pub fn order(&self) -> MutexGuard<'_, u64> {
+        self.order.lock().unwrap_or_else(|e| e.into_inner())
+    }
+
+    pub fn is_ahead(&self) -> bool {
+        self.ahead.load(Ordering::SeqCst)
+    }
+
+    /// Begins speculation, unless a mutation is pending.
+    pub fn begin_ahead(&self, _order: &MutexGuard<'_, u64>) -> bool {
+        let is_clear = !self.has_mutations();
+        self.ahead.store(is_clear, Ordering::SeqCst);
+        is_clear
+    }
+
+    pub fn stop_ahead(&self) -> MutexGuard<'_, u64> {
+        let order = self.order();
+        self.ahead.store(false, Ordering::SeqCst);
+        order
+    }
+
+    fn has_mutations(&self) -> bool {
+        self.window().pending.iter().any(|p| p.op.changes_tree())
+    }
+
+    /// Waits until no mutation is pending, or until that time.
+    pub async fn is_clear(&self, until: Instant) {
+        let mut resolved = self.resolved.subscribe();
+        self.hurry();
+        let clear = async { while self.has_mutations() && resolved.changed().await.is_ok() {} };
+        let _ = timeout_at(until.into(), clear).await;
+    }
+
+    /// Queues the speculative operation `number`, made under the delegation `hold`.
+    pub fn propose_ahead(
+        &self,
+        number: u64,
+        (cmd, hold): (Command, u64),
+        from: Attachment,
+        room: Room,
+        done: Done,
+    ) {
+        let op = match batch::item(&cmd) {
+            Ok(items) => Op::Run { hold, items },
+            Err(e) => fatalx!("ahead: {e}"),
+        };
+        let how = How {
+            deadline: Instant::now() + NO_DEADLINE,
+            from: Some(from),
+            awaited: false,
+        };
+        self.queue(op, cmd.payload, how, room, done, Some(number));
+    }
+
+    pub fn has_foreseen(&self) -> bool {
+        self.window().pending.iter().any(|p| p.foreseen.is_some())
+    }
+
+    /// The seq of the first pending operation.
+    pub fn oldest(&self) -> Option<u64> {
+        let window = self.window();
+        (!window.pending.is_empty()).then_some(window.first)
+    }
+
+    /// Whether this is the first pending operation, and speculative.
+    pub fn is_oldest_speculative(&self, session: SessionId, seq: u64) -> bool {
+        let window = self.window();
+        let is_foreseen = window.pending.front().is_some_and(|p| p.foreseen.is_some());
+        is_foreseen && window.session == Some(session) && window.first == seq
+    }
+
+    /// Replaces with Nops all speculative operations, and the mutations of which `depends`
+    /// says that they build on the inodes of those.  Returns their callbacks.
+    pub fn take_speculative(
+        &self,
+        _order: &MutexGuard<'_, u64>,
+        depends: impl Fn(&Op, &Scope) -> bool,
+    ) -> Vec<Done> {
+        let mut window = self.window();
+        let (mut lost, mut taken) = (Scope::default(), Vec::new());
+        for p in &mut window.pending {
+            if p.foreseen.take().is_some() {
+                lost.add(&Scope::of(batch::ops(&p.op).iter().flat_map(Op::inodes)));
+            } else if !p.op.changes_tree() || !depends(&p.op, &lost) {
+                continue;
+            }
+            (p.op, p.payload, p.room) = (Op::Nop, Payload::none(), None);
+            taken.extend(p.done.take());
+        }
+        window.sent = window.first - 1;
+        window.rewinds += 1;
+        self.wake.notify_one();
+        taken
+    }
+
+    /// An estimate of the leader's clock that is never ahead of it, and later at each call:
+    /// programs tell by the ctime whether a file has changed.
+    pub fn leaders_time(&self) -> Time {
+        let mut window = self.window();
+        let (heard, at) = window.clock;
+        let now = later(heard, at.elapsed());
+        // Another leader may have another time, and a clock may be set back.
+        let is_other = now.sec + SET_BACK < window.told.sec;
+        window.told = match is_other {
+            true => now,
+            false => now.max(later(window.told, Duration::from_nanos(1))),
+        };
+        window.told
+    }
+}
+
+fn later(time: Time, by: Duration) -> Time {
+    let nsec = u64::from(time.nsec) + by.as_nanos() as u64;
+    Time {
+        sec: time.sec + (nsec / NSEC) as i64,
+        nsec: (nsec % NSEC) as u32,
+    }
+}

@@ -1,0 +1,299 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The read barrier: a point in the log such that whoever has applied it sees
+//! all that any node was told is done.  raftd only.
+//!
+//! The leader knows the point while its lease holds: a node answers its callers
+//! by what it has applied, and of that the leader has told it before.  So it is
+//! enough to remember the highest index that the leader has applied itself, or
+//! told any peer to be committed.  A follower asks the leader, with one question
+//! in flight that serves all who came before it was sent; or nobody, while it has a
+//! lease (readers.rs).
+
+use super::config::{Raft, LEASE};
+use super::read_lease::{self, LeaseId, Progress};
+use crate::fs::inode_set::Scope;
+use crate::peer::wire::PeerMsg;
+use crate::peer::Peers;
+use common::fs::{FsError, NodeId};
+use common::{log_debug, sys};
+use openraft::async_runtime::watch::WatchReceiver;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{timeout, timeout_at};
+
+/// For a question to the leader, who may have to ask the others first.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// For their answers.
+const PROOF_TIMEOUT: Duration = Duration::from_millis(500);
+/// Before a question that failed is asked again.
+const RETRY: Duration = Duration::from_millis(50);
+/// So long before its end a lease is not trusted any more: clocks need not run
+/// at the same speed.
+const LEASE_SLACK: Duration = Duration::from_millis(100);
+/// A suspend shorter than this cannot have cost the lease.
+const SUSPEND_MIN: Duration = Duration::from_millis(50);
+
+type Waiter = oneshot::Sender<u64>;
+
+#[derive(Clone)]
+pub struct Barrier {
+    raft: Raft,
+    peers: Arc<Peers>,
+    /// Highest index applied on this node.
+    applied: watch::Receiver<u64>,
+    questions: mpsc::UnboundedSender<Waiter>,
+}
+
+impl Barrier {
+    /// Starts the task that asks.
+    pub fn start(raft: Raft, peers: Arc<Peers>, applied: watch::Receiver<u64>) -> Barrier {
+        let (questions, waiters) = mpsc::unbounded_channel();
+        tokio::spawn(ask(raft.clone(), peers.clone(), waiters));
+        Barrier {
+            raft,
+            peers,
+            applied,
+            questions,
+        }
+    }
+
+    pub fn leader(&self) -> Option<NodeId> {
+        self.raft.server_metrics().borrow_watched().current_leader
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.leader() == Some(self.peers.me.node)
+    }
+
+    /// The same as `wait`, without a question while this node has a lease for these.
+    pub async fn pass(&self, scope: &Scope, deadline: Instant) -> Result<(), FsError> {
+        match self.peers.reading.look(scope) {
+            Some(index) => self.applied(index, deadline).await,
+            None => self.wait(deadline).await,
+        }
+    }
+
+    /// Waits until this node has applied all that was acknowledged anywhere
+    /// before the call.
+    pub async fn wait(&self, deadline: Instant) -> Result<(), FsError> {
+        self.applied(self.index(deadline).await?, deadline).await
+    }
+
+    /// The leader's read index: `wait` without waiting for apply.
+    pub async fn index(&self, deadline: Instant) -> Result<u64, FsError> {
+        let index = match self.raft.is_leader() {
+            true => read_index(&self.raft, &self.peers).await,
+            false => None,
+        };
+        match index {
+            Some(index) => Ok(index),
+            None => self.ask(deadline).await,
+        }
+    }
+
+    pub fn last_applied(&self) -> u64 {
+        *self.applied.borrow()
+    }
+
+    /// Waits until this node has applied `index`.
+    pub async fn applied(&self, index: u64, deadline: Instant) -> Result<(), FsError> {
+        let mut applied = self.applied.clone();
+        let wait = applied.wait_for(|&at| at >= index);
+        let waited = timeout_at(deadline.into(), wait).await;
+        match waited.map(|got| got.is_ok()) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(FsError::Io),
+            Err(_) => Err(FsError::TimedOut),
+        }
+    }
+
+    async fn ask(&self, deadline: Instant) -> Result<u64, FsError> {
+        let (tx, rx) = oneshot::channel();
+        if self.questions.send(tx).is_err() {
+            return Err(FsError::Io);
+        }
+        match timeout_at(deadline.into(), rx).await {
+            Ok(Ok(index)) => Ok(index),
+            Ok(Err(_)) => Err(FsError::Io),
+            Err(_) => Err(FsError::NoQuorum),
+        }
+    }
+}
+
+/// The task: one question in flight for all who wait.
+async fn ask(raft: Raft, peers: Arc<Peers>, mut waiters: mpsc::UnboundedReceiver<Waiter>) {
+    while let Some(first) = waiters.recv().await {
+        let mut all = vec![first];
+        while let Ok(more) = waiters.try_recv() {
+            all.push(more);
+        }
+        let index = loop {
+            all.retain(|w| !w.is_closed());
+            if all.is_empty() {
+                break None;
+            }
+            match question(&raft, &peers).await {
+                Ok(Some(index)) => break Some(index),
+                Ok(None) => {}
+                Err(e) => log_debug!("read barrier: {e}"),
+            }
+            tokio::time::sleep(RETRY).await;
+        };
+        for waiter in all {
+            // A waiter without an index has gone already.
+            index.map(|index| waiter.send(index));
+        }
+    }
+}
+
+/// Asks whoever leads; None when nobody can tell now.
+async fn question(raft: &Raft, peers: &Peers) -> io::Result<Option<u64>> {
+    let leader = raft.server_metrics().borrow_watched().current_leader;
+    let Some(leader) = leader else {
+        return Ok(None);
+    };
+    if leader == peers.me.node {
+        return Ok(read_index(raft, peers).await);
+    }
+    let leader = peers.control(leader)?;
+    let wants_lease = peers.reading.looks_much() && peers.me.store.level() >= read_lease::SINCE;
+    let question = match wants_lease {
+        true => PeerMsg::ReadMuch,
+        false => PeerMsg::ReadIndex,
+    };
+    let asked = sys::clock::boottime()?;
+    match leader.call(question, ASK_TIMEOUT).await? {
+        PeerMsg::ReadIndexRep(index) => Ok(index),
+        PeerMsg::ReadLease { index, id, except } => {
+            peers.reading.leased(id, index, except, asked);
+            Ok(Some(index))
+        }
+        _ => Err(io::ErrorKind::InvalidData.into()),
+    }
+}
+
+/// On the leader: to a question, perhaps with a lease for who looks much.
+pub async fn answer(raft: &Raft, peers: &Peers, reader: Option<NodeId>) -> PeerMsg {
+    let index = read_index(raft, peers).await;
+    let reader = reader.filter(|_| index.is_some());
+    let lease = reader.and_then(|node| lease(raft, peers, node));
+    match lease {
+        Some((id, except)) => {
+            // More may be done since then.
+            let index = peers.answered();
+            PeerMsg::ReadLease { index, id, except }
+        }
+        None => PeerMsg::ReadIndexRep(index),
+    }
+}
+
+fn lease(raft: &Raft, peers: &Peers, node: NodeId) -> Option<(LeaseId, Scope)> {
+    // Nobody else is elected before its end.
+    let is_safe = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK - read_lease::LENGTH;
+    let is_safe = !suspended() && led_at(raft, peers).is_some_and(is_safe);
+    let (term, log) = {
+        let m = raft.metrics();
+        let m = m.borrow_watched();
+        let applied = m.last_applied.map_or(0, |id| id.index);
+        let logged = m.last_log_index.unwrap_or(0);
+        (m.current_term, Progress { logged, applied })
+    };
+    // Or who writes would wait for it.
+    let is_near = |way: Duration| way < read_lease::NEAR;
+    let view = peers.view(node).filter(|view| view.up);
+    let is_near = view.and_then(|view| view.round_trip).is_some_and(is_near);
+    let may = is_safe && is_near && !peers.has_handed_over(term);
+    may.then(|| peers.readers.lease(peers.me.store.meta(), node, term, log))?
+}
+
+/// On the leader: up to where a read that comes now must wait; None when it
+/// does not lead, or cannot prove that it does.
+pub async fn read_index(raft: &Raft, peers: &Peers) -> Option<u64> {
+    let asked = Instant::now();
+    let is_leased = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK;
+    let term = raft.metrics().borrow_watched().current_term;
+    let is_leased = !suspended() && led_at(raft, peers).is_some_and(is_leased);
+    if is_leased && !peers.has_handed_over(term) {
+        return Some(peers.answered());
+    }
+    let (mut followed, mut metrics) = (peers.watch_followed(), raft.server_metrics());
+    raft.trigger().heartbeat().await.ok()?;
+    // Who answers what was sent after the question has elected nobody else
+    // before it.
+    let proof = async {
+        while raft.is_leader() {
+            if led_at(raft, peers).is_some_and(|at| at >= asked) {
+                return Some(peers.answered());
+            }
+            // Another one may have taken over, and can tell sooner.
+            tokio::select! {
+                heard = followed.changed() => heard.ok()?,
+                changed = metrics.changed() => changed.ok()?,
+            }
+        }
+        None
+    };
+    timeout(PROOF_TIMEOUT, proof).await.ok().flatten()
+}
+
+/// When this node is known to have led; None before it has applied all that was
+/// committed when it began to.
+fn led_at(raft: &Raft, peers: &Peers) -> Option<Instant> {
+    let m = raft.metrics();
+    let m = m.borrow_watched();
+    let applied = m.last_applied.map(|id| id.leader_id.term);
+    match m.state.is_leader() && applied == Some(m.current_term) {
+        true => peers.led_at(m.current_term, m.membership_config.get_joint_config()),
+        false => None,
+    }
+}
+
+/// Whether the machine slept less than a lease ago.  The lease is measured on a
+/// clock that stands still meanwhile, so that a leader which woke up would trust
+/// one that has long run out.
+fn suspended() -> bool {
+    static CLOCK: Mutex<Option<Clock>> = Mutex::new(None);
+    let Ok(boottime) = sys::clock::boottime() else {
+        return true;
+    };
+    let now = Instant::now();
+    let mut clock = CLOCK.lock().unwrap_or_else(|e| e.into_inner());
+    let clock = clock.get_or_insert(Clock {
+        awake: now,
+        all: boottime,
+        trusted: now,
+    });
+    let slept = boottime
+        .saturating_sub(clock.all)
+        .saturating_sub(now.saturating_duration_since(clock.awake));
+    if slept > SUSPEND_MIN {
+        *clock = Clock {
+            awake: now,
+            all: boottime,
+            trusted: now + LEASE,
+        };
+    }
+    now < clock.trusted
+}
+
+/// Two clocks at one moment, and from when on a lease can be trusted.
+struct Clock {
+    awake: Instant,
+    all: Duration,
+    trusted: Instant,
+}

@@ -1,0 +1,249 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The tree of this node for one that takes it (resync.rs): all metadata as of a
+//! checkpoint, and contents as they are by now.  raftd only.
+
+use super::verify;
+use crate::fs::inode::{self, Contents};
+use crate::fs::payload::Payload;
+use crate::fs::space::EXTENT_BYTES;
+use crate::meta::{Meta, MetaError};
+use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, Records};
+use crate::peer::Peers;
+use crate::raft::config::Raft;
+use crate::raft::read_index;
+use crate::store::disk::is_lost;
+use crate::store::Store;
+use bytes::Buf;
+use common::fs::{NodeId, BLOCK};
+use common::log_warn;
+use common::sums::{are_right, BAD, UNKNOWN, UNSURE};
+use common::sys::random::random_u64;
+use ring::digest::{digest, SHA256};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{block_in_place, spawn_blocking};
+use tokio::time::timeout;
+
+/// Metadata that go in one message.
+const PART: usize = 512 << 10;
+/// Contents that are asked for at a time, of so many extents at most.
+pub const ASK: u64 = EXTENT_BYTES;
+pub const EXTENTS_MAX: usize = 256;
+const CHECKPOINT_MAX: Duration = Duration::from_secs(20);
+
+/// What a block is known by: nobody finds two that have the same.
+pub fn sum(block: &[u8]) -> BlockSum {
+    let digest = digest(&SHA256, block);
+    digest.as_ref().first_chunk().copied().unwrap_or_default()
+}
+
+/// The metadata from that key on, of the loan with that number, or of a new one.
+/// None: not now.
+pub async fn lend(
+    raft: &Raft,
+    peers: &Peers,
+    to: NodeId,
+    loan: Option<u64>,
+    from: Vec<u8>,
+) -> Option<Records> {
+    let loan = match loan {
+        Some(loan) => loan,
+        None => new_loan(raft, peers, to).await?,
+    };
+    let store = peers.me.store.clone();
+    let read = spawn_blocking(move || pack(store.meta(), loan, &from));
+    match read.await.ok()? {
+        Ok(records) => records,
+        Err(e) => {
+            log_warn!(e, "resync");
+            None
+        }
+    }
+}
+
+/// The log must not be freed behind the checkpoint.  From now on the leader lets
+/// nobody free more of it, and what it has said before was applied by then: so the
+/// checkpoint has to be as of now.
+async fn new_loan(raft: &Raft, peers: &Peers, to: NodeId) -> Option<u64> {
+    let store = &peers.me.store;
+    peers.lends(to);
+    let index = read_index::read_index(raft, peers).await.unwrap_or(0);
+    let index = index.max(store.agreed());
+    let mut checkpoints = store.checkpoints();
+    let made = async {
+        while checkpoints.borrow_and_update().index().unwrap_or(0) < index {
+            store.hurry_checkpoint();
+            checkpoints.changed().await.ok()?;
+        }
+        Some(())
+    };
+    timeout(CHECKPOINT_MAX, made).await.ok()??;
+    let number = random_u64().ok()?;
+    match block_in_place(|| store.meta().lend(number)) {
+        Ok(is_lent) => is_lent.then_some(number),
+        Err(e) => {
+            log_warn!(e, "resync");
+            None
+        }
+    }
+}
+
+fn pack(meta: &Meta, loan: u64, from: &[u8]) -> Result<Option<Records>, MetaError> {
+    let (mut records, mut next) = (Vec::with_capacity(PART), None);
+    let is_lent = meta.lent(loan, from, |key, value| {
+        if !records.is_empty() && records.len() + key.len() + value.len() > PART {
+            next = Some(key.to_vec());
+            return false;
+        }
+        for part in [key, value] {
+            records.extend_from_slice(&(part.len() as u32).to_le_bytes());
+        }
+        records.extend_from_slice(key);
+        records.extend_from_slice(value);
+        true
+    })?;
+    let records = Payload::new(records.into());
+    Ok(is_lent.then_some(Records {
+        loan,
+        next,
+        records,
+    }))
+}
+
+/// None if that is nothing which pack() has made.
+pub fn unpack(mut bytes: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
+    let mut records = Vec::new();
+    while !bytes.is_empty() {
+        let mut lens = bytes.split_off(..8)?;
+        let (key, value) = (lens.get_u32_le() as usize, lens.get_u32_le() as usize);
+        records.push((bytes.split_off(..key)?, bytes.split_off(..value)?));
+    }
+    Some(records)
+}
+
+/// Contents, once that entry is applied.  None: not now.
+pub async fn give(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
+    let lens = fetch.extents.iter().map(|extent| u64::from(extent.len));
+    let is_too_much = lens.sum::<u64>() > ASK || fetch.extents.len() > EXTENTS_MAX;
+    if is_too_much || !verify::has_applied(&store, fetch.after).await {
+        return None;
+    }
+    let read = spawn_blocking(move || {
+        let (mut are, mut bytes) = (Vec::new(), Vec::new());
+        for extent in &fetch.extents {
+            are.push(read(&store, extent, &mut bytes)?);
+        }
+        io::Result::Ok(Blocks {
+            // The next one may be on its way.
+            upto: verify::applied(&store) + 1,
+            are,
+            bytes: Payload::new(bytes.into()),
+        })
+    });
+    match read.await.ok()? {
+        Ok(blocks) => Some(blocks),
+        Err(e) => {
+            log_warn!(e, "resync");
+            None
+        }
+    }
+}
+
+/// Adds the blocks that the other node does not have.  What is wrong here must not spread.
+fn read(store: &Store, extent: &Extent, bytes: &mut Vec<u8>) -> io::Result<Vec<Block>> {
+    let (ino, len) = (extent.ino, extent.len as usize);
+    // The checksum of the last block is of all that the file has there by now.
+    let whole = len.next_multiple_of(BLOCK as usize);
+    let (offset, count) = (
+        extent.extent.saturating_mul(EXTENT_BYTES),
+        len.div_ceil(BLOCK as usize),
+    );
+    let read = || match store.data().read(ino, offset, whole) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok((Vec::new(), vec![BAD; count])),
+        // The disk says itself what it has lost.
+        Err(e) if is_lost(&e) => {
+            let blocks = (0..count as u64).map(|n| {
+                let read = store.data().read(ino, offset + n * BLOCK, BLOCK as usize);
+                let known = read.as_ref().map_or(BAD, |_| UNKNOWN);
+                let mut block = read.unwrap_or_default();
+                block.resize(BLOCK as usize, 0);
+                (block, known)
+            });
+            let (blocks, known): (Vec<_>, Vec<_>) = blocks.unzip();
+            Ok((blocks.concat(), known))
+        }
+        found => Ok::<_, io::Error>((found?, store.sums(ino, offset / BLOCK, count as u64)?)),
+    };
+    let (mut found, mut known) = read()?;
+    if !are_right(&found, &known) {
+        // An entry that is being applied may do that.
+        let between = store.between_entries_blocking();
+        let _between = between.ok_or(io::Error::other("half of an entry is applied"))?;
+        (found, known) = read()?;
+        let inode = inode::get(&store.meta().read(), ino).map_err(io::Error::other)?;
+        let contents = inode.map(|inode| inode.contents);
+        if !matches!(contents, Some(Contents::Backing { .. })) {
+            // Removed since; the log says so.
+            (found, known) = Default::default();
+        }
+    }
+    found.resize(whole, 0);
+    let mut are = Vec::new();
+    for (n, block) in found.chunks(BLOCK as usize).enumerate() {
+        let known = known.get(n).copied().unwrap_or(UNKNOWN);
+        let is_right = are_right(block, &[known]);
+        let rest = len - n * BLOCK as usize;
+        let block = block.get(..rest).unwrap_or(block);
+        let theirs = extent.sums.get(n);
+        let is_same = theirs.is_some_and(|theirs| *theirs == sum(block));
+        are.push(match block.iter().all(|byte| *byte == 0) {
+            // No two disks change a block alike.
+            _ if is_same && (is_right || known == UNSURE) => Block::Same,
+            _ if !is_right => Block::Wrong(known),
+            true => Block::Zeros,
+            false => {
+                bytes.extend_from_slice(block);
+                Block::Given
+            }
+        });
+    }
+    if are.iter().any(|is| matches!(is, Block::Wrong(_))) {
+        store.wrong.report((ino, extent.extent));
+    }
+    Ok(are)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_bytes() {
+        let want = common::conf::parse_hex("ba7816bf8f01cfea414140de5dae2223").unwrap();
+        assert_eq!(sum(b"abc")[..], want);
+
+        let dir = std::env::temp_dir().join(format!("dfsd-lend-{}", std::process::id()));
+        std::fs::create_dir(&dir).unwrap();
+        let meta = Meta::open(&dir, 1 << 20).unwrap();
+        meta.load(&[(b"a", b"xy"), (b"bc", b"")]).unwrap();
+        assert!(meta.lend(1).unwrap());
+        let packed = pack(&meta, 1, b"").unwrap().unwrap().records;
+        let want = b"\x01\0\0\0\x02\0\0\0axy\x02\0\0\0\0\0\0\0bc";
+        assert_eq!(packed.bytes().unwrap()[..], want[..]);
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+}

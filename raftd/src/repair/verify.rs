@@ -1,0 +1,657 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsctl verify: whether all nodes have the same on their disks.  Runs in the raftd
+//! that was asked, which goes through its tree and has the others sum up the same.
+//!
+//! What is compared stands in one order, that of its keys:
+//!
+//! ```text
+//! key               what                                        summed up
+//! c, d, e, i, q, x  records of names, inodes and so on, as      key and value
+//!                   fs/inode.rs has them
+//! | ino:8 extent:8  1 MiB of a backing file, or what it has     key and bytes
+//!                   of that, where the log has given it blocks
+//! ```
+//!
+//! Records that change with every entry are left out: digest.rs watches over them.
+//!
+//! Nothing stands still meanwhile.  So what differs is asked for again and again,
+//! each time when all have applied what any had seen the last time, until it is
+//! the same everywhere, or has been what it was on every node for some rounds.
+//!
+//! A checksum mismatch needs no comparison, so it is found on a single node too.  The node
+//! answers with a sum reserved for that.  It starts the repair only when it is asked for
+//! the sum of each key, or the damage would be gone before it could be named.
+
+use super::blocks;
+use crate::fs::inode::{self, describe, Contents};
+use crate::fs::space::{extent_at, EXTENT, EXTENT_BYTES};
+use crate::fs::{member, path};
+use crate::meta::digest::Sum;
+use crate::meta::{self, MetaError};
+use crate::node::Engine;
+use crate::peer::wire::{PeerMsg, Span, Summed};
+use crate::store::Store;
+use common::ctl::{CtlDiffers, CtlRep, CtlVerified, MemberRole};
+use common::fs::{InodeNo, NodeId};
+use common::{log_warn, log_warnx};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc::Sender;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+/// Tags of the records, in their order.
+const KINDS: &[u8] = b"cdeiqx";
+const CONTENTS: u8 = b'|';
+/// Behind all keys.
+const END: &[u8] = &[0xff];
+/// Longer than any key.
+const KEY_MAX: usize = 300;
+/// What is summed up at a time: records, so many of them while apply waits, and
+/// extents.
+const RECORDS: usize = 1000;
+const STEP: usize = 50;
+const EXTENTS: usize = 16;
+/// A peer may have more than this node in the same range.
+const MORE: usize = 4;
+
+/// For a peer to apply what this node has, to read, and to be there again.
+const APPLY_MAX: Duration = Duration::from_secs(10);
+const ANSWER_MAX: Duration = Duration::from_secs(30);
+const AWAY_MAX: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(10);
+/// So often must each node say the same again, of so many times that all are asked.
+const STEADY: usize = 3;
+const ROUNDS: usize = 30;
+const ROUND: Duration = Duration::from_millis(100);
+/// After so many something else is wrong.
+const DIFFERENCES_MAX: usize = 100;
+/// Between two checks of whether a difference has been repaired.
+const RECHECK: Duration = Duration::from_secs(2);
+/// Bytes of a path that are shown.
+const PATH_MAX: usize = 4096;
+
+type Item = (Vec<u8>, Sum);
+
+/// What there is in a range, in the order of its keys.
+#[derive(Default)]
+struct Part {
+    items: Vec<Item>,
+    bytes: u64,
+    /// Where the rest begins.
+    next: Option<Vec<u8>>,
+}
+
+impl Part {
+    fn sum(&self) -> Sum {
+        let sums = self.items.iter().map(|(_, sum)| *sum);
+        sums.fold(Sum::default(), Sum::with)
+    }
+}
+
+/// What cannot be read is like nothing on any other node.
+fn unreadable(node: NodeId) -> Sum {
+    Sum(u64::MAX - node.0)
+}
+
+/// The sum that a node gives for a record or extent with a checksum mismatch.
+fn corrupt(node: NodeId) -> Sum {
+    Sum(u64::MAX / 2 - node.0)
+}
+
+/// From that key up to another, so many records or extents at most.
+fn read(
+    store: &Store,
+    node: NodeId,
+    from: &[u8],
+    to: &[u8],
+    more: usize,
+) -> Result<Part, MetaError> {
+    let mut found = Part::default();
+    if from.first() != Some(&CONTENTS) {
+        let mut next = Some(from.to_vec());
+        while let Some(from) = next.take_if(|_| found.items.len() < more * RECORDS) {
+            next = read_records(store, node, &from, to, &mut found.items)?;
+        }
+        found.next = next;
+    }
+    match found.items.is_empty() {
+        true => read_contents(store, node, from, to, more * EXTENTS),
+        // What is behind them comes with the next part.
+        false => {
+            found.next.get_or_insert_with(|| vec![CONTENTS]);
+            Ok(found)
+        }
+    }
+}
+
+/// The next records, while apply waits.  Answers where others begin.
+fn read_records(
+    store: &Store,
+    node: NodeId,
+    from: &[u8],
+    to: &[u8],
+    items: &mut Vec<Item>,
+) -> Result<Option<Vec<u8>>, MetaError> {
+    let v = store.meta().read();
+    let mut looked = 0;
+    for tag in KINDS {
+        for record in v.scan(from, &[*tag])? {
+            let (key, value) = match record {
+                // The key may be what has changed, and end no range.
+                Err(MetaError::Damaged { key, cause: None }) => {
+                    if key.as_slice() < to {
+                        items.push((key, corrupt(node)));
+                    }
+                    continue;
+                }
+                record => record?,
+            };
+            if key >= to {
+                return Ok(None);
+            }
+            if looked == STEP {
+                return Ok(Some(key.to_vec()));
+            }
+            items.push((key.to_vec(), meta::part(key, Some(value))));
+            looked += 1;
+        }
+    }
+    Ok(None)
+}
+
+/// An extent of a file, and how much of it the file has.
+struct Extent {
+    ino: InodeNo,
+    offset: u64,
+    len: usize,
+}
+
+fn read_contents(
+    store: &Store,
+    node: NodeId,
+    from: &[u8],
+    to: &[u8],
+    most: usize,
+) -> Result<Part, MetaError> {
+    let mut found = Part::default();
+    for (key, extent) in extents(store, from, to, most, &mut found.next)? {
+        let Extent { ino, offset, len } = extent;
+        let (at, read) = (
+            (ino, offset / EXTENT_BYTES),
+            store.data().read_disk(ino, offset, len),
+        );
+        let is_corrupt = blocks::mismatches(store, at, &read) && blocks::is_corrupt(store, at);
+        let sum = match read {
+            _ if is_corrupt => corrupt(node),
+            Ok(bytes) => meta::part(&key, Some(&bytes)),
+            Err(e) => {
+                // It may have been removed just now.
+                if e.kind() != io::ErrorKind::NotFound {
+                    log_warn!(e, "inode {ino}");
+                }
+                unreadable(node)
+            }
+        };
+        found.items.push((key, sum));
+        found.bytes += len as u64;
+    }
+    Ok(found)
+}
+
+/// The next extents that have blocks, by the records of these.
+fn extents(
+    store: &Store,
+    from: &[u8],
+    to: &[u8],
+    most: usize,
+    next: &mut Option<Vec<u8>>,
+) -> Result<Vec<(Vec<u8>, Extent)>, MetaError> {
+    let with = |tag: u8, key: &[u8]| [&[tag], key.get(1..).unwrap_or_default()].concat();
+    let from = match from.first() {
+        Some(&CONTENTS) => with(EXTENT, from),
+        _ => vec![EXTENT],
+    };
+    let v = store.meta().read();
+    let mut found = Vec::new();
+    let mut file = None;
+    for (looked, record) in v.scan(&from, &[EXTENT])?.enumerate() {
+        let record = match record {
+            // It was found among the records.
+            Err(MetaError::Damaged { cause: None, .. }) => continue,
+            record => record?.0,
+        };
+        let key = with(CONTENTS, record);
+        if key.as_slice() >= to {
+            break;
+        }
+        if looked >= most {
+            *next = Some(key);
+            break;
+        }
+        let (ino, extent) = extent_at(record)?;
+        let size = match file {
+            Some((last, size)) if last == ino => size,
+            _ => match inode::contents(&v, ino) {
+                Ok(Contents::Backing { size, .. }) => size,
+                // Removed and not yet trimmed, or damaged.
+                _ => 0,
+            },
+        };
+        file = Some((ino, size));
+        let offset = extent.saturating_mul(EXTENT_BYTES);
+        let len = size.saturating_sub(offset).min(EXTENT_BYTES) as usize;
+        if len > 0 {
+            found.push((key, Extent { ino, offset, len }));
+        }
+    }
+    Ok(found)
+}
+
+/// All entries up to there are applied.
+pub fn applied(store: &Store) -> u64 {
+    let last = store.digests().last().map_or(0, |digest| digest.index);
+    last.max(store.checkpointed().index().unwrap_or(0))
+}
+
+/// Waits for that; false if it does not come.
+pub async fn has_applied(store: &Store, index: u64) -> bool {
+    let began = Instant::now();
+    while applied(store) < index {
+        if began.elapsed() > APPLY_MAX {
+            return false;
+        }
+        sleep(POLL).await;
+    }
+    true
+}
+
+/// Does what another node asks.  None: this one cannot.
+pub async fn sum_up(store: Arc<Store>, node: NodeId, span: Span) -> Option<Summed> {
+    if span.from.len().max(span.to.len()) > KEY_MAX {
+        return None;
+    }
+    if !has_applied(&store, span.after).await {
+        return None;
+    }
+    let reading = tokio::task::spawn_blocking(move || {
+        let part = read(&store, node, &span.from, &span.to, MORE)?;
+        for (key, sum) in part.items.iter().filter(|_| span.each) {
+            if *sum == corrupt(node) && key.first() == Some(&CONTENTS) {
+                store.wrong.report(extent_at(key)?);
+            }
+        }
+        Ok::<_, MetaError>(Summed {
+            applied: applied(&store),
+            sum: part.sum(),
+            next: part.next.filter(|next| *next < span.to),
+            each: if span.each { part.items } else { Vec::new() },
+        })
+    });
+    match reading.await.ok()? {
+        Ok(summed) => Some(summed),
+        Err(e) => {
+            log_warn!(e, "verify");
+            None
+        }
+    }
+}
+
+struct Difference {
+    key: Vec<u8>,
+    nodes: Vec<NodeId>,
+}
+
+/// The work, and who is told of it.
+pub struct Verify {
+    engine: Arc<Engine>,
+    /// All that are compared, this node among them.
+    nodes: BTreeSet<NodeId>,
+    done: CtlVerified,
+    client: Sender<CtlRep>,
+    /// The first difference of each file or record, by the key of that.
+    told: BTreeMap<Vec<u8>, Difference>,
+}
+
+impl Verify {
+    pub fn new(engine: Arc<Engine>, client: Sender<CtlRep>) -> Verify {
+        Verify {
+            nodes: data_nodes(&engine),
+            engine,
+            done: CtlVerified::default(),
+            client,
+            told: BTreeMap::new(),
+        }
+    }
+
+    fn this(&self) -> NodeId {
+        self.engine.peers().me.node
+    }
+
+    /// To the end, or until the client has gone.
+    pub async fn run(mut self) {
+        let mut from = Vec::new();
+        while !self.nodes.is_empty() && self.told.len() < DIFFERENCES_MAX {
+            let began = Instant::now();
+            match self.compare(from).await {
+                Ok(Some(next)) => from = next,
+                Ok(None) => {
+                    self.done.complete = !self.nodes.is_empty();
+                    break;
+                }
+                Err(e) => {
+                    log_warn!(e, "verify");
+                    self.lose(self.this());
+                    break;
+                }
+            }
+            if self.tell().await.is_err() {
+                return;
+            }
+            // Half of the time the disks are for others.
+            sleep(began.elapsed()).await;
+        }
+        self.tell_differences().await;
+        let _ = self.tell().await;
+    }
+
+    /// Sends each difference with a path of its file.  One scan finds all paths.
+    async fn tell_differences(&self) {
+        let store = self.engine.store.clone();
+        let inodes = self.told.values().filter_map(|told| inode_of(&told.key));
+        let inodes = inodes.collect();
+        let paths = tokio::task::spawn_blocking(move || path::of(store.meta(), &inodes));
+        let paths = paths.await.unwrap_or_default();
+        for told in self.told.values() {
+            let differs = CtlDiffers {
+                nodes: told.nodes.clone(),
+                what: name(&told.key),
+            };
+            let _ = self.client.send(CtlRep::Differs(differs)).await;
+            if let Some(path) = inode_of(&told.key).and_then(|ino| paths.get(&ino)) {
+                let path = String::from_utf8_lossy(path.get(..PATH_MAX).unwrap_or(path));
+                let _ = self.client.send(CtlRep::Path(path.into())).await;
+            }
+        }
+    }
+
+    /// Notes a difference, and raises the alarm until it is gone.
+    fn note(&mut self, key: Vec<u8>, nodes: Vec<NodeId>) {
+        if self.is_told(&key) {
+            return;
+        }
+        for node in &nodes {
+            log_warnx!("verify: node {node}: {}", name(&key));
+        }
+        let mut open = self.engine.differences.lock();
+        if open.len() < DIFFERENCES_MAX {
+            open.insert(key.clone());
+        }
+        self.engine.differences.added.notify_one();
+        self.told.insert(file_of(&key), Difference { key, nodes });
+    }
+
+    fn is_told(&self, key: &[u8]) -> bool {
+        self.told.contains_key(&file_of(key)) || self.told.len() >= DIFFERENCES_MAX
+    }
+
+    async fn tell(&mut self) -> Result<(), ()> {
+        self.done.nodes = self.nodes.iter().copied().collect();
+        let done = CtlRep::Verified(self.done.clone());
+        self.client.send(done).await.map_err(drop)
+    }
+
+    /// A node that is not compared any more.
+    fn lose(&mut self, node: NodeId) {
+        self.nodes.remove(&node);
+        self.done.missing.push(node);
+    }
+
+    /// One part of this node's, with that of the others.  Answers where the next
+    /// begins.
+    async fn compare(&mut self, from: Vec<u8>) -> Result<Option<Vec<u8>>, MetaError> {
+        let (store, node) = (self.engine.store.clone(), self.this());
+        let part = {
+            let from = from.clone();
+            let read = move || read(&store, node, &from, END, 1);
+            let read = tokio::task::spawn_blocking(read).await;
+            read.unwrap_or_else(|e| Err(MetaError::Io(io::Error::other(e))))?
+        };
+        let span = Span {
+            after: applied(&self.engine.store),
+            from,
+            to: part.next.clone().unwrap_or_else(|| END.to_vec()),
+            each: false,
+        };
+        let mut others = self.nodes.clone();
+        others.remove(&node);
+        let others = self.ask(&others, &span).await;
+        let mut next = part.next.clone();
+        let is_corrupt = part.items.iter().any(|(_, sum)| *sum == corrupt(node));
+        if is_corrupt || others.values().any(|summed| summed.sum != part.sum()) {
+            let nodes = self.nodes.clone();
+            let from = span.from.clone();
+            let each = self.ask(&nodes, &Span { each: true, ..span }).await;
+            // There may be more by now than anybody tells at a time.
+            let told = each.values().filter_map(|summed| summed.next.clone());
+            next = told.chain(next).min();
+            if next.as_ref().is_some_and(|next| *next <= from) {
+                return Err(MetaError::Corrupt("order of keys"));
+            }
+            let mut damaged = BTreeMap::<Vec<u8>, Vec<NodeId>>::new();
+            for (node, summed) in &each {
+                for (key, _) in summed.each.iter().filter(|(_, sum)| *sum == corrupt(*node)) {
+                    damaged.entry(key.clone()).or_default().push(*node);
+                }
+            }
+            for (key, nodes) in damaged {
+                self.note(key, nodes);
+            }
+            for key in differing(each.into_values()) {
+                self.look_again(key).await;
+            }
+        }
+        self.done.records += part.items.len() as u64;
+        self.done.bytes += part.bytes;
+        Ok(next)
+    }
+
+    /// These nodes at once.  One that does not answer is lost.
+    async fn ask(&mut self, nodes: &BTreeSet<NodeId>, span: &Span) -> BTreeMap<NodeId, Summed> {
+        let mut asked = JoinSet::new();
+        for node in nodes.iter().copied() {
+            let (engine, span) = (self.engine.clone(), span.clone());
+            asked.spawn(async move { (node, ask(&engine, node, span).await) });
+        }
+        let mut answers = BTreeMap::new();
+        for (node, answer) in asked.join_all().await {
+            match answer {
+                Some(summed) => drop(answers.insert(node, summed)),
+                None => self.lose(node),
+            }
+        }
+        answers
+    }
+
+    /// Whether the record, or the part of a file, differs in truth.
+    async fn look_again(&mut self, key: Vec<u8>) {
+        if self.is_told(&key) {
+            return;
+        }
+        let mut span = span_of(&key);
+        let (mut last, mut steady) = (BTreeMap::new(), 0);
+        for _ in 0..ROUNDS {
+            let nodes = self.nodes.clone();
+            let answers = self.ask(&nodes, &span).await;
+            let applied = answers.values().map(|summed| summed.applied).max();
+            span.after = applied.unwrap_or(0);
+            let sums: BTreeMap<NodeId, Sum> = answers.iter().map(|(n, s)| (*n, s.sum)).collect();
+            if is_same(sums.values().copied()) {
+                return;
+            }
+            steady = if sums == last { steady + 1 } else { 0 };
+            if steady == STEADY {
+                return self.note(key, odd(&sums));
+            }
+            last = sums;
+            sleep(ROUND).await;
+        }
+        self.done.changing += 1;
+    }
+}
+
+/// The members that keep file data.
+fn data_nodes(engine: &Engine) -> BTreeSet<NodeId> {
+    let config = engine.metrics().membership_config;
+    let mut members: BTreeSet<NodeId> = config.nodes().map(|(id, _)| *id).collect();
+    for (node, member) in member::list(&engine.store.meta().read()).unwrap_or_default() {
+        if member.role == MemberRole::Witness {
+            members.remove(&node);
+        }
+    }
+    members
+}
+
+/// The keys of the differences that verify has found and that still exist.
+#[derive(Default)]
+pub struct Differences {
+    keys: Mutex<BTreeSet<Vec<u8>>>,
+    added: Notify,
+}
+
+impl Differences {
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<Vec<u8>>> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn alarm(&self) -> Option<String> {
+        let first = name(self.lock().first()?);
+        Some(format!("verify: {first}: not repaired yet"))
+    }
+}
+
+/// The task that clears the alarm.  It checks one key until all nodes agree on it, so
+/// that damage beyond repair costs little.
+pub async fn recheck(engine: Arc<Engine>) {
+    let differences = &engine.differences;
+    loop {
+        let Some(key) = differences.lock().first().cloned() else {
+            differences.added.notified().await;
+            continue;
+        };
+        let mut sums = Vec::new();
+        for node in data_nodes(&engine) {
+            let sum = ask(&engine, node, span_of(&key))
+                .await
+                .map(|summed| summed.sum);
+            sums.push(sum.filter(|sum| *sum != corrupt(node)));
+        }
+        match sums.into_iter().collect::<Option<Vec<Sum>>>() {
+            Some(sums) if is_same(sums.iter().copied()) => drop(differences.lock().remove(&key)),
+            _ => sleep(RECHECK).await,
+        }
+    }
+}
+
+fn span_of(key: &[u8]) -> Span {
+    Span {
+        after: 0,
+        from: key.to_vec(),
+        to: [key, &[0]].concat(),
+        each: false,
+    }
+}
+
+/// The part of a key that all extents of one file share.
+fn file_of(key: &[u8]) -> Vec<u8> {
+    match key.first() {
+        Some(&CONTENTS) => key.get(..9).unwrap_or(key).to_vec(),
+        _ => key.to_vec(),
+    }
+}
+
+/// The file or directory that a key belongs to.  That of a quota names none.
+fn inode_of(key: &[u8]) -> Option<InodeNo> {
+    let (tag, rest) = key.split_first()?;
+    (*tag != b'q').then_some(InodeNo(u64::from_be_bytes(*rest.first_chunk()?)))
+}
+
+async fn ask(engine: &Engine, node: NodeId, span: Span) -> Option<Summed> {
+    let peers = engine.peers();
+    if node == peers.me.node {
+        return sum_up(engine.store.clone(), node, span).await;
+    }
+    let link = peers.control(node).ok()?;
+    let began = Instant::now();
+    loop {
+        let answer = link.call(PeerMsg::SumUp(span.clone()), ANSWER_MAX);
+        match answer.await {
+            Ok(PeerMsg::SumUpRep(mut summed)) => {
+                summed.each.truncate(MORE * RECORDS + STEP);
+                summed.each.retain(|(key, _)| key.len() < KEY_MAX);
+                return Some(summed);
+            }
+            _ if began.elapsed() > AWAY_MAX => return None,
+            // A connection that was lost is soon there again.
+            _ => sleep(AWAY_MAX / 10).await,
+        }
+    }
+}
+
+fn is_same(mut sums: impl Iterator<Item = Sum>) -> bool {
+    let first = sums.next();
+    sums.all(|sum| Some(sum) == first)
+}
+
+/// The keys that not all have, or not with the same sum.
+fn differing(nodes: impl Iterator<Item = Summed>) -> Vec<Vec<u8>> {
+    let mut sums = BTreeMap::<Vec<u8>, Vec<Sum>>::new();
+    let mut count = 0;
+    for summed in nodes {
+        count += 1;
+        for (key, sum) in summed.each {
+            sums.entry(key).or_default().push(sum);
+        }
+    }
+    let differs = |sums: &[Sum]| sums.len() < count || !is_same(sums.iter().copied());
+    let differing = sums.into_iter().filter(|(_, sums)| differs(sums));
+    differing.map(|(key, _)| key).collect()
+}
+
+/// Those that have it otherwise than a majority, or all where there is none.
+fn odd(sums: &BTreeMap<NodeId, Sum>) -> Vec<NodeId> {
+    let count = |sum: &Sum| sums.values().filter(|other| *other == sum).count();
+    let most = sums.values().find(|sum| 2 * count(sum) > sums.len());
+    let odd = sums.iter().filter(|(_, sum)| Some(*sum) != most);
+    odd.map(|(node, _)| *node).collect()
+}
+
+fn name(key: &[u8]) -> String {
+    match key.first() {
+        Some(&CONTENTS) => match extent_at(key) {
+            Ok((ino, extent)) => {
+                let from = extent.saturating_mul(EXTENT_BYTES);
+                let to = from.saturating_add(EXTENT_BYTES - 1);
+                format!("inode {ino}: contents, bytes {from} to {to}")
+            }
+            Err(_) => describe(key),
+        },
+        _ => describe(key),
+    }
+}

@@ -1,0 +1,255 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The directories that this node has just created and is still filling, and the newest files
+//! in them.  Only these may be changed before the commit.  raftd only; pure bookkeeping.
+//!
+//! A directory is being filled while it, or a directory beneath it, keeps reaching a new
+//! largest number of entries.  Appending to a log, replacing a file, or creating and removing a
+//! lock file is not growth.  An inode that has left the table never enters it again.
+
+use crate::fs::inode_set::Scope;
+use common::fs::InodeNo;
+use std::collections::HashMap;
+
+/// An inode stays in the table for this many ticks after its creation or last growth.
+const LIFETIME: u64 = 6;
+/// A delegation costs two log entries and a recall, so this many creations must come first.
+const BULK: u32 = 8;
+/// A longer path is kept relative to a deeper directory.
+const PATH_MAX: usize = 1024;
+
+/// Where a new inode is, for the report if a change to it is lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    /// The existing directory in which the new tree was created.
+    pub base: InodeNo,
+    /// The directory that contains the inode.
+    pub parent: InodeNo,
+    /// Relative to `base`, with a leading slash.
+    pub path: Vec<u8>,
+}
+
+struct Entry {
+    place: Place,
+    /// The tick at which it leaves the table.
+    until: u64,
+    is_dir: bool,
+    /// How many entries a directory has fewer than it had at most.
+    shrunk: u64,
+}
+
+#[derive(Default)]
+pub struct Filling {
+    entries: HashMap<InodeNo, Entry>,
+    ticks: u64,
+    /// Creations in these directories since the table was last empty.
+    creations: u32,
+}
+
+impl Filling {
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Whether enough has been created to be worth a delegation.
+    pub fn is_bulk(&self) -> bool {
+        self.creations >= BULK
+    }
+
+    pub fn has(&self, ino: InodeNo) -> bool {
+        self.entries.contains_key(&ino)
+    }
+
+    pub fn covers(&self, scope: &Scope) -> bool {
+        scope.inodes().all(|ino| self.has(ino))
+    }
+
+    pub fn place(&self, ino: InodeNo) -> Option<Place> {
+        self.entries.get(&ino).map(|entry| entry.place.clone())
+    }
+
+    /// The place of `name` in `dir`, if that directory is being filled.
+    pub fn place_in(&self, dir: InodeNo, name: &[u8]) -> Option<Place> {
+        let Place { base, path, .. } = &self.entries.get(&dir)?.place;
+        let (base, path) = match path.len() < PATH_MAX {
+            true => (*base, path.as_slice()),
+            false => (dir, [].as_slice()),
+        };
+        Some(Place {
+            base,
+            parent: dir,
+            path: [path, b"/", name].concat(),
+        })
+    }
+
+    /// This node has created `ino` as `name` in `parent`.
+    pub fn created(&mut self, parent: InodeNo, name: &[u8], ino: InodeNo, is_dir: bool) {
+        let place = match self.place_in(parent, name) {
+            Some(place) => place,
+            None if is_dir => Place {
+                base: parent,
+                parent,
+                path: [b"/", name].concat(),
+            },
+            None => return,
+        };
+        self.added(parent);
+        let entry = Entry {
+            place,
+            until: self.ticks + LIFETIME,
+            is_dir,
+            shrunk: 0,
+        };
+        self.entries.insert(ino, entry);
+    }
+
+    /// `dir` has one entry more.
+    fn added(&mut self, mut dir: InodeNo) {
+        let Some(entry) = self.entries.get_mut(&dir) else {
+            return;
+        };
+        if entry.shrunk > 0 {
+            entry.shrunk -= 1;
+            return;
+        }
+        self.creations = self.creations.saturating_add(1);
+        let until = self.ticks + LIFETIME;
+        while let Some(entry) = self.entries.get_mut(&dir).filter(|e| e.until < until) {
+            entry.until = until;
+            dir = entry.place.parent;
+        }
+    }
+
+    /// `dir` has one entry less.
+    pub fn removed(&mut self, dir: InodeNo) {
+        if let Some(entry) = self.entries.get_mut(&dir) {
+            entry.shrunk += 1;
+        }
+    }
+
+    /// `ino` gets the name `name` in `dir`, by link(2) or rename(2).  A file that gets a name in
+    /// an existing directory, and a tree that is moved, have been published.
+    pub fn named(&mut self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
+        let place = self.place_in(dir, name);
+        match (self.entries.get_mut(&ino), place) {
+            (None, _) => {}
+            (Some(entry), _) if entry.is_dir => self.clear(),
+            (Some(entry), Some(place)) => entry.place = place,
+            (Some(_), None) => drop(self.entries.remove(&ino)),
+        }
+    }
+
+    /// A program has synced `ino`.  A directory that is synced is finished, or is a spool.
+    pub fn synced(&mut self, ino: InodeNo) {
+        if self.entries.get(&ino).is_some_and(|entry| entry.is_dir) {
+            self.entries
+                .retain(|other, entry| *other != ino && entry.place.parent != ino);
+        }
+    }
+
+    pub fn clear(&mut self) {
+        self.entries = HashMap::new();
+        self.creations = 0;
+    }
+
+    pub fn tick(&mut self) {
+        self.ticks += 1;
+        self.entries.retain(|_, entry| entry.until > self.ticks);
+        if self.is_empty() {
+            self.clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: InodeNo = InodeNo(1);
+    const TOP: InodeNo = InodeNo(2);
+    const SUB: InodeNo = InodeNo(3);
+    const FILE: InodeNo = InodeNo(4);
+
+    fn tree() -> Filling {
+        let mut filling = Filling::default();
+        filling.created(OLD, b"top", TOP, true);
+        filling.created(TOP, b"sub", SUB, true);
+        filling.created(SUB, b"file", FILE, false);
+        filling
+    }
+
+    #[test]
+    fn only_new_directories_are_filled() {
+        let mut filling = tree();
+        filling.created(OLD, b"lock", InodeNo(5), false);
+        assert!(filling.covers(&Scope::of([TOP, SUB, FILE])));
+        assert!(!filling.has(OLD) && !filling.has(InodeNo(5)));
+        assert!(!filling.covers(&Scope::all()) && !filling.is_bulk());
+        let place = filling.place(FILE).unwrap();
+        assert_eq!((place.base, place.parent), (OLD, SUB));
+        assert_eq!(place.path, b"/top/sub/file");
+    }
+
+    #[test]
+    fn growth_keeps_the_directories_above_but_no_file() {
+        let mut filling = tree();
+        filling.created(TOP, b"done", InodeNo(5), true);
+        for n in 10..10 + 3 * LIFETIME {
+            filling.created(SUB, b"more", InodeNo(n), false);
+            filling.tick();
+        }
+        assert!(filling.has(TOP) && filling.has(SUB) && filling.is_bulk());
+        assert!(!filling.has(FILE) && !filling.has(InodeNo(5)));
+        (0..LIFETIME).for_each(|_| filling.tick());
+        assert!(filling.is_empty() && !filling.is_bulk());
+    }
+
+    #[test]
+    fn a_lock_file_is_no_growth() {
+        let mut filling = tree();
+        for n in 10..10 + LIFETIME {
+            filling.created(SUB, b"lock", InodeNo(n), false);
+            filling.removed(SUB);
+            filling.tick();
+        }
+        assert!(!filling.has(SUB) && !filling.has(TOP));
+    }
+
+    #[test]
+    fn publishing_and_syncing_end_it() {
+        let mut filling = tree();
+        filling.named(FILE, TOP, b"moved");
+        assert_eq!(filling.place(FILE).unwrap().path, b"/top/moved");
+        filling.named(FILE, OLD, b"published");
+        assert!(!filling.has(FILE) && filling.has(SUB));
+        filling.named(TOP, OLD, b"live");
+        assert!(filling.is_empty());
+
+        let mut filling = tree();
+        filling.synced(FILE);
+        assert!(filling.has(FILE));
+        filling.synced(SUB);
+        assert!(!filling.has(SUB) && !filling.has(FILE) && filling.has(TOP));
+    }
+
+    #[test]
+    fn paths_are_bounded() {
+        let mut filling = Filling::default();
+        for n in 1..5000 {
+            filling.created(InodeNo(n), b"deeper", InodeNo(n + 1), true);
+            assert!(filling.place(InodeNo(n + 1)).unwrap().path.len() < PATH_MAX + 8);
+        }
+    }
+}

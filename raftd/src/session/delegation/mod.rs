@@ -1,0 +1,367 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! This node's write delegation, for mounts with `ahead yes`.  raftd only.
+//!
+//! A node that fills directories it has just created (ahead/filling.rs) asks the log for a
+//! delegation of them (fs/hold.rs).  No other node can change delegated inodes, so this node
+//! knows the results of its own operations there: it executes them speculatively on top of the
+//! committed state (store/meta.rs), acknowledges them, and commits them in batches.
+//!
+//! ```text
+//!  this node    fills a new directory --HoldPart--> delegated --LetGo--> idle, or recalled
+//!  other nodes  recall the delegation before they use one of its inodes (ahead/recall.rs)
+//!  the leader   revokes it if another node waits and this one is unresponsive (lease.rs)
+//! ```
+//!
+//! The node acknowledges early only while its lease lasts, which ends well before the leader
+//! can revoke.  Operations that are pending at a revocation are still committed unless they
+//! conflict (fs/revoked.rs); otherwise fused/loss.rs reports them.
+
+mod filling;
+mod recall;
+
+use self::filling::Filling;
+pub use self::filling::Place;
+use self::recall::Recalls;
+pub use self::recall::Wants;
+use super::lease::{Lease, HOLD};
+use crate::env::clock::tick;
+use crate::fs::delegation::{self, Hold};
+use crate::fs::inode_set::{self, Scope};
+use crate::fs::op::{Op, RenameHow};
+use crate::fs::{session, Change, Verdict};
+use crate::peer::Peers;
+use crate::raft::proposer::{Done, How, Proposer, Room};
+use crate::raft::read_index::Barrier;
+use crate::store::state_machine::Applied;
+use crate::store::Store;
+use bytes::Bytes;
+use common::fs::{Attr, InodeNo, NodeId, SessionId};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+/// The unit in which ahead/filling.rs counts time.
+const TICK: Duration = Duration::from_millis(100);
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a clean stop waits for acknowledged operations to be committed.
+const STOP_MAX: Duration = Duration::from_secs(10);
+const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
+/// A delegation only grows.  At this age it is returned, so that finished directories leave it.
+const AGE_MAX: Duration = Duration::from_secs(5);
+/// A session whose operation was refused has sent it again by then, or its node is dead.
+const REFUSED_MAX: Duration = Duration::from_secs(10);
+
+pub struct Ahead {
+    store: Arc<Store>,
+    peers: Arc<Peers>,
+    proposer: Arc<Proposer>,
+    barrier: Barrier,
+    pub lease: Lease,
+    own: Arc<Mutex<Own>>,
+    filling: Mutex<Filling>,
+    /// Mutations in the mounts' backlogs: accepted, and not yet proposed.
+    backlogged: AtomicUsize,
+    /// Other sessions that wait for a delegation to end, and since when.  This node asks for
+    /// none meanwhile, or it could starve a distant node.
+    refused: Mutex<BTreeMap<SessionId, Instant>>,
+    stops: AtomicBool,
+    wanted: AtomicBool,
+    recalls: Recalls,
+}
+
+/// The delegation of this node's session.
+enum Own {
+    Nothing,
+    /// With the time of the grant.
+    Holds(Arc<Hold>, Instant),
+    /// The log has ended it.  LetGo is still to be proposed, to end the record of that.
+    Revoked,
+    /// LetGo is proposed, and also ends whatever is granted before it.
+    Returning,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(|e| e.into_inner())
+}
+
+impl Ahead {
+    pub fn new(barrier: Barrier, peers: Arc<Peers>, proposer: Arc<Proposer>) -> Arc<Ahead> {
+        Arc::new(Ahead {
+            store: peers.me.store.clone(),
+            peers,
+            proposer,
+            barrier,
+            lease: Lease::new(HOLD),
+            own: Arc::new(Mutex::new(Own::Nothing)),
+            filling: Mutex::default(),
+            backlogged: AtomicUsize::new(0),
+            refused: Mutex::default(),
+            stops: AtomicBool::new(false),
+            wanted: AtomicBool::new(false),
+            recalls: Recalls::default(),
+        })
+    }
+
+    fn filling(&self) -> MutexGuard<'_, Filling> {
+        locked(&self.filling)
+    }
+
+    /// Whether a mount has, or had, `ahead yes`.
+    pub fn is_wanted(&self) -> bool {
+        self.wanted.load(Ordering::Relaxed)
+    }
+
+    pub fn want(&self) {
+        self.wanted.store(true, Ordering::Relaxed);
+    }
+
+    /// The delegation, while its lease lasts.
+    pub fn hold(&self) -> Option<Arc<Hold>> {
+        match &*locked(&self.own) {
+            Own::Holds(hold, _) if self.lease.holds() => Some(hold.clone()),
+            _ => None,
+        }
+    }
+
+    /// The delegation, if the speculative state also includes every pending mutation.
+    pub fn foreseen(&self) -> Option<Arc<Hold>> {
+        let is_on = self.proposer.is_ahead() && self.is_clear();
+        is_on.then(|| self.hold())?
+    }
+
+    pub fn is_on(&self) -> bool {
+        self.foreseen().is_some()
+    }
+
+    /// The delegations of other nodes, as far as this one has applied the log.
+    fn of_others(&self) -> Vec<(NodeId, Hold)> {
+        let mut holds = delegation::with_nodes(&self.store.meta().read()).unwrap_or_default();
+        holds.retain(|(node, _)| *node != self.peers.me.node);
+        holds
+    }
+
+    /// Whether no mutation waits in a backlog.
+    pub fn is_clear(&self) -> bool {
+        self.backlogged.load(Ordering::SeqCst) == 0
+    }
+
+    pub fn enters_backlog(&self) {
+        self.backlogged.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub fn leaves_backlog(&self) {
+        self.backlogged.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    /// The inodes that the operation needs; all of them if a record is damaged.
+    pub fn touched(&self, op: &Op) -> Scope {
+        let touched = Scope::touched(&self.store.meta().read_ahead(), op);
+        touched.unwrap_or_else(|_| Scope::all())
+    }
+
+    /// A mount with `ahead yes` has created this inode as `name` in `parent`.
+    pub fn created(&self, parent: InodeNo, name: &[u8], attr: &Attr) {
+        let mut filling = self.filling();
+        filling.created(parent, name, attr.ino, attr.is_dir());
+    }
+
+    /// Any mount is about to propose this operation.  Notes the names that it removes or moves.
+    pub fn proposes(&self, op: &Op) {
+        match op {
+            Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } => self.filling().removed(*parent),
+            Op::Link {
+                ino, parent, name, ..
+            } => self.filling().named(*ino, *parent, name),
+            Op::Rename {
+                parent,
+                name,
+                new_parent,
+                new_name,
+                how,
+                ..
+            } if !self.filling().is_empty() => {
+                let named = inode_set::named(&self.store.meta().read_ahead(), op);
+                let Ok([Some(source), target]) = named else {
+                    return;
+                };
+                let mut filling = self.filling();
+                filling.named(source.ino, *new_parent, new_name);
+                match target {
+                    Some(target) if *how == RenameHow::Exchange => {
+                        filling.named(target.ino, *parent, name);
+                    }
+                    None if parent == new_parent => {}
+                    _ => filling.removed(*parent),
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A program has called fsync(2) for this inode.
+    pub fn synced(&self, ino: InodeNo) {
+        self.filling().synced(ino);
+    }
+
+    /// The place that the operation changes, if all of `touched` is being filled.
+    pub fn place(&self, op: &Op, touched: &Scope) -> Option<Place> {
+        let filling = self.filling();
+        match op.entry() {
+            _ if !filling.covers(touched) => None,
+            Some((dir, name)) => filling.place_in(dir, name),
+            None => filling.place(*op.inodes().first()?),
+        }
+    }
+
+    /// Asks for a delegation of a directory that is being filled, and for inode numbers if
+    /// these have run out.  The operations that follow are committed behind the request.
+    pub fn request(&self, dir: InodeNo) {
+        let is_worth = match &*locked(&self.own) {
+            Own::Nothing => self.filling().is_bulk(),
+            Own::Holds(..) => true,
+            Own::Revoked | Own::Returning => false,
+        };
+        if !is_worth || !self.may_hold() {
+            return;
+        }
+        if let Some(room) = self.proposer.try_room(0) {
+            let scope = Scope::of([dir]);
+            self.propose(Op::HoldPart { scope }, room, Box::new(|_, _| {}));
+        }
+    }
+
+    fn propose(&self, op: Op, room: Room, done: Done) {
+        let how = How {
+            deadline: Instant::now() + NO_DEADLINE,
+            from: None,
+            awaited: matches!(op, Op::LetGo { .. }),
+        };
+        self.proposer.propose(op, Bytes::new(), how, room, done);
+    }
+
+    fn may_hold(&self) -> bool {
+        // Speculation does not predict that a session which lost its locks is fenced.
+        let session = self.proposer.session();
+        let record = session.map(|id| session::session(&self.store.meta().read(), id));
+        let is_fenced = !matches!(record, Some(Ok(Some(record))) if !record.fenced);
+        let mut refused = locked(&self.refused);
+        refused.retain(|_, at| at.elapsed() < REFUSED_MAX);
+        self.store.level() >= delegation::SINCE
+            && self.lease.holds()
+            && !is_fenced
+            && refused.is_empty()
+            && !self.stops.load(Ordering::SeqCst)
+    }
+
+    /// Called for each applied entry, in log order.
+    pub fn applied(&self, applied: &Applied) {
+        let own = self.proposer.session();
+        for change in &applied.changes {
+            match change {
+                Change::Hold(hold) if Some(hold.session) == own => self.granted(hold),
+                Change::LetGo(session) if Some(*session) == own => self.ended(),
+                Change::LetGo(session) => self.other_has_let_go(*session),
+                _ => {}
+            }
+        }
+        let session = applied.origin.map(|origin| origin.session);
+        match (session, applied.verdicts.first()) {
+            (_, Some(Verdict::Held { by })) if session == own => self.refused_for(by),
+            (Some(other), Some(Verdict::Held { .. })) => {
+                locked(&self.refused).insert(other, Instant::now());
+            }
+            (Some(other), Some(Verdict::Done(_))) => drop(locked(&self.refused).remove(&other)),
+            _ => {}
+        }
+    }
+
+    fn granted(&self, hold: &Hold) {
+        let mut own = locked(&self.own);
+        let since = match *own {
+            Own::Nothing => Instant::now(),
+            Own::Holds(_, since) => since,
+            Own::Revoked | Own::Returning => return,
+        };
+        *own = Own::Holds(Arc::new(hold.clone()), since);
+    }
+
+    fn ended(&self) {
+        let mut own = locked(&self.own);
+        if matches!(*own, Own::Holds(..)) {
+            *own = Own::Revoked;
+            // Other nodes may be using these directories by now.
+            self.filling().clear();
+        }
+    }
+
+    /// Returns the delegation, behind all operations that were acknowledged under it.  Does
+    /// nothing while the proposal window is full; every caller tries again.
+    fn let_go(&self) {
+        let (Some(session), Some(room)) = (self.proposer.session(), self.proposer.try_room(0))
+        else {
+            return;
+        };
+        match &mut *locked(&self.own) {
+            Own::Nothing | Own::Returning => return,
+            own => *own = Own::Returning,
+        }
+        let _order = self.proposer.stop_ahead();
+        let own = self.own.clone();
+        let done = Box::new(move |_, _| *locked(&own) = Own::Nothing);
+        self.propose(Op::LetGo { session }, room, done);
+    }
+
+    /// Before a clean stop: commits what was acknowledged, if a quorum answers in time.
+    pub async fn stop(&self) {
+        self.stops.store(true, Ordering::SeqCst);
+        let holds = !matches!(*locked(&self.own), Own::Nothing);
+        self.let_go();
+        let limit = match self.proposer.has_foreseen() {
+            true => STOP_MAX,
+            false if holds => ASK_TIMEOUT,
+            false => return,
+        };
+        let _ = self.proposer.flushed(Instant::now() + limit).await;
+    }
+
+    /// The task that ages the new directories, and returns a delegation that is of no more use.
+    pub async fn watch(self: Arc<Self>) {
+        let mut oldest = None;
+        loop {
+            tick(TICK).await;
+            // A program that waits for an election or a slow disk has not stopped filling.
+            let before = std::mem::replace(&mut oldest, self.proposer.oldest());
+            if before.is_none() || before != oldest {
+                self.filling().tick();
+            }
+            if self.is_over() {
+                self.let_go();
+            }
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        match &*locked(&self.own) {
+            Own::Holds(hold, since) => {
+                let is_full = hold.scope.ranges() >= delegation::RANGES_MAX;
+                is_full || since.elapsed() > AGE_MAX || self.filling().is_empty()
+            }
+            Own::Revoked => true,
+            Own::Nothing | Own::Returning => false,
+        }
+    }
+}

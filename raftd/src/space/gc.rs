@@ -1,0 +1,100 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! What is done to the tree bit by bit, so that no entry of the log is long:
+//! the leader proposes the next bits when the last ones are applied.  raftd only.
+//! Where it has come to is in the tree, so that whoever leads next goes on.
+
+use crate::env::clock::tick;
+use crate::fs::op::Op;
+use crate::fs::{orphan, quota, recount, trim};
+use crate::meta::{MetaError, View};
+use crate::mount::fs_error;
+use crate::node::Engine;
+use common::log_debug;
+use futures_util::future::join_all;
+use std::iter::repeat_n;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::task::block_in_place;
+
+/// How often the leader looks whether there is something to do.  Whoever has cut
+/// a long file waits for it.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Orphans or names that are looked at at a time.
+const BATCH: u32 = 500;
+/// Trim entries on their way: the log takes longer than apply.
+const TRIMS: usize = 8;
+/// For one bit.
+const LIMIT: Duration = Duration::from_secs(10);
+/// All wait while the counters are made anew, so not again and again.
+const RECOUNT_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The task, which runs for ever.
+pub async fn run(engine: Arc<Engine>) {
+    let mut recounted: Option<Instant> = None;
+    // As of which entry there was nothing to do.
+    let mut done_with = None;
+    loop {
+        let recounts = recounted.is_none_or(|at| at.elapsed() > RECOUNT_INTERVAL);
+        let now = (engine.store.agreed(), recounts);
+        let leads = engine.raft().is_leader();
+        let next = match leads && done_with != Some(now) {
+            true => block_in_place(|| next(&engine.store.meta().read(), recounts)),
+            false => Ok(Vec::new()),
+        };
+        let done = match next {
+            Ok(ops) if ops.is_empty() => {
+                done_with = leads.then_some(now);
+                Ok(false)
+            }
+            Ok(ops) => {
+                if ops.contains(&Op::Recount) {
+                    recounted = Some(Instant::now());
+                }
+                let bits = ops
+                    .into_iter()
+                    .map(|op| engine.proposer.carry_out(op, LIMIT));
+                let failed = join_all(bits).await.into_iter().find_map(Result::err);
+                failed.map_or(Ok(true), Err)
+            }
+            Err(e) => Err(fs_error(e)),
+        };
+        match done {
+            Ok(true) => continue,
+            Ok(false) => {}
+            Err(e) => log_debug!("chores: {e}"),
+        }
+        tick(LOOK_INTERVAL).await;
+    }
+}
+
+/// All that can be done beside each other.
+fn next(v: &View<'_>, recounts: bool) -> Result<Vec<Op>, MetaError> {
+    let mut ops = Vec::new();
+    // Damage there stops nothing else.
+    if trim::is_due(v).unwrap_or(false) {
+        ops.extend(repeat_n(Op::Trim, TRIMS));
+    }
+    if orphan::is_unreaped(v)? {
+        ops.push(Op::Reap { max: BATCH });
+    }
+    if let Some(tree) = quota::unfinished(v)? {
+        ops.push(Op::Adopt { tree, max: BATCH });
+    }
+    if recounts && recount::is_due(v)? {
+        ops.push(Op::Recount);
+    }
+    Ok(ops)
+}

@@ -1,0 +1,123 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Decides when to propose the overwrite limits of fs/overwrite.rs.  raftd only.
+
+use crate::fs::op::Op;
+use crate::fs::overwrite::{Limits, SINCE};
+use crate::node::Engine;
+use common::fs::{NodeId, BLOCK};
+use std::time::{Duration, Instant};
+
+/// A proposed limit is expected to be applied within this time.
+const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+/// The limit of a peer that has been down for so long is removed.
+const DOWN_AFTER: Duration = Duration::from_secs(1);
+/// The limit is renewed when it is off by this part of the budget.
+const STEP_SHARE: u64 = 8;
+
+/// Bytes that may be written before the next report, given the bytes that apply may still
+/// take.  Half of the reserve is included, so that a full file system can be overwritten
+/// where that takes no space.  Half of the result is left to the log, which takes space too.
+pub fn budget(free: u64, reserve: u64) -> u64 {
+    free.saturating_sub(reserve / 2) / 2
+}
+
+#[derive(Default)]
+pub struct Reporter {
+    /// The limit that this node has last proposed, and when.
+    proposed: Option<(Option<u64>, Instant)>,
+}
+
+impl Reporter {
+    /// The operations to propose.  `budget` is None if this node overwrites in place, and
+    /// was measured together with `limits`.
+    pub fn report(&mut self, engine: &Engine, limits: &Limits, budget: Option<u64>) -> Vec<Op> {
+        if engine.store.level() < SINCE {
+            return Vec::new();
+        }
+        let peers = engine.peers();
+        let own = self.own(peers.me.node, limits, budget, Instant::now());
+        // A node that is down cannot raise its limit, and must not block the live nodes.
+        let is_down = |node: &NodeId| {
+            let view = peers.view(*node).filter(|_| *node != peers.me.node);
+            view.is_some_and(|view| !view.up && view.since > DOWN_AFTER)
+        };
+        let nodes = limits.nodes.iter().map(|(node, _)| *node);
+        let down = nodes.filter(|node| is_down(node) && engine.raft().is_leader());
+        let removals = down.map(|node| Op::OverwriteLimit { node, limit: None });
+        own.into_iter().chain(removals).collect()
+    }
+
+    fn own(
+        &mut self,
+        node: NodeId,
+        limits: &Limits,
+        budget: Option<u64>,
+        now: Instant,
+    ) -> Option<Op> {
+        let written = limits.written;
+        let current = match self.proposed {
+            Some((limit, at)) if now.duration_since(at) < APPLIED_WITHIN => limit,
+            _ => limits.of(node),
+        };
+        let blocks = budget.map(|budget| budget / BLOCK);
+        let is_close = match (current, blocks) {
+            (Some(limit), Some(blocks)) => {
+                limit.saturating_sub(written).abs_diff(blocks) <= blocks / STEP_SHARE
+            }
+            (current, blocks) => current == blocks,
+        };
+        if is_close {
+            return None;
+        }
+        let limit = blocks.map(|blocks| written.saturating_add(blocks));
+        self.proposed = Some((limit, now));
+        Some(Op::OverwriteLimit { node, limit })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changes_are_proposed() {
+        let (mut reporter, node, start) = (Reporter::default(), NodeId(1), Instant::now());
+        let mut own = |second, written, applied: Option<u64>, blocks: Option<u64>| {
+            let nodes = applied.map(|limit| (node, limit)).into_iter().collect();
+            let (budget, now) = (
+                blocks.map(|n| n * BLOCK),
+                start + Duration::from_secs(second),
+            );
+            match reporter.own(node, &Limits { written, nodes }, budget, now) {
+                Some(Op::OverwriteLimit { limit, .. }) => Some(limit),
+                _ => None,
+            }
+        };
+        assert_eq!(own(0, 0, None, None), None);
+        assert_eq!(own(0, 0, None, Some(800)), Some(Some(800)));
+        assert_eq!(own(1, 0, None, Some(800)), None, "not applied yet");
+        assert_eq!(own(5, 50, Some(800), Some(800)), None);
+        assert_eq!(own(6, 500, Some(800), Some(800)), Some(Some(1300)));
+        assert_eq!(own(9, 600, Some(1300), Some(0)), Some(Some(600)));
+        assert_eq!(own(12, 900, Some(600), Some(0)), None);
+        assert_eq!(
+            own(15, 900, None, Some(0)),
+            Some(Some(900)),
+            "removed by the leader"
+        );
+        assert_eq!(own(18, 900, Some(900), None), Some(None), "on another disk");
+    }
+}

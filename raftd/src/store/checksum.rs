@@ -1,0 +1,585 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Checksums of the contents of backing files on this node's disk, and which of them are
+//! wrong.  Runs in raftd.  They are no part of the tree: apply makes them from what it
+//! has written, after it has, and so does a replay.
+//!
+//! ```text
+//! of the blocks of a file    where
+//!  0 to 15                   record `!c ino:8` of the metadata, 4 bytes each, big-endian
+//! 16 on                      data/XX/N.sums, 4 bytes each, big-endian, from the start
+//! ```
+//!
+//! A block without one has not been written since the directory has checksums, or is a
+//! hole.  ../repair.rs makes those that are missing, and gets from other nodes what is
+//! wrong.
+//!
+//! A replay comes upon blocks that are as later entries have left them, or as the disk
+//! has since the crash.  If it changes such a block in part nobody reads it until another
+//! node has the same there, or for some time none can tell.
+
+#![forbid(unsafe_code)]
+
+use super::data::{sums_of, Data};
+use super::disk::is_lost;
+use super::Store;
+use crate::fs::inode::{self, Contents};
+use crate::fs::space::{self, BITS, EXTENT_BYTES};
+use crate::fs::DataOp;
+use crate::meta::{Meta, MetaError, View, CONTENT_SUMS};
+use common::fs::{InodeNo, BLOCK};
+use common::sums::{self, sum, BAD, UNKNOWN, UNSURE};
+use common::{log_warn, log_warnx};
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::{Bound, RangeInclusive};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// Blocks whose checksums are in the record.
+pub const IN_RECORD: u64 = 16;
+const SUM: usize = 4;
+/// Between two attempts to repair one extent.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+
+fn key(ino: InodeNo) -> Vec<u8> {
+    [CONTENT_SUMS, &ino.0.to_be_bytes()].concat()
+}
+
+/// One that the disk has changed is as good as none: it is made anew.
+fn record<'v>(v: &'v View<'_>, ino: InodeNo) -> io::Result<Option<&'v [u8]>> {
+    match v.get(&key(ino)) {
+        Err(MetaError::Damaged { .. }) => Ok(None),
+        found => found.map_err(io::Error::other),
+    }
+}
+
+fn number(bytes: &[u8]) -> u32 {
+    bytes.try_into().map_or(UNKNOWN, u32::from_be_bytes)
+}
+
+/// An extent of a file.
+pub type At = (InodeNo, u64);
+
+/// Those of an extent that have been written, a bit each.
+#[derive(Clone, Copy, Default)]
+pub struct Written([u64; 4]);
+
+impl Written {
+    pub fn has(&self, block: usize) -> bool {
+        self.0
+            .get(block / 64)
+            .is_some_and(|word| word >> (block % 64) & 1 == 1)
+    }
+
+    fn add(&mut self, blocks: RangeInclusive<u64>) {
+        for block in blocks {
+            if let Some(word) = self.0.get_mut(block as usize / 64) {
+                *word |= 1 << (block % 64);
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Extent {
+    /// Since somebody repairs it.
+    written: Written,
+    /// Repair has read it and found a checksum mismatch.
+    is_corrupt: bool,
+    since: Instant,
+    /// When it was last reported, and when repair tries it next.
+    reported: Instant,
+    due: Instant,
+}
+
+impl Extent {
+    fn new() -> Extent {
+        let now = Instant::now();
+        Extent {
+            written: Written::default(),
+            is_corrupt: false,
+            since: now,
+            reported: now,
+            due: now,
+        }
+    }
+}
+
+/// Extents that are wrong, or may be, and who waits for them.
+#[derive(Default)]
+pub struct Wrong {
+    extents: Mutex<BTreeMap<At, Extent>>,
+    /// One that is looked at, and whether something was written there since.
+    looked: Mutex<Option<(At, bool)>>,
+    pub found: Notify,
+    /// Some are right again.
+    pub mended: Notify,
+}
+
+fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    of.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Wrong {
+    /// Queues an extent for repair, which decides whether it is corrupt.
+    pub fn report(&self, at: At) {
+        let mut extents = locked(&self.extents);
+        let extent = extents.entry(at).or_insert_with(Extent::new);
+        extent.reported = Instant::now();
+        extent.due = extent.due.min(extent.reported + RETRY_MIN);
+        self.found.notify_one();
+    }
+
+    /// The next extent that is due, round robin.  Otherwise when the first one will be.
+    pub fn next(&self, after: Option<At>) -> Result<At, Option<Instant>> {
+        let (extents, now) = (locked(&self.extents), Instant::now());
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut all = extents
+            .range((from, Bound::Unbounded))
+            .chain(extents.iter());
+        match all.find(|(_, extent)| extent.due <= now) {
+            Some((at, _)) => Ok(*at),
+            None => Err(extents.values().map(|extent| extent.due).min()),
+        }
+    }
+
+    /// Repair has failed.  The longer nobody has asked for the extent, the later it retries.
+    pub fn postpone(&self, at: At) {
+        if let Some(extent) = locked(&self.extents).get_mut(&at) {
+            let pause = (extent.reported.elapsed() / 16).clamp(RETRY_MIN, RETRY_MAX);
+            extent.due = Instant::now() + pause;
+        }
+    }
+
+    /// Marks a reported extent as corrupt.  Returns true the first time.
+    pub fn confirm(&self, at: At) -> bool {
+        let mut extents = locked(&self.extents);
+        let extent = extents.get_mut(&at);
+        extent.is_some_and(|extent| !std::mem::replace(&mut extent.is_corrupt, true))
+    }
+
+    /// The number of extents that are known to be corrupt.
+    pub fn count(&self) -> usize {
+        let extents = locked(&self.extents);
+        extents.values().filter(|extent| extent.is_corrupt).count()
+    }
+
+    /// What is written there from now on is to be noticed.
+    pub fn watch(&self, at: At) {
+        let mut extents = locked(&self.extents);
+        extents.entry(at).or_insert_with(Extent::new).written = Written::default();
+    }
+
+    pub fn written(&self, at: At) -> Written {
+        let extents = locked(&self.extents);
+        let extent = extents.get(&at);
+        extent.map_or_else(Written::default, |extent| extent.written)
+    }
+
+    /// For how long it has been so.
+    pub fn age(&self, at: At) -> Duration {
+        let extents = locked(&self.extents);
+        let extent = extents.get(&at);
+        extent.map_or(Duration::ZERO, |extent| extent.since.elapsed())
+    }
+
+    pub fn end(&self, at: At) {
+        locked(&self.extents).remove(&at);
+        self.mended.notify_waiters();
+    }
+
+    /// The same of one that nothing is known against, one at a time.
+    pub fn look(&self, at: At) {
+        *locked(&self.looked) = Some((at, false));
+    }
+
+    /// Whether nothing was written there.
+    pub fn end_look(&self) -> bool {
+        let looked = locked(&self.looked).take();
+        looked.is_some_and(|(_, is_written)| !is_written)
+    }
+
+    /// All from that byte on, up to another one.
+    fn touch(&self, ino: InodeNo, from: u64, to: u64) {
+        let touched = (ino, from / EXTENT_BYTES)..=(ino, to / EXTENT_BYTES);
+        if let Some((_, is)) = locked(&self.looked)
+            .as_mut()
+            .filter(|(at, _)| touched.contains(at))
+        {
+            *is = true;
+        }
+        let mut extents = locked(&self.extents);
+        for ((_, extent), found) in extents.range_mut(touched) {
+            let begin = extent * EXTENT_BYTES;
+            let first = from.saturating_sub(begin) / BLOCK;
+            let last = (to - begin).min(EXTENT_BYTES - 1) / BLOCK;
+            found.written.add(first..=last);
+        }
+    }
+}
+
+/// What an operation changes of a file, and which of the blocks at its ends were wrong
+/// before: what it leaves of them still is.
+#[derive(Clone, Copy)]
+pub(super) struct Edges {
+    from: u64,
+    to: u64,
+    /// BAD or UNSURE.
+    wrong: [Option<(u64, u32)>; 2],
+    /// That one is BAD was not known.
+    is_news: bool,
+}
+
+impl Store {
+    fn checksums(&self) -> Checksums<'_> {
+        let (meta, data) = (&self.meta, &self.data);
+        Checksums { meta, data }
+    }
+
+    /// Of so many blocks from that one on; fewer where the rest are not known.
+    pub fn sums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
+        self.checksums().sums(ino, from, count)
+    }
+
+    pub fn set_sums(&self, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
+        self.put_sums(&self.meta, ino, from, sums)
+    }
+
+    /// The same with the records in another database than that in use.
+    pub fn put_sums(&self, meta: &Meta, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
+        let data = &self.data;
+        Checksums { meta, data }.put_sums(ino, from, sums)
+    }
+
+    /// What there is of a file from there on, which begins with a block, unless it is
+    /// not what was written, as far as that can be told.
+    pub fn read_right(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
+        let lead = offset % BLOCK;
+        let whole = (lead as usize + len).next_multiple_of(BLOCK as usize);
+        let first = offset / BLOCK;
+        let mut bytes = match self.data.read(ino, offset - lead, whole) {
+            Err(e) if is_lost(&e) || e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read?,
+        };
+        let known = self.sums(ino, first, (whole as u64) / BLOCK)?;
+        if !sums::are_right(&bytes, &known) {
+            return Ok(None);
+        }
+        bytes.truncate(lead as usize + len);
+        bytes.drain(..(lead as usize).min(bytes.len()));
+        Ok(Some(bytes))
+    }
+
+    /// Replaces a missing backing file by a hole of the same size and queues it for repair.
+    /// The caller must keep apply from changing the file.
+    pub fn recreate_missing(&self, ino: InodeNo) -> io::Result<()> {
+        if !self.data.is_missing(ino) {
+            return Ok(());
+        }
+        let inode = inode::get(&self.meta.read(), ino).map_err(io::Error::other)?;
+        let Some(Contents::Backing { size, .. }) = inode.map(|inode| inode.contents) else {
+            return Ok(());
+        };
+        let extents = space::extents(&self.meta.read(), ino, 0, usize::MAX);
+        for (extent, bitmap) in extents.map_err(io::Error::other)? {
+            let first = extent * BITS;
+            let count = size.div_ceil(BLOCK).saturating_sub(first).min(BITS);
+            let mut sums = self.sums(ino, first, count)?;
+            sums.resize(count as usize, UNKNOWN);
+            // The checksums may be gone too, and without one the hole would pass for data.
+            for (block, sum) in (0..).zip(&mut sums) {
+                if bitmap.has(block) && *sum <= UNSURE {
+                    *sum = BAD;
+                }
+            }
+            self.set_sums(ino, first, &sums)?;
+            self.wrong.report((ino, extent));
+        }
+        // After a power cut the hole must not exist without these marks.
+        self.data.sync_sums(ino)?;
+        self.data.truncate(ino, size)?;
+        self.hurry_checkpoint();
+        log_warnx!("inode {ino}: backing file is missing");
+        Ok(())
+    }
+
+    /// To be called before the operation.
+    pub(super) fn edges(&self, op: &DataOp, len: u64, is_replay: bool) -> Option<Edges> {
+        // Every backing file begins with a spill, also in a replay.
+        let needs_file = !matches!(op, DataOp::Spill { .. } | DataOp::Remove { .. });
+        if needs_file && !self.data.has(op.ino()) {
+            if let Err(e) = self.recreate_missing(op.ino()) {
+                log_warn!(e, "inode {}", op.ino());
+            }
+        }
+        let (ino, from, to) = match op {
+            DataOp::Write { ino, offset } => (*ino, *offset, offset.saturating_add(len)),
+            DataOp::Zero { ino, offset, len } => (*ino, *offset, offset.saturating_add(*len)),
+            DataOp::Truncate { ino, size } => (*ino, *size, u64::MAX),
+            DataOp::Spill { ino, .. } | DataOp::Remove { ino } => (*ino, 0, u64::MAX),
+            DataOp::Reserve { .. } => return None,
+        };
+        if from == to {
+            return None;
+        }
+        let is_part = |at: u64| !at.is_multiple_of(BLOCK) && at < u64::MAX;
+        // Behind the end of the file nothing is left of the old block.
+        let has_rest = || !self.data.read(ino, to, 1).is_ok_and(|rest| rest.is_empty());
+        let first = is_part(from).then_some(from / BLOCK);
+        let last = Some(to / BLOCK).filter(|last| Some(*last) != first);
+        let mark = |block: u64| Some((block, self.mark(ino, block, is_replay)?));
+        let last = last.filter(|_| is_part(to)).and_then(mark);
+        let wrong = [first.and_then(mark), last.filter(|_| has_rest())];
+        let is_new = |(block, mark): (u64, u32)| {
+            mark == BAD && self.sums(ino, block, 1).is_ok_and(|sums| sums != [BAD])
+        };
+        let is_news = wrong.into_iter().flatten().any(is_new);
+        Some(Edges {
+            from,
+            to,
+            wrong,
+            is_news,
+        })
+    }
+
+    /// What has to stand in place of the checksum of a block that is changed in part, if
+    /// it is not what was written.  One that the disk cannot read it cannot write in part
+    /// either: it becomes zeros.
+    fn mark(&self, ino: InodeNo, block: u64, is_replay: bool) -> Option<u32> {
+        let known = self.sums(ino, block, 1).unwrap_or_default();
+        let is_right = match self.data.read(ino, block * BLOCK, BLOCK as usize) {
+            Ok(bytes) => sums::are_right(&bytes, &known),
+            Err(e) if is_lost(&e) => {
+                if let Err(e) = self.data.blank(ino, block * BLOCK) {
+                    log_warn!(e, "inode {ino}");
+                }
+                return Some(BAD);
+            }
+            Err(e) if e.kind() == io::ErrorKind::NotFound => sums::are_right(&[], &known),
+            Err(_) => !matches!(known[..], [BAD | UNSURE]),
+        };
+        match known.first() {
+            _ if is_right => None,
+            Some(known @ (&BAD | &UNSURE)) => Some(*known),
+            _ if is_replay => Some(UNSURE),
+            _ => Some(BAD),
+        }
+    }
+
+    /// To be called after it.
+    pub(super) fn sum_up(&self, op: &DataOp, edges: Edges, bytes: &[u8]) -> io::Result<()> {
+        let Edges {
+            from,
+            to,
+            wrong,
+            is_news,
+        } = edges;
+        let ino = match op {
+            DataOp::Write { ino, offset } => {
+                self.sum_bytes(*ino, *offset, bytes)?;
+                *ino
+            }
+            DataOp::Spill { ino, contents } => {
+                self.checksums().cut_sums(*ino, contents.len() as u64)?;
+                self.sum_bytes(*ino, 0, contents)?;
+                *ino
+            }
+            DataOp::Truncate { ino, size } => {
+                self.checksums().cut_sums(*ino, *size)?;
+                self.sum_edge(*ino, *size)?;
+                *ino
+            }
+            DataOp::Zero { ino, .. } => {
+                self.checksums()
+                    .forget_sums(*ino, from.div_ceil(BLOCK), to / BLOCK)?;
+                self.sum_edge(*ino, from)?;
+                self.sum_edge(*ino, to)?;
+                *ino
+            }
+            DataOp::Remove { ino } => {
+                let deleted = self.meta.write().delete(&key(*ino));
+                deleted.map_err(io::Error::other)?;
+                *ino
+            }
+            DataOp::Reserve { .. } => return Ok(()),
+        };
+        self.wrong.touch(ino, from, to);
+        for (block, mark) in wrong.into_iter().flatten() {
+            self.set_sums(ino, block, &[mark])?;
+            self.wrong.report((ino, block * BLOCK / EXTENT_BYTES));
+        }
+        if is_news {
+            // A replay knows it only from there.
+            self.hurry_checkpoint();
+        }
+        Ok(())
+    }
+
+    /// These bytes have been written there.
+    fn sum_bytes(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let end = offset + bytes.len() as u64;
+        let blocks = offset / BLOCK..end.div_ceil(BLOCK);
+        let mut sums = Vec::with_capacity((blocks.end - blocks.start) as usize);
+        for block in blocks.clone() {
+            let at = block * BLOCK;
+            let whole = at.checked_sub(offset).and_then(|at| {
+                let at = at as usize;
+                bytes.get(at..at + BLOCK as usize)
+            });
+            sums.push(match whole {
+                Some(whole) => sum(whole),
+                None => sum(&self.data.read(ino, at, BLOCK as usize)?),
+            });
+        }
+        self.set_sums(ino, blocks.start, &sums)
+    }
+
+    /// The block of that byte has been changed from there on, or up to there.
+    fn sum_edge(&self, ino: InodeNo, at: u64) -> io::Result<()> {
+        let block = at / BLOCK;
+        let is_known = || Ok::<_, io::Error>(self.sums(ino, block, 1)?.first() > Some(&UNKNOWN));
+        if at.is_multiple_of(BLOCK) || !is_known()? {
+            return Ok(());
+        }
+        let bytes = self.data.read(ino, block * BLOCK, BLOCK as usize)?;
+        self.set_sums(ino, block, &[sum(&bytes)])
+    }
+}
+
+/// The checksums in a database and beside the backing files.
+pub(super) struct Checksums<'a> {
+    pub meta: &'a Meta,
+    pub data: &'a Data,
+}
+
+impl Checksums<'_> {
+    /// Of so many blocks from that one on; fewer where the rest are not known.
+    pub fn sums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
+        let mut found = Vec::new();
+        if from < IN_RECORD {
+            let meta = self.meta.read();
+            let record = record(&meta, ino)?.unwrap_or_default();
+            let record = record.chunks(SUM).map(number);
+            found.extend(record.skip(from as usize).take(count as usize));
+        }
+        let (first, end) = (from.max(IN_RECORD), from.saturating_add(count));
+        if first < end && self.has_more_sums(ino) {
+            found.resize((first - from) as usize, UNKNOWN);
+            let at = (first - IN_RECORD).saturating_mul(SUM as u64);
+            let len = (end - first) as usize * SUM;
+            match self.data.read(sums_of(ino), at, len) {
+                Ok(bytes) => found.extend(bytes.chunks(SUM).map(number)),
+                // Lost checksums are recomputed.
+                Err(e) if is_lost(&e) => {}
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(found)
+    }
+
+    fn has_more_sums(&self, ino: InodeNo) -> bool {
+        self.data.has(sums_of(ino))
+    }
+
+    pub fn put_sums(&self, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
+        let in_record = IN_RECORD.saturating_sub(from).min(sums.len() as u64) as usize;
+        let (first, rest) = sums.split_at(in_record);
+        if !first.is_empty() {
+            let mut meta = self.meta.write();
+            let mut value = record(&meta, ino)?.unwrap_or_default().to_vec();
+            let at = from as usize * SUM;
+            let end = at + first.len() * SUM;
+            value.resize(value.len().max(end), 0);
+            let into = value.get_mut(at..end).unwrap_or_default();
+            for (into, sum) in into.chunks_mut(SUM).zip(first) {
+                into.copy_from_slice(&sum.to_be_bytes());
+            }
+            meta.put(&key(ino), value);
+        }
+        if !rest.is_empty() {
+            let at = (from.max(IN_RECORD) - IN_RECORD) * SUM as u64;
+            let bytes: Vec<u8> = rest.iter().flat_map(|sum| sum.to_be_bytes()).collect();
+            let into = sums_of(ino);
+            match self.data.write(into, at, &bytes) {
+                Err(e) if is_lost(&e) => {
+                    for block in at / BLOCK..(at + bytes.len() as u64).div_ceil(BLOCK) {
+                        self.data.blank(into, block * BLOCK)?;
+                    }
+                    self.data.write(into, at, &bytes)?;
+                }
+                written => written?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The file has that size.
+    pub fn cut_sums(&self, ino: InodeNo, size: u64) -> io::Result<()> {
+        let blocks = size.div_ceil(BLOCK);
+        self.forget_sums(ino, blocks, u64::MAX)?;
+        if self.has_more_sums(ino) {
+            let len = blocks.saturating_sub(IN_RECORD) * SUM as u64;
+            self.over_bad(ino, [len, len], || self.data.truncate(sums_of(ino), len))?;
+        }
+        Ok(())
+    }
+
+    /// Of blocks that have become holes.
+    pub fn forget_sums(&self, ino: InodeNo, from: u64, to: u64) -> io::Result<()> {
+        if from >= to {
+            return Ok(());
+        }
+        if from < IN_RECORD {
+            let mut meta = self.meta.write();
+            let value = record(&meta, ino)?.map(<[u8]>::to_vec);
+            if let Some(mut value) = value {
+                let end = (to.min(IN_RECORD) as usize * SUM).min(value.len());
+                let start = (from as usize * SUM).min(end);
+                value.get_mut(start..end).unwrap_or_default().fill(0);
+                meta.put(&key(ino), value);
+            }
+        }
+        if to > IN_RECORD && to < u64::MAX && self.has_more_sums(ino) {
+            let from = from.max(IN_RECORD) - IN_RECORD;
+            let (at, len) = (from * SUM as u64, (to - IN_RECORD - from) * SUM as u64);
+            self.over_bad(ino, [at, at + len], || {
+                self.data.zero(sums_of(ino), at, len)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Changes a file of checksums, also where the disk cannot read the blocks in which
+    /// that begins and ends: then these are zeros, which say nothing.
+    fn over_bad(
+        &self,
+        ino: InodeNo,
+        edges: [u64; 2],
+        change: impl Fn() -> io::Result<()>,
+    ) -> io::Result<()> {
+        match change() {
+            Err(e) if is_lost(&e) => {
+                for at in edges {
+                    self.data.blank(sums_of(ino), at / BLOCK * BLOCK)?;
+                }
+                change()
+            }
+            changed => changed,
+        }
+    }
+}

@@ -1,0 +1,286 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Whose data directory it is, and how it comes to be one.  Runs in raftd.
+//!
+//! ```text
+//! identity, a text file:
+//!   dfsd data directory
+//!   format F    FORMAT, decimal
+//!   node N      id of the node, decimal; 0 as long as it is in no cluster
+//!   store ID    random, 16 hexadecimal digits: another one for each directory
+//!   cluster C   name of the cluster, to the end of the line; none without one
+//!   witness     if it keeps no contents of files
+//! ```
+//!
+//! Formats 5 and 12 were released; regress/formats has a sample of each, and every format
+//! from 5 on is opened (identity/migrate.rs).  11 has what fs/run.rs puts into the log, 12
+//! what placed.rs does, and 13 a log that replays by the rules of fs/hold.rs at version 16.
+//!
+//! A directory gets FORMAT only when the cluster version says that all members know it.
+//! Until then the previous release can still open it.
+//!
+//! While the directory is made the text of `identity` stands in `identity.new`.  What
+//! an interrupted first start has left is removed by the next.
+
+#![forbid(unsafe_code)]
+
+mod migrate;
+
+use self::migrate::OLDEST_FORMAT;
+use super::key;
+use super::known_peers::StoreId;
+use crate::store::data::Data;
+use crate::store::{at, disk, StoreError};
+use common::fs::NodeId;
+use common::sys::random::random_u64;
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
+use std::fmt;
+use std::fs::{create_dir, read_dir, remove_dir_all, rename, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// Version of the directory; moves when an old raftd could not use it.
+pub const FORMAT: u32 = 13;
+/// The cluster version (peer/hello.rs) from which a directory has FORMAT.
+pub const FORMAT_SINCE: u16 = 16;
+/// The format until then, that of the last release.
+const LAST_FORMAT: u32 = 12;
+const TITLE: &str = "dfsd data directory";
+pub(crate) const IDENTITY: &str = "identity";
+const IDENTITY_NEW: &str = "identity.new";
+const LOCK: &str = "lock";
+/// A raftd whose parent was killed ends by itself, and the next may be there before.
+const ENDS_IN: Duration = Duration::from_secs(5);
+const LOOK: Duration = Duration::from_millis(20);
+const PARTS: [&str; 4] = ["wal", "meta", "data", "tmp"];
+/// Longest identity file that is looked at.
+const IDENTITY_MAX: u64 = 4096;
+
+/// What the file says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Owner {
+    pub format: u32,
+    /// 0 as long as it is in no cluster.
+    pub node: NodeId,
+    pub store: StoreId,
+    pub cluster: String,
+    /// It keeps no contents of files.
+    pub is_witness: bool,
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Owner {
+            format,
+            node,
+            store,
+            cluster,
+            is_witness,
+        } = self;
+        writeln!(f, "{TITLE}\nformat {format}\nnode {node}\nstore {store}")?;
+        writeln!(f, "cluster {cluster}")?;
+        match is_witness {
+            true => writeln!(f, "witness"),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Owner {
+    fn parse(text: &str) -> Option<Owner> {
+        let mut lines = text.lines();
+        if lines.next() != Some(TITLE) {
+            return None;
+        }
+        let mut field = |name: &str| lines.next()?.strip_prefix(name)?.strip_prefix(' ');
+        let format = field("format")?.parse().ok()?;
+        let node = NodeId(field("node")?.parse().ok()?);
+        let store = StoreId::parse(field("store")?)?;
+        let cluster = field("cluster")?.to_owned();
+        let is_witness = match lines.next() {
+            None => false,
+            Some("witness") => true,
+            Some(_) => return None,
+        };
+        Some(Owner {
+            format,
+            node,
+            store,
+            cluster,
+            is_witness,
+        })
+    }
+
+    /// From now on, durably.
+    pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
+        disk::replace_small(dir, IDENTITY, self.to_string().as_bytes())
+    }
+}
+
+/// Locks a directory that is ours, or becomes so now.  A name for the cluster and a
+/// number for the node say whose it must be.
+pub(crate) fn claim(
+    dir: &Path,
+    cluster: &str,
+    node: NodeId,
+) -> Result<(Flock<File>, Owner), StoreError> {
+    // Nothing is put into a directory of others, not even a lock.
+    names(dir)?;
+    let lock = lock(dir)?;
+    let names = names(dir)?;
+    if !names.iter().any(|n| n == IDENTITY) {
+        make(dir, cluster, node)?;
+    }
+    let owner = check(dir, cluster, node)?;
+    Ok((lock, owner))
+}
+
+/// What is in the directory, if it is a data directory or can become one.
+fn names(dir: &Path) -> Result<Vec<String>, StoreError> {
+    let mut names = Vec::new();
+    for entry in read_dir(dir).map_err(at(dir))? {
+        let entry = entry.map_err(at(dir))?;
+        names.push(entry.file_name().to_string_lossy().into_owned());
+    }
+    let ours = [IDENTITY, IDENTITY_NEW]
+        .iter()
+        .any(|i| names.iter().any(|n| n == i));
+    // Some file systems put a directory of their own into their root.
+    let empty = names.iter().all(|n| n == LOCK || n == "lost+found");
+    match ours || empty {
+        true => Ok(names),
+        false => Err(StoreError::Foreign(dir.to_owned())),
+    }
+}
+
+fn lock(dir: &Path) -> Result<Flock<File>, StoreError> {
+    let path = dir.join(LOCK);
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false);
+    let mut file = options.open(&path).map_err(at(&path))?;
+    let end = Instant::now() + ENDS_IN;
+    loop {
+        file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => return Ok(lock),
+            Err((file, Errno::EWOULDBLOCK)) if Instant::now() < end => file,
+            Err((_, Errno::EWOULDBLOCK)) => return Err(StoreError::InUse(dir.to_owned())),
+            Err((_, e)) => return Err(StoreError::Io(path, e.into())),
+        };
+        sleep(LOOK);
+    }
+}
+
+/// Makes the directory, and removes what an attempt before has left.
+fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
+    let owner = Owner {
+        // The others may still have the last release.
+        format: LAST_FORMAT,
+        node,
+        store: StoreId(random_u64().map_err(at(dir))?.max(1)),
+        cluster: cluster.to_owned(),
+        is_witness: false,
+    };
+    let new = dir.join(IDENTITY_NEW);
+    let mut file = File::create(&new).map_err(at(&new))?;
+    file.write_all(owner.to_string().as_bytes())
+        .map_err(at(&new))?;
+    file.sync_all().map_err(at(&new))?;
+    disk::sync_dir(dir).map_err(at(dir))?;
+    for part in PARTS {
+        let path = dir.join(part);
+        match remove_dir_all(&path) {
+            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(StoreError::Io(path, e)),
+            _ => create_dir(&path).map_err(at(&path))?,
+        }
+    }
+    let data = dir.join("data");
+    Data::create(&data).map_err(at(&data))?;
+    key::make(dir).map_err(at(dir))?;
+    disk::sync_dir(dir).map_err(at(dir))?;
+    rename(&new, dir.join(IDENTITY)).map_err(at(&new))?;
+    disk::sync_dir(dir).map_err(at(dir))
+}
+
+fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<Owner, StoreError> {
+    let path = &dir.join(IDENTITY);
+    let mut text = String::new();
+    let file = File::open(path).map_err(at(path))?;
+    match file.take(IDENTITY_MAX).read_to_string(&mut text) {
+        Err(e) if e.kind() != io::ErrorKind::InvalidData => return Err(at(path)(e)),
+        _ => {}
+    }
+    let damaged = || StoreError::Damaged(path.to_owned());
+    let found = Owner::parse(&text).ok_or_else(damaged)?;
+    if !(OLDEST_FORMAT..=FORMAT).contains(&found.format) {
+        return Err(StoreError::Format(dir.to_owned(), found.format));
+    }
+    let mut owner = Owner {
+        format: found.format.max(LAST_FORMAT),
+        ..found.clone()
+    };
+    if found.node == NodeId(0) {
+        // Nothing is in it yet.
+        (owner.cluster, owner.node) = (cluster.to_owned(), node);
+    }
+    if !cluster.is_empty() && owner.cluster != cluster {
+        return Err(StoreError::Cluster(dir.to_owned(), owner.cluster));
+    }
+    if !cluster.is_empty() && owner.node != node {
+        return Err(StoreError::Node(dir.to_owned(), owner.node));
+    }
+    migrate::run(dir, found.format)?;
+    if owner != found {
+        owner.save(dir).map_err(at(path))?;
+    }
+    Ok(owner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_it_says() {
+        let owner = Owner {
+            format: 10,
+            node: NodeId(4),
+            store: StoreId(0xab),
+            cluster: "prod".into(),
+            is_witness: false,
+        };
+        let text = owner.to_string();
+        let want = "dfsd data directory\nformat 10\nnode 4\nstore 00000000000000ab\ncluster prod\n";
+        assert_eq!(text, want);
+        assert_eq!(Owner::parse(&text), Some(owner.clone()));
+        let nobody = Owner {
+            node: NodeId(0),
+            cluster: String::new(),
+            ..owner.clone()
+        };
+        assert_eq!(Owner::parse(&nobody.to_string()), Some(nobody));
+        let is_witness = true;
+        let witness = Owner {
+            is_witness,
+            ..owner
+        };
+        assert_eq!(Owner::parse(&witness.to_string()), Some(witness));
+        for bad in [text.replace("node", "Node"), text + "more\n", String::new()] {
+            assert_eq!(Owner::parse(&bad), None, "{bad}");
+        }
+    }
+}

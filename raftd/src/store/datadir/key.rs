@@ -1,0 +1,84 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The key pair of a data directory.  Runs in raftd.  Whoever has the private
+//! half is this node to all that have met it, see peer/hello.rs; it never leaves
+//! the directory.
+//!
+//! ```text
+//! key, mode 0600: the Ed25519 key pair, PKCS #8 (RFC 5958) in DER
+//! ```
+
+use crate::store::disk;
+use ring::rand::SystemRandom;
+use ring::signature::{Ed25519KeyPair, KeyPair, UnparsedPublicKey, ED25519};
+use std::fmt;
+use std::fs::read;
+use std::io;
+use std::path::Path;
+
+const NAME: &str = "key";
+
+/// Of Ed25519 (RFC 8032).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PublicKey(pub [u8; 32]);
+
+impl fmt::Display for PublicKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl PublicKey {
+    pub fn parse(text: &str) -> Option<PublicKey> {
+        let bytes = common::conf::parse_hex(text)?;
+        bytes.try_into().ok().map(PublicKey)
+    }
+
+    pub fn has_signed(&self, text: &[u8], signature: &[u8]) -> bool {
+        let key = UnparsedPublicKey::new(&ED25519, &self.0);
+        key.verify(text, signature).is_ok()
+    }
+}
+
+/// Makes it, durably, if there is none yet.
+pub fn make(dir: &Path) -> io::Result<()> {
+    if dir.join(NAME).exists() {
+        return Ok(());
+    }
+    let pair = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new());
+    let pair = pair.map_err(|e| io::Error::other(e.to_string()))?;
+    disk::replace(dir, NAME, 0o600, pair.as_ref())
+}
+
+pub fn load(dir: &Path) -> io::Result<Vec<u8>> {
+    read(dir.join(NAME))
+}
+
+fn pair(pkcs8: &[u8]) -> io::Result<Ed25519KeyPair> {
+    let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(pkcs8);
+    pair.map_err(|e| io::Error::other(e.to_string()))
+}
+
+/// 64 bytes.
+pub fn sign(pkcs8: &[u8], text: &[u8]) -> io::Result<Vec<u8>> {
+    Ok(pair(pkcs8)?.sign(text).as_ref().to_vec())
+}
+
+/// What others know of it.
+pub fn public(pkcs8: &[u8]) -> io::Result<PublicKey> {
+    let pair = pair(pkcs8)?;
+    let key = pair.public_key().as_ref().try_into();
+    key.map(PublicKey).map_err(io::Error::other)
+}

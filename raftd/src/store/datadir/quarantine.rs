@@ -1,0 +1,100 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Runs in raftd.  A disk has changed the log of this node, or its database beyond use:
+//! it has forgotten what it acknowledged and for whom it voted.  So it is as good as new,
+//! but for the contents of its files, and comes back under another number: ../rejoin.rs.
+//!
+//! ```text
+//! forgot     text, one line: the id that its store will have then, 16 hexadecimal digits
+//! wal.bad/   the log as it was, until others have taken the node in
+//! meta.bad/  the database, if it cannot be opened
+//! ```
+
+#![forbid(unsafe_code)]
+
+use super::known_peers::StoreId;
+use crate::store::disk;
+use crate::store::wal::remove_spares;
+use common::log_warn;
+use common::sys::random::random_u64;
+use std::fs::{create_dir, read_to_string, remove_dir_all, remove_file, rename};
+use std::io;
+use std::path::Path;
+
+const NAME: &str = "forgot";
+
+pub fn load(dir: &Path) -> io::Result<Option<StoreId>> {
+    match read_to_string(dir.join(NAME)) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => match StoreId::parse(text?.trim_end()) {
+            None => Err(io::ErrorKind::InvalidData.into()),
+            id => Ok(id),
+        },
+    }
+}
+
+/// From now on, durably.
+pub fn begin(dir: &Path) -> io::Result<StoreId> {
+    if let Some(id) = load(dir)? {
+        return Ok(id);
+    }
+    let id = StoreId(random_u64()?.max(1));
+    disk::replace(dir, NAME, 0o644, format!("{id}\n").as_bytes())?;
+    Ok(id)
+}
+
+/// Puts an empty directory in the place of that one.  What was there first is kept.
+pub fn set_aside(dir: &Path, part: &str) -> io::Result<()> {
+    let (is, bad) = (dir.join(part), dir.join(format!("{part}.bad")));
+    if part == "wal" {
+        // On a full disk there is no other room for a new log.
+        if let Err(e) = remove_spares(&is) {
+            log_warn!(e, "log");
+        }
+    }
+    match bad.exists() {
+        true => remove(&is)?,
+        false if is.exists() => rename(&is, &bad)?,
+        false => {}
+    }
+    make(dir)
+}
+
+/// What is missing after it was interrupted.
+pub fn make(dir: &Path) -> io::Result<()> {
+    for part in ["wal", "meta"] {
+        match create_dir(dir.join(part)) {
+            Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
+            _ => {}
+        }
+    }
+    disk::sync_dir(dir)
+}
+
+fn remove(dir: &Path) -> io::Result<()> {
+    match remove_dir_all(dir) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
+        _ => Ok(()),
+    }
+}
+
+/// Others have taken it in.
+pub fn end(dir: &Path) -> io::Result<()> {
+    for part in ["wal.bad", "meta.bad"] {
+        remove(&dir.join(part))?;
+    }
+    remove_file(dir.join(NAME))?;
+    disk::sync_dir(dir)
+}

@@ -1,0 +1,243 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Changes of a backing file in which the log may have pieces: rules 3 and 4 of
+//! ../placed.rs.  Runs in raftd.  Apply, the log, checkpoints and repairs take turns at each
+//! file.  With one that is not marked all of this is the plain system call.
+
+#![forbid(unsafe_code)]
+
+use super::range::{Copy, Piece, COPY_MAX};
+use super::{Placed, BYTES_MAX, GAP_MAX, PATIENCE};
+use crate::store::disk::write_zeros;
+use common::fs::{InodeNo, BLOCK};
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+
+/// Who writes over one piece mostly goes on with the next: so much is copied at once.
+const COPY_AHEAD: u64 = 2 << 20;
+/// So much is compared at a time.
+const COMPARE: usize = 64 << 10;
+
+/// Nobody else changes the file until this is dropped.
+pub struct Turn<'a> {
+    placed: &'a Placed,
+    ino: InodeNo,
+    is_marked: bool,
+}
+
+impl Placed {
+    pub(in crate::store) fn turn(&self, ino: InodeNo) -> Turn<'_> {
+        loop {
+            if let Some(turn) = self.turn_soon(ino) {
+                return turn;
+            }
+        }
+    }
+
+    /// None if somebody else has it for long.
+    pub(super) fn turn_soon(&self, ino: InodeNo) -> Option<Turn<'_>> {
+        let mut state = self.state();
+        if state.busy.contains(&ino) {
+            state.waiting += 1;
+            let over = &self.turn_over;
+            let woken = over.wait_timeout_while(state, PATIENCE, |s| s.busy.contains(&ino));
+            state = woken.unwrap_or_else(PoisonError::into_inner).0;
+            state.waiting -= 1;
+            if state.busy.contains(&ino) {
+                return None;
+            }
+        }
+        state.busy.push(ino);
+        Some(Turn {
+            placed: self,
+            ino,
+            is_marked: state.marked.contains_key(&ino),
+        })
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let mut state = self.placed.state();
+        state.busy.retain(|ino| *ino != self.ino);
+        if state.waiting > 0 {
+            self.placed.turn_over.notify_all();
+        }
+    }
+}
+
+impl Turn<'_> {
+    /// Those that are in place there, by their offsets.
+    fn pieces(&self, within: Range<u64>) -> Vec<Arc<Piece>> {
+        let mut pieces = Vec::new();
+        if self.is_marked {
+            if let Some(marked) = self.placed.state().marked.get(&self.ino) {
+                pieces.extend(marked.pieces(within));
+            }
+        }
+        pieces.sort_by_key(|piece| piece.at.start);
+        pieces
+    }
+
+    /// Whether apply is not done with its entry.
+    fn is_early(&self, piece: &Piece) -> bool {
+        piece.index > self.placed.applied.load(Ordering::Relaxed)
+    }
+
+    fn copy(&self, file: &File, pieces: &[Arc<Piece>]) -> io::Result<()> {
+        let mut some = pieces.chunks(COPY_MAX);
+        some.try_for_each(|some| Copy::make(self.placed, file, some))
+    }
+
+    /// From now on anything may be done with these bytes.
+    pub fn vacate(&self, file: &File, bytes: Range<u64>) -> io::Result<()> {
+        self.copy(file, &self.pieces(bytes))
+    }
+
+    /// Writes what no piece has there already; answers how much they had.
+    pub fn write(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<u64> {
+        let end = offset + bytes.len() as u64;
+        let part = |at: Range<u64>| {
+            let at = (at.start - offset) as usize..(at.end - offset) as usize;
+            bytes.get(at).unwrap_or_default()
+        };
+        let (mut there, mut other) = (Vec::new(), Vec::new());
+        for piece in self.pieces(offset..end) {
+            let both = piece.at.start.max(offset)..piece.at.end.min(end);
+            match has(file, both.start, part(both.clone())) {
+                true => there.push(both),
+                false => other.push(piece),
+            }
+        }
+        if !other.is_empty() {
+            let next = self.pieces(end..offset + COPY_AHEAD).into_iter();
+            other.extend(next.filter(|piece| piece.at.start >= end && !self.is_early(piece)));
+            self.copy(file, &other)?;
+        }
+        let (mut at, mut found) = (offset, 0);
+        for there in there {
+            file.write_all_at(part(at..there.start), at)?;
+            (at, found) = (there.end, found + there.end - there.start);
+        }
+        file.write_all_at(part(at..end), at)?;
+        Ok(found)
+    }
+
+    /// Puts back what the tree has there.  A piece that apply has left in place had the
+    /// same, and is mended with it.
+    pub fn mend(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut pieces = self.pieces(offset..offset + bytes.len() as u64);
+        pieces.retain(|piece| self.is_early(piece));
+        self.copy(file, &pieces)?;
+        file.write_all_at(bytes, offset)
+    }
+
+    /// The file had that size, and these bytes, which may be none, are about to be written:
+    /// all else of its new blocks becomes zeros.
+    pub fn grow(&self, file: &File, size: u64, bytes: Range<u64>) -> io::Result<()> {
+        if !self.is_marked || bytes.end.div_ceil(BLOCK) <= size.div_ceil(BLOCK) {
+            return Ok(());
+        }
+        let len = file.metadata()?.len();
+        let gap = size.next_multiple_of(BLOCK)..bytes.start.min(len);
+        if gap.end > gap.start + GAP_MAX {
+            // Too much to read; and a hole would lose room that is reserved.
+            return self.cut(file, size);
+        }
+        self.clear(file, gap)?;
+        self.clear(file, bytes.end..bytes.end.next_multiple_of(BLOCK))
+    }
+
+    fn clear(&self, file: &File, bytes: Range<u64>) -> io::Result<()> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        self.vacate(file, bytes.clone())?;
+        write_zeros(file, bytes.start, bytes.end - bytes.start)
+    }
+
+    /// The inode has that size now.  The file stays longer for the pieces of later entries,
+    /// but not by much: the tree has that room back.
+    pub fn truncate(&self, file: &File, size: u64) -> io::Result<()> {
+        let whole = size.next_multiple_of(BLOCK);
+        let behind = self.pieces(whole..u64::MAX).into_iter();
+        let early = behind.filter(|piece| piece.at.start >= whole && self.is_early(piece));
+        let ends = early.map(|piece| piece.at.end);
+        match ends.filter(|end| end - whole <= BYTES_MAX).max() {
+            None => self.cut(file, size),
+            Some(end) => {
+                self.clear(file, size..whole)?;
+                self.cut(file, end)
+            }
+        }
+    }
+
+    /// The file has that length then.  From its end on, so that it gives the room which the
+    /// copies take.
+    pub fn cut(&self, file: &File, len: u64) -> io::Result<()> {
+        for some in self.pieces(len..u64::MAX).rchunks(COPY_MAX) {
+            self.copy(file, some)?;
+            file.set_len(some.first().map_or(len, |piece| piece.at.start.max(len)))?;
+        }
+        file.set_len(len)
+    }
+
+    pub fn unlink(&self) -> io::Result<()> {
+        let path = self.placed.path(self.ino);
+        if self.placed.has_pieces(self.ino) {
+            self.cut(&File::options().read(true).write(true).open(&path)?, 0)?;
+        }
+        if let Some(marked) = self.placed.state().marked.get_mut(&self.ino) {
+            marked.is_named = false;
+        }
+        fs::remove_file(path)
+    }
+
+    /// False if the log needs the file.
+    pub fn begin_sweep(&self) -> bool {
+        let mut state = self.placed.state();
+        let idle = state.marked.get_mut(&self.ino).filter(|m| m.is_idle());
+        idle.map(|marked| marked.pieces.clear()).is_some()
+    }
+
+    /// The file on the disk was as long as its inode says, then.  It loses its mark, unless
+    /// more has been placed since.
+    pub fn end_sweep(&self) -> io::Result<()> {
+        let mut state = self.placed.state();
+        if (state.marked.get(&self.ino)).is_some_and(|marked| !marked.pieces.is_empty()) {
+            return Ok(());
+        }
+        state.marked.remove(&self.ino);
+        drop(state);
+        match fs::remove_file(self.placed.mark_path(self.ino)) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+/// Byte by byte: blocks that end in their own crc32c all have the same.
+fn has(file: &File, offset: u64, bytes: &[u8]) -> bool {
+    let mut buf = vec![0; bytes.len().min(COMPARE)];
+    let mut parts = bytes.chunks(COMPARE).zip((offset..).step_by(COMPARE));
+    parts.all(|(part, at)| {
+        buf.truncate(part.len());
+        file.read_exact_at(&mut buf, at).is_ok() && buf == part
+    })
+}

@@ -1,0 +1,305 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsd -s and -S: makes the newest consistent state of a damaged data directory the state
+//! of a new one-node cluster.  Runs in raftd, which serves nobody meanwhile.
+//!
+//! 1. The log and the database are chosen that reach furthest together, among those in use
+//!    and those that were set aside (forgot.rs).             (salvage/database.rs)
+//! 2. The valid records are copied to a new database.
+//! 3. Entries are applied up to the first that is damaged or needs a lost record.  No later
+//!    one can be: its inode numbers could mean other files.  (salvage/replay.rs)
+//! 4. Inodes are made to agree with the backing files.       (salvage/files.rs)
+//! 5. Names and counts are made consistent.                  (fs/check.rs)
+//! 6. The new database and an empty log are installed.       (salvage/install.rs)
+//!
+//! The next start goes on as after dfsctl recover (recover.rs).  Steps 3 and 4 change
+//! backing files in ways that can be repeated, and only with -S.
+
+#![forbid(unsafe_code)]
+
+mod database;
+mod files;
+mod install;
+mod replay;
+
+pub(super) use install::{finish, rebuild_log};
+
+use super::checksum::Checksums;
+use super::data::Data;
+use super::datadir::identity::{self, Owner};
+use super::datadir::known_peers::{Met, StoreId};
+use super::datadir::{quarantine, recover};
+use super::log_store::remains::Remains;
+use super::{at, checkpoint, Options, StoreError};
+use crate::fs::check::{self, Notes, Subject};
+use crate::fs::{self, member, path};
+use crate::meta::{self, Meta, MetaError};
+use crate::raft::config::{self, LogId, StoredMembership, Vote};
+use common::fs::{InodeNo, NodeId, Time};
+use database::Database;
+use install::Stage;
+use openraft::Membership;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+/// Indexes that are skipped when later entries may have existed: fencing numbers are
+/// indexes, and must not repeat.
+const SKIP: u64 = 1 << 32;
+
+/// One beyond that entry.
+fn next(id: Option<LogId>) -> u64 {
+    id.map_or(0, |id| id.index + 1)
+}
+
+fn refused(dir: &Path, why: &str) -> StoreError {
+    StoreError::Io(dir.to_owned(), io::Error::other(why))
+}
+
+/// The state that is being built.
+struct Salvage<'a> {
+    meta: &'a Meta,
+    data: &'a Data,
+    log: &'a Remains,
+    /// Backing files may be changed.
+    is_real: bool,
+    /// Nothing is lost: the database was whole, and all of the log is applied.
+    is_complete: bool,
+    time: Time,
+    notes: Notes,
+    /// Inodes that are removed, and those that have got a backing file in the replay.
+    dead: BTreeSet<InodeNo>,
+    spilled: BTreeSet<InodeNo>,
+}
+
+impl Salvage<'_> {
+    fn checksums(&self) -> Checksums<'_> {
+        Checksums {
+            meta: self.meta,
+            data: self.data,
+        }
+    }
+}
+
+/// Returns the report.  With the name of the cluster it salvages; without, it only finds
+/// out what that would give.
+pub fn run(dir: &Path, cluster: Option<&str>, opts: &Options) -> Result<String, StoreError> {
+    if !dir.join(identity::IDENTITY).exists() {
+        return Err(refused(dir, "not a dfsd data directory"));
+    }
+    let (_lock, owner) = identity::claim(dir, "", NodeId(0))?;
+    if owner.is_witness {
+        return Err(refused(
+            dir,
+            "a witness has no file data: salvage another node",
+        ));
+    }
+    if owner.node == NodeId(0) {
+        return Err(refused(dir, "in no cluster"));
+    }
+    if cluster.is_some_and(|cluster| cluster != owner.cluster) {
+        return Err(StoreError::Cluster(dir.to_owned(), owner.cluster));
+    }
+    if let Some(report) = install::resume(dir).map_err(at(dir))? {
+        return Ok(report);
+    }
+    let stage = Stage::new(dir).map_err(at(dir))?;
+    let report = build(dir, &owner, &stage, cluster.is_some(), opts);
+    let done = match &report {
+        Ok(report) if cluster.is_some() => stage.commit(report),
+        _ => stage.discard(),
+    };
+    let report = report?;
+    done.map_err(at(dir))?;
+    Ok(report)
+}
+
+fn build(
+    dir: &Path,
+    owner: &Owner,
+    stage: &Stage<'_>,
+    is_real: bool,
+    opts: &Options,
+) -> Result<String, StoreError> {
+    let files = dir.join("data");
+    Data::create(&files).map_err(at(&files))?;
+    let read = |name| Remains::read(&dir.join(name), &files, 0).map_err(at(dir));
+    let (used, aside) = (read("wal")?, read("wal.bad")?);
+    // The log that replaced a damaged one says nothing about losses until it has entries.
+    let has_forgotten = !matches!(quarantine::load(dir), Ok(None));
+    let (log_name, log) = match has_forgotten && used.from(aside.end()).next().is_none() {
+        true => ("wal.bad", aside),
+        false => ("wal", used),
+    };
+    let database = Database::choose(dir, &log).map_err(at(dir))?;
+    if is_real {
+        stage.begin().map_err(at(dir))?;
+        log.remove_unused().map_err(at(dir))?;
+    }
+    let open = || {
+        let meta = Meta::open(&stage.meta(), opts.map_size)?;
+        if database.is_empty() {
+            fs::apply::init(&mut meta.write())?;
+        }
+        Ok::<_, MetaError>(meta)
+    };
+    database.copy_to(&Meta::open(&stage.meta(), opts.map_size)?)?;
+    // An entry that fails is half applied, so a first pass finds the last one that does not.
+    let mut trial = open()?;
+    trial.set_lost(database.lost().clone());
+    let last = replay::trial(&trial, &log, database.position, database.reach);
+    drop(trial);
+
+    let meta = open()?;
+    let data = Data::open(&files, opts.open_files, log.placed.clone()).map_err(at(&files))?;
+    data.keep_reserve(false);
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let mut salvage = Salvage {
+        meta: &meta,
+        data: &data,
+        log: &log,
+        is_real,
+        is_complete: database.is_whole && !log.is_open_ended && next(last) == log.end(),
+        time: Time {
+            sec: now.as_secs() as i64,
+            nsec: 0,
+        },
+        notes: Notes::new(),
+        dead: checkpoint::dead(&meta).into_iter().flatten().collect(),
+        spilled: BTreeSet::new(),
+    };
+    salvage.replay(next(database.position)..next(last))?;
+    database.add_strays(&meta, &mut salvage.notes)?;
+    let highest = salvage.match_files()?;
+    let unlinked = check::run(&meta, &mut salvage.notes, salvage.time, highest)?;
+    salvage.dead.extend(unlinked);
+    salvage.note_lost_entries(next(last));
+
+    let mut report = format!("node {} of cluster {}\n", owner.node, owner.cluster);
+    report += &format!("database: {database}\n");
+    report += &describe_log(log_name, &log, next(last));
+    report += &salvage.listing();
+    let inodes = fs::space::load(&meta.read())?.used_inodes;
+    let (term, index) = last.map_or((0, 0), |id| (id.leader_id.term, id.index));
+    let losses = match salvage.notes.len() {
+        0 if salvage.is_complete => "this node has lost nothing".into(),
+        0 => "later changes may be lost".into(),
+        n => format!("{n} listed"),
+    };
+    report += &format!("state: term {term}, entry {index}, {inodes} inodes, {losses}\n");
+    if is_real {
+        salvage.remove_dead().map_err(at(&files))?;
+        let vote = Vote::new(log.term.max(term) + 1, owner.node);
+        let id = LogId {
+            leader_id: vote.leader_id,
+            index: match salvage.is_complete {
+                true => index,
+                false => index.max(log.end()) + SKIP,
+            },
+        };
+        seal(&meta, owner.node, id)?;
+        let written = log.write(&stage.wal(), &opts.log, vote, (Some(id), Some(id)));
+        written.map_err(at(&stage.wal()))?;
+        recover::save(dir, &others(dir, &meta, owner.node)?).map_err(at(dir))?;
+    }
+    Ok(report)
+}
+
+/// Commits the database as of that entry, with this node as the only member.
+fn seal(meta: &Meta, node: NodeId, id: LogId) -> Result<(), MetaError> {
+    let members = Membership::new(vec![[node].into()], config::members([node]));
+    let members = StoredMembership::new(Some(id), members.map_err(io::Error::other)?);
+    meta.write()
+        .save(meta::MEMBERSHIP, &members, "membership")?;
+    meta.write().save(meta::LAST_APPLIED, &id, "last applied")?;
+    meta.recount()?;
+    meta.freeze();
+    meta.commit_frozen()
+}
+
+/// The nodes that are refused from now on.
+fn others(dir: &Path, meta: &Meta, node: NodeId) -> Result<Vec<(NodeId, StoreId)>, StoreError> {
+    let mut others = BTreeMap::new();
+    for (id, member) in member::list(&meta.read())? {
+        if member.role != member::MemberRole::Gone {
+            others.insert(id, StoreId(member.identity.store));
+        }
+    }
+    others.extend(Met::open(dir).map_err(at(&dir.join("peers")))?.all());
+    others.remove(&node);
+    Ok(others.into_iter().collect())
+}
+
+/// The lines of the report about the log, of which the entries below `applied` are kept.
+fn describe_log(name: &str, log: &Remains, applied: u64) -> String {
+    let mut text = String::new();
+    for (segment, offset) in &log.damage {
+        text += &format!("log: {name}/{segment}: damaged at offset {offset}\n");
+    }
+    if applied < log.end() {
+        let readable = log.from(applied).count();
+        let last = log.end() - 1;
+        text += &format!("log: entries {applied} to {last} are lost, {readable} of them listed\n");
+    }
+    match log.end() {
+        0 => text + "log: missing: later changes are unknown\n",
+        end if log.is_open_ended || end < applied => {
+            text + "log: the end is missing: later changes are unknown\n"
+        }
+        _ => text,
+    }
+}
+
+impl Salvage<'_> {
+    /// A line for each note, sorted by path.
+    fn listing(&self) -> String {
+        let inodes = self.notes.iter().filter_map(|(subject, _)| match subject {
+            Subject::Inode(ino) | Subject::Name(ino, _) => Some(*ino),
+            Subject::Other(_) => None,
+        });
+        let paths = path::of(self.meta, &inodes.collect());
+        let path = |ino: &InodeNo| {
+            let unknown = || format!("(inode {ino})").into_bytes();
+            paths.get(ino).cloned().unwrap_or_else(unknown)
+        };
+        let line = |(subject, what): &(Subject, &str)| {
+            let path = match subject {
+                Subject::Inode(ino) => path(ino),
+                Subject::Name(InodeNo::ROOT, name) => [b"/", &name[..]].concat(),
+                Subject::Name(dir, name) => [&path(dir), &b"/"[..], name].concat(),
+                Subject::Other(text) => text.clone().into_bytes(),
+            };
+            format!("{}: {what}\n", visible(&path))
+        };
+        let lines: BTreeSet<String> = self.notes.iter().map(line).collect();
+        lines.into_iter().collect()
+    }
+}
+
+/// A name as text, with escapes for all that is not printable.
+fn visible(name: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in name.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match c {
+                '\'' | '"' => text.push(c),
+                _ => text.extend(c.escape_debug()),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
