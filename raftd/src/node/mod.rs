@@ -38,6 +38,7 @@ use crate::raft::network::NetworkFactory;
 use crate::raft::proposer::Proposer;
 use crate::raft::read_index::Barrier;
 use crate::raft::transfer::{self, To};
+use crate::raft::Consensus;
 use crate::repair::{blocks, resync, verify};
 use crate::session::delegation::Ahead;
 use crate::session::lease::{self, Lease, Sent};
@@ -96,11 +97,7 @@ const MISCOUNTED: &str = "metadata: counters are wrong";
 
 pub struct Engine {
     conf: RwLock<Conf>,
-    pub store: Arc<Store>,
-    raft: Raft,
-    peers: Arc<Peers>,
-    pub proposer: Arc<Proposer>,
-    pub barrier: Barrier,
+    pub consensus: Consensus,
     mounts: Arc<Mounts>,
     age: Arc<Age>,
     applied: watch::Receiver<u64>,
@@ -117,6 +114,14 @@ pub struct Engine {
     /// What has come of the tree of others.
     pub taken: resync::Progress,
     pub differences: verify::Differences,
+}
+
+impl std::ops::Deref for Engine {
+    type Target = Consensus;
+
+    fn deref(&self) -> &Consensus {
+        &self.consensus
+    }
 }
 
 /// Those who learn of every applied entry.
@@ -244,11 +249,13 @@ impl Engine {
         mounts.start();
         let engine = Arc::new(Engine {
             conf: RwLock::new(conf),
-            store,
-            raft,
-            peers,
-            proposer,
-            barrier,
+            consensus: Consensus {
+                raft,
+                store,
+                peers,
+                proposer,
+                barrier,
+            },
             mounts,
             age,
             applied,
@@ -449,11 +456,6 @@ impl Engine {
 
     pub async fn hand_over(&self) {
         transfer::hand_over(&self.raft, &self.peers, To::Anybody).await;
-    }
-
-    /// A copy: openraft cannot publish while somebody looks at its own.
-    pub fn metrics(&self) -> RaftMetrics<TypeConfig> {
-        self.raft.metrics().borrow_watched().clone()
     }
 
     pub async fn show_summary(&self) -> CtlSummary {

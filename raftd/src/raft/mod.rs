@@ -21,3 +21,66 @@ pub mod read_index;
 pub mod read_lease;
 pub mod transfer;
 pub mod write_set;
+
+use crate::fs::op::Op;
+use crate::peer::Peers;
+use crate::store::Store;
+use bytes::Bytes;
+use common::fs::{FsError, NodeId};
+use config::{Raft, TypeConfig};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::RaftMetrics;
+use proposer::{How, Proposer};
+use read_index::Barrier;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A cloneable handle to the replicated log, for the services in higher layers.  It must never
+/// gain a field from one of those layers.
+#[derive(Clone)]
+pub struct Consensus {
+    pub raft: Raft,
+    pub store: Arc<Store>,
+    pub peers: Arc<Peers>,
+    pub proposer: Arc<Proposer>,
+    pub barrier: Barrier,
+}
+
+impl Consensus {
+    /// The ID of this node.
+    pub fn id(&self) -> NodeId {
+        self.peers.me.node
+    }
+
+    /// A copy of openraft's metrics: holding a reference would block their updates.
+    pub fn metrics(&self) -> RaftMetrics<TypeConfig> {
+        self.raft.metrics().borrow_watched().clone()
+    }
+
+    /// Whether `node` is this node, or a peer that answers pings.
+    pub fn is_up(&self, node: NodeId) -> bool {
+        node == self.id() || self.peers.view(node).is_some_and(|view| view.up)
+    }
+
+    /// Proposes `op` and waits until this node has applied it.
+    pub async fn commit(&self, op: Op, timeout: Duration) -> Result<(), FsError> {
+        self.proposer.carry_out(op, timeout).await.map(drop)
+    }
+
+    /// Queues `op` as a proposal without waiting for its result.
+    pub async fn submit(&self, op: Op, timeout: Duration) {
+        let room = self.proposer.room(0).await;
+        let how = How {
+            deadline: Instant::now() + timeout,
+            from: None,
+            awaited: false,
+        };
+        let done = Box::new(|_, _| {});
+        self.proposer.propose(op, Bytes::new(), how, room, done);
+    }
+
+    /// Read barrier: waits until this node has applied every entry committed before the call.
+    pub async fn sync(&self, timeout: Duration) -> Result<(), FsError> {
+        self.barrier.wait(Instant::now() + timeout).await
+    }
+}
