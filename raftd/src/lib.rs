@@ -29,3 +29,4 @@ pub mod repair;
 pub mod session;
 pub mod space;
 pub mod store;
+pub mod util;

@@ -21,7 +21,7 @@ use common::imsg::Message;
 use common::{ctl, msg};
 use raftd::fs::{self, op};
 use raftd::peer::wire::PeerMsg;
-use raftd::raft::config;
+use raftd::store::types;
 use serde::de::DeserializeOwned;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -85,10 +85,10 @@ fn stored_and_sent_to_peers() {
     types.check::<op::Command>("Command");
 
     // openraft's own types, as the log and the database have them.
-    types.check::<config::Entry>("config::Entry");
-    types.check::<config::Vote>("config::Vote");
-    types.check::<config::LogId>("config::LogId");
-    types.check::<config::StoredMembership>("config::StoredMembership");
+    types.check::<types::Entry>("raft::Entry");
+    types.check::<types::Vote>("raft::Vote");
+    types.check::<types::LogId>("raft::LogId");
+    types.check::<types::StoredMembership>("raft::StoredMembership");
 
     types.check::<fs::Outcome>("Outcome");
     types.check::<fs::session::Session>("Session");

@@ -36,14 +36,13 @@ use raftd::fs::inode::{self, Contents};
 use raftd::fs::op::{Check, Command, Op, Origin, RenameHow, WriteAt};
 use raftd::fs::payload::Payload;
 use raftd::fs::{Change, Outcome, Reply, Verdict};
-use raftd::raft::config::{
-    Entry, EntryPayload, LogId, PeerNode, Raft, SnapshotData, TypeConfig, Vote,
-};
+use raftd::raft::config::{Raft, SnapshotData};
 use raftd::store::checkpoint::Checkpoint;
 use raftd::store::data::Data;
 use raftd::store::datadir::known_peers::StoreId;
 use raftd::store::log_store::{self, LogStore};
 use raftd::store::state_machine::{Applied, StateMachine};
+use raftd::store::types::{Entry, EntryPayload, LogId, PeerNode, TypeConfig, Vote};
 use raftd::store::{wal, Options, Store, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

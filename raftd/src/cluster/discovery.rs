@@ -34,6 +34,10 @@
 //! Only the answers to one's own question count, so that nobody can send old ones from
 //! another place.
 
+use crate::env::clock::{sleep, sleep_until, timeout_at, Instant};
+use crate::env::net::UdpSocket;
+use crate::env::random::random_u64;
+use crate::env::task::spawn;
 use crate::node::Engine;
 use crate::peer::Peers;
 use crate::store::datadir::key;
@@ -43,7 +47,6 @@ use common::ctl::CtlSource;
 use common::fs::NodeId;
 use common::log::reason;
 use common::log_debug;
-use common::sys::random::random_u64;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
@@ -52,10 +55,9 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{UdpSocket, UnixStream};
+use tokio::net::UnixStream;
 use tokio::sync::{watch, Notify};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, sleep_until, timeout_at, Instant};
 
 /// Between looks for members that are missing, each time twice as long.
 const LOOK_MIN: Duration = Duration::from_secs(5);
@@ -98,14 +100,14 @@ impl Discovery {
                 wanted: Notify::new(),
                 answer: watch::Sender::default(),
             });
-            tokio::spawn(asked.clone().run(peers.clone(), conf.listen, way));
+            spawn(asked.clone().run(peers.clone(), conf.listen, way));
             asked
         };
         let sources: Vec<_> = conf.discover.into_iter().zip(ways).map(begin).collect();
         let has_sources = !sources.is_empty();
         let discovery = Arc::new(Discovery(sources));
         if has_sources {
-            tokio::spawn(discovery.clone().look(peers.clone()));
+            spawn(discovery.clone().look(peers.clone()));
         }
         discovery
     }

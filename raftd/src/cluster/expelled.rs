@@ -21,13 +21,13 @@
 
 use super::membership;
 use crate::env::clock::tick;
+use crate::env::task::block_in_place;
 use crate::node::parent::Parent;
 use crate::node::Engine;
 use common::msg::RaftdToParent;
 use common::{fatal, log_warnx};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::block_in_place;
 
 const LOOK: Duration = Duration::from_millis(200);
 

@@ -23,7 +23,8 @@
 //! the others lack.
 
 use super::membership::can_go;
-use crate::env::clock::tick;
+use crate::env::clock::{tick, Instant};
+use crate::env::task::block_in_place;
 use crate::node::{Engine, CROWDED, NO_ROOM, ODD, WITNESS};
 use crate::peer::frame;
 use crate::peer::wire::PeerMsg;
@@ -33,8 +34,7 @@ use common::{log_info, log_warn, log_warnx};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::task::block_in_place;
+use std::time::Duration;
 
 const LOOK: Duration = Duration::from_millis(200);
 /// What is committed must be in the leader's own log after so long.

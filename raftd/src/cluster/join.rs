@@ -30,6 +30,10 @@
 //! ```
 
 use super::membership;
+use crate::env::clock::{now, timeout};
+use crate::env::net::TcpStream;
+use crate::env::random::random_u64;
+use crate::env::task::block_in_place;
 use crate::fs::member::{self, Hash, Identity};
 use crate::fs::op::Op;
 use crate::mount::fs_error;
@@ -37,22 +41,18 @@ use crate::node::Engine;
 use crate::peer::frame::Conn;
 use crate::peer::handshake::{self, NOBODY};
 use crate::peer::wire::{Denied, JoinReq, Joined, PeerMsg, RequestId};
-use crate::raft::proposer::now;
 use crate::store::datadir::key::PublicKey;
+use crate::util::invalid;
 use common::conf::{is_cluster_name, parse_hex};
 use common::ctl::MemberRole;
 use common::fs::{FsError, NodeId, Time};
 use common::log::reason;
 use common::log_info;
-use common::sys::random::random_u64;
 use ring::digest::{digest, SHA256};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio::task::block_in_place;
-use tokio::time::timeout;
 
 const LIMIT: Duration = Duration::from_secs(10);
 const REACH_MAX: Duration = Duration::from_secs(3);
@@ -176,10 +176,6 @@ pub async fn invite(engine: &Engine, lost: Option<NodeId>) -> Result<String, Str
         cluster: me.cluster.clone(),
     };
     token.encode().ok_or_else(|| "no token".into())
-}
-
-fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
 /// Serves a new node that has connected from there.

@@ -20,7 +20,8 @@
 //! No voter goes before a majority of those that stay is there.
 
 use super::{join, replace};
-use crate::env::clock::tick;
+use crate::env::clock::{sleep, tick, timeout, Instant};
+use crate::env::task::block_in_place;
 use crate::fs::member::{self, Identity, Member};
 use crate::fs::op::Op;
 use crate::fs::replace::Step;
@@ -28,10 +29,10 @@ use crate::node::Engine;
 use crate::peer::handshake::{NOBODY, VERSIONS};
 use crate::peer::wire::{Candidate, LogId, PeerMsg, Vote};
 use crate::peer::PeerView;
-use crate::raft::config::{PeerNode, TypeConfig};
 use crate::raft::transfer::{self, To};
 use crate::session::lease;
 use crate::store::datadir::known_peers::StoreId;
+use crate::store::types::{PeerNode, TypeConfig};
 use common::conf::VOTERS_MAX;
 use common::ctl::MemberRole;
 use common::fs::NodeId;
@@ -40,9 +41,7 @@ use openraft::{ChangeMembers, RaftMetrics};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::task::block_in_place;
-use tokio::time::{sleep, timeout};
+use std::time::Duration;
 
 const LOOK: Duration = Duration::from_millis(200);
 /// An election is over by then.

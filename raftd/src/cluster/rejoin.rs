@@ -22,6 +22,8 @@
 
 use super::join;
 use super::membership::LIMIT;
+use crate::env::clock::sleep;
+use crate::env::task::block_in_place;
 use crate::fs::op::Op;
 use crate::node::Engine;
 use crate::peer::wire::{Joined, PeerMsg};
@@ -29,8 +31,6 @@ use common::fs::{FsError, NodeId};
 use common::{log_debug, log_warn, log_warnx};
 use std::io;
 use std::time::Duration;
-use tokio::task::block_in_place;
-use tokio::time::sleep;
 
 const RETRY: Duration = Duration::from_secs(1);
 

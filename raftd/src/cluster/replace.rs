@@ -25,17 +25,17 @@
 //! The leader takes the steps, as members.rs has it.
 
 use super::membership::{self, change, LIMIT};
+use crate::env::clock::{sleep, Instant};
 use crate::fs::member;
 use crate::fs::op::Op;
 use crate::fs::replace::{self, Lost, Step};
 use crate::node::Engine;
-use crate::raft::config::PeerNode;
+use crate::store::types::PeerNode;
 use common::ctl::{CtlResult, MemberRole};
 use common::fs::{FsError, NodeId};
 use common::log_info;
 use openraft::ChangeMembers;
-use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use std::time::Duration;
 
 const LOOK: Duration = Duration::from_millis(200);
 

@@ -12,19 +12,68 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! When the tasks look that do so now and then: all at the same moments, so that an idle
-//! node wakes its processor for all of them at once and not for each.  raftd only.
+//! Clocks and timers.
+//!
+//! | clock              | counts a suspend | used for                      |
+//! | ------------------ | ---------------- | ----------------------------- |
+//! | `Instant`          | not always       | timeouts and intervals        |
+//! | `boottime`         | yes              | leases and staleness          |
+//! | `unix_time`, `now` | yes; can be set  | timestamps and token lifetime |
 
+use common::fs::Time;
+use std::future::IntoFuture;
+use std::io;
 use std::sync::LazyLock;
-use std::time::Duration;
-use tokio::time::{sleep_until, Instant};
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::time::{Sleep, Timeout};
 
-/// From which all count.
-static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+pub use std::time::Instant;
 
-/// Waits for about `every`: half of it at least, for the moments are those of all.
+/// Monotonic time that keeps running while the machine is suspended.
+pub fn boottime() -> io::Result<Duration> {
+    common::sys::clock::boottime()
+}
+
+/// Wall-clock time since 1970; zero if the clock is set earlier.
+pub fn unix_time() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+/// Wall-clock time as a file timestamp.  Only the leader's enters the log.
+pub fn now() -> Time {
+    let since = unix_time();
+    Time {
+        sec: since.as_secs() as i64,
+        nsec: since.subsec_nanos(),
+    }
+}
+
+pub fn sleep(duration: Duration) -> Sleep {
+    tokio::time::sleep(duration)
+}
+
+pub fn sleep_until(deadline: Instant) -> Sleep {
+    tokio::time::sleep_until(deadline.into())
+}
+
+/// Blocks the calling thread.
+pub fn sleep_blocking(duration: Duration) {
+    std::thread::sleep(duration)
+}
+
+pub fn timeout<F: IntoFuture>(limit: Duration, future: F) -> Timeout<F::IntoFuture> {
+    tokio::time::timeout(limit, future)
+}
+
+pub fn timeout_at<F: IntoFuture>(deadline: Instant, future: F) -> Timeout<F::IntoFuture> {
+    tokio::time::timeout_at(deadline.into(), future)
+}
+
+/// Sleeps until the next multiple of `every` that is at least half of `every` away.  All
+/// periodic tasks count from the same origin, so an idle node wakes once for all of them.
 pub async fn tick(every: Duration) {
-    let half = START.elapsed() + every / 2;
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let half = ORIGIN.elapsed() + every / 2;
     let ticks = half.as_micros() / every.as_micros().max(1) + 1;
-    sleep_until(*START + every * ticks as u32).await;
+    sleep_until(*ORIGIN + every * ticks as u32).await;
 }

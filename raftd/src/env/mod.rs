@@ -12,6 +12,17 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The clock, tasks, files, sockets, randomness and exits.
+//! raftd's interface to its environment: clocks, tasks, files, sockets, random numbers and
+//! process exit.
+//!
+//! These modules are thin wrappers.  The rest of raftd uses them in place of the standard
+//! library and tokio, so that the sources of nondeterminism are listed in one place.
+
+#![forbid(unsafe_code)]
 
 pub mod clock;
+pub mod exit;
+pub mod file;
+pub mod net;
+pub mod random;
+pub mod task;

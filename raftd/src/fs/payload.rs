@@ -17,6 +17,7 @@
 
 use crate::store::indirect::Piece;
 use crate::store::wal::Segment;
+use crate::util::invalid;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -65,10 +66,7 @@ impl Payload {
     /// Joins a decoded payload with the bytes that came beside it.
     pub fn join(&mut self, bytes: Bytes) -> io::Result<()> {
         if bytes.len() != self.len as usize || crc32c::crc32c(&bytes) != self.crc {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "payload: checksum mismatch",
-            ));
+            return Err(invalid("payload: checksum mismatch"));
         }
         self.at = At::Memory(bytes);
         Ok(())
@@ -79,10 +77,7 @@ impl Payload {
         match &self.at {
             At::Memory(b) => Ok(b.clone()),
             At::Nowhere if self.len == 0 => Ok(Bytes::new()),
-            At::Nowhere => Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "payload: bytes missing",
-            )),
+            At::Nowhere => Err(invalid("payload: bytes missing")),
             At::Log {
                 segment,
                 offset,
@@ -96,10 +91,7 @@ impl Payload {
                 }
                 if crc32c::crc32c(&buf) != self.crc {
                     segment.note_damage();
-                    return Err(io::Error::new(
-                        io::ErrorKind::InvalidData,
-                        format!("payload: checksum mismatch in {segment}"),
-                    ));
+                    return Err(invalid(format!("payload: checksum mismatch in {segment}")));
                 }
                 Ok(Bytes::from(buf))
             }

@@ -23,9 +23,9 @@
 
 #![forbid(unsafe_code)]
 
+use crate::util::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Entries of which the digest is remembered: a peer tells one of a second ago.
 const HISTORY: usize = 16384;
@@ -67,7 +67,7 @@ pub struct Digests(Mutex<VecDeque<Digest>>);
 
 impl Digests {
     fn digests(&self) -> MutexGuard<'_, VecDeque<Digest>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// That entry has been applied; None if it is not known what came of it.

@@ -26,7 +26,7 @@
 use super::digest::Sum;
 use super::{format, open_env, part, Meta, MetaError, Records};
 use super::{DIGEST, FORMAT_KEY, HEAD, LAST_APPLIED, MAP_SIZE, RECORDS, WRITE_MAP};
-use crate::store::disk::sync_dir;
+use crate::env::file::sync_dir;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, RoTxn};
 use std::fs;

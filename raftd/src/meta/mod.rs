@@ -75,8 +75,11 @@ pub mod pages;
 use self::digest::Sum;
 use self::flush::{durably, Flush};
 use self::key::Key;
+use crate::env::clock::Instant;
+use crate::env::file;
+use crate::env::task::block_in_place;
 use crate::fs::inode::describe;
-use crate::store::disk;
+use crate::util::{Mutex, RwLock};
 use common::{fatal, log_warnx};
 use crc32c::{crc32c, crc32c_append};
 use heed::types::Bytes;
@@ -96,11 +99,10 @@ use std::ops::{Bound, Deref};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, LockResult, Mutex, MutexGuard, PoisonError};
-use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError, TryLockResult};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::{RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::task::block_in_place;
 
 /// Keys of this node alone begin with `!`, which no other does.
 const FORMAT_KEY: &[u8] = b"!format";
@@ -525,15 +527,15 @@ impl Meta {
             return Err(MetaError::Full { map_size: size });
         }
         // While it is lent no page is used again, and to grow ends that.
-        let step = match self.loan().is_some() {
+        let step = match self.loan.lock().is_some() {
             true => size.max(STEP),
             false => STEP,
         };
         let larger = preallocate_to(&self.path, size.saturating_add(step).min(self.map_size))?;
         let _nobody_reads = self.exclusive();
-        self.idle().clear();
+        self.idle.lock().clear();
         // Who has borrowed it begins anew.
-        *self.loan() = None;
+        *self.loan.lock() = None;
         // SAFETY: all transactions are made and dropped under the lock, but for
         // the writer's, of which there is one at a time: this thread's, that is
         // over.
@@ -659,7 +661,7 @@ impl Meta {
         let Some(frozen) = self.shared().frozen.clone() else {
             return Ok(());
         };
-        self.loan().take_if(|loan| loan.is_over(&self.env));
+        self.loan.lock().take_if(|loan| loan.is_over(&self.env));
         let committed = self.commit(|txn| {
             for (key, value) in &frozen.map {
                 // Beside a changed key LMDB could put it where the old one is not.
@@ -673,13 +675,13 @@ impl Meta {
             Ok(())
         });
         if let Err(e) = committed {
-            *self.loan() = None;
+            *self.loan.lock() = None;
             return Err(e);
         }
         let mut state = self.exclusive();
         // The map is freed below, by the last owner, when the lock is gone.
         state.frozen = None;
-        self.idle().clear();
+        self.idle.lock().clear();
         drop(state);
         drop(frozen);
         Ok(())
@@ -693,7 +695,7 @@ impl Meta {
 
     fn begin_loan(&self, number: u64) -> Result<bool, MetaError> {
         let _no_resize = self.shared();
-        let mut loan = self.loan();
+        let mut loan = self.loan.lock();
         // Who only looks whether all is right can do that later.
         let is_read = |loan: &Loan| loan.number != SCRUB && !loan.is_over(&self.env);
         if loan.as_ref().is_some_and(is_read) {
@@ -716,7 +718,7 @@ impl Meta {
         from: &[u8],
         mut take: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<bool, MetaError> {
-        let mut slot = self.loan();
+        let mut slot = self.loan.lock();
         let Some(loan) = slot.as_mut().filter(|loan| loan.number == number) else {
             return Ok(false);
         };
@@ -781,7 +783,7 @@ impl Meta {
 
     /// What is wrong with the records that were read since the start.
     pub fn alarm(&self) -> Option<String> {
-        let damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
+        let damaged = self.damaged.lock();
         let first = damaged.first()?;
         Some(match damaged.len() {
             1 => first.clone(),
@@ -796,7 +798,7 @@ impl Meta {
         }
         let key = key.to_vec();
         let e = MetaError::Damaged { key, cause };
-        let mut damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut damaged = self.damaged.lock();
         if damaged.len() < DAMAGED_MAX && damaged.insert(e.to_string()) {
             log_warnx!("{e}");
         }
@@ -855,7 +857,7 @@ impl Meta {
 
     /// An idle read transaction, or a new one.  The caller holds the lock.
     fn take_read(&self) -> Result<ReadTxn, MetaError> {
-        let idle = self.idle().pop();
+        let idle = self.idle.lock().pop();
         idle.map_or_else(|| off_runtime(|| self.begin_reads()), Ok)
     }
 
@@ -864,7 +866,7 @@ impl Meta {
     fn begin_reads(&self) -> Result<ReadTxn, MetaError> {
         for _ in 0..SPARE_READS {
             let spare = self.env.clone().static_read_txn()?;
-            self.idle().push(spare);
+            self.idle.lock().push(spare);
         }
         Ok(self.env.clone().static_read_txn()?)
     }
@@ -889,28 +891,19 @@ impl Meta {
         };
         locked(|| self.state.try_write(), wait)
     }
-
-    fn loan(&self) -> MutexGuard<'_, Option<Loan>> {
-        self.loan.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<ReadTxn>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Takes the lock.  It is free after some microseconds mostly, but after an entry
 /// that does much in milliseconds.  A task that has to wait so long leaves its
 /// thread of the runtime to the others, heartbeats among them.
-fn locked<G>(attempt: impl Fn() -> TryLockResult<G>, wait: impl FnOnce() -> LockResult<G>) -> G {
+fn locked<G>(attempt: impl Fn() -> Option<G>, wait: impl FnOnce() -> G) -> G {
     for _ in 0..SPINS {
         match attempt() {
-            Ok(guard) => return guard,
-            Err(TryLockError::Poisoned(e)) => return e.into_inner(),
-            Err(TryLockError::WouldBlock) => spin_loop(),
+            Some(guard) => return guard,
+            None => spin_loop(),
         }
     }
-    off_runtime(|| wait().unwrap_or_else(PoisonError::into_inner))
+    off_runtime(wait)
 }
 
 /// Runs what may block while the runtime's other tasks go on in another thread.
@@ -987,18 +980,18 @@ fn preallocate(dir: &Path, map_size: usize) -> Result<usize, MetaError> {
     let mut head = Vec::new();
     io::Read::read_to_end(&mut &file, &mut head)?;
     file.write_all_at(&head, 0)?;
-    disk::inodes::register()?;
+    file::inodes::register()?;
     fill(&file, head.len() as u64, map_size as u64)?;
     fs::rename(new.join("data.mdb"), &path)?;
     fs::remove_dir_all(&new)?;
-    disk::sync_dir(dir)?;
+    file::sync_dir(dir)?;
     Ok(map_size)
 }
 
 /// Gives all of a writable map real blocks, since a store through a map into
 /// a hole of a full file system is SIGBUS.
 fn preallocate_to(path: &Path, map_size: usize) -> Result<usize, MetaError> {
-    let file = disk::open_patiently(File::options().write(true), path)?;
+    let file = file::open_retrying(File::options().write(true), path)?;
     let len = file.metadata()?.len();
     let size = map_size.max(len as usize).next_multiple_of(HEAD);
     if let Err(e) = fill(&file, len, size as u64) {
@@ -1155,7 +1148,7 @@ impl Drop for View<'_> {
     fn drop(&mut self) {
         // The lock is still held, so the transaction cannot be stale.
         if let Some(txn) = self.txn.take() {
-            let mut idle = self.meta.idle();
+            let mut idle = self.meta.idle.lock();
             if idle.len() < MAX_IDLE && !self.meta.broken.load(Ordering::Relaxed) {
                 idle.push(txn);
             }
@@ -1856,7 +1849,7 @@ mod tests {
         let images = Arc::new(Mutex::new(Vec::new()));
         let (path, seen) = (meta.path.clone(), images.clone());
         meta.flush = Arc::new(move || {
-            seen.lock().unwrap().push(fs::read(&path)?);
+            seen.lock().push(fs::read(&path)?);
             Ok(())
         });
         let recovered = |image: &[u8]| {
@@ -1867,7 +1860,7 @@ mod tests {
         };
         let meta_pages = 2 * meta.env.unnamed_database_stat().page_size as usize;
         let check = |before: &str, after: &str| {
-            let images = std::mem::take(&mut *images.lock().unwrap());
+            let images = std::mem::take(&mut *images.lock());
             assert_eq!(images.len(), 2);
             assert_eq!(recovered(&images[0]), before);
             assert_eq!(recovered(&images[1]), after);

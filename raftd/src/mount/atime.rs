@@ -19,15 +19,17 @@
 //! old: whether the time has to move is judged here, before it costs an entry,
 //! and by apply in the end.
 
-use super::{locked, Fused, Mounts};
+use super::{Fused, Mounts};
+use crate::env::clock::{now, sleep, Instant};
 use crate::fs::inode;
 use crate::fs::op::Op;
-use crate::raft::proposer::{now, How};
+use crate::raft::proposer::How;
+use crate::util::Mutex;
 use bytes::Bytes;
 use common::fs::{atime_due, InodeNo, Time};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Notify;
 
 /// How long accesses are collected.
@@ -59,7 +61,7 @@ impl Fused {
         let Some(attr) = attr.ok().filter(|attr| now().sec >= atime_due(attr)) else {
             return;
         };
-        let mut inodes = locked(&mounts.accesses.inodes);
+        let mut inodes = mounts.accesses.inodes.lock();
         if inodes.len() < ACCESSES_MAX {
             inodes.insert(ino, attr.ctime);
             mounts.accesses.some.notify_one();
@@ -77,8 +79,8 @@ impl Mounts {
     pub(super) async fn note_accesses(self: Arc<Self>) {
         loop {
             self.accesses.some.notified().await;
-            tokio::time::sleep(ACCESS_DELAY).await;
-            let all = std::mem::take(&mut *locked(&self.accesses.inodes));
+            sleep(ACCESS_DELAY).await;
+            let all = std::mem::take(&mut *self.accesses.inodes.lock());
             let mut all = all.into_iter().peekable();
             while all.peek().is_some() && self.can_note() {
                 let inodes: Vec<_> = all.by_ref().take(ACCESS_MAX).collect();

@@ -16,7 +16,9 @@
 //! raftd only.  A fused that sends nonsense is cut off; it is ours, so that
 //! is a bug or an attack.
 
-use super::locked;
+use crate::env::clock::sleep;
+use crate::env::task::{spawn, spawn_blocking};
+use crate::util::Mutex;
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::log_warnx;
 use common::msg::{FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
@@ -24,11 +26,9 @@ use common::sys::poll::{self, PollFlags};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 /// What nobody waits for waits so long for an answer to go with: every message
 /// alone wakes a thread of fused.
@@ -60,14 +60,14 @@ impl Lane {
             wake: Notify::new(),
             soon: AtomicBool::new(false),
         });
-        tokio::spawn(lane.clone().drain());
+        spawn(lane.clone().drain());
         Ok((lane, reader))
     }
 
     /// Sends at once what the socket takes, and the rest from the task: so
     /// an answer costs no task switch, and nobody who answers ever waits.
     pub fn send(&self, msg: &RaftdToFused, fd: Option<OwnedFd>, bulk: bytes::Bytes) {
-        let mut writer = locked(&self.writer);
+        let mut writer = self.writer.lock();
         let composed = match bulk.is_empty() {
             true => writer.compose(msg, 0, fd, &[]),
             false => writer.compose_owned(msg, 0, fd, bulk),
@@ -87,7 +87,7 @@ impl Lane {
 
     /// Sends behind the next message, or after a moment.
     pub fn send_soon(&self, msg: &RaftdToFused) {
-        if let Err(e) = locked(&self.writer).compose(msg, 0, None, &[]) {
+        if let Err(e) = self.writer.lock().compose(msg, 0, None, &[]) {
             log_warnx!("fused: {e}");
         }
         if !self.soon.swap(true, Ordering::Relaxed) {
@@ -102,7 +102,7 @@ impl Lane {
                 sleep(SOON).await;
                 self.soon.store(false, Ordering::Relaxed);
             }
-            let written = locked(&self.writer).write();
+            let written = self.writer.lock().write();
             let written = match written {
                 Ok(false) => self.write_rest().await,
                 written => written.map(drop),
@@ -118,7 +118,7 @@ impl Lane {
     async fn write_rest(self: &Arc<Self>) -> io::Result<()> {
         let lane = self.clone();
         let write = move || {
-            while !locked(&lane.writer).write()? {
+            while !lane.writer.lock().write()? {
                 poll::wait(lane.socket.as_fd(), PollFlags::POLLOUT, None)?;
             }
             Ok(())
@@ -129,6 +129,6 @@ impl Lane {
     }
 
     pub fn shutdown(&self) {
-        let _ = locked(&self.writer).shutdown();
+        let _ = self.writer.lock().shutdown();
     }
 }

@@ -17,13 +17,14 @@
 //! the session's lease.
 
 use super::Fused;
+use crate::env::clock::Instant;
+use crate::env::task::spawn;
 use crate::fs::lock::Wish;
 use crate::session::locks::Lost;
 use common::fs::{FsError, InodeNo, ReqId};
 use common::lock::{LockKind, LockRange};
 use common::msg::{FsOp, FsRep, RaftdToFused};
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 /// What is done when an owner of that mount has lost its locks of an inode.
 pub(super) fn lost(fused: Weak<Fused>) -> Lost {
@@ -53,7 +54,7 @@ impl Fused {
             return;
         };
         if let Some(ticket) = locks.to_cancel(self.locker, id) {
-            tokio::spawn(async move { locks.cancel_at(ino, ticket).await });
+            spawn(async move { locks.cancel_at(ino, ticket).await });
         }
     }
 

@@ -19,7 +19,8 @@
 //! mount, and EIO from the next fsync(2), rename(2) or link(2) of each file concerned and of each
 //! directory above it, in case another program has taken the first error.
 
-use super::{locked, Fused, Mounts};
+use super::{Fused, Mounts};
+use crate::env::task::block_in_place;
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::Scope;
 use crate::fs::op::{Op, RenameHow};
@@ -31,7 +32,6 @@ use common::log_warnx;
 use common::msg::RaftdToFused;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::atomic::Ordering;
-use tokio::task::block_in_place;
 
 #[derive(Default)]
 pub(super) struct Losses {
@@ -84,7 +84,7 @@ impl Mounts {
 
     /// Every directory above a lost change is incomplete.
     fn mark_directories(&self) {
-        let parents: Vec<InodeNo> = (locked(&self.losses).unlogged.iter())
+        let parents: Vec<InodeNo> = (self.losses.lock().unlogged.iter())
             .map(|place| place.parent)
             .collect();
         let (meta, mut dirs) = (self.store.meta().read_ahead(), HashSet::new());
@@ -96,7 +96,7 @@ impl Mounts {
                 }
             }
         }
-        locked(&self.losses).unsynced.extend(dirs);
+        self.losses.lock().unsynced.extend(dirs);
     }
 
     pub(super) fn invalidate(&self, index: u64) {
@@ -106,7 +106,7 @@ impl Mounts {
     }
 
     fn log_losses(&self, state: &str) {
-        let places = std::mem::take(&mut locked(&self.losses).unlogged);
+        let places = std::mem::take(&mut self.losses.lock().unlogged);
         log_warnx!(
             "{} acknowledged changes: not committed: {state}",
             places.len()
@@ -131,7 +131,7 @@ impl Mounts {
     /// Fails the first rename or link of a file or tree that a loss has left incomplete: that is
     /// how programs publish their work.  To be called under the order lock.
     pub(super) fn check_publishes(&self, op: &Op) -> Result<(), FsError> {
-        if locked(&self.losses).unsynced.is_empty() {
+        if self.losses.lock().unsynced.is_empty() {
             return Ok(());
         }
         let published = match op {
@@ -143,7 +143,7 @@ impl Mounts {
             }
             _ => return Ok(()),
         };
-        let unsynced = &mut locked(&self.losses).unsynced;
+        let unsynced = &mut self.losses.lock().unsynced;
         let incomplete = published
             .iter()
             .flatten()
@@ -155,14 +155,14 @@ impl Mounts {
     }
 
     pub fn loss_alarm(&self) -> Option<String> {
-        let count = locked(&self.losses).count;
+        let count = self.losses.lock().count;
         (count > 0).then(|| {
             format!("{count} acknowledged changes: lost: see syslog, then use dfsctl reload")
         })
     }
 
     pub fn clear_loss_alarm(&self) {
-        let mut losses = locked(&self.losses);
+        let mut losses = self.losses.lock();
         losses.count = 0;
         losses.unsynced = HashSet::new();
     }
@@ -176,7 +176,7 @@ impl Fused {
         if let Some(ino) = file.filter(|ino| self.has_open(*ino)) {
             self.push(&RaftdToFused::Lost { ino });
         }
-        let mut losses = locked(&self.mounts.losses);
+        let mut losses = self.mounts.losses.lock();
         losses.unsynced.extend(file);
         losses.unlogged.push(place);
         losses.count += 1;
@@ -185,7 +185,7 @@ impl Fused {
     /// For fsync(2) of `ino`, after all pending operations are resolved.
     pub(super) fn take_loss(&self, ino: InodeNo) -> Result<(), FsError> {
         let of_mount = self.has_lost.swap(false, Ordering::SeqCst);
-        let of_inode = locked(&self.mounts.losses).unsynced.remove(&ino);
+        let of_inode = self.mounts.losses.lock().unsynced.remove(&ino);
         match of_mount || of_inode {
             true => Err(FsError::Io),
             false => Ok(()),

@@ -16,7 +16,8 @@
 //! that write(2) itself tells of the error: many programs do not ask close(2).
 //! Elsewhere it is answered when it is queued.  raftd only.
 
-use super::{fs_error, locked, Fused, Mounts};
+use super::{fs_error, Fused, Mounts};
+use crate::env::clock::sleep;
 use crate::fs::{inode, quota, space};
 use crate::meta::MetaError;
 use common::fs::{InodeNo, TreeNo};
@@ -49,7 +50,7 @@ impl Mounts {
             if let Ok(found) = self.find_short().map_err(fs_error) {
                 self.set_short(found);
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            sleep(LOOK_INTERVAL).await;
             if applied.changed().await.is_err() {
                 return;
             }
@@ -58,7 +59,7 @@ impl Mounts {
 
     /// Told under the lock, so that the last that a fused hears is true.
     fn set_short(&self, found: Short) {
-        let mut short = locked(&self.short);
+        let mut short = self.short.lock();
         let was = std::mem::replace(&mut *short, found).is_any();
         if was != short.is_any() {
             for fused in self.all() {
@@ -68,7 +69,7 @@ impl Mounts {
     }
 
     pub(super) fn tell_short(&self, fused: &Fused) {
-        let short = locked(&self.short);
+        let short = self.short.lock();
         fused.push(&RaftdToFused::Short(short.is_any()));
     }
 
@@ -81,22 +82,22 @@ impl Mounts {
     }
 
     pub(super) fn is_whole_short(&self) -> bool {
-        locked(&self.short).whole
+        self.short.lock().whole
     }
 
     pub(super) fn is_any_short(&self) -> bool {
-        locked(&self.short).is_any()
+        self.short.lock().is_any()
     }
 
     pub(super) fn is_short(&self, ino: InodeNo) -> bool {
         {
-            let short = locked(&self.short);
+            let short = self.short.lock();
             if short.whole || short.trees.is_empty() {
                 return short.whole;
             }
         }
         let inode = inode::get(&self.store.meta().read(), ino);
         let tree = inode.ok().flatten().map(|inode| inode.tree);
-        tree.is_some_and(|tree| locked(&self.short).trees.contains(&tree))
+        tree.is_some_and(|tree| self.short.lock().trees.contains(&tree))
     }
 }

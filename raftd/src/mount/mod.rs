@@ -39,7 +39,8 @@ use self::loss::Losses;
 use self::low_space::Short;
 pub use self::request::fs_error;
 use self::write::TreeChange;
-use crate::env::clock::tick;
+use crate::env::clock::{sleep, tick, timeout_at, Instant};
+use crate::env::task::{spawn, spawn_thread};
 use crate::fs::inode::ReadError;
 use crate::fs::op::Op;
 use crate::fs::{dirent, inode, Change};
@@ -51,6 +52,7 @@ use crate::session::locks::Locks;
 use crate::session::staleness::Age;
 use crate::store::state_machine::Applied;
 use crate::store::Store;
+use crate::util::{Condvar, Mutex, RwLock};
 use bytes::Bytes;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
@@ -64,8 +66,8 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock, Weak};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{watch, Notify};
 
@@ -187,10 +189,6 @@ enum Told {
     All,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|e| e.into_inner())
-}
-
 impl Mounts {
     pub fn new(
         locks: Arc<Locks>,
@@ -227,16 +225,16 @@ impl Mounts {
 
     /// The tasks that last as long as raftd.
     pub fn start(self: &Arc<Self>) {
-        tokio::spawn(self.clone().watch_quorum());
-        tokio::spawn(self.clone().watch_age());
-        tokio::spawn(self.clone().watch_room());
-        tokio::spawn(self.clone().release_orphans());
-        tokio::spawn(self.clone().come_back());
-        tokio::spawn(self.clone().note_accesses());
+        spawn(self.clone().watch_quorum());
+        spawn(self.clone().watch_age());
+        spawn(self.clone().watch_room());
+        spawn(self.clone().release_orphans());
+        spawn(self.clone().come_back());
+        spawn(self.clone().note_accesses());
     }
 
     fn all(&self) -> Vec<Arc<Fused>> {
-        let table = self.table.read().unwrap_or_else(|e| e.into_inner());
+        let table = self.table.read();
         table.values().cloned().collect()
     }
 
@@ -270,7 +268,7 @@ impl Mounts {
             worked_off: Condvar::new(),
         });
         let old = {
-            let mut table = self.table.write().unwrap_or_else(|e| e.into_inner());
+            let mut table = self.table.write();
             table.insert(id, fused.clone())
         };
         if let Some(old) = old {
@@ -282,7 +280,7 @@ impl Mounts {
         let quorum = *self.quorum.borrow();
         fused.push(&RaftdToFused::Quorum(quorum));
         self.tell_short(&fused);
-        tokio::spawn(fused.clone().work_off());
+        spawn(fused.clone().work_off());
         let control = fused.clone().start(LaneKind::Control, control_reader);
         control
             .and_then(|()| fused.clone().start(LaneKind::Bulk, bulk_reader))
@@ -291,14 +289,14 @@ impl Mounts {
 
     /// Whether the mount has been detached, or replaced by another fused.
     fn is_gone(&self, fused: &Arc<Fused>) -> bool {
-        let table = self.table.read().unwrap_or_else(|e| e.into_inner());
+        let table = self.table.read();
         !table.values().any(|f| Arc::ptr_eq(f, fused))
     }
 
     /// A lane has ended: the mount is gone, and what it held open with it.
     fn detach(&self, fused: &Arc<Fused>) {
         fused.shutdown();
-        let mut table = self.table.write().unwrap_or_else(|e| e.into_inner());
+        let mut table = self.table.write();
         if table
             .get(&fused.conf.id)
             .is_some_and(|f| Arc::ptr_eq(f, fused))
@@ -307,13 +305,13 @@ impl Mounts {
         }
         drop(table);
         fused.backlogged.notify_one();
-        let held: Vec<InodeNo> = locked(&fused.open).drain().map(|(ino, _)| ino).collect();
+        let held: Vec<InodeNo> = fused.open.lock().drain().map(|(ino, _)| ino).collect();
         held.into_iter().for_each(|ino| self.closed(ino));
     }
 
     /// The directory that a mount shows as its root.
     pub fn root(&self, conf: &Mount) -> Result<InodeNo, ReadError> {
-        let table = self.table.read().unwrap_or_else(|e| e.into_inner());
+        let table = self.table.read();
         match table.get(&conf.id).and_then(|fused| fused.root()) {
             Some(root) => Ok(root),
             None => {
@@ -324,7 +322,7 @@ impl Mounts {
     }
 
     pub fn show(&self, confs: &[Mount]) -> Vec<CtlMount> {
-        let table = self.table.read().unwrap_or_else(|e| e.into_inner());
+        let table = self.table.read();
         confs
             .iter()
             .map(|conf| {
@@ -370,7 +368,7 @@ impl Mounts {
                 // One that has been detached meanwhile lets nothing go.
                 Change::Orphan { ino } if !self.has_open(*ino) => self.let_go(*ino),
                 Change::Gone { ino } => {
-                    locked(&self.orphans).released.remove(ino);
+                    self.orphans.lock().released.remove(ino);
                 }
                 _ => {}
             }
@@ -389,7 +387,7 @@ impl Mounts {
         for fused in &all {
             let mut fenced = fused.fenced.subscribe();
             let passed = fenced.wait_for(|last| *last >= number);
-            let in_time = tokio::time::timeout_at(until.into(), passed).await;
+            let in_time = timeout_at(until, passed).await;
             if in_time.is_err() && !self.is_gone(fused) {
                 log_warnx!("mount {}: may show what is old", fused.conf.point.display());
             }
@@ -402,7 +400,7 @@ impl Mounts {
 
     /// Nobody here holds the orphan: the log must know.
     fn let_go(&self, ino: InodeNo) {
-        let mut orphans = locked(&self.orphans);
+        let mut orphans = self.orphans.lock();
         if !orphans.released.contains(&ino) && orphans.left.insert(ino) {
             self.orphaned.notify_one();
         }
@@ -411,7 +409,7 @@ impl Mounts {
     /// The other way round; false if it is too late for that, or if nobody has
     /// held it until now.
     fn keep(&self, ino: InodeNo, held: bool) -> bool {
-        let mut orphans = locked(&self.orphans);
+        let mut orphans = self.orphans.lock();
         !orphans.released.contains(&ino) && (orphans.left.remove(&ino) || held)
     }
 
@@ -428,7 +426,7 @@ impl Mounts {
 
     /// Some of those left, which are released with that.
     fn release_some(&self) -> Vec<InodeNo> {
-        let mut orphans = locked(&self.orphans);
+        let mut orphans = self.orphans.lock();
         let some = orphans.left.extract_if(|_| true).take(RELEASE_MAX);
         // Opened meanwhile: its close lets it go.
         let some: Vec<InodeNo> = some.filter(|ino| !self.has_open(*ino)).collect();
@@ -440,8 +438,8 @@ impl Mounts {
     async fn release_orphans(self: Arc<Self>) {
         loop {
             self.orphaned.notified().await;
-            tokio::time::sleep(RELEASE_DELAY).await;
-            while !locked(&self.orphans).left.is_empty() {
+            sleep(RELEASE_DELAY).await;
+            while !self.orphans.lock().left.is_empty() {
                 let room = self.proposer.room(0).await;
                 let inodes = self.release_some();
                 if inodes.is_empty() {
@@ -490,7 +488,7 @@ impl Mounts {
             return Ok(());
         }
         let mut away = self.away.subscribe();
-        let back = tokio::time::timeout_at(deadline.into(), away.wait_for(|&away| !away)).await;
+        let back = timeout_at(deadline, away.wait_for(|&away| !away)).await;
         back.map(drop).map_err(|_| FsError::TimedOut)
     }
 
@@ -539,7 +537,7 @@ impl Mounts {
     /// Notes a mutation that is accepted, and what it makes of the
     /// attributes; returns them.
     fn queue(&self, ino: InodeNo, change: impl FnOnce(&mut Attr)) -> Option<Attr> {
-        let mut queued = locked(&self.queued);
+        let mut queued = self.queued.lock();
         let entry = match queued.entry(ino) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(Queued {
@@ -559,7 +557,7 @@ impl Mounts {
 
     /// One of the inode's queued mutations is resolved; they are in order.
     fn unqueue(&self, ino: InodeNo) {
-        let mut queued = locked(&self.queued);
+        let mut queued = self.queued.lock();
         if let Some(entry) = queued.get_mut(&ino) {
             entry.count -= 1;
             let left = u64::from(entry.count);
@@ -571,16 +569,18 @@ impl Mounts {
     }
 
     fn queued_inodes(&self) -> HashSet<InodeNo> {
-        locked(&self.queued).keys().copied().collect()
+        self.queued.lock().keys().copied().collect()
     }
 
     fn has_queued(&self, ino: InodeNo) -> bool {
-        locked(&self.queued).contains_key(&ino)
+        self.queued.lock().contains_key(&ino)
     }
 
     /// Waits until all that is queued for the inode now is resolved.
     async fn settled(&self, ino: InodeNo, deadline: Instant) -> Result<(), FsError> {
-        let wait = locked(&self.queued)
+        let wait = self
+            .queued
+            .lock()
             .get(&ino)
             .map(|q| (q.resolved.subscribe(), q.last));
         let Some((mut resolved, last)) = wait else {
@@ -588,7 +588,7 @@ impl Mounts {
         };
         self.proposer.hurry();
         let wait = resolved.wait_for(|&r| r >= last);
-        let waited = tokio::time::timeout_at(deadline.into(), wait).await;
+        let waited = timeout_at(deadline, wait).await;
         // The sender is gone when the last one is resolved.
         waited.map(drop).map_err(|_| FsError::TimedOut)
     }
@@ -621,8 +621,7 @@ impl Fused {
     /// what it takes through the runtime's poller.
     fn start(self: Arc<Self>, lane: LaneKind, mut reader: channel::Reader) -> io::Result<()> {
         let runtime = Handle::current();
-        let thread = std::thread::Builder::new().name(format!("{lane:?}"));
-        thread.spawn(move || {
+        spawn_thread(&format!("{lane:?}"), move || {
             let _inside = runtime.enter();
             if let Err(e) = self.serve(lane, &mut reader) {
                 log_warnx!("mount {}: {e}", self.conf.point.display());
@@ -694,11 +693,11 @@ impl Fused {
     }
 
     fn has_open(&self, ino: InodeNo) -> bool {
-        locked(&self.open).contains_key(&ino)
+        self.open.lock().contains_key(&ino)
     }
 
     fn change(&self, change: &Change, index: u64, own: bool) {
-        let told = |ino: InodeNo| self.shown(ino).filter(|_| locked(&self.told).has(ino));
+        let told = |ino: InodeNo| self.shown(ino).filter(|_| self.told.lock().has(ino));
         match change {
             Change::Inode { ino, data } if !own => {
                 if let Some(ino) = told(*ino) {
@@ -782,7 +781,7 @@ impl Fused {
         let path = self.conf.subtree.as_os_str().as_bytes();
         let found = dirent::walk(&meta.read(), InodeNo::ROOT, path);
         let root = found.map_err(fs_error)?;
-        locked(&self.told).add(root);
+        self.told.lock().add(root);
         let was = self.root.swap(root.0, Ordering::SeqCst);
         // It may have been removed in between, and nobody told.
         let attr = inode::getattr(&meta.read(), root);
@@ -803,7 +802,7 @@ impl Fused {
         if ino != InodeNo::ROOT {
             // What this kernel was never told of it cannot mean, not even to
             // reach beyond its subtree.
-            return match locked(&self.told).has(ino) {
+            return match self.told.lock().has(ino) {
                 true => Ok(ino),
                 false => Err(FsError::Stale),
             };
@@ -815,7 +814,7 @@ impl Fused {
     /// that its kernel hears of for the first time they are read again: a
     /// change before it counted as told was not pushed.
     fn show_attr(&self, mut attr: Attr) -> Attr {
-        if locked(&self.told).add(attr.ino) {
+        if self.told.lock().add(attr.ino) {
             let meta = self.mounts.store.meta();
             attr = inode::getattr(&meta.read_ahead(), attr.ino).unwrap_or(attr);
         }

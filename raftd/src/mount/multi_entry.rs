@@ -16,6 +16,7 @@
 //! the first, before their caller is answered.  raftd only.
 
 use super::Fused;
+use crate::env::clock::{sleep, Instant};
 use crate::fs::op::Op;
 use crate::fs::space::{self, Found};
 use crate::fs::{fallocate, inode, trim, Outcome, Reply};
@@ -23,7 +24,7 @@ use bytes::Bytes;
 use common::fs::{Fallocate, FallocateHow, FsError, InodeNo, ReqId, BLOCK};
 use futures_util::future::join_all;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Entries of one fallocate that are on their way.
@@ -77,7 +78,7 @@ impl Fused {
                 let patience = deadline.saturating_duration_since(Instant::now()) / 2;
                 let until = Instant::now() + patience;
                 while self.is_left(ino) && Instant::now() < until {
-                    tokio::time::sleep(LOOK_INTERVAL).await;
+                    sleep(LOOK_INTERVAL).await;
                 }
                 // Before the state is read: it may be newer, never older.
                 let index = self.applied();

@@ -17,7 +17,8 @@
 
 use super::read::lookup;
 use super::request::{fs_error, Answer};
-use super::{locked, Fused};
+use super::Fused;
+use crate::env::clock::Instant;
 use crate::fs::inode;
 use crate::fs::inode::Contents;
 use crate::fs::inode_set::Scope;
@@ -28,7 +29,6 @@ use common::sums::BAD;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
-use std::time::Instant;
 
 /// How often a name is looked up again that means something else each time.
 const HOLD_TRIES: usize = 16;
@@ -178,7 +178,7 @@ impl Fused {
 
     /// Counts a handle; true if somebody was told of one before.
     pub(super) fn opened(&self, ino: InodeNo) -> bool {
-        let mut open = locked(&self.open);
+        let mut open = self.open.lock();
         let entry = open.entry(ino).or_default();
         entry.count += 1;
         self.handles.fetch_add(1, Ordering::Relaxed);
@@ -187,7 +187,7 @@ impl Fused {
 
     /// The handle will be used.
     pub(super) fn confirm(&self, ino: InodeNo) {
-        if let Some(entry) = locked(&self.open).get_mut(&ino) {
+        if let Some(entry) = self.open.lock().get_mut(&ino) {
             entry.confirmed = true;
         }
     }
@@ -195,13 +195,13 @@ impl Fused {
     /// Whether an orphan that is being opened by no name stays: a LookupHold of
     /// the same call has it, or it has not been let go of yet.
     fn keeps(&self, ino: InodeNo) -> bool {
-        let count = locked(&self.open).get(&ino).map_or(0, |entry| entry.count);
+        let count = self.open.lock().get(&ino).map_or(0, |entry| entry.count);
         self.mounts.keep(ino, count > 1)
     }
 
     fn forget_open(&self, ino: InodeNo) {
         let last = {
-            let mut open = locked(&self.open);
+            let mut open = self.open.lock();
             let Some(entry) = open.get_mut(&ino) else {
                 return;
             };

@@ -18,9 +18,10 @@
 //! the mount's timeout.  Queues that keep a fast link busy would take a slow one longer
 //! than that.  So beyond the limit a writer waits for its commit.
 
-use super::locked;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use crate::env::clock::Instant;
+use crate::util::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Bytes that may always be queued.
 const LIMIT_MIN: usize = 2 << 20;
@@ -70,13 +71,13 @@ impl Meter {
 impl Pace {
     /// Whether a write of `len` bytes must wait for its commit.
     pub(super) fn is_full(&self, len: usize) -> bool {
-        let mut meter = locked(&self.0);
+        let mut meter = self.0.lock();
         len > 0 && meter.queued + len > meter.limit(Instant::now())
     }
 
     pub(super) fn add(&self, len: usize) -> Option<Share> {
         (len > 0).then(|| {
-            locked(&self.0).queued += len;
+            self.0.lock().queued += len;
             let pace = self.clone();
             Share { pace, len }
         })
@@ -85,7 +86,7 @@ impl Pace {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        locked(&self.pace.0).resolved(self.len, Instant::now());
+        self.pace.0.lock().resolved(self.len, Instant::now());
     }
 }
 

@@ -18,6 +18,7 @@
 
 use super::request::{begin, fs_error, Answer};
 use super::Fused;
+use crate::env::clock::{timeout_at, Instant};
 use crate::fs::inode::Contents;
 use crate::fs::inode_set::Scope;
 use crate::fs::space::EXTENT_BYTES;
@@ -28,8 +29,7 @@ use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
 use common::msg::{FsOp, FsRep, SUMS_MAX};
 use common::sums::{encode, BAD, UNKNOWN};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::time::timeout_at;
+use std::time::Duration;
 
 /// An answer that is right in itself waits no longer.
 const TOLD_WITHIN: Duration = Duration::from_secs(1);
@@ -203,7 +203,7 @@ impl Fused {
                     fused.report(&op);
                 }
                 drop(between);
-                if timeout_at(deadline.into(), mended).await.is_err() {
+                if timeout_at(deadline, mended).await.is_err() {
                     break (index, Err(FsError::Io));
                 }
             };
@@ -335,7 +335,7 @@ impl Fused {
         let seen = self.untold();
         let mut applied = self.mounts.applied.clone();
         let told = applied.wait_for(|applied| *applied >= seen);
-        let in_time = timeout_at(deadline.into(), told).await;
+        let in_time = timeout_at(deadline, told).await;
         in_time.is_ok()
     }
 

@@ -20,6 +20,8 @@
 //! waits in a task of its own, so that none holds up another.
 
 use super::{Dirty, Fused};
+use crate::env::clock::{timeout_at, Instant};
+use crate::env::task::spawn;
 use crate::fs::dirent;
 use crate::fs::inode::ReadError;
 use crate::fs::inode_set::Scope;
@@ -32,8 +34,6 @@ use futures_util::FutureExt;
 use std::future::Future;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
-use std::time::Instant;
-use tokio::time::timeout_at;
 
 pub(super) type Answer = Result<FsRep, FsError>;
 
@@ -58,7 +58,7 @@ pub fn fs_error(e: impl Into<ReadError>) -> FsError {
 pub(super) fn begin(work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     if work.as_mut().now_or_never().is_none() {
-        tokio::spawn(work);
+        spawn(work);
     }
 }
 
@@ -86,7 +86,7 @@ impl Fused {
         let known = self.mounts.dirty.known;
         if dirty && self.applied() < known {
             let fused = self.clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 match fused.mounts.barrier.applied(known, deadline).await {
                     Ok(()) => fused.begin_dirty(id, cred, op, bulk, how),
                     Err(e) => fused.reply(id, 0, Err(e)),
@@ -104,10 +104,10 @@ impl Fused {
             return self.reply(id, 0, Err(FsError::ReadOnly));
         }
         let fused = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let mut recovered = fused.mounts.recovered.clone();
             let wait = recovered.wait_for(|&r| r);
-            let waited = timeout_at(deadline.into(), wait).await;
+            let waited = timeout_at(deadline, wait).await;
             match waited.is_ok_and(|got| got.is_ok()) {
                 true => fused.begin(id, cred, op, bulk, how),
                 false => fused.reply(id, 0, Err(FsError::NoQuorum)),

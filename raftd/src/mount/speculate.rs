@@ -19,7 +19,9 @@
 
 use super::pace::Share;
 use super::request::How;
-use super::{locked, Fused};
+use super::Fused;
+use crate::env::clock::{timeout_at, Instant};
+use crate::env::task::block_in_place;
 use crate::fs::delegation::{Hold, AHEAD_MAX};
 use crate::fs::inode_set::Scope;
 use crate::fs::op::{Command, Op};
@@ -27,16 +29,15 @@ use crate::fs::payload::Payload;
 use crate::fs::{apply, inode, Change, DataOp, Effects, Outcome, Reply};
 use crate::raft::proposer::{Done, Room};
 use crate::session::delegation::Place;
+use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo, ReqId, Time};
 use common::msg::{Lane, RaftdToFused};
 use common::{fatal, log_warnx};
 use std::future::Future;
-use std::sync::{Arc, MutexGuard};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::task::block_in_place;
-use tokio::time::timeout_at;
 
 /// How long speculation waits for the pending ordinary mutations to be applied.
 const CLEAR_MAX: Duration = Duration::from_millis(200);
@@ -205,11 +206,15 @@ impl Fused {
             (proposer.is_ahead() || proposer.begin_ahead(&order)).then_some(order)
         };
         let mut order = take();
-        let is_paused = || locked(&self.not_clear).is_some_and(|at| at.elapsed() < CLEAR_PAUSE);
+        let is_paused = || {
+            self.not_clear
+                .lock()
+                .is_some_and(|at| at.elapsed() < CLEAR_PAUSE)
+        };
         if order.is_none() && !is_paused() {
             wait(proposer.is_clear(Instant::now() + CLEAR_MAX));
             order = take();
-            *locked(&self.not_clear) = order.is_none().then(Instant::now);
+            *self.not_clear.lock() = order.is_none().then(Instant::now);
         }
         order
     }
@@ -228,7 +233,7 @@ impl Fused {
             proposer.room(bytes).await
         };
         let until = deadline.min(Instant::now() + self.mounts.ahead.lease.left());
-        wait(timeout_at(until.into(), room)).ok()
+        wait(timeout_at(until, room)).ok()
     }
 
     fn answer_ahead(

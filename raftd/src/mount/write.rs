@@ -19,20 +19,21 @@ use super::multi_entry::Rest;
 use super::pace::Share;
 use super::request::{Answer, How};
 use super::speculate::Asked;
-use super::{locked, Fused};
+use super::Fused;
+use crate::env::clock::{timeout_at, Instant};
+use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Check, Op, RenameHow, WriteAt};
 use crate::fs::{dirent, Outcome, Reply};
 use crate::raft::proposer::{self, Room};
 use crate::session::delegation::Wants;
 use crate::store::indirect;
+use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep, Lane, RaftdToFused};
 use std::collections::VecDeque;
-use std::sync::{Arc, MutexGuard};
-use std::time::{Duration, Instant};
-use tokio::task::block_in_place;
-use tokio::time::timeout_at;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Bytes of writes that wait for room in the window, of one mount.
 const BACKLOG_MAX: usize = 16 << 20;
@@ -116,7 +117,7 @@ impl Fused {
             return self.change_later(asked, waits);
         }
         let fused = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let ahead = &fused.mounts.ahead;
             match ahead.recall_all(&holds, Wants::Return, how.deadline).await {
                 Ok(()) => block_in_place(|| fused.change_later(asked, waits)),
@@ -152,7 +153,7 @@ impl Fused {
             awaited: waits || queued.is_none(),
             queued,
         };
-        let mut backlog = locked(&self.backlog);
+        let mut backlog = self.backlog.lock();
         let room = match backlog.is_empty() || !ordered {
             true => self.mounts.proposer.try_room(change.bulk.len()),
             false => None,
@@ -201,14 +202,16 @@ impl Fused {
         };
         while bytes(&backlog) > max {
             let waited = self.worked_off.wait_timeout(backlog, BACKLOG_WAIT);
-            backlog = waited.unwrap_or_else(|e| e.into_inner()).0;
+            backlog = waited.0;
         }
     }
 
     /// The task that proposes what had to wait.
     pub(super) async fn work_off(self: Arc<Self>) {
         loop {
-            let next = locked(&self.backlog)
+            let next = self
+                .backlog
+                .lock()
                 .front()
                 .map(|c| (c.bulk.len(), c.deadline));
             let Some((bytes, deadline)) = next else {
@@ -219,10 +222,10 @@ impl Fused {
                 self.backlogged.notified().await;
                 continue;
             };
-            let room = timeout_at(deadline.into(), self.mounts.proposer.room(bytes)).await;
+            let room = timeout_at(deadline, self.mounts.proposer.room(bytes)).await;
             // Under the lock until it is proposed, or a later one, which
             // finds the backlog empty, would overtake it.
-            let mut backlog = locked(&self.backlog);
+            let mut backlog = self.backlog.lock();
             let Some(change) = backlog.pop_front() else {
                 continue;
             };
@@ -306,7 +309,7 @@ impl Fused {
                 fused.mounts.ahead.created(*dir, name, attr);
             }
             if let Some(rest) = rest.filter(|rest| fused.goes_on(rest, &outcome)) {
-                tokio::spawn(fused.finish(id, rest, deadline, (index, outcome)));
+                spawn(fused.finish(id, rest, deadline, (index, outcome)));
                 return;
             }
             drop(share);

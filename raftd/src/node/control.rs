@@ -26,10 +26,13 @@ use crate::cluster::discovery::Discovery;
 use crate::cluster::join;
 use crate::cluster::membership;
 use crate::cluster::replace;
+use crate::env::clock::{sleep, timeout};
+use crate::env::task::spawn;
 use crate::fs::lock::Wish;
 use crate::fs::op::Op;
 use crate::raft::transfer;
 use crate::repair::verify::Verify;
+use crate::util::Mutex;
 use common::ctl::{CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
 use common::fs::{FsError, ReqId};
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
@@ -42,12 +45,11 @@ use std::iter::once;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 /// A client that takes longer to ask, or to read an answer, is closed.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -102,7 +104,7 @@ impl Control {
                         _ => others.enter(self.clients),
                     };
                     let control = self.clone();
-                    tokio::spawn(async move {
+                    spawn(async move {
                         if let Err(e) = control.serve_client(fd, uid, place).await {
                             log_debug!("control: {e}");
                         }
@@ -110,7 +112,7 @@ impl Control {
                 }
                 Err(e) => {
                     log_warn!(e, "accept");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
+                    sleep(Duration::from_millis(100)).await;
                 }
             }
         }
@@ -346,23 +348,19 @@ impl Control {
             _ => return CtlResult::Failed,
         };
         let (tx, rx) = oneshot::channel();
-        self.waiting().insert(client, tx);
+        self.waiting.lock().insert(client, tx);
         self.parent.send(&msg);
         let result = match timeout(ACTION_MAX, rx).await {
             Ok(Ok(result)) => result,
             _ => CtlResult::Failed,
         };
-        self.waiting().remove(&client);
+        self.waiting.lock().remove(&client);
         result
-    }
-
-    fn waiting(&self) -> std::sync::MutexGuard<'_, HashMap<u32, oneshot::Sender<CtlResult>>> {
-        self.waiting.lock().unwrap_or_else(|e| e.into_inner())
     }
 
     /// The parent's answer to an action; the client may have gone.
     pub fn result(&self, client: u32, result: CtlResult) {
-        if let Some(tx) = self.waiting().remove(&client) {
+        if let Some(tx) = self.waiting.lock().remove(&client) {
             let _ = tx.send(result);
         }
     }

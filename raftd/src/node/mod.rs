@@ -22,7 +22,10 @@ pub mod socket;
 
 use crate::cluster::health;
 use crate::cluster::{expelled, membership};
-use crate::env::clock::tick;
+use crate::env::clock::{boottime, sleep, tick, timeout, Instant};
+use crate::env::exit;
+use crate::env::net::TcpListener;
+use crate::env::task::{block_in_place, spawn};
 use crate::fs::inode::ReadError;
 use crate::fs::inode_set::Scope;
 use crate::fs::member::{self, Member, Recovery};
@@ -33,7 +36,7 @@ use crate::mount::{fs_error, Dirty, Mounts};
 use crate::peer::handshake::{Identity, NOBODY, VERSIONS};
 use crate::peer::wire::PeerMsg;
 use crate::peer::{server, Peers};
-use crate::raft::config::{self, Raft, TypeConfig};
+use crate::raft::config::{self, Raft};
 use crate::raft::network::NetworkFactory;
 use crate::raft::proposer::Proposer;
 use crate::raft::read_index::Barrier;
@@ -50,14 +53,16 @@ use crate::store::checkpoint::Checkpoint;
 use crate::store::datadir::known_peers::StoreId;
 use crate::store::log_store::LogStore;
 use crate::store::state_machine::{Applied, Sink, StateMachine};
+use crate::store::types;
+use crate::store::types::TypeConfig;
 use crate::store::Store;
+use crate::util::{Mutex, RwLock};
 use common::conf::{Conf, MountId};
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlRecovery, CtlSummary, CtlSync, MemberRole, PeerState,
     Role,
 };
 use common::fs::{FsError, InodeNo, NodeId};
-use common::proc::RESTART;
 use common::{fatal, log_info, log_warn, log_warnx};
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -68,12 +73,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
-use std::time::{Duration, Instant};
-use tokio::net::TcpListener;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::block_in_place;
-use tokio::time::{sleep, timeout};
 
 /// How often a node makes sure that there is a quorum.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -182,7 +184,7 @@ impl Engine {
         let replay = state_machine.replay();
         let raft = start_raft(&conf, &store, state_machine, &peers).await;
         let replayed = store.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             if let Err(e) = replay.await {
                 block_in_place(|| replayed.forget_damaged_log());
                 fatal!(e, "replay");
@@ -231,9 +233,9 @@ impl Engine {
         }
         // What it proposed would never be seen to be done.
         if !is_resyncing {
-            tokio::spawn(proposer.clone().run());
+            spawn(proposer.clone().run());
         }
-        tokio::spawn(probe(
+        spawn(probe(
             barrier.clone(),
             peers.clone(),
             proposer.clone(),
@@ -242,10 +244,10 @@ impl Engine {
             quorum_tx,
             recovered_tx,
         ));
-        tokio::spawn(ahead.clone().run());
-        tokio::spawn(ahead.watch());
-        tokio::spawn(locks.watch());
-        tokio::spawn(lease::expire(raft.clone(), peers.clone(), store.clone()));
+        spawn(ahead.clone().run());
+        spawn(ahead.watch());
+        spawn(locks.watch());
+        spawn(lease::expire(raft.clone(), peers.clone(), store.clone()));
         mounts.start();
         let engine = Arc::new(Engine {
             conf: RwLock::new(conf),
@@ -275,27 +277,27 @@ impl Engine {
 
     fn start_tasks(self: &Arc<Self>, is_resyncing: bool) {
         let (engine, proposer) = (self, &self.proposer);
-        tokio::spawn(compaction::report_capacity(
+        spawn(compaction::report_capacity(
             engine.clone(),
             proposer.clone(),
         ));
-        tokio::spawn(compaction::move_floor(engine.clone(), proposer.clone()));
-        tokio::spawn(compaction::purge(engine.clone()));
-        tokio::spawn(compaction::sweep(engine.store.clone()));
-        tokio::spawn(gc::run(engine.clone()));
-        tokio::spawn(membership::run(engine.clone()));
-        tokio::spawn(health::watch_trees(engine.clone()));
-        tokio::spawn(health::beat(engine.clone()));
+        spawn(compaction::move_floor(engine.clone(), proposer.clone()));
+        spawn(compaction::purge(engine.clone()));
+        spawn(compaction::sweep(engine.store.clone()));
+        spawn(gc::run(engine.clone()));
+        spawn(membership::run(engine.clone()));
+        spawn(health::watch_trees(engine.clone()));
+        spawn(health::beat(engine.clone()));
         if !is_resyncing {
-            tokio::spawn(blocks::run(engine.clone()));
-            tokio::spawn(blocks::scrub(engine.clone()));
-            tokio::spawn(verify::recheck(engine.clone()));
+            spawn(blocks::run(engine.clone()));
+            spawn(blocks::scrub(engine.clone()));
+            spawn(verify::recheck(engine.clone()));
         }
-        tokio::spawn(engine.clone().watch_leader());
+        spawn(engine.clone().watch_leader());
     }
 
     pub fn conf(&self) -> Conf {
-        self.conf.read().unwrap_or_else(|e| e.into_inner()).clone()
+        self.conf.read().clone()
     }
 
     pub fn raft(&self) -> &Raft {
@@ -334,9 +336,9 @@ impl Engine {
         let listening =
             common::sys::socket::listen(&listener).and_then(|()| TcpListener::from_std(listener));
         let listener = listening.unwrap_or_else(|e| fatal!(e, "listen"));
-        tokio::spawn(async move {
+        spawn(async move {
             sleep(config::LEASE.saturating_sub(self.started.elapsed())).await;
-            tokio::spawn(self.clone().elect());
+            spawn(self.clone().elect());
             server::serve(listener, self, connections).await;
         });
     }
@@ -378,7 +380,7 @@ impl Engine {
             let old = self.conf();
             (conf.log_limit, conf.reserve) = (old.log_limit, old.reserve);
         }
-        *self.conf.write().unwrap_or_else(|e| e.into_inner()) = conf;
+        *self.conf.write() = conf;
     }
 
     /// A fused is there to be served.
@@ -451,7 +453,7 @@ impl Engine {
     }
 
     pub fn set_ailment(&self, why: Option<&'static str>) {
-        *self.ailment.lock().unwrap_or_else(|e| e.into_inner()) = why;
+        *self.ailment.lock() = why;
     }
 
     pub async fn hand_over(&self) {
@@ -505,7 +507,7 @@ impl Engine {
         if self.store.is_resyncing() {
             return Some(self.taken.to_string());
         }
-        let ailment = *self.ailment.lock().unwrap_or_else(|e| e.into_inner());
+        let ailment = *self.ailment.lock();
         let log = self.is_out_of_room().then_some(NO_ROOM).or(ailment);
         let log = log.map(str::to_string);
         let miscounted = recount::is_due(&self.store.meta().read()).unwrap_or(false);
@@ -631,7 +633,7 @@ impl Engine {
     /// What the leader knows of a peer's log, or else what the peer said.
     fn matched(
         &self,
-        replication: &Option<std::collections::BTreeMap<NodeId, Option<config::LogId>>>,
+        replication: &Option<std::collections::BTreeMap<NodeId, Option<types::LogId>>>,
         id: NodeId,
         said: u64,
     ) -> u64 {
@@ -761,7 +763,7 @@ async fn start_raft(
         Ok(false) if conf.node == NOBODY || store.is_resyncing() => {}
         Ok(false) => {
             let founders = conf.peers.iter().map(|peer| peer.id);
-            let members = config::members(founders.chain([conf.node]));
+            let members = types::members(founders.chain([conf.node]));
             if let Err(e) = raft.initialize(members).await {
                 log_warn!(e, "raft: initialize");
             }
@@ -801,7 +803,7 @@ fn remember(peers: &Peers) {
             if let Err(e) = store.begin_resync() {
                 fatal!(e, "resync");
             }
-            std::process::exit(RESTART)
+            exit::restart()
         }
     };
     let lost = lost.into_iter().filter(|(_, l)| l.step != Step::Leaving);
@@ -904,7 +906,7 @@ async fn probe(
     // The oldest read index that is not applied yet, and when it was asked for.
     let mut awaited = None;
     loop {
-        let (sent, asked) = (Sent::now(), common::sys::clock::boottime());
+        let (sent, asked) = (Sent::now(), boottime());
         let deadline = Instant::now() + PROBE_INTERVAL;
         let answer = barrier.index(deadline).await;
         awaited = awaited.or(answer.ok().map(|index| (index, sent, asked)));

@@ -18,7 +18,9 @@
 use super::control::Control;
 use super::socket::{read_ready, readiness};
 use super::Engine;
+use crate::env::exit;
 use crate::mount::Pair;
+use crate::util::Mutex;
 use common::conf::{Conf, Mount, MountId, Peer, Secret};
 use common::imsg::{Imsg, ImsgError, Imsgbuf, ReadStatus};
 use common::log::log_setverbose;
@@ -27,7 +29,7 @@ use common::{fatal, fatalx, log_warn};
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use tokio::net::UnixStream;
 
 pub type Channel = Imsgbuf<RaftdToParent, ParentToRaftd>;
@@ -101,7 +103,7 @@ pub fn startup(channel: &mut Channel) -> Startup {
         let mut imsg = match channel.recv_blocking() {
             Ok(Some(imsg)) => imsg,
             // The parent gave up; it has said why.
-            Ok(None) => std::process::exit(0),
+            Ok(None) => exit::success(),
             Err(e) => broken(e),
         };
         match &imsg.msg {
@@ -149,13 +151,9 @@ impl Parent {
         }))
     }
 
-    fn channel(&self) -> MutexGuard<'_, Channel> {
-        self.channel.lock().unwrap_or_else(|e| e.into_inner())
-    }
-
     /// Messages to the parent are small and few: the socket has room.
     pub fn send(&self, msg: &RaftdToParent) {
-        let mut channel = self.channel();
+        let mut channel = self.channel.lock();
         let sent = channel.compose(msg, 0, None, &[]);
         if let Err(e) = sent {
             broken(e);
@@ -180,13 +178,13 @@ impl Parent {
             from.dispatch_parent(imsg, engine, control, self);
         }
         loop {
-            match read_ready(&self.socket, || self.channel().read()).await {
+            match read_ready(&self.socket, || self.channel.lock().read()).await {
                 Ok(ReadStatus::Closed) => return,
                 Ok(_) => {}
                 Err(e) => fatal!(e, "parent"),
             }
             loop {
-                let imsg = self.channel().get();
+                let imsg = self.channel.lock().get();
                 match imsg {
                     Ok(Some(imsg)) => from.dispatch_parent(imsg, engine, control, self),
                     Ok(None) => break,

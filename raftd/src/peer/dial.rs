@@ -14,13 +14,13 @@
 
 //! Makes a TCP connection soon after the network allows one.  raftd only.
 
+use crate::env::clock::timeout;
+use crate::env::net::TcpStream;
 use futures_util::stream::FuturesUnordered;
 use futures_util::StreamExt;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 /// Longer than a round trip between nodes may be.
 pub const STAGGER: Duration = Duration::from_millis(300);

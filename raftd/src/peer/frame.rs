@@ -30,8 +30,10 @@
 use super::handshake::Run;
 use super::tls::TlsStream;
 use super::wire::{Body, Entry, PeerMsg, RequestId};
+use crate::env::task::block_in_place;
 use crate::fs::payload::{At, Payload};
 use crate::store::datadir::known_peers::StoreId;
+use crate::util::invalid;
 use bytes::{Buf, Bytes, BytesMut};
 use common::fs::NodeId;
 use std::io;
@@ -89,10 +91,6 @@ pub struct Conn {
     /// The highest that it speaks (hello.rs).
     pub version: u16,
     pub run: Run,
-}
-
-fn bad(what: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.into())
 }
 
 impl Conn {
@@ -184,7 +182,7 @@ impl FrameReader {
             0
         };
         if head_len > self.head_max || payload_len > payload_max {
-            return Err(bad("frame: too large"));
+            return Err(invalid("frame: too large"));
         }
         let len = HEADER_LEN + head_len + payload_len;
         if self.buf.len() < len {
@@ -194,10 +192,10 @@ impl FrameReader {
         let mut frame = self.buf.split_to(len).freeze();
         frame.advance(HEADER_LEN);
         let head = frame.split_to(head_len);
-        let (mut msg, rest) =
-            postcard::take_from_bytes::<PeerMsg>(&head).map_err(|e| bad(format!("frame: {e}")))?;
+        let (mut msg, rest) = postcard::take_from_bytes::<PeerMsg>(&head)
+            .map_err(|e| invalid(format!("frame: {e}")))?;
         if !rest.is_empty() {
-            return Err(bad("frame: trailing bytes"));
+            return Err(invalid("frame: trailing bytes"));
         }
         join(&mut msg, frame)?;
         Ok(Some((id, msg)))
@@ -209,7 +207,7 @@ fn join(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
     for payload in msg.payloads() {
         let len = payload.len as usize;
         if len > bytes.len() {
-            return Err(bad("frame: payload missing"));
+            return Err(invalid("frame: payload missing"));
         }
         let own = bytes.split_to(len);
         // The log keeps it for a while, and with it all of the buffer that
@@ -223,7 +221,7 @@ fn join(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
     }
     match bytes.is_empty() {
         true => Ok(()),
-        false => Err(bad("frame: trailing payload")),
+        false => Err(invalid("frame: trailing payload")),
     }
 }
 
@@ -240,12 +238,12 @@ impl FrameWriter {
 
     pub async fn write(&mut self, id: RequestId, mut msg: PeerMsg) -> io::Result<()> {
         let mut buf = vec![0; HEADER_LEN];
-        buf = postcard::to_extend(&msg, buf).map_err(|e| bad(format!("frame: {e}")))?;
+        buf = postcard::to_extend(&msg, buf).map_err(|e| invalid(format!("frame: {e}")))?;
         let head_len = buf.len() - HEADER_LEN;
         let payloads = load(&mut msg)?;
         let total: usize = payloads.iter().map(Bytes::len).sum();
         if head_len > HEAD_MAX || total > PAYLOAD_MAX {
-            return Err(bad("frame: too large"));
+            return Err(invalid("frame: too large"));
         }
         buf[..4].copy_from_slice(&(head_len as u32).to_le_bytes());
         buf[4..8].copy_from_slice(&(total as u32).to_le_bytes());
@@ -283,7 +281,7 @@ fn load(msg: &mut PeerMsg) -> io::Result<Vec<Bytes>> {
     };
     match from_disk {
         // The pages may have left the cache.
-        true => tokio::task::block_in_place(read),
+        true => block_in_place(read),
         false => read(),
     }
 }

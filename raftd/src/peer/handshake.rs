@@ -51,14 +51,18 @@
 use super::dial::dial;
 use super::frame::Conn;
 use super::tls::{Session, Tls};
+use crate::env::clock::timeout;
+use crate::env::net::TcpStream;
+use crate::env::random::random_u64;
+use crate::env::task::block_in_place;
 use crate::fs::member;
 use crate::store::datadir::key::{self, PublicKey};
 use crate::store::datadir::known_peers::{Meeting, StoreId};
 use crate::store::Store;
+use crate::util::invalid;
 use bytes::Buf;
 use common::conf::{Conf, Secret};
 use common::fs::NodeId;
-use common::sys::random::random_u64;
 use common::{fatal, fatalx};
 use ring::hmac;
 use std::future::Future;
@@ -68,8 +72,6 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 /// Of the messages in wire.rs, with the entries in them.  The last release had the first
 /// of these; it is not spoken any more when the tree has what only the later ones know.
@@ -157,10 +159,6 @@ pub enum Caller {
     New(Conn, [u8; 32], PublicKey),
 }
 
-fn bad(what: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.into())
-}
-
 impl Identity {
     pub fn new(conf: &Conf, store: Arc<Store>, secret: Option<Secret>) -> io::Result<Identity> {
         let key = store.key()?;
@@ -207,7 +205,7 @@ impl Identity {
     /// What the other one has acknowledged since this one does not have, and never must
     /// it take its place.
     fn end_as_copy(&self) -> ! {
-        match tokio::task::block_in_place(|| self.store.never_again()) {
+        match block_in_place(|| self.store.never_again()) {
             Ok(()) => fatalx!("this is the copy of a node that runs: empty it, and join anew"),
             Err(e) => fatal!(e, "this is the copy of a node that runs"),
         }
@@ -228,12 +226,12 @@ impl Identity {
         let mut magic = [0; 8];
         hello.copy_to_slice(&mut magic);
         if &magic != MAGIC {
-            return Err(bad("hello: not a dfsd peer"));
+            return Err(invalid("hello: not a dfsd peer"));
         }
         let (lowest, highest) = (hello.get_u16_le(), hello.get_u16_le());
         if lowest > *VERSIONS.end() || highest < self.lowest() {
             let (from, to) = (self.lowest(), VERSIONS.end());
-            return Err(bad(format!(
+            return Err(invalid(format!(
                 "hello: versions {lowest} to {highest}, want {from} to {to}"
             )));
         }
@@ -244,11 +242,11 @@ impl Identity {
         let to = NodeId(hello.get_u64_le());
         match hello.get(..len.min(NAME_LEN)) {
             Some(name) if name == self.cluster.as_bytes() => {}
-            _ => return Err(bad("hello: another cluster")),
+            _ => return Err(invalid("hello: another cluster")),
         }
         let is_new = from == NOBODY && to == NOBODY && self.node != NOBODY;
         if to != self.node && !is_new {
-            return Err(bad(format!("hello: meant for node {to}")));
+            return Err(invalid(format!("hello: meant for node {to}")));
         }
         hello.advance(NAME_LEN);
         Ok(Hello {
@@ -268,7 +266,7 @@ impl Identity {
     fn meet(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
         let met = self.store.met();
         if hello.store.0 == 0 {
-            return Err(bad("hello: no store"));
+            return Err(invalid("hello: no store"));
         }
         let known = met.key_of(hello.from).is_some();
         // What it had was given up, and not its key.
@@ -282,31 +280,31 @@ impl Identity {
             && met.store_of(hello.from) == Some(hello.store)
             && hello.ours == self.store.id().0;
         if !known && !hello.proven && !has_key && !is_migrated {
-            return Err(bad("it has another secret than this node"));
+            return Err(invalid("it has another secret than this node"));
         }
         match hello.ours {
             0 => {}
             // Whoever is at its address could say that, but not with its key.
             GONE if met.key_of(hello.from).is_none_or(|known| known == key) => {
-                return Err(bad(EXPELLED))
+                return Err(invalid(EXPELLED))
             }
-            GONE => return Err(bad("it has another key than before")),
+            GONE => return Err(invalid("it has another key than before")),
             TWIN if met.key_of(hello.from) == Some(key) => self.end_as_copy(),
-            TWIN => return Err(bad("this is the copy of a node that runs")),
+            TWIN => return Err(invalid("this is the copy of a node that runs")),
             ours if ours == self.store.id().0 => {}
-            _ => return Err(bad("it knows another data directory of this node")),
+            _ => return Err(invalid("it knows another data directory of this node")),
         }
         let meet = || met.meet(hello.from, hello.store, key);
         let meeting = match known {
             true => meet(),
-            false => tokio::task::block_in_place(meet),
+            false => block_in_place(meet),
         };
         match meeting? {
             Meeting::First | Meeting::Again => Ok(()),
-            Meeting::AnotherStore => Err(bad("it has another data directory than before")),
-            Meeting::Forgot => Err(bad("it has lost its log: it is to be taken in again")),
-            Meeting::AnotherKey => Err(bad("it has another key than before")),
-            Meeting::GivenUp => Err(bad("its data directory was given up")),
+            Meeting::AnotherStore => Err(invalid("it has another data directory than before")),
+            Meeting::Forgot => Err(invalid("it has lost its log: it is to be taken in again")),
+            Meeting::AnotherKey => Err(invalid("it has another key than before")),
+            Meeting::GivenUp => Err(invalid("its data directory was given up")),
         }
     }
 }
@@ -347,7 +345,7 @@ pub async fn connect(
         let hello = me.check(&hello, Side::Server, &session)?;
         let peer = hello.from;
         if peer != to {
-            return Err(bad(format!("hello: node {peer} answers for node {to}")));
+            return Err(invalid(format!("hello: node {peer} answers for node {to}")));
         }
         me.meet(&hello, session.key, Side::Server)?;
         let conn = Conn::new(session.stream, peer, hello.store, hello.version);
@@ -373,7 +371,7 @@ pub async fn join(
         stream.set_nodelay(true)?;
         let mut session = me.tls.connect(stream).await?;
         if !is_it(&session.key) {
-            return Err(bad("another node is there than the token says"));
+            return Err(invalid("another node is there than the token says"));
         }
         let mut hello = me.hello(NOBODY, None, Side::Client, &session);
         hello[12] = cluster.len() as u8;
@@ -405,7 +403,7 @@ pub async fn accept<F: Future<Output = Standing>>(
         }
         let why = match standing(hello.from, hello.run).await {
             Standing::Peer => None,
-            Standing::Stranger => return Err(bad("hello: not a peer of ours")),
+            Standing::Stranger => return Err(invalid("hello: not a peer of ours")),
             Standing::Gone => Some((GONE, "hello: not a peer of ours any more")),
             Standing::Twin => Some((TWIN, "hello: the same node as another one that answers")),
         };
@@ -418,7 +416,7 @@ pub async fn accept<F: Future<Output = Standing>>(
         );
         say(&mut session, ours).await?;
         if let Some((_, why)) = why {
-            return Err(bad(why));
+            return Err(invalid(why));
         }
         me.meet(&hello, session.key, Side::Client)?;
         let (peer, store) = (hello.from, hello.store);
@@ -433,11 +431,11 @@ pub async fn accept<F: Future<Output = Standing>>(
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::env::net::TcpListener;
     use crate::store::{log_store, Options};
     use std::future::ready;
     use std::path::PathBuf;
     use std::sync::atomic::{AtomicU64, Ordering};
-    use tokio::net::TcpListener;
 
     const SECRET: Option<Secret> = Some(Secret([7; 32]));
 
@@ -529,7 +527,7 @@ pub(super) mod tests {
         };
         match accept(&at.identity, standing, stream).await? {
             Caller::Peer(conn) => Ok(conn),
-            Caller::New(..) => Err(bad("a new node")),
+            Caller::New(..) => Err(invalid("a new node")),
         }
     }
 

@@ -21,12 +21,13 @@
 
 use super::wire::Appended;
 use super::Peers;
-use crate::raft::config::{Raft, TypeConfig};
+use crate::env::clock::sleep;
+use crate::raft::config::Raft;
+use crate::store::types::TypeConfig;
 use futures_util::{stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::TypeConfigExt;
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// openraft has this long for its own answer, which can also report a conflict.
 const FLUSH_WAIT: Duration = Duration::from_millis(20);

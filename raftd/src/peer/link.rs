@@ -34,18 +34,20 @@
 use super::frame::{Conn, FrameReader};
 use super::wire::{PeerMsg, RequestId};
 use super::Peers;
+use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::random::random_u64;
+use crate::env::task::spawn;
 use crate::store::datadir::known_peers::Met;
+use crate::util::Mutex;
 use common::fs::NodeId;
 use common::log_debug;
-use common::sys::random::random_u64;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{sleep, timeout};
 
 /// For all of the round trips that it takes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -96,7 +98,7 @@ impl Link {
             down: Some((io::ErrorKind::NotConnected, "not connected yet".into())),
             losses: 0,
         });
-        tokio::spawn(keep(peers, to, taken, state_tx));
+        spawn(keep(peers, to, taken, state_tx));
         Arc::new(Link { requests, state })
     }
 
@@ -205,10 +207,6 @@ async fn keep(
 /// The callers that wait for an answer.
 type Waiting = HashMap<RequestId, oneshot::Sender<PeerMsg>>;
 
-fn lock(waiting: &Mutex<Waiting>) -> MutexGuard<'_, Waiting> {
-    waiting.lock().unwrap_or_else(|e| e.into_inner())
-}
-
 /// All that goes over one connection, until it is lost.
 async fn carry(
     conn: &mut Conn,
@@ -245,7 +243,7 @@ async fn carry(
             }
             id = id.next();
             if let Some(answer) = request.answer {
-                let mut waiting = lock(&waiting);
+                let mut waiting = waiting.lock();
                 if waiting.len() >= WAITING_MAX {
                     // A peer need not answer what nobody waits for any more.
                     waiting.retain(|_, answer| !answer.is_closed());
@@ -264,7 +262,7 @@ async fn carry(
                 silence = SILENCE;
                 continue;
             }
-            let answer = lock(&waiting).remove(&id);
+            let answer = waiting.lock().remove(&id);
             match answer {
                 Some(answer) => drop(answer.send(msg)),
                 None if matches!(msg, PeerMsg::NotLeader) => {

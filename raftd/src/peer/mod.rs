@@ -29,11 +29,13 @@ pub mod tls;
 pub mod wire;
 
 use self::handshake::{Identity, Run, Standing, EXPELLED};
-use crate::env::clock::tick;
+use crate::env::clock::{tick, timeout, Instant};
+use crate::env::task::spawn;
 use crate::meta::digest::Digest;
 use crate::raft::config::Raft;
 use crate::raft::read_lease::{Readers, Reading};
 use crate::session::lease::Heard;
+use crate::util::{invalid, Mutex};
 use common::fs::{NodeId, SessionId};
 use common::{log_info, log_warn, log_warnx};
 use frame::Conn;
@@ -45,10 +47,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::sync::{watch, Notify};
-use tokio::time::timeout;
 use wire::{PeerMsg, Pong};
 
 /// That a peer has not been heard of since the start is told once, but not while
@@ -179,13 +180,13 @@ impl Waits {
     pub fn proposes(&self, session: Option<SessionId>) {
         let session = session.map_or(0, |session| session.0);
         self.session.store(session, Ordering::Relaxed);
-        *self.since.lock().unwrap_or_else(|e| e.into_inner()) = Some(Instant::now());
+        *self.since.lock() = Some(Instant::now());
         self.wake.notify_one();
     }
 
     /// Whether it did that a moment ago.
     pub fn has_proposed(&self) -> bool {
-        let since = *self.since.lock().unwrap_or_else(|e| e.into_inner());
+        let since = *self.since.lock();
         since.is_some_and(|at| at.elapsed() < PROPOSES_FOR)
     }
 
@@ -264,13 +265,9 @@ impl Peers {
         Arc::new(peers)
     }
 
-    fn table(&self) -> MutexGuard<'_, HashMap<NodeId, Peer>> {
-        self.table.lock().unwrap_or_else(|e| e.into_inner())
-    }
-
     /// Takes over addresses and descriptions from a new dfsd.conf.
     pub fn reconf(&self, nodes: &[common::conf::Peer]) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         for node in nodes {
             let peer = table.entry(node.id).or_insert_with(|| Peer::new(node.addr));
             (peer.addr, peer.has_moved) = (node.addr, false);
@@ -281,7 +278,7 @@ impl Peers {
 
     /// Takes over what the tree has of a member.
     pub fn learn(&self, id: NodeId, addr: SocketAddr, is_witness: bool) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let peer = table.entry(id).or_insert_with(|| Peer::new(addr));
         peer.is_witness = is_witness;
         let is_new = peer.listed.replace(addr) != Some(addr);
@@ -292,54 +289,60 @@ impl Peers {
 
     /// Another one knows it as a member.
     pub fn meet(&self, id: NodeId, addr: SocketAddr) {
-        self.table().entry(id).or_insert_with(|| Peer::new(addr));
+        self.table
+            .lock()
+            .entry(id)
+            .or_insert_with(|| Peer::new(addr));
     }
 
     fn follows(&self) {
-        *self.led.lock().unwrap_or_else(|e| e.into_inner()) = Some(Instant::now());
+        *self.led.lock() = Some(Instant::now());
     }
 
     /// For how long no leader was heard.
     pub fn silent_for(&self) -> Duration {
-        let led = *self.led.lock().unwrap_or_else(|e| e.into_inner());
+        let led = *self.led.lock();
         led.map_or(Duration::MAX, |at| at.elapsed())
     }
 
     /// It is no member any more.
     pub fn remove(&self, id: NodeId) {
-        self.table()
+        self.table
+            .lock()
             .retain(|node, peer| *node != id || peer.fixed.is_some());
     }
 
     /// All that there are, with their addresses and descriptions.
     pub fn nodes(&self) -> BTreeMap<NodeId, (SocketAddr, Option<String>)> {
-        let table = self.table();
+        let table = self.table.lock();
         let node = |(id, peer): (&NodeId, &Peer)| (*id, (peer.addr, peer.descr.clone()));
         table.iter().map(node).collect()
     }
 
     /// It has connected from there.
     fn called(&self, conn: &Conn, from: IpAddr) {
-        if let Some(peer) = self.table().get_mut(&conn.peer) {
+        if let Some(peer) = self.table.lock().get_mut(&conn.peer) {
             (peer.seen, peer.version) = (Some(from), conn.version);
         }
     }
 
     /// The highest that it speaks, if it has said since the start.
     pub fn version(&self, id: NodeId) -> Option<u16> {
-        let version = self.table().get(&id).map(|peer| peer.version);
+        let version = self.table.lock().get(&id).map(|peer| peer.version);
         version.filter(|version| *version > 0)
     }
 
     /// Where it is by now, if the tree may have another address.
     pub fn has_moved(&self, id: NodeId) -> Option<SocketAddr> {
-        let table = self.table();
+        let table = self.table.lock();
         let peer = table.get(&id).filter(|peer| peer.has_moved && peer.up);
         peer.map(|peer| peer.addr)
     }
 
     pub fn knows(&self, id: NodeId) -> bool {
-        id != self.me.node && !self.me.store.met().is_gone(id) && self.table().contains_key(&id)
+        id != self.me.node
+            && !self.me.store.met().is_gone(id)
+            && self.table.lock().contains_key(&id)
     }
 
     /// What it is that comes as that node.  Of two with the same data directory the one
@@ -352,7 +355,8 @@ impl Peers {
             return Standing::Gone;
         }
         let known = self
-            .table()
+            .table
+            .lock()
             .get(&id)
             .map(|peer| (peer.run, peer.links.clone()));
         let (other, links) = match known {
@@ -362,7 +366,11 @@ impl Peers {
         };
         // A connection can outlive who was at its other end.
         let pong = links.control.call(PeerMsg::Ping, PING_INTERVAL).await;
-        let is_there = self.table().get(&id).is_some_and(|peer| peer.run == other);
+        let is_there = self
+            .table
+            .lock()
+            .get(&id)
+            .is_some_and(|peer| peer.run == other);
         match pong {
             Ok(_) if is_there => Standing::Twin,
             _ => Standing::Peer,
@@ -370,7 +378,7 @@ impl Peers {
     }
 
     pub fn view(&self, id: NodeId) -> Option<PeerView> {
-        self.table().get(&id).map(|p| PeerView {
+        self.table.lock().get(&id).map(|p| PeerView {
             up: p.up,
             needs_resync: p.needs_resync,
             sick: p.sick,
@@ -395,7 +403,7 @@ impl Peers {
         if met.is_replaced(self.me.node) {
             return Vec::new();
         }
-        let table = self.table();
+        let table = self.table.lock();
         let is_fixed = |id: &NodeId| table.get(id).is_some_and(|peer| peer.fixed.is_some());
         let is_unmet =
             |id: &NodeId| is_fixed(id) && met.store_of(*id).is_none() && !met.is_replaced(*id);
@@ -406,7 +414,7 @@ impl Peers {
     }
 
     pub fn waits(&self, id: NodeId) -> Arc<Waits> {
-        let table = self.table();
+        let table = self.table.lock();
         let waits = table.get(&id).map(|p| p.waits.clone());
         waits.unwrap_or_default()
     }
@@ -430,13 +438,16 @@ impl Peers {
     pub fn applied(&self, id: NodeId) -> u64 {
         match id == self.me.node {
             true => self.me.store.agreed(),
-            false => self.table().get(&id).map_or(0, |p| p.applied),
+            false => self.table.lock().get(&id).map_or(0, |p| p.applied),
         }
     }
 
     /// The last entry that the peer ever told to have applied.
     pub fn recall(&self, id: NodeId) -> u64 {
-        self.table().get(&id).map_or(0, |p| p.had.max(p.applied))
+        self.table
+            .lock()
+            .get(&id)
+            .map_or(0, |p| p.had.max(p.applied))
     }
 
     /// Whether a voter that runs has not told yet what it recalls of this node.  Until
@@ -446,7 +457,7 @@ impl Peers {
     pub fn is_unsure(&self, raft: &Raft) -> bool {
         let m = raft.metrics();
         let m = m.borrow_watched();
-        let (table, since) = (self.table(), self.started.elapsed());
+        let (table, since) = (self.table.lock(), self.started.elapsed());
         let is_silent = |id: NodeId| {
             let Some(peer) = table.get(&id).filter(|peer| !peer.has_recalled) else {
                 return false;
@@ -494,7 +505,7 @@ impl Peers {
 
     /// How long this node waits for the answers of a majority, of which it is one.
     pub fn reach(&self) -> Option<Duration> {
-        let table = self.table();
+        let table = self.table.lock();
         let members = table.values().filter(|p| p.links.is_some() && p.votes);
         let (mut others, mut ways) = (0_usize, Vec::new());
         for peer in members {
@@ -511,7 +522,7 @@ impl Peers {
     /// Notes whether a quorum has been out of reach for some time.  `members` is as for
     /// `led_at`.
     pub fn check_quorum(&self, members: &[BTreeSet<NodeId>]) {
-        let table = self.table();
+        let table = self.table.lock();
         let is_lost = |p: &Peer| {
             let has_followed = p.followed.is_some_and(|(_, at)| at.elapsed() < LOST_AFTER);
             !p.up && !has_followed && p.since.elapsed() >= PING_INTERVAL
@@ -534,7 +545,7 @@ impl Peers {
             return false;
         };
         let nearer = |reach: Duration| own > reach.saturating_mul(4).saturating_add(NEARER);
-        let table = self.table();
+        let table = self.table.lock();
         let mut fit = table
             .values()
             .filter(|p| p.up && p.votes && !p.sick && !p.needs_resync);
@@ -543,7 +554,7 @@ impl Peers {
 
     /// Whether another node could lead.
     pub fn is_any_well(&self) -> bool {
-        let table = self.table();
+        let table = self.table.lock();
         let mut peers = table.values();
         peers.any(|p| p.up && p.votes && !p.sick && !p.needs_resync)
     }
@@ -552,7 +563,7 @@ impl Peers {
     /// well: this node may only by now have applied as much.
     fn compare(&self, id: NodeId, told: Option<Digest>) {
         let digests = self.me.store.digests();
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let Some(peer) = table.get_mut(&id) else {
             return;
         };
@@ -574,7 +585,7 @@ impl Peers {
 
     /// The members whose trees are not as this node's.
     pub fn differing(&self) -> Vec<NodeId> {
-        let table = self.table();
+        let table = self.table.lock();
         let differing = table.iter().filter(|(_, peer)| peer.differs);
         let mut nodes: Vec<NodeId> = differing.map(|(id, _)| *id).collect();
         nodes.sort();
@@ -583,7 +594,7 @@ impl Peers {
 
     /// Whether no majority has the same tree as this node.
     pub fn is_odd(&self) -> bool {
-        let table = self.table();
+        let table = self.table.lock();
         let others = table.values().filter(|p| p.links.is_some()).count();
         let differing = table.values().filter(|p| p.differs).count();
         differing > 0 && 2 * differing > others
@@ -595,7 +606,7 @@ impl Peers {
 
     /// A follower has answered what was sent to it then.
     pub fn followed(&self, id: NodeId, term: u64, sent: Instant) {
-        if let Some(peer) = self.table().get_mut(&id) {
+        if let Some(peer) = self.table.lock().get_mut(&id) {
             peer.followed = peer.followed.max(Some((term, sent)));
         }
         self.followed.send_replace(());
@@ -611,7 +622,7 @@ impl Peers {
     /// openraft has it, two sets while they change.
     pub fn led_at(&self, term: u64, members: &[BTreeSet<NodeId>]) -> Option<Instant> {
         let now = Instant::now();
-        let table = self.table();
+        let table = self.table.lock();
         let followed = |id: &NodeId| match table.get(id).and_then(|peer| peer.followed) {
             _ if *id == self.me.node => Some(now),
             Some((of, at)) if of == term => Some(at),
@@ -628,7 +639,7 @@ impl Peers {
 
     /// Whether a peer has that address.
     fn is_at(&self, addr: IpAddr) -> bool {
-        let table = self.table();
+        let table = self.table.lock();
         let mut peers = table.values();
         peers.any(|peer| peer.addr.ip() == addr || peer.seen == Some(addr))
     }
@@ -637,12 +648,9 @@ impl Peers {
     async fn connect(&self, to: NodeId, limit: Duration) -> io::Result<Conn> {
         let (conn, other) = self.connect_anywhere(to, limit).await?;
         if self.standing(to, conn.run).await == Standing::Twin {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "there are two of it",
-            ));
+            return Err(invalid("there are two of it"));
         }
-        if let Some(peer) = self.table().get_mut(&to) {
+        if let Some(peer) = self.table.lock().get_mut(&to) {
             (peer.version, peer.run) = (conn.version, conn.run);
         }
         if let Some(other) = other {
@@ -658,7 +666,7 @@ impl Peers {
         to: NodeId,
         limit: Duration,
     ) -> io::Result<(Conn, Option<SocketAddr>)> {
-        let Some(addr) = self.table().get(&to).map(|peer| peer.addr) else {
+        let Some(addr) = self.table.lock().get(&to).map(|peer| peer.addr) else {
             return Err(io::Error::new(io::ErrorKind::NotFound, "no such peer"));
         };
         let at = |addr| async move { (addr, handshake::connect(&self.me, to, addr, limit).await) };
@@ -689,7 +697,7 @@ impl Peers {
                 Ok(None) => return Err(error.unwrap_or_else(|| io::ErrorKind::TimedOut.into())),
                 Ok(Some(_)) | Err(_) => {}
             }
-            let elsewhere = self.table().get(&to).map(Peer::elsewhere);
+            let elsewhere = self.table.lock().get(&to).map(Peer::elsewhere);
             for there in elsewhere.into_iter().flatten() {
                 if !tried.contains(&there) {
                     tried.push(there);
@@ -717,7 +725,7 @@ impl Peers {
     }
 
     fn moved(&self, id: NodeId, to: SocketAddr) {
-        if let Some(peer) = self.table().get_mut(&id) {
+        if let Some(peer) = self.table.lock().get_mut(&id) {
             log_info!("{}: has moved to {to}", peer.label());
             (peer.addr, peer.has_moved) = (to, true);
         }
@@ -725,7 +733,7 @@ impl Peers {
 
     /// Members that do not answer where they were.
     pub fn missing(&self) -> Vec<NodeId> {
-        let table = self.table();
+        let table = self.table.lock();
         let is_missing = |p: &Peer| p.links.is_some() && !p.up && p.since.elapsed() > MISSING_AFTER;
         let missing = table.iter().filter(|(_, peer)| is_missing(peer));
         missing.map(|(id, _)| *id).collect()
@@ -734,7 +742,7 @@ impl Peers {
     /// Whether the member is there; it is called there from then on.
     pub async fn find(&self, id: NodeId, there: SocketAddr) -> bool {
         let is_tried = |(of, p): (&NodeId, &Peer)| p.addr == there && (p.up || *of == id);
-        if self.table().iter().any(is_tried) {
+        if self.table.lock().iter().any(is_tried) {
             return false;
         }
         let found = match handshake::connect(&self.me, id, there, FIND_MAX).await {
@@ -753,7 +761,7 @@ impl Peers {
             self.floor.fetch_max(pong.floor, Ordering::Relaxed);
         }
         let label = {
-            let mut table = self.table();
+            let mut table = self.table.lock();
             let Some(peer) = table.get_mut(&id) else {
                 return;
             };
@@ -798,7 +806,7 @@ impl Peers {
 
     /// What was known of that node was of another data directory.
     pub fn forget(&self, id: NodeId) {
-        if let Some(peer) = self.table().get_mut(&id) {
+        if let Some(peer) = self.table.lock().get_mut(&id) {
             (peer.applied, peer.had, peer.last_index) = (0, 0, 0);
             peer.digest = None;
             (peer.differs, peer.needs_resync) = (false, false);
@@ -808,10 +816,10 @@ impl Peers {
     /// Keeps connections to these and no others.  Whoever is nobody's peer by now, or
     /// was told of none yet, has no members: to all that are known.
     pub fn keep_links(self: &Arc<Self>, members: &BTreeSet<NodeId>, voters: &BTreeSet<NodeId>) {
-        for (id, peer) in self.table().iter_mut() {
+        for (id, peer) in self.table.lock().iter_mut() {
             peer.votes = voters.contains(id);
         }
-        let ids: Vec<NodeId> = self.table().keys().copied().collect();
+        let ids: Vec<NodeId> = self.table.lock().keys().copied().collect();
         for id in ids.into_iter().filter(|id| *id != self.me.node) {
             match members.is_empty() || members.contains(&id) {
                 true => self.open(id),
@@ -822,7 +830,7 @@ impl Peers {
 
     /// Their tasks end by themselves.
     fn close(&self, id: NodeId) {
-        if let Some(peer) = self.table().get_mut(&id) {
+        if let Some(peer) = self.table.lock().get_mut(&id) {
             (peer.links, peer.up) = (None, false);
         }
     }
@@ -831,7 +839,8 @@ impl Peers {
     /// is so already.
     fn open(self: &Arc<Self>, id: NodeId) {
         if self
-            .table()
+            .table
+            .lock()
             .get(&id)
             .is_none_or(|peer| peer.links.is_some())
         {
@@ -841,14 +850,18 @@ impl Peers {
             control: Link::open(self.clone(), id),
             entries: Link::open(self.clone(), id),
         };
-        tokio::spawn(self.clone().watch(id, Arc::downgrade(&links.control)));
-        if let Some(peer) = self.table().get_mut(&id) {
+        spawn(self.clone().watch(id, Arc::downgrade(&links.control)));
+        if let Some(peer) = self.table.lock().get_mut(&id) {
             peer.links = Some(links);
         }
     }
 
     fn links(&self, id: NodeId) -> io::Result<Links> {
-        let links = self.table().get(&id).and_then(|peer| peer.links.clone());
+        let links = self
+            .table
+            .lock()
+            .get(&id)
+            .and_then(|peer| peer.links.clone());
         links.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "not a member"))
     }
 
@@ -871,14 +884,14 @@ impl Peers {
             let sent = Instant::now();
             let pong = match control.call(PeerMsg::Ping, PING_INTERVAL).await {
                 Ok(PeerMsg::Pong(pong)) => Ok(pong),
-                Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "no pong")),
+                Ok(_) => Err(invalid("no pong")),
                 Err(e) => Err(e),
             };
             if let Ok(pong) = &pong {
                 self.compare(id, pong.digest);
             }
             self.heard(id, pong, sent.elapsed());
-            let has_recalled = self.table().get(&id).is_some_and(|p| p.has_recalled);
+            let has_recalled = self.table.lock().get(&id).is_some_and(|p| p.has_recalled);
             drop(control);
             tick(match has_recalled {
                 true => PING_INTERVAL,
@@ -890,7 +903,12 @@ impl Peers {
 
     /// Once for each connection: without a new one neither has begun anew.
     async fn ask_to_recall(&self, id: NodeId, control: &Link) {
-        if self.table().get(&id).is_none_or(|peer| peer.has_recalled) {
+        if self
+            .table
+            .lock()
+            .get(&id)
+            .is_none_or(|peer| peer.has_recalled)
+        {
             return;
         }
         let Ok(PeerMsg::Recalled { had, agreed }) =
@@ -907,21 +925,21 @@ impl Peers {
                 "an old copy of the data directory: lacks entries {first} to {had} of the log"
             );
         }
-        if let Some(peer) = self.table().get_mut(&id) {
+        if let Some(peer) = self.table.lock().get_mut(&id) {
             peer.has_recalled = true;
         }
     }
 
     /// It is in dfsd.conf, and no member.
     pub fn not_member(&self, id: NodeId) {
-        if let Some(peer) = self.table().get(&id) {
+        if let Some(peer) = self.table.lock().get(&id) {
             log_warnx!("{}: not a member of the cluster", peer.label());
         }
     }
 
     /// This node lends the peer its tree.
     pub fn lends(&self, id: NodeId) {
-        if let Some(peer) = self.table().get_mut(&id) {
+        if let Some(peer) = self.table.lock().get_mut(&id) {
             peer.resync = Some(0);
         }
     }
@@ -938,13 +956,13 @@ impl Peers {
 
     /// Of the logs of all others, as they told.
     pub fn last_index(&self) -> u64 {
-        let table = self.table();
+        let table = self.table.lock();
         table.values().map(|p| p.last_index).max().unwrap_or(0)
     }
 
     /// Who has the whole tree, the one that has applied most first.
     pub fn sources(&self) -> Vec<NodeId> {
-        let table = self.table();
+        let table = self.table.lock();
         let is_source = |p: &Peer| p.up && !p.needs_resync && p.resync.is_none() && !p.is_witness;
         let sources = table.iter().filter(|(_, p)| is_source(p));
         let mut sources: Vec<(u64, NodeId)> = sources.map(|(id, p)| (p.applied, *id)).collect();
@@ -954,7 +972,7 @@ impl Peers {
 
     /// The log that the peer needs is gone; only the tree of another helps it.
     pub fn gave_up(&self, id: NodeId) {
-        let label = match self.table().get_mut(&id) {
+        let label = match self.table.lock().get_mut(&id) {
             Some(peer) if !peer.needs_resync => {
                 peer.needs_resync = true;
                 peer.label()
@@ -1058,7 +1076,7 @@ mod tests {
                 resync: None,
             };
             peers.heard(it, Ok(pong), Duration::ZERO);
-            peers.table().get(&it).unwrap().had
+            peers.table.lock().get(&it).unwrap().had
         };
         assert_eq!(says(10, 8), 0);
         assert!(peers.counts(it, 10));

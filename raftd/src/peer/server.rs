@@ -23,9 +23,11 @@ use super::Peers;
 use crate::cluster::join;
 use crate::cluster::membership;
 use crate::cluster::rejoin;
-use crate::env::clock::tick;
+use crate::env::clock::{sleep, tick, timeout};
+use crate::env::net::TcpListener;
+use crate::env::task::spawn;
 use crate::node::Engine;
-use crate::raft::config::{LogId, Raft, TypeConfig};
+use crate::raft::config::Raft;
 use crate::raft::proposer;
 use crate::raft::read_index;
 use crate::raft::transfer::{self, To};
@@ -33,7 +35,9 @@ use crate::repair::source;
 use crate::repair::verify;
 use crate::session::delegation::Wants;
 use crate::store::datadir::known_peers::StoreId;
+use crate::store::types::{LogId, TypeConfig};
 use crate::store::wal::ENTRY_MAX;
+use crate::util::{invalid, Mutex};
 use common::fs::NodeId;
 use common::log_debug;
 use futures_util::stream;
@@ -43,12 +47,10 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, Semaphore};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
 
 /// Whoever has something to say to us says it more often; what is silent so
 /// long has died without a word.
@@ -95,7 +97,7 @@ pub async fn serve(listener: TcpListener, engine: Arc<Engine>, connections: usiz
             oldest.abort();
         }
         let (engine, slots) = (engine.clone(), slots.clone());
-        let greeting = tokio::spawn(async move {
+        let greeting = spawn(async move {
             let (peers, raft) = (engine.peers().clone(), engine.raft().clone());
             let standing = |id, run| {
                 let peers = peers.clone();
@@ -113,7 +115,7 @@ pub async fn serve(listener: TcpListener, engine: Arc<Engine>, connections: usiz
                 (_, Err(e)) => return log_debug!("{addr}: refused: {e}"),
             };
             peers.called(&conn, from);
-            tokio::spawn(async move {
+            spawn(async move {
                 let peer = conn.peer;
                 if let Err(e) = serve_peer(conn, engine, peers, raft).await {
                     log_debug!("peer {peer}: closed: {e}");
@@ -162,10 +164,6 @@ async fn keep_alive(writer: Writer) -> io::Result<()> {
         reply(&writer, RequestId::KEEP_ALIVE, PeerMsg::Refused).await?;
         tick(KEEP_ALIVE).await;
     }
-}
-
-fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
 struct Server {
@@ -502,9 +500,9 @@ impl Server {
             requests,
             unanswered: unanswered.clone(),
         };
-        tokio::spawn(async move {
+        spawn(async move {
             while let Some(Ok(rep)) = results.next().await {
-                let id = lock(&unanswered).as_mut().and_then(VecDeque::pop_front);
+                let id = unanswered.lock().as_mut().and_then(VecDeque::pop_front);
                 let (Some(id), last) = (id, rep.is_err()) else {
                     break;
                 };
@@ -513,7 +511,7 @@ impl Server {
                     break;
                 }
             }
-            let left = lock(&unanswered).take();
+            let left = unanswered.lock().take();
             for id in left.into_iter().flatten() {
                 if reply(&writer, id, PeerMsg::Refused).await.is_err() {
                     return;
@@ -535,7 +533,7 @@ struct Appends {
 impl Appends {
     /// Whether that request will be answered.
     fn takes(&self, id: RequestId) -> bool {
-        let mut unanswered = lock(&self.unanswered);
+        let mut unanswered = self.unanswered.lock();
         let ids = unanswered.as_mut();
         ids.map(|ids| ids.push_back(id)).is_some()
     }
@@ -577,10 +575,6 @@ async fn in_time(engine: Arc<Engine>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         }
         _ => None,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|e| e.into_inner())
 }
 
 type Writer = Arc<tokio::sync::Mutex<FrameWriter>>;
@@ -637,6 +631,8 @@ fn check_entries(rpc: &Append) -> io::Result<()> {
 mod tests {
     use super::super::wire::{Entry, JoinReq, LogId};
     use super::*;
+    use crate::env::net::TcpStream;
+    use crate::env::random::random_u64;
     use crate::fs::op::{Command, Op, Origin};
     use crate::fs::payload::Payload;
     use crate::peer::handshake::tests::{me, run, Dir, Node};
@@ -644,10 +640,9 @@ mod tests {
     use common::conf::{Conf, Peer, DEFAULTS};
     use common::ctl::MemberRole;
     use common::fs::{SessionId, Time};
-    use common::sys::random::random_u64;
     use std::net::SocketAddr;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::{TcpSocket, TcpStream};
+    use tokio::net::TcpSocket;
 
     const LIMIT: Duration = Duration::from_secs(30);
 

@@ -17,6 +17,7 @@
 //! side proves that it has the private half of a bare public key (RFC 7250), and
 //! hello.rs judges whose key that must be.
 
+use crate::env::net::TcpStream;
 use crate::store::datadir::key::PublicKey;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
@@ -36,7 +37,6 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::io::BufReader;
-use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// What a SubjectPublicKeyInfo of Ed25519 has before the key (RFC 8410).

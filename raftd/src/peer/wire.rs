@@ -26,8 +26,10 @@ use crate::fs::member::Identity;
 use crate::fs::op::{Command, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::meta::digest::{Digest, Sum};
-use crate::raft::config::{self, TypeConfig};
 use crate::raft::read_lease::LeaseId;
+use crate::store::types;
+use crate::store::types::TypeConfig;
+use crate::util::invalid;
 use common::ctl::{CtlSync, MemberRole};
 use common::fs::{FsError, InodeNo, NodeId};
 use openraft::raft::{
@@ -392,8 +394,8 @@ pub struct Voted {
     pub last: Option<LogId>,
 }
 
-impl From<config::Vote> for Vote {
-    fn from(vote: config::Vote) -> Vote {
+impl From<types::Vote> for Vote {
+    fn from(vote: types::Vote) -> Vote {
         Vote {
             term: vote.leader_id.term,
             node: vote.leader_id.node_id,
@@ -402,10 +404,10 @@ impl From<config::Vote> for Vote {
     }
 }
 
-impl From<Vote> for config::Vote {
-    fn from(vote: Vote) -> config::Vote {
-        config::Vote {
-            leader_id: config::LeaderId {
+impl From<Vote> for types::Vote {
+    fn from(vote: Vote) -> types::Vote {
+        types::Vote {
+            leader_id: types::LeaderId {
                 term: vote.term,
                 node_id: vote.node,
             },
@@ -414,8 +416,8 @@ impl From<Vote> for config::Vote {
     }
 }
 
-impl From<config::LogId> for LogId {
-    fn from(id: config::LogId) -> LogId {
+impl From<types::LogId> for LogId {
+    fn from(id: types::LogId) -> LogId {
         LogId {
             term: id.leader_id.term,
             node: id.leader_id.node_id,
@@ -424,13 +426,13 @@ impl From<config::LogId> for LogId {
     }
 }
 
-impl From<LogId> for config::LogId {
-    fn from(id: LogId) -> config::LogId {
-        let leader = config::LeaderId {
+impl From<LogId> for types::LogId {
+    fn from(id: LogId) -> types::LogId {
+        let leader = types::LeaderId {
             term: id.term,
             node_id: id.node,
         };
-        config::LogId::new(leader, id.index)
+        types::LogId::new(leader, id.index)
     }
 }
 
@@ -458,15 +460,15 @@ impl TryFrom<Append> for AppendEntriesRequest<TypeConfig> {
         let entries = rpc.entries.into_iter().map(Entry::into_raft);
         Ok(AppendEntriesRequest {
             vote: rpc.vote.into(),
-            prev_log_id: rpc.prev.map(config::LogId::from),
-            leader_commit: commit_in_term(rpc.commit, rpc.vote).map(config::LogId::from),
+            prev_log_id: rpc.prev.map(types::LogId::from),
+            leader_commit: commit_in_term(rpc.commit, rpc.vote).map(types::LogId::from),
             entries: entries.collect::<io::Result<_>>()?,
         })
     }
 }
 
-impl From<config::Entry> for Entry {
-    fn from(entry: config::Entry) -> Entry {
+impl From<types::Entry> for Entry {
+    fn from(entry: types::Entry) -> Entry {
         Entry {
             id: entry.log_id.into(),
             body: match entry.payload {
@@ -482,16 +484,15 @@ impl From<config::Entry> for Entry {
 }
 
 impl Entry {
-    fn into_raft(self) -> io::Result<config::Entry> {
-        Ok(config::Entry {
+    fn into_raft(self) -> io::Result<types::Entry> {
+        Ok(types::Entry {
             log_id: self.id.into(),
             payload: match self.body {
                 Body::Blank => EntryPayload::Blank,
                 Body::Command(command) => EntryPayload::Normal(command),
                 Body::Members { voters, nodes } => {
-                    let nodes = config::members(nodes);
+                    let nodes = types::members(nodes);
                     let members = Membership::new(voters, nodes);
-                    let invalid = |e| io::Error::new(io::ErrorKind::InvalidData, e);
                     EntryPayload::Membership(members.map_err(invalid)?)
                 }
             },
@@ -512,7 +513,7 @@ impl From<StreamAppendResult<TypeConfig>> for Appended {
 impl From<Appended> for StreamAppendResult<TypeConfig> {
     fn from(appended: Appended) -> StreamAppendResult<TypeConfig> {
         match appended {
-            Appended::UpTo(id) => Ok(id.map(config::LogId::from)),
+            Appended::UpTo(id) => Ok(id.map(types::LogId::from)),
             Appended::Conflict(id) => Err(StreamAppendError::Conflict(id.into())),
             Appended::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
         }
@@ -533,7 +534,7 @@ impl From<Candidate> for VoteRequest<TypeConfig> {
     fn from(candidate: Candidate) -> VoteRequest<TypeConfig> {
         VoteRequest {
             vote: candidate.vote.into(),
-            last_log_id: candidate.last.map(config::LogId::from),
+            last_log_id: candidate.last.map(types::LogId::from),
             leadership_transfer: candidate.transfer,
         }
     }
@@ -554,7 +555,7 @@ impl From<Voted> for VoteResponse<TypeConfig> {
         VoteResponse {
             vote: voted.vote.into(),
             vote_granted: voted.granted,
-            last_log_id: voted.last.map(config::LogId::from),
+            last_log_id: voted.last.map(types::LogId::from),
         }
     }
 }
@@ -594,7 +595,7 @@ mod tests {
             };
             let mut rpc = AppendEntriesRequest::try_from(append).unwrap();
             assert_eq!(rpc.leader_commit.is_some(), is_kept, "received");
-            rpc.leader_commit = commit.map(config::LogId::from);
+            rpc.leader_commit = commit.map(types::LogId::from);
             assert_eq!(Append::from(rpc).commit.is_some(), is_kept, "sent");
         }
     }

@@ -12,49 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The adapter to openraft: its type configuration and settings.  Besides
-//! this file only those that implement its traits name openraft: in store/
-//! the log and the state machine, in peer/ the network.
+//! openraft's settings and timeouts, and the `Raft` alias.
 
-use crate::fs::op::Command;
 use crate::store::state_machine::StateMachine;
-use common::fs::NodeId;
+use crate::store::types::TypeConfig;
 use openraft::{Config, SnapshotPolicy};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-openraft::declare_raft_types!(
-    /// What openraft must know of our types.
-    pub TypeConfig:
-        D = Command,
-        // Results reach the asking node through its own apply, not through
-        // the leader's.
-        R = (),
-        NodeId = NodeId,
-        Node = PeerNode,
-);
-
-/// A member as the log knows it; addresses come from dfsd.conf, which is the
-/// authority on them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PeerNode;
-
-impl fmt::Display for PeerNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("peer")
-    }
-}
-
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
-pub type Entry = openraft::alias::EntryOf<TypeConfig>;
-pub type EntryPayload = openraft::alias::EntryPayloadOf<TypeConfig>;
-pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
-pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
-pub type Vote = openraft::alias::VoteOf<TypeConfig>;
-pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotData =
     <StateMachine as openraft::storage::RaftStateMachine<TypeConfig>>::SnapshotData;
 
@@ -95,10 +61,6 @@ pub fn config(cluster: &str) -> Config {
         state_machine_channel_size: Some(65536),
         ..Config::default()
     }
-}
-
-pub fn members(ids: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, PeerNode> {
-    ids.into_iter().map(|id| (id, PeerNode)).collect()
 }
 
 pub fn checked(config: Config) -> Result<Arc<Config>, openraft::ConfigError> {

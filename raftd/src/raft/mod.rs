@@ -24,10 +24,11 @@ pub mod write_set;
 
 use crate::fs::op::Op;
 use crate::peer::Peers;
+use crate::store::types::TypeConfig;
 use crate::store::Store;
 use bytes::Bytes;
 use common::fs::{FsError, NodeId};
-use config::{Raft, TypeConfig};
+use config::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::RaftMetrics;
 use proposer::{How, Proposer};

@@ -15,10 +15,13 @@
 //! What openraft sends to another node: the implementation of its network
 //! traits over the links of link.rs.  raftd only.
 
-use super::config::{Entry, EntryPayload, PeerNode, SnapshotData, TypeConfig, Vote};
+use super::config::SnapshotData;
+use crate::env::clock::{sleep_until, timeout, Instant};
 use crate::peer::link::Link;
 use crate::peer::wire::{PeerMsg, Voted};
 use crate::peer::{Peers, Waits};
+use crate::store::types::{Entry, EntryPayload, PeerNode, TypeConfig, Vote};
+use crate::util::invalid;
 use common::fs::NodeId;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -34,9 +37,8 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{sleep_until, timeout};
 
 /// Requests and payload bytes under way to one peer: enough to fill a long
 /// link, little enough that a slow peer costs no memory.
@@ -99,7 +101,7 @@ type RpcError = RPCError<TypeConfig>;
 type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>;
 
 fn unexpected() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "unexpected answer")
+    invalid("unexpected answer")
 }
 
 impl Network {
@@ -358,7 +360,7 @@ async fn answer_of(inflight: &mut VecDeque<Sent>) -> (Instant, io::Result<PeerMs
 async fn held_back(held: &Option<(Append, Instant)>, waits: &Waits) {
     let until = held.as_ref().map_or_else(Instant::now, |(_, until)| *until);
     tokio::select! {
-        () = sleep_until(until.into()) => {}
+        () = sleep_until(until) => {}
         () = waits.begun() => {}
     }
 }

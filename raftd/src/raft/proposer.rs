@@ -41,7 +41,7 @@
 mod speculative;
 
 use super::config::{Raft, LEASE};
-use crate::env::clock::tick;
+use crate::env::clock::{now, sleep, sleep_until, tick, timeout, timeout_at, Instant};
 use crate::fs::op::{Command, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::{Outcome, Verdict};
@@ -50,6 +50,7 @@ use crate::peer::link::Link;
 use crate::peer::wire::{PeerMsg, Proposal};
 use crate::peer::Peers;
 use crate::store::state_machine::Applied;
+use crate::util::Mutex;
 use bytes::Bytes;
 use common::fs::{FsError, NodeId, SessionId, Time};
 use common::{fatalx, log_debug, log_info};
@@ -59,11 +60,10 @@ use openraft::async_runtime::Instant as _;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{oneshot, watch, Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::unconstrained;
-use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 
 /// Payload bytes of a node between the request and its apply.  Whatever else
 /// is proposed waits behind them in the log, so this is what a stream of writes
@@ -421,12 +421,8 @@ impl Proposer {
         })
     }
 
-    fn window(&self) -> MutexGuard<'_, Window> {
-        self.window.lock().unwrap_or_else(|e| e.into_inner())
-    }
-
     pub fn session(&self) -> Option<SessionId> {
-        self.window().session
+        self.window.lock().session
     }
 
     fn bytes(&self, payload: usize) -> Arc<Semaphore> {
@@ -501,7 +497,7 @@ impl Proposer {
         done: Done,
         foreseen: Option<u64>,
     ) {
-        let mut window = self.window();
+        let mut window = self.window.lock();
         window.pending.push_back(Pending {
             op,
             payload,
@@ -530,11 +526,11 @@ impl Proposer {
 
     /// Waits until all that is queued now is applied here, and answers by which entry.
     pub async fn flushed(&self, deadline: Instant) -> Result<u64, FsError> {
-        let last = self.window().last();
+        let last = self.window.lock().last();
         self.hurry();
         let mut resolved = self.resolved.subscribe();
         let wait = resolved.wait_for(|(seq, _)| *seq >= last);
-        let waited = timeout_at(deadline.into(), wait).await;
+        let waited = timeout_at(deadline, wait).await;
         match waited.map(|resolved| resolved.map(|resolved| resolved.1)) {
             Ok(Ok(index)) => Ok(index),
             Ok(Err(_)) => Err(FsError::Io),
@@ -545,7 +541,7 @@ impl Proposer {
     /// So many bytes that this node has proposed from that operation on, as long as that
     /// is not resolved.
     pub fn kept(&self, origin: Origin, len: u32) -> Option<Payload> {
-        let window = self.window();
+        let window = self.window.lock();
         let own = window.session == Some(origin.session);
         let at = origin.seq.checked_sub(window.first).filter(|_| own)?;
         let (mut payloads, mut found) = (Vec::new(), 0);
@@ -561,7 +557,7 @@ impl Proposer {
     }
 
     pub fn queued(&self) -> usize {
-        self.window().pending.len()
+        self.window.lock().pending.len()
     }
 
     /// Waits until no more than so many are queued.
@@ -572,7 +568,7 @@ impl Proposer {
 
     /// Those have let go for whom an operation was refused.
     pub fn go_on(&self) {
-        self.window().held = false;
+        self.window.lock().held = false;
         self.wake.notify_one();
     }
 
@@ -595,7 +591,7 @@ impl Proposer {
 
     /// Somebody waits for what was queued.
     pub fn hurry(&self) {
-        let mut window = self.window();
+        let mut window = self.window.lock();
         if window.lazy.is_some() {
             self.send_now(&mut window);
         }
@@ -627,7 +623,7 @@ impl Proposer {
     /// The fused of this node that asked for the entry and waits for it.
     pub fn source(&self, applied: &Applied) -> Option<Attachment> {
         let origin = applied.origin?;
-        let window = self.window();
+        let window = self.window.lock();
         // Some of a run may have been carried out before.
         let seqs = origin.seq..origin.seq + applied.verdicts.len() as u64;
         if window.session != Some(origin.session) || !seqs.contains(&window.first) {
@@ -646,7 +642,7 @@ impl Proposer {
             return;
         };
         let (resolved, last) = {
-            let mut window = self.window();
+            let mut window = self.window.lock();
             if window.session != Some(origin.session) {
                 return;
             }
@@ -670,7 +666,7 @@ impl Proposer {
     }
 
     fn opened(&self, session: SessionId) {
-        let mut window = self.window();
+        let mut window = self.window.lock();
         if window.session.is_none() {
             window.session = Some(session);
             log_info!("session {session} opened");
@@ -691,14 +687,14 @@ impl Proposer {
                 let m = metrics.borrow_watched();
                 (m.current_leader, m.vote.leader_id.term)
             };
-            stall.probe_if_due(&mut self.window(), Instant::now());
+            stall.probe_if_due(&mut self.window.lock(), Instant::now());
             route = self.follow(route, leader, term);
             match self.send(&mut route, &mut asked).await {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(e) => {
                     log_debug!("to the leader: {e}");
-                    self.window().rewind();
+                    self.window.lock().rewind();
                     sleep(RETRY).await;
                     if let Route::Remote { link, .. } = &route {
                         let _ = timeout(TICK, link.up()).await;
@@ -724,9 +720,9 @@ impl Proposer {
 
     /// Until the task must look again.
     async fn pause(&self) {
-        let lazy = self.window().lazy;
+        let lazy = self.window.lock().lazy;
         match lazy {
-            Some(until) => sleep_until(until.into()).await,
+            Some(until) => sleep_until(until).await,
             None => tick(TICK).await,
         }
     }
@@ -735,7 +731,7 @@ impl Proposer {
     fn expire(&self) {
         let now = Instant::now();
         let mut expired = Vec::new();
-        for p in self.window().pending.iter_mut() {
+        for p in self.window.lock().pending.iter_mut() {
             if p.done.is_some() && p.deadline <= now {
                 p.op = Op::Nop;
                 p.payload = Payload::none();
@@ -754,7 +750,7 @@ impl Proposer {
         let me = self.peers.me.node;
         match (leader, route) {
             (None, _) => {
-                self.window().rewind();
+                self.window.lock().rewind();
                 Route::None
             }
             (Some(to), Route::Local { term }) if to == me && term == now => Route::Local { term },
@@ -764,9 +760,9 @@ impl Proposer {
                 route
             }
             (Some(to), _) => {
-                self.window().rewind();
+                self.window.lock().rewind();
                 if to == me {
-                    self.window().local = true;
+                    self.window.lock().local = true;
                     return Route::Local { term: now };
                 }
                 match self.peers.entries(to) {
@@ -791,7 +787,7 @@ impl Proposer {
             return Ok(false);
         }
         let (mut batch, mut last, rewinds) = {
-            let mut window = self.window();
+            let mut window = self.window.lock();
             if window.is_lazy() {
                 return Ok(false);
             }
@@ -830,7 +826,7 @@ impl Proposer {
             }
         }
         if let Some(seq) = last {
-            let mut window = self.window();
+            let mut window = self.window.lock();
             if window.rewinds == rewinds {
                 window.sent = window.sent.max(seq);
             }
@@ -864,7 +860,7 @@ struct Sending<'a>(&'a Proposer);
 
 impl Drop for Sending<'_> {
     fn drop(&mut self) {
-        self.0.window().sending = false;
+        self.0.window.lock().sending = false;
     }
 }
 
@@ -967,17 +963,6 @@ fn lease_age(raft: &Raft) -> Option<Duration> {
         _ if !m.state.is_leader() => None,
         1 => Some(Duration::ZERO),
         _ => m.last_quorum_acked.map(|at| at.elapsed()),
-    }
-}
-
-/// The wall clock; only a leader's ever enters the log.
-pub fn now() -> Time {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    Time {
-        sec: since.as_secs() as i64,
-        nsec: since.subsec_nanos(),
     }
 }
 

@@ -24,17 +24,19 @@
 
 use super::config::{Raft, LEASE};
 use super::read_lease::{self, LeaseId, Progress};
+use crate::env::clock::{boottime, sleep, timeout, timeout_at, Instant};
+use crate::env::task::spawn;
 use crate::fs::inode_set::Scope;
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
+use crate::util::Mutex;
 use common::fs::{FsError, NodeId};
-use common::{log_debug, sys};
+use common::log_debug;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::io;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{timeout, timeout_at};
 
 /// For a question to the leader, who may have to ask the others first.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,7 +65,7 @@ impl Barrier {
     /// Starts the task that asks.
     pub fn start(raft: Raft, peers: Arc<Peers>, applied: watch::Receiver<u64>) -> Barrier {
         let (questions, waiters) = mpsc::unbounded_channel();
-        tokio::spawn(ask(raft.clone(), peers.clone(), waiters));
+        spawn(ask(raft.clone(), peers.clone(), waiters));
         Barrier {
             raft,
             peers,
@@ -114,7 +116,7 @@ impl Barrier {
     pub async fn applied(&self, index: u64, deadline: Instant) -> Result<(), FsError> {
         let mut applied = self.applied.clone();
         let wait = applied.wait_for(|&at| at >= index);
-        let waited = timeout_at(deadline.into(), wait).await;
+        let waited = timeout_at(deadline, wait).await;
         match waited.map(|got| got.is_ok()) {
             Ok(true) => Ok(()),
             Ok(false) => Err(FsError::Io),
@@ -127,7 +129,7 @@ impl Barrier {
         if self.questions.send(tx).is_err() {
             return Err(FsError::Io);
         }
-        match timeout_at(deadline.into(), rx).await {
+        match timeout_at(deadline, rx).await {
             Ok(Ok(index)) => Ok(index),
             Ok(Err(_)) => Err(FsError::Io),
             Err(_) => Err(FsError::NoQuorum),
@@ -152,7 +154,7 @@ async fn ask(raft: Raft, peers: Arc<Peers>, mut waiters: mpsc::UnboundedReceiver
                 Ok(None) => {}
                 Err(e) => log_debug!("read barrier: {e}"),
             }
-            tokio::time::sleep(RETRY).await;
+            sleep(RETRY).await;
         };
         for waiter in all {
             // A waiter without an index has gone already.
@@ -176,7 +178,7 @@ async fn question(raft: &Raft, peers: &Peers) -> io::Result<Option<u64>> {
         true => PeerMsg::ReadMuch,
         false => PeerMsg::ReadIndex,
     };
-    let asked = sys::clock::boottime()?;
+    let asked = boottime()?;
     match leader.call(question, ASK_TIMEOUT).await? {
         PeerMsg::ReadIndexRep(index) => Ok(index),
         PeerMsg::ReadLease { index, id, except } => {
@@ -268,11 +270,11 @@ fn led_at(raft: &Raft, peers: &Peers) -> Option<Instant> {
 /// one that has long run out.
 fn suspended() -> bool {
     static CLOCK: Mutex<Option<Clock>> = Mutex::new(None);
-    let Ok(boottime) = sys::clock::boottime() else {
+    let Ok(boottime) = boottime() else {
         return true;
     };
     let now = Instant::now();
-    let mut clock = CLOCK.lock().unwrap_or_else(|e| e.into_inner());
+    let mut clock = CLOCK.lock();
     let clock = clock.get_or_insert(Clock {
         awake: now,
         all: boottime,

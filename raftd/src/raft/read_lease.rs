@@ -28,20 +28,19 @@
 //! question.  One that hands over ends them all before.
 
 pub use super::write_set::{Busy, Progress};
+use crate::env::clock::{boottime, sleep_until, timeout_at, Instant};
 use crate::fs::inode_set::Scope;
 use crate::fs::op::Op;
 use crate::fs::Change;
 use crate::meta::Meta;
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
+use crate::util::{Mutex, MutexGuard};
 use common::fs::NodeId;
-use common::sys::clock::boottime;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
-use std::time::{Duration, Instant};
-use tokio::time::{sleep_until, timeout_at};
+use std::time::Duration;
 
 /// From when it was asked for.
 pub const LENGTH: Duration = Duration::from_millis(200);
@@ -88,10 +87,6 @@ struct Given {
 }
 
 impl Readers {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(|e| e.into_inner())
-    }
-
     /// A lease for that node from this one, which leads in that term, and the inodes for
     /// which it is not; None if anything may change soon.
     pub fn lease(
@@ -102,7 +97,7 @@ impl Readers {
         log: Progress,
     ) -> Option<(LeaseId, Scope)> {
         let now = Instant::now();
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let except = table.busy.scope(&meta.read(), log, now);
         // Who changes one old file after the other shall not wait for each.
         if except.is_all() || table.ended.is_some_and(|at| at.elapsed() < LENGTH) {
@@ -128,7 +123,7 @@ impl Readers {
 
     /// What this node has applied, in the order of the log.
     pub fn applied(&self, meta: &Meta, changes: &[Change]) {
-        self.table().busy.applied(meta, changes);
+        self.table.lock().busy.applied(meta, changes);
     }
 
     /// Waits until nobody reads anything without asking any more.
@@ -151,14 +146,17 @@ impl Readers {
             }
             join_all(leases.iter().map(|lease| lease.end(peers))).await;
             let has_ended = |id| leases.iter().any(|lease| lease.id == id);
-            self.table().leases.retain(|lease| !has_ended(lease.id));
+            self.table
+                .lock()
+                .leases
+                .retain(|lease| !has_ended(lease.id));
         }
     }
 
     /// They are to be logged.
     fn in_the_way(&self, meta: &Meta, ops: &[&Op]) -> Vec<Given> {
         let now = Instant::now();
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let changed = table.busy.logs(meta, ops, now);
         table.leases.retain(|lease| lease.until > now);
         let is_for_some = |lease: &&Given| !lease.except.covers(&changed);
@@ -177,8 +175,8 @@ impl Given {
             link.call(PeerMsg::EndReadLease(self.id), LENGTH).await.ok()
         };
         // Who does not answer has it for that long.
-        if !matches!(timeout_at(self.until.into(), told).await, Ok(Some(_))) {
-            sleep_until(self.until.into()).await;
+        if !matches!(timeout_at(self.until, told).await, Ok(Some(_))) {
+            sleep_until(self.until).await;
         }
     }
 }
@@ -208,7 +206,7 @@ struct Lease {
 
 impl Reading {
     fn lock(&self) -> MutexGuard<'_, Lease> {
-        self.lease.lock().unwrap_or_else(|e| e.into_inner())
+        self.lease.lock()
     }
 
     /// This node looks at these: up to where it must have applied the log, if it knows that.

@@ -20,14 +20,15 @@
 //! heartbeats, whatever comes of it.  If the other one does not take over at once,
 //! somebody is elected a second later, and health.rs sees to it that it tries again.
 
-use super::config::{LogId, Raft};
+use super::config::Raft;
 use super::read_index::Barrier;
+use crate::env::clock::{sleep, timeout, Instant};
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
+use crate::store::types::LogId;
 use common::fs::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
-use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
+use std::time::Duration;
 
 /// For another one to take over.
 const HANDOVER: Duration = Duration::from_secs(2);

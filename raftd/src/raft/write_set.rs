@@ -24,11 +24,12 @@
 //! already.  It is noted once more when that entry is applied, in a period which is not
 //! forgotten before the later one is.
 
+use crate::env::clock::Instant;
 use crate::fs::inode_set::Scope;
 use crate::fs::op::Op;
 use crate::fs::{delegation, inode, Change};
 use crate::meta::{Meta, MetaError, View};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const CALM: Duration = Duration::from_secs(1);
 /// With more than these everything counts as busy.

@@ -26,6 +26,10 @@
 use super::resync::ask;
 use super::source;
 use super::verify;
+use crate::env::clock::{sleep, timeout_at, unix_time, Instant};
+use crate::env::file::is_unreadable;
+use crate::env::random::random_u64;
+use crate::env::task::block_in_place;
 use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
 use crate::fs::space::{self, EXTENT_BYTES};
@@ -34,18 +38,15 @@ use crate::meta::{part, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB};
 use crate::node::Engine;
 use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, PeerMsg};
 use crate::store::checksum::At;
-use crate::store::disk::is_lost;
 use crate::store::wal::{Checked, SegmentId};
 use crate::store::Store;
+use crate::util::invalid;
 use common::fs::{InodeNo, BLOCK};
 use common::sums::{are_right, sum, UNKNOWN, UNSURE};
-use common::sys::random::random_u64;
 use common::{log_debug, log_info, log_warn, log_warnx};
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant, UNIX_EPOCH};
-use tokio::task::block_in_place;
-use tokio::time::{sleep, timeout_at};
+use std::time::Duration;
 
 const RETRY: Duration = Duration::from_secs(1);
 /// Somebody has written there; that may go on.
@@ -83,7 +84,7 @@ fn is_replaying(store: &Store) -> bool {
 pub fn mismatches(store: &Store, (ino, extent): At, bytes: &io::Result<Vec<u8>>) -> bool {
     let bytes = match bytes {
         Ok(bytes) => bytes,
-        Err(e) => return is_lost(e) || e.kind() == io::ErrorKind::NotFound,
+        Err(e) => return is_unreadable(e) || e.kind() == io::ErrorKind::NotFound,
     };
     let count = (bytes.len() as u64).div_ceil(BLOCK);
     let known = store.sums(ino, extent * EXTENT_BYTES / BLOCK, count);
@@ -117,7 +118,7 @@ pub async fn run(engine: Arc<Engine>) {
         let at = match wrong.next(last) {
             Ok(at) => at,
             Err(Some(due)) => {
-                let _ = timeout_at(due.into(), wrong.found.notified()).await;
+                let _ = timeout_at(due, wrong.found.notified()).await;
                 continue;
             }
             Err(None) => {
@@ -307,7 +308,6 @@ async fn repair(engine: &Engine, at: At) -> io::Result<Mended> {
 }
 
 fn put(store: &Store, at: At, found: &Found, blocks: &Blocks) -> io::Result<Mended> {
-    let invalid = |what| io::Error::new(io::ErrorKind::InvalidData, what);
     let (ino, extent) = at;
     if len(store, ino, extent)? != found.len {
         return Ok(Mended::Not);
@@ -363,7 +363,7 @@ fn put(store: &Store, at: At, found: &Found, blocks: &Blocks) -> io::Result<Mend
         block.resize(size, 0);
         match data.mend(ino, at, &block) {
             // A part of a block cannot be written where the rest cannot be read.
-            Err(e) if is_lost(&e) => {
+            Err(e) if is_unreadable(&e) => {
                 data.blank(ino, at)?;
                 data.mend(ino, at, &block)?;
             }
@@ -534,7 +534,7 @@ async fn leave_time(engine: &Engine, looked: u64, began: Instant) {
 async fn its_time(engine: &Engine) -> u64 {
     loop {
         let conf = engine.conf();
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = unix_time();
         if conf.scrub_rate > 0 && is_within(conf.scrub_hours, now.as_secs() / 3600 % 24) {
             return conf.scrub_rate;
         }

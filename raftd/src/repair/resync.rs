@@ -36,6 +36,8 @@
 use super::source::{self, unpack, ASK, EXTENTS_MAX};
 use crate::cluster::membership::can_go;
 use crate::cluster::rejoin::rejoin;
+use crate::env::clock::{sleep, Instant};
+use crate::env::task::block_in_place;
 use crate::fs::inode::{self, Contents};
 use crate::fs::space::{self, Bitmap, BITS, EXTENT_BYTES};
 use crate::meta::{Meta, MetaError};
@@ -44,6 +46,7 @@ use crate::node::Engine;
 use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, PeerMsg};
 use crate::store::checksum::IN_RECORD;
 use crate::store::state_machine;
+use crate::util::invalid;
 use bytes::Bytes;
 use common::ctl::CtlSync;
 use common::fs::{InodeNo, NodeId, BLOCK};
@@ -57,9 +60,7 @@ use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::task::block_in_place;
-use tokio::time::sleep;
+use std::time::Duration;
 
 /// Metadata that are on the disk in one step.
 const LOAD: usize = 16 << 20;
@@ -90,10 +91,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 fn other(e: MetaError) -> io::Error {
     io::Error::other(e)
-}
-
-fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
 /// How much has come, for people.

@@ -16,6 +16,10 @@
 //! checkpoint, and contents as they are by now.  raftd only.
 
 use super::verify;
+use crate::env::clock::timeout;
+use crate::env::file::is_unreadable;
+use crate::env::random::random_u64;
+use crate::env::task::{block_in_place, spawn_blocking};
 use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
 use crate::fs::space::EXTENT_BYTES;
@@ -24,19 +28,15 @@ use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, Records};
 use crate::peer::Peers;
 use crate::raft::config::Raft;
 use crate::raft::read_index;
-use crate::store::disk::is_lost;
 use crate::store::Store;
 use bytes::Buf;
 use common::fs::{NodeId, BLOCK};
 use common::log_warn;
 use common::sums::{are_right, BAD, UNKNOWN, UNSURE};
-use common::sys::random::random_u64;
 use ring::digest::{digest, SHA256};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::{block_in_place, spawn_blocking};
-use tokio::time::timeout;
 
 /// Metadata that go in one message.
 const PART: usize = 512 << 10;
@@ -175,7 +175,7 @@ fn read(store: &Store, extent: &Extent, bytes: &mut Vec<u8>) -> io::Result<Vec<B
     let read = || match store.data().read(ino, offset, whole) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok((Vec::new(), vec![BAD; count])),
         // The disk says itself what it has lost.
-        Err(e) if is_lost(&e) => {
+        Err(e) if is_unreadable(&e) => {
             let blocks = (0..count as u64).map(|n| {
                 let read = store.data().read(ino, offset + n * BLOCK, BLOCK as usize);
                 let known = read.as_ref().map_or(BAD, |_| UNKNOWN);

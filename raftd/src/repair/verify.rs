@@ -36,6 +36,8 @@
 //! the sum of each key, or the damage would be gone before it could be named.
 
 use super::blocks;
+use crate::env::clock::{sleep, Instant};
+use crate::env::task::spawn_blocking;
 use crate::fs::inode::{self, describe, Contents};
 use crate::fs::space::{extent_at, EXTENT, EXTENT_BYTES};
 use crate::fs::{member, path};
@@ -44,17 +46,17 @@ use crate::meta::{self, MetaError};
 use crate::node::Engine;
 use crate::peer::wire::{PeerMsg, Span, Summed};
 use crate::store::Store;
+use crate::util::{Mutex, MutexGuard};
 use common::ctl::{CtlDiffers, CtlRep, CtlVerified, MemberRole};
 use common::fs::{InodeNo, NodeId};
 use common::{log_warn, log_warnx};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc::Sender;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 /// Tags of the records, in their order.
 const KINDS: &[u8] = b"cdeiqx";
@@ -290,7 +292,7 @@ pub async fn sum_up(store: Arc<Store>, node: NodeId, span: Span) -> Option<Summe
     if !has_applied(&store, span.after).await {
         return None;
     }
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = spawn_blocking(move || {
         let part = read(&store, node, &span.from, &span.to, MORE)?;
         for (key, sum) in part.items.iter().filter(|_| span.each) {
             if *sum == corrupt(node) && key.first() == Some(&CONTENTS) {
@@ -376,7 +378,7 @@ impl Verify {
         let store = self.engine.store.clone();
         let inodes = self.told.values().filter_map(|told| inode_of(&told.key));
         let inodes = inodes.collect();
-        let paths = tokio::task::spawn_blocking(move || path::of(store.meta(), &inodes));
+        let paths = spawn_blocking(move || path::of(store.meta(), &inodes));
         let paths = paths.await.unwrap_or_default();
         for told in self.told.values() {
             let differs = CtlDiffers {
@@ -430,7 +432,7 @@ impl Verify {
         let part = {
             let from = from.clone();
             let read = move || read(&store, node, &from, END, 1);
-            let read = tokio::task::spawn_blocking(read).await;
+            let read = spawn_blocking(read).await;
             read.unwrap_or_else(|e| Err(MetaError::Io(io::Error::other(e))))?
         };
         let span = Span {
@@ -537,7 +539,7 @@ pub struct Differences {
 
 impl Differences {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<Vec<u8>>> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.keys.lock()
     }
 
     pub fn alarm(&self) -> Option<String> {

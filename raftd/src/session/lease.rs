@@ -34,7 +34,7 @@
 //! hold open keeps its room.  It is answered nothing either until that is applied,
 //! for what it opened before would not count as held.
 
-use crate::env::clock::tick;
+use crate::env::clock::{boottime, tick};
 use crate::fs::delegation::{self, Hold};
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
@@ -45,12 +45,13 @@ use crate::peer::{PeerView, Peers};
 use crate::raft::config::Raft;
 use crate::raft::proposer;
 use crate::store::Store;
+use crate::util::Mutex;
 use common::fs::{NodeId, SessionId};
-use common::{log_warnx, sys};
+use common::log_warnx;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Of a hold, for who has it; and how long the leader waits for that one.
@@ -78,7 +79,7 @@ const SETTLED: Duration = Duration::from_secs(10);
 /// The clock of leases; it goes on while the machine is suspended.  Without it
 /// nothing can be held.
 fn now() -> Duration {
-    sys::clock::boottime().unwrap_or(Duration::MAX)
+    boottime().unwrap_or(Duration::MAX)
 }
 
 /// The lease of this node's session.
@@ -151,13 +152,9 @@ struct Table {
 }
 
 impl Heard {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(|e| e.into_inner())
-    }
-
     /// The node asks; whether it may be answered.
     pub fn from(&self, node: NodeId) -> bool {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         table.nodes.insert(node, now());
         let leaves = table.leaving.values().any(|(of, _)| *of == node);
         let loses = table.losing.values().any(|(of, _)| *of == node);
@@ -166,17 +163,17 @@ impl Heard {
 
     /// Somebody waits for what that node holds, and does not reach it.
     pub fn is_wanted(&self, node: NodeId) {
-        self.table().wanted.insert(node, now());
+        self.table.lock().wanted.insert(node, now());
     }
 
     pub fn has_let_go(&self, session: SessionId) {
-        self.table().losing.remove(&session);
+        self.table.lock().losing.remove(&session);
     }
 
     /// The session was declared away: what its node is answered from now on covers
     /// that.
     pub fn left(&self, session: SessionId) {
-        self.table().leaving.remove(&session);
+        self.table.lock().leaving.remove(&session);
     }
 }
 
@@ -300,7 +297,7 @@ fn silent(raft: &Raft, peers: &Peers, store: &Store) -> Vec<(NodeId, SessionId)>
         Some(_) => sessions(store),
         None => Vec::new(),
     };
-    let mut table = peers.heard.table();
+    let mut table = peers.heard.table.lock();
     let Some(term) = term else {
         table.leads = None;
         table.expiring.clear();
@@ -326,7 +323,7 @@ fn silent(raft: &Raft, peers: &Peers, store: &Store) -> Vec<(NodeId, SessionId)>
 /// Who is to lose what he holds; `silent` has just looked whether this node leads.
 fn silent_holders(peers: &Peers, store: &Store) -> Vec<(NodeId, SessionId)> {
     let mut holds = delegation::with_nodes(&store.meta().read()).unwrap_or_default();
-    let mut table = peers.heard.table();
+    let mut table = peers.heard.table.lock();
     let Some((_, since)) = table.leads else {
         table.losing.clear();
         return Vec::new();
@@ -367,7 +364,7 @@ fn dead(
         let matched = replication.get(&node).copied().flatten();
         matched.map_or(0, |id| id.index) + 1 >= first
     };
-    let mut table = peers.heard.table();
+    let mut table = peers.heard.table.lock();
     let Some((_, since)) = table.leads else {
         return Vec::new();
     };
@@ -451,18 +448,18 @@ mod tests {
     #[test]
     fn who_holds_the_tree_keeps_it_unless_others_want_it() {
         let (heard, node) = (Heard::default(), NodeId(2));
-        heard.table().nodes.insert(node, 100 * S);
+        heard.table.lock().nodes.insert(node, 100 * S);
         let hold = Hold {
             session: SessionId(7),
             since: 8,
             scope: Scope::all(),
         };
-        let loses = |at| heard.table().loses(&hold, node, S, at * S);
-        heard.table().wanted.insert(NodeId(3), 101 * S);
+        let loses = |at| heard.table.lock().loses(&hold, node, S, at * S);
+        heard.table.lock().wanted.insert(NodeId(3), 101 * S);
         assert!(!loses(999));
-        heard.table().wanted.insert(node, 99 * S);
+        heard.table.lock().wanted.insert(node, 99 * S);
         assert!(!loses(110), "it was there since");
-        heard.table().wanted.insert(node, 101 * S);
+        heard.table.lock().wanted.insert(node, 101 * S);
         assert!(!loses(101));
         assert!(loses(103));
         assert!(!heard.from(node));
@@ -483,7 +480,7 @@ mod tests {
     #[test]
     fn who_leaves_is_refused_until_it_has_left() {
         let (heard, session, node) = (Heard::default(), SessionId(7), NodeId(2));
-        let at = |s: u32, is_dead| heard.table().leaves(session, node, is_dead, s * S);
+        let at = |s: u32, is_dead| heard.table.lock().leaves(session, node, is_dead, s * S);
         assert!(!at(111, false));
         assert!(heard.from(node));
         assert!(at(111, true));

@@ -28,21 +28,23 @@
 //! more unlocks it, which the log then has behind it.
 
 use super::lease::Lease;
-use crate::env::clock::tick;
+use crate::env::clock::{tick, Instant};
+use crate::env::task::spawn;
 use crate::fs::lock::{self, Owner, Wish};
 use crate::fs::op::Op;
 use crate::fs::{Change, Outcome, Reply};
 use crate::mount::fs_error;
 use crate::raft::proposer::{How, Proposer};
 use crate::store::Store;
+use crate::util::Mutex;
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo, ReqId, SessionId};
 use common::lock::{LockInfo, LockRange};
 use common::{fatal, log_warnx};
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// How often the lease is looked at.
 const TICK: Duration = Duration::from_millis(100);
@@ -105,23 +107,19 @@ impl Locks {
         })
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(|e| e.into_inner())
-    }
-
     /// Somebody who may lock; the number is his in this run of raftd.
     pub fn join(&self, lost: Lost) -> u64 {
         let mount = self.mounts.fetch_add(1, Ordering::Relaxed);
         let used = AtomicBool::new(false);
         let entry = Arc::new(Mount { lost, used });
-        self.table().mounts.insert(mount, entry);
+        self.table.lock().mounts.insert(mount, entry);
         mount
     }
 
     /// He is gone, and whatever he asked for is over.
     pub fn leave(self: &Arc<Self>, mount: u64) {
         let (left, dropped) = {
-            let mut table = self.table();
+            let mut table = self.table.lock();
             let left = table.mounts.remove(&mount);
             table.unacked.retain(|(of, ..)| *of != mount);
             (left, table.drain(|asked| asked.mount == mount))
@@ -130,7 +128,7 @@ impl Locks {
         self.reset();
         if left.is_some_and(|mount| mount.used.load(Ordering::Relaxed)) {
             let locks = self.clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 let op = Op::UnlockMount { mount };
                 locks.propose(op, Box::new(|_, _| {})).await;
             });
@@ -152,12 +150,12 @@ impl Locks {
         wait: bool,
         done: Done,
     ) {
-        let losses = self.table().losses;
+        let losses = self.table.lock().losses;
         if !self.lease.holds() {
             return done(0, Err(FsError::NoQuorum));
         }
         let room = self.proposer.room(0).await;
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let entry = table.mounts.get(&mount).cloned();
         let is_well = table.losses == losses && !table.lost && table.resets == 0;
         let Some(entry) = entry.filter(|_| is_well) else {
@@ -239,7 +237,7 @@ impl Locks {
     /// The ticket of a request of that mount that waits and shall not; once,
     /// since no proposal is lost.
     pub fn to_cancel(&self, mount: u64, req: ReqId) -> Option<u64> {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let Table { tickets, asked, .. } = &mut *table;
         let is = |a: &Asked| (a.mount, a.req, a.cancelled) == (mount, req, false);
         let mut tickets = tickets.iter();
@@ -260,7 +258,7 @@ impl Locks {
     fn resolved(&self, id: u64, index: u64, outcome: Outcome) {
         match outcome {
             Ok(Reply::Waiting { ticket }) => {
-                let mut table = self.table();
+                let mut table = self.table.lock();
                 if table.asked.contains_key(&id) {
                     table.tickets.insert(ticket, id);
                 }
@@ -273,7 +271,7 @@ impl Locks {
 
     /// If it is not there any more, what unlocks it is in the log behind it.
     fn finish(&self, id: u64, index: u64, result: Result<u64, FsError>) {
-        let asked = self.table().asked.remove(&id);
+        let asked = self.table.lock().asked.remove(&id);
         if let Some(asked) = asked {
             (asked.done)(index, result);
         }
@@ -287,7 +285,7 @@ impl Locks {
                 ticket,
                 result,
             } if self.proposer.session() == Some(*session) => {
-                let id = self.table().tickets.remove(ticket);
+                let id = self.table.lock().tickets.remove(ticket);
                 if let Some(id) = id {
                     self.finish(id, index, *result);
                 }
@@ -328,7 +326,7 @@ impl Locks {
     /// These are lost, and whatever was asked for is over.
     fn lose(self: &Arc<Self>, held: Vec<(InodeNo, u64, u64)>) {
         let (dropped, mounts) = {
-            let mut table = self.table();
+            let mut table = self.table.lock();
             let dropped = table.drain(|_| true);
             if dropped.is_empty() && held.is_empty() {
                 return;
@@ -346,7 +344,7 @@ impl Locks {
         for (ino, mount, owner) in held {
             let told = mounts.get(&mount).is_some_and(|m| (m.lost)(ino, owner));
             if !told {
-                self.table().unacked.remove(&(mount, ino, owner));
+                self.table.lock().unacked.remove(&(mount, ino, owner));
             }
         }
         self.reset();
@@ -355,7 +353,7 @@ impl Locks {
     /// The mount has heard of the loss, and all that it had written before is in
     /// the log, where it was refused if it came too late.
     pub fn acked(self: &Arc<Self>, mount: u64, ino: InodeNo, owner: u64) {
-        self.table().unacked.remove(&(mount, ino, owner));
+        self.table.lock().unacked.remove(&(mount, ino, owner));
         self.reset();
     }
 
@@ -363,7 +361,7 @@ impl Locks {
     /// they wrote meanwhile.
     fn reset(self: &Arc<Self>) {
         {
-            let mut table = self.table();
+            let mut table = self.table.lock();
             if !table.lost || !table.unacked.is_empty() {
                 return;
             }
@@ -371,9 +369,9 @@ impl Locks {
             table.resets += 1;
         }
         let locks = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let reset = locks.clone();
-            let done = Box::new(move |_, _| reset.table().resets -= 1);
+            let done = Box::new(move |_, _| reset.table.lock().resets -= 1);
             locks.propose(Op::ResetLocks, done).await;
         });
     }

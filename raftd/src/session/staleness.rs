@@ -20,17 +20,18 @@
 //! counts on a clock that goes on while the machine sleeps.  After a start
 //! nothing is known of it until a quorum has answered.
 
+use crate::env::clock::boottime;
 use crate::fs::batch;
 use crate::fs::op::Op;
-use crate::raft::config::EntryPayload;
 use crate::store::log_store::LogStore;
+use crate::store::types;
+use crate::store::types::EntryPayload;
+use crate::util::{Mutex, MutexGuard};
 use common::fs::InodeNo;
-use common::sys::clock::boottime;
 use futures_util::TryStreamExt;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use std::collections::HashSet;
 use std::io;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 #[derive(Default)]
@@ -38,7 +39,7 @@ pub struct Age(Mutex<Option<Duration>>);
 
 impl Age {
     fn asked(&self) -> MutexGuard<'_, Option<Duration>> {
-        self.0.lock().unwrap_or_else(|e| e.into_inner())
+        self.0.lock()
     }
 
     /// A barrier that was asked for then has passed.
@@ -62,7 +63,7 @@ impl Age {
 /// it knew to be committed.  Some may have been acknowledged, by this very
 /// node, and others may never be: until a quorum answers nobody can tell.
 pub async fn unsure(log: &LogStore) -> io::Result<HashSet<InodeNo>> {
-    let next = |id: &crate::raft::config::LogId| id.index + 1;
+    let next = |id: &types::LogId| id.index + 1;
     let recovered = log.recovered();
     let from = recovered.committed.as_ref().map_or(0, next);
     let to = recovered.last.as_ref().map_or(0, next);

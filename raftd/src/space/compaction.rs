@@ -26,25 +26,25 @@
 //! dfsd.conf, or else by the smallest disk among the nodes that are up: when that
 //! one is full, the cluster may stand still.
 
-use crate::env::clock::tick;
+use crate::env::clock::{sleep, tick, timeout, Instant};
+use crate::env::task::block_in_place;
 use crate::fs::op::Op;
 use crate::fs::overwrite::{self, Limits};
 use crate::fs::space::{self, Capacity};
 use crate::node::Engine;
-use crate::raft::config::LogId;
 use crate::raft::proposer::{How, Proposer};
 use crate::session::lease;
 use crate::space::overwrites;
-use crate::store::{disk, Store};
+use crate::store::limits;
+use crate::store::types::LogId;
+use crate::store::Store;
 use bytes::Bytes;
 use common::fs::{NodeId, BLOCK};
 use common::{log_debug, log_warn};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::task::block_in_place;
-use tokio::time::{sleep, timeout};
+use std::time::Duration;
 
 const CAPACITY_INTERVAL: Duration = Duration::from_secs(1);
 /// With fewer bytes left, writers can use them up within that interval.  The disk is then
@@ -262,7 +262,7 @@ async fn look(engine: &Engine) -> Option<Room> {
     };
     let tree = space::load(&store.meta().read()).ok()?;
     let limits = overwrite::load(&store.meta().read()).ok()?;
-    let reserve = disk::reserve(engine.conf().reserve, room.all);
+    let reserve = limits::reserve(engine.conf().reserve, room.all);
     let placed = store.log().placed().bytes();
     let kept = reserve.saturating_add(room.short + placed);
     // A disk that is full of contents still has room for names: half of the
@@ -345,7 +345,7 @@ pub fn log_limit(engine: &Engine) -> u64 {
     let log = engine.store.log().bytes();
     let now = Instant::now();
     let meta = engine.store.meta().read();
-    let mut disks = engine.disks.lock().unwrap_or_else(|e| e.into_inner());
+    let mut disks = engine.disks.lock();
     let holds = space::bytes(&meta)
         .map(|(id, tree)| {
             (
@@ -359,7 +359,7 @@ pub fn log_limit(engine: &Engine) -> u64 {
         .filter(|(id, _)| is_up(*id))
         .map(|(_, holds)| holds);
     let tree = space::load(&meta).map_or(0, |all| all.taken().saturating_mul(BLOCK));
-    disk::log_limit(engine.conf().log_limit, holds.min().unwrap_or(log), tree)
+    limits::log_limit(engine.conf().log_limit, holds.min().unwrap_or(log), tree)
 }
 
 /// The most that a disk could hold in the last hour, or up to two.  What others
@@ -419,7 +419,7 @@ fn floor(engine: &Engine, limit: u64) -> Option<u64> {
     let patience = GIVE_UP_AFTER.min(lease::dead_after());
     let first = engine.store.log().first_index();
     let last = m.last_log_index.unwrap_or(0);
-    let mut behind = engine.behind.lock().unwrap_or_else(|e| e.into_inner());
+    let mut behind = engine.behind.lock();
     if !full {
         behind.clear();
     }

@@ -16,7 +16,8 @@
 //! the leader proposes the next bits when the last ones are applied.  raftd only.
 //! Where it has come to is in the tree, so that whoever leads next goes on.
 
-use crate::env::clock::tick;
+use crate::env::clock::{tick, Instant};
+use crate::env::task::block_in_place;
 use crate::fs::op::Op;
 use crate::fs::{orphan, quota, recount, trim};
 use crate::meta::{MetaError, View};
@@ -26,8 +27,7 @@ use common::log_debug;
 use futures_util::future::join_all;
 use std::iter::repeat_n;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::task::block_in_place;
+use std::time::Duration;
 
 /// How often the leader looks whether there is something to do.  Whoever has cut
 /// a long file waits for it.

@@ -14,11 +14,12 @@
 
 //! Decides when to propose the overwrite limits of fs/overwrite.rs.  raftd only.
 
+use crate::env::clock::Instant;
 use crate::fs::op::Op;
 use crate::fs::overwrite::{Limits, SINCE};
 use crate::node::Engine;
 use common::fs::{NodeId, BLOCK};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A proposed limit is expected to be applied within this time.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);

@@ -70,16 +70,19 @@
 #![forbid(unsafe_code)]
 
 use super::Store;
+use crate::env::clock::{sleep_blocking, Instant};
+use crate::env::exit;
+use crate::env::task::spawn_thread;
 use crate::meta::{self, Meta, MetaError};
+use crate::util::{Condvar, Mutex};
 use common::fs::InodeNo;
 use common::log::reason;
-use common::proc::RESTART;
 use common::{fatal, fatalx, log_debug, log_info, log_warn, log_warnx};
 use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Log since the last checkpoint, in bytes and entries.  A segment that comes
@@ -122,13 +125,9 @@ struct State {
 }
 
 impl Asked {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// One more entry has been applied.
     pub(super) fn count(&self, bytes: u64, overlay: usize) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.entries += 1;
         state.bytes += bytes;
         let due = state.entries >= LOG_ENTRIES
@@ -143,18 +142,18 @@ impl Asked {
 
     /// Apply has found so much of the next one in its place.
     pub(super) fn count_placed(&self, bytes: u64) {
-        self.state().placed += bytes;
+        self.state.lock().placed += bytes;
     }
 
     /// One is due, however little there is for it.
     pub(super) fn hurry(&self) {
-        self.state().due = true;
+        self.state.lock().due = true;
         self.wake.notify_one();
     }
 
     /// Somebody wants one and waits; false if nobody makes any.
     fn ask(&self, done: oneshot::Sender<bool>) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.running {
             state.waiting.push(done);
             self.wake.notify_one();
@@ -164,14 +163,14 @@ impl Asked {
 
     /// The thread ends, and who came too late is told so.
     fn end(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.running = false;
         state.waiting.clear();
     }
 
     /// Between two entries: what comes now is for the next checkpoint.
     fn restart(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.entries = 0;
         state.bytes = 0;
         state.placed = 0;
@@ -180,21 +179,21 @@ impl Asked {
 
     /// It cannot be now; the next entry asks again.
     fn postpone(&self) {
-        self.state().due = false;
+        self.state.lock().due = false;
     }
 
     /// Sleeps a while; true if it is the end.
     fn pause(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let woken = self.wake.wait_timeout_while(state, RETRY, |s| !s.stop);
-        woken.unwrap_or_else(PoisonError::into_inner).0.stop
+        woken.0.stop
     }
 
     /// Sleeps until there is something to do.  Answers who waits for it, and
     /// whether it is the last time.
     fn wait(&self) -> (Vec<oneshot::Sender<bool>>, bool) {
         let mut end = Instant::now() + INTERVAL;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         while !state.due && !state.stop && state.waiting.is_empty() {
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -204,7 +203,7 @@ impl Asked {
                 end += INTERVAL;
             }
             let woken = self.wake.wait_timeout(state, left);
-            state = woken.unwrap_or_else(PoisonError::into_inner).0;
+            state = woken.0;
         }
         (std::mem::take(&mut state.waiting), state.stop)
     }
@@ -219,12 +218,11 @@ pub struct Checkpoint {
 impl Checkpoint {
     pub fn start(store: Arc<Store>) -> io::Result<Checkpoint> {
         {
-            let mut state = store.asked.state();
+            let mut state = store.asked.state.lock();
             state.running = true;
             state.stop = false;
         }
-        let thread = thread::Builder::new().name("checkpoint".into());
-        let thread = thread.spawn({
+        let thread = spawn_thread("checkpoint", {
             let store = store.clone();
             move || run(&store)
         })?;
@@ -244,7 +242,7 @@ impl Checkpoint {
 
     /// The last one, after openraft has stopped.  Blocks until it is made.
     pub fn shutdown(self) {
-        self.store.asked.state().stop = true;
+        self.store.asked.state.lock().stop = true;
         self.store.asked.wake.notify_one();
         let _ = self.thread.join();
     }
@@ -305,8 +303,8 @@ fn checkpoint(store: &Store) -> bool {
     );
     store.publish(position);
     let end = Instant::now() + PURGE_MAX;
-    while needed.iter().any(is_needed) && Instant::now() < end && !store.asked.state().stop {
-        thread::sleep(PURGE_LOOK);
+    while needed.iter().any(is_needed) && Instant::now() < end && !store.asked.state.lock().stop {
+        sleep_blocking(PURGE_LOOK);
     }
     left.extend(store.data.unlink(&needed));
     store.data.bury(left);
@@ -343,7 +341,7 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
                 if let Err(e) = store.begin_resync() {
                     fatal!(e, "resync");
                 }
-                std::process::exit(RESTART)
+                exit::restart()
             }
             Err(e) => fatal!(e, "checkpoint"),
         }

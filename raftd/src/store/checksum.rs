@@ -33,20 +33,21 @@
 #![forbid(unsafe_code)]
 
 use super::data::{sums_of, Data};
-use super::disk::is_lost;
 use super::Store;
+use crate::env::clock::Instant;
+use crate::env::file::is_unreadable;
 use crate::fs::inode::{self, Contents};
 use crate::fs::space::{self, BITS, EXTENT_BYTES};
 use crate::fs::DataOp;
 use crate::meta::{Meta, MetaError, View, CONTENT_SUMS};
+use crate::util::Mutex;
 use common::fs::{InodeNo, BLOCK};
 use common::sums::{self, sum, BAD, UNKNOWN, UNSURE};
 use common::{log_warn, log_warnx};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, RangeInclusive};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::Notify;
 
 /// Blocks whose checksums are in the record.
@@ -131,14 +132,10 @@ pub struct Wrong {
     pub mended: Notify,
 }
 
-fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Wrong {
     /// Queues an extent for repair, which decides whether it is corrupt.
     pub fn report(&self, at: At) {
-        let mut extents = locked(&self.extents);
+        let mut extents = self.extents.lock();
         let extent = extents.entry(at).or_insert_with(Extent::new);
         extent.reported = Instant::now();
         extent.due = extent.due.min(extent.reported + RETRY_MIN);
@@ -147,7 +144,7 @@ impl Wrong {
 
     /// The next extent that is due, round robin.  Otherwise when the first one will be.
     pub fn next(&self, after: Option<At>) -> Result<At, Option<Instant>> {
-        let (extents, now) = (locked(&self.extents), Instant::now());
+        let (extents, now) = (self.extents.lock(), Instant::now());
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut all = extents
             .range((from, Bound::Unbounded))
@@ -160,7 +157,7 @@ impl Wrong {
 
     /// Repair has failed.  The longer nobody has asked for the extent, the later it retries.
     pub fn postpone(&self, at: At) {
-        if let Some(extent) = locked(&self.extents).get_mut(&at) {
+        if let Some(extent) = self.extents.lock().get_mut(&at) {
             let pause = (extent.reported.elapsed() / 16).clamp(RETRY_MIN, RETRY_MAX);
             extent.due = Instant::now() + pause;
         }
@@ -168,62 +165,64 @@ impl Wrong {
 
     /// Marks a reported extent as corrupt.  Returns true the first time.
     pub fn confirm(&self, at: At) -> bool {
-        let mut extents = locked(&self.extents);
+        let mut extents = self.extents.lock();
         let extent = extents.get_mut(&at);
         extent.is_some_and(|extent| !std::mem::replace(&mut extent.is_corrupt, true))
     }
 
     /// The number of extents that are known to be corrupt.
     pub fn count(&self) -> usize {
-        let extents = locked(&self.extents);
+        let extents = self.extents.lock();
         extents.values().filter(|extent| extent.is_corrupt).count()
     }
 
     /// What is written there from now on is to be noticed.
     pub fn watch(&self, at: At) {
-        let mut extents = locked(&self.extents);
+        let mut extents = self.extents.lock();
         extents.entry(at).or_insert_with(Extent::new).written = Written::default();
     }
 
     pub fn written(&self, at: At) -> Written {
-        let extents = locked(&self.extents);
+        let extents = self.extents.lock();
         let extent = extents.get(&at);
         extent.map_or_else(Written::default, |extent| extent.written)
     }
 
     /// For how long it has been so.
     pub fn age(&self, at: At) -> Duration {
-        let extents = locked(&self.extents);
+        let extents = self.extents.lock();
         let extent = extents.get(&at);
         extent.map_or(Duration::ZERO, |extent| extent.since.elapsed())
     }
 
     pub fn end(&self, at: At) {
-        locked(&self.extents).remove(&at);
+        self.extents.lock().remove(&at);
         self.mended.notify_waiters();
     }
 
     /// The same of one that nothing is known against, one at a time.
     pub fn look(&self, at: At) {
-        *locked(&self.looked) = Some((at, false));
+        *self.looked.lock() = Some((at, false));
     }
 
     /// Whether nothing was written there.
     pub fn end_look(&self) -> bool {
-        let looked = locked(&self.looked).take();
+        let looked = self.looked.lock().take();
         looked.is_some_and(|(_, is_written)| !is_written)
     }
 
     /// All from that byte on, up to another one.
     fn touch(&self, ino: InodeNo, from: u64, to: u64) {
         let touched = (ino, from / EXTENT_BYTES)..=(ino, to / EXTENT_BYTES);
-        if let Some((_, is)) = locked(&self.looked)
+        if let Some((_, is)) = self
+            .looked
+            .lock()
             .as_mut()
             .filter(|(at, _)| touched.contains(at))
         {
             *is = true;
         }
-        let mut extents = locked(&self.extents);
+        let mut extents = self.extents.lock();
         for ((_, extent), found) in extents.range_mut(touched) {
             let begin = extent * EXTENT_BYTES;
             let first = from.saturating_sub(begin) / BLOCK;
@@ -273,7 +272,7 @@ impl Store {
         let whole = (lead as usize + len).next_multiple_of(BLOCK as usize);
         let first = offset / BLOCK;
         let mut bytes = match self.data.read(ino, offset - lead, whole) {
-            Err(e) if is_lost(&e) || e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(e) if is_unreadable(&e) || e.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
         let known = self.sums(ino, first, (whole as u64) / BLOCK)?;
@@ -364,7 +363,7 @@ impl Store {
         let known = self.sums(ino, block, 1).unwrap_or_default();
         let is_right = match self.data.read(ino, block * BLOCK, BLOCK as usize) {
             Ok(bytes) => sums::are_right(&bytes, &known),
-            Err(e) if is_lost(&e) => {
+            Err(e) if is_unreadable(&e) => {
                 if let Err(e) = self.data.blank(ino, block * BLOCK) {
                     log_warn!(e, "inode {ino}");
                 }
@@ -485,7 +484,7 @@ impl Checksums<'_> {
             match self.data.read(sums_of(ino), at, len) {
                 Ok(bytes) => found.extend(bytes.chunks(SUM).map(number)),
                 // Lost checksums are recomputed.
-                Err(e) if is_lost(&e) => {}
+                Err(e) if is_unreadable(&e) => {}
                 Err(e) => return Err(e),
             }
         }
@@ -516,7 +515,7 @@ impl Checksums<'_> {
             let bytes: Vec<u8> = rest.iter().flat_map(|sum| sum.to_be_bytes()).collect();
             let into = sums_of(ino);
             match self.data.write(into, at, &bytes) {
-                Err(e) if is_lost(&e) => {
+                Err(e) if is_unreadable(&e) => {
                     for block in at / BLOCK..(at + bytes.len() as u64).div_ceil(BLOCK) {
                         self.data.blank(into, block * BLOCK)?;
                     }
@@ -573,7 +572,7 @@ impl Checksums<'_> {
         change: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
         match change() {
-            Err(e) if is_lost(&e) => {
+            Err(e) if is_unreadable(&e) => {
                 for at in edges {
                     self.data.blank(sums_of(ino), at / BLOCK * BLOCK)?;
                 }

@@ -21,7 +21,7 @@
 
 #![forbid(unsafe_code)]
 
-use super::disk::Disk;
+use crate::env::file::Disk;
 use common::log_warn;
 use common::sys::file::syncfs;
 use common::sys::flags::{is_nocow, set_nocow};
@@ -84,4 +84,10 @@ pub(super) fn commit_if_low(dir: &Path) -> bool {
 /// Whether an overwrite in that directory may need free space.
 pub(super) fn is_cow(dir: &Path) -> bool {
     File::open(dir).is_ok_and(|dir| FsKind::of(dir.as_fd()).is_cow())
+}
+
+/// Like `Disk::of`, but up to date on a nearly full btrfs too.  May block on the disk.
+pub(super) fn exact_space(dir: &Path) -> io::Result<Disk> {
+    commit_if_low(dir);
+    Disk::of(dir)
 }

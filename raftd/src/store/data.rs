@@ -40,9 +40,10 @@
 mod ffs;
 
 use super::cow;
-use super::disk::{self, open_patiently, read_full, sync_dir, write_zeros};
 use super::indirect::{Placed, Turn};
+use crate::env::file::{self, open_retrying, read_full, sync_dir, write_zeros};
 use crate::fs::DataOp;
+use crate::util::Mutex;
 use common::fs::{InodeNo, BLOCK};
 use common::sys::file::{preallocate, punch, syncfs, ORDERS_ALLOCATION};
 use common::sys::fskind::FsKind;
@@ -56,7 +57,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The disk is asked for its room after so many bytes, a file counting as
 /// one block more.
@@ -172,10 +173,10 @@ impl Data {
 
     /// Up to `len` bytes from `offset`; fewer only at the end of the file.
     pub fn read(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        let cached = self.cached(&mut self.files(), ino);
+        let cached = self.cached(&mut self.files.lock(), ino);
         let file = match cached {
             Some(file) => file,
-            None => Arc::new(open_patiently(
+            None => Arc::new(open_retrying(
                 OpenOptions::new().read(true),
                 &self.path(ino),
             )?),
@@ -189,7 +190,7 @@ impl Data {
     /// As many bytes, from the disk itself where the system can, and not from memory;
     /// zeros where the file has none.
     pub fn read_disk(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        let mut bytes = disk::read_disk(&self.path(ino), offset, len)?;
+        let mut bytes = file::read_disk(&self.path(ino), offset, len)?;
         bytes.resize(len, 0);
         Ok(bytes)
     }
@@ -316,7 +317,7 @@ impl Data {
         self.ask_room(contents.len() as u64)?;
         let (turn, file) = (self.placed.turn(ino), self.writable_new(ino)?);
         if !ORDERS_ALLOCATION {
-            self.files().dirty.spilled.extend([ino, sums_of(ino)]);
+            self.files.lock().dirty.spilled.extend([ino, sums_of(ino)]);
         }
         turn.write(&file, 0, contents)?;
         // Mostly it is new, and ext4 would bring one that is cut to nothing to the disk
@@ -331,7 +332,7 @@ impl Data {
     /// that, so that each checkpoint finds the files of its inodes.
     pub fn remove(&self, ino: InodeNo) {
         let sums = Some(sums_of(ino)).filter(|sums| self.has(*sums));
-        let mut files = self.files();
+        let mut files = self.files.lock();
         for ino in [Some(ino), sums].into_iter().flatten() {
             files.open.remove(&ino);
             files.dirty.files.remove(&ino);
@@ -350,7 +351,7 @@ impl Data {
     /// Frees what removed files occupy before their time, when the disk is
     /// full.  Only a replay could miss the bytes, and it ends with the removal.
     pub fn squeeze(&self) {
-        let dead = self.files().dirty.dead.clone();
+        let dead = self.files.lock().dirty.dead.clone();
         self.empty(&dead);
     }
 
@@ -374,7 +375,7 @@ impl Data {
     /// Unlinks a file that no inode has, unless the next checkpoint will.  Answers its
     /// directory then, to be synced.
     pub(super) fn discard(&self, turn: &Turn<'_>, ino: InodeNo) -> io::Result<Option<File>> {
-        if self.files().dirty.dead.contains(&ino) {
+        if self.files.lock().dirty.dead.contains(&ino) {
             return Ok(None);
         }
         match turn.unlink() {
@@ -386,20 +387,20 @@ impl Data {
     /// What has changed since the last call.  To be called between two
     /// entries, together with the freeze of the metadata.
     pub fn take_dirty(&self) -> Dirty {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         files.dying |= !files.dirty.dead.is_empty();
         mem::take(&mut files.dirty)
     }
 
     /// Whether the disk has all room back that the tree has given back.
     pub fn is_settled(&self) -> bool {
-        let files = self.files();
+        let files = self.files.lock();
         !files.dying && files.dirty.dead.is_empty()
     }
 
     /// Whether a checkpoint that is under way has files to unlink.
     pub(super) fn has_dying(&self) -> bool {
-        self.files().dying
+        self.files.lock().dying
     }
 
     /// Brings files and directories to the disk.  They may be written to
@@ -420,12 +421,12 @@ impl Data {
             }
         }
         if !dirty.dirs.is_empty() {
-            disk::inodes::register()?;
+            file::inodes::register()?;
         }
         for ino in &dirty.files {
             // An error of a write that happened while the file was not open
             // here is still told to the first descriptor that syncs it.
-            let cached = self.cached(&mut self.files(), *ino);
+            let cached = self.cached(&mut self.files.lock(), *ino);
             let synced = match cached {
                 Some(file) => file.sync_data(),
                 None => self.open_write(*ino, false).and_then(|f| f.sync_data()),
@@ -456,7 +457,7 @@ impl Data {
             match self.placed.turn(*ino).unlink() {
                 // The entry must not come back: the next checkpoint forgets it.
                 Ok(()) => {
-                    self.files().dirty.dirs.insert(dir_of(*ino));
+                    self.files.lock().dirty.dirs.insert(dir_of(*ino));
                 }
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 Err(e) => {
@@ -470,13 +471,13 @@ impl Data {
 
     /// Files whose removal is committed, found or left after a checkpoint.
     pub fn bury(&self, dead: Vec<InodeNo>) {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         files.dying = false;
         files.dirty.dead.extend(dead);
     }
 
     pub fn has(&self, ino: InodeNo) -> bool {
-        self.files().open.contains_key(&ino) || self.path(ino).exists()
+        self.files.lock().open.contains_key(&ino) || self.path(ino).exists()
     }
 
     /// Whether the backing file is gone.  If so, closes it and its checksums: writes must
@@ -484,7 +485,7 @@ impl Data {
     pub fn is_missing(&self, ino: InodeNo) -> bool {
         let is_missing = matches!(self.path(ino).try_exists(), Ok(false));
         if is_missing {
-            let mut files = self.files();
+            let mut files = self.files.lock();
             files.open.remove(&ino);
             files.open.remove(&sums_of(ino));
         }
@@ -568,7 +569,7 @@ impl Data {
             return Ok(());
         }
         {
-            let mut files = self.files();
+            let mut files = self.files.lock();
             files.unasked += len;
             if files.unasked < ASK_ROOM {
                 return Ok(());
@@ -578,12 +579,12 @@ impl Data {
         let allocates = self.kind == FsKind::Xfs && free < XFS_LOW;
         if !self.allocates.swap(allocates, Ordering::Relaxed) && allocates {
             // XFS frees what it has reserved when the file is closed.
-            self.files().open.clear();
+            self.files.lock().open.clear();
         }
         if free < len && self.exact_room()?.bytes < len {
             return Err(reserve_reached());
         }
-        self.files().unasked = 0;
+        self.files.lock().unasked = 0;
         Ok(())
     }
 
@@ -596,7 +597,7 @@ impl Data {
         range: Range<u64>,
         change: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        if ORDERS_ALLOCATION || self.files().dirty.spilled.contains(&ino) {
+        if ORDERS_ALLOCATION || self.files.lock().dirty.spilled.contains(&ino) {
             return change();
         }
         let (result, must_sync) = ffs::guard(file, range, change)?;
@@ -617,7 +618,7 @@ impl Data {
     }
 
     fn open_dirty(&self, ino: InodeNo, is_new: bool) -> io::Result<Arc<File>> {
-        let mut files = self.files();
+        let mut files = self.files.lock();
         files.dirty.files.insert(ino);
         if let Some(file) = self.cached(&mut files, ino) {
             return Ok(file);
@@ -661,10 +662,10 @@ impl Data {
     fn open_write(&self, ino: InodeNo, create: bool) -> io::Result<File> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(create);
-        match open_patiently(&options, &self.path(ino)) {
+        match open_retrying(&options, &self.path(ino)) {
             Err(e) if create && e.kind() == io::ErrorKind::NotFound => {
                 Data::create(&self.dir)?;
-                open_patiently(&options, &self.path(ino))
+                open_retrying(&options, &self.path(ino))
             }
             opened => opened,
         }
@@ -672,10 +673,6 @@ impl Data {
 
     fn path(&self, ino: InodeNo) -> PathBuf {
         backing_path(&self.dir, ino)
-    }
-
-    fn files(&self) -> MutexGuard<'_, Files> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -716,8 +713,8 @@ fn named(e: io::Error, path: &Path) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use super::disk::ZERO_STEP;
     use super::*;
+    use crate::env::file::ZERO_STEP;
 
     const OPEN_MAX: usize = 64;
 
@@ -782,7 +779,7 @@ mod tests {
         for n in 1000..1000 + 2 * OPEN_MAX as u64 {
             data.write(InodeNo(n), 0, &n.to_be_bytes()).unwrap();
         }
-        assert_eq!(data.files().open.len(), OPEN_MAX);
+        assert_eq!(data.files.lock().open.len(), OPEN_MAX);
         data.sync(&data.take_dirty()).unwrap();
         for n in 1000..1000 + 2 * OPEN_MAX as u64 {
             assert_eq!(data.read(InodeNo(n), 0, 8).unwrap(), n.to_be_bytes());

@@ -29,10 +29,13 @@
 pub(super) mod remains;
 
 use super::indirect::{self, Piece, Pieces, Placed};
+use super::types;
+use super::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 use super::wal::{self, payload_offset, Index, Kind, Place, Replayed, Segment, Wal, WalStats};
 use super::wal::{Before, Misfit, Record, SegmentId, WalError, Written};
+use crate::env::task::spawn_blocking;
 use crate::fs::payload::{At, Payload};
-use crate::raft::config::{self, Entry, EntryPayload, LogId, TypeConfig, Vote};
+use crate::util::{invalid, Mutex, MutexGuard};
 use bytes::Bytes;
 use common::fs::NodeId;
 use futures_util::{stream, Stream};
@@ -47,7 +50,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::Path;
-use std::sync::{mpsc, Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{mpsc, Arc};
 use std::vec;
 use tokio::sync::{oneshot, watch};
 
@@ -250,7 +253,7 @@ impl LogStore {
         ];
         let term = terms.into_iter().flatten().max().unwrap_or(0) + 1;
         let vote = Vote::new(term, node);
-        let members = Membership::new(vec![[node].into()], config::members([node]));
+        let members = Membership::new(vec![[node].into()], types::members([node]));
         let entry = Entry {
             log_id: LogId {
                 leader_id: vote.leader_id,
@@ -595,7 +598,7 @@ impl Table {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Tells what is on disk, while the table can not change.
@@ -661,7 +664,7 @@ impl Shared {
             return Ok(recent);
         }
         let read = move || read(&stretches, budget);
-        let mut entries = tokio::task::spawn_blocking(read).await??;
+        let mut entries = spawn_blocking(read).await??;
         // Unless the budget was too small for them.
         let next = entries.last().map(|entry| entry.log_id.index + 1);
         if recent.first().map(|entry| entry.log_id.index) == next {
@@ -770,10 +773,6 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
         Ok((value, [])) => Some(value),
         _ => None,
     }
-}
-
-fn invalid(text: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
 fn bounds<R: RangeBounds<u64>>(range: &R) -> Range<u64> {

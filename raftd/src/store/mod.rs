@@ -49,16 +49,20 @@ pub mod checksum;
 mod cow;
 pub mod data;
 pub mod datadir;
-pub mod disk;
 pub mod indirect;
+pub mod limits;
 pub mod log_store;
 mod open;
 pub mod salvage;
 pub mod state_machine;
 mod sweep;
+pub mod types;
 pub mod wal;
 
 use self::checksum::Wrong;
+use crate::env::clock::unix_time;
+use crate::env::exit;
+use crate::env::file::{self, Disk};
 use crate::meta;
 use crate::meta::digest::Digests;
 use crate::meta::{Meta, MetaError};
@@ -70,13 +74,13 @@ use crate::store::datadir::quarantine;
 use crate::store::datadir::recover;
 use crate::store::datadir::resync;
 use crate::store::datadir::resync::Resync;
+use crate::util::Mutex;
 use checkpoint::Asked;
 use common::conf::Conf;
 use common::fs::NodeId;
-use common::proc::RESTART;
 use common::{log_warn, log_warnx};
 use data::Data;
-use disk::{Disk, TooSmall};
+use limits::TooSmall;
 use log_store::LogStore;
 use nix::fcntl::Flock;
 use open::{Found, Opened};
@@ -86,8 +90,6 @@ use std::fs::{read_to_string, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::UNIX_EPOCH;
 use tokio::sync::watch;
 use wal::WalError;
 
@@ -195,7 +197,7 @@ impl Options {
             }
         } else {
             fits?;
-            let reserve = disk::reserve(conf.reserve, disk.all);
+            let reserve = limits::reserve(conf.reserve, disk.all);
             disk.check_new(reserve)?;
         }
         Ok(Options {
@@ -319,7 +321,7 @@ impl Store {
 
     /// Nobody shall use this directory any more.  Durably.
     pub fn never_again(&self) -> io::Result<()> {
-        disk::replace(&self.dir, COPY, 0o644, b"")
+        file::replace(&self.dir, COPY, 0o644, b"")
     }
 
     /// A number for this run of raftd, higher than those before, durably: the log tells a
@@ -332,10 +334,10 @@ impl Store {
             Err(e) => return Err(e),
         };
         // There may have been runs of which this directory, or a copy, does not know.
-        let now = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs());
+        let now = unix_time().as_secs();
         let run = now.max(last) + 1;
         let text = format!("{run}\n");
-        disk::replace_small(&self.dir, RUNS, text.as_bytes())?;
+        file::replace_small(&self.dir, RUNS, text.as_bytes())?;
         Ok(run)
     }
 
@@ -377,7 +379,7 @@ impl Store {
         }
         log_warnx!("the disk has changed the log");
         match quarantine::begin(&self.dir).and_then(|_| quarantine::set_aside(&self.dir, "wal")) {
-            Ok(()) => std::process::exit(RESTART),
+            Ok(()) => exit::restart(),
             Err(e) => log_warn!(e, "log"),
         }
     }
@@ -458,19 +460,15 @@ impl Store {
         (!at.unfinished).then_some(at)
     }
 
-    fn resync(&self) -> MutexGuard<'_, Option<Resync>> {
-        self.resync.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Since the start: the tree is being taken from other nodes, neither shown nor
     /// changed by the log.
     pub fn is_resyncing(&self) -> bool {
-        *self.resync() == Some(Resync::Begun)
+        *self.resync.lock() == Some(Resync::Begun)
     }
 
     /// What was taken from others may have contents as of that entry.
     pub fn taken_upto(&self) -> u64 {
-        match *self.resync() {
+        match *self.resync.lock() {
             Some(Resync::Upto(upto)) => upto,
             _ => 0,
         }
@@ -500,13 +498,13 @@ impl Store {
 
     /// Those without which it does, until the tree has heard of it.
     pub fn lost(&self) -> Option<Vec<(NodeId, StoreId)>> {
-        let lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
+        let lost = self.lost.lock();
         lost.clone()
     }
 
     pub fn end_recovery(&self) -> io::Result<()> {
         recover::end(&self.dir)?;
-        *self.lost.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.lost.lock() = None;
         Ok(())
     }
 
@@ -532,7 +530,7 @@ impl Store {
 
     /// Bytes of the disk that log and metadata take.
     pub fn taken(&self) -> io::Result<u64> {
-        let parts = ["wal", "meta"].map(|part| disk::taken(&self.dir.join(part)));
+        let parts = ["wal", "meta"].map(|part| file::taken(&self.dir.join(part)));
         parts.into_iter().sum()
     }
 
@@ -545,7 +543,7 @@ impl Store {
         let upto = self.taken_upto();
         if upto > 0 && position.index() >= Some(upto) {
             match resync::end(&self.dir) {
-                Ok(()) => *self.resync() = None,
+                Ok(()) => *self.resync.lock() = None,
                 // The next one tries again.
                 Err(e) => log_warn!(e, "resync"),
             }
@@ -590,12 +588,12 @@ impl Store {
     /// Why apply stands still, if this node's disk makes it.  Damaged records
     /// are another matter: see Meta::alarm.
     pub fn alarm(&self) -> Option<String> {
-        let alarm = self.alarm.lock().unwrap_or_else(PoisonError::into_inner);
+        let alarm = self.alarm.lock();
         alarm.clone()
     }
 
     fn set_alarm(&self, text: Option<String>) {
-        *self.alarm.lock().unwrap_or_else(PoisonError::into_inner) = text;
+        *self.alarm.lock() = text;
     }
 
     /// An entry that took so much of the log has been applied.

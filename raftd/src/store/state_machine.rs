@@ -42,18 +42,21 @@
 #![forbid(unsafe_code)]
 
 use super::checksum::Edges;
+use super::types::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
 use super::Store;
+use crate::env::clock::{sleep, Instant};
+use crate::env::exit;
+use crate::env::task::block_in_place;
 use crate::fs::batch::Step;
 use crate::fs::inode::inode_key;
 use crate::fs::op::{Command, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::{self, Change, DataOp, Effects, Verdict};
 use crate::meta::{self, MetaError, View, Writer};
-use crate::raft::config::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
+use crate::util::invalid;
 use bytes::Bytes;
 use common::fs::{InodeNo, NodeId, Time};
 use common::log::reason;
-use common::proc::RESTART;
 use common::{fatal, log_info, log_warn};
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta};
@@ -62,10 +65,9 @@ use std::future::Future;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{watch, MutexGuard};
-use tokio::task::block_in_place;
 
 /// Payloads above this are written with the runtime's other tasks moved away
 /// from this thread; that costs some microseconds, a stalled heartbeat more.
@@ -256,7 +258,7 @@ impl Applier {
         let index = entry.log_id.index;
         if index != at.position.next_index() {
             let text = format!("apply: entry {index} after {:?}", at.position.index());
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            return Err(invalid(text));
         }
         // What was in the log at the start may have had its room before.
         store.data.keep_reserve(Some(index) > self.tail);
@@ -382,7 +384,7 @@ impl Applier {
         if let Err(e) = self.store.begin_resync() {
             fatal!(e, "resync");
         }
-        std::process::exit(RESTART)
+        exit::restart()
     }
 
     fn try_metadata(
@@ -453,7 +455,7 @@ impl Applier {
                 self.refused(index, ino, e);
                 at.unfinished = true;
                 drop(at);
-                tokio::time::sleep(RETRY).await;
+                sleep(RETRY).await;
                 at = store.at.lock().await;
             }
         }

@@ -18,17 +18,17 @@
 //! speculation, which can begin again when no mutation is pending.
 
 use super::{Done, How, Proposer, Room};
+use crate::env::clock::{timeout_at, Instant};
 use crate::fs::batch;
 use crate::fs::inode_set::Scope;
 use crate::fs::op::{Command, Op};
 use crate::fs::payload::Payload;
 use crate::mount::Attachment;
+use crate::util::MutexGuard;
 use common::fatalx;
 use common::fs::{SessionId, Time};
 use std::sync::atomic::Ordering;
-use std::sync::MutexGuard;
-use std::time::{Duration, Instant};
-use tokio::time::timeout_at;
+use std::time::Duration;
 
 /// An acknowledged operation never times out.
 const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
@@ -40,7 +40,7 @@ impl Proposer {
     /// The order lock, which counts the speculative operations.  Replies that are sent under
     /// it leave in the order of the states that they describe.
     pub fn order(&self) -> MutexGuard<'_, u64> {
-        self.order.lock().unwrap_or_else(|e| e.into_inner())
+        self.order.lock()
     }
 
     pub fn is_ahead(&self) -> bool {
@@ -61,7 +61,11 @@ impl Proposer {
     }
 
     fn has_mutations(&self) -> bool {
-        self.window().pending.iter().any(|p| p.op.changes_tree())
+        self.window
+            .lock()
+            .pending
+            .iter()
+            .any(|p| p.op.changes_tree())
     }
 
     /// Waits until no mutation is pending, or until that time.
@@ -69,7 +73,7 @@ impl Proposer {
         let mut resolved = self.resolved.subscribe();
         self.hurry();
         let clear = async { while self.has_mutations() && resolved.changed().await.is_ok() {} };
-        let _ = timeout_at(until.into(), clear).await;
+        let _ = timeout_at(until, clear).await;
     }
 
     /// Queues the speculative operation `number`, made under the delegation `hold`.
@@ -94,18 +98,22 @@ impl Proposer {
     }
 
     pub fn has_foreseen(&self) -> bool {
-        self.window().pending.iter().any(|p| p.foreseen.is_some())
+        self.window
+            .lock()
+            .pending
+            .iter()
+            .any(|p| p.foreseen.is_some())
     }
 
     /// The seq of the first pending operation.
     pub fn oldest(&self) -> Option<u64> {
-        let window = self.window();
+        let window = self.window.lock();
         (!window.pending.is_empty()).then_some(window.first)
     }
 
     /// Whether this is the first pending operation, and speculative.
     pub fn is_oldest_speculative(&self, session: SessionId, seq: u64) -> bool {
-        let window = self.window();
+        let window = self.window.lock();
         let is_foreseen = window.pending.front().is_some_and(|p| p.foreseen.is_some());
         is_foreseen && window.session == Some(session) && window.first == seq
     }
@@ -117,7 +125,7 @@ impl Proposer {
         _order: &MutexGuard<'_, u64>,
         depends: impl Fn(&Op, &Scope) -> bool,
     ) -> Vec<Done> {
-        let mut window = self.window();
+        let mut window = self.window.lock();
         let (mut lost, mut taken) = (Scope::default(), Vec::new());
         for p in &mut window.pending {
             if p.foreseen.take().is_some() {
@@ -137,7 +145,7 @@ impl Proposer {
     /// An estimate of the leader's clock that is never ahead of it, and later at each call:
     /// programs tell by the ctime whether a file has changed.
     pub fn leaders_time(&self) -> Time {
-        let mut window = self.window();
+        let mut window = self.window.lock();
         let (heard, at) = window.clock;
         let now = later(heard, at.elapsed());
         // Another leader may have another time, and a clock may be set back.

@@ -37,7 +37,7 @@ pub use self::filling::Place;
 use self::recall::Recalls;
 pub use self::recall::Wants;
 use super::lease::{Lease, HOLD};
-use crate::env::clock::tick;
+use crate::env::clock::{tick, Instant};
 use crate::fs::delegation::{self, Hold};
 use crate::fs::inode_set::{self, Scope};
 use crate::fs::op::{Op, RenameHow};
@@ -47,12 +47,13 @@ use crate::raft::proposer::{Done, How, Proposer, Room};
 use crate::raft::read_index::Barrier;
 use crate::store::state_machine::Applied;
 use crate::store::Store;
+use crate::util::Mutex;
 use bytes::Bytes;
 use common::fs::{Attr, InodeNo, NodeId, SessionId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The unit in which ahead/filling.rs counts time.
 const TICK: Duration = Duration::from_millis(100);
@@ -94,10 +95,6 @@ enum Own {
     Returning,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|e| e.into_inner())
-}
-
 impl Ahead {
     pub fn new(barrier: Barrier, peers: Arc<Peers>, proposer: Arc<Proposer>) -> Arc<Ahead> {
         Arc::new(Ahead {
@@ -116,10 +113,6 @@ impl Ahead {
         })
     }
 
-    fn filling(&self) -> MutexGuard<'_, Filling> {
-        locked(&self.filling)
-    }
-
     /// Whether a mount has, or had, `ahead yes`.
     pub fn is_wanted(&self) -> bool {
         self.wanted.load(Ordering::Relaxed)
@@ -131,7 +124,7 @@ impl Ahead {
 
     /// The delegation, while its lease lasts.
     pub fn hold(&self) -> Option<Arc<Hold>> {
-        match &*locked(&self.own) {
+        match &*self.own.lock() {
             Own::Holds(hold, _) if self.lease.holds() => Some(hold.clone()),
             _ => None,
         }
@@ -175,17 +168,19 @@ impl Ahead {
 
     /// A mount with `ahead yes` has created this inode as `name` in `parent`.
     pub fn created(&self, parent: InodeNo, name: &[u8], attr: &Attr) {
-        let mut filling = self.filling();
+        let mut filling = self.filling.lock();
         filling.created(parent, name, attr.ino, attr.is_dir());
     }
 
     /// Any mount is about to propose this operation.  Notes the names that it removes or moves.
     pub fn proposes(&self, op: &Op) {
         match op {
-            Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } => self.filling().removed(*parent),
+            Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } => {
+                self.filling.lock().removed(*parent)
+            }
             Op::Link {
                 ino, parent, name, ..
-            } => self.filling().named(*ino, *parent, name),
+            } => self.filling.lock().named(*ino, *parent, name),
             Op::Rename {
                 parent,
                 name,
@@ -193,12 +188,12 @@ impl Ahead {
                 new_name,
                 how,
                 ..
-            } if !self.filling().is_empty() => {
+            } if !self.filling.lock().is_empty() => {
                 let named = inode_set::named(&self.store.meta().read_ahead(), op);
                 let Ok([Some(source), target]) = named else {
                     return;
                 };
-                let mut filling = self.filling();
+                let mut filling = self.filling.lock();
                 filling.named(source.ino, *new_parent, new_name);
                 match target {
                     Some(target) if *how == RenameHow::Exchange => {
@@ -214,12 +209,12 @@ impl Ahead {
 
     /// A program has called fsync(2) for this inode.
     pub fn synced(&self, ino: InodeNo) {
-        self.filling().synced(ino);
+        self.filling.lock().synced(ino);
     }
 
     /// The place that the operation changes, if all of `touched` is being filled.
     pub fn place(&self, op: &Op, touched: &Scope) -> Option<Place> {
-        let filling = self.filling();
+        let filling = self.filling.lock();
         match op.entry() {
             _ if !filling.covers(touched) => None,
             Some((dir, name)) => filling.place_in(dir, name),
@@ -230,8 +225,8 @@ impl Ahead {
     /// Asks for a delegation of a directory that is being filled, and for inode numbers if
     /// these have run out.  The operations that follow are committed behind the request.
     pub fn request(&self, dir: InodeNo) {
-        let is_worth = match &*locked(&self.own) {
-            Own::Nothing => self.filling().is_bulk(),
+        let is_worth = match &*self.own.lock() {
+            Own::Nothing => self.filling.lock().is_bulk(),
             Own::Holds(..) => true,
             Own::Revoked | Own::Returning => false,
         };
@@ -258,7 +253,7 @@ impl Ahead {
         let session = self.proposer.session();
         let record = session.map(|id| session::session(&self.store.meta().read(), id));
         let is_fenced = !matches!(record, Some(Ok(Some(record))) if !record.fenced);
-        let mut refused = locked(&self.refused);
+        let mut refused = self.refused.lock();
         refused.retain(|_, at| at.elapsed() < REFUSED_MAX);
         self.store.level() >= delegation::SINCE
             && self.lease.holds()
@@ -282,15 +277,15 @@ impl Ahead {
         match (session, applied.verdicts.first()) {
             (_, Some(Verdict::Held { by })) if session == own => self.refused_for(by),
             (Some(other), Some(Verdict::Held { .. })) => {
-                locked(&self.refused).insert(other, Instant::now());
+                self.refused.lock().insert(other, Instant::now());
             }
-            (Some(other), Some(Verdict::Done(_))) => drop(locked(&self.refused).remove(&other)),
+            (Some(other), Some(Verdict::Done(_))) => drop(self.refused.lock().remove(&other)),
             _ => {}
         }
     }
 
     fn granted(&self, hold: &Hold) {
-        let mut own = locked(&self.own);
+        let mut own = self.own.lock();
         let since = match *own {
             Own::Nothing => Instant::now(),
             Own::Holds(_, since) => since,
@@ -300,11 +295,11 @@ impl Ahead {
     }
 
     fn ended(&self) {
-        let mut own = locked(&self.own);
+        let mut own = self.own.lock();
         if matches!(*own, Own::Holds(..)) {
             *own = Own::Revoked;
             // Other nodes may be using these directories by now.
-            self.filling().clear();
+            self.filling.lock().clear();
         }
     }
 
@@ -315,20 +310,20 @@ impl Ahead {
         else {
             return;
         };
-        match &mut *locked(&self.own) {
+        match &mut *self.own.lock() {
             Own::Nothing | Own::Returning => return,
             own => *own = Own::Returning,
         }
         let _order = self.proposer.stop_ahead();
         let own = self.own.clone();
-        let done = Box::new(move |_, _| *locked(&own) = Own::Nothing);
+        let done = Box::new(move |_, _| *own.lock() = Own::Nothing);
         self.propose(Op::LetGo { session }, room, done);
     }
 
     /// Before a clean stop: commits what was acknowledged, if a quorum answers in time.
     pub async fn stop(&self) {
         self.stops.store(true, Ordering::SeqCst);
-        let holds = !matches!(*locked(&self.own), Own::Nothing);
+        let holds = !matches!(*self.own.lock(), Own::Nothing);
         self.let_go();
         let limit = match self.proposer.has_foreseen() {
             true => STOP_MAX,
@@ -346,7 +341,7 @@ impl Ahead {
             // A program that waits for an election or a slow disk has not stopped filling.
             let before = std::mem::replace(&mut oldest, self.proposer.oldest());
             if before.is_none() || before != oldest {
-                self.filling().tick();
+                self.filling.lock().tick();
             }
             if self.is_over() {
                 self.let_go();
@@ -355,10 +350,10 @@ impl Ahead {
     }
 
     fn is_over(&self) -> bool {
-        match &*locked(&self.own) {
+        match &*self.own.lock() {
             Own::Holds(hold, since) => {
                 let is_full = hold.scope.ranges() >= delegation::RANGES_MAX;
-                is_full || since.elapsed() > AGE_MAX || self.filling().is_empty()
+                is_full || since.elapsed() > AGE_MAX || self.filling.lock().is_empty()
             }
             Own::Revoked => true,
             Own::Nothing | Own::Returning => false,

@@ -18,20 +18,21 @@
 //! A node that cannot reach the holder asks through the leader, which thereby learns that the
 //! delegation is wanted (../lease.rs).
 
-use super::{locked, Ahead, ASK_TIMEOUT};
+use super::{Ahead, ASK_TIMEOUT};
+use crate::env::clock::{sleep, Instant};
 use crate::fs::delegation::Hold;
 use crate::fs::inode_set::Scope;
 use crate::fs::op::Op;
 use crate::peer::wire::PeerMsg;
+use crate::util::Mutex;
 use common::fs::{FsError, NodeId, SessionId};
 use common::log_debug;
 use futures_util::future::{join_all, try_join_all};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -80,7 +81,7 @@ impl Ahead {
         self.recalls.received.fetch_add(1, Ordering::Relaxed);
         if wants == Wants::Return {
             // The recall does not say which directory is shared now.
-            self.filling().clear();
+            self.filling.lock().clear();
             self.let_go();
         }
         let flushed = self.proposer.flushed(Instant::now() + ASK_TIMEOUT);
@@ -154,7 +155,7 @@ impl Ahead {
     async fn ask_together(&self, holder: NodeId, hold: &Hold, wants: Wants) -> Option<u64> {
         let Recalls { callers, sent, .. } = &self.recalls;
         let number = callers.fetch_add(1, Ordering::SeqCst) + 1;
-        let sent = locked(sent).entry(holder).or_default().clone();
+        let sent = sent.lock().entry(holder).or_default().clone();
         let mut sent = sent.lock().await;
         let is_enough = |wanted| wanted == wants || wanted == Wants::Return;
         let serves = |recall: &&Recall| is_enough(recall.wants) && recall.callers >= number;

@@ -25,14 +25,15 @@
 
 #![forbid(unsafe_code)]
 
-use crate::store::disk::{self, Disk};
+use crate::env::clock::sleep_blocking;
+use crate::env::file;
+use crate::store::cow;
 use common::log_warnx;
 use common::proc::RESTART;
 use common::sys::fault;
 use std::fs::{remove_file, rename};
 use std::io;
 use std::path::Path;
-use std::thread::sleep;
 use std::time::Duration;
 
 const FAULT: &str = "fault";
@@ -64,7 +65,7 @@ pub fn found(dir: &Path) -> io::Result<Database> {
         (is_new, _) => {
             if is_new {
                 rename(dir.join(FAULT), dir.join(READING))?;
-                disk::sync_dir(dir)?;
+                file::sync_dir(dir)?;
             }
             log_warnx!("raftd has died by a signal: reads all of the database");
             Ok(Database::Suspect)
@@ -79,8 +80,8 @@ fn wait_for_space(dir: &Path) -> io::Result<()> {
     }
     log_warnx!("metadata: disk full: waiting for space");
     for _ in 0..SPACE_WAIT_SECONDS {
-        sleep(Duration::from_secs(1));
-        if Disk::exact(dir)?.free >= SPACE_MIN {
+        sleep_blocking(Duration::from_secs(1));
+        if cow::exact_space(dir)?.free >= SPACE_MIN {
             break;
         }
     }
@@ -106,5 +107,5 @@ pub fn end(dir: &Path, found: Database) -> io::Result<()> {
     if found == Database::Suspect {
         fault::die()?;
     }
-    disk::sync_dir(dir)
+    file::sync_dir(dir)
 }

@@ -41,18 +41,19 @@ mod migrate;
 use self::migrate::OLDEST_FORMAT;
 use super::key;
 use super::known_peers::StoreId;
+use crate::env::clock::{sleep_blocking, Instant};
+use crate::env::file;
+use crate::env::random::random_u64;
 use crate::store::data::Data;
-use crate::store::{at, disk, StoreError};
+use crate::store::{at, StoreError};
 use common::fs::NodeId;
-use common::sys::random::random_u64;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use std::fmt;
 use std::fs::{create_dir, read_dir, remove_dir_all, rename, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::Path;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Version of the directory; moves when an old raftd could not use it.
 pub const FORMAT: u32 = 13;
@@ -128,7 +129,7 @@ impl Owner {
 
     /// From now on, durably.
     pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
-        disk::replace_small(dir, IDENTITY, self.to_string().as_bytes())
+        file::replace_small(dir, IDENTITY, self.to_string().as_bytes())
     }
 }
 
@@ -181,7 +182,7 @@ fn lock(dir: &Path) -> Result<Flock<File>, StoreError> {
             Err((_, Errno::EWOULDBLOCK)) => return Err(StoreError::InUse(dir.to_owned())),
             Err((_, e)) => return Err(StoreError::Io(path, e.into())),
         };
-        sleep(LOOK);
+        sleep_blocking(LOOK);
     }
 }
 
@@ -200,7 +201,7 @@ fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     file.write_all(owner.to_string().as_bytes())
         .map_err(at(&new))?;
     file.sync_all().map_err(at(&new))?;
-    disk::sync_dir(dir).map_err(at(dir))?;
+    file::sync_dir(dir).map_err(at(dir))?;
     for part in PARTS {
         let path = dir.join(part);
         match remove_dir_all(&path) {
@@ -211,9 +212,9 @@ fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     let data = dir.join("data");
     Data::create(&data).map_err(at(&data))?;
     key::make(dir).map_err(at(dir))?;
-    disk::sync_dir(dir).map_err(at(dir))?;
+    file::sync_dir(dir).map_err(at(dir))?;
     rename(&new, dir.join(IDENTITY)).map_err(at(&new))?;
-    disk::sync_dir(dir).map_err(at(dir))
+    file::sync_dir(dir).map_err(at(dir))
 }
 
 fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<Owner, StoreError> {

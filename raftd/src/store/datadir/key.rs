@@ -20,7 +20,7 @@
 //! key, mode 0600: the Ed25519 key pair, PKCS #8 (RFC 5958) in DER
 //! ```
 
-use crate::store::disk;
+use crate::env::file;
 use ring::rand::SystemRandom;
 use ring::signature::{Ed25519KeyPair, KeyPair, UnparsedPublicKey, ED25519};
 use std::fmt;
@@ -59,7 +59,7 @@ pub fn make(dir: &Path) -> io::Result<()> {
     }
     let pair = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new());
     let pair = pair.map_err(|e| io::Error::other(e.to_string()))?;
-    disk::replace(dir, NAME, 0o600, pair.as_ref())
+    file::replace(dir, NAME, 0o600, pair.as_ref())
 }
 
 pub fn load(dir: &Path) -> io::Result<Vec<u8>> {

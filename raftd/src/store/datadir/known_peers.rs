@@ -32,8 +32,9 @@
 //! with this directory.
 
 use super::key::PublicKey;
+use crate::env::file;
 use crate::fs::member::Identity;
-use crate::store::disk;
+use crate::util::{Mutex, MutexGuard};
 use common::fs::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -41,7 +42,6 @@ use std::fs::read_to_string;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const NAME: &str = "peers";
 
@@ -117,17 +117,13 @@ impl Met {
         })
     }
 
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn store_of(&self, node: NodeId) -> Option<StoreId> {
-        self.peers().get(&node).map(|peer| peer.store)
+        self.peers.lock().get(&node).map(|peer| peer.store)
     }
 
     /// All that it has met, with their stores.
     pub fn all(&self) -> Vec<(NodeId, StoreId)> {
-        let peers = self.peers();
+        let peers = self.peers.lock();
         peers
             .iter()
             .map(|(node, peer)| (*node, peer.store))
@@ -135,7 +131,7 @@ impl Met {
     }
 
     pub fn key_of(&self, node: NodeId) -> Option<PublicKey> {
-        self.peers().get(&node)?.key
+        self.peers.lock().get(&node)?.key
     }
 
     /// That directory is lost: its node will come with another one, which counts as
@@ -147,8 +143,8 @@ impl Met {
                 lost.push((node, store));
             }
         }
-        self.forgotten().remove(&node);
-        let mut peers = self.peers();
+        self.forgot.lock().remove(&node);
+        let mut peers = self.peers.lock();
         if peers.get(&node).is_some_and(|peer| peer.store == store) {
             peers.remove(&node);
             self.save(&peers)?;
@@ -157,29 +153,21 @@ impl Met {
     }
 
     fn lost(&self) -> MutexGuard<'_, Vec<(NodeId, StoreId)>> {
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lost.lock()
     }
 
     /// It is no member any more, and its number is nobody's.
     pub fn bury(&self, node: NodeId) {
-        self.gone().insert(node);
+        self.gone.lock().insert(node);
     }
 
     pub fn is_gone(&self, node: NodeId) -> bool {
-        self.gone().contains(&node)
+        self.gone.lock().contains(&node)
     }
 
     /// Who waits to be taken in again under its number.
     pub fn forgot(&self) -> Vec<NodeId> {
-        self.forgotten().iter().copied().collect()
-    }
-
-    fn forgotten(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.forgot.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn gone(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.gone.lock().unwrap_or_else(PoisonError::into_inner)
+        self.forgot.lock().iter().copied().collect()
     }
 
     pub fn is_lost(&self, store: StoreId) -> bool {
@@ -193,14 +181,14 @@ impl Met {
 
     /// Where the members are that the tree knows.
     pub fn addresses(&self) -> Vec<(NodeId, SocketAddr)> {
-        let peers = self.peers();
+        let peers = self.peers.lock();
         let known = peers.iter().filter_map(|(node, p)| Some((*node, p.addr?)));
         known.collect()
     }
 
     /// Whether another node can take in one that has lost all.
     pub fn has_voter_beside(&self, node: NodeId) -> bool {
-        let peers = self.peers();
+        let peers = self.peers.lock();
         let mut others = peers.iter().filter(|(other, _)| **other != node);
         others.any(|(_, peer)| peer.is_voter && peer.addr.is_some())
     }
@@ -208,12 +196,12 @@ impl Met {
     /// Whether it is noted that these vote, and no others.
     pub fn has_voters(&self, voters: &BTreeSet<NodeId>) -> bool {
         let is_so = |(node, peer): (&NodeId, &Peer)| peer.is_voter == voters.contains(node);
-        self.peers().iter().all(is_so)
+        self.peers.lock().iter().all(is_so)
     }
 
     /// Those that vote by now, and have contents.  Durably.
     pub fn set_voters(&self, voters: &BTreeSet<NodeId>) -> io::Result<()> {
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         let mut all = peers.clone();
         for (node, peer) in &mut all {
             peer.is_voter = voters.contains(node);
@@ -229,7 +217,7 @@ impl Met {
         if self.is_lost(store) {
             return Ok(());
         }
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         let peer = Peer {
             store,
             key: Some(PublicKey(identity.key)),
@@ -242,14 +230,14 @@ impl Met {
         let mut all = peers.clone();
         all.insert(node, peer);
         self.save(&all)?;
-        self.forgotten().remove(&node);
+        self.forgot.lock().remove(&node);
         *peers = all;
         Ok(())
     }
 
     /// Durably; may wait for the disk while the key is not known.
     pub fn meet(&self, node: NodeId, store: StoreId, key: PublicKey) -> io::Result<Meeting> {
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         if self.is_lost(store) || self.is_gone(node) {
             return Ok(Meeting::GivenUp);
         }
@@ -257,11 +245,11 @@ impl Met {
         let addr = known.and_then(|peer| peer.addr);
         let is_voter = known.is_some_and(|peer| peer.is_voter);
         if known.is_none_or(|peer| peer.store == store) {
-            self.forgotten().remove(&node);
+            self.forgot.lock().remove(&node);
         }
         match known {
             Some(known) if known.store != store && known.key == Some(key) => {
-                self.forgotten().insert(node);
+                self.forgot.lock().insert(node);
                 return Ok(Meeting::Forgot);
             }
             Some(known) if known.store != store => return Ok(Meeting::AnotherStore),
@@ -303,7 +291,7 @@ impl Met {
             }
             text.push('\n');
         }
-        disk::replace(&self.dir, NAME, 0o644, text.as_bytes())
+        file::replace(&self.dir, NAME, 0o644, text.as_bytes())
     }
 }
 

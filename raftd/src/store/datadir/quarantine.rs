@@ -25,10 +25,10 @@
 #![forbid(unsafe_code)]
 
 use super::known_peers::StoreId;
-use crate::store::disk;
+use crate::env::file;
+use crate::env::random::random_u64;
 use crate::store::wal::remove_spares;
 use common::log_warn;
-use common::sys::random::random_u64;
 use std::fs::{create_dir, read_to_string, remove_dir_all, remove_file, rename};
 use std::io;
 use std::path::Path;
@@ -51,7 +51,7 @@ pub fn begin(dir: &Path) -> io::Result<StoreId> {
         return Ok(id);
     }
     let id = StoreId(random_u64()?.max(1));
-    disk::replace(dir, NAME, 0o644, format!("{id}\n").as_bytes())?;
+    file::replace(dir, NAME, 0o644, format!("{id}\n").as_bytes())?;
     Ok(id)
 }
 
@@ -80,7 +80,7 @@ pub fn make(dir: &Path) -> io::Result<()> {
             _ => {}
         }
     }
-    disk::sync_dir(dir)
+    file::sync_dir(dir)
 }
 
 fn remove(dir: &Path) -> io::Result<()> {
@@ -96,5 +96,5 @@ pub fn end(dir: &Path) -> io::Result<()> {
         remove(&dir.join(part))?;
     }
     remove_file(dir.join(NAME))?;
-    disk::sync_dir(dir)
+    file::sync_dir(dir)
 }

@@ -28,7 +28,8 @@
 #![forbid(unsafe_code)]
 
 use super::known_peers::StoreId;
-use crate::store::{disk, Store};
+use crate::env::file;
+use crate::store::Store;
 use common::fs::NodeId;
 use std::fs::{read_to_string, remove_file};
 use std::io;
@@ -55,7 +56,7 @@ fn parse(line: &str) -> Option<(NodeId, StoreId)> {
 pub fn save(dir: &Path, lost: &[(NodeId, StoreId)]) -> io::Result<()> {
     let lines = lost.iter().map(|(node, store)| format!("{node} {store}\n"));
     let text: String = lines.collect();
-    disk::replace(dir, NAME, 0o644, text.as_bytes())
+    file::replace(dir, NAME, 0o644, text.as_bytes())
 }
 
 impl Store {
@@ -66,7 +67,7 @@ impl Store {
 
     /// Takes effect at the next start.  Durable when this returns.
     pub fn expel(&self) -> io::Result<()> {
-        disk::replace(&self.dir, EXPELLED, 0o644, b"")
+        file::replace(&self.dir, EXPELLED, 0o644, b"")
     }
 }
 
@@ -75,7 +76,7 @@ pub fn is_expelled(dir: &Path) -> io::Result<bool> {
     let is_expelled = dir.join(EXPELLED).try_exists()?;
     if is_expelled && dir.join(NAME).exists() {
         remove_file(dir.join(EXPELLED))?;
-        disk::sync_dir(dir)?;
+        file::sync_dir(dir)?;
         return Ok(false);
     }
     Ok(is_expelled)
@@ -83,5 +84,5 @@ pub fn is_expelled(dir: &Path) -> io::Result<bool> {
 
 pub fn end(dir: &Path) -> io::Result<()> {
     remove_file(dir.join(NAME))?;
-    disk::sync_dir(dir)
+    file::sync_dir(dir)
 }

@@ -32,7 +32,7 @@
 
 #![forbid(unsafe_code)]
 
-use crate::store::disk::{self, sync_dir};
+use crate::env::file::{self, sync_dir};
 use std::fmt;
 use std::fs::{self, create_dir, remove_dir_all, remove_file, rename};
 use std::io;
@@ -85,7 +85,7 @@ impl Resync {
 
     /// From now on, durably.
     pub fn mark(self, dir: &Path) -> io::Result<()> {
-        disk::replace(dir, MARK, 0o644, format!("{self}\n").as_bytes())
+        file::replace(dir, MARK, 0o644, format!("{self}\n").as_bytes())
     }
 }
 

@@ -20,14 +20,14 @@
 
 use super::range::{Copy, Piece, COPY_MAX};
 use super::{Placed, BYTES_MAX, GAP_MAX, PATIENCE};
-use crate::store::disk::write_zeros;
+use crate::env::file::write_zeros;
 use common::fs::{InodeNo, BLOCK};
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 /// Who writes over one piece mostly goes on with the next: so much is copied at once.
 const COPY_AHEAD: u64 = 2 << 20;
@@ -52,12 +52,12 @@ impl Placed {
 
     /// None if somebody else has it for long.
     pub(super) fn turn_soon(&self, ino: InodeNo) -> Option<Turn<'_>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.busy.contains(&ino) {
             state.waiting += 1;
             let over = &self.turn_over;
             let woken = over.wait_timeout_while(state, PATIENCE, |s| s.busy.contains(&ino));
-            state = woken.unwrap_or_else(PoisonError::into_inner).0;
+            state = woken.0;
             state.waiting -= 1;
             if state.busy.contains(&ino) {
                 return None;
@@ -74,7 +74,7 @@ impl Placed {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let mut state = self.placed.state();
+        let mut state = self.placed.state.lock();
         state.busy.retain(|ino| *ino != self.ino);
         if state.waiting > 0 {
             self.placed.turn_over.notify_all();
@@ -87,7 +87,7 @@ impl Turn<'_> {
     fn pieces(&self, within: Range<u64>) -> Vec<Arc<Piece>> {
         let mut pieces = Vec::new();
         if self.is_marked {
-            if let Some(marked) = self.placed.state().marked.get(&self.ino) {
+            if let Some(marked) = self.placed.state.lock().marked.get(&self.ino) {
                 pieces.extend(marked.pieces(within));
             }
         }
@@ -203,7 +203,7 @@ impl Turn<'_> {
         if self.placed.has_pieces(self.ino) {
             self.cut(&File::options().read(true).write(true).open(&path)?, 0)?;
         }
-        if let Some(marked) = self.placed.state().marked.get_mut(&self.ino) {
+        if let Some(marked) = self.placed.state.lock().marked.get_mut(&self.ino) {
             marked.is_named = false;
         }
         fs::remove_file(path)
@@ -211,7 +211,7 @@ impl Turn<'_> {
 
     /// False if the log needs the file.
     pub fn begin_sweep(&self) -> bool {
-        let mut state = self.placed.state();
+        let mut state = self.placed.state.lock();
         let idle = state.marked.get_mut(&self.ino).filter(|m| m.is_idle());
         idle.map(|marked| marked.pieces.clear()).is_some()
     }
@@ -219,7 +219,7 @@ impl Turn<'_> {
     /// The file on the disk was as long as its inode says, then.  It loses its mark, unless
     /// more has been placed since.
     pub fn end_sweep(&self) -> io::Result<()> {
-        let mut state = self.placed.state();
+        let mut state = self.placed.state.lock();
         if (state.marked.get(&self.ino)).is_some_and(|marked| !marked.pieces.is_empty()) {
             return Ok(());
         }

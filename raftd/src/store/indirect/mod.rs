@@ -46,7 +46,8 @@ pub(super) use self::range::Pieces;
 
 use self::range::Copy;
 use super::data::backing_path;
-use super::disk::{inodes, sync_dir, Disk};
+use crate::env::file::{inodes, sync_dir, Disk};
+use crate::util::{Condvar, Mutex};
 use common::fs::{InodeNo, BLOCK};
 use common::log_debug;
 use std::collections::BTreeMap;
@@ -56,7 +57,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// The version from which on all members can read such a log.
@@ -152,7 +153,7 @@ impl Placed {
 
     /// Recovery has found all pieces: finds their copies, and the marks.
     pub(super) fn recovered(&self) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let pieces = state.marked.values().flat_map(|m| m.pieces(0..u64::MAX));
         let pieces = pieces.map(|piece| (piece.id, piece)).collect();
         let mut marks = Vec::new();
@@ -212,7 +213,7 @@ impl Placed {
             Err(e) => return refused(e),
         };
         dirs.iter().try_for_each(File::sync_all)?;
-        self.state().marked.entry(ino).or_default().is_named = true;
+        self.state.lock().marked.entry(ino).or_default().is_named = true;
         // Once more: only now nobody else changes the file.
         let fitting = appends.iter().zip(self.fitting(ino, appends));
         let pieces = fitting.map(|(append, fits)| fits.then(|| self.write(ino, &file, append)));
@@ -230,7 +231,7 @@ impl Placed {
     /// Whether pieces of it had to be copied lately.  So may the next, which is slower than
     /// to have them in a segment.
     fn is_rewritten(&self, ino: InodeNo) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let mut copies = state.copies.iter().filter_map(|(_, copy)| copy.upgrade());
         copies.any(|copy| copy.of == Some(ino))
     }
@@ -261,7 +262,7 @@ impl Placed {
     /// The backing file, and the directories to be synced before anything is put there.
     fn mark(&self, ino: InodeNo) -> io::Result<(File, Vec<File>)> {
         let (path, mut dirs) = (self.path(ino), Vec::new());
-        let is_named = self.state().marked.entry(ino).or_default().is_named;
+        let is_named = self.state.lock().marked.entry(ino).or_default().is_named;
         if !is_named {
             File::create(self.mark_path(ino))?;
             dirs.push(File::open(&self.wal)?);
@@ -292,7 +293,7 @@ impl Placed {
     /// Rule 3 is for that one, until it is dropped.
     fn keep(&self, piece: Piece) -> Arc<Piece> {
         self.bytes.fetch_add(piece.size() as u64, Ordering::Relaxed);
-        let (piece, mut state) = (Arc::new(piece), self.state());
+        let (piece, mut state) = (Arc::new(piece), self.state.lock());
         let pieces = &mut state.marked.entry(piece.ino).or_default().pieces;
         if pieces.len() == pieces.capacity() {
             pieces.retain(|(_, piece)| piece.strong_count() > 0);
@@ -303,31 +304,35 @@ impl Placed {
 
     /// Whether that file may be longer than its inode says.
     pub fn is_marked(&self, ino: InodeNo) -> bool {
-        self.state().marked.contains_key(&ino)
+        self.state.lock().marked.contains_key(&ino)
     }
 
     /// Whether the log needs that file.
     pub(super) fn has_pieces(&self, ino: InodeNo) -> bool {
-        self.state().marked.get(&ino).is_some_and(|m| !m.is_idle())
+        self.state
+            .lock()
+            .marked
+            .get(&ino)
+            .is_some_and(|m| !m.is_idle())
     }
 
     /// Marked files of which it needs nothing.
     pub(super) fn idle(&self) -> Vec<InodeNo> {
-        let state = self.state();
+        let state = self.state.lock();
         let idle = state.marked.iter().filter(|(_, marked)| marked.is_idle());
         idle.map(|(ino, _)| *ino).collect()
     }
 
     /// Whether there is nothing to sweep, now or later.
     pub fn is_empty(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.marked.is_empty() && state.copies.is_empty()
     }
 
     /// Those of which no piece is left.  What a crash or an error leaves the next start
     /// finds.
     pub(super) fn remove_copies(&self) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let (kept, dead): (_, Vec<_>) = std::mem::take(&mut state.copies)
             .into_iter()
             .partition(|(_, copy)| copy.strong_count() > 0);
@@ -342,9 +347,5 @@ impl Placed {
 
     fn mark_path(&self, ino: InodeNo) -> PathBuf {
         self.wal.join(format!("{MARK}{:x}", ino.0))
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

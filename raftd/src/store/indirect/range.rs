@@ -35,10 +35,10 @@
 #![forbid(unsafe_code)]
 
 use super::{Append, Placed};
-use crate::store::disk::{inodes, open_patiently, read_full, read_patiently, sync_dir};
-use crate::store::wal::Take;
+use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir};
+use crate::env::random::random_u64;
+use crate::util::{invalid, ByteReader};
 use common::fs::InodeNo;
-use common::sys::random::random_u64;
 use std::collections::{HashMap, VecDeque};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -93,7 +93,7 @@ impl Piece {
 
     /// The piece of a record, and the length of all of its payload.
     pub fn decode(placed: &Arc<Placed>, index: u64, body: &[u8]) -> Option<(Arc<Piece>, u32)> {
-        let mut take = Take(body);
+        let mut take = ByteReader(body);
         let (id, ino, start) = (take.u64()?, InodeNo(take.u64()?), take.u64()?);
         let (len, head) = (take.u32()?, take.u32()? as usize);
         let at = start..start.checked_add(u64::from(len))?;
@@ -196,13 +196,13 @@ impl Pieces {
 }
 
 fn read(path: &Path, buf: &mut [u8], offset: u64) -> io::Result<()> {
-    let got = match open_patiently(OpenOptions::new().read(true), path) {
+    let got = match open_retrying(OpenOptions::new().read(true), path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => 0,
         file => read_full(&file?, buf, offset, 1)?,
     };
     if got < buf.len() {
         let text = format!("{}: payload at offset {offset} is missing", path.display());
-        return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        return Err(invalid(text));
     }
     Ok(())
 }
@@ -211,7 +211,7 @@ fn read(path: &Path, buf: &mut [u8], offset: u64) -> io::Result<()> {
 /// and mostly nobody does.
 fn salvage(file: &File, piece: &Piece) -> io::Result<Vec<u8>> {
     let (mut bytes, what) = (vec![0; piece.size()], format!("inode {}", piece.ino));
-    match read_patiently(what, || read_full(file, &mut bytes, piece.at.start, 1)) {
+    match read_retrying(what, || read_full(file, &mut bytes, piece.at.start, 1)) {
         Err(e) if e.kind() != io::ErrorKind::InvalidData => Err(e),
         _ => Ok(bytes),
     }
@@ -238,7 +238,7 @@ impl Copy {
             at += piece.size() as u64;
         }
         let write = || {
-            let mut file = open_patiently(OpenOptions::new().write(true).create_new(true), &new)?;
+            let mut file = open_retrying(OpenOptions::new().write(true).create_new(true), &new)?;
             file.write_all(&table)?;
             for piece in pieces {
                 file.write_all(&salvage(from, piece)?)?;
@@ -252,7 +252,11 @@ impl Copy {
             path: path.clone(),
             of: pieces.first().map(|piece| piece.ino),
         });
-        placed.state().copies.push((path, Arc::downgrade(&copy)));
+        placed
+            .state
+            .lock()
+            .copies
+            .push((path, Arc::downgrade(&copy)));
         sync_dir(&placed.wal)?;
         for (piece, at) in pieces.iter().zip(offsets) {
             piece.copy.get_or_init(|| (copy.clone(), at));
@@ -266,8 +270,8 @@ impl Copy {
             return Ok(Weak::new());
         }
         let (file, mut table) = (File::open(path)?, [0; 8 + 16 * COPY_MAX]);
-        read_patiently(path.display(), || read_full(&file, &mut table, 0, 1))?;
-        let (mut take, path) = (Take(&table), path.to_owned());
+        read_retrying(path.display(), || read_full(&file, &mut table, 0, 1))?;
+        let (mut take, path) = (ByteReader(&table), path.to_owned());
         let copy = Arc::new(Copy { path, of: None });
         let count = take.u64().unwrap_or(0);
         for (id, at) in (0..count).map_while(|_| take.u64().zip(take.u64())) {

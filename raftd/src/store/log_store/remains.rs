@@ -19,11 +19,12 @@
 #![forbid(unsafe_code)]
 
 use super::{decode, encode, payload, LogStore, Options};
-use crate::raft::config::{Entry, EntryPayload, LogId, Vote};
-use crate::store::disk::sync_dir;
+use crate::env::file::sync_dir;
 use crate::store::indirect::{Piece, Placed, MARK};
+use crate::store::types::{Entry, EntryPayload, LogId, Vote};
 use crate::store::wal::scan::{body_offset, scan, Item};
 use crate::store::wal::{Kind, Record, SegmentId};
+use crate::util::invalid;
 use std::collections::BTreeMap;
 use std::fs::{read_dir, remove_file, File};
 use std::io;
@@ -186,7 +187,7 @@ impl Remains {
 
     /// An entry with its payload in memory, verified.
     pub fn entry(&self, index: u64) -> io::Result<Entry> {
-        let missing = || super::invalid(format!("entry {index} is damaged"));
+        let missing = || invalid(format!("entry {index} is damaged"));
         let (entry, stored) = self.entries.get(&index).ok_or_else(missing)?;
         let mut entry = entry.clone();
         if payload(&entry).is_none_or(|payload| payload.len == 0) {

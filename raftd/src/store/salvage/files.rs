@@ -21,12 +21,12 @@
 #![forbid(unsafe_code)]
 
 use super::Salvage;
+use crate::env::file::is_unreadable;
 use crate::fs::check::{self, Subject};
 use crate::fs::inode::{self, Contents};
 use crate::fs::space::{self, Bitmap, BITS, EXTENT_BYTES};
 use crate::meta::MetaError;
 use crate::store::data::sums_of;
-use crate::store::disk::is_lost;
 use common::fs::{InodeNo, BLOCK};
 use common::sums::{sum, UNKNOWN, UNSURE};
 use common::sys::file::next_data;
@@ -149,7 +149,7 @@ impl Salvage<'_> {
         for (n, known) in (0..).zip(&known) {
             let at = offset + n * BLOCK;
             let block = match self.data.read(ino, at, BLOCK as usize) {
-                Err(e) if is_lost(&e) => {
+                Err(e) if is_unreadable(&e) => {
                     differs = true;
                     self.data.blank(ino, at).map(|()| Vec::new())?
                 }

@@ -29,10 +29,10 @@
 #![forbid(unsafe_code)]
 
 use super::next;
-use crate::raft::config::{EntryPayload, Vote};
-use crate::store::disk::{self, sync_dir};
+use crate::env::file::{self, sync_dir};
 use crate::store::log_store::{remains::Remains, Options};
 use crate::store::state_machine::Position;
+use crate::store::types::{EntryPayload, Vote};
 use common::fs::NodeId;
 use common::log_warnx;
 use std::fs::{create_dir, read_to_string, remove_dir_all, remove_file, rename};
@@ -94,13 +94,13 @@ impl Stage<'_> {
 
     /// From now on the node does not start before a salvage is complete.
     pub fn begin(&self) -> io::Result<()> {
-        disk::replace(self.0, MARK, 0o644, BEGUN.as_bytes())
+        file::replace(self.0, MARK, 0o644, BEGUN.as_bytes())
     }
 
     pub fn commit(&self, report: &str) -> io::Result<()> {
         let number = self.number();
         sync_dir(&self.meta())?;
-        disk::replace(self.0, &report_name(number), 0o600, report.as_bytes())?;
+        file::replace(self.0, &report_name(number), 0o600, report.as_bytes())?;
         self.install("all", number)
     }
 
@@ -116,7 +116,7 @@ impl Stage<'_> {
     fn install(&self, what: &str, number: u32) -> io::Result<()> {
         // The staged directories must not be lost behind the mark.
         sync_dir(self.0)?;
-        disk::replace(self.0, MARK, 0o644, format!("{what} {number}\n").as_bytes())?;
+        file::replace(self.0, MARK, 0o644, format!("{what} {number}\n").as_bytes())?;
         finish(self.0)
     }
 }

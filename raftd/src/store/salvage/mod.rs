@@ -42,11 +42,13 @@ use super::datadir::identity::{self, Owner};
 use super::datadir::known_peers::{Met, StoreId};
 use super::datadir::{quarantine, recover};
 use super::log_store::remains::Remains;
+use super::types;
+use super::types::{LogId, StoredMembership, Vote};
 use super::{at, checkpoint, Options, StoreError};
+use crate::env::clock::unix_time;
 use crate::fs::check::{self, Notes, Subject};
 use crate::fs::{self, member, path};
 use crate::meta::{self, Meta, MetaError};
-use crate::raft::config::{self, LogId, StoredMembership, Vote};
 use common::fs::{InodeNo, NodeId, Time};
 use database::Database;
 use install::Stage;
@@ -54,7 +56,6 @@ use openraft::Membership;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 /// Indexes that are skipped when later entries may have existed: fencing numbers are
 /// indexes, and must not repeat.
@@ -166,7 +167,7 @@ fn build(
     let meta = open()?;
     let data = Data::open(&files, opts.open_files, log.placed.clone()).map_err(at(&files))?;
     data.keep_reserve(false);
-    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let now = unix_time();
     let mut salvage = Salvage {
         meta: &meta,
         data: &data,
@@ -220,7 +221,7 @@ fn build(
 
 /// Commits the database as of that entry, with this node as the only member.
 fn seal(meta: &Meta, node: NodeId, id: LogId) -> Result<(), MetaError> {
-    let members = Membership::new(vec![[node].into()], config::members([node]));
+    let members = Membership::new(vec![[node].into()], types::members([node]));
     let members = StoredMembership::new(Some(id), members.map_err(io::Error::other)?);
     meta.write()
         .save(meta::MEMBERSHIP, &members, "membership")?;

@@ -21,18 +21,19 @@
 use super::record::{pad, put, put_head, record_len, Base, Mark, Pos, State, MARK, SEGMENT_HEADER};
 use super::recovery::Opened;
 use super::segment::{Pool, Segment, SegmentId, Spare, KEPT};
-use super::{add, lock, Done, Failure, Index, Kind, Options, Record, Shared, Written, GROUP_MAX};
+use super::{add, Done, Failure, Index, Kind, Options, Record, Shared, Written, GROUP_MAX};
+use crate::env::clock::{sleep_blocking, Instant};
+use crate::env::random::random_u64;
 use crate::store::indirect::{Append, Piece, Pieces};
 use bytes::Bytes;
-use common::sys::random::random_u64;
 use common::{log_info, log_warn, log_warnx};
 use nix::errno::Errno;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Kept free at the end of a segment, for purges and votes while there is no
 /// other.
@@ -180,7 +181,7 @@ impl Flusher {
     /// Takes all that is queued; sleeps while there is nothing to do.
     fn absorb(&mut self) -> Next {
         let shared = self.shared.clone();
-        let mut queue = lock(&shared.queue);
+        let mut queue = shared.queue.lock();
         loop {
             if let Some(committed) = queue.committed.take() {
                 self.committed = Some(committed);
@@ -202,17 +203,8 @@ impl Flusher {
             queue.sleeping = true;
             queue.idle = rest.is_none();
             queue = match rest {
-                None => shared
-                    .wake
-                    .wait(queue)
-                    .unwrap_or_else(PoisonError::into_inner),
-                Some(rest) => {
-                    shared
-                        .wake
-                        .wait_timeout(queue, rest)
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .0
-                }
+                None => shared.wake.wait(queue),
+                Some(rest) => shared.wake.wait_timeout(queue, rest).0,
             };
             queue.sleeping = false;
             queue.idle = false;
@@ -330,7 +322,7 @@ impl Flusher {
             self.overtake(seen)?;
             seen = self.pending.len();
             let no_room = counters.no_room.load(Ordering::Relaxed);
-            let mut queue = lock(&shared.queue);
+            let mut queue = shared.queue.lock();
             // At the end a mark follows, and the next start can make another.
             let left = if queue.closed && !no_room { 0 } else { KEPT };
             if let Some(spare) = self.pool.take(left) {
@@ -347,10 +339,7 @@ impl Flusher {
             }
             if queue.records.is_empty() {
                 queue.sleeping = true;
-                queue = shared
-                    .wake
-                    .wait(queue)
-                    .unwrap_or_else(PoisonError::into_inner);
+                queue = shared.wake.wait(queue);
                 queue.sleeping = false;
             }
             self.pending.append(&mut queue.records);
@@ -623,7 +612,7 @@ impl Flusher {
             kind: err.kind(),
             text: format!("wal: {err}"),
         };
-        let mut queue = lock(&self.shared.queue);
+        let mut queue = self.shared.queue.lock();
         queue.failed = Some(failure.clone());
         self.pending.append(&mut queue.records);
         drop(queue);
@@ -654,12 +643,12 @@ fn write_all(
                 IoSlice::advance_slices(&mut pieces, n);
             }
             Err(Errno::EINTR) => {}
-            Err(Errno::ENOSPC | Errno::EDQUOT) if !lock(&shared.queue).closed => {
+            Err(Errno::ENOSPC | Errno::EDQUOT) if !shared.queue.lock().closed => {
                 if !std::mem::replace(&mut has_waited, true) {
                     log_warnx!("wal: disk full: waiting for space");
                     standing.store(true, Ordering::Relaxed);
                 }
-                std::thread::sleep(RETRY);
+                sleep_blocking(RETRY);
             }
             Err(errno) => return Err(errno.into()),
         }

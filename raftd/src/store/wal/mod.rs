@@ -91,12 +91,13 @@ mod recovery;
 pub(super) mod scan;
 mod segment;
 
-pub(super) use record::Take;
 pub use record::{Kind, ENTRY_MAX};
 pub use recovery::remove_spares;
 pub use segment::{Checked, Place, Segment, SegmentId};
 
 use super::indirect::{Piece, Placed};
+use crate::env::task::spawn_thread;
+use crate::util::{invalid, Condvar, Mutex};
 use bytes::Bytes;
 use common::fs::InodeNo;
 use flush::Flusher;
@@ -107,8 +108,8 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Most bytes in one group, but for its last record.
@@ -185,7 +186,7 @@ impl From<WalError> for io::Error {
     fn from(err: WalError) -> io::Error {
         match err {
             WalError::Io(err) => err,
-            rot => io::Error::new(io::ErrorKind::InvalidData, rot),
+            rot => invalid(rot),
         }
     }
 }
@@ -322,10 +323,6 @@ struct Counters {
     queued: AtomicUsize,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn add(counter: &AtomicU64, n: u64) {
     counter.fetch_add(n, Ordering::Relaxed);
 }
@@ -351,7 +348,7 @@ struct Shared {
 impl Shared {
     /// Lets the flush thread look whether there is a segment.
     fn wake_up(&self) {
-        let sleeping = std::mem::take(&mut lock(&self.queue).sleeping);
+        let sleeping = std::mem::take(&mut self.queue.lock().sleeping);
         if sleeping {
             self.wake.notify_one();
         }
@@ -404,16 +401,8 @@ impl Wal {
             segment_size: opts.segment_size,
         };
         let flusher = Flusher::new(shared.clone(), pool.clone(), index, opts, opened)?;
-        wal.flush = Some(
-            thread::Builder::new()
-                .name("wal flush".into())
-                .spawn(move || flusher.run())?,
-        );
-        wal.spare = Some(
-            thread::Builder::new()
-                .name("wal spare".into())
-                .spawn(move || pool.run(&shared))?,
-        );
+        wal.flush = Some(spawn_thread("wal flush", move || flusher.run())?);
+        wal.spare = Some(spawn_thread("wal spare", move || pool.run(&shared))?);
         Ok(wal)
     }
 
@@ -437,7 +426,7 @@ impl Wal {
             }
             size += record.size();
         }
-        let mut queue = lock(&self.shared.queue);
+        let mut queue = self.shared.queue.lock();
         if let Some(failure) = &queue.failed {
             return Err(failure.error());
         }
@@ -458,7 +447,7 @@ impl Wal {
     /// comes, so that a node which stands still knows after a restart what it
     /// knew before.
     pub fn set_committed(&self, body: Vec<u8>) {
-        let mut queue = lock(&self.shared.queue);
+        let mut queue = self.shared.queue.lock();
         queue.committed = Some(body);
         let idle = std::mem::take(&mut queue.idle);
         drop(queue);
@@ -501,7 +490,7 @@ impl Wal {
 
 impl Drop for Wal {
     fn drop(&mut self) {
-        lock(&self.shared.queue).closed = true;
+        self.shared.queue.lock().closed = true;
         self.shared.wake.notify_one();
         self.pool.close();
         for thread in [self.flush.take(), self.spare.take()].into_iter().flatten() {

@@ -18,6 +18,7 @@
 #![forbid(unsafe_code)]
 
 use super::segment::{Segment, SegmentId};
+use crate::util::ByteReader;
 use std::io;
 
 /// The first page of a segment is its own header; records follow.
@@ -71,6 +72,21 @@ pub(super) struct Pos {
     pub offset: u64,
 }
 
+impl Pos {
+    fn decode(take: &mut ByteReader<'_>) -> Option<Pos> {
+        Some(Pos {
+            segment: SegmentId(take.u64()?),
+            offset: take.u64()?,
+        })
+    }
+}
+
+/// Reads a body that is prefixed with one byte of length.
+fn short_body(take: &mut ByteReader<'_>) -> Option<Vec<u8>> {
+    let len = take.u8()?;
+    Some(take.bytes(usize::from(len))?.to_vec())
+}
+
 /// Records begin at multiples of 8.
 pub(super) fn align(len: usize) -> usize {
     len.next_multiple_of(8)
@@ -100,7 +116,7 @@ pub(super) struct Head {
 
 impl Head {
     pub fn decode(bytes: &[u8], salt: u64) -> Option<Head> {
-        let mut take = Take(bytes);
+        let mut take = ByteReader(bytes);
         if take.u32()? != MAGIC {
             return None;
         }
@@ -194,9 +210,9 @@ impl Mark {
     }
 
     pub fn decode(body: &[u8]) -> Option<Mark> {
-        let mut take = Take(body);
+        let mut take = ByteReader(body);
         Some(Mark {
-            durable: take.pos()?,
+            durable: Pos::decode(&mut take)?,
             offset: take.u64()?,
             nonce: take.u64()?,
         })
@@ -276,8 +292,8 @@ impl Base {
     }
 
     pub fn decode(body: &[u8]) -> Option<Base> {
-        let mut take = Take(body);
-        let prev = take.pos()?;
+        let mut take = ByteReader(body);
+        let prev = Pos::decode(&mut take)?;
         let prev_chain = take.u64()? as u32;
         let (first, last) = (take.u64()?, take.u64()?);
         let purged = take.u64()?;
@@ -286,46 +302,11 @@ impl Base {
             prev_chain,
             state: State {
                 live: (first <= last).then_some((first, last)),
-                vote: take.short()?,
-                committed: take.short()?,
-                purge: (purged, take.short()?),
+                vote: short_body(&mut take)?,
+                committed: short_body(&mut take)?,
+                purge: (purged, short_body(&mut take)?),
             },
         })
-    }
-}
-
-/// Reads fields off the front of a slice.
-pub struct Take<'a>(pub &'a [u8]);
-
-impl<'a> Take<'a> {
-    pub fn bytes(&mut self, n: usize) -> Option<&'a [u8]> {
-        let (head, tail) = self.0.split_at_checked(n)?;
-        self.0 = tail;
-        Some(head)
-    }
-
-    pub fn u8(&mut self) -> Option<u8> {
-        self.bytes(1)?.first().copied()
-    }
-
-    pub fn u32(&mut self) -> Option<u32> {
-        Some(u32::from_le_bytes(self.bytes(4)?.try_into().ok()?))
-    }
-
-    pub fn u64(&mut self) -> Option<u64> {
-        Some(u64::from_le_bytes(self.bytes(8)?.try_into().ok()?))
-    }
-
-    fn pos(&mut self) -> Option<Pos> {
-        Some(Pos {
-            segment: SegmentId(self.u64()?),
-            offset: self.u64()?,
-        })
-    }
-
-    fn short(&mut self) -> Option<Vec<u8>> {
-        let len = self.u8()?;
-        Some(self.bytes(usize::from(len))?.to_vec())
     }
 }
 

@@ -22,9 +22,10 @@
 
 #![forbid(unsafe_code)]
 
-use super::record::{Base, Head, Kind, Mark, Take, HEAD, SEGMENT_HEADER};
+use super::record::{Base, Head, Kind, Mark, HEAD, SEGMENT_HEADER};
 use super::segment::{decode_header, SegmentId};
-use crate::store::disk::{is_lost, read_full};
+use crate::env::file::{is_unreadable, read_full};
+use crate::util::ByteReader;
 use std::collections::BTreeMap;
 use std::fs::{read_dir, File};
 use std::io;
@@ -123,7 +124,7 @@ fn read(path: &Path, most: u64) -> io::Result<(Vec<u8>, Option<usize>)> {
     if read_full(&file, &mut bytes, 0, 1).is_err() {
         for (page, at) in bytes.chunks_mut(PAGE).zip((0..).step_by(PAGE)) {
             match read_full(&file, page, at, 1) {
-                Err(e) if is_lost(&e) => {
+                Err(e) if is_unreadable(&e) => {
                     page.fill(0);
                     unreadable = Some(at as usize);
                 }
@@ -155,7 +156,7 @@ fn salt(bytes: &[u8], id: SegmentId) -> Option<u64> {
         return (named == id).then_some(salt);
     }
     (START..bytes.len()).step_by(8).find_map(|at| {
-        let salt = Take(bytes.get(at + 8..)?).u64()?;
+        let salt = ByteReader(bytes.get(at + 8..)?).u64()?;
         let head = Head::decode(bytes.get(at..)?, salt)?;
         durable(id, at, head.kind, body(bytes, at, &head)?).map(|_| salt)
     })

@@ -22,13 +22,15 @@
 
 #![forbid(unsafe_code)]
 
-use super::record::{Cursor, Kind, Take, SEGMENT_HEADER};
-use super::{lock, Shared};
+use super::record::{Cursor, Kind, SEGMENT_HEADER};
+use super::Shared;
+use crate::env::clock::Instant;
+use crate::env::file::{self, open_retrying, sync_dir, Disk};
+use crate::env::random::random_u64;
 use crate::store::cow::{self, lacks_nocow};
 use crate::store::data::apply_reserve;
-use crate::store::disk::{self, open_patiently, sync_dir, Disk};
+use crate::util::{invalid, ByteReader, Condvar, Mutex};
 use common::sys::file::preallocate;
-use common::sys::random::random_u64;
 use common::{log_info, log_warn};
 use nix::errno::Errno;
 use std::collections::VecDeque;
@@ -39,8 +41,8 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 const SEGMENT_MAGIC: &[u8; 8] = b"dfsdwal1";
 /// What recovery finds ready.
@@ -146,12 +148,12 @@ impl Segment {
     }
 
     pub(super) fn read_disk(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        self.patiently(|| disk::read_disk(&self.files.path(self.id), offset, len))
+        self.patiently(|| file::read_disk(&self.files.path(self.id), offset, len))
     }
 
     /// Reads something of the log; what is not there any more is damage.
     pub fn patiently<T>(&self, read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        let read = disk::read_patiently(self, read);
+        let read = file::read_retrying(self, read);
         if read
             .as_ref()
             .is_err_and(|e| e.kind() == io::ErrorKind::InvalidData)
@@ -173,7 +175,7 @@ impl Segment {
                 _ => {
                     self.note_damage();
                     let text = format!("{self}: wrong record at offset {at}");
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+                    return Err(invalid(text));
                 }
             };
             (at, chain) = (head.next(at), Some(head.chain));
@@ -225,7 +227,7 @@ impl Segment {
         self.note_damage();
         let Place { index, offset } = place;
         let text = format!("{self}: entry {index}: checksum mismatch at offset {offset}");
-        io::Error::new(io::ErrorKind::InvalidData, text)
+        invalid(text)
     }
 }
 
@@ -273,16 +275,16 @@ impl Files {
             let at = open.iter().position(|(of, _)| *of == id)?;
             open.remove(at)
         };
-        let found = take(&mut lock(&self.open));
+        let found = take(&mut self.open.lock());
         let file = match found {
             Some((_, file)) => file,
             // Others read on, however long it takes.
-            None => Arc::new(open_patiently(
+            None => Arc::new(open_retrying(
                 OpenOptions::new().read(true),
                 &self.path(id),
             )?),
         };
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         if open.len() >= READ_OPEN {
             open.pop_front();
         }
@@ -292,7 +294,7 @@ impl Files {
 
     /// The file gets another name, or goes.
     fn forget(&self, id: SegmentId) {
-        lock(&self.open).retain(|(of, _)| *of != id);
+        self.open.lock().retain(|(of, _)| *of != id);
     }
 }
 
@@ -376,7 +378,7 @@ impl Pool {
         if len < SEGMENT_HEADER {
             return Ok(Found::Bad);
         }
-        disk::read_patiently(format_args!("segment {id}"), || {
+        file::read_retrying(format_args!("segment {id}"), || {
             file.read_exact_at(&mut head, 0)
         })?;
         let Some((named, salt, size)) = decode_header(&head) else {
@@ -405,27 +407,27 @@ impl Pool {
     /// The file of a segment, to write on in it.
     pub fn open_write(&self, id: SegmentId) -> io::Result<File> {
         let mut options = OpenOptions::new();
-        open_patiently(options.read(true).write(true), &self.files.path(id))
+        open_retrying(options.read(true).write(true), &self.files.path(id))
     }
 
     /// Says where new ids begin and what files are free.  Those of higher ids
     /// come first, ascending, so that a rename to a new id never meets a file
     /// which still has that name.
     pub fn start(&self, next: SegmentId, free: impl IntoIterator<Item = SegmentId>) {
-        let mut spares = lock(&self.spares);
+        let mut spares = self.spares.lock();
         spares.next = next.0;
         spares.free.extend(free);
     }
 
     /// Nothing in that file counts and nobody reads it.
     pub fn give_back(&self, id: SegmentId) {
-        lock(&self.spares).free.push_back(id);
+        self.spares.lock().free.push_back(id);
         self.changed.notify_all();
     }
 
     /// The next segment, if that leaves so many.
     pub fn take(&self, left: usize) -> Option<Spare> {
-        let mut spares = lock(&self.spares);
+        let mut spares = self.spares.lock();
         if spares.ready.len() <= left {
             return None;
         }
@@ -451,7 +453,7 @@ impl Pool {
     }
 
     pub fn close(&self) {
-        lock(&self.spares).closed = true;
+        self.spares.lock().closed = true;
         self.changed.notify_all();
     }
 
@@ -465,7 +467,7 @@ impl Pool {
                 true => self.prepare(),
                 false => Err(Errno::ENOSPC.into()),
             };
-            if lock(&self.spares).closed {
+            if self.spares.lock().closed {
                 return;
             }
             let no_room = &shared.counters.no_room;
@@ -480,7 +482,7 @@ impl Pool {
     /// False when the pool is closed.
     fn wait_for_work(&self) -> bool {
         let mut leisure = Instant::now() + LEISURE;
-        let mut spares = lock(&self.spares);
+        let mut spares = self.spares.lock();
         while !spares.closed && !self.has_work(&spares) {
             let left = leisure.saturating_duration_since(Instant::now());
             let more = spares.ready.len() < self.wanted;
@@ -494,11 +496,11 @@ impl Pool {
             spares = match more {
                 true => {
                     let woken = self.changed.wait_timeout(spares, left);
-                    woken.unwrap_or_else(PoisonError::into_inner).0
+                    woken.0
                 }
                 false => {
                     let woken = self.changed.wait(spares);
-                    woken.unwrap_or_else(PoisonError::into_inner)
+                    woken
                 }
             };
         }
@@ -513,12 +515,12 @@ impl Pool {
     /// Whether a spare can be made that leaves the least room; one of a free
     /// file takes none.
     fn leaves_room(&self) -> bool {
-        let has_free = !lock(&self.spares).free.is_empty();
+        let has_free = !self.spares.lock().free.is_empty();
         has_free || self.has_room_for_new()
     }
 
     fn has_room_for_new(&self) -> bool {
-        let Ok(disk) = Disk::exact(&self.files.dir) else {
+        let Ok(disk) = cow::exact_space(&self.files.dir) else {
             return true;
         };
         let share = if cow::is_cow(&self.files.dir) {
@@ -535,20 +537,17 @@ impl Pool {
     }
 
     pub fn ready(&self) -> usize {
-        lock(&self.spares).ready.len()
+        self.spares.lock().ready.len()
     }
 
     fn wait_for_room(&self, err: &io::Error) {
-        let mut spares = lock(&self.spares);
+        let mut spares = self.spares.lock();
         if !spares.no_room && !spares.closed {
             log_warn!(err, "wal: spare segment");
         }
         spares.no_room = true;
         while !spares.closed && spares.free.is_empty() {
-            let (guard, wait) = self
-                .changed
-                .wait_timeout(spares, RETRY)
-                .unwrap_or_else(PoisonError::into_inner);
+            let (guard, wait) = self.changed.wait_timeout(spares, RETRY);
             spares = guard;
             if wait.timed_out() {
                 return;
@@ -559,7 +558,7 @@ impl Pool {
     /// Turns a free file into a spare, or makes one, or removes a file that
     /// is too many.  One caller at a time.
     fn prepare(self: &Arc<Pool>) -> io::Result<()> {
-        let mut spares = lock(&self.spares);
+        let mut spares = self.spares.lock();
         let id = SegmentId(spares.next);
         let free = spares.free.pop_front();
         let many = spares.ready.len() >= self.wanted + SPARES_OVER;
@@ -575,7 +574,7 @@ impl Pool {
             },
             None => self.create(id)?,
         };
-        let mut spares = lock(&self.spares);
+        let mut spares = self.spares.lock();
         if spares.no_room {
             log_info!("wal: there is room for segments again");
         }
@@ -640,7 +639,7 @@ impl Pool {
         let zeros = vec![0; self.size.min(1 << 20) as usize];
         let mut at = 0;
         while at < self.size {
-            if lock(&self.spares).closed {
+            if self.spares.lock().closed {
                 return Err(io::Error::other("closed"));
             }
             let len = (self.size - at).min(zeros.len() as u64);
@@ -649,7 +648,7 @@ impl Pool {
         }
         let salt = random_u64()?;
         file.write_all_at(&encode_header(id, salt, self.size), 0)?;
-        disk::inodes::register()?;
+        file::inodes::register()?;
         file.sync_all()?;
         fs::rename(new, self.files.path(id))?;
         sync_dir(&self.files.dir)?;
@@ -676,12 +675,12 @@ fn encode_header(id: SegmentId, salt: u64, size: u64) -> Vec<u8> {
 }
 
 pub(super) fn decode_header(head: &[u8]) -> Option<(SegmentId, u64, u64)> {
-    let mut take = Take(head);
+    let mut take = ByteReader(head);
     let fields = take.bytes(32)?;
     if take.u32()? != crc32c::crc32c(fields) {
         return None;
     }
-    let mut take = Take(fields);
+    let mut take = ByteReader(fields);
     if take.bytes(8)? != SEGMENT_MAGIC {
         return None;
     }

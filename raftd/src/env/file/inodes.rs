@@ -29,6 +29,8 @@
 
 #![forbid(unsafe_code)]
 
+use crate::env::clock::Instant;
+use crate::util::Mutex;
 use common::proc::{drop_privileges, setproctitle};
 use common::sys::poll::{self, PollFlags};
 use common::sys::process::fork_call;
@@ -36,8 +38,8 @@ use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::{Mutex, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 /// sync(2) also waits for other file systems, dfsd's own mounts among them.  After this
 /// long the periodic sync, which comes every 30 seconds, has done the work.
@@ -106,7 +108,7 @@ pub fn register() -> io::Result<()> {
     let Some(child) = CHILD.get() else {
         return Ok(());
     };
-    let mut child = child.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut child = child.lock();
     let synced = child.sync(PERIODIC_SYNC).map(drop);
     synced.map_err(|e| io::Error::other(format!("sync process: {e}")))
 }
@@ -115,7 +117,7 @@ pub fn register() -> io::Result<()> {
 pub fn register_within(limit: Duration) -> io::Result<()> {
     match CHILD.get().map(Mutex::try_lock) {
         None => Ok(()),
-        Some(Ok(mut child)) if child.pending < PENDING_MAX => match child.sync(limit)? {
+        Some(Some(mut child)) if child.pending < PENDING_MAX => match child.sync(limit)? {
             true => Ok(()),
             false => Err(io::ErrorKind::TimedOut.into()),
         },

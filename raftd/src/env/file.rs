@@ -12,14 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What a node takes of its disk and of the system's table of open files, when
-//! dfsd.conf does not say.  raftd only.  All of it is this node's own affair:
-//! the log hears of it only by what the node reports that it can hold.
-
-#![forbid(unsafe_code)]
+//! File primitives: free space, retrying opens and reads, direct reads, atomic replacement.
 
 pub mod inodes;
 
+use super::clock::sleep_blocking;
+use super::clock::Instant;
+use crate::util::Mutex;
 use common::fs::BLOCK;
 use common::log_warn;
 use common::sys::file::{LOST, O_DIRECT};
@@ -30,21 +29,10 @@ use std::fs::{read_dir, remove_file, rename, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::Mutex;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
-
-const MIB: u64 = 1 << 20;
-/// What the log comes to between two checkpoints when there is much to do, with
-/// its spare segments.
-const LOG: u64 = 384 * MIB;
-const RESERVE: (u64, u64) = (64 * MIB, 256 * MIB);
-const RESERVE_SHARE: u64 = 8;
-const LOG_LIMIT: (u64, u64) = (256 * MIB, 4096 * MIB);
-const LOG_LIMIT_SHARE: u64 = 4;
+use std::time::Duration;
 
 /// Bytes that are looked at at a time where no hole can be made.
-pub(super) const ZERO_STEP: usize = 64 << 10;
+pub const ZERO_STEP: usize = 64 << 10;
 
 /// For how long a file is tried to open when there are too many.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -58,35 +46,6 @@ const READ_RETRY: Duration = Duration::from_secs(1);
 pub struct Disk {
     pub free: u64,
     pub all: u64,
-}
-
-/// Why a disk is too small, in megabytes.
-#[derive(Debug, PartialEq, Eq)]
-pub enum TooSmall {
-    /// For a new data directory.
-    Free { free: u64, need: u64 },
-    /// For what dfsd.conf says.
-    Conf { all: u64, need: u64 },
-}
-
-impl fmt::Display for TooSmall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TooSmall::Free { free, need } => {
-                write!(f, "the disk has {free} MB free, a new node needs {need} MB")
-            }
-            TooSmall::Conf { all, need } => {
-                write!(
-                    f,
-                    "log limit and reserve are {need} MB, the disk has {all} MB"
-                )
-            }
-        }
-    }
-}
-
-fn share(of: u64, share: u64, (least, most): (u64, u64)) -> u64 {
-    (of / share).clamp(least, most)
 }
 
 impl Disk {
@@ -104,59 +63,6 @@ impl Disk {
             all: all.saturating_mul(unit),
         })
     }
-
-    /// Like `of`, but up to date on a nearly full btrfs too.  It may wait for the disk.
-    pub fn exact(dir: &Path) -> io::Result<Disk> {
-        super::cow::commit_if_low(dir);
-        Disk::of(dir)
-    }
-
-    /// Whether a node can begin there.
-    pub fn check_new(&self, reserve: u64) -> Result<(), TooSmall> {
-        let need = LOG.saturating_add(reserve);
-        match self.free < need {
-            true => Err(TooSmall::Free {
-                free: self.free / MIB,
-                need: need.div_ceil(MIB),
-            }),
-            false => Ok(()),
-        }
-    }
-
-    /// Whether there could ever be room for what dfsd.conf says; what it does
-    /// not is 0.
-    pub fn check_conf(&self, log_limit: u64, reserve: u64) -> Result<(), TooSmall> {
-        let need = log_limit.saturating_add(reserve);
-        match self.all < need {
-            true => Err(TooSmall::Conf {
-                all: self.all / MIB,
-                need: need.div_ceil(MIB),
-            }),
-            false => Ok(()),
-        }
-    }
-}
-
-/// The reserve on a disk of that size.
-pub fn reserve(conf: u64, all: u64) -> u64 {
-    match conf {
-        0 => share(all, RESERVE_SHARE, RESERVE),
-        conf => conf,
-    }
-}
-
-/// The limit of the log where the smallest disk can hold so much, log and tree:
-/// its share, and what the tree has not taken but for as much again.
-pub fn log_limit(conf: u64, holds: u64, tree: u64) -> u64 {
-    let share = holds / LOG_LIMIT_SHARE;
-    let (least, most) = LOG_LIMIT;
-    match conf {
-        0 => (holds - share)
-            .saturating_sub(tree)
-            .max(share)
-            .clamp(least, most),
-        conf => conf,
-    }
 }
 
 /// Bytes that the files of a directory take.
@@ -171,7 +77,7 @@ pub fn taken(dir: &Path) -> io::Result<u64> {
 
 /// Opens what apply and checkpoints cannot do without.  While this process or
 /// the system has too many open files it waits: an error would be the end.
-pub fn open_patiently(options: &OpenOptions, path: &Path) -> io::Result<File> {
+pub fn open_retrying(options: &OpenOptions, path: &Path) -> io::Result<File> {
     let mut since = None;
     loop {
         let e = match options.open(path) {
@@ -184,7 +90,7 @@ pub fn open_patiently(options: &OpenOptions, path: &Path) -> io::Result<File> {
         if since.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
             return Err(e);
         }
-        sleep(RETRY);
+        sleep_blocking(RETRY);
     }
 }
 
@@ -229,13 +135,13 @@ pub fn write_zeros(file: &File, offset: u64, len: u64) -> io::Result<()> {
 }
 
 /// The disk says itself that it cannot read what was there.
-pub fn is_lost(e: &io::Error) -> bool {
+pub fn is_unreadable(e: &io::Error) -> bool {
     e.raw_os_error().is_some_and(|errno| LOST.contains(&errno))
 }
 
 /// A place of the log that the disk cannot read is InvalidData, but not at once: the disk
 /// may be one for all nodes, and gone for a moment, and they must not all forget.
-pub fn read_patiently<T>(
+pub fn read_retrying<T>(
     what: impl fmt::Display,
     mut read: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
@@ -245,10 +151,10 @@ pub fn read_patiently<T>(
             Err(err) => err,
             read => return read,
         };
-        let is_lost = is_lost(&err);
+        let is_lost = is_unreadable(&err);
         if is_lost && Instant::now() < end {
             log_warn!(err, "{what}");
-            sleep(READ_RETRY);
+            sleep_blocking(READ_RETRY);
             continue;
         }
         let kind = if is_lost {
@@ -266,7 +172,7 @@ pub fn read_disk(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     const ALIGN: usize = BLOCK as usize;
     let mut options = OpenOptions::new();
     let direct = options.read(true).custom_flags(O_DIRECT);
-    let file = match open_patiently(direct, path) {
+    let file = match open_retrying(direct, path) {
         // There are file systems that are all memory.
         Err(e) if e.kind() == io::ErrorKind::InvalidInput => File::open(path)?,
         file => file?,
@@ -322,7 +228,7 @@ pub fn replace_small(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     let here = Path::new(".");
     let dir = if dir == Path::new("") { here } else { dir };
-    open_patiently(OpenOptions::new().read(true), dir)?.sync_all()
+    open_retrying(OpenOptions::new().read(true), dir)?.sync_all()
 }
 
 fn is_too_many(e: &io::Error) -> bool {
@@ -333,26 +239,6 @@ fn is_too_many(e: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const GIB: u64 = 1 << 30;
-
-    #[test]
-    fn shares() {
-        // What a node took before it looked at its disk, where there is room.
-        for all in [16 * GIB, 1 << 50] {
-            assert_eq!(reserve(0, all), 256 * MIB);
-            assert_eq!(log_limit(0, all, all), 4 * GIB);
-        }
-        assert_eq!(reserve(0, 2 * GIB), 256 * MIB);
-        assert_eq!(log_limit(0, 2 * GIB, 2 * GIB), 512 * MIB);
-        assert_eq!(log_limit(0, 2 * GIB, 512 * MIB), GIB);
-        assert_eq!(log_limit(0, 2 * GIB, 0), 1536 * MIB);
-        assert_eq!(reserve(0, 600 * MIB), 75 * MIB);
-        assert_eq!(reserve(0, 0), 64 * MIB);
-        assert_eq!(log_limit(0, 0, 0), 256 * MIB);
-        assert_eq!(reserve(65 * MIB, 2 * GIB), 65 * MIB);
-        assert_eq!(log_limit(GIB, 2 * GIB, 0), GIB);
-    }
 
     #[test]
     fn replace_never_writes_into_the_current_file() {
@@ -365,24 +251,5 @@ mod tests {
         assert_eq!(io::read_to_string(old).unwrap(), "old");
         assert_eq!(std::fs::read(dir.join("f")).unwrap(), b"new");
         std::fs::remove_dir_all(dir).unwrap();
-    }
-
-    #[test]
-    fn small_disks() {
-        let disk = |free, all| Disk { free, all };
-        let two = disk(2 * GIB, 2 * GIB);
-        two.check_new(reserve(0, two.all)).unwrap();
-        let e = disk(300 * MIB - 1, 2 * GIB).check_new(64 * MIB);
-        let text = "the disk has 299 MB free, a new node needs 448 MB";
-        assert_eq!(e.unwrap_err().to_string(), text);
-        disk(448 * MIB, 0).check_new(64 * MIB).unwrap();
-
-        two.check_conf(0, 0).unwrap();
-        two.check_conf(GIB, GIB).unwrap();
-        let e = two.check_conf(4 * GIB, 64 * MIB).unwrap_err();
-        let text = "log limit and reserve are 4160 MB, the disk has 2048 MB";
-        assert_eq!(e.to_string(), text);
-        assert!(two.check_conf(u64::MAX, u64::MAX).is_err());
-        assert!(two.check_new(u64::MAX).is_err());
     }
 }
