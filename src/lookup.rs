@@ -14,7 +14,7 @@
 
 //! The process for lookups of a mount: a child of the parent that looks at the
 //! paths which fused names, for no other reason than that the kernel then knows
-//! them (fused/src/parents.rs).  It keeps the last ones open, for what is open the
+//! them (fused/src/state/dotdot.rs).  It keeps the last ones open, for what is open the
 //! kernel does not lose.  It is root, since any directory may be on the way, but has
 //! promised to do nothing but read; it tells only that it is done, not what it sees,
 //! and ends when its fused does.  Only the kernel of OpenBSD needs it.

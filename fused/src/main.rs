@@ -24,20 +24,15 @@
 
 #![forbid(unsafe_code)]
 
-mod ahead;
-mod backing;
-mod cache;
-mod device;
-mod dirs;
-mod given;
-mod handle;
-mod listings;
+mod kernel;
 mod ops;
 mod parent;
-mod parents;
 mod raftd;
-mod retry;
+mod state;
+mod util;
 
+use crate::state::dotdot::Parents;
+use crate::util::linger;
 use common::imsg::Imsgbuf;
 use common::msg::{FusedToParent, PARENT_FRAME_MAX};
 use common::proc::{child_init, child_ready, drop_privileges, setproctitle};
@@ -49,25 +44,17 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::exit;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard};
-use std::thread;
 use std::time::Duration;
 
 /// Nothing is in there; the parent makes it where the system has none.
 const CHROOT: &str = "/var/empty";
+
 /// For raftd to answer what was under way when the mount ended.
 const SETTLE_MAX: Duration = Duration::from_secs(5);
+
 /// Open files wanted, and how many of those are not backing files.
 const NOFILE: u64 = 16384;
 const NOFILE_OWN: u64 = 64;
-
-/// For the last answers, see `linger`.
-const LINGER: Duration = Duration::from_millis(500);
-
-/// The kernel is OpenBSD's.
-static LINGERS: AtomicBool = AtomicBool::new(false);
-static ENDING: AtomicBool = AtomicBool::new(false);
 
 fn usage() -> ! {
     eprintln!("usage: fused [-dv]");
@@ -130,17 +117,17 @@ fn main() {
     let (control, control_reader) = raftd::Lane::new(setup.control);
     let (bulk, bulk_reader) = raftd::Lane::new(setup.bulk);
     let cap = nofile.saturating_sub(NOFILE_OWN) as usize;
-    let readers = device::readers(&setup.device);
-    let parents = parents::Parents::new(setup.lookups.map(File::from));
+    let readers = kernel::readers(&setup.device);
+    let parents = Parents::new(setup.lookups.map(File::from));
     let ops = ops::Ops::new(setup.mount, control, bulk, cap, readers, processes, parents);
-    raftd::start(&ops, control_reader);
-    raftd::start(&ops, bulk_reader);
-    backing::start(&ops);
+    ops::dispatch::start(&ops, control_reader);
+    ops::dispatch::start(&ops, bulk_reader);
+    ops::read::start(&ops);
     ops::start(&ops);
-    ops::waiters::start(&ops);
+    ops::interrupt::start(&ops);
     // What a kernel before OpenBSD 8.0 says first the library chokes on.
     log_panics("FUSE device: unknown protocol");
-    let serve = match device::open(setup.device, &ops) {
+    let serve = match kernel::open(setup.device, &ops) {
         Ok(serve) => serve,
         Err(e) => fatal!(e, "FUSE device"),
     };
@@ -160,42 +147,4 @@ fn main() {
     ops.settle_all(SETTLE_MAX);
     log_debug!("mount {point}: unmounted");
     exit(0)
-}
-
-/// To be called before an end in the middle of a mount, by a thread that nobody
-/// waits for.  With the device all requests fail, also the first GETATTR of a
-/// vnode, see ops/attrs.rs.  So for a moment the kernel is given no more vnodes,
-/// and has an answer for those that it was given.
-fn linger() {
-    if LINGERS.load(Ordering::Relaxed) {
-        ENDING.store(true, Ordering::Relaxed);
-        thread::sleep(LINGER);
-    }
-}
-
-/// A panic ends the process, so nobody leaves a lock poisoned.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|e| e.into_inner())
-}
-
-fn wait<'a, T>(condvar: &Condvar, guard: MutexGuard<'a, T>) -> MutexGuard<'a, T> {
-    condvar.wait(guard).unwrap_or_else(|e| e.into_inner())
-}
-
-fn wait_timeout<'a, T>(
-    condvar: &Condvar,
-    guard: MutexGuard<'a, T>,
-    timeout: Duration,
-) -> MutexGuard<'a, T> {
-    match condvar.wait_timeout(guard, timeout) {
-        Ok((guard, _)) => guard,
-        Err(e) => e.into_inner().0,
-    }
-}
-
-/// Starts a thread that lives as long as the process.
-fn spawn(name: &str, body: impl FnOnce() + Send + 'static) {
-    if let Err(e) = thread::Builder::new().name(name.into()).spawn(body) {
-        fatal!(e, "thread");
-    }
 }

@@ -14,9 +14,7 @@
 
 //! Messages from the parent.  fused only; asks the parent for nothing.
 
-#![forbid(unsafe_code)]
-
-use crate::{linger, spawn};
+use crate::util::{linger, spawn};
 use common::conf::Mount;
 use common::imsg::{Imsg, ImsgReader, Imsgbuf, Message};
 use common::log::log_setverbose;

@@ -22,16 +22,12 @@
 //!   reader, one per lane  <--  socket             answers the kernel itself
 //! ```
 
-#![forbid(unsafe_code)]
-
-use crate::ops::{changed_inode, Ops, Then};
-use crate::{linger, lock, spawn, wait};
-use common::fs::{InodeNo, ReqId};
-use common::imsg::{Imsg, ImsgReader, ImsgWriter, Imsgbuf};
-use common::msg::{FsOp, FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
-use common::sys::poll::{self, PollFlags};
+use crate::util::{linger, lock, spawn, wait};
+use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
+use common::msg::{FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
+use common::sys::poll;
+use common::sys::poll::PollFlags;
 use common::{fatal, fatalx};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Instant;
@@ -39,8 +35,10 @@ use std::time::Instant;
 /// Payloads up to this size are copied behind their message, and need not go
 /// over the bulk lane.
 pub const SMALL: usize = 16384;
+
 /// Buffers kept for larger ones.
 const SPARE_PAYLOADS: usize = 4;
+
 /// Bytes that may wait for raftd; beyond, writers wait.
 const PARKED_MAX: usize = 32 << 20;
 
@@ -78,7 +76,7 @@ impl Drop for Payload {
     }
 }
 
-fn lost() -> ! {
+pub fn lost() -> ! {
     linger();
     // The kernel then answers ENOTCONN: at once, and so that nobody writes
     // into the directory below.
@@ -158,7 +156,7 @@ impl Lane {
             if left.is_zero() {
                 return false;
             }
-            writer = crate::wait_timeout(&self.room, writer, left);
+            writer = crate::util::wait_timeout(&self.room, writer, left);
         }
         true
     }
@@ -182,178 +180,5 @@ impl Lane {
                 self.room.notify_all();
             }
         }
-    }
-}
-
-/// Starts the thread that reads one lane.
-pub fn start(ops: &Arc<Ops>, mut reader: Reader) {
-    let ops = ops.clone();
-    spawn("raftd", move || loop {
-        match reader.recv_blocking() {
-            Ok(Some(imsg)) => dispatch_raftd(&ops, imsg),
-            Ok(None) => lost(),
-            Err(e) => fatal!(e, "imsg_get: raftd"),
-        }
-    });
-}
-
-fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
-    let fd = imsg.fd.take();
-    match imsg.msg {
-        RaftdToFused::Accepted { id, attr } => ops.accepted(id, attr),
-        RaftdToFused::Rep {
-            id,
-            index,
-            result,
-            dirs,
-        } => {
-            let data = imsg.frame.get(imsg.bulk_at..).unwrap_or(&[]);
-            ops.answered(id, index, result, dirs, (fd, data));
-        }
-        RaftdToFused::InvalInode { ino, data, index } => ops.inval_inode(ino, data, index),
-        RaftdToFused::InvalEntry {
-            parent,
-            name,
-            lost,
-            index,
-        } => ops.inval_entry(parent, &name, lost, index),
-        RaftdToFused::Short(short) => ops.short(short),
-        RaftdToFused::Orphan { ino } => ops.orphan(ino),
-        RaftdToFused::InvalOwner { ino } => ops.inval_owner(ino),
-        RaftdToFused::InvalAll { index } => ops.inval_all(index),
-        RaftdToFused::Fence { number } => ops.fence(number),
-        RaftdToFused::Backing { ino } => {
-            // Without it the kernel could not deliver it: raftd reads for us.
-            if let Some(fd) = fd {
-                ops.backing(ino, fd);
-            }
-        }
-        RaftdToFused::Revoke { ino } => ops.revoke(ino),
-        RaftdToFused::Quorum(quorum) => ops.quorum(quorum),
-        RaftdToFused::LockLost { ino, owner } => ops.lock_lost(ino, owner),
-        RaftdToFused::Lost { ino } => ops.lost(ino),
-    }
-}
-
-/// A request that raftd has not answered for good.
-pub struct Request {
-    pub deadline: Instant,
-    pub then: Then,
-    /// The operation, if it leaves something behind when nobody waits for it
-    /// any more.
-    pub op: Option<FsOp>,
-}
-
-/// The requests in flight.
-#[derive(Default)]
-pub struct Requests {
-    last: u64,
-    table: BTreeMap<ReqId, Request>,
-    deadlines: BTreeSet<(Instant, ReqId)>,
-    /// Answered with an error when their time was over, not yet by raftd.
-    late: HashMap<ReqId, FsOp>,
-    /// When the timer wakes up; None: when it is told to.
-    pub alarm: Option<Instant>,
-}
-
-impl Requests {
-    /// The id that the next request will have.
-    pub fn next_id(&self) -> ReqId {
-        ReqId(self.last + 1)
-    }
-
-    /// All requests before this one are answered.
-    pub fn oldest(&self) -> ReqId {
-        let first = self.table.first_key_value();
-        first.map_or(self.next_id(), |(id, _)| *id)
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.table.is_empty()
-    }
-
-    pub fn insert(&mut self, request: Request) -> ReqId {
-        let id = self.next_id();
-        self.last = id.0;
-        self.put(id, request);
-        id
-    }
-
-    /// Back in the table, to wait for something else.
-    pub fn put(&mut self, id: ReqId, request: Request) {
-        self.deadlines.insert((request.deadline, id));
-        self.table.insert(id, request);
-    }
-
-    pub fn get(&mut self, id: ReqId) -> Option<&mut Request> {
-        self.table.get_mut(&id)
-    }
-
-    pub fn remove(&mut self, id: ReqId) -> Option<Request> {
-        let request = self.table.remove(&id)?;
-        self.deadlines.remove(&(request.deadline, id));
-        Some(request)
-    }
-
-    /// Whether a change of the inode is under way whose time is over.
-    pub fn is_late(&self, ino: InodeNo) -> bool {
-        self.late.values().any(|op| changed_inode(op) == Some(ino))
-    }
-
-    pub fn take_late(&mut self, id: ReqId) -> Option<FsOp> {
-        self.late.remove(&id)
-    }
-
-    /// A request whose time is over.
-    pub fn expire(&mut self, now: Instant) -> Option<(ReqId, Request)> {
-        let (_, id) = *self.deadlines.first().filter(|(at, _)| *at <= now)?;
-        let mut request = self.remove(id)?;
-        if let Some(op) = request.op.take() {
-            self.late.insert(id, op);
-        }
-        Some((id, request))
-    }
-
-    /// How long until the next one is.
-    pub fn next_deadline(&self) -> Option<Instant> {
-        self.deadlines.first().map(|(at, _)| *at)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::time::Duration;
-
-    #[test]
-    fn requests_end_in_time() {
-        let mut requests = Requests::default();
-        let start = Instant::now();
-        let mut insert = |seconds, op| {
-            requests.insert(Request {
-                deadline: start + Duration::from_secs(seconds),
-                then: Then::Held(Box::new(|_, _| ())),
-                op,
-            })
-        };
-        let long = insert(30, None);
-        let ino = InodeNo(2);
-        let open = FsOp::Open {
-            ino,
-            write: false,
-            held: false,
-        };
-        let short = insert(1, Some(open));
-        assert_eq!(requests.oldest(), long);
-        assert!(requests.expire(start).is_none());
-        let at = requests.next_deadline().unwrap();
-        assert_eq!(requests.expire(at).map(|(id, _)| id), Some(short));
-        assert!(requests.expire(at).is_none());
-        assert!(requests.remove(short).is_none());
-        assert!(requests.take_late(short).is_some());
-        assert!(requests.take_late(short).is_none());
-        assert!(requests.remove(long).is_some());
-        assert_eq!(requests.next_deadline(), None);
-        assert_eq!(requests.oldest(), requests.next_id());
     }
 }

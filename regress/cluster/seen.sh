@@ -18,7 +18,7 @@
 # attributes, bytes and names all the time, so that the kernel never has peace:
 # no record is lost, no old size read, no directory changed that has been
 # replaced.  With a strict mount as well.  What a kernel is told counts on threads
-# that run within a tenth of a second (fused/src/given.rs).  Runs alone.
+# that run within a tenth of a second (fused/src/state/kernel_cache.rs).  Runs alone.
 #
 #	ROUNDS=number	how often each does it (30)
 

@@ -20,7 +20,7 @@
 //!
 //! | file                       | what differs                               |
 //! | -------------------------- | ------------------------------------------ |
-//! | fused/src/device.rs        | how many threads may read the device       |
+//! | fused/src/kernel/mod.rs    | how many threads may read the device       |
 //! | raftd/src/mount/write.rs   | whether the kernel judges ownership        |
 //! | regress/dfsd/dir.rs        | umount(8), and how file flags are cleared  |
 //! | regress/fused/posix.rs     | calls that Linux alone has                 |

@@ -50,7 +50,7 @@ pub fn detaches_dead() -> bool {
 }
 
 /// Whether the kernel has to be kept from losing the directories above those in
-/// use, see fused/src/parents.rs.
+/// use, see fused/src/state/dotdot.rs.
 pub const LOSES_PARENTS: bool = cfg!(target_os = "openbsd");
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

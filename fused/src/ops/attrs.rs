@@ -14,15 +14,13 @@
 
 //! Attributes, and those of the file system.  fused only.
 
-#![forbid(unsafe_code)]
-
-use super::path::Way;
-use super::{
-    attr_of, errno, errno_to, unexpected, Answer, Caller, DataReply, Known, Ops, Reply, State,
-    Then, BRIEF,
-};
-use crate::cache::{Keeper, SHORT_TTL, TTL};
-use crate::lock;
+use super::errno::{errno, errno_to};
+use super::request::{attr_of, unexpected, BRIEF};
+use super::revalidate::Way;
+use super::{Answer, Then};
+use super::{Caller, DataReply, Known, Ops, Reply, State};
+use crate::state::{Keeper, SHORT_TTL, TTL};
+use crate::util::lock;
 use common::fs::{
     Attr, Cred, Fh, FsError, InodeNo, ReqId, SetAttr, SetTime, Statfs, FILE_MAX, S_IFDIR,
 };

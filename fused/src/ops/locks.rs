@@ -20,8 +20,11 @@
 //! tells the owner of fcntl(2) locks with FLUSH.  Those of flock(2), and of
 //! open file descriptions, end with RELEASE.
 
-use super::{errno, unexpected, Answer, Caller, Ops, Reply, Then, Wake};
-use crate::lock;
+use super::errno::errno;
+use super::request::unexpected;
+use super::{Answer, Then};
+use super::{Caller, Ops, Reply, Wake};
+use crate::util::lock;
 use common::fs::{Cred, Fh, FsError, InodeNo};
 use common::lock::{LockInfo, LockKind, LockRange};
 use common::msg::{FsOp, FsRep, FusedToRaftd};

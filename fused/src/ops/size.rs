@@ -15,11 +15,12 @@
 //! That Linux has the size which a program must see: who looks at it, and when
 //! pages may be dropped.  given.rs has the reasons.  fused only.
 
-#![forbid(unsafe_code)]
-
-use super::{errno, unexpected, OnRelease, Ops, State};
-use crate::cache::{News, NO_NAME};
-use crate::lock;
+use super::errno::errno;
+use super::request::unexpected;
+use super::OnRelease;
+use super::{Ops, State};
+use crate::state::invalidate::{News, NO_NAME};
+use crate::util::lock;
 use common::fs::{Cred, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;

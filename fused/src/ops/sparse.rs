@@ -18,10 +18,11 @@
 //! it touches wait for it.  The kernel drops its own pages of a range of zeros
 //! when it has the answer.
 
-#![forbid(unsafe_code)]
-
-use super::{attr_of, errno, errno_to, unexpected, Answer, Caller, Ops, Reply, Then, Wake};
-use crate::lock;
+use super::errno::{errno, errno_to};
+use super::request::{attr_of, unexpected};
+use super::{Answer, Then};
+use super::{Caller, Ops, Reply, Wake};
+use crate::util::lock;
 use common::fs::{Cred, Fallocate, FallocateHow, Fh, InodeNo, KillPriv, FILE_MAX, RESERVE_MAX};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;

@@ -18,10 +18,11 @@
 //! drop, and for two before it lets anybody but the owner at one, for ACLs.
 //! Most have none: then the newest attributes say so, and nobody is asked.
 
-#![forbid(unsafe_code)]
-
-use super::{errno, unexpected, Caller, DataReply, Ops, Reply, State, Then};
-use crate::lock;
+use super::errno::errno;
+use super::request::unexpected;
+use super::Then;
+use super::{Caller, DataReply, Ops, Reply, State};
+use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
 use common::msg::{FsOp, FsRep};
 use common::xattr::{namespace, Namespace, XattrHow, ACL_ACCESS, XATTR_SIZE_MAX};

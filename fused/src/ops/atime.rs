@@ -17,8 +17,6 @@
 //! it is the first since a change or for a day; then no more until there are
 //! newer ones.
 
-#![forbid(unsafe_code)]
-
 use super::{Ops, State};
 use common::conf::Mount;
 use common::fs::{Cred, InodeNo, ReqId};

@@ -17,8 +17,6 @@
 //! Linux drops the attributes of one with each name that it makes or takes away, and
 //! asks for them before the next: raftd has told them by then.
 
-#![forbid(unsafe_code)]
-
 use common::fs::{Attr, InodeNo};
 use common::msg::FsOp;
 use std::collections::HashMap;

@@ -17,10 +17,8 @@
 //! Of his groups a request tells one; the others are looked for in /proc, while
 //! he waits, where that matters.
 
-#![forbid(unsafe_code)]
-
 use super::{Caller, Ops};
-use crate::lock;
+use crate::util::lock;
 use common::fs::{InodeNo, KillPriv};
 
 impl Ops {

@@ -40,8 +40,6 @@
 //! sent after the last notification, which is so if one before it was read
 //! after that.
 
-#![forbid(unsafe_code)]
-
 use common::fs::InodeNo;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -371,7 +369,6 @@ mod tests {
     use super::*;
 
     const A: InodeNo = InodeNo(2);
-
     #[test]
     fn the_kernel_is_told_of_what_it_keeps() {
         let mut given = Given::new();

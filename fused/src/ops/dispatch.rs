@@ -14,23 +14,83 @@
 
 //! What raftd says: answers, and what others have changed.  fused only.
 
-#![forbid(unsafe_code)]
-
-use super::{attr_of, errno, unexpected, Answer, Known, Ops, State, Then, Wake};
-use crate::backing::Backing;
-use crate::cache::Keeper;
-use crate::given::SETTLED;
-use crate::lock;
-use common::fs::{Attr, Cred, Fh, FsError, InodeNo, ReqId};
-use common::log_debug;
-use common::msg::{FsOp, FsRep, FusedToRaftd};
+use super::inflight::changed_inode;
+use super::request::unexpected;
+use super::{Answer, Then};
+use super::{Known, Ops, State, Wake};
+use crate::raftd::{lost, Reader};
+use crate::state::backing::Backing;
+use crate::state::Keeper;
+use crate::util::{lock, spawn};
+use common::fs::{Attr, FsError, InodeNo, ReqId};
+use common::imsg::Imsg;
+use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused};
+use common::{fatal, log_debug};
 use nix::errno::Errno;
 use std::os::fd::OwnedFd;
-use std::sync::MutexGuard;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-/// The kernel takes no longer path.
-const ABOVE_MAX: usize = 500;
+/// Starts the thread that reads one lane.
+pub fn start(ops: &Arc<Ops>, mut reader: Reader) {
+    let ops = ops.clone();
+    spawn("raftd", move || loop {
+        match reader.recv_blocking() {
+            Ok(Some(imsg)) => dispatch_raftd(&ops, imsg),
+            Ok(None) => lost(),
+            Err(e) => fatal!(e, "imsg_get: raftd"),
+        }
+    });
+}
+
+fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
+    let fd = imsg.fd.take();
+    match imsg.msg {
+        RaftdToFused::Accepted { id, attr } => ops.accepted(id, attr),
+        RaftdToFused::Rep {
+            id,
+            index,
+            result,
+            dirs,
+        } => {
+            let data = imsg.frame.get(imsg.bulk_at..).unwrap_or(&[]);
+            ops.answered(id, index, result, dirs, (fd, data));
+        }
+        RaftdToFused::InvalInode { ino, data, index } => ops.inval_inode(ino, data, index),
+        RaftdToFused::InvalEntry {
+            parent,
+            name,
+            lost,
+            index,
+        } => ops.inval_entry(parent, &name, lost, index),
+        RaftdToFused::Short(short) => ops.short(short),
+        RaftdToFused::Orphan { ino } => ops.orphan(ino),
+        RaftdToFused::InvalOwner { ino } => ops.inval_owner(ino),
+        RaftdToFused::InvalAll { index } => ops.inval_all(index),
+        RaftdToFused::Fence { number } => ops.fence(number),
+        RaftdToFused::Backing { ino } => {
+            // Without it the kernel could not deliver it: raftd reads for us.
+            if let Some(fd) = fd {
+                ops.backing(ino, fd);
+            }
+        }
+        RaftdToFused::Revoke { ino } => ops.revoke(ino),
+        RaftdToFused::Quorum(quorum) => ops.quorum(quorum),
+        RaftdToFused::LockLost { ino, owner } => ops.lock_lost(ino, owner),
+        RaftdToFused::Lost { ino } => ops.lost(ino),
+    }
+}
+
+impl State {
+    /// A change is resolved after its time; returns who waited for that.
+    fn late_over(&mut self, op: Option<&FsOp>) -> Vec<Wake> {
+        let ino = op.and_then(changed_inode);
+        match ino.filter(|ino| !self.requests.is_late(*ino)) {
+            Some(ino) => self.late_waits.remove(&ino).unwrap_or_default(),
+            None => Vec::new(),
+        }
+    }
+}
 
 impl Ops {
     /// A WRITE or SETATTR is queued: the kernel need not wait any longer.
@@ -113,32 +173,6 @@ impl Ops {
         }
     }
 
-    /// A change of an inode has failed.  If the kernel has had its answer, the
-    /// handle keeps the error, and what the kernel believes is wrong.
-    pub(super) fn change_failed(
-        &self,
-        mut state: MutexGuard<'_, State>,
-        ino: InodeNo,
-        fh: Option<Fh>,
-        error: FsError,
-        reply: Option<Box<dyn FnOnce(Errno) + Send>>,
-        ready: Vec<Wake>,
-    ) {
-        if reply.is_none() {
-            state.handles.fail(ino, fh, error);
-        }
-        if let Some(inode) = state.inodes.get(ino) {
-            inode.version = None;
-        }
-        state.inodes.tidy(ino);
-        drop(state);
-        self.stale_inode(ino, Some(0));
-        ready.into_iter().for_each(|wake| wake(self));
-        if let Some(reply) = reply {
-            reply(errno(error));
-        }
-    }
-
     /// raftd has answered after the kernel was told EIO.  What has happened
     /// nevertheless is not told to this mount again.
     fn late(&self, op: FsOp, result: Result<FsRep, FsError>) {
@@ -202,90 +236,6 @@ impl Ops {
         }
     }
 
-    pub fn inval_inode(&self, ino: InodeNo, data: Option<u64>, index: u64) {
-        let mut state = lock(&self.state);
-        state.prune();
-        let next = state.requests.next_id();
-        state.changes.inode(ino, index, next);
-        state.inodes.changed(ino, data);
-        state.forget_xattrs(ino);
-        state.forget_access(ino);
-        state.dirs.forget(ino);
-        if state.keeper == Keeper::Fused {
-            // What is kept here may outlive what the kernel knows.
-            return state.inodes.clear(ino, data.is_some());
-        }
-        if !state.inodes.is_known(ino) {
-            return;
-        }
-        let given = &mut state.inodes.get_or_new(ino).given;
-        let sure = !given.is_unsure();
-        let keeps = given.changed(data);
-        if given.take_young(Instant::now()) {
-            let again = Instant::now() + SETTLED;
-            self.hold(&mut state, ReqId(0), again, move |ops, _| {
-                ops.stale_pages(&mut lock(&ops.state), ino, 0);
-            });
-        }
-        match data {
-            _ if !keeps => (),
-            Some(from) if !sure => self.stale_pages(&mut state, ino, from),
-            data => self.drop_inode(&mut state, ino, data),
-        }
-    }
-
-    pub fn inval_entry(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>, index: u64) {
-        let mut state = lock(&self.state);
-        let known = state.inodes.is_known(parent);
-        state.prune();
-        let next = state.requests.next_id();
-        state.changes.name(parent, name, index, next);
-        [Some(parent), lost]
-            .into_iter()
-            .flatten()
-            .for_each(|ino| state.dirs.forget(ino));
-        if lost.is_some() {
-            state.moved += 1;
-        }
-        if state.keeper == Keeper::Fused {
-            let dir = lost.filter(|ino| state.parents.is_known(*ino));
-            drop(state);
-            if let Some(dir) = dir {
-                self.find_above(dir, Vec::new());
-            }
-            return self.stale_name(parent, name, lost);
-        }
-        let lost = lost.filter(|ino| known && state.inodes.is_known(*ino));
-        if let Some(ino) = lost {
-            state.lost.lost(ino, (parent, name), index);
-        }
-        drop(state);
-        if known {
-            self.stale_name(parent, name, lost);
-        }
-    }
-
-    /// A directory has gone from where it was, perhaps to another one.  `above` is what is
-    /// known of the new way there.
-    fn find_above(&self, ino: InodeNo, mut above: Vec<InodeNo>) {
-        let parent = above.first().copied().unwrap_or(ino);
-        let name = b"..".to_vec();
-        let op = FsOp::Lookup { parent, name };
-        self.ask(Cred::default(), op, move |ops, answer| {
-            let Ok(up) = answer.result.map(|rep| attr_of(rep).ino) else {
-                return;
-            };
-            above.insert(0, up);
-            let mut state = lock(&ops.state);
-            if state.parents.has_way(up) {
-                state.parents.moved(ino, &above, Instant::now());
-            } else if above.len() < ABOVE_MAX {
-                drop(state);
-                ops.find_above(ino, above);
-            }
-        });
-    }
-
     /// Other kernels tell nothing of what they forget.
     pub fn orphan(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
@@ -294,43 +244,6 @@ impl Ops {
         if !keeps {
             self.release_inode(ino);
         }
-    }
-
-    pub fn inval_owner(&self, ino: InodeNo) {
-        let mut state = lock(&self.state);
-        state.dirs.forget(ino);
-        if let Some(inode) = state.inodes.get(ino) {
-            inode.give_away();
-        }
-        if state.keeper == Keeper::Kernel && state.inodes.is_known(ino) {
-            drop(state);
-            self.invalidations.names();
-        }
-    }
-
-    pub fn inval_all(&self, index: u64) {
-        let mut state = lock(&self.state);
-        state.changes.all(index);
-        state.inodes.all_changed();
-        state.dirs.clear();
-        if state.keeper == Keeper::Fused {
-            state.names.clear();
-            state.inodes.clear_all(true);
-            return;
-        }
-        state.lost.lost_all(index);
-        let (known, listed) = state.inodes.known();
-        drop(state);
-        self.invalidations.everything(&known, &listed);
-    }
-
-    pub fn fence(&self, number: u64) {
-        let then = move |ops: &Ops, done: Result<(), Errno>| {
-            if done.is_ok() {
-                ops.control.send(&FusedToRaftd::Fenced { number });
-            }
-        };
-        self.after_all(ReqId(0), self.deadline(), Box::new(then));
     }
 
     pub fn backing(&self, ino: InodeNo, fd: OwnedFd) {

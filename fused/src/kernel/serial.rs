@@ -19,13 +19,12 @@
 //! The FUSE library has no such lock.  The only reply that it sends by itself to that
 //! kernel after INIT is the one to DESTROY, and `close` makes that the last one.
 
-#![forbid(unsafe_code)]
-
-use crate::lock;
+use crate::util::lock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
 
 static ENABLED: AtomicBool = AtomicBool::new(false);
+
 /// Held while a reply is written.  True after `close`.
 static CLOSED: Mutex<bool> = Mutex::new(false);
 

@@ -22,15 +22,15 @@
 //!              a change of the inode --+---------+--> dropped
 //! ```
 
-#![forbid(unsafe_code)]
-
 use std::ops::Range;
 use std::sync::Arc;
 
 /// Bytes that are read at once.
 pub const AHEAD: u32 = 128 << 10;
+
 /// Who reads so much at once gains nothing.
 const SMALL_MAX: u32 = AHEAD / 2;
+
 /// Most inodes that have bytes waiting: 8 MiB.
 pub const AHEADS_MAX: usize = 64;
 

@@ -21,14 +21,13 @@
 //! behind a barrier, and hold what they find: that was the name's meaning while
 //! the program's call was under way, which is all that it may ask for.
 
-#![forbid(unsafe_code)]
-
 use common::fs::{InodeNo, ReqId};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// The kernel tries again at once; what it waits for us meanwhile does not count.
 pub const RETRY: Duration = Duration::from_secs(5);
+
 /// More threads than this have no business here at a time.
 const RETRIES_MAX: usize = 4096;
 

@@ -24,25 +24,21 @@
 //! block from another node.  For that the kernel is not given the files to read by itself,
 //! as FUSE passthrough has it.
 
-#![forbid(unsafe_code)]
-
-use crate::ahead::{Round, AHEAD};
-use crate::ops::{DataReply, Ops};
 use crate::raftd::Lane;
-use crate::{lock, spawn, wait};
-use common::fs::{InodeNo, BLOCK, IO_MAX};
+use crate::util::lock;
+use common::fs::{InodeNo, BLOCK};
 use common::msg::{FusedToRaftd, SUMS_FIRST, SUMS_MAX};
-use common::sums::{self, UNKNOWN};
+use common::sums;
+use common::sums::UNKNOWN;
 use common::sys::file::read_uncached;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Mutex};
 
-const THREADS: usize = 4;
 /// Windows that are kept of one file: 1 MiB, for 1 GiB of it.
 const WINDOWS_MAX: usize = 64;
 
@@ -226,73 +222,5 @@ impl Drop for Backing {
             self.control
                 .send(&FusedToRaftd::RevokeAck { ino: self.ino });
         }
-    }
-}
-
-/// A READ of a backing file.
-pub struct Read {
-    pub ino: InodeNo,
-    pub offset: u64,
-    /// What was asked for.
-    pub size: u32,
-    /// AHEAD is read, for this round.
-    pub fill: Option<Round>,
-    pub backing: Arc<Backing>,
-    /// The kernel keeps the answer in the pages of the mount.
-    pub paged: bool,
-    /// Changes were under way when it came.
-    pub is_beside: bool,
-    /// It came up short before.
-    pub again: bool,
-    /// Those that were asked for this read.
-    pub sums: Option<Sums>,
-    pub reply: DataReply,
-}
-
-/// Reads that no thread has taken yet.
-#[derive(Default)]
-pub struct Reads {
-    queue: Mutex<VecDeque<Read>>,
-    ready: Condvar,
-}
-
-impl Reads {
-    pub fn push(&self, read: Read) {
-        lock(&self.queue).push_back(read);
-        self.ready.notify_one();
-    }
-
-    fn next(&self) -> Read {
-        let mut queue = lock(&self.queue);
-        loop {
-            if let Some(read) = queue.pop_front() {
-                return read;
-            }
-            queue = wait(&self.ready, queue);
-        }
-    }
-}
-
-/// Starts the readers; each has one buffer for all its reads.
-pub fn start(ops: &Arc<Ops>) {
-    for _ in 0..THREADS {
-        let ops = ops.clone();
-        spawn("reader", move || {
-            let mut buf = Vec::new();
-            loop {
-                let read = ops.reads.next();
-                let size = match read.fill {
-                    Some(_) => AHEAD as usize,
-                    None => (read.size as usize).min(IO_MAX),
-                };
-                // Whole blocks have checksums.
-                let lead = (read.offset % BLOCK) as usize;
-                let size = (lead + size).next_multiple_of(BLOCK as usize);
-                if buf.len() < size {
-                    buf.resize(size, 0);
-                }
-                ops.pread(read, buf.get_mut(..size).unwrap_or(&mut []));
-            }
-        });
     }
 }

@@ -20,10 +20,8 @@
 //! the call is told EINTR, which the kernel treats as for any file system: the
 //! call fails, starts again behind the handler, or the process is dead.
 
-#![forbid(unsafe_code)]
-
 use super::Ops;
-use crate::{lock, spawn, wait};
+use crate::util::{lock, spawn, wait};
 use common::fs::{InodeNo, ReqId};
 use common::msg::FusedToRaftd;
 use std::collections::HashMap;

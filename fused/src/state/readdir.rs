@@ -26,8 +26,6 @@
 //! On OpenBSD all readers of a directory share one handle, and so the end of him
 //! who began last.
 
-#![forbid(unsafe_code)]
-
 use common::fs::{Cookie, Fh, InodeNo};
 use std::collections::HashMap;
 
@@ -110,6 +108,7 @@ mod tests {
     use super::*;
 
     const DIR: InodeNo = InodeNo(2);
+
     const START: Cookie = Cookie(0);
 
     #[test]

@@ -35,8 +35,6 @@
 //! A directory that was moved is looked up in the same way: the kernel learns by
 //! nothing else that it has another parent now.
 
-#![forbid(unsafe_code)]
-
 use common::fs::{InodeNo, ReqId};
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;
@@ -47,11 +45,12 @@ use std::time::{Duration, Instant};
 /// and closes them when it has not been asked for twice that time.
 const OPEN_MAX: usize = 48;
 const OPEN_FOR: Duration = Duration::from_millis(500);
+
 /// The longest way down; the kernel takes 1023 bytes.
 const WAY_MAX: usize = 1000;
+
 /// So many ways the socket has room for.
 const SENT_MAX: usize = 100;
-
 const MARK: u8 = 1;
 
 #[derive(Default)]

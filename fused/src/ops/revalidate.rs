@@ -24,11 +24,10 @@
 //! A program that works in a directory, or names a file by a descriptor, comes
 //! back to the same inode, and means it.
 
-#![forbid(unsafe_code)]
-
-use super::{Answer, Caller, Known, OnAnswer, Ops, State, Then};
-use crate::cache::Keeper;
-use crate::lock;
+use super::{Answer, OnAnswer, Then};
+use super::{Caller, Known, Ops, State};
+use crate::state::Keeper;
+use crate::util::lock;
 use common::conf::Mount;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FusedToRaftd};

@@ -1,0 +1,279 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Conversions to and from fuser's types.
+
+use super::serial::Serial;
+use crate::ops::locks::Wanted;
+use crate::ops::lookup::Entry;
+use crate::ops::open::Opening;
+use crate::ops::readdir::Listed;
+use crate::ops::{DataReply, Known, Reply};
+use crate::util::ENDING;
+use common::fs::{Attr, Cred, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT};
+use common::lock::{LockKind, LockRange};
+use fuser::{
+    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, LockOwner, ReplyAttr,
+    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyXattr, Request, TimeOrNow,
+};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
+
+pub(super) const S_IFCHR: u32 = 0o020000;
+const NANOS: u32 = 1_000_000_000;
+
+/// Kinds of locks, as Linux numbers them; OpenBSD's kernel never asks.
+pub(super) const F_RDLCK: i32 = 0;
+pub(super) const F_WRLCK: i32 = 1;
+pub(super) const F_UNLCK: i32 = 2;
+
+/// Only idmapped mounts omit the IDs, and those are not negotiated.
+pub(super) fn cred(req: &Request) -> Cred {
+    Cred {
+        uid: req.uid().unwrap_or(u32::MAX),
+        gid: req.gid().unwrap_or(u32::MAX),
+    }
+}
+
+pub(super) fn ino(ino: INodeNo) -> InodeNo {
+    InodeNo(ino.0)
+}
+
+pub(super) fn errno(e: nix::errno::Errno) -> Errno {
+    Errno::from_i32(e as i32)
+}
+
+/// As in a timespec, the nanoseconds count forward also from a negative second.
+fn time(time: SystemTime) -> Time {
+    match time.duration_since(SystemTime::UNIX_EPOCH) {
+        Ok(after) => Time {
+            sec: i64::try_from(after.as_secs()).unwrap_or(i64::MAX),
+            nsec: after.subsec_nanos(),
+        },
+        Err(before) => {
+            let before = before.duration();
+            let seconds = before
+                .as_secs()
+                .saturating_add(u64::from(before.subsec_nanos() > 0));
+            Time {
+                sec: 0i64.saturating_sub_unsigned(seconds),
+                nsec: (NANOS - before.subsec_nanos()) % NANOS,
+            }
+        }
+    }
+}
+
+fn system_time(time: Time) -> SystemTime {
+    let (epoch, nsec) = (
+        SystemTime::UNIX_EPOCH,
+        Duration::from_nanos(time.nsec.into()),
+    );
+    let seconds = Duration::from_secs(time.sec.unsigned_abs());
+    let whole = match time.sec < 0 {
+        true => epoch.checked_sub(seconds),
+        false => epoch.checked_add(seconds),
+    };
+    whole.and_then(|t| t.checked_add(nsec)).unwrap_or(epoch)
+}
+
+pub(super) fn set_time(time_or_now: TimeOrNow) -> SetTime {
+    match time_or_now {
+        TimeOrNow::Now => SetTime::Now,
+        TimeOrNow::SpecificTime(at) => SetTime::At(time(at)),
+    }
+}
+
+pub(super) fn file_type(mode: u32) -> FileType {
+    match mode & S_IFMT {
+        S_IFDIR => FileType::Directory,
+        S_IFLNK => FileType::Symlink,
+        0o010000 => FileType::NamedPipe,
+        S_IFCHR => FileType::CharDevice,
+        0o060000 => FileType::BlockDevice,
+        0o140000 => FileType::Socket,
+        _ => FileType::RegularFile,
+    }
+}
+
+pub(super) fn file_attr(attr: &Attr) -> FileAttr {
+    FileAttr {
+        ino: INodeNo(attr.ino.0),
+        size: attr.size,
+        blocks: attr.blocks,
+        atime: system_time(attr.atime),
+        mtime: system_time(attr.mtime),
+        ctime: system_time(attr.ctime),
+        crtime: SystemTime::UNIX_EPOCH,
+        kind: file_type(attr.mode),
+        perm: (attr.mode & 0o7777) as u16,
+        nlink: attr.nlink,
+        uid: attr.uid,
+        gid: attr.gid,
+        rdev: attr.rdev,
+        blksize: BLOCK as u32,
+        flags: 0,
+    }
+}
+
+/// A callback that passes its argument to `send`, which writes the reply.
+pub(super) fn serialized<R: Send + 'static, T: 'static>(
+    reply: R,
+    send: impl FnOnce(R, Result<T, nix::errno::Errno>) + Send + 'static,
+) -> Reply<T> {
+    let reply = Serial::new(reply);
+    Box::new(move |result| reply.send(|reply| send(reply, result)))
+}
+
+pub(super) fn entry_reply(reply: ReplyEntry) -> Reply<Entry> {
+    serialized(reply, |reply, result: Result<Entry, _>| match result {
+        Ok(_) if ENDING.load(Ordering::Relaxed) => reply.error(Errno::ENXIO),
+        Ok(entry) => reply.entry_with_ttls(
+            &entry.attr_ttl,
+            &entry.entry_ttl,
+            &file_attr(&entry.attr),
+            Generation(0),
+        ),
+        Err(e) => reply.error(errno(e)),
+    })
+}
+
+pub(super) fn attr_reply(reply: ReplyAttr) -> Reply<Known> {
+    serialized(reply, |reply, result: Result<Known, _>| match result {
+        Ok(known) => reply.attr(&known.ttl, &file_attr(&known.attr)),
+        Err(e) => reply.error(errno(e)),
+    })
+}
+
+pub(super) fn empty_reply(reply: ReplyEmpty) -> Reply<()> {
+    serialized(reply, |reply, result: Result<(), _>| match result {
+        Ok(()) => reply.ok(),
+        Err(e) => reply.error(errno(e)),
+    })
+}
+
+pub(super) fn data_reply(reply: ReplyData) -> DataReply {
+    let reply = Serial::new(reply);
+    Box::new(move |result| {
+        reply.send(|reply| match result {
+            Ok(data) => reply.data(data),
+            Err(e) => reply.error(errno(e)),
+        });
+    })
+}
+
+/// Without a buffer it is asked how large one must be.
+pub(super) fn xattr_reply(size: u32, reply: ReplyXattr) -> DataReply {
+    let reply = Serial::new(reply);
+    Box::new(move |result| {
+        reply.send(|reply| match result {
+            Ok(data) if size == 0 => reply.size(data.len() as u32),
+            Ok(data) => reply.data(data),
+            Err(e) => reply.error(errno(e)),
+        });
+    })
+}
+
+pub(super) fn lock_kind(typ: i32) -> Option<LockKind> {
+    match typ {
+        F_RDLCK => Some(LockKind::Shared),
+        F_WRLCK => Some(LockKind::Exclusive),
+        _ => None,
+    }
+}
+
+pub(super) fn wanted(
+    inode: INodeNo,
+    fh: FileHandle,
+    owner: LockOwner,
+    pid: u32,
+    start: u64,
+    end: u64,
+    kind: LockKind,
+) -> Wanted {
+    Wanted {
+        ino: ino(inode),
+        fh: Fh(fh.0),
+        owner: owner.0,
+        pid,
+        range: LockRange { start, end },
+        kind,
+    }
+}
+
+pub(super) fn open_flags(opening: &Opening) -> FopenFlags {
+    let mut flags = FopenFlags::empty();
+    flags.set(FopenFlags::FOPEN_KEEP_CACHE, opening.keep_cache);
+    flags.set(FopenFlags::FOPEN_DIRECT_IO, opening.direct);
+    flags.set(FopenFlags::FOPEN_NOFLUSH, opening.no_flush);
+    flags
+}
+
+fn is_dot(listed: &Listed) -> bool {
+    matches!(listed.dirent.name.as_slice(), b"." | b"..")
+}
+
+/// Whether the library can express the entry.
+pub(super) fn has_attr(listed: &Listed) -> bool {
+    listed.dirent.attr.is_some() || is_dot(listed)
+}
+
+/// Answers with as many entries as the kernel's buffer takes.
+pub(super) fn reply_listing(mut reply: ReplyDirectoryPlus, entries: &[Listed]) -> usize {
+    let mut given = 0;
+    for listed in entries {
+        let dirent = &listed.dirent;
+        let attr = match &dirent.attr {
+            Some(attr) => file_attr(attr),
+            // "." and "..": the kernel looks at nothing but these two.
+            None => file_attr(&Attr {
+                ino: dirent.ino,
+                mode: dirent.kind,
+                ..Attr::default()
+            }),
+        };
+        let ttl = listed.attr_ttl.min(listed.entry_ttl);
+        let name = OsStr::from_bytes(&dirent.name);
+        if reply.add(attr.ino, dirent.next.0, name, &ttl, &attr, Generation(0)) {
+            break;
+        }
+        given += 1;
+    }
+    reply.ok();
+    given
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_before_1970() {
+        for (sec, nsec) in [(0, 0), (5, 999_999_999), (-1, 0), (-2, 250_000_000)] {
+            let time = Time { sec, nsec };
+            let back = system_time(time).duration_since(SystemTime::UNIX_EPOCH);
+            let exact = match back {
+                Ok(after) => after.as_nanos() as i128,
+                Err(before) => -(before.duration().as_nanos() as i128),
+            };
+            assert_eq!(exact, i128::from(sec) * 1_000_000_000 + i128::from(nsec));
+        }
+        for sec in [i64::MIN, -2, -1, 0, i64::MAX] {
+            for nsec in [0, 1, 250_000_000, 999_999_999] {
+                assert_eq!(time(system_time(Time { sec, nsec })), Time { sec, nsec });
+            }
+        }
+    }
+}

@@ -1,0 +1,153 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The FUSE session.
+
+mod convert;
+mod notify;
+mod raw;
+mod requests;
+mod serial;
+
+use self::convert::S_IFCHR;
+use self::notify::start_notifying;
+use self::requests::Device;
+use crate::ops::Ops;
+use crate::state::Keeper;
+use crate::util::spawn;
+use crate::util::LINGERS;
+use common::fs::{IO_MAX, S_IFMT};
+use common::log_debug;
+use fuser::{Config, Session, SessionACL};
+use fuser::{InitFlags, KernelConfig};
+use std::fs::File;
+use std::io;
+use std::io::Read as _;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
+use std::sync::{mpsc, Arc};
+use std::time::Duration;
+
+/// Threads that read the device of a Linux kernel.
+const READERS: usize = 4;
+const MAX_BACKGROUND: u16 = 512;
+
+/// The kernel wants room for the longest WRITE, and FUSE_MIN_READ_BUFFER.
+const READ_MIN: usize = 8192;
+const HOLD_MAX: Duration = Duration::from_secs(5);
+
+/// How many threads read the device.  The library takes more than one only on
+/// Linux, and only of a device that fails for all of them when the mount is
+/// gone; a socket, with a kernel of another kind behind it, ends for one.
+pub fn readers(device: &OwnedFd) -> usize {
+    let stat = nix::sys::stat::fstat(device);
+    let is_device = stat.is_ok_and(|st| st.st_mode & S_IFMT == S_IFCHR);
+    match cfg!(target_os = "linux") && is_device {
+        true => READERS,
+        false => 1,
+    }
+}
+
+/// Answers the kernel's INIT; from then on `run` serves.
+pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::Result<()>> {
+    let raw = Arc::new(File::from(device.try_clone()?));
+    let fs = Device {
+        ops: ops.clone(),
+        raw: raw.clone(),
+        killpriv_v2: false,
+    };
+    let mut config = Config::default();
+    config.acl = SessionACL::All;
+    config.n_threads = Some(ops.readers);
+    let session = Session::from_fd(fs, device, SessionACL::All, config)?;
+    let keeper = ops.keeper();
+    if keeper == Keeper::Kernel {
+        start_notifying(ops, &raw);
+    }
+    Ok(move || match session.run() {
+        Ok(()) if keeper == Keeper::Fused => {
+            hold(raw);
+            Ok(())
+        }
+        ended => ended,
+    })
+}
+
+/// INIT
+fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
+    // One by one: a kernel that lacks one has the others.  Not
+    // FUSE_ATOMIC_O_TRUNC: the file would be cut before the kernel asks
+    // whether somebody executes it.
+    for capability in [
+        InitFlags::FUSE_PARALLEL_DIROPS,
+        InitFlags::FUSE_DO_READDIRPLUS,
+        InitFlags::FUSE_READDIRPLUS_AUTO,
+        InitFlags::FUSE_EXPLICIT_INVAL_DATA,
+        InitFlags::FUSE_DONT_MASK,
+        // The kernel judges by ACLs, and keeps them until it is told.
+        InitFlags::FUSE_POSIX_ACL,
+        InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
+        // A target never changes, and inode numbers are not used again.
+        InitFlags::FUSE_CACHE_SYMLINKS,
+    ] {
+        if config.add_capabilities(capability).is_err() {
+            log_debug!("kernel lacks {capability:?}");
+        }
+    }
+    if ops.shares_locks() {
+        for capability in [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_FLOCK_LOCKS] {
+            if config.add_capabilities(capability).is_err() {
+                log_debug!("kernel lacks {capability:?}");
+            }
+        }
+    }
+    // Who takes word of us about what to drop says so.  OpenBSD's kernel,
+    // protocol 7.19, offers nothing at all.
+    let explicit = InitFlags::FUSE_EXPLICIT_INVAL_DATA;
+    let keeper = match config.capabilities().contains(explicit) {
+        true => Keeper::Kernel,
+        // It would keep pages all the same, and could not be told.
+        false if ops.readers > 1 => {
+            return Err(io::Error::other("need Linux 5.2 or later"));
+        }
+        false => Keeper::Fused,
+    };
+    ops.set_keeper(keeper);
+    LINGERS.store(keeper == Keeper::Fused, Ordering::Relaxed);
+    if keeper == Keeper::Fused {
+        serial::enable();
+    }
+    let v2 = InitFlags::FUSE_HANDLE_KILLPRIV_V2;
+    let killpriv_v2 = config.add_capabilities(v2).is_ok();
+    if !killpriv_v2 {
+        let _ = config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV);
+    }
+    // Both only fail for values out of range.
+    let _ = config.set_max_write(IO_MAX as u32);
+    let _ = config.set_max_background(MAX_BACKGROUND);
+    Ok(killpriv_v2)
+}
+
+/// After the answer to DESTROY OpenBSD's kernel clears what it has by the number
+/// of the device, which must not be that of another mount by then.  When it has
+/// done so there is nothing more to read.
+fn hold(raw: Arc<File>) {
+    let (over, wait) = mpsc::channel();
+    spawn("end", move || {
+        let mut request = vec![0; IO_MAX + READ_MIN];
+        while (&*raw).read(&mut request).is_ok_and(|n| n > 0) {}
+        let _ = over.send(());
+    });
+    let _ = wait.recv_timeout(HOLD_MAX);
+}

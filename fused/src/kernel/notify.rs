@@ -1,0 +1,96 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The threads that send notifications to the kernel.
+
+use super::raw::{inc_epoch, inval_entry, inval_inode, prune, store_end};
+use crate::ops::Ops;
+use crate::state::invalidate::EntryWork;
+use crate::util::spawn;
+use common::fs::InodeNo;
+use common::{log_debug, log_warn};
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+/// One thread for inodes and one for names, because each can block in the
+/// kernel: the first on a page that is being read or written, the second on
+/// whoever does something in that directory.
+pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
+    match inc_epoch(raw) {
+        Ok(()) => ops.set_epochs(true),
+        Err(e) => log_debug!("kernel lacks epochs: {e}"),
+    }
+    match prune(raw, &[]) {
+        Ok(()) => ops.set_prunes(true),
+        Err(e) => log_debug!("kernel forgets nothing when asked: {e}"),
+    }
+    let (inodes, entries) = (ops.clone(), ops.clone());
+    let (raw1, raw2) = (raw.clone(), raw.clone());
+    spawn("inodes", move || loop {
+        notify_inode(&inodes, &raw1);
+    });
+    spawn("entries", move || loop {
+        notify_entry(&entries, &raw2);
+    });
+}
+
+fn notify_inode(ops: &Ops, raw: &File) {
+    let (ino, news) = ops.invalidations.next_inode();
+    let mut result = inval_inode(raw, ino, news.data);
+    if let (Ok(()), Some((size, last))) = (&result, news.end) {
+        result = store_end(raw, ino, size, last);
+    }
+    let not_found = result.is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
+    let unborn = not_found && ino != InodeNo::ROOT && ops.is_known(ino);
+    let held = ops.invalidations.inode_done(ino, news, unborn);
+    ops.notified(ino);
+    for id in held {
+        ops.unhold(id);
+    }
+}
+
+fn notify_entry(ops: &Ops, raw: &File) {
+    match ops.invalidations.next_entry() {
+        EntryWork::Epoch(times) => {
+            // Without them names live for a second, see cache::SHORT_TTL.
+            if ops.has_epochs() {
+                if let Err(e) = inc_epoch(raw) {
+                    log_warn!(e, "inc_epoch");
+                }
+            }
+            ops.names_dropped(&vec![None; times]);
+        }
+        EntryWork::Crowd(count) => {
+            if let Err(e) = prune(raw, &ops.idle(count)) {
+                log_warn!(e, "prune");
+                ops.set_prunes(false);
+            }
+        }
+        EntryWork::Entry { parent, name, lost } => {
+            // Not found: nobody has it cached.  But whoever is reading the
+            // directory is waited for, also then; so after this nothing older
+            // is added to the listing.
+            let _ = inval_entry(raw, parent, &name);
+            if ops.take_listed(parent) {
+                let _ = inval_inode(raw, parent, Some(0));
+            }
+            let lost: Vec<_> = lost.into_iter().map(Some).collect();
+            ops.names_dropped(&lost);
+        }
+    }
+    for id in ops.invalidations.entry_done() {
+        ops.unhold(id);
+    }
+}

@@ -1,0 +1,240 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Messages that fuser cannot encode.
+//!
+//! Notifications, written to the device as one message each, native endian:
+//!
+//! | offset | size | field                                                 |
+//! | ------ | ---- | ----------------------------------------------------- |
+//! |      0 |    4 | length of the message                                 |
+//! |      4 |    4 | code: 2 inode, 3 entry, 4 bytes, 8 epoch, 9 prune     |
+//! |      8 |    8 | 0                                                     |
+//! |     16 |    8 | 2, 4: inode; 3: parent; 9: number of inodes, 4 bytes  |
+//! |     24 |    8 | 2, 4: offset, 2: -1 for attributes only; 3: length of |
+//! |        |      | name                                                  |
+//! |     32 |    8 | 2, 4: length, 2: 0 for all                            |
+//! |     32 |    . | 3: name, NUL                                          |
+//! |     32 |    . | 9: the inodes, 8 bytes each                           |
+//! |     40 |    . | 4: the bytes                                          |
+//!
+//! A READDIRPLUS answer is a header (length, 0, number of the request) and,
+//! for each entry, padded to 8 bytes:
+//!
+//! | offset | size | field                                                 |
+//! | ------ | ---- | ----------------------------------------------------- |
+//! |      0 |    8 | inode that is looked up by this; 0: none              |
+//! |      8 |    8 | generation, 0                                         |
+//! |     16 |   24 | seconds to keep name, attributes; nanoseconds of both |
+//! |     40 |   88 | attributes: 6 of 8 bytes (inode, size, blocks, atime, |
+//! |        |      | mtime, ctime), 10 of 4 (their nanoseconds, mode,      |
+//! |        |      | nlink, uid, gid, rdev, size of a block, 0)            |
+//! |    128 |   16 | inode, where to go on                                 |
+//! |    144 |    8 | length of the name, type                              |
+//! |    152 |    . | name                                                  |
+
+use crate::ops::readdir::Listed;
+use common::fs::{Attr, InodeNo, BLOCK};
+use fuser::ReplyDirectoryPlus;
+use std::fs::File;
+use std::io;
+use std::io::{IoSlice, Write as _};
+
+/// No kernel has a smaller buffer.
+pub(super) const READDIR_MIN: usize = 4096;
+const NOTIFY_INVAL_INODE: i32 = 2;
+const NOTIFY_INVAL_ENTRY: i32 = 3;
+const NOTIFY_STORE: i32 = 4;
+const NOTIFY_INC_EPOCH: i32 = 8;
+const NOTIFY_PRUNE: i32 = 9;
+const OUT_HEADER: usize = 16;
+
+/// The same, when the attributes of some are not known because they are about
+/// to change: those are listed and not looked up.  To the library that would
+/// be an entry with the number 0, for which readdir(3) skips it.  So the
+/// answer is written here.
+pub(super) fn send_listing(
+    reply: ReplyDirectoryPlus,
+    raw: &File,
+    unique: u64,
+    entries: &[Listed],
+) -> usize {
+    let mut given = 0;
+    let mut body = Vec::with_capacity(READDIR_MIN);
+    for listed in entries {
+        let before = body.len();
+        put_entry(&mut body, listed);
+        if body.len() > READDIR_MIN {
+            body.truncate(before);
+            break;
+        }
+        given += 1;
+    }
+    send_instead(reply, raw, unique, &body);
+    given
+}
+
+/// There is no more for this reader, though there may be for others.  To the
+/// kernel an empty answer is the end of the directory, and what it was told
+/// until then the whole, which it keeps.  One too short for an entry only ends
+/// this listing.
+pub(super) fn send_cut<R>(reply: R, raw: &File, unique: u64) {
+    send_instead(reply, raw, unique, &[0; 8]);
+}
+
+/// Writes a reply that the library cannot express.  Linux only.
+fn send_instead<R>(reply: R, raw: &File, unique: u64, body: &[u8]) {
+    let mut header = Vec::with_capacity(OUT_HEADER);
+    put_header(&mut header, body.len(), 0, unique);
+    // It fails only when the mount is gone.
+    let _ = send(raw, &[IoSlice::new(&header), IoSlice::new(body)]);
+    // The library tracks a request until it has replied itself, so forgetting this would
+    // leak.  The kernel rejects the second reply: it never reuses a request number.
+    drop(reply);
+}
+
+fn put_header(out: &mut Vec<u8>, body: usize, code: i32, unique: u64) {
+    out.extend(((OUT_HEADER + body) as u32).to_ne_bytes());
+    out.extend(code.to_ne_bytes());
+    out.extend(unique.to_ne_bytes());
+}
+
+fn put_u64(out: &mut Vec<u8>, values: &[u64]) {
+    values.iter().for_each(|v| out.extend(v.to_ne_bytes()));
+}
+
+fn put_u32(out: &mut Vec<u8>, values: &[u32]) {
+    values.iter().for_each(|v| out.extend(v.to_ne_bytes()));
+}
+
+fn put_entry(out: &mut Vec<u8>, listed: &Listed) {
+    let dirent = &listed.dirent;
+    let nodeid = dirent.attr.as_ref().map_or(0, |attr| attr.ino.0);
+    let none = Attr {
+        ino: dirent.ino,
+        mode: dirent.kind,
+        ..Attr::default()
+    };
+    let a = dirent.attr.as_deref().unwrap_or(&none);
+    let (entry_ttl, attr_ttl) = (listed.entry_ttl, listed.attr_ttl);
+    put_u64(out, &[nodeid, 0, entry_ttl.as_secs(), attr_ttl.as_secs()]);
+    put_u32(out, &[entry_ttl.subsec_nanos(), attr_ttl.subsec_nanos()]);
+    put_u64(out, &[a.ino.0, a.size, a.blocks]);
+    put_u64(out, &[a.atime, a.mtime, a.ctime].map(|t| t.sec as u64));
+    put_u32(out, &[a.atime, a.mtime, a.ctime].map(|t| t.nsec));
+    put_u32(
+        out,
+        &[a.mode, a.nlink, a.uid, a.gid, a.rdev, BLOCK as u32, 0],
+    );
+    put_u64(out, &[dirent.ino.0, dirent.next.0]);
+    put_u32(out, &[dirent.name.len() as u32, dirent.kind >> 12]);
+    out.extend_from_slice(&dirent.name);
+    out.resize(out.len().next_multiple_of(8), 0);
+}
+
+/// One message is one write.
+pub(super) fn send(mut raw: &File, message: &[IoSlice<'_>]) -> io::Result<()> {
+    raw.write_vectored(message).map(drop)
+}
+
+pub(super) fn inval_inode(raw: &File, ino: InodeNo, data: Option<u64>) -> io::Result<()> {
+    let offset = data.map_or(-1, |from| i64::try_from(from).unwrap_or(0));
+    let mut message = Vec::with_capacity(OUT_HEADER + 24);
+    put_header(&mut message, 24, NOTIFY_INVAL_INODE, 0);
+    put_u64(&mut message, &[ino.0, offset as u64, 0]);
+    send(raw, &[IoSlice::new(&message)])
+}
+
+/// Makes the file as long as that, at least, in the eyes of the kernel.
+pub(super) fn store_end(raw: &File, ino: InodeNo, size: u64, last: u8) -> io::Result<()> {
+    let Some(at) = size.checked_sub(1) else {
+        return Ok(());
+    };
+    let mut message = Vec::with_capacity(OUT_HEADER + 25);
+    put_header(&mut message, 25, NOTIFY_STORE, 0);
+    put_u64(&mut message, &[ino.0, at]);
+    put_u32(&mut message, &[1, 0]);
+    message.push(last);
+    send(raw, &[IoSlice::new(&message)])?;
+    // Somebody may have changed the byte meanwhile.
+    inval_inode(raw, ino, Some(at))
+}
+
+pub(super) fn inval_entry(raw: &File, parent: InodeNo, name: &[u8]) -> io::Result<()> {
+    let body = 16 + name.len() + 1;
+    let mut message = Vec::with_capacity(OUT_HEADER + body);
+    put_header(&mut message, body, NOTIFY_INVAL_ENTRY, 0);
+    put_u64(&mut message, &[parent.0]);
+    put_u32(&mut message, &[name.len() as u32, 0]);
+    message.extend_from_slice(name);
+    message.push(0);
+    send(raw, &[IoSlice::new(&message)])
+}
+
+pub(super) fn inc_epoch(raw: &File) -> io::Result<()> {
+    let mut message = Vec::with_capacity(OUT_HEADER);
+    put_header(&mut message, 0, NOTIFY_INC_EPOCH, 0);
+    send(raw, &[IoSlice::new(&message)])
+}
+
+/// The kernel forgets those of these inodes that no program uses.
+pub(super) fn prune(raw: &File, inodes: &[InodeNo]) -> io::Result<()> {
+    let body = 16 + 8 * inodes.len();
+    let mut message = Vec::with_capacity(OUT_HEADER + body);
+    put_header(&mut message, body, NOTIFY_PRUNE, 0);
+    put_u32(&mut message, &[inodes.len() as u32, 0]);
+    put_u64(&mut message, &[0]);
+    inodes
+        .iter()
+        .for_each(|ino| put_u64(&mut message, &[ino.0]));
+    send(raw, &[IoSlice::new(&message)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use common::fs::{Cookie, Dirent, S_IFREG};
+    use std::time::Duration;
+
+    #[test]
+    fn entry_layout() {
+        let mut out = Vec::new();
+        let listed = |attr: Option<Attr>| Listed {
+            dirent: Dirent {
+                ino: InodeNo(7),
+                next: Cookie(9),
+                kind: S_IFREG,
+                name: b"abc".to_vec(),
+                attr: attr.map(Box::new),
+            },
+            attr_ttl: Duration::from_secs(1),
+            entry_ttl: Duration::from_secs(2),
+        };
+        put_entry(&mut out, &listed(None));
+        assert_eq!(out.len(), 160);
+        let u64_at =
+            |out: &[u8], at: usize| u64::from_ne_bytes(out[at..at + 8].try_into().unwrap());
+        assert_eq!(u64_at(&out, 0), 0, "not looked up");
+        assert_eq!((u64_at(&out, 16), u64_at(&out, 24)), (2, 1));
+        assert_eq!((u64_at(&out, 128), u64_at(&out, 136)), (7, 9));
+        assert_eq!(out[144..155], *b"\x03\0\0\0\x08\0\0\0abc");
+        let attr = Attr {
+            ino: InodeNo(7),
+            size: 1234,
+            ..Attr::default()
+        };
+        put_entry(&mut out, &listed(Some(attr)));
+        assert_eq!((u64_at(&out, 160), u64_at(&out, 208)), (7, 1234));
+    }
+}

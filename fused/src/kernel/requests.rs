@@ -1,0 +1,684 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The kernel's side: unpacks requests, calls ops.rs, packs answers; and the
+//! threads that tell the kernel what to drop.  fused only, and the only file
+//! that names the FUSE library or a layout of the kernel.  A method here may
+//! not block, since it holds up every request behind it.
+//!
+//! What is not here the library answers with ENOSYS: TMPFILE, STATX,
+//! COPY_FILE_RANGE, POLL.  Linux then stops asking, falls back where it can and else says
+//! EOPNOTSUPP.  A copy_file_range(2) it falls back to copies through its pages,
+//! as a program would; an operation of the log could not do it, since by a
+//! replay the source may have changed, so that the bytes would travel as those
+//! of WRITEs in any case.
+//! OpenBSD never asks, nor does it for extended attributes; what it does ask is
+//! all here, since there ENOSYS would disable an operation for good.  ACCESS is
+//! not asked where the kernel checks permissions.  INTERRUPT, too, is answered so
+//! by the library: Linux then asks no more, and a process that waits for a lock cannot
+//! be killed until the lock is granted.  The library passes flock(2) to `setlk` as a lock
+//! on the whole file.
+//!
+//! OpenBSD's kernel takes only one reply at a time: every reply object goes into a
+//! `Serial` (device/serial.rs).
+//!
+//! The library says ENOSYS as well to what it cannot parse, ends when a header
+//! is cut, and panics at one that is shorter than itself, and at a WRITE or IOCTL
+//! of another size than it says.
+//!
+
+use super::convert::{
+    attr_reply, cred, data_reply, empty_reply, entry_reply, errno, file_attr, file_type, has_attr,
+    ino, lock_kind, open_flags, reply_listing, serialized, set_time, wanted, xattr_reply, F_RDLCK,
+    F_UNLCK, F_WRLCK,
+};
+use super::negotiate;
+use super::raw::{send_cut, send_listing, READDIR_MIN};
+use super::serial::{self, Serial};
+use crate::ops::lookup::Entry;
+use crate::ops::open::Opening;
+use crate::ops::readdir::{Listed, Listing};
+use crate::ops::write::Write;
+use crate::ops::At;
+use crate::ops::{Caller, DataReply, Ops};
+use common::fs::{Cookie, Fh, KillPriv, SetAttr, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};
+use common::lock::{LockInfo, LockKind, LockRange};
+use fuser::{
+    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs,
+    ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+/// The buffer of readdir(3).
+const READDIR_SIZE: u32 = 32768;
+
+pub(super) struct Device {
+    pub ops: Arc<Ops>,
+    /// For what the library cannot say.
+    pub raw: Arc<File>,
+    /// The kernel says with each write whether it takes away privileges.
+    pub killpriv_v2: bool,
+}
+
+impl Device {
+    /// Who waits for the answer, and does nothing else until then.
+    fn caller(&self, req: &Request) -> Caller {
+        self.ops.asks(req.pid());
+        Caller {
+            cred: cred(req),
+            pid: req.pid(),
+        }
+    }
+}
+
+impl Filesystem for Device {
+    fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        self.killpriv_v2 = negotiate(&self.ops, config)?;
+        Ok(())
+    }
+
+    fn destroy(&self) {
+        serial::close();
+    }
+
+    fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let reply = entry_reply(reply);
+        self.ops
+            .lookup(self.caller(req), ino(parent), name.as_bytes(), reply);
+    }
+
+    fn forget(&self, _req: &Request, inode: INodeNo, nlookup: u64) {
+        self.ops.forget(ino(inode), nlookup);
+    }
+
+    fn getattr(&self, req: &Request, inode: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
+        let reply = attr_reply(reply);
+        self.ops.getattr(self.caller(req), ino(inode), reply);
+    }
+
+    fn setattr(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        fh: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
+        reply: ReplyAttr,
+    ) {
+        let set = SetAttr {
+            mode: mode.map(|mode| mode & 0o7777),
+            uid,
+            gid,
+            size,
+            atime: atime.map(set_time),
+            mtime: mtime.map(set_time),
+            kill_priv: KillPriv::No,
+        };
+        let (fh, reply) = (fh.map(|fh| Fh(fh.0)), attr_reply(reply));
+        self.ops
+            .setattr(self.caller(req), ino(inode), fh, set, reply);
+    }
+
+    fn readlink(&self, req: &Request, inode: INodeNo, reply: ReplyData) {
+        self.ops.readlink(cred(req), ino(inode), data_reply(reply));
+    }
+
+    fn mknod(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        rdev: u32,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let (mode, reply) = ((mode, umask), entry_reply(reply));
+        let name = name.as_bytes();
+        self.ops
+            .mknod(self.caller(req), ino(parent), name, mode, rdev, reply);
+    }
+
+    fn mkdir(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let mode = (S_IFDIR | mode & 0o7777, umask);
+        let reply = entry_reply(reply);
+        self.ops
+            .mkdir(self.caller(req), ino(parent), name.as_bytes(), mode, reply);
+    }
+
+    fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let reply = empty_reply(reply);
+        self.ops
+            .unlink(self.caller(req), ino(parent), name.as_bytes(), reply);
+    }
+
+    fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let reply = empty_reply(reply);
+        self.ops
+            .rmdir(self.caller(req), ino(parent), name.as_bytes(), reply);
+    }
+
+    fn symlink(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let (name, target) = (name.as_bytes(), target.as_os_str().as_bytes());
+        let reply = entry_reply(reply);
+        self.ops
+            .symlink(self.caller(req), ino(parent), name, target, reply);
+    }
+
+    fn rename(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        newparent: INodeNo,
+        newname: &OsStr,
+        flags: RenameFlags,
+        _owner: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        self.ops.rename(
+            self.caller(req),
+            ino(parent),
+            name.as_bytes(),
+            ino(newparent),
+            newname.as_bytes(),
+            flags.bits(),
+            empty_reply(reply),
+        );
+    }
+
+    fn link(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        newparent: INodeNo,
+        newname: &OsStr,
+        reply: ReplyEntry,
+    ) {
+        let (name, reply) = (newname.as_bytes(), entry_reply(reply));
+        self.ops
+            .link(self.caller(req), ino(inode), ino(newparent), name, reply);
+    }
+
+    fn open(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
+        let reply = serialized(reply, |reply, result: Result<Opening, _>| match result {
+            Ok(opening) => reply.opened(FileHandle(opening.fh.0), open_flags(&opening)),
+            Err(e) => reply.error(errno(e)),
+        });
+        self.ops.open(self.caller(req), ino(inode), flags.0, reply);
+    }
+
+    fn read(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        size: u32,
+        _flags: OpenFlags,
+        lock_owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let at = At {
+            ino: ino(inode),
+            fh: Fh(fh.0),
+            offset,
+        };
+        // Of a read past the pages Linux tells whose it is.
+        let paged = lock_owner.is_none();
+        let (ops, reply) = (self.ops.clone(), data_reply(reply));
+        let reply: DataReply = match paged {
+            false => reply,
+            true => Box::new(move |result| {
+                if let Some(data) = result.ok().filter(|data| data.len() < size as usize) {
+                    ops.read_ends(at.ino, at.offset + data.len() as u64);
+                }
+                reply(result);
+            }),
+        };
+        self.ops.read(cred(req), at, size, paged, reply);
+    }
+
+    fn write(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        data: &[u8],
+        write_flags: WriteFlags,
+        flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        if !mapped {
+            self.ops.ends_looking(req.pid(), ino(inode));
+        }
+        let kills = match self.killpriv_v2 {
+            true => write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
+            false => !mapped && cred(req).uid != 0,
+        };
+        let at = At {
+            ino: ino(inode),
+            fh: Fh(fh.0),
+            offset,
+        };
+        // It need not wait for the answer.
+        let writer = Caller {
+            cred: cred(req),
+            pid: req.pid(),
+        };
+        let write = Write {
+            at,
+            data,
+            flags: flags.0,
+            mapped,
+            kill_priv: self.ops.kill_priv(writer, at.ino, kills),
+        };
+        let (ops, len, pid) = (self.ops.clone(), data.len() as u64, req.pid());
+        let reply = Serial::new(reply);
+        let reply = Box::new(move |result| match result {
+            Ok(len) => reply.send(|reply| reply.written(len)),
+            Err(e) => {
+                if !mapped {
+                    ops.write_refused(at, len, flags.0, pid, e);
+                }
+                reply.send(|reply| reply.error(errno(e)));
+            }
+        });
+        self.ops.write(cred(req), write, reply);
+    }
+
+    fn flush(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        reply: ReplyEmpty,
+    ) {
+        let (fh, owner, reply) = (Fh(fh.0), lock_owner.0, empty_reply(reply));
+        let caller = self.caller(req);
+        self.ops.flush(caller, ino(inode), fh, owner, reply);
+    }
+
+    fn release(
+        &self,
+        _req: &Request,
+        _inode: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.ops.release(Fh(fh.0));
+        Serial::new(reply).send(ReplyEmpty::ok);
+    }
+
+    fn fsync(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        fh: FileHandle,
+        _datasync: bool,
+        reply: ReplyEmpty,
+    ) {
+        let reply = empty_reply(reply);
+        self.ops.fsync(cred(req), ino(inode), Fh(fh.0), reply);
+    }
+
+    fn opendir(&self, _req: &Request, inode: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        let reply = serialized(reply, |reply, result: Result<(Fh, bool), _>| match result {
+            Ok((fh, keep)) => {
+                let mut flags = FopenFlags::empty();
+                flags.set(FopenFlags::FOPEN_CACHE_DIR, keep);
+                flags.set(FopenFlags::FOPEN_KEEP_CACHE, keep);
+                reply.opened(FileHandle(fh.0), flags);
+            }
+            Err(e) => reply.error(errno(e)),
+        });
+        self.ops.opendir(ino(inode), reply);
+    }
+
+    fn releasedir(
+        &self,
+        _req: &Request,
+        inode: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        self.ops.releasedir(ino(inode), Fh(fh.0));
+        Serial::new(reply).send(ReplyEmpty::ok);
+    }
+
+    fn readdir(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        reply: ReplyDirectory,
+    ) {
+        let (unique, raw) = (req.request_id().0, self.raw.clone());
+        let entries = serialized(
+            reply,
+            move |mut reply, result: Result<Listing, _>| match result {
+                Ok(listing) if listing.cut => send_cut(reply, &raw, unique),
+                Ok(listing) => {
+                    for Listed { dirent, .. } in listing.entries {
+                        let (number, kind) = (INodeNo(dirent.ino.0), file_type(dirent.kind));
+                        let name = OsStr::from_bytes(&dirent.name);
+                        if reply.add(number, dirent.next.0, kind, name) {
+                            break;
+                        }
+                    }
+                    reply.ok();
+                }
+                Err(e) => reply.error(errno(e)),
+            },
+        );
+        let (at, after) = ((ino(inode), Fh(fh.0)), Cookie(offset));
+        self.ops.readdir(
+            cred(req),
+            at,
+            after,
+            readdir_size(&self.ops),
+            false,
+            entries,
+        );
+    }
+
+    fn readdirplus(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        reply: ReplyDirectoryPlus,
+    ) {
+        let (unique, raw, ops) = (req.request_id().0, self.raw.clone(), self.ops.clone());
+        let reply = Serial::new(reply);
+        let entries = Box::new(move |result: Result<Listing, _>| match result {
+            Ok(listing) if listing.cut => reply.send(|reply| send_cut(reply, &raw, unique)),
+            Ok(Listing { entries, .. }) => {
+                let mut given = 0;
+                reply.send(|reply| {
+                    given = match entries.iter().all(has_attr) {
+                        true => reply_listing(reply, &entries),
+                        false => send_listing(reply, &raw, unique, &entries),
+                    };
+                });
+                for left in entries.get(given..).unwrap_or(&[]) {
+                    if left.dirent.attr.is_some() {
+                        ops.forget(left.dirent.ino, 1);
+                    }
+                }
+            }
+            Err(e) => reply.send(|reply| reply.error(errno(e))),
+        });
+        let (at, after) = ((ino(inode), Fh(fh.0)), Cookie(offset));
+        self.ops
+            .readdir(cred(req), at, after, readdir_size(&self.ops), true, entries);
+    }
+
+    fn fallocate(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let (inode, fh, reply) = (ino(inode), Fh(fh.0), empty_reply(reply));
+        self.ops
+            .fallocate(self.caller(req), inode, fh, offset, length, mode, reply);
+    }
+
+    fn lseek(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        _fh: FileHandle,
+        offset: i64,
+        whence: i32,
+        reply: ReplyLseek,
+    ) {
+        let reply = serialized(reply, |reply, result| match result {
+            Ok(at) => reply.offset(at),
+            Err(e) => reply.error(errno(e)),
+        });
+        self.ops.lseek(cred(req), ino(inode), offset, whence, reply);
+    }
+
+    fn fsyncdir(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        _fh: FileHandle,
+        _datasync: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.ops.fsyncdir(cred(req), ino(inode), empty_reply(reply));
+    }
+
+    fn statfs(&self, req: &Request, _inode: INodeNo, reply: ReplyStatfs) {
+        let reply = serialized(
+            reply,
+            |reply, result: Result<common::fs::Statfs, _>| match result {
+                Ok(st) => {
+                    let free = st.bytes_free / BLOCK;
+                    reply.statfs(
+                        st.bytes / BLOCK,
+                        free,
+                        free,
+                        st.inodes,
+                        st.inodes_free,
+                        BLOCK as u32,
+                        NAME_MAX as u32,
+                        BLOCK as u32,
+                    );
+                }
+                Err(e) => reply.error(errno(e)),
+            },
+        );
+        self.ops.statfs(cred(req), reply);
+    }
+
+    fn getlk(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        let Some(kind) = lock_kind(typ) else {
+            return Serial::new(reply).send(|reply| reply.error(Errno::EINVAL));
+        };
+        let wanted = wanted(inode, fh, lock_owner, pid, start, end, kind);
+        let reply = serialized(
+            reply,
+            move |reply, result: Result<Option<LockInfo>, _>| match result {
+                Ok(None) => reply.locked(start, end, F_UNLCK, 0),
+                Ok(Some(found)) => {
+                    let typ = match found.kind {
+                        LockKind::Shared => F_RDLCK,
+                        LockKind::Exclusive => F_WRLCK,
+                    };
+                    let end = found.range.end.min(LockRange::WHOLE.end);
+                    reply.locked(found.range.start, end, typ, found.pid);
+                }
+                Err(e) => reply.error(errno(e)),
+            },
+        );
+        self.ops.test_lock(cred(req), wanted, reply);
+    }
+
+    fn setlk(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        match (lock_kind(typ), typ) {
+            (Some(kind), _) => {
+                let wanted = wanted(inode, fh, lock_owner, pid, start, end, kind);
+                self.ops
+                    .lock(self.caller(req), wanted, sleep, empty_reply(reply));
+            }
+            (None, F_UNLCK) => {
+                let range = LockRange { start, end };
+                let (owner, reply) = (lock_owner.0, empty_reply(reply));
+                let pid = self.caller(req).pid;
+                self.ops.unlock(pid, ino(inode), owner, range, reply);
+            }
+            _ => Serial::new(reply).send(|reply| reply.error(Errno::EINVAL)),
+        }
+    }
+
+    fn setxattr(
+        &self,
+        req: &Request,
+        inode: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        position: u32,
+        reply: ReplyEmpty,
+    ) {
+        let (inode, name, reply) = (ino(inode), name.as_bytes(), empty_reply(reply));
+        let caller = self.caller(req);
+        self.ops
+            .setxattr(caller, inode, name, value, flags, position, reply);
+    }
+
+    fn getxattr(&self, req: &Request, inode: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let reply = xattr_reply(size, reply);
+        self.ops
+            .getxattr(self.caller(req), ino(inode), name.as_bytes(), size, reply);
+    }
+
+    fn listxattr(&self, req: &Request, inode: INodeNo, size: u32, reply: ReplyXattr) {
+        let reply = xattr_reply(size, reply);
+        self.ops
+            .listxattr(self.caller(req), ino(inode), size, reply);
+    }
+
+    fn removexattr(&self, req: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let reply = empty_reply(reply);
+        self.ops
+            .removexattr(self.caller(req), ino(inode), name.as_bytes(), reply);
+    }
+
+    fn create(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let mode = (S_IFREG | mode & 0o7777, umask);
+        let reply = serialized(
+            reply,
+            |reply, result: Result<(Entry, Opening), _>| match result {
+                Ok((entry, opening)) => reply.created(
+                    &entry.attr_ttl.min(entry.entry_ttl),
+                    &file_attr(&entry.attr),
+                    Generation(0),
+                    FileHandle(opening.fh.0),
+                    open_flags(&opening),
+                ),
+                Err(e) => reply.error(errno(e)),
+            },
+        );
+        let reply = move |_: &Ops, result| reply(result);
+        let name = name.as_bytes();
+        self.ops
+            .create(self.caller(req), ino(parent), name, mode, flags, reply);
+    }
+}
+
+/// What is asked of raftd for a listing: the size of the kernel's buffer.
+/// That is one page before Linux 6.16, which has brought epochs as well; what does
+/// not fit would be read again for each.
+fn readdir_size(ops: &Ops) -> u32 {
+    match ops.has_epochs() {
+        true => READDIR_SIZE,
+        false => READDIR_MIN as u32,
+    }
+}

@@ -1,0 +1,137 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! FsError to errno.
+
+use super::{Ops, Reply};
+use crate::state::estale::Retries;
+use crate::state::Keeper;
+use crate::util::lock;
+use common::fs::{FsError, InodeNo};
+use common::sys;
+use nix::errno::Errno;
+use std::time::Instant;
+
+/// The errno of everything but a lookup.
+pub(super) fn errno(e: FsError) -> Errno {
+    match e {
+        FsError::NotFound => Errno::ENOENT,
+        FsError::Exists => Errno::EEXIST,
+        FsError::NotDir => Errno::ENOTDIR,
+        FsError::IsDir => Errno::EISDIR,
+        FsError::NotEmpty => Errno::ENOTEMPTY,
+        FsError::Stale | FsError::Moved => Errno::ESTALE,
+        FsError::NameTooLong => Errno::ENAMETOOLONG,
+        FsError::Invalid | FsError::Loop => Errno::EINVAL,
+        FsError::TooManyLinks => Errno::EMLINK,
+        FsError::TooBig => Errno::EFBIG,
+        FsError::NoSpace => Errno::ENOSPC,
+        FsError::NoPermission => Errno::EACCES,
+        FsError::NotOwner => Errno::EPERM,
+        FsError::ReadOnly => Errno::EROFS,
+        // Never ENOSYS: kernels take that as a word about all calls to come.
+        FsError::Unsupported => Errno::EOPNOTSUPP,
+        FsError::Quota => Errno::EDQUOT,
+        FsError::NoAttr => sys::errno::no_attr(),
+        FsError::Range => Errno::ERANGE,
+        FsError::TooLong => Errno::E2BIG,
+        FsError::WouldBlock => Errno::EAGAIN,
+        FsError::Deadlock => Errno::EDEADLK,
+        FsError::CrossTree => Errno::EXDEV,
+        FsError::NoOffset => Errno::ENXIO,
+        FsError::Busy => Errno::EBUSY,
+        FsError::NoLocks => Errno::ENOLCK,
+        _ => Errno::EIO,
+    }
+}
+
+/// OpenBSD takes every error but ENXIO as "there is no such name", also where
+/// it then makes one.  In a directory that is gone there is none.
+pub(super) fn lookup_errno(keeper: Keeper, e: FsError) -> Errno {
+    match (keeper, e) {
+        (_, FsError::NotFound) | (Keeper::Fused, FsError::Stale) => Errno::ENOENT,
+        (Keeper::Fused, FsError::NameTooLong | FsError::Invalid) => Errno::ENOENT,
+        (Keeper::Fused, _) => Errno::ENXIO,
+        (Keeper::Kernel, e) => errno(e),
+    }
+}
+
+/// A reply that can only be an error now.
+pub(super) fn errno_to<T: 'static>(reply: Reply<T>) -> Box<dyn FnOnce(Errno) + Send> {
+    Box::new(|e| reply(Err(e)))
+}
+
+impl Ops {
+    /// An error for a call that the kernel tries again if it is ESTALE.
+    pub(super) fn errno_to_retry(&self, pid: u32, e: FsError) -> Errno {
+        let retries = |begin: fn(&mut Retries, u32, Instant)| {
+            begin(&mut lock(&self.state).retries, pid, Instant::now());
+        };
+        match e {
+            FsError::Stale => retries(Retries::begin),
+            FsError::Moved => retries(Retries::begin_moved),
+            _ => (),
+        }
+        errno(e)
+    }
+
+    /// An error for a call for names in these directories.
+    pub(super) fn errno_in(&self, pid: u32, dirs: &[InodeNo], e: FsError) -> Errno {
+        let mut state = lock(&self.state);
+        let e = match e {
+            FsError::Stale if state.keeper == Keeper::Fused => FsError::NotFound,
+            FsError::Stale if !state.retries.begin_in(pid, dirs, Instant::now()) => {
+                FsError::NotFound
+            }
+            e => e,
+        };
+        errno(e)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors() {
+        for (e, want) in [
+            (FsError::NotFound, Errno::ENOENT),
+            (FsError::Exists, Errno::EEXIST),
+            (FsError::NotEmpty, Errno::ENOTEMPTY),
+            (FsError::Stale, Errno::ESTALE),
+            (FsError::Loop, Errno::EINVAL),
+            (FsError::TooBig, Errno::EFBIG),
+            (FsError::NoSpace, Errno::ENOSPC),
+            (FsError::NoPermission, Errno::EACCES),
+            (FsError::NotOwner, Errno::EPERM),
+            (FsError::ReadOnly, Errno::EROFS),
+            (FsError::Unsupported, Errno::EOPNOTSUPP),
+            (FsError::NoQuorum, Errno::EIO),
+            (FsError::TimedOut, Errno::EIO),
+            (FsError::Io, Errno::EIO),
+        ] {
+            assert_eq!(errno(e), want);
+        }
+        for (e, kernel, fused) in [
+            (FsError::NotFound, Errno::ENOENT, Errno::ENOENT),
+            (FsError::Stale, Errno::ESTALE, Errno::ENOENT),
+            (FsError::TimedOut, Errno::EIO, Errno::ENXIO),
+            (FsError::NoQuorum, Errno::EIO, Errno::ENXIO),
+        ] {
+            assert_eq!(lookup_errno(Keeper::Kernel, e), kernel);
+            assert_eq!(lookup_errno(Keeper::Fused, e), fused);
+        }
+    }
+}

@@ -1,0 +1,154 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Requests in flight.
+
+use super::Then;
+use common::fs::{InodeNo, ReqId};
+use common::msg::FsOp;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Instant;
+
+/// The inode whose bytes or attributes the operation changes.
+pub fn changed_inode(op: &FsOp) -> Option<InodeNo> {
+    match op {
+        FsOp::Write { ino, .. } | FsOp::Setattr { ino, .. } | FsOp::Fallocate { ino, .. } => {
+            Some(*ino)
+        }
+        _ => None,
+    }
+}
+
+/// A request that raftd has not answered for good.
+pub struct Request {
+    pub deadline: Instant,
+    pub then: Then,
+    /// The operation, if it leaves something behind when nobody waits for it
+    /// any more.
+    pub op: Option<FsOp>,
+}
+
+/// The requests in flight.
+#[derive(Default)]
+pub struct Requests {
+    last: u64,
+    table: BTreeMap<ReqId, Request>,
+    deadlines: BTreeSet<(Instant, ReqId)>,
+    /// Answered with an error when their time was over, not yet by raftd.
+    late: HashMap<ReqId, FsOp>,
+    /// When the timer wakes up; None: when it is told to.
+    pub alarm: Option<Instant>,
+}
+
+impl Requests {
+    /// The id that the next request will have.
+    pub fn next_id(&self) -> ReqId {
+        ReqId(self.last + 1)
+    }
+
+    /// All requests before this one are answered.
+    pub fn oldest(&self) -> ReqId {
+        let first = self.table.first_key_value();
+        first.map_or(self.next_id(), |(id, _)| *id)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.table.is_empty()
+    }
+
+    pub fn insert(&mut self, request: Request) -> ReqId {
+        let id = self.next_id();
+        self.last = id.0;
+        self.put(id, request);
+        id
+    }
+
+    /// Back in the table, to wait for something else.
+    pub fn put(&mut self, id: ReqId, request: Request) {
+        self.deadlines.insert((request.deadline, id));
+        self.table.insert(id, request);
+    }
+
+    pub fn get(&mut self, id: ReqId) -> Option<&mut Request> {
+        self.table.get_mut(&id)
+    }
+
+    pub fn remove(&mut self, id: ReqId) -> Option<Request> {
+        let request = self.table.remove(&id)?;
+        self.deadlines.remove(&(request.deadline, id));
+        Some(request)
+    }
+
+    /// Whether a change of the inode is under way whose time is over.
+    pub fn is_late(&self, ino: InodeNo) -> bool {
+        self.late.values().any(|op| changed_inode(op) == Some(ino))
+    }
+
+    pub fn take_late(&mut self, id: ReqId) -> Option<FsOp> {
+        self.late.remove(&id)
+    }
+
+    /// A request whose time is over.
+    pub fn expire(&mut self, now: Instant) -> Option<(ReqId, Request)> {
+        let (_, id) = *self.deadlines.first().filter(|(at, _)| *at <= now)?;
+        let mut request = self.remove(id)?;
+        if let Some(op) = request.op.take() {
+            self.late.insert(id, op);
+        }
+        Some((id, request))
+    }
+
+    /// How long until the next one is.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.deadlines.first().map(|(at, _)| *at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn requests_end_in_time() {
+        let mut requests = Requests::default();
+        let start = Instant::now();
+        let mut insert = |seconds, op| {
+            requests.insert(Request {
+                deadline: start + Duration::from_secs(seconds),
+                then: Then::Held(Box::new(|_, _| ())),
+                op,
+            })
+        };
+        let long = insert(30, None);
+        let ino = InodeNo(2);
+        let open = FsOp::Open {
+            ino,
+            write: false,
+            held: false,
+        };
+        let short = insert(1, Some(open));
+        assert_eq!(requests.oldest(), long);
+        assert!(requests.expire(start).is_none());
+        let at = requests.next_deadline().unwrap();
+        assert_eq!(requests.expire(at).map(|(id, _)| id), Some(short));
+        assert!(requests.expire(at).is_none());
+        assert!(requests.remove(short).is_none());
+        assert!(requests.take_late(short).is_some());
+        assert!(requests.take_late(short).is_none());
+        assert!(requests.remove(long).is_some());
+        assert_eq!(requests.next_deadline(), None);
+        assert_eq!(requests.oldest(), requests.next_id());
+    }
+}

@@ -1,0 +1,156 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Directory streams.
+
+use super::errno::errno;
+use super::lookup::is_dot;
+use super::request::unexpected;
+use super::{Ops, Reply};
+use crate::state::Keeper;
+use crate::util::lock;
+use common::fs::{Cookie, Cred, Dirent, Fh, InodeNo, ReqId};
+use common::msg::{FsOp, FsRep};
+use std::time::Duration;
+
+/// Size of an entry in a READDIR and in a READDIRPLUS reply, before its name.
+const DIRENT_SIZE: usize = 24;
+const DIRENTPLUS_SIZE: usize = 152;
+
+/// What getcwd(3) asks for on OpenBSD, where nobody asks for less.  That kernel
+/// makes its own entries of ours, which are longer by the end of the name; and
+/// of an answer for which it then has no room it loses the memory.
+const OPENBSD_DIR_SIZE: u32 = 4096;
+
+/// An entry of a listing; with attributes it counts as a lookup.
+pub struct Listed {
+    pub dirent: Dirent,
+    pub attr_ttl: Duration,
+    pub entry_ttl: Duration,
+}
+
+/// Entries of a directory; none at its end.
+pub struct Listing {
+    pub entries: Vec<Listed>,
+    /// It is not the end of what the kernel may keep.
+    pub cut: bool,
+}
+
+impl Ops {
+    /// Answered here: the kernel may keep the listing, since every change of
+    /// it by others invalidates it and its own the kernel sees itself.  Whether
+    /// it may is the answer, with the handle.
+    pub fn opendir(&self, ino: InodeNo, reply: Reply<(Fh, bool)>) {
+        let keep = lock(&self.state).keeps_listings();
+        self.after_invalidation(ino, ReqId(0), self.deadline(), move |ops, done| {
+            reply(done.map(|()| (lock(&ops.state).listings.open(ino), keep)));
+        });
+    }
+
+    pub fn releasedir(&self, ino: InodeNo, fh: Fh) {
+        lock(&self.state).listings.close(ino, fh);
+    }
+
+    pub fn readdir(
+        &self,
+        cred: Cred,
+        (ino, fh): (InodeNo, Fh),
+        after: Cookie,
+        size: u32,
+        plus: bool,
+        reply: Reply<Listing>,
+    ) {
+        let mut state = lock(&self.state);
+        let size = match state.keeper {
+            Keeper::Kernel => {
+                state.inodes.get_or_new(ino).listed = true;
+                size
+            }
+            Keeper::Fused => OPENBSD_DIR_SIZE,
+        };
+        let accessed = state.take_access(&self.mount, ino);
+        drop(state);
+        if accessed {
+            self.accessed(ino);
+        }
+        let op = FsOp::Readdir {
+            ino,
+            after,
+            size,
+            plus,
+        };
+        self.ask(cred, op, move |ops, answer| match answer.result {
+            Ok(FsRep::Dirents { mut entries, last }) => {
+                let mut state = lock(&ops.state);
+                let end = state.listings.end(ino, fh, after, last);
+                entries.retain(|dirent| dirent.next <= end);
+                let kept = entries.is_empty() && state.keeps_listings();
+                let cut = kept && !state.listings.is_whole(ino, last);
+                drop(state);
+                let entries = ops.listed(ino, entries, size as usize, plus, answer.index);
+                reply(Ok(Listing { entries, cut }));
+            }
+            Ok(_) => unexpected(),
+            Err(e) => reply(Err(errno(e))),
+        });
+    }
+
+    fn listed(
+        &self,
+        dir: InodeNo,
+        entries: Vec<Dirent>,
+        size: usize,
+        plus: bool,
+        index: u64,
+    ) -> Vec<Listed> {
+        let head = if plus { DIRENTPLUS_SIZE } else { DIRENT_SIZE };
+        let mut left = size;
+        let mut state = lock(&self.state);
+        let head = match state.keeper {
+            Keeper::Kernel => head,
+            Keeper::Fused => head + 1,
+        };
+        let mut listed = Vec::with_capacity(entries.len());
+        for mut dirent in entries {
+            let cost = (head + dirent.name.len()).next_multiple_of(8);
+            match left.checked_sub(cost) {
+                Some(rest) => left = rest,
+                None => break,
+            }
+            let mut attr_ttl = Duration::ZERO;
+            // The kernel counts no lookup for these two.
+            let attr = dirent.attr.take().filter(|_| plus && !is_dot(&dirent.name));
+            if let Some(attr) = attr {
+                state.inodes.looked_up(attr.ino, dir);
+                if attr.is_dir() {
+                    state.inodes.found_dir(attr.ino, &dirent.name);
+                }
+                let known = state.known(*attr, index);
+                attr_ttl = known.ttl;
+                dirent.attr = Some(Box::new(known.attr));
+            }
+            let entry_ttl = match plus {
+                true => self.entry_ttl(&state, dir, &dirent.name, index),
+                false => Duration::ZERO,
+            };
+            listed.push(Listed {
+                dirent,
+                attr_ttl,
+                entry_ttl,
+            });
+        }
+        self.make_room(&mut state);
+        listed
+    }
+}

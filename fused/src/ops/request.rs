@@ -1,0 +1,259 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Sends requests to raftd.
+
+use super::errno::errno;
+use super::inflight::Request;
+use super::{Answer, Then};
+use super::{Ops, Reply, State};
+use crate::util::{lock, wait, wait_timeout};
+use common::conf::Mount;
+use common::fatalx;
+use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
+use common::msg::{FsOp, FsRep, FusedToRaftd};
+use nix::errno::Errno;
+use std::time::{Duration, Instant};
+
+/// Statfs and the root's attributes are answered from memory after so long:
+/// df(1) and path lookup must not hang with raftd.
+pub(super) const BRIEF: Duration = Duration::from_secs(1);
+
+/// How often the end looks whether raftd has answered everything.
+const SETTLE_POLL: Duration = Duration::from_millis(5);
+
+/// Whether the operation changes the tree, and so needs a quorum.
+fn changes_tree(op: &FsOp) -> bool {
+    let settles = matches!(
+        op,
+        FsOp::Release { .. }
+            | FsOp::Settle { .. }
+            | FsOp::Close { .. }
+            | FsOp::Fsync { .. }
+            | FsOp::Accessed { .. }
+            | FsOp::Lock { .. }
+            | FsOp::Unlock { .. }
+            | FsOp::TestLock { .. }
+    );
+    !settles && !op.only_looks()
+}
+
+/// raftd runs another version of the protocol, or is wrong.
+pub(super) fn unexpected() -> ! {
+    fatalx!("dispatch_raftd: unexpected answer in IMSG_FS_REP")
+}
+
+pub(super) fn attr_of(rep: FsRep) -> Attr {
+    match rep {
+        FsRep::Attr(attr) | FsRep::Entry { attr, .. } | FsRep::Opened { attr, .. } => attr,
+        _ => unexpected(),
+    }
+}
+
+impl State {
+    /// Why a change need not even be sent.
+    pub(super) fn refuse(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
+        let refused = changes_tree(op) && (mount.read_only || !self.quorum);
+        refused.then_some(FsError::ReadOnly)
+    }
+}
+
+impl Ops {
+    pub(super) fn deadline(&self) -> Instant {
+        Instant::now() + self.mount.timeout
+    }
+
+    /// The deadline of what can be answered from memory if `cached`.
+    pub(super) fn brief_deadline(&self, cached: bool) -> Instant {
+        let timeout = self.mount.timeout;
+        Instant::now() + if cached { BRIEF.min(timeout) } else { timeout }
+    }
+
+    /// Sends a request; `then` has its answer in the end.
+    pub(super) fn ask(
+        &self,
+        cred: Cred,
+        op: FsOp,
+        then: impl FnOnce(&Ops, Answer<'_>) + Send + 'static,
+    ) {
+        self.ask_by(self.deadline(), cred, op, then);
+    }
+
+    pub(super) fn ask_by(
+        &self,
+        deadline: Instant,
+        cred: Cred,
+        op: FsOp,
+        then: impl FnOnce(&Ops, Answer<'_>) + Send + 'static,
+    ) {
+        let mut state = lock(&self.state);
+        if let Some(e) = state.refuse(&self.mount, &op) {
+            drop(state);
+            return then(self, Answer::failed(ReqId(0), deadline, e));
+        }
+        let then = Then::Answer(Box::new(then));
+        let id = self.register(&mut state, deadline, &op, then);
+        drop(state);
+        self.control.send(&FusedToRaftd::Req { id, cred, op });
+    }
+
+    /// For requests of which the kernel only wants to know whether they
+    /// succeeded.
+    pub(super) fn ask_done(&self, cred: Cred, op: FsOp, reply: Reply<()>) {
+        self.ask(cred, op, |_, answer| {
+            reply(answer.result.map(drop).map_err(errno));
+        });
+    }
+
+    pub(super) fn register(
+        &self,
+        state: &mut State,
+        deadline: Instant,
+        op: &FsOp,
+        then: Then,
+    ) -> ReqId {
+        let held = matches!(
+            op,
+            FsOp::Open { .. } | FsOp::LookupHold { .. } | FsOp::Lock { .. }
+        );
+        let lasting = changes_tree(op) || held;
+        let request = Request {
+            deadline,
+            then,
+            op: lasting.then(|| op.clone()),
+        };
+        let id = state.requests.insert(request);
+        self.set_alarm(state, deadline);
+        id
+    }
+
+    pub(super) fn set_alarm(&self, state: &mut State, deadline: Instant) {
+        if state.requests.alarm.is_none_or(|at| at > deadline) {
+            state.requests.alarm = Some(deadline);
+            self.timer.notify_one();
+        }
+    }
+
+    pub(super) fn release_inode(&self, ino: InodeNo) {
+        let req = FusedToRaftd::Req {
+            id: ReqId(0),
+            cred: Cred::default(),
+            op: FsOp::Release { ino },
+        };
+        self.control.send(&req);
+    }
+
+    /// `id` may be 0 for an answer that raftd was not asked for.
+    pub(super) fn hold(
+        &self,
+        state: &mut State,
+        id: ReqId,
+        deadline: Instant,
+        then: impl FnOnce(&Ops, Result<(), Errno>) + Send + 'static,
+    ) -> ReqId {
+        let request = Request {
+            deadline,
+            then: Then::Held(Box::new(then)),
+            op: None,
+        };
+        let id = match id {
+            ReqId(0) => state.requests.insert(request),
+            id => {
+                state.requests.put(id, request);
+                id
+            }
+        };
+        self.set_alarm(state, deadline);
+        id
+    }
+
+    /// What an answer was held for has happened.
+    pub fn unhold(&self, id: ReqId) {
+        let request = lock(&self.state).requests.remove(id);
+        if let Some(Request {
+            then: Then::Held(then),
+            ..
+        }) = request
+        {
+            then(self, Ok(()));
+        }
+    }
+
+    pub(super) fn watch(&self) {
+        let mut state = lock(&self.state);
+        loop {
+            let now = Instant::now();
+            if let Some((id, request)) = state.requests.expire(now) {
+                drop(state);
+                let answer = Answer::failed(id, request.deadline, FsError::TimedOut);
+                self.conclude(request.then, answer);
+                state = lock(&self.state);
+                continue;
+            }
+            let next = state.requests.next_deadline();
+            state.requests.alarm = next;
+            state = match next {
+                Some(at) => wait_timeout(&self.timer, state, at.saturating_duration_since(now)),
+                None => wait(&self.timer, state),
+            };
+        }
+    }
+
+    /// After the unmount, which has flushed what was mapped: waits until raftd
+    /// has answered everything, for what only the socket has dies with us.
+    pub fn settle_all(&self, limit: Duration) {
+        let until = Instant::now() + limit;
+        let mut state = lock(&self.state);
+        while !state.requests.is_empty() && Instant::now() < until {
+            drop(state);
+            std::thread::sleep(SETTLE_POLL);
+            state = lock(&self.state);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_needs_a_quorum() {
+        let ino = InodeNo(2);
+        let changing = [
+            FsOp::Unlink {
+                parent: ino,
+                name: b"x".to_vec(),
+            },
+            FsOp::Setattr {
+                ino,
+                set: common::fs::SetAttr::default(),
+                early: false,
+                owner: None,
+            },
+        ];
+        assert!(changing.iter().all(changes_tree));
+        let looking = [
+            FsOp::Open {
+                ino,
+                write: true,
+                held: false,
+            },
+            FsOp::Getattr { ino },
+            FsOp::Fsync { ino },
+            FsOp::Release { ino },
+            FsOp::Statfs,
+        ];
+        assert!(!looking.iter().any(changes_tree));
+    }
+}

@@ -1,0 +1,190 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Recent changes.
+
+use common::fs::{InodeNo, ReqId};
+use std::collections::{HashMap, VecDeque};
+
+/// More than so many changes are remembered as "everything".
+const CHANGES_MAX: usize = 65536;
+
+enum Key {
+    Inode(InodeNo),
+    Name(InodeNo, Vec<u8>),
+}
+
+/// The index of a change, and the first request that was sent after it.
+#[derive(Clone, Copy)]
+struct Change {
+    index: u64,
+    next: ReqId,
+}
+
+impl Change {
+    /// A change never takes the place of a later one.
+    fn or_later(known: Option<&Change>, index: u64, next: ReqId) -> Change {
+        let index = known.map_or(index, |c| c.index.max(index));
+        Change { index, next }
+    }
+}
+
+/// What has changed while requests are in flight.  A reply that is older than
+/// the last change of its inode or name may reach the kernel after the
+/// notification, which then found nothing to drop: so it must not be cached.
+#[derive(Default)]
+pub struct Changes {
+    /// Everything has changed with this index.
+    floor: u64,
+    /// The highest of all that were told.
+    highest: u64,
+    inodes: HashMap<InodeNo, Change>,
+    names: HashMap<InodeNo, HashMap<Vec<u8>, Change>>,
+    order: VecDeque<(ReqId, Key)>,
+}
+
+impl Changes {
+    pub fn inode(&mut self, ino: InodeNo, index: u64, next: ReqId) {
+        let change = Change::or_later(self.inodes.get(&ino), index, next);
+        self.inodes.insert(ino, change);
+        self.note(index, next, Key::Inode(ino));
+    }
+
+    pub fn name(&mut self, parent: InodeNo, name: &[u8], index: u64, next: ReqId) {
+        let names = self.names.entry(parent).or_default();
+        let change = Change::or_later(names.get(name), index, next);
+        names.insert(name.to_vec(), change);
+        self.note(index, next, Key::Name(parent, name.to_vec()));
+    }
+
+    pub fn all(&mut self, index: u64) {
+        let highest = self.highest.max(index);
+        *self = Changes {
+            floor: highest,
+            highest,
+            ..Changes::default()
+        };
+    }
+
+    fn note(&mut self, index: u64, next: ReqId, key: Key) {
+        self.highest = self.highest.max(index);
+        self.order.push_back((next, key));
+        if self.order.len() > CHANGES_MAX {
+            self.all(index);
+        }
+    }
+
+    /// Every request before `oldest` is answered: forget what only they had
+    /// to know.
+    pub fn prune(&mut self, oldest: ReqId) {
+        while self.order.front().is_some_and(|(next, _)| *next <= oldest) {
+            let Some((next, key)) = self.order.pop_front() else {
+                return;
+            };
+            match key {
+                Key::Inode(ino) => {
+                    if self.inodes.get(&ino).is_some_and(|c| c.next == next) {
+                        self.inodes.remove(&ino);
+                    }
+                }
+                Key::Name(parent, name) => self.prune_name(parent, &name, next),
+            }
+        }
+    }
+
+    fn prune_name(&mut self, parent: InodeNo, name: &[u8], next: ReqId) {
+        let Some(names) = self.names.get_mut(&parent) else {
+            return;
+        };
+        if names.get(name).is_some_and(|c| c.next == next) {
+            names.remove(name);
+        }
+        if names.is_empty() {
+            self.names.remove(&parent);
+        }
+    }
+
+    /// Whether the inode has changed since `index`.
+    pub fn inode_since(&self, ino: InodeNo, index: u64) -> bool {
+        let at = self.inodes.get(&ino).map_or(0, |c| c.index);
+        index < at.max(self.floor)
+    }
+
+    /// Whether the name has come to mean something else since `index`.
+    pub fn name_since(&self, parent: InodeNo, name: &[u8], index: u64) -> bool {
+        let names = self.names.get(&parent);
+        let at = names.and_then(|n| n.get(name)).map_or(0, |c| c.index);
+        index < at.max(self.floor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: InodeNo = InodeNo(2);
+    const B: InodeNo = InodeNo(3);
+
+    #[test]
+    fn replies_older_than_a_change() {
+        let mut changes = Changes::default();
+        changes.inode(A, 10, ReqId(5));
+        changes.name(A, b"x", 11, ReqId(6));
+        assert!(changes.inode_since(A, 9));
+        assert!(!changes.inode_since(A, 10));
+        assert!(!changes.inode_since(B, 0));
+        assert!(changes.name_since(A, b"x", 10));
+        assert!(!changes.name_since(A, b"x", 11));
+        assert!(!changes.name_since(A, b"y", 0));
+        assert!(!changes.name_since(B, b"x", 0));
+
+        // Requests from before the second change, and from before both of
+        // A's, are in flight.
+        changes.inode(A, 20, ReqId(9));
+        changes.prune(ReqId(5));
+        assert!(changes.inode_since(A, 19) && changes.name_since(A, b"x", 10));
+        changes.prune(ReqId(8));
+        assert!(changes.inode_since(A, 19) && !changes.name_since(A, b"x", 10));
+        changes.prune(ReqId(9));
+        assert!(!changes.inode_since(A, 19));
+        assert!(changes.inodes.is_empty() && changes.names.is_empty());
+
+        changes.all(30);
+        assert!(changes.inode_since(B, 29) && changes.name_since(B, b"z", 29));
+        assert!(!changes.inode_since(B, 30));
+    }
+
+    #[test]
+    fn a_later_change_stays() {
+        let mut changes = Changes::default();
+        changes.inode(A, 50, ReqId(1));
+        changes.name(A, b"x", 60, ReqId(1));
+        changes.inode(A, 0, ReqId(2));
+        changes.name(A, b"x", 7, ReqId(2));
+        assert!(changes.inode_since(A, 49) && changes.name_since(A, b"x", 59));
+        changes.all(0);
+        assert!(changes.inode_since(A, 59) && changes.inode_since(B, 59));
+        assert!(!changes.inode_since(A, 60));
+    }
+
+    #[test]
+    fn too_many_changes_are_all() {
+        let mut changes = Changes::default();
+        for i in 0..=CHANGES_MAX as u64 {
+            changes.inode(InodeNo(i), i, ReqId(1));
+        }
+        assert!(changes.inodes.is_empty());
+        assert!(changes.inode_since(InodeNo(1 << 40), CHANGES_MAX as u64 - 1));
+    }
+}

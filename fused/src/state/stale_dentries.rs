@@ -1,0 +1,196 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Stale dentries.
+
+use common::fs::{InodeNo, ReqId};
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// Linux walks from a name to what it asks next within so long.
+const WALK: Duration = Duration::from_secs(1);
+
+/// So many names are remembered that an inode has lost.
+const LOST_MAX: usize = 8;
+
+/// OPENs of an inode which lost a name: the kernel may have decided on them
+/// by the old entry, also when it sends them after it has dropped that; until
+/// it has looked the inode up again.
+struct Lost {
+    index: u64,
+    /// The last of them, of an inode's.
+    names: Vec<(InodeNo, Vec<u8>)>,
+    /// Notifications under way.
+    untold: u32,
+    /// The first request after the last of them, and when that was.
+    next: ReqId,
+    told: Instant,
+    /// Answers that wait for them.
+    held: Vec<ReqId>,
+}
+
+/// By inode; None stands for all.
+#[derive(Default)]
+pub struct LostNames(HashMap<Option<InodeNo>, Lost>);
+
+impl LostNames {
+    pub fn lost(&mut self, ino: InodeNo, (parent, name): (InodeNo, &[u8]), index: u64) {
+        let names = &mut self.add(Some(ino), index).names;
+        let name = (parent, name.to_vec());
+        names.retain(|known| *known != name);
+        if names.len() >= LOST_MAX {
+            names.remove(0);
+        }
+        names.push(name);
+    }
+
+    pub fn lost_all(&mut self, index: u64) {
+        self.add(None, index);
+    }
+
+    fn add(&mut self, ino: Option<InodeNo>, index: u64) -> &mut Lost {
+        let lost = self.0.entry(ino).or_insert(Lost {
+            index,
+            names: Vec::new(),
+            untold: 0,
+            next: ReqId(0),
+            told: Instant::now(),
+            held: Vec::new(),
+        });
+        lost.untold += 1;
+        lost.index = lost.index.max(index);
+        lost
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn has(&self, ino: InodeNo) -> bool {
+        self.0.contains_key(&Some(ino))
+    }
+
+    /// Whether any name may be one that its inode has lost.
+    pub fn has_lost_all(&self) -> bool {
+        self.0.contains_key(&None)
+    }
+
+    /// The names that the inode has lost, if a walk by one may still be under way.
+    pub fn names_of(&self, ino: InodeNo, now: Instant) -> Vec<(InodeNo, Vec<u8>)> {
+        let walked = |l: &&Lost| l.untold == 0 && now.saturating_duration_since(l.told) > WALK;
+        let lost = self.0.get(&Some(ino)).filter(|lost| !walked(lost));
+        lost.map_or(Vec::new(), |lost| lost.names.clone())
+    }
+
+    /// The kernel is told, as of `index`, that some name means the inode.
+    pub fn looked_up(&mut self, ino: InodeNo, index: u64) {
+        let lost = self.0.get(&Some(ino));
+        if lost.is_some_and(|l| l.untold == 0 && index >= l.index) {
+            self.0.remove(&Some(ino));
+        }
+    }
+
+    /// The kernel knows the inode no more, by whatever name.
+    pub fn forgotten(&mut self, ino: InodeNo) {
+        if self.0.get(&Some(ino)).is_some_and(|l| l.held.is_empty()) {
+            self.0.remove(&Some(ino));
+        }
+    }
+
+    /// The kernel has dropped one such name; returns the answers to give.
+    pub fn told(&mut self, ino: Option<InodeNo>, next: ReqId) -> Vec<ReqId> {
+        let Some(lost) = self.0.get_mut(&ino) else {
+            return Vec::new();
+        };
+        lost.untold = lost.untold.saturating_sub(1);
+        lost.next = next;
+        lost.told = Instant::now();
+        match lost.untold {
+            0 => std::mem::take(&mut lost.held),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Every request before `oldest` is answered.
+    pub fn prune(&mut self, oldest: ReqId) {
+        self.0
+            .retain(|ino, lost| ino.is_some() || lost.untold > 0 || lost.next > oldest);
+    }
+
+    /// Whether the OPEN, answered as of `index`, may mean a name which the
+    /// inode no longer has.
+    pub fn is_stale(&self, ino: InodeNo, open: ReqId, index: u64) -> bool {
+        [Some(ino), None].iter().any(|key| {
+            let lost = self.0.get(key);
+            let all = key.is_none();
+            let sent = |l: &Lost| !all || l.untold > 0 || open < l.next;
+            lost.is_some_and(|l| index >= l.index && sent(l))
+        })
+    }
+
+    /// Keeps the answer until the kernel has dropped the names; false if it
+    /// already has.
+    pub fn hold(&mut self, ino: InodeNo, id: ReqId) -> bool {
+        for key in [Some(ino), None] {
+            if let Some(lost) = self.0.get_mut(&key).filter(|lost| lost.untold > 0) {
+                lost.held.push(id);
+                return true;
+            }
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: InodeNo = InodeNo(2);
+    const B: InodeNo = InodeNo(3);
+
+    #[test]
+    fn opens_by_a_lost_name() {
+        let mut lost = LostNames::default();
+        assert!(!lost.is_stale(A, ReqId(1), 100));
+        lost.lost(A, (B, b"x"), 10);
+        assert_eq!(lost.names_of(A, Instant::now()), [(B, b"x".to_vec())]);
+        assert!(!lost.is_stale(A, ReqId(5), 9), "before it lost the name");
+        assert!(lost.is_stale(A, ReqId(5), 10));
+        assert!(!lost.is_stale(B, ReqId(5), 10));
+        assert!(lost.hold(A, ReqId(5)));
+        assert_eq!(lost.told(Some(A), ReqId(7)), [ReqId(5)]);
+        assert!(lost.is_stale(A, ReqId(6), 10), "sent before");
+        assert!(lost.is_stale(A, ReqId(7), 10), "decided before");
+        assert!(!lost.hold(A, ReqId(6)));
+        assert_eq!(lost.names_of(A, Instant::now()).len(), 1);
+        let later = Instant::now() + 2 * WALK;
+        assert!(lost.names_of(A, later).is_empty(), "nobody walks by it now");
+        lost.prune(ReqId(8));
+        lost.looked_up(A, 9);
+        assert!(lost.is_stale(A, ReqId(8), 10), "by what was so before");
+        lost.looked_up(A, 10);
+        assert!(!lost.is_stale(A, ReqId(8), 10));
+        lost.lost(A, (B, b"y"), 12);
+        assert_eq!(lost.names_of(A, Instant::now()), [(B, b"y".to_vec())]);
+        lost.looked_up(A, 12);
+        assert!(lost.is_stale(A, ReqId(8), 12), "still to be told");
+        lost.forgotten(A);
+        assert!(lost.0.is_empty());
+        assert!(lost.names_of(A, Instant::now()).is_empty());
+        assert!(!lost.has_lost_all());
+        lost.lost_all(20);
+        assert!(lost.has_lost_all());
+        assert!(lost.is_stale(B, ReqId(8), 20));
+    }
+}

@@ -1,0 +1,66 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Locks, threads and the delay before an exit.
+
+use common::fatal;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard};
+use std::thread;
+use std::time::Duration;
+
+/// For the last answers, see `linger`.
+const LINGER: Duration = Duration::from_millis(500);
+
+/// The kernel is OpenBSD's.
+pub static LINGERS: AtomicBool = AtomicBool::new(false);
+pub static ENDING: AtomicBool = AtomicBool::new(false);
+
+/// To be called before an end in the middle of a mount, by a thread that nobody
+/// waits for.  With the device all requests fail, also the first GETATTR of a
+/// vnode, see ops/attrs.rs.  So for a moment the kernel is given no more vnodes,
+/// and has an answer for those that it was given.
+pub fn linger() {
+    if LINGERS.load(Ordering::Relaxed) {
+        ENDING.store(true, Ordering::Relaxed);
+        thread::sleep(LINGER);
+    }
+}
+
+/// A panic ends the process, so nobody leaves a lock poisoned.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(|e| e.into_inner())
+}
+
+pub fn wait<'a, T>(condvar: &Condvar, guard: MutexGuard<'a, T>) -> MutexGuard<'a, T> {
+    condvar.wait(guard).unwrap_or_else(|e| e.into_inner())
+}
+
+pub fn wait_timeout<'a, T>(
+    condvar: &Condvar,
+    guard: MutexGuard<'a, T>,
+    timeout: Duration,
+) -> MutexGuard<'a, T> {
+    match condvar.wait_timeout(guard, timeout) {
+        Ok((guard, _)) => guard,
+        Err(e) => e.into_inner().0,
+    }
+}
+
+/// Starts a thread that lives as long as the process.
+pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) {
+    if let Err(e) = thread::Builder::new().name(name.into()).spawn(body) {
+        fatal!(e, "thread");
+    }
+}
