@@ -47,6 +47,7 @@ HELPERDIR =	/sbin
 SBIN =		dfsd dfsctl mount_dfs
 LIBEXEC =	raftd fused
 MAN5 =		dfsd.conf.5
+MAN7 =		dfs.7
 MAN8 =		dfsctl.8 dfsd.8 fused.8 mount_dfs.8 raftd.8
 
 # Files name PREFIX as it is by default.
@@ -84,14 +85,14 @@ install-common:
 	@umask 022; set -e; \
 	install -d -m 755 ${DESTDIR}${SBINDIR} ${DESTDIR}${LIBEXECDIR} \
 	    ${DESTDIR}${EXAMPLEDIR} ${DESTDIR}${MANDIR}/man5 \
-	    ${DESTDIR}${MANDIR}/man8; \
+	    ${DESTDIR}${MANDIR}/man7 ${DESTDIR}${MANDIR}/man8; \
 	for f in ${SBIN}; do \
 		install ${STRIP} -m 755 ${BIN}/$$f ${DESTDIR}${SBINDIR}/$$f; \
 	done; \
 	for f in ${LIBEXEC}; do \
 		install ${STRIP} -m 755 ${BIN}/$$f ${DESTDIR}${LIBEXECDIR}/$$f; \
 	done; \
-	for f in ${MAN5} ${MAN8}; do \
+	for f in ${MAN5} ${MAN7} ${MAN8}; do \
 		to=${DESTDIR}${MANDIR}/man$${f##*.}/$$f; \
 		rm -f $$to; ${FILL} ../man/$$f >$$to; chmod 644 $$to; \
 	done; \
@@ -118,7 +119,7 @@ uninstall: uninstall-common uninstall-${SYSTEM}
 uninstall-common:
 	@for f in ${SBIN}; do rm -f ${DESTDIR}${SBINDIR}/$$f; done
 	@for f in ${LIBEXEC}; do rm -f ${DESTDIR}${LIBEXECDIR}/$$f; done
-	@for f in ${MAN5} ${MAN8}; do \
+	@for f in ${MAN5} ${MAN7} ${MAN8}; do \
 		rm -f ${DESTDIR}${MANDIR}/man$${f##*.}/$$f; \
 	done
 	@rm -f ${DESTDIR}${EXAMPLEDIR}/dfsd.conf

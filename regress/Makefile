@@ -91,7 +91,7 @@ clippy:
 
 # Inside man, for only there are the references between the pages found.
 man:
-	@echo "==> man" && cd ../man && mandoc -Tlint *.[58]
+	@echo "==> man" && cd ../man && mandoc -Tlint *.[578]
 
 # Each promise of the manual has its test.
 semantics:

@@ -13,7 +13,7 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# agreed.sh: what mount_dfs(8) says to be agreed when the system call returns
+# agreed.sh: what dfs(7) says to be agreed when the system call returns
 # does not return while no majority can agree, and then does, with success, and
 # is seen on all nodes: on a leader both of whose followers hang, and on a
 # follower when the leader and the other one do.
