@@ -91,7 +91,7 @@ fn readme() {
     let dir = Dir::new("readme");
     let readme = built!("CARGO_MANIFEST_DIR") + "/README.md";
     let readme = fs::read_to_string(readme).expect("README.md");
-    let begin = readme.find("    cluster \"").expect("cluster");
+    let begin = readme.find("    mount \"").expect("mount");
     let conf: String = readme[begin..]
         .lines()
         .take_while(|line| line.is_empty() || line.starts_with("    "))
