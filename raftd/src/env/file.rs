@@ -18,14 +18,14 @@ pub mod inodes;
 
 use super::clock::sleep_blocking;
 use super::clock::Instant;
-use crate::util::Mutex;
+use crate::util::{ignore_missing, Mutex};
 use common::fs::BLOCK;
 use common::log_warn;
 use common::sys::file::{LOST, O_DIRECT};
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 use std::fmt;
-use std::fs::{read_dir, remove_file, rename, File, OpenOptions};
+use std::fs::{read_dir, read_to_string, remove_file, rename, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -196,10 +196,7 @@ pub fn replace(dir: &Path, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()
     let _alone = ONE_AT_A_TIME.lock();
     let new = dir.join(format!("{name}.new"));
     // After a power cut in rename(2) on FFS this is a second name of the current file.
-    match remove_file(&new) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-        _ => {}
-    }
+    ignore_missing(remove_file(&new))?;
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(mode);
     let mut file = options.open(&new)?;
@@ -229,6 +226,14 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     let here = Path::new(".");
     let dir = if dir == Path::new("") { here } else { dir };
     open_retrying(OpenOptions::new().read(true), dir)?.sync_all()
+}
+
+/// The contents of a text file, or None if it does not exist.
+pub fn read_optional(path: &Path) -> io::Result<Option<String>> {
+    match read_to_string(path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text.map(Some),
+    }
 }
 
 fn is_too_many(e: &io::Error) -> bool {

@@ -37,7 +37,7 @@ use crate::meta::digest::Sum;
 use crate::meta::{part, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB};
 use crate::node::Engine;
 use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, PeerMsg};
-use crate::store::checksum::At;
+use crate::store::damage::At;
 use crate::store::wal::{Checked, SegmentId};
 use crate::store::Store;
 use crate::util::invalid;

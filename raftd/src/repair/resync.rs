@@ -45,7 +45,7 @@ use crate::node::parent::Parent;
 use crate::node::Engine;
 use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, PeerMsg};
 use crate::store::checksum::IN_RECORD;
-use crate::store::state_machine;
+use crate::store::position;
 use crate::util::invalid;
 use bytes::Bytes;
 use common::ctl::CtlSync;
@@ -354,7 +354,7 @@ impl Taking {
 
     /// Answers the last entry of which there may be something in the files.
     async fn run(mut self) -> io::Result<u64> {
-        self.at = state_machine::last_applied(&self.new.read()).map_err(other)?;
+        self.at = position::last_applied(&self.new.read()).map_err(other)?;
         // One that lags behind may have less than this node had.
         if Some(self.at) < self.engine.store.checkpointed().index() {
             return Err(io::Error::other("another node has an older tree"));

@@ -67,11 +67,8 @@
 //! openraft's own purging must be off: `max_in_snapshot_log_to_keep` is
 //! u64::MAX, and `snapshot_policy` is Never.
 
-#![forbid(unsafe_code)]
-
 use super::Store;
 use crate::env::clock::{sleep_blocking, Instant};
-use crate::env::exit;
 use crate::env::task::spawn_thread;
 use crate::meta::{self, Meta, MetaError};
 use crate::util::{Condvar, Mutex};
@@ -338,10 +335,7 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
             // What the disk has changed others have as it was.
             Err(e) if e.is_damage() && store.can_forget() => {
                 log_warn!(e, "checkpoint");
-                if let Err(e) = store.begin_resync() {
-                    fatal!(e, "resync");
-                }
-                exit::restart()
+                store.restart_to_resync()
             }
             Err(e) => fatal!(e, "checkpoint"),
         }

@@ -19,8 +19,6 @@
 //! no-copy attribute.  Overwrites still take space after a snapshot and in files that were
 //! created without it, so the cluster also limits them (fs/overwrite.rs).
 
-#![forbid(unsafe_code)]
-
 use crate::env::file::Disk;
 use common::log_warn;
 use common::sys::file::syncfs;

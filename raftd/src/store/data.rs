@@ -35,15 +35,15 @@
 //! which the log puts here itself.  So a file may be longer than its inode says, and is
 //! changed only in turn with the log (placed.rs).
 
-#![forbid(unsafe_code)]
-
 mod ffs;
 
 use super::cow;
+use super::data_path::{backing_path, dir_of, sums_of};
 use super::indirect::{Placed, Turn};
+use super::limits::apply_reserve;
 use crate::env::file::{self, open_retrying, read_full, sync_dir, write_zeros};
 use crate::fs::DataOp;
-use crate::util::Mutex;
+use crate::util::{ignore_missing, Mutex};
 use common::fs::{InodeNo, BLOCK};
 use common::sys::file::{preallocate, punch, syncfs, ORDERS_ALLOCATION};
 use common::sys::fskind::FsKind;
@@ -62,23 +62,12 @@ use std::sync::Arc;
 /// The disk is asked for its room after so many bytes, a file counting as
 /// one block more.
 const ASK_ROOM: u64 = 1 << 20;
-/// With fewer free bytes than this, or a 32nd of a small disk, writes stop.
-/// What is left is for the checkpoint, the log and whoever comes to help.
-const RESERVE: u64 = 64 << 20;
 /// XFS reserves up to the size of a growing file behind its end.  With fewer free bytes than
 /// this that is prevented, because the cluster counts on the space.
 const XFS_LOW: u64 = 1 << 30;
 /// From this many files on, syncing the whole file system is cheaper than
 /// one flush for each of them.
 const SYNC_ALL: usize = 16;
-
-/// No inode has that bit in its number: with it is meant the file of checksums.
-const SUMS: u64 = 1 << 63;
-
-/// The file that has the checksums of that one; it is written and synced like it.
-pub(super) fn sums_of(ino: InodeNo) -> InodeNo {
-    InodeNo(ino.0 | SUMS)
-}
 
 /// What the next checkpoint has to see to.
 #[derive(Debug, Default)]
@@ -431,11 +420,12 @@ impl Data {
                 Some(file) => file.sync_data(),
                 None => self.open_write(*ino, false).and_then(|f| f.sync_data()),
             };
-            unless_missing(synced).map_err(|e| named(e, &self.path(*ino)))?;
+            // A file that has disappeared is repaired when it is next used.
+            ignore_missing(synced).map_err(|e| named(e, &self.path(*ino)))?;
         }
         for dir in &dirty.dirs {
             let dir = self.dir.join(format!("{dir:02x}"));
-            unless_missing(sync_dir(&dir)).map_err(|e| named(e, &dir))?;
+            ignore_missing(sync_dir(&dir)).map_err(|e| named(e, &dir))?;
         }
         Ok(())
     }
@@ -676,35 +666,11 @@ impl Data {
     }
 }
 
-/// Of the backing file of an inode, below that directory.
-pub(super) fn backing_path(dir: &Path, ino: InodeNo) -> PathBuf {
-    let kind = if ino.0 & SUMS == 0 { "" } else { ".sums" };
-    let (sub, ino) = (dir_of(ino), ino.0 & !SUMS);
-    dir.join(format!("{sub:02x}/{ino:x}{kind}"))
-}
-
-/// A file that has disappeared is found and repaired when it is next used.
-fn unless_missing(synced: io::Result<()>) -> io::Result<()> {
-    match synced {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        synced => synced,
-    }
-}
-
-/// Free bytes at which apply stops writing, on a disk of that size.
-pub(super) fn apply_reserve(all: u64) -> u64 {
-    RESERVE.min(all / 32)
-}
-
 fn reserve_reached() -> io::Error {
     io::Error::new(
         io::ErrorKind::StorageFull,
         "only the reserve is left on the disk",
     )
-}
-
-fn dir_of(ino: InodeNo) -> u8 {
-    (ino.0 & 0xff) as u8
 }
 
 fn named(e: io::Error, path: &Path) -> io::Error {

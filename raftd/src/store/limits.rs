@@ -25,6 +25,9 @@ const MIB: u64 = 1 << 20;
 const LOG: u64 = 384 * MIB;
 const RESERVE: (u64, u64) = (64 * MIB, 256 * MIB);
 const RESERVE_SHARE: u64 = 8;
+/// With fewer free bytes than this, or a 32nd of a small disk, writes stop.
+/// What is left is for the checkpoint, the log and whoever comes to help.
+const APPLY_RESERVE: u64 = 64 << 20;
 const LOG_LIMIT: (u64, u64) = (256 * MIB, 4096 * MIB);
 const LOG_LIMIT_SHARE: u64 = 4;
 
@@ -104,6 +107,11 @@ pub fn log_limit(conf: u64, holds: u64, tree: u64) -> u64 {
             .clamp(least, most),
         conf => conf,
     }
+}
+
+/// Free bytes at which apply stops writing, on a disk of that size.
+pub(super) fn apply_reserve(all: u64) -> u64 {
+    APPLY_RESERVE.min(all / 32)
 }
 
 #[cfg(test)]

@@ -24,8 +24,6 @@
 //!         |                   recent: decoded, payload in memory ....
 //! ```
 
-#![forbid(unsafe_code)]
-
 pub(super) mod remains;
 
 use super::indirect::{self, Piece, Pieces, Placed};

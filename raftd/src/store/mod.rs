@@ -44,22 +44,27 @@
 //! brings both to the disk, up to one index C.  After a crash `meta` is at C,
 //! `data` at C or anywhere later, and the log from C on makes both whole.
 
+#![forbid(unsafe_code)]
+
 pub mod checkpoint;
 pub mod checksum;
 mod cow;
+pub mod damage;
 pub mod data;
+mod data_path;
 pub mod datadir;
 pub mod indirect;
 pub mod limits;
 pub mod log_store;
 mod open;
+pub mod position;
 pub mod salvage;
 pub mod state_machine;
 mod sweep;
 pub mod types;
 pub mod wal;
 
-use self::checksum::Wrong;
+use self::damage::Wrong;
 use crate::env::clock::unix_time;
 use crate::env::exit;
 use crate::env::file::{self, Disk};
@@ -78,15 +83,15 @@ use crate::util::Mutex;
 use checkpoint::Asked;
 use common::conf::Conf;
 use common::fs::NodeId;
-use common::{log_warn, log_warnx};
+use common::{fatal, log_warn, log_warnx};
 use data::Data;
 use limits::TooSmall;
 use log_store::LogStore;
 use nix::fcntl::Flock;
 use open::{Found, Opened};
-use state_machine::{At, Position};
+use position::{At, Position};
 use std::fmt;
-use std::fs::{read_to_string, File};
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -327,11 +332,9 @@ impl Store {
     /// A number for this run of raftd, higher than those before, durably: the log tells a
     /// session from an older one of this node by that.
     pub fn next_run(&self) -> io::Result<u64> {
-        let path = self.dir.join(RUNS);
-        let last: u64 = match read_to_string(&path) {
-            Ok(text) => text.trim().parse().map_err(io::Error::other)?,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => 0,
-            Err(e) => return Err(e),
+        let last: u64 = match file::read_optional(&self.dir.join(RUNS))? {
+            Some(text) => text.trim().parse().map_err(io::Error::other)?,
+            None => 0,
         };
         // There may have been runs of which this directory, or a copy, does not know.
         let now = unix_time().as_secs();
@@ -477,6 +480,14 @@ impl Store {
     /// It will be from the next start on.  Durable when this returns.
     pub fn begin_resync(&self) -> io::Result<()> {
         Resync::Begun.mark(&self.dir)
+    }
+
+    /// Restarts raftd to replace damaged metadata with a peer's.
+    fn restart_to_resync(&self) -> ! {
+        if let Err(e) = self.begin_resync() {
+            fatal!(e, "resync");
+        }
+        exit::restart()
     }
 
     /// The metadata that will take the place of these, empty.

@@ -22,8 +22,6 @@
 //! An empty log is right only for a node that has said nothing yet: one that is new, and
 //! has met no voter, or one that has forgotten, until it has the tree of others.
 
-#![forbid(unsafe_code)]
-
 use super::data::Data;
 use super::datadir::crash::{self, Database};
 use super::datadir::identity::Owner;
@@ -31,7 +29,7 @@ use super::datadir::known_peers::{Met, StoreId};
 use super::datadir::resync::{self, Resync};
 use super::datadir::{quarantine, recover};
 use super::log_store::LogStore;
-use super::state_machine::Position;
+use super::position::Position;
 use super::{at, salvage, Options, StoreError};
 use crate::fs;
 use crate::meta::{Meta, MetaError};

@@ -39,20 +39,18 @@
 //! before the last one is: with a full disk that may take days, and the others
 //! need this node's vote.
 
-#![forbid(unsafe_code)]
-
 use super::checksum::Edges;
+use super::position::{At, Position};
 use super::types::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
 use super::Store;
 use crate::env::clock::{sleep, Instant};
-use crate::env::exit;
 use crate::env::task::block_in_place;
 use crate::fs::batch::Step;
 use crate::fs::inode::inode_key;
 use crate::fs::op::{Command, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::{self, Change, DataOp, Effects, Verdict};
-use crate::meta::{self, MetaError, View, Writer};
+use crate::meta::{self, MetaError, Writer};
 use crate::util::invalid;
 use bytes::Bytes;
 use common::fs::{InodeNo, NodeId, Time};
@@ -97,57 +95,6 @@ pub struct Applied {
 
 /// Called by apply; it must never block.
 pub type Sink = Box<dyn Fn(Applied) + Send + Sync>;
-
-/// Up to where the log has been applied, or checkpointed.
-#[derive(Clone, Debug, Default)]
-pub struct Position {
-    pub last_applied: Option<LogId>,
-    pub membership: StoredMembership,
-}
-
-/// The index as of which this is the state.
-pub fn last_applied(v: &View<'_>) -> Result<u64, MetaError> {
-    let id: Option<LogId> = v.load(meta::LAST_APPLIED, "last applied")?;
-    Ok(id.map_or(0, |id| id.index))
-}
-
-impl Position {
-    /// What the last checkpoint committed.
-    pub(super) fn load(meta: &meta::Meta) -> Result<Position, MetaError> {
-        let mut position = Position::default();
-        if let Some(value) = meta.get_committed(meta::LAST_APPLIED)? {
-            position.last_applied = Some(meta::decode(&value, "last applied")?);
-        }
-        if let Some(value) = meta.get_committed(meta::MEMBERSHIP)? {
-            position.membership = meta::decode(&value, "membership")?;
-        }
-        Ok(position)
-    }
-
-    pub fn index(&self) -> Option<u64> {
-        self.last_applied.as_ref().map(|id| id.index)
-    }
-
-    /// As it is with that entry.
-    fn follow(&mut self, entry: Entry) {
-        self.last_applied = Some(entry.log_id);
-        if let EntryPayload::Membership(membership) = entry.payload {
-            self.membership = StoredMembership::new(Some(entry.log_id), membership);
-        }
-    }
-
-    fn next_index(&self) -> u64 {
-        self.index().map_or(0, |index| index + 1)
-    }
-}
-
-/// Where apply is; locked from the beginning of an entry to its end.
-#[derive(Default)]
-pub(super) struct At {
-    pub position: Position,
-    /// In the middle of the next entry, waiting for the disk.
-    pub unfinished: bool,
-}
 
 pub struct StateMachine {
     store: Arc<Store>,
@@ -372,19 +319,11 @@ impl Applier {
             Err(e @ (MetaError::Damaged { .. } | MetaError::Lmdb(_)))
                 if e.is_damage() && !is_alone =>
             {
-                self.start_anew(index, e)
+                log_warn!(e, "apply {index}");
+                self.store.restart_to_resync()
             }
             Err(e) => fatal!(e, "apply {index}"),
         }
-    }
-
-    /// What the disk has changed others have as it was.
-    fn start_anew(&self, index: u64, e: MetaError) -> ! {
-        log_warn!(e, "apply {index}");
-        if let Err(e) = self.store.begin_resync() {
-            fatal!(e, "resync");
-        }
-        exit::restart()
     }
 
     fn try_metadata(

@@ -16,8 +16,6 @@
 //! (placed.rs).  Runs in raftd.  The mark of a file goes last, so that all is done again
 //! after a crash.
 
-#![forbid(unsafe_code)]
-
 use super::Store;
 use crate::fs::inode::{self, Contents};
 use common::fs::InodeNo;

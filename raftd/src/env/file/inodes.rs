@@ -27,8 +27,6 @@
 //! sync(2) only starts the writes.  Callers follow it with fsync(2), whose writes queue
 //! behind them.  Without a child, as on Linux, these functions do nothing.
 
-#![forbid(unsafe_code)]
-
 use crate::env::clock::Instant;
 use crate::util::Mutex;
 use common::proc::{drop_privileges, setproctitle};

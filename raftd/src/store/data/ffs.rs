@@ -27,8 +27,6 @@
 //!
 //! fsync(2) writes the data before the inode.
 
-#![forbid(unsafe_code)]
-
 use std::fs::File;
 use std::io;
 use std::ops::Range;

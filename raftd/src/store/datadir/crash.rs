@@ -23,11 +23,10 @@
 //! nospace   the signal came on a full disk, and says nothing about the database
 //! ```
 
-#![forbid(unsafe_code)]
-
 use crate::env::clock::sleep_blocking;
 use crate::env::file;
 use crate::store::cow;
+use crate::util::ignore_missing;
 use common::log_warnx;
 use common::proc::RESTART;
 use common::sys::fault;
@@ -99,10 +98,7 @@ pub fn end(dir: &Path, found: Database) -> io::Result<()> {
         return Ok(());
     }
     for name in [FAULT, READING] {
-        match remove_file(dir.join(name)) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-            _ => {}
-        }
+        ignore_missing(remove_file(dir.join(name)))?;
     }
     if found == Database::Suspect {
         fault::die()?;

@@ -34,8 +34,6 @@
 //! While the directory is made the text of `identity` stands in `identity.new`.  What
 //! an interrupted first start has left is removed by the next.
 
-#![forbid(unsafe_code)]
-
 mod migrate;
 
 use self::migrate::OLDEST_FORMAT;

@@ -38,7 +38,6 @@ use crate::util::{Mutex, MutexGuard};
 use common::fs::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::fs::read_to_string;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -100,10 +99,7 @@ pub struct Met {
 impl Met {
     pub fn open(dir: &Path) -> io::Result<Met> {
         let mut peers = BTreeMap::new();
-        let text = match read_to_string(dir.join(NAME)) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => String::new(),
-            other => other?,
-        };
+        let text = file::read_optional(&dir.join(NAME))?.unwrap_or_default();
         for line in text.lines() {
             let (node, peer) = parse(line).ok_or(io::ErrorKind::InvalidData)?;
             peers.insert(node, peer);

@@ -22,27 +22,22 @@
 //! meta.bad/  the database, if it cannot be opened
 //! ```
 
-#![forbid(unsafe_code)]
-
 use super::known_peers::StoreId;
 use crate::env::file;
 use crate::env::random::random_u64;
 use crate::store::wal::remove_spares;
+use crate::util::ignore_missing;
 use common::log_warn;
-use std::fs::{create_dir, read_to_string, remove_dir_all, remove_file, rename};
+use std::fs::{create_dir, remove_dir_all, remove_file, rename};
 use std::io;
 use std::path::Path;
 
 const NAME: &str = "forgot";
 
 pub fn load(dir: &Path) -> io::Result<Option<StoreId>> {
-    match read_to_string(dir.join(NAME)) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        text => match StoreId::parse(text?.trim_end()) {
-            None => Err(io::ErrorKind::InvalidData.into()),
-            id => Ok(id),
-        },
-    }
+    let parse = |text: String| StoreId::parse(text.trim_end()).ok_or(io::ErrorKind::InvalidData);
+    let text = file::read_optional(&dir.join(NAME))?;
+    Ok(text.map(parse).transpose()?)
 }
 
 /// From now on, durably.
@@ -65,7 +60,7 @@ pub fn set_aside(dir: &Path, part: &str) -> io::Result<()> {
         }
     }
     match bad.exists() {
-        true => remove(&is)?,
+        true => ignore_missing(remove_dir_all(&is))?,
         false if is.exists() => rename(&is, &bad)?,
         false => {}
     }
@@ -83,17 +78,10 @@ pub fn make(dir: &Path) -> io::Result<()> {
     file::sync_dir(dir)
 }
 
-fn remove(dir: &Path) -> io::Result<()> {
-    match remove_dir_all(dir) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
-        _ => Ok(()),
-    }
-}
-
 /// Others have taken it in.
 pub fn end(dir: &Path) -> io::Result<()> {
     for part in ["wal.bad", "meta.bad"] {
-        remove(&dir.join(part))?;
+        ignore_missing(remove_dir_all(&dir.join(part)))?;
     }
     remove_file(dir.join(NAME))?;
     file::sync_dir(dir)

@@ -25,13 +25,11 @@
 //! and none of those stores is talked to any more.  The tree hears of it when this node
 //! leads (../members.rs); then the file goes.  Until then all of that is done again.
 
-#![forbid(unsafe_code)]
-
 use super::known_peers::StoreId;
 use crate::env::file;
 use crate::store::Store;
 use common::fs::NodeId;
-use std::fs::{read_to_string, remove_file};
+use std::fs::remove_file;
 use std::io;
 use std::path::Path;
 
@@ -40,9 +38,8 @@ const EXPELLED: &str = "expelled";
 
 /// The lost ones; none: nothing is to be done.
 pub fn load(dir: &Path) -> io::Result<Option<Vec<(NodeId, StoreId)>>> {
-    let text = match read_to_string(dir.join(NAME)) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-        text => text?,
+    let Some(text) = file::read_optional(&dir.join(NAME))? else {
+        return Ok(None);
     };
     let lost: Option<Vec<_>> = text.lines().map(parse).collect();
     lost.map(Some).ok_or(io::ErrorKind::InvalidData.into())

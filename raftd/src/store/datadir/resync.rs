@@ -30,9 +30,8 @@
 //! is whole is like the remains of a crash: the metadata as of one entry, contents as
 //! of that or of later ones, and the log from there on makes both agree.
 
-#![forbid(unsafe_code)]
-
 use crate::env::file::{self, sync_dir};
+use crate::util::ignore_missing;
 use std::fmt;
 use std::fs::{self, create_dir, remove_dir_all, remove_file, rename};
 use std::io;
@@ -72,9 +71,8 @@ impl Resync {
 
     /// None: there is none.  Whole: what has come is in its place.
     pub fn of(dir: &Path) -> io::Result<Option<Resync>> {
-        let text = match fs::read_to_string(dir.join(MARK)) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            text => text?,
+        let Some(text) = file::read_optional(&dir.join(MARK))? else {
+            return Ok(None);
         };
         let found = Resync::parse(&text).ok_or(io::ErrorKind::InvalidData)?;
         if let Resync::Whole(_) = found {
@@ -98,23 +96,16 @@ pub(crate) fn is_whole(dir: &Path) -> bool {
 /// An empty directory for the metadata of another node.
 pub(crate) fn new_meta(dir: &Path) -> io::Result<PathBuf> {
     let new = dir.join(META_NEW);
-    remove(&new)?;
+    ignore_missing(remove_dir_all(&new))?;
     create_dir(&new)?;
     Ok(new)
-}
-
-fn remove(dir: &Path) -> io::Result<()> {
-    match remove_dir_all(dir) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
-        _ => Ok(()),
-    }
 }
 
 /// Does what is left of that.
 fn replace_meta(dir: &Path) -> io::Result<()> {
     let new = dir.join(META_NEW);
     if new.exists() {
-        remove(&dir.join(META))?;
+        ignore_missing(remove_dir_all(&dir.join(META)))?;
         rename(&new, dir.join(META))?;
         sync_dir(dir)?;
     }

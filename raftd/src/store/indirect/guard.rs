@@ -16,11 +16,10 @@
 //! ../placed.rs.  Runs in raftd.  Apply, the log, checkpoints and repairs take turns at each
 //! file.  With one that is not marked all of this is the plain system call.
 
-#![forbid(unsafe_code)]
-
 use super::range::{Copy, Piece, COPY_MAX};
 use super::{Placed, BYTES_MAX, GAP_MAX, PATIENCE};
 use crate::env::file::write_zeros;
+use crate::util::ignore_missing;
 use common::fs::{InodeNo, BLOCK};
 use std::fs::{self, File};
 use std::io;
@@ -225,10 +224,7 @@ impl Turn<'_> {
         }
         state.marked.remove(&self.ino);
         drop(state);
-        match fs::remove_file(self.placed.mark_path(self.ino)) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        ignore_missing(fs::remove_file(self.placed.mark_path(self.ino)))
     }
 }
 

@@ -35,8 +35,6 @@
 //!
 //! When a file has no pieces left it is cut to its size, and loses its mark (sweep.rs).
 
-#![forbid(unsafe_code)]
-
 mod guard;
 mod range;
 
@@ -45,7 +43,7 @@ pub use self::range::Piece;
 pub(super) use self::range::Pieces;
 
 use self::range::Copy;
-use super::data::backing_path;
+use super::data_path::backing_path;
 use crate::env::file::{inodes, sync_dir, Disk};
 use crate::util::{Condvar, Mutex};
 use common::fs::{InodeNo, BLOCK};

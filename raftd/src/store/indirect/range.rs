@@ -32,8 +32,6 @@
 //!
 //! A copy has `.new` behind its name until it is on the disk.
 
-#![forbid(unsafe_code)]
-
 use super::{Append, Placed};
 use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir};
 use crate::env::random::random_u64;

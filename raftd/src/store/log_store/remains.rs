@@ -16,8 +16,6 @@
 //! them.  Runs in raftd.  Purged entries count as long as their segment exists: a database
 //! that is older than the log may need them.
 
-#![forbid(unsafe_code)]
-
 use super::{decode, encode, payload, LogStore, Options};
 use crate::env::file::sync_dir;
 use crate::store::indirect::{Piece, Placed, MARK};

@@ -18,8 +18,6 @@
 //! empty state from which a log begins.  An older one that is whole is preferred if the log
 //! reaches as far from there.  A database is whole if its records add up to its digest.
 
-#![forbid(unsafe_code)]
-
 use super::next;
 use crate::fs::check::{take_stray, Notes, Subject};
 use crate::fs::inode::describe;

@@ -18,15 +18,13 @@
 //! their earlier bytes are gone.  They are kept as they are found, with new checksums, and
 //! listed.  One that has no inode gets one.
 
-#![forbid(unsafe_code)]
-
 use super::Salvage;
 use crate::env::file::is_unreadable;
 use crate::fs::check::{self, Subject};
 use crate::fs::inode::{self, Contents};
 use crate::fs::space::{self, Bitmap, BITS, EXTENT_BYTES};
 use crate::meta::MetaError;
-use crate::store::data::sums_of;
+use crate::store::data_path::sums_of;
 use common::fs::{InodeNo, BLOCK};
 use common::sums::{sum, UNKNOWN, UNSURE};
 use common::sys::file::next_data;

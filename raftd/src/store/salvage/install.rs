@@ -26,13 +26,12 @@
 //! PART.damaged.N/  what PART was before it: wal, meta, wal.bad, meta.bad, meta.new
 //! ```
 
-#![forbid(unsafe_code)]
-
 use super::next;
 use crate::env::file::{self, sync_dir};
 use crate::store::log_store::{remains::Remains, Options};
-use crate::store::state_machine::Position;
+use crate::store::position::Position;
 use crate::store::types::{EntryPayload, Vote};
+use crate::util::ignore_missing;
 use common::fs::NodeId;
 use common::log_warnx;
 use std::fs::{create_dir, read_to_string, remove_dir_all, remove_file, rename};
@@ -46,13 +45,6 @@ const PARTS: [&str; 2] = ["wal", "meta"];
 const ASIDE: [&str; 3] = ["wal.bad", "meta.bad", "meta.new"];
 /// Files that describe the old log and database.
 const OBSOLETE: [&str; 4] = ["forgot", "resync", "fault", "reading"];
-
-fn unless_missing(done: io::Result<()>) -> io::Result<()> {
-    match done {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
-    }
-}
 
 fn staged(dir: &Path, part: &str) -> PathBuf {
     dir.join(format!("{part}.salvaged"))
@@ -88,7 +80,7 @@ impl Stage<'_> {
     }
 
     pub fn discard(&self) -> io::Result<()> {
-        let remove = |part| unless_missing(remove_dir_all(staged(self.0, part)));
+        let remove = |part| ignore_missing(remove_dir_all(staged(self.0, part)));
         PARTS.into_iter().try_for_each(remove)
     }
 
@@ -122,10 +114,7 @@ impl Stage<'_> {
 }
 
 fn mark(dir: &Path) -> io::Result<Option<String>> {
-    match read_to_string(dir.join(MARK)) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        text => text.map(Some),
-    }
+    file::read_optional(&dir.join(MARK))
 }
 
 /// Completes an installation that was interrupted.  Returns its report if it has one.
@@ -162,7 +151,7 @@ pub fn finish(dir: &Path) -> io::Result<()> {
         return Ok(());
     };
     let (is_all, number) = parse(&text)?;
-    let keep = |part| unless_missing(rename(dir.join(part), damaged(dir, part, number)));
+    let keep = |part| ignore_missing(rename(dir.join(part), damaged(dir, part, number)));
     for part in PARTS.into_iter().filter(|part| is_all || *part == "wal") {
         if staged(dir, part).exists() {
             keep(part)?;
@@ -172,7 +161,7 @@ pub fn finish(dir: &Path) -> io::Result<()> {
     }
     if is_all {
         ASIDE.into_iter().try_for_each(keep)?;
-        let remove = |name| unless_missing(remove_file(dir.join(name)));
+        let remove = |name| ignore_missing(remove_file(dir.join(name)));
         OBSOLETE.into_iter().try_for_each(remove)?;
     }
     sync_dir(dir)?;

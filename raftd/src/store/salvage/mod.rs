@@ -27,8 +27,6 @@
 //! The next start goes on as after dfsctl recover (recover.rs).  Steps 3 and 4 change
 //! backing files in ways that can be repeated, and only with -S.
 
-#![forbid(unsafe_code)]
-
 mod database;
 mod files;
 mod install;

@@ -14,8 +14,6 @@
 
 //! Applies the entries that a salvage keeps, and lists those that it cannot.  Runs in raftd.
 
-#![forbid(unsafe_code)]
-
 use super::{next, Salvage};
 use crate::fs::check::Subject;
 use crate::fs::inode;

@@ -16,11 +16,10 @@
 //! once, tells everyone who waits.  Runs in raftd.  It alone writes to the
 //! log once that is open, and retries only a write that found no space.
 
-#![forbid(unsafe_code)]
-
+use super::record::SegmentId;
 use super::record::{pad, put, put_head, record_len, Base, Mark, Pos, State, MARK, SEGMENT_HEADER};
-use super::recovery::Opened;
-use super::segment::{Pool, Segment, SegmentId, Spare, KEPT};
+use super::recovery::{Live, Opened};
+use super::segment::{Pool, Segment, Spare, KEPT};
 use super::{add, Done, Failure, Index, Kind, Options, Record, Shared, Written, GROUP_MAX};
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::random::random_u64;
@@ -53,22 +52,6 @@ const COPIED_MAX: usize = 1 << 20;
 const IOV_MAX: usize = 1024;
 /// Between two attempts to write on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
-
-/// A segment of the chain.
-pub(super) struct Live {
-    pub segment: Arc<Segment>,
-    /// Highest index of an entry in it, unless truncated.
-    pub hi: Option<u64>,
-}
-
-impl Live {
-    pub fn truncate(&mut self, first: u64) {
-        self.hi = match (self.hi, first.checked_sub(1)) {
-            (Some(hi), Some(last)) => Some(hi.min(last)),
-            _ => None,
-        };
-    }
-}
 
 enum Next {
     Work,

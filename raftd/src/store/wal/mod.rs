@@ -83,17 +83,17 @@
 //! answered; a crash right before that mark leaves a log that does not open
 //! until there is room for a segment.
 
-#![forbid(unsafe_code)]
-
 mod flush;
+mod reader;
 mod record;
 mod recovery;
 pub(super) mod scan;
 mod segment;
 
-pub use record::{Kind, ENTRY_MAX};
+pub use reader::{Checked, Place};
+pub use record::{Kind, SegmentId, ENTRY_MAX};
 pub use recovery::remove_spares;
-pub use segment::{Checked, Place, Segment, SegmentId};
+pub use segment::Segment;
 
 use super::indirect::{Piece, Placed};
 use crate::env::task::spawn_thread;

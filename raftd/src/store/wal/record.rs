@@ -15,11 +15,8 @@
 //! The records of the log: encoding, checking, and a cursor over a segment.
 //! Runs in raftd.  Trusts no byte that it reads.
 
-#![forbid(unsafe_code)]
-
-use super::segment::{Segment, SegmentId};
 use crate::util::ByteReader;
-use std::io;
+use std::fmt;
 
 /// The first page of a segment is its own header; records follow.
 pub(super) const SEGMENT_HEADER: u64 = 4096;
@@ -30,10 +27,8 @@ pub const ENTRY_MAX: usize = (1 << 20) + (64 << 10);
 /// Room that a mark takes.
 pub(super) const MARK: usize = HEAD + MARK_BODY;
 
-const MAGIC: u32 = u32::from_le_bytes(*b"dfWR");
+pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"dfWR");
 const MARK_BODY: usize = 32;
-/// Read-ahead of a cursor.
-const WINDOW: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -62,6 +57,16 @@ impl Kind {
             9 => Kind::Placed,
             _ => return None,
         })
+    }
+}
+
+/// Position of a segment in the log, from 1; also the name of its file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SegmentId(pub u64);
+
+impl fmt::Display for SegmentId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:06}", self.0)
     }
 }
 
@@ -307,112 +312,6 @@ impl Base {
                 purge: (purged, short_body(&mut take)?),
             },
         })
-    }
-}
-
-/// Reads one segment forward through a window.
-pub(super) struct Cursor<'a> {
-    segment: &'a Segment,
-    window: u64,
-    of_disk: bool,
-    buf: Vec<u8>,
-    start: u64,
-}
-
-impl<'a> Cursor<'a> {
-    pub fn new(segment: &'a Segment) -> Cursor<'a> {
-        Cursor::with_window(segment, WINDOW)
-    }
-
-    pub fn with_window(segment: &'a Segment, window: u64) -> Cursor<'a> {
-        Cursor {
-            segment,
-            window,
-            of_disk: false,
-            buf: Vec::new(),
-            start: 0,
-        }
-    }
-
-    /// What is on the disk, whatever is in memory.
-    pub fn of_disk(segment: &'a Segment) -> Cursor<'a> {
-        Cursor {
-            of_disk: true,
-            ..Cursor::new(segment)
-        }
-    }
-
-    /// The bytes there, or None if they are not within the segment.
-    pub fn get(&mut self, at: u64, len: usize) -> io::Result<Option<&[u8]>> {
-        let size = self.segment.size();
-        let end = match at.checked_add(len as u64) {
-            Some(end) if end <= size => end,
-            _ => return Ok(None),
-        };
-        if at < self.start || end > self.start + self.buf.len() as u64 {
-            let want = (len as u64).max(self.window).min(size - at);
-            if self.of_disk {
-                self.buf = self.segment.read_disk(at, want as usize)?;
-            } else {
-                self.buf.resize(want as usize, 0);
-                self.segment.read_exact_at(&mut self.buf, at)?;
-            }
-            self.start = at;
-        }
-        let from = (at - self.start) as usize;
-        Ok(self.buf.get(from..from + len))
-    }
-
-    fn head(&mut self, at: u64) -> io::Result<Option<Head>> {
-        let salt = self.segment.salt();
-        Ok(self.get(at, HEAD)?.and_then(|b| Head::decode(b, salt)))
-    }
-
-    /// The body of the record there, if its checksum is right.
-    pub fn body(&mut self, at: u64, head: &Head) -> io::Result<Option<&[u8]>> {
-        let body = self.get(at + HEAD as u64, head.len as usize)?;
-        Ok(body.filter(|b| crc32c::crc32c(b) == head.crc))
-    }
-
-    /// The record there, if it follows the one before it; that may not be known.
-    pub fn next(&mut self, at: u64, chain: Option<u32>) -> io::Result<Option<Head>> {
-        let follows = |head: &Head| chain.is_none_or(|chain| head.follows(chain));
-        Ok(self.head(at)?.filter(follows))
-    }
-
-    /// The same, if it is whole.
-    pub fn record(&mut self, at: u64, chain: u32) -> io::Result<Option<Head>> {
-        match self.next(at, Some(chain))? {
-            Some(head) => Ok(self.body(at, &head)?.is_some().then_some(head)),
-            None => Ok(None),
-        }
-    }
-
-    /// The base of the segment, with its header.
-    pub fn base(&mut self) -> io::Result<Option<(Head, Base)>> {
-        let at = SEGMENT_HEADER;
-        let head = match self.head(at)? {
-            Some(head) if head.kind == Kind::Base => head,
-            _ => return Ok(None),
-        };
-        let base = self.body(at, &head)?.and_then(Base::decode);
-        Ok(base
-            .filter(|base| head.follows(base.prev_chain))
-            .map(|base| (head, base)))
-    }
-
-    /// The mark there, chained or not.
-    pub fn mark(&mut self, at: u64) -> io::Result<Option<Mark>> {
-        let magic = MAGIC.to_le_bytes();
-        if self.get(at, magic.len())? != Some(&magic[..]) {
-            return Ok(None);
-        }
-        let head = match self.head(at)? {
-            Some(head) if head.kind == Kind::Mark => head,
-            _ => return Ok(None),
-        };
-        let mark = self.body(at, &head)?.and_then(Mark::decode);
-        Ok(mark.filter(|mark| mark.offset == at))
     }
 }
 

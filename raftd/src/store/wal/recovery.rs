@@ -29,12 +29,11 @@
 //! the old segment ends at M from then on: the base of the fresh one says so,
 //! and is written last.
 
-#![forbid(unsafe_code)]
-
-use super::flush::Live;
-use super::record::{cut, put, Base, Cursor, Head, Kind, Pos, State, ENTRY_MAX, HEAD};
+use super::reader::Cursor;
+use super::record::SegmentId;
+use super::record::{cut, put, Base, Head, Kind, Pos, State, ENTRY_MAX, HEAD};
 use super::record::{Mark, SEGMENT_HEADER};
-use super::segment::{Found, Pool, Segment, SegmentId, Spare};
+use super::segment::{Found, Pool, Segment, Spare};
 use super::{Before, Index, Misfit, Replayed, WalError, GROUP_MAX};
 use crate::store::indirect::{Piece, Pieces, Placed};
 use std::collections::{BTreeMap, VecDeque};
@@ -42,6 +41,22 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+
+/// A segment of the chain.
+pub(super) struct Live {
+    pub segment: Arc<Segment>,
+    /// Highest index of an entry in it, unless truncated.
+    pub hi: Option<u64>,
+}
+
+impl Live {
+    pub fn truncate(&mut self, first: u64) {
+        self.hi = match (self.hi, first.checked_sub(1)) {
+            (Some(hi), Some(last)) => Some(hi.min(last)),
+            _ => None,
+        };
+    }
+}
 
 /// Where the flush thread goes on.
 pub(super) struct Opened {

@@ -20,10 +20,9 @@
 //! segment calls durable are the torn end of the segment, not damage, unless the file is
 //! too short or the disk cannot read it there.
 
-#![forbid(unsafe_code)]
-
+use super::record::SegmentId;
 use super::record::{Base, Head, Kind, Mark, HEAD, SEGMENT_HEADER};
-use super::segment::{decode_header, SegmentId};
+use super::segment::decode_header;
 use crate::env::file::{is_unreadable, read_full};
 use crate::util::ByteReader;
 use std::collections::BTreeMap;

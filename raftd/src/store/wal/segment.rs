@@ -20,16 +20,15 @@
 //! recovery, which needs it after a crash to write the tail of the log anew, when
 //! the disk may have no room for another.
 
-#![forbid(unsafe_code)]
-
-use super::record::{Cursor, Kind, SEGMENT_HEADER};
+use super::record::SegmentId;
+use super::record::SEGMENT_HEADER;
 use super::Shared;
 use crate::env::clock::Instant;
 use crate::env::file::{self, open_retrying, sync_dir, Disk};
 use crate::env::random::random_u64;
 use crate::store::cow::{self, lacks_nocow};
-use crate::store::data::apply_reserve;
-use crate::util::{invalid, ByteReader, Condvar, Mutex};
+use crate::store::limits::apply_reserve;
+use crate::util::{ignore_missing, ByteReader, Condvar, Mutex};
 use common::sys::file::preallocate;
 use common::{log_info, log_warn};
 use nix::errno::Errno;
@@ -37,7 +36,6 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -70,46 +68,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Segments that are kept open for readers: a peer that is behind reads one after
 /// the other.
 const READ_OPEN: usize = 12;
-/// They read so much at a time; payloads are left out.
-const READ_AHEAD: u64 = 64 << 10;
-/// What is looked at in one step.
-const CHECK: u64 = 1 << 20;
 /// A file in the making; no segment yet.
 const NEW: &str = "new";
-
-/// Position of a segment in the log, from 1; also the name of its file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SegmentId(pub u64);
-
-impl fmt::Display for SegmentId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:06}", self.0)
-    }
-}
-
-/// Of the record of an entry, within a segment.
-#[derive(Clone, Copy, Debug)]
-pub struct Place {
-    pub index: u64,
-    pub offset: u64,
-}
-
-/// Up to where a segment was looked at.
-#[derive(Clone, Copy)]
-pub struct Checked {
-    pub at: u64,
-    /// Of the record before it, if that is known.
-    chain: Option<u32>,
-}
-
-impl Default for Checked {
-    fn default() -> Checked {
-        Checked {
-            at: SEGMENT_HEADER,
-            chain: None,
-        }
-    }
-}
 
 /// One file of the log.
 pub struct Segment {
@@ -163,71 +123,11 @@ impl Segment {
         read
     }
 
-    /// Looks at what the disk has of the records from there on, for some time, up to the
-    /// one that begins at `last`.  None: they are all as they were written.
-    pub fn check(&self, from: Checked, last: u64) -> io::Result<Option<Checked>> {
-        let mut cursor = Cursor::of_disk(self);
-        let Checked { mut at, mut chain } = from;
-        while at <= last && at - from.at < CHECK {
-            let head = cursor.next(at, chain)?;
-            let head = match head {
-                Some(head) if cursor.body(at, &head)?.is_some() => head,
-                _ => {
-                    self.note_damage();
-                    let text = format!("{self}: wrong record at offset {at}");
-                    return Err(invalid(text));
-                }
-            };
-            (at, chain) = (head.next(at), Some(head.chain));
-        }
-        Ok((at <= last).then_some(Checked { at, chain }))
-    }
-
-    /// Hands on the entries of a range, verified, until it answers false.  They
-    /// are looked for from one that is not behind the first of them, and must
-    /// follow each other.
-    pub fn entries(
-        &self,
-        from: Place,
-        range: Range<u64>,
-        mut each: impl FnMut(Place, &[u8]) -> io::Result<bool>,
-    ) -> io::Result<()> {
-        let mut cursor = Cursor::with_window(self, READ_AHEAD);
-        let (mut place, mut chain) = (from, None);
-        while place.index < range.end {
-            let (at, index) = (place.offset, place.index);
-            let damaged = || self.damaged(place);
-            let head = cursor.next(at, chain)?.ok_or_else(damaged)?;
-            if head.kind == Kind::Entry {
-                if head.index != index {
-                    return Err(damaged());
-                }
-                if index >= range.start {
-                    let body = cursor.body(at, &head)?.ok_or_else(damaged)?;
-                    if !each(place, body)? {
-                        break;
-                    }
-                }
-                place.index += 1;
-            }
-            place.offset = head.next(at);
-            chain = Some(head.chain);
-        }
-        Ok(())
-    }
-
     /// The disk has changed what was written there.
     pub fn note_damage(&self) {
         if let Some(pool) = self.pool.upgrade() {
             pool.damaged.store(true, Ordering::Relaxed);
         }
-    }
-
-    fn damaged(&self, place: Place) -> io::Error {
-        self.note_damage();
-        let Place { index, offset } = place;
-        let text = format!("{self}: entry {index}: checksum mismatch at offset {offset}");
-        invalid(text)
     }
 }
 
@@ -335,10 +235,7 @@ impl Pool {
             fs::create_dir(dir)?;
             sync_dir(dir.parent().unwrap_or(dir))?;
         }
-        match fs::remove_file(dir.join(NEW)) {
-            Err(err) if err.kind() != io::ErrorKind::NotFound => return Err(err),
-            _ => {}
-        }
+        ignore_missing(fs::remove_file(dir.join(NEW)))?;
         Ok(Arc::new(Pool {
             files: Arc::new(Files {
                 dir: dir.to_path_buf(),

@@ -26,8 +26,6 @@
 //! The log needs no conversion.  Each step is atomic and is skipped when already done, and
 //! the caller replaces `identity` last, so an interrupted migration is simply repeated.
 
-#![forbid(unsafe_code)]
-
 use crate::meta;
 use crate::store::datadir::key;
 use crate::store::{at, StoreError};

@@ -1,0 +1,44 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Names of the backing files and of their checksum files.
+//!
+//! ```text
+//! data/XX/N        data of inode N
+//! data/XX/N.sums   its checksums from block 16 on (checksum.rs)
+//!                    N   inode number, hexadecimal without leading zeros
+//!                    XX  low byte of N, two hexadecimal digits
+//! ```
+
+use common::fs::InodeNo;
+use std::path::{Path, PathBuf};
+
+/// No inode has that bit in its number: with it is meant the file of checksums.
+const SUMS: u64 = 1 << 63;
+
+/// The file that has the checksums of that one; it is written and synced like it.
+pub(super) fn sums_of(ino: InodeNo) -> InodeNo {
+    InodeNo(ino.0 | SUMS)
+}
+
+/// Of the backing file of an inode, below that directory.
+pub(super) fn backing_path(dir: &Path, ino: InodeNo) -> PathBuf {
+    let kind = if ino.0 & SUMS == 0 { "" } else { ".sums" };
+    let (sub, ino) = (dir_of(ino), ino.0 & !SUMS);
+    dir.join(format!("{sub:02x}/{ino:x}{kind}"))
+}
+
+pub(super) fn dir_of(ino: InodeNo) -> u8 {
+    (ino.0 & 0xff) as u8
+}

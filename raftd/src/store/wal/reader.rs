@@ -1,0 +1,220 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Reads and verifies the records of a segment.
+
+use super::record::{Base, Head, Kind, Mark, HEAD, MAGIC, SEGMENT_HEADER};
+use super::segment::Segment;
+use crate::util::invalid;
+use std::io;
+use std::ops::Range;
+
+/// Read-ahead of a cursor.
+const WINDOW: u64 = 1 << 20;
+/// They read so much at a time; payloads are left out.
+const READ_AHEAD: u64 = 64 << 10;
+/// What is looked at in one step.
+const CHECK: u64 = 1 << 20;
+
+/// Of the record of an entry, within a segment.
+#[derive(Clone, Copy, Debug)]
+pub struct Place {
+    pub index: u64,
+    pub offset: u64,
+}
+
+/// Up to where a segment was looked at.
+#[derive(Clone, Copy)]
+pub struct Checked {
+    pub at: u64,
+    /// Of the record before it, if that is known.
+    chain: Option<u32>,
+}
+
+impl Default for Checked {
+    fn default() -> Checked {
+        Checked {
+            at: SEGMENT_HEADER,
+            chain: None,
+        }
+    }
+}
+
+impl Segment {
+    /// Looks at what the disk has of the records from there on, for some time, up to the
+    /// one that begins at `last`.  None: they are all as they were written.
+    pub fn check(&self, from: Checked, last: u64) -> io::Result<Option<Checked>> {
+        let mut cursor = Cursor::of_disk(self);
+        let Checked { mut at, mut chain } = from;
+        while at <= last && at - from.at < CHECK {
+            let head = cursor.next(at, chain)?;
+            let head = match head {
+                Some(head) if cursor.body(at, &head)?.is_some() => head,
+                _ => {
+                    self.note_damage();
+                    let text = format!("{self}: wrong record at offset {at}");
+                    return Err(invalid(text));
+                }
+            };
+            (at, chain) = (head.next(at), Some(head.chain));
+        }
+        Ok((at <= last).then_some(Checked { at, chain }))
+    }
+
+    /// Hands on the entries of a range, verified, until it answers false.  They
+    /// are looked for from one that is not behind the first of them, and must
+    /// follow each other.
+    pub fn entries(
+        &self,
+        from: Place,
+        range: Range<u64>,
+        mut each: impl FnMut(Place, &[u8]) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        let mut cursor = Cursor::with_window(self, READ_AHEAD);
+        let (mut place, mut chain) = (from, None);
+        while place.index < range.end {
+            let (at, index) = (place.offset, place.index);
+            let damaged = || self.damaged(place);
+            let head = cursor.next(at, chain)?.ok_or_else(damaged)?;
+            if head.kind == Kind::Entry {
+                if head.index != index {
+                    return Err(damaged());
+                }
+                if index >= range.start {
+                    let body = cursor.body(at, &head)?.ok_or_else(damaged)?;
+                    if !each(place, body)? {
+                        break;
+                    }
+                }
+                place.index += 1;
+            }
+            place.offset = head.next(at);
+            chain = Some(head.chain);
+        }
+        Ok(())
+    }
+
+    fn damaged(&self, place: Place) -> io::Error {
+        self.note_damage();
+        let Place { index, offset } = place;
+        let text = format!("{self}: entry {index}: checksum mismatch at offset {offset}");
+        invalid(text)
+    }
+}
+
+/// Reads one segment forward through a window.
+pub(super) struct Cursor<'a> {
+    segment: &'a Segment,
+    window: u64,
+    of_disk: bool,
+    buf: Vec<u8>,
+    start: u64,
+}
+
+impl<'a> Cursor<'a> {
+    pub fn new(segment: &'a Segment) -> Cursor<'a> {
+        Cursor::with_window(segment, WINDOW)
+    }
+
+    pub fn with_window(segment: &'a Segment, window: u64) -> Cursor<'a> {
+        Cursor {
+            segment,
+            window,
+            of_disk: false,
+            buf: Vec::new(),
+            start: 0,
+        }
+    }
+
+    /// What is on the disk, whatever is in memory.
+    pub fn of_disk(segment: &'a Segment) -> Cursor<'a> {
+        Cursor {
+            of_disk: true,
+            ..Cursor::new(segment)
+        }
+    }
+
+    /// The bytes there, or None if they are not within the segment.
+    pub fn get(&mut self, at: u64, len: usize) -> io::Result<Option<&[u8]>> {
+        let size = self.segment.size();
+        let end = match at.checked_add(len as u64) {
+            Some(end) if end <= size => end,
+            _ => return Ok(None),
+        };
+        if at < self.start || end > self.start + self.buf.len() as u64 {
+            let want = (len as u64).max(self.window).min(size - at);
+            if self.of_disk {
+                self.buf = self.segment.read_disk(at, want as usize)?;
+            } else {
+                self.buf.resize(want as usize, 0);
+                self.segment.read_exact_at(&mut self.buf, at)?;
+            }
+            self.start = at;
+        }
+        let from = (at - self.start) as usize;
+        Ok(self.buf.get(from..from + len))
+    }
+
+    fn head(&mut self, at: u64) -> io::Result<Option<Head>> {
+        let salt = self.segment.salt();
+        Ok(self.get(at, HEAD)?.and_then(|b| Head::decode(b, salt)))
+    }
+
+    /// The body of the record there, if its checksum is right.
+    pub fn body(&mut self, at: u64, head: &Head) -> io::Result<Option<&[u8]>> {
+        let body = self.get(at + HEAD as u64, head.len as usize)?;
+        Ok(body.filter(|b| crc32c::crc32c(b) == head.crc))
+    }
+
+    /// The record there, if it follows the one before it; that may not be known.
+    pub fn next(&mut self, at: u64, chain: Option<u32>) -> io::Result<Option<Head>> {
+        let follows = |head: &Head| chain.is_none_or(|chain| head.follows(chain));
+        Ok(self.head(at)?.filter(follows))
+    }
+
+    /// The same, if it is whole.
+    pub fn record(&mut self, at: u64, chain: u32) -> io::Result<Option<Head>> {
+        match self.next(at, Some(chain))? {
+            Some(head) => Ok(self.body(at, &head)?.is_some().then_some(head)),
+            None => Ok(None),
+        }
+    }
+
+    /// The base of the segment, with its header.
+    pub fn base(&mut self) -> io::Result<Option<(Head, Base)>> {
+        let at = SEGMENT_HEADER;
+        let head = match self.head(at)? {
+            Some(head) if head.kind == Kind::Base => head,
+            _ => return Ok(None),
+        };
+        let base = self.body(at, &head)?.and_then(Base::decode);
+        Ok(base
+            .filter(|base| head.follows(base.prev_chain))
+            .map(|base| (head, base)))
+    }
+
+    /// The mark there, chained or not.
+    pub fn mark(&mut self, at: u64) -> io::Result<Option<Mark>> {
+        let magic = MAGIC.to_le_bytes();
+        if self.get(at, magic.len())? != Some(&magic[..]) {
+            return Ok(None);
+        }
+        let head = match self.head(at)? {
+            Some(head) if head.kind == Kind::Mark => head,
+            _ => return Ok(None),
+        };
+        let mark = self.body(at, &head)?.and_then(Mark::decode);
+        Ok(mark.filter(|mark| mark.offset == at))
+    }
+}
