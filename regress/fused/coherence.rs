@@ -41,7 +41,6 @@ scenarios![
     everything_is_dropped_at_once,
     reads_wait_for_pending_writes,
     a_read_beside_a_pending_write_is_not_cut_short,
-    a_backing_file_is_given_back,
     small_files_grow_into_backing_files,
     listing_beside_pending_changes,
 ];
@@ -500,25 +499,6 @@ fn appends_go_to_the_end_wherever_it_is() {
         reader.read_exact_at(&mut bytes, 0).unwrap();
         assert!(bytes == want, "round {i}");
     }
-}
-
-fn a_backing_file_is_given_back(c: &impl Client) {
-    c.tree().create("f", &[1; 9000]);
-    let f = c.open("f", READ, 0).unwrap();
-    let mut bytes = [0; 9000];
-    c.pread_exact(&f, &mut bytes, 0);
-    assert_eq!(c.tree().asked("read"), 0);
-    c.tree().revoke("f");
-    c.tree().wait_revoke_acks(1);
-    c.tree().write("f", 0, &[2; 9000]);
-    wait_until("the new bytes", || {
-        c.pread_exact(&f, &mut bytes, 0);
-        bytes.iter().all(|b| *b == 2)
-    });
-    assert!(c.tree().asked("read") > 0, "read through raftd");
-    // Also what was never there.
-    c.tree().revoke("");
-    c.tree().wait_revoke_acks(2);
 }
 
 fn small_files_grow_into_backing_files(c: &impl Client) {

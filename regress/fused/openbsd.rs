@@ -109,14 +109,11 @@ fn small_reads_are_few_requests() {
     assert_eq!(m.tree.asked("read"), 0, "there is a descriptor");
 
     // Without one.
-    let keep = m.open("f", READ, 0).unwrap();
-    m.tree.revoke("f");
-    m.tree.wait_revoke_acks(1);
+    m.tree.withhold_descriptors();
     let reads = m.device.sent(Op::Read);
     assert!(read_small(&m, "f") == want);
     assert_eq!(m.device.sent(Op::Read) - reads, 513);
     assert_eq!(m.tree.asked("read"), 9);
-    m.close(keep).unwrap();
 
     // A small file is one request, and another for its end would be too many.
     m.put("small", &[7; 1000]).unwrap();
@@ -127,9 +124,17 @@ fn small_reads_are_few_requests() {
 
 #[test]
 fn bytes_read_ahead_do_not_outlive_a_change() {
+    read_ahead_and_change(true);
+    read_ahead_and_change(false);
+}
+
+fn read_ahead_and_change(has_descriptor: bool) {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
+    if !has_descriptor {
+        m.tree.withhold_descriptors();
+    }
     m.put("f", &[0; 100_000]).unwrap();
     let f = m.open("f", BOTH, 0).unwrap();
     let at = |offset: u64| {
@@ -142,33 +147,27 @@ fn bytes_read_ahead_do_not_outlive_a_change() {
         at(0);
         at(BLOCK as u64);
     };
-    for revoked in [false, true] {
-        if revoked {
-            m.tree.revoke("f");
-            m.tree.wait_revoke_acks(1);
-        }
-        let mut last = at(4096).1;
-        for _ in 0..40 {
-            ahead();
-            // By others, told of.
-            last += 1;
-            m.tree.write("f", 4096, &[last; 10]);
-            wait_until("their bytes", || at(4096).1 == last);
-            ahead();
-            // By this mount, at once.
-            last += 1;
-            assert_eq!(m.pwrite(&f, &[last; 10], 4096), Ok(10));
-            assert_eq!(at(4096), (BLOCK, last));
-        }
+    let mut last = at(4096).1;
+    for _ in 0..40 {
         ahead();
-        m.ftruncate(&f, 5000).unwrap();
-        assert_eq!(at(4096), (904, last));
+        // By others, told of.
+        last += 1;
+        m.tree.write("f", 4096, &[last; 10]);
+        wait_until("their bytes", || at(4096).1 == last);
         ahead();
-        m.tree.truncate("f", 4100);
-        wait_until("their size", || at(4096) == (4, last));
-        m.ftruncate(&f, 100_000).unwrap();
-        assert_eq!(at(8192), (BLOCK, 0));
+        // By this mount, at once.
+        last += 1;
+        assert_eq!(m.pwrite(&f, &[last; 10], 4096), Ok(10));
+        assert_eq!(at(4096), (BLOCK, last));
     }
+    ahead();
+    m.ftruncate(&f, 5000).unwrap();
+    assert_eq!(at(4096), (904, last));
+    ahead();
+    m.tree.truncate("f", 4100);
+    wait_until("their size", || at(4096) == (4, last));
+    m.ftruncate(&f, 100_000).unwrap();
+    assert_eq!(at(8192), (BLOCK, 0));
     m.close(f).unwrap();
     m.end();
 }
@@ -211,7 +210,7 @@ fn what_is_kept_does_not_outlive_a_change() {
 /// All that can be seen of these files is what the tree has.
 fn compare(m: &OpenBsd, paths: &[String], step: &str) {
     // Whatever was told before, fused has read once it answers this.
-    m.tree.revoke_and_wait("");
+    m.tree.fence();
     for path in paths {
         if !m.tree.is_there(path) {
             assert_eq!(fails(m.stat(path)), Errno::ENOENT, "{step}: {path}");
@@ -381,7 +380,7 @@ fn a_new_vnode_has_attributes() {
         let (gone, late) = (look("gone\0"), look("late\0"));
         m.tree.unlink("gone");
         m.tree.chmod("late", 0o600);
-        m.tree.revoke_and_wait("");
+        m.tree.fence();
         assert_eq!(m.getattr(gone).unwrap().size, 4);
         assert_eq!(m.getattr(gone), Err(Errno::ESTALE));
         m.tree.set_mode(Mode::Silent);
@@ -416,7 +415,7 @@ fn no_vnode_is_new_at_the_end() {
         let new = u64_at(&look(b"new\0").unwrap(), 0);
         assert!(look(b"known\0").is_ok());
         m.tree.chmod("new", 0o600);
-        m.tree.revoke_and_wait("");
+        m.tree.fence();
         match raftd {
             true => m.tree.hang_up(),
             false => m.fused.parent = None,

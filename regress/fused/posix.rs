@@ -611,7 +611,7 @@ fn reads_are_told_once() {
     assert_eq!(told(), before + 1);
     // Without a quorum nobody could note it.
     m.tree.quorum(false);
-    m.tree.revoke_and_wait("f");
+    m.tree.fence();
     assert_eq!(fs::read(m.path("f")).unwrap(), [3; 5000]);
     assert_eq!(told(), before + 1);
 }

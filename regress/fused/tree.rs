@@ -96,7 +96,7 @@ struct State {
     lost: Vec<Change>,
     asked: HashMap<&'static str, u64>,
     releases: u64,
-    revoke_acks: u64,
+    passes_descriptors: bool,
     lock_acks: u64,
     /// Who has all bytes locked.
     locks: HashMap<InodeNo, u64>,
@@ -183,7 +183,7 @@ impl Tree {
             lost: Vec::new(),
             asked: HashMap::new(),
             releases: 0,
-            revoke_acks: 0,
+            passes_descriptors: true,
             lock_acks: 0,
             locks: HashMap::new(),
             dir,
@@ -221,7 +221,7 @@ impl Tree {
                     self.reply(&self.state(), id, Err(FsError::Moved), None, &[]);
                 }
                 FusedToRaftd::ReqByPath { id, cred, op, .. } => self.request(id, cred, op, data),
-                FusedToRaftd::RevokeAck { .. } => self.state().revoke_acks += 1,
+                FusedToRaftd::RevokeAck { .. } => panic!("nothing was revoked"),
                 FusedToRaftd::LockLostAck { .. } => self.state().lock_acks += 1,
                 FusedToRaftd::Fenced { number } => self.state().fenced = number,
                 // Here nobody waits for long.
@@ -314,7 +314,9 @@ impl Tree {
         };
         let mut fd = None;
         if let Ok(FsRep::Opened { attr, .. }) = &result {
-            fd = state.descriptor(attr.ino).filter(|_| opens);
+            fd = state
+                .descriptor(attr.ino)
+                .filter(|_| opens && state.passes_descriptors);
         }
         let rep = RaftdToFused::Rep {
             id,
@@ -429,10 +431,6 @@ impl Tree {
         self.wait_state("releases", |s| s.releases >= n);
     }
 
-    pub fn wait_revoke_acks(&self, n: u64) {
-        self.wait_state("revoke acks", |s| s.revoke_acks >= n);
-    }
-
     pub fn asked(&self, op: &'static str) -> u64 {
         self.state().asked.get(op).copied().unwrap_or(0)
     }
@@ -463,16 +461,9 @@ impl Tree {
         self.send(&RaftdToFused::Quorum(quorum), None, &[]);
     }
 
-    pub fn revoke(&self, path: &str) {
-        let ino = self.state().walk(path);
-        self.send(&RaftdToFused::Revoke { ino }, None, &[]);
-    }
-
-    /// fused has then read all that it was told before.
-    pub fn revoke_and_wait(&self, path: &str) {
-        let acks = self.state().revoke_acks;
-        self.revoke(path);
-        self.wait_revoke_acks(acks + 1);
+    /// From now on fused gets no backing files, and must read through raftd.
+    pub fn withhold_descriptors(&self) {
+        self.state().passes_descriptors = false;
     }
 
     /// Another node changes the tree; this one's kernel is told, unless

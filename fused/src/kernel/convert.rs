@@ -21,6 +21,7 @@ use crate::ops::open::Opening;
 use crate::ops::readdir::Listed;
 use crate::ops::{DataReply, Known, Reply};
 use crate::util::ENDING;
+use common::fs::Dirent;
 use common::fs::{Attr, Cred, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT};
 use common::lock::{LockKind, LockRange};
 use fuser::{
@@ -230,20 +231,22 @@ pub(super) fn has_attr(listed: &Listed) -> bool {
     listed.dirent.attr.is_some() || is_dot(listed)
 }
 
+/// The attributes.
+pub(super) fn dirent_attr(dirent: &Dirent) -> Attr {
+    let minimal = || Attr {
+        ino: dirent.ino,
+        mode: dirent.kind,
+        ..Attr::default()
+    };
+    dirent.attr.as_deref().cloned().unwrap_or_else(minimal)
+}
+
 /// Answers with as many entries as the kernel's buffer takes.
 pub(super) fn reply_listing(mut reply: ReplyDirectoryPlus, entries: &[Listed]) -> usize {
     let mut given = 0;
     for listed in entries {
         let dirent = &listed.dirent;
-        let attr = match &dirent.attr {
-            Some(attr) => file_attr(attr),
-            // "." and "..": the kernel looks at nothing but these two.
-            None => file_attr(&Attr {
-                ino: dirent.ino,
-                mode: dirent.kind,
-                ..Attr::default()
-            }),
-        };
+        let attr = file_attr(&dirent_attr(dirent));
         let ttl = listed.attr_ttl.min(listed.entry_ttl);
         let name = OsStr::from_bytes(&dirent.name);
         if reply.add(attr.ino, dirent.next.0, name, &ttl, &attr, Generation(0)) {

@@ -44,8 +44,9 @@
 //! |    144 |    8 | length of the name, type                              |
 //! |    152 |    . | name                                                  |
 
+use super::convert::dirent_attr;
 use crate::ops::readdir::Listed;
-use common::fs::{Attr, InodeNo, BLOCK};
+use common::fs::{InodeNo, BLOCK};
 use fuser::ReplyDirectoryPlus;
 use std::fs::File;
 use std::io;
@@ -121,12 +122,7 @@ fn put_u32(out: &mut Vec<u8>, values: &[u32]) {
 fn put_entry(out: &mut Vec<u8>, listed: &Listed) {
     let dirent = &listed.dirent;
     let nodeid = dirent.attr.as_ref().map_or(0, |attr| attr.ino.0);
-    let none = Attr {
-        ino: dirent.ino,
-        mode: dirent.kind,
-        ..Attr::default()
-    };
-    let a = dirent.attr.as_deref().unwrap_or(&none);
+    let a = dirent_attr(dirent);
     let (entry_ttl, attr_ttl) = (listed.entry_ttl, listed.attr_ttl);
     put_u64(out, &[nodeid, 0, entry_ttl.as_secs(), attr_ttl.as_secs()]);
     put_u32(out, &[entry_ttl.subsec_nanos(), attr_ttl.subsec_nanos()]);

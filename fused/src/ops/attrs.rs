@@ -314,10 +314,7 @@ impl Ops {
     pub(super) fn set(&self, setting: Setting, answer: Answer<'_>) {
         let ino = setting.ino;
         let mut state = lock(&self.state);
-        let mut ready = Vec::new();
-        if let Some(busy) = state.inodes.if_busy(ino) {
-            ready = busy.pending.end(answer.id);
-        }
+        let ready = state.inodes.end_pending(ino, answer.id);
         let attr = match answer.result {
             Ok(rep) => attr_of(rep),
             Err(e) => {
@@ -326,14 +323,8 @@ impl Ops {
                     FsError::Moved => state.retries.begin_moved(setting.pid, Instant::now()),
                     _ => (),
                 }
-                return self.change_failed(
-                    state,
-                    ino,
-                    setting.fh,
-                    e,
-                    setting.reply.map(errno_to),
-                    ready,
-                );
+                let reply = setting.reply.map(errno_to);
+                return self.change_failed(state, ino, setting.fh, e, reply, ready);
             }
         };
         if let Some(inode) = state.inodes.get(ino) {

@@ -24,8 +24,8 @@ use crate::state::Keeper;
 use crate::util::{lock, spawn};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::imsg::Imsg;
-use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused};
-use common::{fatal, log_debug};
+use common::msg::{FsOp, FsRep, RaftdToFused};
+use common::{fatal, fatalx, log_debug};
 use nix::errno::Errno;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -74,7 +74,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
                 ops.backing(ino, fd);
             }
         }
-        RaftdToFused::Revoke { ino } => ops.revoke(ino),
+        RaftdToFused::Revoke { .. } => fatalx!("raftd: unexpected IMSG_FS_REVOKE"),
         RaftdToFused::Quorum(quorum) => ops.quorum(quorum),
         RaftdToFused::LockLost { ino, owner } => ops.lock_lost(ino, owner),
         RaftdToFused::Lost { ino } => ops.lost(ino),
@@ -176,7 +176,7 @@ impl Ops {
     /// raftd has answered after the kernel was told EIO.  What has happened
     /// nevertheless is not told to this mount again.
     fn late(&self, op: FsOp, result: Result<FsRep, FsError>) {
-        let name = |parent: InodeNo, name: &[u8]| {
+        let stale_entry = |parent: InodeNo, name: &[u8]| {
             self.stale_name(parent, name, None);
             self.stale_inode(parent, Some(0));
         };
@@ -187,42 +187,30 @@ impl Ops {
                     self.release_inode(attr.ino);
                 }
             }
-            FsOp::Create {
-                parent, name: n, ..
-            } => {
+            FsOp::Create { parent, name, .. } => {
                 if let Ok(FsRep::Entry { attr, .. }) = result {
                     self.release_inode(attr.ino);
                 }
-                name(parent, &n);
+                stale_entry(parent, &name);
             }
-            FsOp::Mknod {
-                parent, name: n, ..
-            }
-            | FsOp::Mkdir {
-                parent, name: n, ..
-            }
-            | FsOp::Symlink {
-                parent, name: n, ..
-            }
-            | FsOp::Unlink { parent, name: n }
-            | FsOp::Rmdir { parent, name: n } => name(parent, &n),
-            FsOp::Link {
-                ino,
-                parent,
-                name: n,
-            } => {
-                name(parent, &n);
+            FsOp::Mknod { parent, name, .. }
+            | FsOp::Mkdir { parent, name, .. }
+            | FsOp::Symlink { parent, name, .. }
+            | FsOp::Unlink { parent, name }
+            | FsOp::Rmdir { parent, name } => stale_entry(parent, &name),
+            FsOp::Link { ino, parent, name } => {
+                stale_entry(parent, &name);
                 self.stale_inode(ino, None);
             }
             FsOp::Rename {
                 parent,
-                name: old,
+                name,
                 new_parent,
                 new_name,
                 ..
             } => {
-                name(parent, &old);
-                name(new_parent, &new_name);
+                stale_entry(parent, &name);
+                stale_entry(new_parent, &new_name);
             }
             FsOp::Setattr { ino, .. } | FsOp::Write { ino, .. } | FsOp::Fallocate { ino, .. } => {
                 self.stale_inode(ino, Some(0));
@@ -247,16 +235,8 @@ impl Ops {
     }
 
     pub fn backing(&self, ino: InodeNo, fd: OwnedFd) {
-        let backing = Backing::new(ino, fd, None, self.control.clone());
+        let backing = Backing::new(fd, None);
         lock(&self.state).inodes.set_backing(ino, backing);
-    }
-
-    pub fn revoke(&self, ino: InodeNo) {
-        let backing = lock(&self.state).inodes.take_backing(ino);
-        match backing {
-            Some(backing) => backing.revoke(),
-            None => self.control.send(&FusedToRaftd::RevokeAck { ino }),
-        }
     }
 
     pub fn lost(&self, ino: InodeNo) {

@@ -116,6 +116,15 @@ impl Owners {
         owned.handles
     }
 
+    /// All of it, but what is asked for meanwhile.
+    fn unlocked(&mut self, ino: InodeNo, owner: u64) {
+        let owned = self.table.get_mut(&(ino, owner));
+        match owned {
+            Some(owned) if owned.asking > 0 => owned.held = false,
+            _ => drop(self.take(ino, owner)),
+        }
+    }
+
     /// The handle is closed; the owners that had no other.
     pub(super) fn closed(&mut self, ino: InodeNo, fh: Fh) -> Vec<u64> {
         let owners = self.handles.remove(&fh).unwrap_or_default();
@@ -254,17 +263,7 @@ impl Ops {
     /// When no change of the inode that is under way now is so any more.
     fn after_writes(&self, ino: InodeNo, then: impl FnOnce(&Ops) + Send + 'static) {
         let then: Wake = Box::new(then);
-        let then: Wake = Box::new(move |ops| ops.after_late(ino, then));
-        let mut state = lock(&self.state);
-        let then = match state.inodes.if_busy(ino) {
-            Some(busy) => busy.pending.wait(None, then),
-            None => Err(then),
-        };
-        drop(state);
-        match then {
-            Err(then) => then(self),
-            Ok(()) => self.hurry(ino),
-        }
+        self.after_pending(ino, None, Box::new(move |ops| ops.after_late(ino, then)));
     }
 
     /// What the program was told to have failed in time may be on its way to
@@ -325,17 +324,6 @@ impl Ops {
         self.after_writes(ino, move |ops| {
             ops.control.send(&FusedToRaftd::LockLostAck { ino, owner });
         });
-    }
-}
-
-impl Owners {
-    /// All of it, but what is asked for meanwhile.
-    fn unlocked(&mut self, ino: InodeNo, owner: u64) {
-        let owned = self.table.get_mut(&(ino, owner));
-        match owned {
-            Some(owned) if owned.asking > 0 => owned.held = false,
-            _ => drop(self.take(ino, owner)),
-        }
     }
 }
 

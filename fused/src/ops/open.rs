@@ -173,7 +173,7 @@ impl Ops {
         if let Some(fd) = answer.fd {
             let is_old = state.changes.inode_since(ino, index) || index < state.resized;
             let first = (!is_old).then_some((attr.size, sums));
-            let backing = Backing::new(ino, fd, first, self.control.clone());
+            let backing = Backing::new(fd, first);
             state.inodes.set_backing(ino, backing);
         }
         let killed = state.inodes.get_or_new(ino).note(&attr, index);

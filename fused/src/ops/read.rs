@@ -131,11 +131,8 @@ impl Ops {
         if let Some(inode) = state.inodes.get(ino).filter(|_| paged) {
             inode.given.page(range.end);
         }
-        let go = match state.inodes.if_busy(ino) {
-            // The file does not have those bytes yet.
-            Some(busy) => busy.pending.wait(Some(range), go),
-            None => Err(go),
-        };
+        // The backing file does not have the bytes of pending writes yet.
+        let go = state.inodes.wait_pending(ino, Some(range), go);
         drop(state);
         if accessed {
             self.accessed(ino);
@@ -158,8 +155,7 @@ impl Ops {
             }
         };
         let backing = state.inodes.backing(ino);
-        let busy = state.inodes.if_busy(ino);
-        let is_beside = busy.is_some_and(|busy| busy.pending.is_any());
+        let is_beside = state.inodes.has_pending(ino);
         drop(state);
         if let Some(backing) = backing {
             return self.reads.push(Read {
@@ -298,15 +294,15 @@ impl Ops {
 
     /// raftd reads it.
     fn read_judged(&self, read: Read) {
-        let Read {
-            ino,
-            offset,
-            size,
-            fill,
-            reply,
-            ..
-        } = read;
-        self.read_remote(Cred::default(), ino, offset, size, fill, reply);
+        let cred = Cred::default();
+        self.read_remote(
+            cred,
+            read.ino,
+            read.offset,
+            read.size,
+            read.fill,
+            read.reply,
+        );
     }
 
     /// Reads again when there are checksums.

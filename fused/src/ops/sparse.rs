@@ -133,15 +133,13 @@ impl Ops {
             true => 0,
             false => what.offset + what.len,
         };
-        let then = Then::Answer(Box::new(move |ops, answer| {
-            let reply: Reply<()> = match rest {
-                None => reply,
-                Some(rest) => {
-                    // Sent when this one is over.
-                    return ops.allocated_piece(cred, (ino, fh), rest, answer, reply);
-                }
-            };
-            ops.allocated(ino, fh, end, answer, reply);
+        let then = Then::Answer(Box::new(move |ops, answer| match rest {
+            None => ops.allocated(ino, fh, end, answer, reply),
+            Some(_) if answer.result.is_err() => ops.allocated(ino, fh, 0, answer, reply),
+            Some(rest) => {
+                ops.allocated(ino, fh, 0, answer, Box::new(|_| ()));
+                ops.allocate(cred, ino, fh, rest, reply);
+            }
         }));
         let id = self.register(&mut state, self.deadline(), &op, then);
         let inode = state.inodes.get_or_new(ino);
@@ -154,30 +152,10 @@ impl Ops {
         lane.send(&FusedToRaftd::Req { id, cred, op });
     }
 
-    fn allocated_piece(
-        &self,
-        cred: Cred,
-        (ino, fh): (InodeNo, Fh),
-        rest: Fallocate,
-        answer: Answer<'_>,
-        reply: Reply<()>,
-    ) {
-        match answer.result {
-            Ok(_) => {
-                self.allocated(ino, fh, 0, answer, Box::new(|_| ()));
-                self.allocate(cred, ino, fh, rest, reply);
-            }
-            Err(_) => self.allocated(ino, fh, 0, answer, reply),
-        }
-    }
-
     /// A FALLOCATE is applied, or never will be.
     fn allocated(&self, ino: InodeNo, fh: Fh, end: u64, answer: Answer<'_>, reply: Reply<()>) {
         let mut state = lock(&self.state);
-        let mut ready = Vec::new();
-        if let Some(busy) = state.inodes.if_busy(ino) {
-            ready = busy.pending.end(answer.id);
-        }
+        let ready = state.inodes.end_pending(ino, answer.id);
         let attr = match answer.result {
             Ok(FsRep::Attr(attr)) => attr,
             Ok(_) => unexpected(),
@@ -219,16 +197,7 @@ impl Ops {
                 Err(e) => reply(Err(errno(e))),
             });
         });
-        let mut state = lock(&self.state);
-        let go = match state.inodes.if_busy(ino) {
-            Some(busy) => busy.pending.wait(Some(offset..u64::MAX), go),
-            None => Err(go),
-        };
-        drop(state);
-        match go {
-            Err(go) => go(self),
-            Ok(()) => self.hurry(ino),
-        }
+        self.after_pending(ino, Some(offset..u64::MAX), go);
     }
 }
 

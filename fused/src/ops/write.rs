@@ -27,6 +27,7 @@ use common::fs::{Cred, Fh, FsError, InodeNo, KillPriv, FILE_MAX, IO_MAX};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::MutexGuard;
 use std::time::Instant;
@@ -262,23 +263,15 @@ impl Ops {
             busy.quick -= u32::from(writing.quick);
             ready = busy.pending.end(answer.id);
         }
-        state.quick_bytes -= if writing.quick {
-            quick_cost(writing.len)
-        } else {
-            0
-        };
+        if writing.quick {
+            state.quick_bytes -= quick_cost(writing.len);
+        }
         let (offset, attr) = match answer.result {
             Ok(FsRep::Written { offset, attr }) => (offset, attr),
             Ok(_) => unexpected(),
             Err(e) => {
-                return self.change_failed(
-                    state,
-                    ino,
-                    writing.fh,
-                    e,
-                    writing.reply.map(errno_to),
-                    ready,
-                );
+                let reply = writing.reply.map(errno_to);
+                return self.change_failed(state, ino, writing.fh, e, reply, ready);
             }
         };
         let inode = state.inodes.get_or_new(ino);
@@ -340,6 +333,15 @@ impl Ops {
         }
     }
 
+    /// Waits.
+    pub(super) fn after_pending(&self, ino: InodeNo, range: Option<Range<u64>>, wake: Wake) {
+        let waits = lock(&self.state).inodes.wait_pending(ino, range, wake);
+        match waits {
+            Err(wake) => wake(self),
+            Ok(()) => self.hurry(ino),
+        }
+    }
+
     /// raftd lets wait what nobody waits for: somebody does now.
     pub(super) fn hurry(&self, ino: InodeNo) {
         self.ask(Cred::default(), FsOp::Settle { ino }, |_, _| ());
@@ -358,8 +360,7 @@ impl Ops {
     ) {
         self.ends_looking(pid, ino);
         let mut state = lock(&self.state);
-        let busy = state.inodes.if_busy(ino);
-        let pending = busy.is_some_and(|busy| busy.pending.is_any());
+        let pending = state.inodes.has_pending(ino);
         let locked = state.locks.has(ino, owner);
         let settles = state.handles.get(fh).is_none_or(|handle| handle.settles);
         state.handles.closing(fh);
@@ -400,13 +401,8 @@ impl Ops {
             let result = failed.map_or(result, Err);
             reply(result.map_err(errno));
         });
-        let mut state = lock(&self.state);
-        let done = match state.inodes.if_busy(ino) {
-            Some(busy) => busy.pending.wait(None, done),
-            None => Err(done),
-        };
-        drop(state);
-        if let Err(done) = done {
+        let waits = lock(&self.state).inodes.wait_pending(ino, None, done);
+        if let Err(done) = waits {
             done(self);
         }
     }

@@ -16,18 +16,14 @@
 //! them, so that whoever reads the device never waits for a disk.  fused
 //! only; never opens a path.
 //!
-//! Once raftd asks for a backing file back, its acknowledgement leaves with
-//! the last reader that still used it.
-//!
 //! Each block is held against the checksum that raftd has of it.  If they do not agree
 //! raftd reads it: it knows whether the file has changed or the disk, and then gets the
 //! block from another node.  For that the kernel is not given the files to read by itself,
 //! as FUSE passthrough has it.
 
-use crate::raftd::Lane;
 use crate::util::lock;
-use common::fs::{InodeNo, BLOCK};
-use common::msg::{FusedToRaftd, SUMS_FIRST, SUMS_MAX};
+use common::fs::BLOCK;
+use common::msg::{SUMS_FIRST, SUMS_MAX};
 use common::sums;
 use common::sums::UNKNOWN;
 use common::sys::file::read_uncached;
@@ -36,7 +32,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// Windows that are kept of one file: 1 MiB, for 1 GiB of it.
@@ -108,43 +104,26 @@ pub enum Verdict {
 }
 
 pub struct Backing {
-    ino: InodeNo,
-    /// None only while dropped.
-    file: Option<File>,
+    file: File,
     /// By the numbers of windows of SUMS_MAX blocks; those of the first blocks come
     /// with the file.
     sums: Mutex<BTreeMap<u64, Sums>>,
     /// Counts `changed`, under the lock of the former.
     changes: AtomicU64,
-    control: Arc<Lane>,
-    revoked: AtomicBool,
 }
 
 impl Backing {
     /// With its size and the checksums of its first blocks, if they have come.
-    pub fn new(
-        ino: InodeNo,
-        fd: OwnedFd,
-        first: Option<(u64, Vec<u32>)>,
-        control: Arc<Lane>,
-    ) -> Arc<Self> {
+    pub fn new(fd: OwnedFd, first: Option<(u64, Vec<u32>)>) -> Arc<Self> {
         let backing = Backing {
-            ino,
-            file: Some(File::from(fd)),
+            file: File::from(fd),
             sums: Mutex::default(),
             changes: AtomicU64::new(0),
-            control,
-            revoked: AtomicBool::new(false),
         };
         if let Some(first) = first {
             backing.know(0, Sums::new(0, SUMS_FIRST, first), 0);
         }
         Arc::new(backing)
-    }
-
-    /// raftd wants to know when the last use is over.
-    pub fn revoke(self: Arc<Self>) {
-        self.revoked.store(true, Ordering::Release);
     }
 
     /// The inode may end there now, though the backing file still has what was behind;
@@ -197,9 +176,7 @@ impl Backing {
 
     /// Fills `buf` as far as the file goes.  `uncached`: the kernel need not keep it.
     pub fn read(&self, buf: &mut [u8], offset: u64, uncached: bool) -> io::Result<usize> {
-        let Some(file) = &self.file else {
-            return Ok(0);
-        };
+        let file = &self.file;
         let mut n = 0;
         while let Some(rest) = buf.get_mut(n..).filter(|rest| !rest.is_empty()) {
             let at = offset.saturating_add(n as u64);
@@ -212,15 +189,5 @@ impl Backing {
             }
         }
         Ok(n)
-    }
-}
-
-impl Drop for Backing {
-    fn drop(&mut self) {
-        self.file = None;
-        if self.revoked.load(Ordering::Acquire) {
-            self.control
-                .send(&FusedToRaftd::RevokeAck { ino: self.ino });
-        }
     }
 }

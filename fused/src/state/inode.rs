@@ -20,9 +20,10 @@ use super::backing::Backing;
 use super::kernel_cache::Given;
 use super::pending::Pending;
 use super::readahead::{Ahead, Plan, Round, AHEADS_MAX};
+use common::fs::ReqId;
 use common::fs::{atime_due, Attr, Fh, InodeNo, Time, S_ISGID, S_ISUID};
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -333,6 +334,29 @@ impl<W> Inodes<W> {
         self.table.get_mut(&ino)?.if_busy()
     }
 
+    pub fn has_pending(&mut self, ino: InodeNo) -> bool {
+        self.if_busy(ino).is_some_and(|busy| busy.pending.is_any())
+    }
+
+    /// See `Pending::wait`.
+    pub fn wait_pending(
+        &mut self,
+        ino: InodeNo,
+        range: Option<Range<u64>>,
+        wake: W,
+    ) -> Result<(), W> {
+        match self.if_busy(ino) {
+            Some(busy) => busy.pending.wait(range, wake),
+            None => Err(wake),
+        }
+    }
+
+    /// See `Pending::end`.
+    pub fn end_pending(&mut self, ino: InodeNo, id: ReqId) -> Vec<W> {
+        self.if_busy(ino)
+            .map_or(Vec::new(), |busy| busy.pending.end(id))
+    }
+
     /// Counts a lookup; to be called before the kernel is answered.
     pub fn looked_up(&mut self, ino: InodeNo, parent: InodeNo) -> &mut Inode<W> {
         if !self.is_known(ino) {
@@ -557,13 +581,6 @@ impl<W> Inodes<W> {
         backed
             .into_iter()
             .for_each(|ino| self.changed(ino, Some(0)));
-    }
-
-    pub fn take_backing(&mut self, ino: InodeNo) -> Option<Arc<Backing>> {
-        let busy = self.if_busy(ino)?;
-        let (backing, place) = (busy.backing.take()?, busy.place);
-        self.clock.remove(&place);
-        Some(backing)
     }
 }
 
