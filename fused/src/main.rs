@@ -89,7 +89,7 @@ fn main() {
     log_panics("panic");
     let nofile = match raise_nofile(NOFILE) {
         Ok(nofile) => nofile,
-        Err(e) => fatal!(e, "setrlimit"),
+        Err(e) => fatal!(e, "cannot raise the open file limit"),
     };
     let processes = Processes::open();
     if let Err(e) = drop_privileges(Path::new(CHROOT), debug) {
@@ -106,7 +106,7 @@ fn main() {
     let mut parent = Imsgbuf::new(fd, PARENT_FRAME_MAX);
     parent.allow_fdpass();
     if let Err(e) = parent.flush_blocking() {
-        fatal!(e, "imsg_flush: parent");
+        fatal!(e, "dfsd: cannot send");
     }
     let setup = parent::receive(&mut parent);
     let point = setup.mount.point.display().to_string();
@@ -136,10 +136,10 @@ fn main() {
     child_ready(debug);
     let ready = parent.compose(&FusedToParent::Ready, 0, None, &[]);
     if let Err(e) = ready {
-        fatal!(e, "imsg_compose: parent");
+        fatal!(e, "dfsd: cannot queue message");
     }
     if let Err(e) = parent.flush_blocking() {
-        fatal!(e, "imsg_flush: parent");
+        fatal!(e, "dfsd: cannot send");
     }
     if let Err(e) = serve() {
         fatal!(e, "mount {point}");

@@ -42,7 +42,7 @@ pub fn receive(parent: &mut Parent) -> Setup {
         let mut imsg = match parent.recv_blocking() {
             Ok(Some(imsg)) => imsg,
             Ok(None) => lost(),
-            Err(e) => fatal!(e, "imsg_get: parent"),
+            Err(e) => fatal!(e, "dfsd: cannot receive"),
         };
         match &imsg.msg {
             ParentToFused::ReconfMount(conf) => mount = Some(conf.clone()),
@@ -64,20 +64,20 @@ pub fn receive(parent: &mut Parent) -> Setup {
             device,
             lookups,
         },
-        _ => fatalx!("dispatch_parent: IMSG_STARTUP too early"),
+        _ => fatalx!("dfsd: startup message before all descriptors: exiting"),
     }
 }
 
 fn take_fd(imsg: &mut Imsg<ParentToFused>) -> OwnedFd {
     match imsg.take_fd() {
         Ok(fd) => fd,
-        Err(e) => fatal!(e, "imsg_get: parent"),
+        Err(e) => fatal!(e, "dfsd: cannot receive"),
     }
 }
 
 fn lost() -> ! {
     linger();
-    fatalx!("lost parent")
+    fatalx!("dfsd: parent process is gone: exiting")
 }
 
 /// Starts the thread that listens to the parent; when there is none any more,
@@ -87,7 +87,7 @@ pub fn start(mut reader: ImsgReader<ParentToFused>) {
         match reader.recv_blocking() {
             Ok(Some(imsg)) => dispatch_parent(imsg.msg),
             Ok(None) => lost(),
-            Err(e) => fatal!(e, "imsg_get: parent"),
+            Err(e) => fatal!(e, "dfsd: cannot receive"),
         }
     });
 }
@@ -95,6 +95,6 @@ pub fn start(mut reader: ImsgReader<ParentToFused>) {
 fn dispatch_parent(msg: ParentToFused) {
     match msg {
         ParentToFused::LogVerbose(verbose) => log_setverbose(verbose),
-        other => fatalx!("dispatch_parent: unexpected {}", other.name()),
+        other => fatalx!("dfsd: unexpected message {}: exiting", other.name()),
     }
 }

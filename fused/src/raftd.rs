@@ -27,7 +27,7 @@ use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::msg::{FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
 use common::sys::poll;
 use common::sys::poll::PollFlags;
-use common::{fatal, fatalx};
+use common::{fatal, log_info};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Instant;
@@ -80,7 +80,8 @@ pub fn lost() -> ! {
     linger();
     // The kernel then answers ENOTCONN: at once, and so that nobody writes
     // into the directory below.
-    fatalx!("lost raftd")
+    log_info!("fused: raftd has exited: stopping");
+    std::process::exit(1)
 }
 
 impl Lane {
@@ -93,7 +94,7 @@ impl Lane {
         }
         let (reader, writer) = imsgbuf.into_split();
         if let Err(e) = reader.set_blocking() {
-            fatal!(e, "raftd");
+            fatal!(e, "raftd: cannot set up the socket");
         }
         let lane = Arc::new(Lane {
             socket: writer.socket(),
@@ -120,7 +121,7 @@ impl Lane {
             false => writer.compose_owned(msg, 0, None, self.payload(payload)),
         };
         if let Err(e) = composed {
-            fatal!(e, "imsg_compose");
+            fatal!(e, "raftd: cannot queue message");
         }
         if !idle {
             return;

@@ -61,6 +61,6 @@ pub fn wait_timeout<'a, T>(
 /// Starts a thread that lives as long as the process.
 pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) {
     if let Err(e) = thread::Builder::new().name(name.into()).spawn(body) {
-        fatal!(e, "thread");
+        fatal!(e, "cannot start thread {name}");
     }
 }

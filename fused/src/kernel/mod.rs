@@ -102,13 +102,13 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
         InitFlags::FUSE_CACHE_SYMLINKS,
     ] {
         if config.add_capabilities(capability).is_err() {
-            log_debug!("kernel lacks {capability:?}");
+            log_debug!("kernel: {capability:?} not supported: continuing without it");
         }
     }
     if ops.shares_locks() {
         for capability in [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_FLOCK_LOCKS] {
             if config.add_capabilities(capability).is_err() {
-                log_debug!("kernel lacks {capability:?}");
+                log_debug!("kernel: {capability:?} not supported: continuing without it");
             }
         }
     }
@@ -119,7 +119,9 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
         true => Keeper::Kernel,
         // It would keep pages all the same, and could not be told.
         false if ops.readers > 1 => {
-            return Err(io::Error::other("need Linux 5.2 or later"));
+            return Err(io::Error::other(
+                "kernel is too old: use Linux 5.2 or later",
+            ));
         }
         false => Keeper::Fused,
     };

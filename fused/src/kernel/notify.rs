@@ -30,11 +30,13 @@ use std::sync::Arc;
 pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
     match inc_epoch(raw) {
         Ok(()) => ops.set_epochs(true),
-        Err(e) => log_debug!("kernel lacks epochs: {e}"),
+        Err(e) => {
+            log_debug!("kernel: no FUSE_NOTIFY_INC_EPOCH ({e}): names are cached for 1 s only")
+        }
     }
     match prune(raw, &[]) {
         Ok(()) => ops.set_prunes(true),
-        Err(e) => log_debug!("kernel forgets nothing when asked: {e}"),
+        Err(e) => log_debug!("kernel: no FUSE_NOTIFY_PRUNE ({e}): unused inodes stay in memory"),
     }
     let (inodes, entries) = (ops.clone(), ops.clone());
     let (raw1, raw2) = (raw.clone(), raw.clone());
@@ -67,14 +69,14 @@ fn notify_entry(ops: &Ops, raw: &File) {
             // Without them names live for a second, see cache::SHORT_TTL.
             if ops.has_epochs() {
                 if let Err(e) = inc_epoch(raw) {
-                    log_warn!(e, "inc_epoch");
+                    log_warn!(e, "kernel: cannot invalidate cached names");
                 }
             }
             ops.names_dropped(&vec![None; times]);
         }
         EntryWork::Crowd(count) => {
             if let Err(e) = prune(raw, &ops.idle(count)) {
-                log_warn!(e, "prune");
+                log_warn!(e, "kernel: cannot prune unused inodes");
                 ops.set_prunes(false);
             }
         }

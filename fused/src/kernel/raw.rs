@@ -139,12 +139,18 @@ fn put_entry(out: &mut Vec<u8>, listed: &Listed) {
     out.resize(out.len().next_multiple_of(8), 0);
 }
 
+/// Notifier.
+fn is_notifier() -> bool {
+    matches!(std::thread::current().name(), Some("inodes" | "entries"))
+}
+
 /// One message is one write.
 pub(super) fn send(mut raw: &File, message: &[IoSlice<'_>]) -> io::Result<()> {
     raw.write_vectored(message).map(drop)
 }
 
 pub(super) fn inval_inode(raw: &File, ino: InodeNo, data: Option<u64>) -> io::Result<()> {
+    debug_assert!(is_notifier());
     let offset = data.map_or(-1, |from| i64::try_from(from).unwrap_or(0));
     let mut message = Vec::with_capacity(OUT_HEADER + 24);
     put_header(&mut message, 24, NOTIFY_INVAL_INODE, 0);
@@ -168,6 +174,7 @@ pub(super) fn store_end(raw: &File, ino: InodeNo, size: u64, last: u8) -> io::Re
 }
 
 pub(super) fn inval_entry(raw: &File, parent: InodeNo, name: &[u8]) -> io::Result<()> {
+    debug_assert!(is_notifier());
     let body = 16 + name.len() + 1;
     let mut message = Vec::with_capacity(OUT_HEADER + body);
     put_header(&mut message, body, NOTIFY_INVAL_ENTRY, 0);
@@ -200,7 +207,7 @@ pub(super) fn prune(raw: &File, inodes: &[InodeNo]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use common::fs::{Cookie, Dirent, S_IFREG};
+    use common::fs::{Attr, Cookie, Dirent, S_IFREG};
     use std::time::Duration;
 
     #[test]

@@ -70,6 +70,7 @@ impl State {
                 Duration::ZERO
             }
         };
+        debug_assert!(ttl.is_zero() || !(stale || self.strict), "stale TTL");
         Known { attr, ttl }
     }
 

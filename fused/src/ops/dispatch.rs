@@ -38,7 +38,7 @@ pub fn start(ops: &Arc<Ops>, mut reader: Reader) {
         match reader.recv_blocking() {
             Ok(Some(imsg)) => dispatch_raftd(&ops, imsg),
             Ok(None) => lost(),
-            Err(e) => fatal!(e, "imsg_get: raftd"),
+            Err(e) => fatal!(e, "raftd: cannot receive"),
         }
     });
 }
@@ -74,7 +74,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
                 ops.backing(ino, fd);
             }
         }
-        RaftdToFused::Revoke { .. } => fatalx!("raftd: unexpected IMSG_FS_REVOKE"),
+        RaftdToFused::Revoke { .. } => fatalx!("raftd: unexpected IMSG_FS_REVOKE: exiting"),
         RaftdToFused::Quorum(quorum) => ops.quorum(quorum),
         RaftdToFused::LockLost { ino, owner } => ops.lock_lost(ino, owner),
         RaftdToFused::Lost { ino } => ops.lost(ino),

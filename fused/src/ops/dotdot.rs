@@ -47,7 +47,7 @@ impl Ops {
         }
         // Both are started anew.
         linger();
-        fatalx!("lost the process for lookups");
+        fatalx!("lookup process: connection closed: exiting");
     }
 
     /// A directory has gone from where it was, perhaps to another one.  `above` is what is

@@ -78,6 +78,7 @@ impl Requests {
     pub fn put(&mut self, id: ReqId, request: Request) {
         self.deadlines.insert((request.deadline, id));
         self.table.insert(id, request);
+        debug_assert_eq!(self.deadlines.len(), self.table.len(), "one deadline each");
     }
 
     pub fn get(&mut self, id: ReqId) -> Option<&mut Request> {

@@ -232,7 +232,11 @@ impl Ops {
             Ok(n) => n,
             Err(e) => {
                 // Another node may have what this disk has lost.
-                common::log_warn!(e, "mount {}: read", self.mount.point.display());
+                let point = self.mount.point.display();
+                common::log_warn!(
+                    e,
+                    "mount {point}: backing file unreadable: reading through raftd"
+                );
                 return self.read_judged(read);
             }
         };

@@ -51,7 +51,7 @@ fn changes_tree(op: &FsOp) -> bool {
 
 /// raftd runs another version of the protocol, or is wrong.
 pub(super) fn unexpected() -> ! {
-    fatalx!("dispatch_raftd: unexpected answer in IMSG_FS_REP")
+    fatalx!("raftd: response does not match its request: exiting")
 }
 
 pub(super) fn attr_of(rep: FsRep) -> Attr {
@@ -127,6 +127,7 @@ impl Ops {
             op,
             FsOp::Open { .. } | FsOp::LookupHold { .. } | FsOp::Lock { .. }
         );
+        debug_assert!(state.refuse(&self.mount, op).is_none());
         let lasting = changes_tree(op) || held;
         let request = Request {
             deadline,

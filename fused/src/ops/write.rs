@@ -256,6 +256,7 @@ impl Ops {
 
     /// A WRITE is applied, or never will be.
     pub(super) fn written(&self, writing: Writing, answer: Answer<'_>) {
+        debug_assert!(!writing.sync || writing.reply.is_some(), "acked early");
         let ino = writing.ino;
         let mut state = lock(&self.state);
         let mut ready = Vec::new();

@@ -533,6 +533,7 @@ impl<W> Inodes<W> {
             self.seat(ino);
             self.make_room();
         }
+        debug_assert!(self.clock.len() <= self.cap);
     }
 
     /// Last in the clock.

@@ -91,6 +91,7 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
                 self.map.insert(key, value);
             }
         }
+        debug_assert_eq!(self.map.len(), self.order.len());
     }
 
     fn pop(&mut self) -> Option<(K, V)> {

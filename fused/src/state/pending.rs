@@ -55,6 +55,7 @@ impl<W> Pending<W> {
     /// `range` is what a read must not see the old bytes of; empty if no
     /// bytes change.
     pub fn begin(&mut self, id: ReqId, range: Range<u64>) {
+        debug_assert!(self.mutations.last().is_none_or(|last| last.id < id));
         self.mutations.push(Mutation { id, range });
     }
 
@@ -69,6 +70,7 @@ impl<W> Pending<W> {
                 false => ready.push(waiter.wake),
             }
         }
+        debug_assert!(self.is_any() || self.waiters.is_empty());
         ready
     }
 
