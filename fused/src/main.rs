@@ -31,7 +31,7 @@ mod raftd;
 mod state;
 mod util;
 
-use crate::state::dotdot::Parents;
+use crate::state::dotdot::ParentPins;
 use crate::util::linger;
 use common::imsg::Imsgbuf;
 use common::msg::{FusedToParent, PARENT_FRAME_MAX};
@@ -50,7 +50,7 @@ use std::time::Duration;
 const CHROOT: &str = "/var/empty";
 
 /// For raftd to answer what was under way when the mount ended.
-const SETTLE_MAX: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Open files wanted, and how many of those are not backing files.
 const NOFILE: u64 = 16384;
@@ -98,8 +98,8 @@ fn main() {
     // stdio: the device, the sockets, threads, the log.
     // recvfd: the descriptors below, and a backing file with each open.
     // What this system does not do raftd has said.
-    let seen = processes.as_ref().map(AsFd::as_fd);
-    if let Err(e) = pledge_child("stdio recvfd", seen) {
+    let proc_fd = processes.as_ref().map(AsFd::as_fd);
+    if let Err(e) = pledge_child("stdio recvfd", proc_fd) {
         fatal!(e, "pledge");
     }
 
@@ -114,12 +114,20 @@ fn main() {
     let (reader, mut parent) = parent.into_split();
     parent::start(reader);
 
-    let (control, control_reader) = raftd::Lane::new(setup.control);
-    let (bulk, bulk_reader) = raftd::Lane::new(setup.bulk);
-    let cap = nofile.saturating_sub(NOFILE_OWN) as usize;
-    let readers = kernel::readers(&setup.device);
-    let parents = Parents::new(setup.lookups.map(File::from));
-    let ops = ops::Ops::new(setup.mount, control, bulk, cap, readers, processes, parents);
+    let (control, control_reader) = raftd::RaftdChannel::new(setup.control);
+    let (bulk, bulk_reader) = raftd::RaftdChannel::new(setup.bulk);
+    let backing_max = nofile.saturating_sub(NOFILE_OWN) as usize;
+    let readers = kernel::reader_count(&setup.device);
+    let parent_pins = ParentPins::new(setup.lookups.map(File::from));
+    let ops = ops::Ops::new(
+        setup.mount,
+        control,
+        bulk,
+        backing_max,
+        readers,
+        processes,
+        parent_pins,
+    );
     ops::dispatch::start(&ops, control_reader);
     ops::dispatch::start(&ops, bulk_reader);
     ops::read::start(&ops);
@@ -144,7 +152,7 @@ fn main() {
     if let Err(e) = serve() {
         fatal!(e, "mount {point}");
     }
-    ops.settle_all(SETTLE_MAX);
+    ops.drain(DRAIN_TIMEOUT);
     log_debug!("mount {point}: unmounted");
     exit(0)
 }

@@ -41,7 +41,7 @@ pub fn receive(parent: &mut Parent) -> Setup {
     loop {
         let mut imsg = match parent.recv_blocking() {
             Ok(Some(imsg)) => imsg,
-            Ok(None) => lost(),
+            Ok(None) => exit_lost_parent(),
             Err(e) => fatal!(e, "dfsd: cannot receive"),
         };
         match &imsg.msg {
@@ -75,7 +75,7 @@ fn take_fd(imsg: &mut Imsg<ParentToFused>) -> OwnedFd {
     }
 }
 
-fn lost() -> ! {
+fn exit_lost_parent() -> ! {
     linger();
     fatalx!("dfsd: parent process is gone: exiting")
 }
@@ -86,7 +86,7 @@ pub fn start(mut reader: ImsgReader<ParentToFused>) {
     spawn("parent", move || loop {
         match reader.recv_blocking() {
             Ok(Some(imsg)) => dispatch_parent(imsg.msg),
-            Ok(None) => lost(),
+            Ok(None) => exit_lost_parent(),
             Err(e) => fatal!(e, "dfsd: cannot receive"),
         }
     });

@@ -34,22 +34,22 @@ use std::time::Instant;
 
 /// Payloads up to this size are copied behind their message, and need not go
 /// over the bulk lane.
-pub const SMALL: usize = 16384;
+pub const SMALL_PAYLOAD_MAX: usize = 16384;
 
 /// Buffers kept for larger ones.
 const SPARE_PAYLOADS: usize = 4;
 
 /// Bytes that may wait for raftd; beyond, writers wait.
-const PARKED_MAX: usize = 32 << 20;
+const QUEUED_MAX: usize = 32 << 20;
 
 /// The sending half of one socket to raftd.
-pub struct Lane {
+pub struct RaftdChannel {
     socket: Arc<OwnedFd>,
     writer: Mutex<ImsgWriter<FusedToRaftd>>,
     /// Something is queued that the socket did not take.
     queued: Condvar,
     /// What was queued has become less.
-    room: Condvar,
+    drained: Condvar,
     spare: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
@@ -76,7 +76,7 @@ impl Drop for Payload {
     }
 }
 
-pub fn lost() -> ! {
+pub fn exit_lost_raftd() -> ! {
     linger();
     // The kernel then answers ENOTCONN: at once, and so that nobody writes
     // into the directory below.
@@ -84,28 +84,28 @@ pub fn lost() -> ! {
     std::process::exit(1)
 }
 
-impl Lane {
-    pub fn new(socket: OwnedFd) -> (Arc<Lane>, Reader) {
+impl RaftdChannel {
+    pub fn new(socket: OwnedFd) -> (Arc<RaftdChannel>, Reader) {
         let mut imsgbuf = Imsgbuf::new(socket, FUSED_FRAME_MAX);
         imsgbuf.allow_fdpass();
         // The version frame.
         if imsgbuf.write().is_err() {
-            lost();
+            exit_lost_raftd();
         }
         let (reader, writer) = imsgbuf.into_split();
         if let Err(e) = reader.set_blocking() {
             fatal!(e, "raftd: cannot set up the socket");
         }
-        let lane = Arc::new(Lane {
+        let channel = Arc::new(RaftdChannel {
             socket: writer.socket(),
             writer: Mutex::new(writer),
             queued: Condvar::new(),
-            room: Condvar::new(),
+            drained: Condvar::new(),
             spare: Arc::default(),
         });
-        let drain = lane.clone();
+        let drain = channel.clone();
         spawn("writer", move || drain.drain());
-        (lane, reader)
+        (channel, reader)
     }
 
     pub fn send(&self, msg: &FusedToRaftd) {
@@ -116,7 +116,7 @@ impl Lane {
     pub fn send_with(&self, msg: &FusedToRaftd, payload: &[u8]) {
         let mut writer = lock(&self.writer);
         let idle = writer.queued_bytes() == 0;
-        let composed = match payload.len() <= SMALL {
+        let composed = match payload.len() <= SMALL_PAYLOAD_MAX {
             true => writer.compose(msg, 0, None, payload),
             false => writer.compose_owned(msg, 0, None, self.payload(payload)),
         };
@@ -130,7 +130,7 @@ impl Lane {
             Ok(true) => (),
             Ok(false) => self.queued.notify_one(),
             // This thread may have to answer the kernel until the end.
-            Err(_) => spawn("lost", || lost()),
+            Err(_) => spawn("lost", || exit_lost_raftd()),
         }
     }
 
@@ -145,19 +145,19 @@ impl Lane {
     }
 
     /// Whether so little waits for raftd that a WRITE may be added.
-    pub fn has_room(&self) -> bool {
-        lock(&self.writer).queued_bytes() < PARKED_MAX
+    pub fn has_capacity(&self) -> bool {
+        lock(&self.writer).queued_bytes() < QUEUED_MAX
     }
 
     /// Waits for that; false if it took until `deadline`.
-    pub fn wait_room(&self, deadline: Instant) -> bool {
+    pub fn wait_capacity(&self, deadline: Instant) -> bool {
         let mut writer = lock(&self.writer);
-        while writer.queued_bytes() >= PARKED_MAX {
+        while writer.queued_bytes() >= QUEUED_MAX {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return false;
             }
-            writer = crate::util::wait_timeout(&self.room, writer, left);
+            writer = crate::util::wait_timeout(&self.drained, writer, left);
         }
         true
     }
@@ -171,14 +171,14 @@ impl Lane {
             }
             drop(writer);
             if poll::wait(self.socket.as_fd(), PollFlags::POLLOUT, None).is_err() {
-                lost();
+                exit_lost_raftd();
             }
             writer = lock(&self.writer);
             if writer.write().is_err() {
-                lost();
+                exit_lost_raftd();
             }
-            if writer.queued_bytes() < PARKED_MAX {
-                self.room.notify_all();
+            if writer.queued_bytes() < QUEUED_MAX {
+                self.drained.notify_all();
             }
         }
     }

@@ -24,16 +24,16 @@ use std::time::Duration;
 const LINGER: Duration = Duration::from_millis(500);
 
 /// The kernel is OpenBSD's.
-pub static LINGERS: AtomicBool = AtomicBool::new(false);
-pub static ENDING: AtomicBool = AtomicBool::new(false);
+pub static MUST_LINGER: AtomicBool = AtomicBool::new(false);
+pub static EXITING: AtomicBool = AtomicBool::new(false);
 
 /// To be called before an end in the middle of a mount, by a thread that nobody
 /// waits for.  With the device all requests fail, also the first GETATTR of a
 /// vnode, see ops/attrs.rs.  So for a moment the kernel is given no more vnodes,
 /// and has an answer for those that it was given.
 pub fn linger() {
-    if LINGERS.load(Ordering::Relaxed) {
-        ENDING.store(true, Ordering::Relaxed);
+    if MUST_LINGER.load(Ordering::Relaxed) {
+        EXITING.store(true, Ordering::Relaxed);
         thread::sleep(LINGER);
     }
 }

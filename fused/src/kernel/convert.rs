@@ -15,12 +15,12 @@
 //! Conversions to and from fuser's types.
 
 use super::serial::Serial;
-use crate::ops::locks::Wanted;
-use crate::ops::lookup::Entry;
-use crate::ops::open::Opening;
-use crate::ops::readdir::Listed;
-use crate::ops::{DataReply, Known, Reply};
-use crate::util::ENDING;
+use crate::ops::locks::LockIn;
+use crate::ops::lookup::EntryOut;
+use crate::ops::open::OpenOut;
+use crate::ops::readdir::DirentOut;
+use crate::ops::{AttrOut, DataReply, Reply};
+use crate::util::EXITING;
 use common::fs::Dirent;
 use common::fs::{Attr, Cred, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT};
 use common::lock::{LockKind, LockRange};
@@ -138,9 +138,9 @@ pub(super) fn serialized<R: Send + 'static, T: 'static>(
     Box::new(move |result| reply.send(|reply| send(reply, result)))
 }
 
-pub(super) fn entry_reply(reply: ReplyEntry) -> Reply<Entry> {
-    serialized(reply, |reply, result: Result<Entry, _>| match result {
-        Ok(_) if ENDING.load(Ordering::Relaxed) => reply.error(Errno::ENXIO),
+pub(super) fn entry_reply(reply: ReplyEntry) -> Reply<EntryOut> {
+    serialized(reply, |reply, result: Result<EntryOut, _>| match result {
+        Ok(_) if EXITING.load(Ordering::Relaxed) => reply.error(Errno::ENXIO),
         Ok(entry) => reply.entry_with_ttls(
             &entry.attr_ttl,
             &entry.entry_ttl,
@@ -151,9 +151,9 @@ pub(super) fn entry_reply(reply: ReplyEntry) -> Reply<Entry> {
     })
 }
 
-pub(super) fn attr_reply(reply: ReplyAttr) -> Reply<Known> {
-    serialized(reply, |reply, result: Result<Known, _>| match result {
-        Ok(known) => reply.attr(&known.ttl, &file_attr(&known.attr)),
+pub(super) fn attr_reply(reply: ReplyAttr) -> Reply<AttrOut> {
+    serialized(reply, |reply, result: Result<AttrOut, _>| match result {
+        Ok(out) => reply.attr(&out.ttl, &file_attr(&out.attr)),
         Err(e) => reply.error(errno(e)),
     })
 }
@@ -195,7 +195,7 @@ pub(super) fn lock_kind(typ: i32) -> Option<LockKind> {
     }
 }
 
-pub(super) fn wanted(
+pub(super) fn lock_in(
     inode: INodeNo,
     fh: FileHandle,
     owner: LockOwner,
@@ -203,8 +203,8 @@ pub(super) fn wanted(
     start: u64,
     end: u64,
     kind: LockKind,
-) -> Wanted {
-    Wanted {
+) -> LockIn {
+    LockIn {
         ino: ino(inode),
         fh: Fh(fh.0),
         owner: owner.0,
@@ -214,20 +214,20 @@ pub(super) fn wanted(
     }
 }
 
-pub(super) fn open_flags(opening: &Opening) -> FopenFlags {
+pub(super) fn open_flags(opened: &OpenOut) -> FopenFlags {
     let mut flags = FopenFlags::empty();
-    flags.set(FopenFlags::FOPEN_KEEP_CACHE, opening.keep_cache);
-    flags.set(FopenFlags::FOPEN_DIRECT_IO, opening.direct);
-    flags.set(FopenFlags::FOPEN_NOFLUSH, opening.no_flush);
+    flags.set(FopenFlags::FOPEN_KEEP_CACHE, opened.keep_cache);
+    flags.set(FopenFlags::FOPEN_DIRECT_IO, opened.direct);
+    flags.set(FopenFlags::FOPEN_NOFLUSH, opened.no_flush);
     flags
 }
 
-fn is_dot(listed: &Listed) -> bool {
+fn is_dot(listed: &DirentOut) -> bool {
     matches!(listed.dirent.name.as_slice(), b"." | b"..")
 }
 
 /// Whether the library can express the entry.
-pub(super) fn has_attr(listed: &Listed) -> bool {
+pub(super) fn has_attr(listed: &DirentOut) -> bool {
     listed.dirent.attr.is_some() || is_dot(listed)
 }
 
@@ -242,8 +242,8 @@ pub(super) fn dirent_attr(dirent: &Dirent) -> Attr {
 }
 
 /// Answers with as many entries as the kernel's buffer takes.
-pub(super) fn reply_listing(mut reply: ReplyDirectoryPlus, entries: &[Listed]) -> usize {
-    let mut given = 0;
+pub(super) fn reply_dirents(mut reply: ReplyDirectoryPlus, entries: &[DirentOut]) -> usize {
+    let mut sent = 0;
     for listed in entries {
         let dirent = &listed.dirent;
         let attr = file_attr(&dirent_attr(dirent));
@@ -252,10 +252,10 @@ pub(super) fn reply_listing(mut reply: ReplyDirectoryPlus, entries: &[Listed]) -
         if reply.add(attr.ino, dirent.next.0, name, &ttl, &attr, Generation(0)) {
             break;
         }
-        given += 1;
+        sent += 1;
     }
     reply.ok();
-    given
+    sent
 }
 
 #[cfg(test)]

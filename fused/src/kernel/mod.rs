@@ -24,9 +24,9 @@ use self::convert::S_IFCHR;
 use self::notify::start_notifying;
 use self::requests::Device;
 use crate::ops::Ops;
-use crate::state::Keeper;
+use crate::state::CacheMode;
 use crate::util::spawn;
-use crate::util::LINGERS;
+use crate::util::MUST_LINGER;
 use common::fs::{IO_MAX, S_IFMT};
 use common::log_debug;
 use fuser::{Config, Session, SessionACL};
@@ -45,12 +45,12 @@ const MAX_BACKGROUND: u16 = 512;
 
 /// The kernel wants room for the longest WRITE, and FUSE_MIN_READ_BUFFER.
 const READ_MIN: usize = 8192;
-const HOLD_MAX: Duration = Duration::from_secs(5);
+const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many threads read the device.  The library takes more than one only on
 /// Linux, and only of a device that fails for all of them when the mount is
 /// gone; a socket, with a kernel of another kind behind it, ends for one.
-pub fn readers(device: &OwnedFd) -> usize {
+pub fn reader_count(device: &OwnedFd) -> usize {
     let stat = nix::sys::stat::fstat(device);
     let is_device = stat.is_ok_and(|st| st.st_mode & S_IFMT == S_IFCHR);
     match cfg!(target_os = "linux") && is_device {
@@ -69,15 +69,15 @@ pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::
     };
     let mut config = Config::default();
     config.acl = SessionACL::All;
-    config.n_threads = Some(ops.readers);
+    config.n_threads = Some(ops.device_readers);
     let session = Session::from_fd(fs, device, SessionACL::All, config)?;
-    let keeper = ops.keeper();
-    if keeper == Keeper::Kernel {
+    let cache_mode = ops.cache_mode();
+    if cache_mode == CacheMode::Kernel {
         start_notifying(ops, &raw);
     }
     Ok(move || match session.run() {
-        Ok(()) if keeper == Keeper::Fused => {
-            hold(raw);
+        Ok(()) if cache_mode == CacheMode::Fused => {
+            await_teardown(raw);
             Ok(())
         }
         ended => ended,
@@ -115,19 +115,19 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
     // Who takes word of us about what to drop says so.  OpenBSD's kernel,
     // protocol 7.19, offers nothing at all.
     let explicit = InitFlags::FUSE_EXPLICIT_INVAL_DATA;
-    let keeper = match config.capabilities().contains(explicit) {
-        true => Keeper::Kernel,
+    let cache_mode = match config.capabilities().contains(explicit) {
+        true => CacheMode::Kernel,
         // It would keep pages all the same, and could not be told.
-        false if ops.readers > 1 => {
+        false if ops.device_readers > 1 => {
             return Err(io::Error::other(
                 "kernel is too old: use Linux 5.2 or later",
             ));
         }
-        false => Keeper::Fused,
+        false => CacheMode::Fused,
     };
-    ops.set_keeper(keeper);
-    LINGERS.store(keeper == Keeper::Fused, Ordering::Relaxed);
-    if keeper == Keeper::Fused {
+    ops.set_cache_mode(cache_mode);
+    MUST_LINGER.store(cache_mode == CacheMode::Fused, Ordering::Relaxed);
+    if cache_mode == CacheMode::Fused {
         serial::enable();
     }
     let v2 = InitFlags::FUSE_HANDLE_KILLPRIV_V2;
@@ -144,12 +144,12 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
 /// After the answer to DESTROY OpenBSD's kernel clears what it has by the number
 /// of the device, which must not be that of another mount by then.  When it has
 /// done so there is nothing more to read.
-fn hold(raw: Arc<File>) {
-    let (over, wait) = mpsc::channel();
+fn await_teardown(raw: Arc<File>) {
+    let (done, wait) = mpsc::channel();
     spawn("end", move || {
         let mut request = vec![0; IO_MAX + READ_MIN];
         while (&*raw).read(&mut request).is_ok_and(|n| n > 0) {}
-        let _ = over.send(());
+        let _ = done.send(());
     });
-    let _ = wait.recv_timeout(HOLD_MAX);
+    let _ = wait.recv_timeout(TEARDOWN_TIMEOUT);
 }

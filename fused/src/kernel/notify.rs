@@ -14,7 +14,7 @@
 
 //! The threads that send notifications to the kernel.
 
-use super::raw::{inc_epoch, inval_entry, inval_inode, prune, store_end};
+use super::raw::{inc_epoch, inval_entry, inval_inode, prune, store_last_byte};
 use crate::ops::Ops;
 use crate::state::invalidate::EntryWork;
 use crate::util::spawn;
@@ -29,13 +29,13 @@ use std::sync::Arc;
 /// whoever does something in that directory.
 pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
     match inc_epoch(raw) {
-        Ok(()) => ops.set_epochs(true),
+        Ok(()) => ops.set_can_inc_epoch(true),
         Err(e) => {
             log_debug!("kernel: no FUSE_NOTIFY_INC_EPOCH ({e}): names are cached for 1 s only")
         }
     }
     match prune(raw, &[]) {
-        Ok(()) => ops.set_prunes(true),
+        Ok(()) => ops.set_can_prune(true),
         Err(e) => log_debug!("kernel: no FUSE_NOTIFY_PRUNE ({e}): unused inodes stay in memory"),
     }
     let (inodes, entries) = (ops.clone(), ops.clone());
@@ -49,17 +49,17 @@ pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
 }
 
 fn notify_inode(ops: &Ops, raw: &File) {
-    let (ino, news) = ops.invalidations.next_inode();
-    let mut result = inval_inode(raw, ino, news.data);
-    if let (Ok(()), Some((size, last))) = (&result, news.end) {
-        result = store_end(raw, ino, size, last);
+    let (ino, inval) = ops.invalidations.next_inode();
+    let mut result = inval_inode(raw, ino, inval.data);
+    if let (Ok(()), Some((size, last))) = (&result, inval.eof) {
+        result = store_last_byte(raw, ino, size, last);
     }
     let not_found = result.is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
-    let unborn = not_found && ino != InodeNo::ROOT && ops.is_known(ino);
-    let held = ops.invalidations.inode_done(ino, news, unborn);
+    let must_retry = not_found && ino != InodeNo::ROOT && ops.is_known(ino);
+    let deferred = ops.invalidations.inode_done(ino, inval, must_retry);
     ops.notified(ino);
-    for id in held {
-        ops.unhold(id);
+    for id in deferred {
+        ops.resume_reply(id);
     }
 }
 
@@ -67,17 +67,17 @@ fn notify_entry(ops: &Ops, raw: &File) {
     match ops.invalidations.next_entry() {
         EntryWork::Epoch(times) => {
             // Without them names live for a second, see cache::SHORT_TTL.
-            if ops.has_epochs() {
+            if ops.can_inc_epoch() {
                 if let Err(e) = inc_epoch(raw) {
                     log_warn!(e, "kernel: cannot invalidate cached names");
                 }
             }
             ops.names_dropped(&vec![None; times]);
         }
-        EntryWork::Crowd(count) => {
-            if let Err(e) = prune(raw, &ops.idle(count)) {
+        EntryWork::Prune(count) => {
+            if let Err(e) = prune(raw, &ops.prune_candidates(count)) {
                 log_warn!(e, "kernel: cannot prune unused inodes");
-                ops.set_prunes(false);
+                ops.set_can_prune(false);
             }
         }
         EntryWork::Entry { parent, name, lost } => {
@@ -93,6 +93,6 @@ fn notify_entry(ops: &Ops, raw: &File) {
         }
     }
     for id in ops.invalidations.entry_done() {
-        ops.unhold(id);
+        ops.resume_reply(id);
     }
 }

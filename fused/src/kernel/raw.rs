@@ -45,7 +45,7 @@
 //! |    152 |    . | name                                                  |
 
 use super::convert::dirent_attr;
-use crate::ops::readdir::Listed;
+use crate::ops::readdir::DirentOut;
 use common::fs::{InodeNo, BLOCK};
 use fuser::ReplyDirectoryPlus;
 use std::fs::File;
@@ -65,13 +65,13 @@ const OUT_HEADER: usize = 16;
 /// to change: those are listed and not looked up.  To the library that would
 /// be an entry with the number 0, for which readdir(3) skips it.  So the
 /// answer is written here.
-pub(super) fn send_listing(
+pub(super) fn send_raw_dirents(
     reply: ReplyDirectoryPlus,
     raw: &File,
     unique: u64,
-    entries: &[Listed],
+    entries: &[DirentOut],
 ) -> usize {
-    let mut given = 0;
+    let mut sent = 0;
     let mut body = Vec::with_capacity(READDIR_MIN);
     for listed in entries {
         let before = body.len();
@@ -80,22 +80,22 @@ pub(super) fn send_listing(
             body.truncate(before);
             break;
         }
-        given += 1;
+        sent += 1;
     }
-    send_instead(reply, raw, unique, &body);
-    given
+    send_raw_reply(reply, raw, unique, &body);
+    sent
 }
 
 /// There is no more for this reader, though there may be for others.  To the
 /// kernel an empty answer is the end of the directory, and what it was told
 /// until then the whole, which it keeps.  One too short for an entry only ends
 /// this listing.
-pub(super) fn send_cut<R>(reply: R, raw: &File, unique: u64) {
-    send_instead(reply, raw, unique, &[0; 8]);
+pub(super) fn send_partial_end<R>(reply: R, raw: &File, unique: u64) {
+    send_raw_reply(reply, raw, unique, &[0; 8]);
 }
 
 /// Writes a reply that the library cannot express.  Linux only.
-fn send_instead<R>(reply: R, raw: &File, unique: u64, body: &[u8]) {
+fn send_raw_reply<R>(reply: R, raw: &File, unique: u64, body: &[u8]) {
     let mut header = Vec::with_capacity(OUT_HEADER);
     put_header(&mut header, body.len(), 0, unique);
     // It fails only when the mount is gone.
@@ -119,7 +119,7 @@ fn put_u32(out: &mut Vec<u8>, values: &[u32]) {
     values.iter().for_each(|v| out.extend(v.to_ne_bytes()));
 }
 
-fn put_entry(out: &mut Vec<u8>, listed: &Listed) {
+fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
     let dirent = &listed.dirent;
     let nodeid = dirent.attr.as_ref().map_or(0, |attr| attr.ino.0);
     let a = dirent_attr(dirent);
@@ -159,7 +159,7 @@ pub(super) fn inval_inode(raw: &File, ino: InodeNo, data: Option<u64>) -> io::Re
 }
 
 /// Makes the file as long as that, at least, in the eyes of the kernel.
-pub(super) fn store_end(raw: &File, ino: InodeNo, size: u64, last: u8) -> io::Result<()> {
+pub(super) fn store_last_byte(raw: &File, ino: InodeNo, size: u64, last: u8) -> io::Result<()> {
     let Some(at) = size.checked_sub(1) else {
         return Ok(());
     };
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn entry_layout() {
         let mut out = Vec::new();
-        let listed = |attr: Option<Attr>| Listed {
+        let listed = |attr: Option<Attr>| DirentOut {
             dirent: Dirent {
                 ino: InodeNo(7),
                 next: Cookie(9),

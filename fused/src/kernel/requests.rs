@@ -40,17 +40,17 @@
 
 use super::convert::{
     attr_reply, cred, data_reply, empty_reply, entry_reply, errno, file_attr, file_type, has_attr,
-    ino, lock_kind, open_flags, reply_listing, serialized, set_time, wanted, xattr_reply, F_RDLCK,
+    ino, lock_in, lock_kind, open_flags, reply_dirents, serialized, set_time, xattr_reply, F_RDLCK,
     F_UNLCK, F_WRLCK,
 };
 use super::negotiate;
-use super::raw::{send_cut, send_listing, READDIR_MIN};
+use super::raw::{send_partial_end, send_raw_dirents, READDIR_MIN};
 use super::serial::{self, Serial};
-use crate::ops::lookup::Entry;
-use crate::ops::open::Opening;
-use crate::ops::readdir::{Listed, Listing};
-use crate::ops::write::Write;
-use crate::ops::At;
+use crate::ops::lookup::EntryOut;
+use crate::ops::open::OpenOut;
+use crate::ops::readdir::{DirentOut, ReaddirOut};
+use crate::ops::write::WriteIn;
+use crate::ops::FilePos;
 use crate::ops::{Caller, DataReply, Ops};
 use common::fs::{Cookie, Fh, KillPriv, SetAttr, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};
 use common::lock::{LockInfo, LockKind, LockRange};
@@ -82,7 +82,7 @@ pub(super) struct Device {
 impl Device {
     /// Who waits for the answer, and does nothing else until then.
     fn caller(&self, req: &Request) -> Caller {
-        self.ops.asks(req.pid());
+        self.ops.note_request(req.pid());
         Caller {
             cred: cred(req),
             pid: req.pid(),
@@ -255,8 +255,8 @@ impl Filesystem for Device {
         _kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
-        let reply = serialized(reply, |reply, result: Result<Opening, _>| match result {
-            Ok(opening) => reply.opened(FileHandle(opening.fh.0), open_flags(&opening)),
+        let reply = serialized(reply, |reply, result: Result<OpenOut, _>| match result {
+            Ok(opened) => reply.opened(FileHandle(opened.fh.0), open_flags(&opened)),
             Err(e) => reply.error(errno(e)),
         });
         self.ops.open(self.caller(req), ino(inode), flags.0, reply);
@@ -273,24 +273,24 @@ impl Filesystem for Device {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let at = At {
+        let at = FilePos {
             ino: ino(inode),
             fh: Fh(fh.0),
             offset,
         };
         // Of a read past the pages Linux tells whose it is.
-        let paged = lock_owner.is_none();
+        let buffered = lock_owner.is_none();
         let (ops, reply) = (self.ops.clone(), data_reply(reply));
-        let reply: DataReply = match paged {
+        let reply: DataReply = match buffered {
             false => reply,
             true => Box::new(move |result| {
                 if let Some(data) = result.ok().filter(|data| data.len() < size as usize) {
-                    ops.read_ends(at.ino, at.offset + data.len() as u64);
+                    ops.note_short_read(at.ino, at.offset + data.len() as u64);
                 }
                 reply(result);
             }),
         };
-        self.ops.read(cred(req), at, size, paged, reply);
+        self.ops.read(cred(req), at, size, buffered, reply);
     }
 
     fn write(
@@ -307,13 +307,13 @@ impl Filesystem for Device {
     ) {
         let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         if !mapped {
-            self.ops.ends_looking(req.pid(), ino(inode));
+            self.ops.end_size_check(req.pid(), ino(inode));
         }
         let kills = match self.killpriv_v2 {
             true => write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             false => !mapped && cred(req).uid != 0,
         };
-        let at = At {
+        let at = FilePos {
             ino: ino(inode),
             fh: Fh(fh.0),
             offset,
@@ -323,7 +323,7 @@ impl Filesystem for Device {
             cred: cred(req),
             pid: req.pid(),
         };
-        let write = Write {
+        let write = WriteIn {
             at,
             data,
             flags: flags.0,
@@ -336,7 +336,7 @@ impl Filesystem for Device {
             Ok(len) => reply.send(|reply| reply.written(len)),
             Err(e) => {
                 if !mapped {
-                    ops.write_refused(at, len, flags.0, pid, e);
+                    ops.expect_rollback(at, len, flags.0, pid, e);
                 }
                 reply.send(|reply| reply.error(errno(e)));
             }
@@ -419,10 +419,10 @@ impl Filesystem for Device {
         let (unique, raw) = (req.request_id().0, self.raw.clone());
         let entries = serialized(
             reply,
-            move |mut reply, result: Result<Listing, _>| match result {
-                Ok(listing) if listing.cut => send_cut(reply, &raw, unique),
+            move |mut reply, result: Result<ReaddirOut, _>| match result {
+                Ok(listing) if listing.partial_end => send_partial_end(reply, &raw, unique),
                 Ok(listing) => {
-                    for Listed { dirent, .. } in listing.entries {
+                    for DirentOut { dirent, .. } in listing.entries {
                         let (number, kind) = (INodeNo(dirent.ino.0), file_type(dirent.kind));
                         let name = OsStr::from_bytes(&dirent.name);
                         if reply.add(number, dirent.next.0, kind, name) {
@@ -455,19 +455,21 @@ impl Filesystem for Device {
     ) {
         let (unique, raw, ops) = (req.request_id().0, self.raw.clone(), self.ops.clone());
         let reply = Serial::new(reply);
-        let entries = Box::new(move |result: Result<Listing, _>| match result {
-            Ok(listing) if listing.cut => reply.send(|reply| send_cut(reply, &raw, unique)),
-            Ok(Listing { entries, .. }) => {
-                let mut given = 0;
+        let entries = Box::new(move |result: Result<ReaddirOut, _>| match result {
+            Ok(listing) if listing.partial_end => {
+                reply.send(|reply| send_partial_end(reply, &raw, unique))
+            }
+            Ok(ReaddirOut { entries, .. }) => {
+                let mut sent = 0;
                 reply.send(|reply| {
-                    given = match entries.iter().all(has_attr) {
-                        true => reply_listing(reply, &entries),
-                        false => send_listing(reply, &raw, unique, &entries),
+                    sent = match entries.iter().all(has_attr) {
+                        true => reply_dirents(reply, &entries),
+                        false => send_raw_dirents(reply, &raw, unique, &entries),
                     };
                 });
-                for left in entries.get(given..).unwrap_or(&[]) {
-                    if left.dirent.attr.is_some() {
-                        ops.forget(left.dirent.ino, 1);
+                for unsent in entries.get(sent..).unwrap_or(&[]) {
+                    if unsent.dirent.attr.is_some() {
+                        ops.forget(unsent.dirent.ino, 1);
                     }
                 }
             }
@@ -558,7 +560,7 @@ impl Filesystem for Device {
         let Some(kind) = lock_kind(typ) else {
             return Serial::new(reply).send(|reply| reply.error(Errno::EINVAL));
         };
-        let wanted = wanted(inode, fh, lock_owner, pid, start, end, kind);
+        let lock_in = lock_in(inode, fh, lock_owner, pid, start, end, kind);
         let reply = serialized(
             reply,
             move |reply, result: Result<Option<LockInfo>, _>| match result {
@@ -574,7 +576,7 @@ impl Filesystem for Device {
                 Err(e) => reply.error(errno(e)),
             },
         );
-        self.ops.test_lock(cred(req), wanted, reply);
+        self.ops.test_lock(cred(req), lock_in, reply);
     }
 
     fn setlk(
@@ -592,9 +594,9 @@ impl Filesystem for Device {
     ) {
         match (lock_kind(typ), typ) {
             (Some(kind), _) => {
-                let wanted = wanted(inode, fh, lock_owner, pid, start, end, kind);
+                let lock_in = lock_in(inode, fh, lock_owner, pid, start, end, kind);
                 self.ops
-                    .lock(self.caller(req), wanted, sleep, empty_reply(reply));
+                    .lock(self.caller(req), lock_in, sleep, empty_reply(reply));
             }
             (None, F_UNLCK) => {
                 let range = LockRange { start, end };
@@ -655,13 +657,13 @@ impl Filesystem for Device {
         let mode = (S_IFREG | mode & 0o7777, umask);
         let reply = serialized(
             reply,
-            |reply, result: Result<(Entry, Opening), _>| match result {
-                Ok((entry, opening)) => reply.created(
+            |reply, result: Result<(EntryOut, OpenOut), _>| match result {
+                Ok((entry, opened)) => reply.created(
                     &entry.attr_ttl.min(entry.entry_ttl),
                     &file_attr(&entry.attr),
                     Generation(0),
-                    FileHandle(opening.fh.0),
-                    open_flags(&opening),
+                    FileHandle(opened.fh.0),
+                    open_flags(&opened),
                 ),
                 Err(e) => reply.error(errno(e)),
             },
@@ -677,7 +679,7 @@ impl Filesystem for Device {
 /// That is one page before Linux 6.16, which has brought epochs as well; what does
 /// not fit would be read again for each.
 fn readdir_size(ops: &Ops) -> u32 {
-    match ops.has_epochs() {
+    match ops.can_inc_epoch() {
         true => READDIR_SIZE,
         false => READDIR_MIN as u32,
     }

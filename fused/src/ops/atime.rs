@@ -23,42 +23,42 @@ use common::fs::{Cred, InodeNo, ReqId};
 use common::msg::{FsOp, FusedToRaftd};
 
 impl State {
-    fn notes_access(&self, mount: &Mount) -> bool {
+    fn tracks_atime(&self, mount: &Mount) -> bool {
         !mount.noatime && !mount.read_only && self.quorum
     }
 
     /// Whether raftd must hear of a read now.
-    pub(super) fn take_access(&mut self, mount: &Mount, ino: InodeNo) -> bool {
-        let inode = match self.notes_access(mount) {
+    pub(super) fn take_atime_due(&mut self, mount: &Mount, ino: InodeNo) -> bool {
+        let inode = match self.tracks_atime(mount) {
             true => self.inodes.get(ino),
             false => None,
         };
-        inode.is_some_and(|inode| inode.take_access())
+        inode.is_some_and(|inode| inode.take_atime_due())
     }
 
     /// Whether what is read through a handle that is opened now must come by
     /// here: the kernel would answer from its pages, of what was written on
     /// this node all, and nobody would know that it was read.
-    pub(super) fn must_see_access(&mut self, mount: &Mount, ino: InodeNo, flags: i32) -> bool {
+    pub(super) fn must_see_reads(&mut self, mount: &Mount, ino: InodeNo, flags: i32) -> bool {
         let reads = flags & libc::O_ACCMODE != libc::O_WRONLY;
-        let inode = match reads && self.notes_access(mount) {
+        let inode = match reads && self.tracks_atime(mount) {
             true => self.inodes.get(ino),
             false => None,
         };
-        inode.is_some_and(|inode| inode.is_access_due())
+        inode.is_some_and(|inode| inode.is_atime_due())
     }
 
     /// Somebody has changed the inode, perhaps its time of access.
-    pub(super) fn forget_access(&mut self, ino: InodeNo) {
+    pub(super) fn reset_atime(&mut self, ino: InodeNo) {
         if let Some(inode) = self.inodes.get(ino) {
-            inode.forget_access();
+            inode.reset_atime();
         }
     }
 }
 
 impl Ops {
     /// Nobody waits for an answer, and there is none.
-    pub(super) fn accessed(&self, ino: InodeNo) {
+    pub(super) fn report_access(&self, ino: InodeNo) {
         self.control.send(&FusedToRaftd::Req {
             id: ReqId(0),
             cred: Cred::default(),

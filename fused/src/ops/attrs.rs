@@ -14,12 +14,12 @@
 
 //! Attributes, and those of the file system.  fused only.
 
-use super::errno::{errno, errno_to};
-use super::request::{attr_of, unexpected, BRIEF};
-use super::revalidate::Way;
-use super::{Answer, Then};
-use super::{Caller, DataReply, Known, Ops, Reply, State};
-use crate::state::{Keeper, SHORT_TTL, TTL};
+use super::errno::{errno, error_reply};
+use super::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
+use super::revalidate::Resolution;
+use super::{AttrOut, Caller, DataReply, Ops, Reply, State};
+use super::{Completion, Response};
+use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
 use common::fs::{
     Attr, Cred, Fh, FsError, InodeNo, ReqId, SetAttr, SetTime, Statfs, FILE_MAX, S_IFDIR,
@@ -30,21 +30,21 @@ use std::sync::MutexGuard;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// So long a new vnode of OpenBSD's waits for raftd, if there is an answer.
-const FIRST_LOOK: Duration = Duration::from_millis(50);
+const FIRST_GETATTR_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// So long a directory waits for the one above it, see parents.rs.
-const UP_MAX: Duration = Duration::from_secs(1);
+const PIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How old a time may be that means now, in seconds: its SETATTR may have waited
 /// for others of the same file.
-const TOUCH: i64 = 10;
+const TOUCH_AGE_MAX: i64 = 10;
 
 /// A SETATTR under way.
-pub struct Setting {
+pub struct PendingSetattr {
     ino: InodeNo,
     pid: u32,
     fh: Option<Fh>,
-    pub(super) reply: Option<Reply<Known>>,
+    pub(super) reply: Option<Reply<AttrOut>>,
 }
 
 impl State {
@@ -56,32 +56,35 @@ impl State {
     /// that it has been removed.
     ///
     /// And how long raftd may take to say better.
-    fn first_look(&mut self, ino: InodeNo) -> Option<(Attr, Duration)> {
-        if self.keeper == Keeper::Kernel || ino == InodeNo::ROOT {
+    fn first_getattr_fallback(&mut self, ino: InodeNo) -> Option<(Attr, Duration)> {
+        if self.cache_mode == CacheMode::Kernel || ino == InodeNo::ROOT {
             return None;
         }
-        let told = match self.inodes.get(ino) {
+        let recorded = match self.inodes.get(ino) {
             None => None,
-            Some(inode) => match inode.first_look() {
-                true => inode.told().cloned(),
+            Some(inode) => match inode.take_first_getattr() {
+                true => inode.last_attr().cloned(),
                 false => return None,
             },
         };
-        Some(match told {
-            Some(told) => (told, FIRST_LOOK),
-            None => (removed(ino), BRIEF),
+        Some(match recorded {
+            Some(recorded) => (recorded, FIRST_GETATTR_TIMEOUT),
+            None => (removed_dir_attr(ino), FALLBACK_TIMEOUT),
         })
     }
 
     /// A directory that the kernel comes back to, as it was told last.
-    pub(super) fn directory(&mut self, ino: InodeNo) -> Attr {
-        let told = self.inodes.get(ino).and_then(|inode| inode.told().cloned());
-        told.unwrap_or_else(|| removed(ino))
+    pub(super) fn last_dir_attr(&mut self, ino: InodeNo) -> Attr {
+        let recorded = self
+            .inodes
+            .get(ino)
+            .and_then(|inode| inode.last_attr().cloned());
+        recorded.unwrap_or_else(|| removed_dir_attr(ino))
     }
 }
 
 /// A directory without a name.
-fn removed(ino: InodeNo) -> Attr {
+fn removed_dir_attr(ino: InodeNo) -> Attr {
     Attr {
         ino,
         mode: S_IFDIR,
@@ -92,12 +95,12 @@ fn removed(ino: InodeNo) -> Attr {
 /// OpenBSD's kernel has no word for "now": touch(1) comes as two equal times of a
 /// moment ago.  Whoever may write the file may say that, but only its owner any
 /// other time.
-fn touch(set: &mut SetAttr) {
+fn detect_touch(set: &mut SetAttr) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |since| since.as_secs() as i64);
     match (set.atime, set.mtime) {
         (Some(SetTime::At(atime)), Some(SetTime::At(mtime)))
-            if atime == mtime && (now - TOUCH..=now).contains(&mtime.sec) =>
+            if atime == mtime && (now - TOUCH_AGE_MAX..=now).contains(&mtime.sec) =>
         {
             (set.atime, set.mtime) = (Some(SetTime::Now), Some(SetTime::Now));
         }
@@ -106,102 +109,104 @@ fn touch(set: &mut SetAttr) {
 }
 
 impl Ops {
-    pub fn getattr(&self, caller: Caller, ino: InodeNo, reply: Reply<Known>) {
+    pub fn getattr(&self, caller: Caller, ino: InodeNo, reply: Reply<AttrOut>) {
         let now = Instant::now();
         let mut state = lock(&self.state);
-        match state.parents.lost(ino, caller.pid, now) {
+        match state.parent_pins.unpinned_parent(ino, caller.pid, now) {
             None => {
                 drop(state);
-                self.look(caller, ino, reply);
+                self.getattr_now(caller, ino, reply);
             }
             Some(up) => {
                 let then = move |ops: &Ops, seen: Result<(), Errno>| {
                     if seen.is_err() {
-                        lock(&ops.state).parents.give_up(up);
+                        lock(&ops.state).parent_pins.cancel(up);
                     }
-                    ops.look(caller, ino, reply);
+                    ops.getattr_now(caller, ino, reply);
                 };
-                let id = self.hold(&mut state, ReqId(0), now + UP_MAX, then);
-                state.parents.ask(up, id, now);
+                let id = self.defer_reply(&mut state, ReqId(0), now + PIN_TIMEOUT, then);
+                state.parent_pins.pin(up, id, now);
             }
         }
     }
 
-    fn look(&self, Caller { cred, pid }: Caller, ino: InodeNo, reply: Reply<Known>) {
+    fn getattr_now(&self, Caller { cred, pid }: Caller, ino: InodeNo, reply: Reply<AttrOut>) {
         let is_root = ino == InodeNo::ROOT;
         let mut state = lock(&self.state);
-        let first = state.first_look(ino);
-        if let Some(attr) = state.kept(ino) {
+        let fallback = state.first_getattr_fallback(ino);
+        if let Some(attr) = state.cached_attr(ino) {
             drop(state);
             let ttl = Duration::ZERO;
-            return reply(Ok(Known { attr, ttl }));
+            return reply(Ok(AttrOut { attr, ttl }));
         }
-        let cached = is_root && state.root.is_some() && !state.strict;
-        let told = match state.strict {
+        let cached = is_root && state.root_attr.is_some() && !state.strict;
+        let recorded = match state.strict {
             true => None,
-            false => state.dirs.get(ino),
+            false => state.dir_cache.get(ino),
         };
         drop(state);
-        let deadline = match &first {
-            Some((_, patience)) => Instant::now() + *patience,
-            None => self.brief_deadline(cached),
+        let deadline = match &fallback {
+            Some((_, timeout)) => Instant::now() + *timeout,
+            None => self.fallback_deadline(cached),
         };
         // A change behind it may have been answered before.
-        let most = if told.is_some() { SHORT_TTL } else { TTL };
-        let then = move |ops: &Ops, answer: Answer<'_>| {
+        let ttl_max = if recorded.is_some() { SHORT_TTL } else { TTL };
+        let then = move |ops: &Ops, response: Response<'_>| {
             let mut state = lock(&ops.state);
-            let known = match answer.result {
+            let out = match response.result {
                 Ok(rep) => {
                     let attr = attr_of(rep);
-                    if state.keeper == Keeper::Kernel && state.dirs.overtakes(pid, &attr) {
-                        ops.drop_inode(&mut state, ino, None);
+                    if state.cache_mode == CacheMode::Kernel
+                        && state.dir_cache.overtakes_writer(pid, &attr)
+                    {
+                        ops.drop_cached_inode(&mut state, ino, None);
                     }
-                    let known = state.known(attr, answer.index);
-                    Ok(state.with_lost_name(known))
+                    let out = state.attr_out(attr, response.index);
+                    Ok(state.mask_zero_nlink(out))
                 }
                 Err(e) => Err(e),
             };
-            let known = known.map(|known| Known {
-                ttl: known.ttl.min(most),
-                ..known
+            let out = out.map(|out| AttrOut {
+                ttl: out.ttl.min(ttl_max),
+                ..out
             });
-            state.answered(pid, ino, answer.index);
-            let known = match (known, is_root) {
-                (known, false) => known.or_else(|e| {
+            state.note_attr_reply(pid, ino, response.index);
+            let out = match (out, is_root) {
+                (out, false) => out.or_else(|e| {
                     let ttl = Duration::ZERO;
-                    first.map(|(attr, _)| Known { attr, ttl }).ok_or(e)
+                    fallback.map(|(attr, _)| AttrOut { attr, ttl }).ok_or(e)
                 }),
-                (Ok(known), true) => {
-                    state.root = Some(known.attr.clone());
-                    Ok(known)
+                (Ok(out), true) => {
+                    state.root_attr = Some(out.attr.clone());
+                    Ok(out)
                 }
                 (Err(e), true) if state.strict => Err(e),
                 // The subtree has no directory.
                 (Err(FsError::NotFound), true) => {
-                    state.root = None;
+                    state.root_attr = None;
                     Err(FsError::NotFound)
                 }
-                (Err(e), true) => state.root.clone().ok_or(e).map(|attr| Known {
+                (Err(e), true) => state.root_attr.clone().ok_or(e).map(|attr| AttrOut {
                     attr,
                     ttl: Duration::ZERO,
                 }),
             };
             let strict = state.strict;
             drop(state);
-            let known = known.map_err(|e| ops.errno_to_retry(pid, e));
+            let out = out.map_err(|e| ops.errno_noting_retry(pid, e));
             // What the kernel keeps may be older, and the next look be answered
             // from that.  The answer is right in itself, and waits not for long.
             match strict {
-                true => reply(known),
+                true => reply(out),
                 false => {
-                    let until = answer.deadline.min(Instant::now() + BRIEF);
-                    ops.after_invalidation(ino, answer.id, until, |_, _| reply(known));
+                    let until = response.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
+                    ops.after_inode_notified(ino, response.id, until, |_, _| reply(out));
                 }
             }
         };
-        match told {
-            Some((attr, index)) => then(self, Answer::told(deadline, index, attr)),
-            None => self.ask_by(deadline, cred, FsOp::Getattr { ino }, then),
+        match recorded {
+            Some((attr, index)) => then(self, Response::cached(deadline, index, attr)),
+            None => self.request_until(deadline, cred, FsOp::Getattr { ino }, then),
         }
     }
 
@@ -211,11 +216,11 @@ impl Ops {
         ino: InodeNo,
         fh: Option<Fh>,
         mut set: SetAttr,
-        reply: Reply<Known>,
+        reply: Reply<AttrOut>,
     ) {
         let Caller { cred, pid } = caller;
-        let gives_away = set.uid.is_some() || set.gid.is_some();
-        let kills = gives_away || (set.size.is_some() && cred.uid != 0);
+        let changes_owner = set.uid.is_some() || set.gid.is_some();
+        let kills = changes_owner || (set.size.is_some() && cred.uid != 0);
         set.kill_priv = self.kill_priv(caller, ino, kills);
         if set.size.is_some_and(|size| size > FILE_MAX) {
             return reply(Err(Errno::EFBIG));
@@ -224,13 +229,16 @@ impl Ops {
         let set_size = set_to.is_some();
         let mut state = lock(&self.state);
         // By path as well, as tar does it.
-        let made = state.inodes.if_busy(ino).and_then(|busy| busy.made);
-        let maker = made.and_then(|made| state.handles.made_by(made, ino, pid));
-        let early = maker.is_some() && !set_size;
-        let fh = if early { maker } else { fh };
-        let owner = state.owner(ino);
-        if state.keeper == Keeper::Fused && cred.uid != 0 && owner != Some(cred.uid) {
-            touch(&mut set);
+        let made = state
+            .inodes
+            .if_active(ino)
+            .and_then(|active| active.created_by);
+        let creator = made.and_then(|made| state.handles.created_by(made, ino, pid));
+        let early = creator.is_some() && !set_size;
+        let fh = if early { creator } else { fh };
+        let owner = state.kernel_uid(ino);
+        if state.cache_mode == CacheMode::Fused && cred.uid != 0 && owner != Some(cred.uid) {
+            detect_touch(&mut set);
         }
         let op = FsOp::Setattr {
             ino,
@@ -238,120 +246,126 @@ impl Ops {
             early,
             owner,
         };
-        if set_size && fh.is_some_and(|fh| state.handles.is_lost(fh)) {
+        if set_size && fh.is_some_and(|fh| state.handles.has_lost_lock(fh)) {
             drop(state);
             return reply(Err(Errno::EIO));
         }
         if let (Some(size), Some(fh)) = (set_to, fh) {
-            let told = state.told_size(ino);
-            if let Some(e) = state.handles.takes_back(fh, pid, size, told) {
+            let recorded = state.kernel_size(ino);
+            if let Some(e) = state.handles.take_rollback(fh, pid, size, recorded) {
                 drop(state);
-                return self.not_cut(cred, ino, (size, e), reply);
+                return self.skip_rollback(cred, ino, (size, e), reply);
             }
         }
-        let way = match state.way_to(&self.mount, pid, ino, &op) {
-            Ok(way) => way,
+        let resolution = match state.check_path(&self.mount, pid, ino, &op) {
+            Ok(resolution) => resolution,
             Err(e) => {
                 drop(state);
                 return reply(Err(errno(e)));
             }
         };
-        let setting = Setting {
+        let setattr = PendingSetattr {
             ino,
             pid,
             fh,
             reply: Some(reply),
         };
-        self.send_setattr(state, cred, (op, way), setting);
+        self.send_setattr(state, cred, (op, resolution), setattr);
     }
 
     fn send_setattr(
         &self,
         mut state: MutexGuard<'_, State>,
         cred: Cred,
-        (op, way): (FsOp, Way),
-        setting: Setting,
+        (op, resolution): (FsOp, Resolution),
+        setattr: PendingSetattr,
     ) {
         let FsOp::Setattr { ino, set, .. } = &op else {
-            unexpected();
+            unexpected_response();
         };
         let (ino, set_size) = (*ino, set.size.is_some());
         let range = if set_size { 0..u64::MAX } else { 0..0 };
-        let then = Then::Setattr(Box::new(setting));
+        let then = Completion::Setattr(Box::new(setattr));
         let id = self.register(&mut state, self.deadline(), &op, then);
         let inode = state.inodes.get_or_new(ino);
-        inode.clear(set_size);
-        inode.given.changes(Instant::now());
-        inode.busy().pending.begin(id, range);
-        let lane = self.lane_of(&state, ino);
-        let req = state.request(way, id, cred, op);
+        inode.clear_cache(set_size);
+        inode.kernel_cache.local_change(Instant::now());
+        inode.active().pending.begin(id, range);
+        let channel = self.channel_for(&state, ino);
+        let req = state.request_message(resolution, id, cred, op);
         drop(state);
-        lane.send(&req);
+        channel.send(&req);
     }
 
     /// What is not cut because a WRITE has failed with that error.  The kernel
     /// does not look at the answer; but a program may have asked, and must not
     /// believe that there is nothing behind `size` if there is, or that nothing
     /// will be: a write whose time is over may still be made.
-    fn not_cut(&self, cred: Cred, ino: InodeNo, (size, error): (u64, Errno), reply: Reply<Known>) {
+    fn skip_rollback(
+        &self,
+        cred: Cred,
+        ino: InodeNo,
+        (size, error): (u64, Errno),
+        reply: Reply<AttrOut>,
+    ) {
         let refused = [Errno::EDQUOT, Errno::ENOSPC, Errno::EFBIG, Errno::EROFS];
-        let is_over = refused.contains(&error);
+        let is_final = refused.contains(&error);
         // Not by getattr: that may wait for notifications, and these for writes
         // that the kernel sends when it has cut the file.
-        self.ask(cred, FsOp::Getattr { ino }, move |ops, answer| {
-            let known = match answer.result {
-                Ok(rep) => lock(&ops.state).known_by_change(attr_of(rep), answer.index),
+        self.request(cred, FsOp::Getattr { ino }, move |ops, response| {
+            let out = match response.result {
+                Ok(rep) => lock(&ops.state).attr_out_of_mutation(attr_of(rep), response.index),
                 Err(_) => return reply(Err(error)),
             };
-            match is_over && known.attr.size == size {
-                true => reply(Ok(known)),
+            match is_final && out.attr.size == size {
+                true => reply(Ok(out)),
                 false => reply(Err(error)),
             }
         });
     }
 
     /// A SETATTR is applied, or never will be.
-    pub(super) fn set(&self, setting: Setting, answer: Answer<'_>) {
-        let ino = setting.ino;
+    pub(super) fn finish_setattr(&self, setattr: PendingSetattr, response: Response<'_>) {
+        let ino = setattr.ino;
         let mut state = lock(&self.state);
-        let ready = state.inodes.end_pending(ino, answer.id);
-        let attr = match answer.result {
+        let ready = state.inodes.end_pending(ino, response.id);
+        let attr = match response.result {
             Ok(rep) => attr_of(rep),
             Err(e) => {
                 match e {
-                    FsError::Stale => state.retries.begin(setting.pid, Instant::now()),
-                    FsError::Moved => state.retries.begin_moved(setting.pid, Instant::now()),
+                    FsError::Stale => state.estale.begin(setattr.pid, Instant::now()),
+                    FsError::Moved => state.estale.begin_moved(setattr.pid, Instant::now()),
                     _ => (),
                 }
-                let reply = setting.reply.map(errno_to);
-                return self.change_failed(state, ino, setting.fh, e, reply, ready);
+                let reply = setattr.reply.map(error_reply);
+                return self.fail_mutation(state, ino, setattr.fh, e, reply, ready);
             }
         };
         if let Some(inode) = state.inodes.get(ino) {
             inode.version = Some(attr.data_version);
         }
-        state.inodes.changed(ino, Some(attr.size));
-        state.resized = state.resized.max(answer.index);
-        state.changed(ino, None, answer.index);
-        let known = state.known_by_change(attr, answer.index);
-        state.inodes.tidy(ino);
+        state.inodes.invalidate_checksums(ino, Some(attr.size));
+        state.resized_index = state.resized_index.max(response.index);
+        state.local_inode_change(ino, None, response.index);
+        let out = state.attr_out_of_mutation(attr, response.index);
+        state.inodes.drop_if_unused(ino);
         drop(state);
         ready.into_iter().for_each(|wake| wake(self));
-        lock(&self.state).retries.end(setting.pid);
-        if let Some(reply) = setting.reply {
-            reply(Ok(known));
+        lock(&self.state).estale.end(setattr.pid);
+        if let Some(reply) = setattr.reply {
+            reply(Ok(out));
         }
     }
 
     pub fn readlink(&self, cred: Cred, ino: InodeNo, reply: DataReply) {
-        let accessed = lock(&self.state).take_access(&self.mount, ino);
+        let accessed = lock(&self.state).take_atime_due(&self.mount, ino);
         if accessed {
-            self.accessed(ino);
+            self.report_access(ino);
         }
-        self.ask(cred, FsOp::Readlink { ino }, |_, answer| {
-            match answer.result {
+        self.request(cred, FsOp::Readlink { ino }, |_, response| {
+            match response.result {
                 Ok(FsRep::Target(target)) => reply(Ok(&target)),
-                Ok(_) => unexpected(),
+                Ok(_) => unexpected_response(),
                 Err(e) => reply(Err(errno(e))),
             }
         });
@@ -359,12 +373,12 @@ impl Ops {
 
     pub fn statfs(&self, cred: Cred, reply: Reply<Statfs>) {
         let cached = lock(&self.state).statfs.is_some();
-        let deadline = self.brief_deadline(cached);
-        self.ask_by(deadline, cred, FsOp::Statfs, |ops, answer| {
+        let deadline = self.fallback_deadline(cached);
+        self.request_until(deadline, cred, FsOp::Statfs, |ops, response| {
             let mut state = lock(&ops.state);
-            let statfs = match answer.result {
+            let statfs = match response.result {
                 Ok(FsRep::Statfs(statfs)) => Ok(*state.statfs.insert(statfs)),
-                Ok(_) => unexpected(),
+                Ok(_) => unexpected_response(),
                 Err(e) => state.statfs.ok_or(e),
             };
             drop(state);

@@ -15,162 +15,162 @@
 //! What may be cached.
 
 use super::lookup::is_dot;
-use super::{Known, State};
-use crate::state::{Keeper, TTL};
+use super::{AttrOut, State};
+use crate::state::{CacheMode, TTL};
 use common::fs::{Attr, InodeNo};
 use common::msg::FsOp;
 use std::time::{Duration, Instant};
 
 impl State {
-    pub(super) fn keeps_listings(&self) -> bool {
-        self.keeper == Keeper::Kernel && !self.strict
+    pub(super) fn kernel_caches_dirs(&self) -> bool {
+        self.cache_mode == CacheMode::Kernel && !self.strict
     }
 
     /// By whom the kernel has judged what it asks now.
-    pub(super) fn owner(&mut self, ino: InodeNo) -> Option<u32> {
+    pub(super) fn kernel_uid(&mut self, ino: InodeNo) -> Option<u32> {
         self.inodes.get(ino).and_then(|inode| inode.owner())
     }
 
     /// The group that the kernel was told last.
-    pub(super) fn group(&mut self, ino: InodeNo) -> Option<u32> {
+    pub(super) fn kernel_gid(&mut self, ino: InodeNo) -> Option<u32> {
         self.inodes.get(ino).and_then(|inode| inode.group())
     }
 
     /// The size that the kernel was told last.
-    pub(super) fn told_size(&mut self, ino: InodeNo) -> u64 {
+    pub(super) fn kernel_size(&mut self, ino: InodeNo) -> u64 {
         self.inodes.get(ino).map_or(0, |inode| inode.size())
     }
 
     /// Attributes for the kernel, which may keep them if nothing newer is on
     /// its way.
-    pub(super) fn known(&mut self, mut attr: Attr, index: u64) -> Known {
+    pub(super) fn attr_out(&mut self, mut attr: Attr, index: u64) -> AttrOut {
         if let Some(inode) = self.inodes.get(attr.ino) {
-            attr.size = inode.given.last_size(index, attr.size);
-            inode.given.size(attr.size);
+            attr.size = inode.kernel_cache.newest_size(index, attr.size);
+            inode.kernel_cache.lower_min_size(attr.size);
         }
         let newest = match self.inodes.get(attr.ino) {
-            Some(inode) => inode.show(&attr, index),
+            Some(inode) => inode.record_sent(&attr, index),
             None => true,
         };
-        let stale = !newest || self.changes.inode_since(attr.ino, index);
+        let stale = !newest || self.changes.inode_changed_since(attr.ino, index);
         if let Some(inode) = self.inodes.get(attr.ino).filter(|_| !stale) {
-            inode.xattrs = Some(attr.xattrs);
+            inode.has_xattrs = Some(attr.xattrs);
         }
-        let ttl = match self.keeper {
-            Keeper::Kernel if self.strict => Duration::ZERO,
-            Keeper::Kernel => {
+        let ttl = match self.cache_mode {
+            CacheMode::Kernel if self.strict => Duration::ZERO,
+            CacheMode::Kernel => {
                 let inode = self.inodes.get(attr.ino);
-                match inode.is_some_and(|inode| inode.given.give(stale)) {
+                match inode.is_some_and(|inode| inode.kernel_cache.send_attrs(stale)) {
                     true => TTL,
                     false => Duration::ZERO,
                 }
             }
-            Keeper::Fused => {
-                self.inodes.tell(&attr, !stale && !self.strict);
+            CacheMode::Fused => {
+                self.inodes.cache_attr(&attr, !stale && !self.strict);
                 Duration::ZERO
             }
         };
         debug_assert!(ttl.is_zero() || !(stale || self.strict), "stale TTL");
-        Known { attr, ttl }
+        AttrOut { attr, ttl }
     }
 
     /// The same in the answer to a change: Linux takes that without a look at
     /// what it was notified of meanwhile.
-    pub(super) fn known_by_change(&mut self, attr: Attr, index: u64) -> Known {
-        let known = self.known(attr, index);
-        if let Some(inode) = self.inodes.get(known.attr.ino) {
-            inode.given.changes(Instant::now());
+    pub(super) fn attr_out_of_mutation(&mut self, attr: Attr, index: u64) -> AttrOut {
+        let out = self.attr_out(attr, index);
+        if let Some(inode) = self.inodes.get(out.attr.ino) {
+            inode.kernel_cache.local_change(Instant::now());
         }
-        Known {
+        AttrOut {
             ttl: Duration::ZERO,
-            ..known
+            ..out
         }
     }
 
     /// What is kept of the inode for a kernel that does not.
-    pub(super) fn kept(&mut self, ino: InodeNo) -> Option<Attr> {
-        match self.keeper {
-            Keeper::Kernel => None,
-            Keeper::Fused => self.inodes.get(ino)?.kept().cloned(),
+    pub(super) fn cached_attr(&mut self, ino: InodeNo) -> Option<Attr> {
+        match self.cache_mode {
+            CacheMode::Kernel => None,
+            CacheMode::Fused => self.inodes.get(ino)?.cached_attr().cloned(),
         }
     }
 
     /// What the name means, as far as the kernel would have kept it.
-    pub(super) fn remembered(&mut self, parent: InodeNo, name: &[u8]) -> Option<Attr> {
-        let ino = self.names.get(parent, name)?;
-        self.kept(ino)
+    pub(super) fn cached_lookup(&mut self, parent: InodeNo, name: &[u8]) -> Option<Attr> {
+        let ino = self.name_cache.get(parent, name)?;
+        self.cached_attr(ino)
     }
 
     /// Keeps what raftd has told of a name, for a kernel that does not.
-    pub(super) fn remember(
+    pub(super) fn cache_lookup(
         &mut self,
         parent: InodeNo,
         name: &[u8],
         ino: Option<InodeNo>,
         index: u64,
     ) {
-        let stale = self.changes.name_since(parent, name, index);
-        if self.keeper == Keeper::Fused && !stale && !self.strict && !is_dot(name) {
-            self.names.put(parent, name, ino);
+        let stale = self.changes.name_changed_since(parent, name, index);
+        if self.cache_mode == CacheMode::Fused && !stale && !self.strict && !is_dot(name) {
+            self.name_cache.put(parent, name, ino);
         }
     }
 
     /// This mount has changed the inode with `index`, of which it is not told
     /// as of changes by others.  `attr`, if it is known, is as it is now.
-    pub(super) fn changed(&mut self, ino: InodeNo, attr: Option<&Attr>, index: u64) {
-        self.dirs.forget(ino);
-        if self.keeper == Keeper::Kernel {
+    pub(super) fn local_inode_change(&mut self, ino: InodeNo, attr: Option<&Attr>, index: u64) {
+        self.dir_cache.forget(ino);
+        if self.cache_mode == CacheMode::Kernel {
             return;
         }
-        self.prune();
-        let next = self.requests.next_id();
-        self.changes.inode(ino, index, next);
-        self.inodes.clear(ino, true);
+        self.prune_changes();
+        let next = self.inflight.next_id();
+        self.changes.record_inode(ino, index, next);
+        self.inodes.clear_cache(ino, true);
         if let Some(attr) = attr {
-            self.known(attr.clone(), index);
+            self.attr_out(attr.clone(), index);
         }
     }
 
     /// This mount has made the name mean something else, with `index`.
-    fn name_changed(&mut self, parent: InodeNo, name: &[u8], index: u64) {
-        self.changed(parent, None, index);
-        let next = self.requests.next_id();
-        self.changes.name(parent, name, index, next);
-        match self.names.take(parent, name) {
-            Some(Some(before)) => self.changed(before, None, index),
+    fn local_name_removed(&mut self, parent: InodeNo, name: &[u8], index: u64) {
+        self.local_inode_change(parent, None, index);
+        let next = self.inflight.next_id();
+        self.changes.record_name(parent, name, index, next);
+        match self.name_cache.take(parent, name) {
+            Some(Some(before)) => self.local_inode_change(before, None, index),
             Some(None) => (),
             // Which inode has lost its name is not known: it could be any.
             None => {
-                self.changes.all(index);
-                self.inodes.clear_all(false);
+                self.changes.record_all(index);
+                self.inodes.clear_all_caches(false);
             }
         }
     }
 
     /// This mount has made a name where there was none.
-    fn name_made(&mut self, parent: InodeNo, name: &[u8], index: u64) {
-        self.changed(parent, None, index);
-        let next = self.requests.next_id();
-        self.changes.name(parent, name, index, next);
-        self.names.take(parent, name);
+    fn local_name_added(&mut self, parent: InodeNo, name: &[u8], index: u64) {
+        self.local_inode_change(parent, None, index);
+        let next = self.inflight.next_id();
+        self.changes.record_name(parent, name, index, next);
+        self.name_cache.take(parent, name);
     }
 
     /// This mount has done `op`, with `index`, which has left these directories so.
-    pub(super) fn tree_changed(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
-        if self.keeper == Keeper::Fused {
-            self.drop_changed(op, index);
+    pub(super) fn local_mutation(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
+        if self.cache_mode == CacheMode::Fused {
+            self.drop_cached(op, index);
             for attr in &dirs {
-                self.known(attr.clone(), index);
+                self.attr_out(attr.clone(), index);
             }
         }
-        self.dirs.changed(op, dirs, index);
+        self.dir_cache.update(op, dirs, index);
     }
 
     /// Drops what is not so any more.
-    fn drop_changed(&mut self, op: &FsOp, index: u64) {
+    fn drop_cached(&mut self, op: &FsOp, index: u64) {
         match op {
             FsOp::Unlink { parent, name } | FsOp::Rmdir { parent, name } => {
-                self.name_changed(*parent, name, index);
+                self.local_name_removed(*parent, name, index);
             }
             FsOp::Rename {
                 parent,
@@ -179,30 +179,30 @@ impl State {
                 new_name,
                 ..
             } => {
-                self.name_changed(*parent, name, index);
-                self.name_changed(*new_parent, new_name, index);
+                self.local_name_removed(*parent, name, index);
+                self.local_name_removed(*new_parent, new_name, index);
             }
             FsOp::Link { ino, parent, name } => {
-                self.name_made(*parent, name, index);
-                self.changed(*ino, None, index);
+                self.local_name_added(*parent, name, index);
+                self.local_inode_change(*ino, None, index);
             }
             FsOp::Create { parent, name, .. }
             | FsOp::Mknod { parent, name, .. }
             | FsOp::Mkdir { parent, name, .. }
-            | FsOp::Symlink { parent, name, .. } => self.name_made(*parent, name, index),
+            | FsOp::Symlink { parent, name, .. } => self.local_name_added(*parent, name, index),
             FsOp::Setattr { ino, .. }
             | FsOp::Write { ino, .. }
             | FsOp::Fallocate { ino, .. }
             | FsOp::Setxattr { ino, .. }
-            | FsOp::Removexattr { ino, .. } => self.changed(*ino, None, index),
+            | FsOp::Removexattr { ino, .. } => self.local_inode_change(*ino, None, index),
             _ => (),
         }
     }
 
     /// Forgets what only requests that are answered by now had to know.
-    pub(super) fn prune(&mut self) {
-        let oldest = self.requests.oldest();
+    pub(super) fn prune_changes(&mut self) {
+        let oldest = self.inflight.oldest();
         self.changes.prune(oldest);
-        self.lost.prune(oldest);
+        self.stale_dentries.prune(oldest);
     }
 }

@@ -15,12 +15,12 @@
 //! What raftd says: answers, and what others have changed.  fused only.
 
 use super::inflight::changed_inode;
-use super::request::unexpected;
-use super::{Answer, Then};
-use super::{Known, Ops, State, Wake};
-use crate::raftd::{lost, Reader};
+use super::request::unexpected_response;
+use super::{AttrOut, Ops, State, Wake};
+use super::{Completion, Response};
+use crate::raftd::{exit_lost_raftd, Reader};
 use crate::state::backing::Backing;
-use crate::state::Keeper;
+use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::imsg::Imsg;
@@ -37,7 +37,7 @@ pub fn start(ops: &Arc<Ops>, mut reader: Reader) {
     spawn("raftd", move || loop {
         match reader.recv_blocking() {
             Ok(Some(imsg)) => dispatch_raftd(&ops, imsg),
-            Ok(None) => lost(),
+            Ok(None) => exit_lost_raftd(),
             Err(e) => fatal!(e, "raftd: cannot receive"),
         }
     });
@@ -46,7 +46,7 @@ pub fn start(ops: &Arc<Ops>, mut reader: Reader) {
 fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
     let fd = imsg.fd.take();
     match imsg.msg {
-        RaftdToFused::Accepted { id, attr } => ops.accepted(id, attr),
+        RaftdToFused::Accepted { id, attr } => ops.on_accepted(id, attr),
         RaftdToFused::Rep {
             id,
             index,
@@ -54,7 +54,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             dirs,
         } => {
             let data = imsg.frame.get(imsg.bulk_at..).unwrap_or(&[]);
-            ops.answered(id, index, result, dirs, (fd, data));
+            ops.on_response(id, index, result, dirs, (fd, data));
         }
         RaftdToFused::InvalInode { ino, data, index } => ops.inval_inode(ino, data, index),
         RaftdToFused::InvalEntry {
@@ -63,30 +63,30 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             lost,
             index,
         } => ops.inval_entry(parent, &name, lost, index),
-        RaftdToFused::Short(short) => ops.short(short),
-        RaftdToFused::Orphan { ino } => ops.orphan(ino),
+        RaftdToFused::Short(low_space) => ops.on_low_space(low_space),
+        RaftdToFused::Orphan { ino } => ops.on_orphan(ino),
         RaftdToFused::InvalOwner { ino } => ops.inval_owner(ino),
         RaftdToFused::InvalAll { index } => ops.inval_all(index),
         RaftdToFused::Fence { number } => ops.fence(number),
         RaftdToFused::Backing { ino } => {
             // Without it the kernel could not deliver it: raftd reads for us.
             if let Some(fd) = fd {
-                ops.backing(ino, fd);
+                ops.on_backing(ino, fd);
             }
         }
         RaftdToFused::Revoke { .. } => fatalx!("raftd: unexpected IMSG_FS_REVOKE: exiting"),
-        RaftdToFused::Quorum(quorum) => ops.quorum(quorum),
-        RaftdToFused::LockLost { ino, owner } => ops.lock_lost(ino, owner),
-        RaftdToFused::Lost { ino } => ops.lost(ino),
+        RaftdToFused::Quorum(quorum) => ops.on_quorum(quorum),
+        RaftdToFused::LockLost { ino, owner } => ops.on_lock_lost(ino, owner),
+        RaftdToFused::Lost { ino } => ops.on_lost_write(ino),
     }
 }
 
 impl State {
     /// A change is resolved after its time; returns who waited for that.
-    fn late_over(&mut self, op: Option<&FsOp>) -> Vec<Wake> {
+    fn take_late_waiters(&mut self, op: Option<&FsOp>) -> Vec<Wake> {
         let ino = op.and_then(changed_inode);
-        match ino.filter(|ino| !self.requests.is_late(*ino)) {
-            Some(ino) => self.late_waits.remove(&ino).unwrap_or_default(),
+        match ino.filter(|ino| !self.inflight.has_late(*ino)) {
+            Some(ino) => self.late_waiters.remove(&ino).unwrap_or_default(),
             None => Vec::new(),
         }
     }
@@ -94,33 +94,35 @@ impl State {
 
 impl Ops {
     /// A WRITE or SETATTR is queued: the kernel need not wait any longer.
-    pub fn accepted(&self, id: ReqId, attr: Option<Attr>) {
+    pub fn on_accepted(&self, id: ReqId, attr: Option<Attr>) {
         let mut state = lock(&self.state);
-        let Some(request) = state.requests.get(id) else {
+        let Some(request) = state.inflight.get(id) else {
             // Its time was over.
             return;
         };
-        match &mut request.then {
-            Then::Write(writing) if !writing.sync => {
-                let (reply, len) = (writing.reply.take(), writing.len);
-                let (ino, end) = writing.range();
+        match &mut request.completion {
+            Completion::Write(write) if !write.sync => {
+                let (reply, len) = (write.reply.take(), write.len);
+                let (ino, end) = write.inode_and_end();
                 state.inodes.get_or_new(ino).grow(end);
                 drop(state);
                 if let Some(reply) = reply {
                     reply(Ok(len));
                 }
             }
-            Then::Setattr(setting) => {
+            Completion::Setattr(setattr) => {
                 // Its times are the leader's to tell: nothing to keep.
-                let Some(attr) = attr else { unexpected() };
-                let reply = setting.reply.take();
+                let Some(attr) = attr else {
+                    unexpected_response()
+                };
+                let reply = setattr.reply.take();
                 if let Some(inode) = state.inodes.get(attr.ino) {
-                    inode.foresee(&attr);
+                    inode.record_accepted(&attr);
                 }
                 drop(state);
                 if let Some(reply) = reply {
                     let ttl = Duration::ZERO;
-                    reply(Ok(Known { attr, ttl }));
+                    reply(Ok(AttrOut { attr, ttl }));
                 }
             }
             _ => (),
@@ -128,7 +130,7 @@ impl Ops {
     }
 
     /// The answer to a request.
-    pub fn answered(
+    pub fn on_response(
         &self,
         id: ReqId,
         index: u64,
@@ -137,22 +139,22 @@ impl Ops {
         (fd, data): (Option<OwnedFd>, &[u8]),
     ) {
         let mut state = lock(&self.state);
-        let Some(request) = state.requests.remove(id) else {
-            let op = state.requests.take_late(id);
+        let Some(request) = state.inflight.remove(id) else {
+            let op = state.inflight.take_late(id);
             // One that failed has changed nothing, and has no index.
             if let Some(op) = op.as_ref().filter(|_| result.is_ok()) {
-                state.tree_changed(op, dirs, index);
+                state.local_mutation(op, dirs, index);
             }
-            let ready = state.late_over(op.as_ref());
+            let ready = state.take_late_waiters(op.as_ref());
             drop(state);
             if let Some(op) = op {
-                self.late(op, result);
+                self.on_late_response(op, result);
             }
             ready.into_iter().for_each(|wake| wake(self));
             return;
         };
         drop(state);
-        let answer = Answer {
+        let response = Response {
             id,
             deadline: request.deadline,
             index,
@@ -161,24 +163,24 @@ impl Ops {
             fd,
             data,
         };
-        self.conclude(request.then, answer);
+        self.complete(request.completion, response);
     }
 
-    pub(super) fn conclude(&self, then: Then, answer: Answer<'_>) {
+    pub(super) fn complete(&self, then: Completion, response: Response<'_>) {
         match then {
-            Then::Answer(then) => then(self, answer),
-            Then::Write(writing) => self.written(*writing, answer),
-            Then::Setattr(setting) => self.set(*setting, answer),
-            Then::Held(then) => then(self, Err(Errno::EIO)),
+            Completion::Callback(then) => then(self, response),
+            Completion::Write(write) => self.finish_write(*write, response),
+            Completion::Setattr(setattr) => self.finish_setattr(*setattr, response),
+            Completion::Deferred(then) => then(self, Err(Errno::EIO)),
         }
     }
 
     /// raftd has answered after the kernel was told EIO.  What has happened
     /// nevertheless is not told to this mount again.
-    fn late(&self, op: FsOp, result: Result<FsRep, FsError>) {
+    fn on_late_response(&self, op: FsOp, result: Result<FsRep, FsError>) {
         let stale_entry = |parent: InodeNo, name: &[u8]| {
-            self.stale_name(parent, name, None);
-            self.stale_inode(parent, Some(0));
+            self.invalidate_name(parent, name, None);
+            self.invalidate_inode(parent, Some(0));
         };
         match op {
             FsOp::Open { ino, .. } if result.is_ok() => self.release_inode(ino),
@@ -200,7 +202,7 @@ impl Ops {
             | FsOp::Rmdir { parent, name } => stale_entry(parent, &name),
             FsOp::Link { ino, parent, name } => {
                 stale_entry(parent, &name);
-                self.stale_inode(ino, None);
+                self.invalidate_inode(ino, None);
             }
             FsOp::Rename {
                 parent,
@@ -213,41 +215,41 @@ impl Ops {
                 stale_entry(new_parent, &new_name);
             }
             FsOp::Setattr { ino, .. } | FsOp::Write { ino, .. } | FsOp::Fallocate { ino, .. } => {
-                self.stale_inode(ino, Some(0));
+                self.invalidate_inode(ino, Some(0));
             }
             FsOp::Setxattr { ino, .. } | FsOp::Removexattr { ino, .. } => {
                 lock(&self.state).forget_xattrs(ino);
-                self.stale_inode(ino, None);
+                self.invalidate_inode(ino, None);
             }
-            FsOp::Lock { ino, owner, .. } if result.is_ok() => self.late_lock(ino, owner),
+            FsOp::Lock { ino, owner, .. } if result.is_ok() => self.on_late_lock(ino, owner),
             _ => (),
         }
     }
 
     /// Other kernels tell nothing of what they forget.
-    pub fn orphan(&self, ino: InodeNo) {
+    pub fn on_orphan(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
-        let keeps = state.keeper == Keeper::Kernel && state.inodes.orphan(ino);
+        let keeps = state.cache_mode == CacheMode::Kernel && state.inodes.keep_orphan(ino);
         drop(state);
         if !keeps {
             self.release_inode(ino);
         }
     }
 
-    pub fn backing(&self, ino: InodeNo, fd: OwnedFd) {
+    pub fn on_backing(&self, ino: InodeNo, fd: OwnedFd) {
         let backing = Backing::new(fd, None);
         lock(&self.state).inodes.set_backing(ino, backing);
     }
 
-    pub fn lost(&self, ino: InodeNo) {
+    pub fn on_lost_write(&self, ino: InodeNo) {
         lock(&self.state).handles.fail(ino, None, FsError::Io);
     }
 
-    pub fn short(&self, short: bool) {
-        lock(&self.state).short = short;
+    pub fn on_low_space(&self, low_space: bool) {
+        lock(&self.state).low_space = low_space;
     }
 
-    pub fn quorum(&self, quorum: bool) {
+    pub fn on_quorum(&self, quorum: bool) {
         lock(&self.state).quorum = quorum;
         let what = if quorum { "quorum" } else { "no quorum" };
         log_debug!("mount {}: {what}", self.mount.point.display());

@@ -16,7 +16,7 @@
 
 use super::request::attr_of;
 use super::Ops;
-use crate::state::Keeper;
+use crate::state::CacheMode;
 use crate::util::{linger, lock};
 use common::fatalx;
 use common::fs::{Cred, InodeNo};
@@ -29,10 +29,10 @@ use std::os::fd::AsFd;
 use std::time::Instant;
 
 /// The kernel takes no longer path.
-const ABOVE_MAX: usize = 500;
+const ANCESTORS_MAX: usize = 500;
 
 impl Ops {
-    pub(super) fn hear_lookups(&self, mut lookups: File) {
+    pub(super) fn read_lookup_acks(&self, mut lookups: File) {
         let mut done = [0];
         while poll::wait(lookups.as_fd(), PollFlags::POLLIN, None).is_ok() {
             match lookups.read(&mut done) {
@@ -42,8 +42,8 @@ impl Ops {
                 }
                 _ => break,
             }
-            let ready = lock(&self.state).parents.done(Instant::now());
-            ready.into_iter().for_each(|id| self.unhold(id));
+            let ready = lock(&self.state).parent_pins.done(Instant::now());
+            ready.into_iter().for_each(|id| self.resume_reply(id));
         }
         // Both are started anew.
         linger();
@@ -52,28 +52,28 @@ impl Ops {
 
     /// A directory has gone from where it was, perhaps to another one.  `above` is what is
     /// known of the new way there.
-    pub(super) fn find_above(&self, ino: InodeNo, mut above: Vec<InodeNo>) {
-        let parent = above.first().copied().unwrap_or(ino);
+    pub(super) fn find_new_ancestors(&self, ino: InodeNo, mut ancestors: Vec<InodeNo>) {
+        let parent = ancestors.first().copied().unwrap_or(ino);
         let name = b"..".to_vec();
         let op = FsOp::Lookup { parent, name };
-        self.ask(Cred::default(), op, move |ops, answer| {
-            let Ok(up) = answer.result.map(|rep| attr_of(rep).ino) else {
+        self.request(Cred::default(), op, move |ops, response| {
+            let Ok(up) = response.result.map(|rep| attr_of(rep).ino) else {
                 return;
             };
-            above.insert(0, up);
+            ancestors.insert(0, up);
             let mut state = lock(&ops.state);
-            if state.parents.has_way(up) {
-                state.parents.moved(ino, &above, Instant::now());
-            } else if above.len() < ABOVE_MAX {
+            if state.parent_pins.has_path(up) {
+                state.parent_pins.moved(ino, &ancestors, Instant::now());
+            } else if ancestors.len() < ANCESTORS_MAX {
                 drop(state);
-                ops.find_above(ino, above);
+                ops.find_new_ancestors(ino, ancestors);
             }
         });
     }
 
     /// OpenBSD's kernel has moved something, and does not see that a directory has
     /// another parent then.
-    pub(super) fn show_moved(&self, op: &FsOp) {
+    pub(super) fn update_renamed_parent(&self, op: &FsOp) {
         let FsOp::Rename {
             parent,
             name,
@@ -85,20 +85,20 @@ impl Ops {
             return;
         };
         let mut state = lock(&self.state);
-        if state.keeper == Keeper::Kernel || parent == new_parent {
+        if state.cache_mode == CacheMode::Kernel || parent == new_parent {
             return;
         }
-        let (parent, known) = (*new_parent, state.names.get(*parent, name));
+        let (parent, known) = (*new_parent, state.name_cache.get(*parent, name));
         if let Some(ino) = known {
-            return state.parents.moved(ino, &[parent], Instant::now());
+            return state.parent_pins.moved(ino, &[parent], Instant::now());
         }
         drop(state);
         let name = new_name.clone();
         let op = FsOp::Lookup { parent, name };
-        self.ask(Cred::default(), op, move |ops, answer| {
-            if let Ok(ino) = answer.result.map(|rep| attr_of(rep).ino) {
+        self.request(Cred::default(), op, move |ops, response| {
+            if let Ok(ino) = response.result.map(|rep| attr_of(rep).ino) {
                 let mut state = lock(&ops.state);
-                state.parents.moved(ino, &[parent], Instant::now());
+                state.parent_pins.moved(ino, &[parent], Instant::now());
             }
         });
     }

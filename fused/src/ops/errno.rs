@@ -15,8 +15,8 @@
 //! FsError to errno.
 
 use super::{Ops, Reply};
-use crate::state::estale::Retries;
-use crate::state::Keeper;
+use crate::state::estale::EstaleRetries;
+use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{FsError, InodeNo};
 use common::sys;
@@ -58,40 +58,40 @@ pub(super) fn errno(e: FsError) -> Errno {
 
 /// OpenBSD takes every error but ENXIO as "there is no such name", also where
 /// it then makes one.  In a directory that is gone there is none.
-pub(super) fn lookup_errno(keeper: Keeper, e: FsError) -> Errno {
-    match (keeper, e) {
-        (_, FsError::NotFound) | (Keeper::Fused, FsError::Stale) => Errno::ENOENT,
-        (Keeper::Fused, FsError::NameTooLong | FsError::Invalid) => Errno::ENOENT,
-        (Keeper::Fused, _) => Errno::ENXIO,
-        (Keeper::Kernel, e) => errno(e),
+pub(super) fn lookup_errno(cache_mode: CacheMode, e: FsError) -> Errno {
+    match (cache_mode, e) {
+        (_, FsError::NotFound) | (CacheMode::Fused, FsError::Stale) => Errno::ENOENT,
+        (CacheMode::Fused, FsError::NameTooLong | FsError::Invalid) => Errno::ENOENT,
+        (CacheMode::Fused, _) => Errno::ENXIO,
+        (CacheMode::Kernel, e) => errno(e),
     }
 }
 
 /// A reply that can only be an error now.
-pub(super) fn errno_to<T: 'static>(reply: Reply<T>) -> Box<dyn FnOnce(Errno) + Send> {
+pub(super) fn error_reply<T: 'static>(reply: Reply<T>) -> Box<dyn FnOnce(Errno) + Send> {
     Box::new(|e| reply(Err(e)))
 }
 
 impl Ops {
     /// An error for a call that the kernel tries again if it is ESTALE.
-    pub(super) fn errno_to_retry(&self, pid: u32, e: FsError) -> Errno {
-        let retries = |begin: fn(&mut Retries, u32, Instant)| {
-            begin(&mut lock(&self.state).retries, pid, Instant::now());
+    pub(super) fn errno_noting_retry(&self, pid: u32, e: FsError) -> Errno {
+        let retries = |begin: fn(&mut EstaleRetries, u32, Instant)| {
+            begin(&mut lock(&self.state).estale, pid, Instant::now());
         };
         match e {
-            FsError::Stale => retries(Retries::begin),
-            FsError::Moved => retries(Retries::begin_moved),
+            FsError::Stale => retries(EstaleRetries::begin),
+            FsError::Moved => retries(EstaleRetries::begin_moved),
             _ => (),
         }
         errno(e)
     }
 
     /// An error for a call for names in these directories.
-    pub(super) fn errno_in(&self, pid: u32, dirs: &[InodeNo], e: FsError) -> Errno {
+    pub(super) fn errno_for_dirs(&self, pid: u32, dirs: &[InodeNo], e: FsError) -> Errno {
         let mut state = lock(&self.state);
         let e = match e {
-            FsError::Stale if state.keeper == Keeper::Fused => FsError::NotFound,
-            FsError::Stale if !state.retries.begin_in(pid, dirs, Instant::now()) => {
+            FsError::Stale if state.cache_mode == CacheMode::Fused => FsError::NotFound,
+            FsError::Stale if !state.estale.begin_or_end(pid, dirs, Instant::now()) => {
                 FsError::NotFound
             }
             e => e,
@@ -130,8 +130,8 @@ mod tests {
             (FsError::TimedOut, Errno::EIO, Errno::ENXIO),
             (FsError::NoQuorum, Errno::EIO, Errno::ENXIO),
         ] {
-            assert_eq!(lookup_errno(Keeper::Kernel, e), kernel);
-            assert_eq!(lookup_errno(Keeper::Fused, e), fused);
+            assert_eq!(lookup_errno(CacheMode::Kernel, e), kernel);
+            assert_eq!(lookup_errno(CacheMode::Fused, e), fused);
         }
     }
 }

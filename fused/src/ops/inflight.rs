@@ -14,7 +14,7 @@
 
 //! Requests in flight.
 
-use super::Then;
+use super::Completion;
 use common::fs::{InodeNo, ReqId};
 use common::msg::FsOp;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -31,9 +31,9 @@ pub fn changed_inode(op: &FsOp) -> Option<InodeNo> {
 }
 
 /// A request that raftd has not answered for good.
-pub struct Request {
+pub struct InflightRequest {
     pub deadline: Instant,
-    pub then: Then,
+    pub completion: Completion,
     /// The operation, if it leaves something behind when nobody waits for it
     /// any more.
     pub op: Option<FsOp>,
@@ -41,17 +41,17 @@ pub struct Request {
 
 /// The requests in flight.
 #[derive(Default)]
-pub struct Requests {
+pub struct Inflight {
     last: u64,
-    table: BTreeMap<ReqId, Request>,
+    table: BTreeMap<ReqId, InflightRequest>,
     deadlines: BTreeSet<(Instant, ReqId)>,
     /// Answered with an error when their time was over, not yet by raftd.
     late: HashMap<ReqId, FsOp>,
     /// When the timer wakes up; None: when it is told to.
-    pub alarm: Option<Instant>,
+    pub timer_deadline: Option<Instant>,
 }
 
-impl Requests {
+impl Inflight {
     /// The id that the next request will have.
     pub fn next_id(&self) -> ReqId {
         ReqId(self.last + 1)
@@ -67,32 +67,32 @@ impl Requests {
         self.table.is_empty()
     }
 
-    pub fn insert(&mut self, request: Request) -> ReqId {
+    pub fn insert(&mut self, request: InflightRequest) -> ReqId {
         let id = self.next_id();
         self.last = id.0;
-        self.put(id, request);
+        self.reinsert(id, request);
         id
     }
 
     /// Back in the table, to wait for something else.
-    pub fn put(&mut self, id: ReqId, request: Request) {
+    pub fn reinsert(&mut self, id: ReqId, request: InflightRequest) {
         self.deadlines.insert((request.deadline, id));
         self.table.insert(id, request);
         debug_assert_eq!(self.deadlines.len(), self.table.len(), "one deadline each");
     }
 
-    pub fn get(&mut self, id: ReqId) -> Option<&mut Request> {
+    pub fn get(&mut self, id: ReqId) -> Option<&mut InflightRequest> {
         self.table.get_mut(&id)
     }
 
-    pub fn remove(&mut self, id: ReqId) -> Option<Request> {
+    pub fn remove(&mut self, id: ReqId) -> Option<InflightRequest> {
         let request = self.table.remove(&id)?;
         self.deadlines.remove(&(request.deadline, id));
         Some(request)
     }
 
     /// Whether a change of the inode is under way whose time is over.
-    pub fn is_late(&self, ino: InodeNo) -> bool {
+    pub fn has_late(&self, ino: InodeNo) -> bool {
         self.late.values().any(|op| changed_inode(op) == Some(ino))
     }
 
@@ -101,7 +101,7 @@ impl Requests {
     }
 
     /// A request whose time is over.
-    pub fn expire(&mut self, now: Instant) -> Option<(ReqId, Request)> {
+    pub fn expire(&mut self, now: Instant) -> Option<(ReqId, InflightRequest)> {
         let (_, id) = *self.deadlines.first().filter(|(at, _)| *at <= now)?;
         let mut request = self.remove(id)?;
         if let Some(op) = request.op.take() {
@@ -123,12 +123,12 @@ mod tests {
 
     #[test]
     fn requests_end_in_time() {
-        let mut requests = Requests::default();
+        let mut requests = Inflight::default();
         let start = Instant::now();
         let mut insert = |seconds, op| {
-            requests.insert(Request {
+            requests.insert(InflightRequest {
                 deadline: start + Duration::from_secs(seconds),
-                then: Then::Held(Box::new(|_, _| ())),
+                completion: Completion::Deferred(Box::new(|_, _| ())),
                 op,
             })
         };

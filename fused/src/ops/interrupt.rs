@@ -30,18 +30,18 @@ use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
-struct Waiter {
+struct LockWaiter {
     thread: u32,
     ino: InodeNo,
     interrupted: bool,
 }
 
 #[derive(Default)]
-pub struct Waiters(HashMap<ReqId, Waiter>);
+pub struct LockWaiters(HashMap<ReqId, LockWaiter>);
 
-impl Waiters {
+impl LockWaiters {
     pub fn begin(&mut self, id: ReqId, thread: u32, ino: InodeNo) {
-        let waiter = Waiter {
+        let waiter = LockWaiter {
             thread,
             ino,
             interrupted: false,
@@ -59,18 +59,18 @@ impl Waiters {
 pub fn start(ops: &Arc<Ops>) {
     let ops = ops.clone();
     if ops.processes.is_some() {
-        spawn("signals", move || ops.watch_waiters());
+        spawn("signals", move || ops.poll_signals());
     }
 }
 
 impl Ops {
-    fn watch_waiters(&self) {
+    fn poll_signals(&self) {
         loop {
             let mut state = lock(&self.state);
-            while state.waiters.0.is_empty() {
-                state = wait(&self.waiting, state);
+            while state.lock_waiters.0.is_empty() {
+                state = wait(&self.lock_wait_began, state);
             }
-            let all = state.waiters.0.iter();
+            let all = state.lock_waiters.0.iter();
             let all: Vec<_> = all.map(|(id, w)| (*id, w.thread)).collect();
             drop(state);
             let began = Instant::now();
@@ -88,17 +88,17 @@ impl Ops {
     /// Again and again, as the wait may only be on its way to the log.
     fn interrupt(&self, id: ReqId) {
         let mut state = lock(&self.state);
-        let Some(waiter) = state.waiters.0.get_mut(&id) else {
+        let Some(waiter) = state.lock_waiters.0.get_mut(&id) else {
             return;
         };
         let (ino, first) = (waiter.ino, !waiter.interrupted);
         waiter.interrupted = true;
         if first {
             // No longer without a bound, for there may be no quorum.
-            if let Some(mut request) = state.requests.remove(id) {
+            if let Some(mut request) = state.inflight.remove(id) {
                 request.deadline = self.deadline();
-                self.set_alarm(&mut state, request.deadline);
-                state.requests.put(id, request);
+                self.arm_timer(&mut state, request.deadline);
+                state.inflight.reinsert(id, request);
             }
         }
         drop(state);

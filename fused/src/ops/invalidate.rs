@@ -15,8 +15,8 @@
 //! Cache invalidation.
 
 use super::{Ops, State};
-use crate::state::kernel_cache::SETTLED;
-use crate::state::Keeper;
+use crate::state::kernel_cache::SETTLE_TIME;
+use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{InodeNo, ReqId};
 use common::msg::FusedToRaftd;
@@ -27,93 +27,93 @@ use std::time::Instant;
 impl Ops {
     pub fn inval_inode(&self, ino: InodeNo, data: Option<u64>, index: u64) {
         let mut state = lock(&self.state);
-        state.prune();
-        let next = state.requests.next_id();
-        state.changes.inode(ino, index, next);
-        state.inodes.changed(ino, data);
+        state.prune_changes();
+        let next = state.inflight.next_id();
+        state.changes.record_inode(ino, index, next);
+        state.inodes.invalidate_checksums(ino, data);
         state.forget_xattrs(ino);
-        state.forget_access(ino);
-        state.dirs.forget(ino);
-        if state.keeper == Keeper::Fused {
+        state.reset_atime(ino);
+        state.dir_cache.forget(ino);
+        if state.cache_mode == CacheMode::Fused {
             // What is kept here may outlive what the kernel knows.
-            return state.inodes.clear(ino, data.is_some());
+            return state.inodes.clear_cache(ino, data.is_some());
         }
         if !state.inodes.is_known(ino) {
             return;
         }
-        let given = &mut state.inodes.get_or_new(ino).given;
-        let sure = !given.is_unsure();
-        let keeps = given.changed(data);
-        if given.take_young(Instant::now()) {
-            let again = Instant::now() + SETTLED;
-            self.hold(&mut state, ReqId(0), again, move |ops, _| {
-                ops.stale_pages(&mut lock(&ops.state), ino, 0);
+        let cache = &mut state.inodes.get_or_new(ino).kernel_cache;
+        let cacheable = !cache.is_uncacheable();
+        let is_cached = cache.remote_change(data);
+        if cache.take_new(Instant::now()) {
+            let again = Instant::now() + SETTLE_TIME;
+            self.defer_reply(&mut state, ReqId(0), again, move |ops, _| {
+                ops.invalidate_pages(&mut lock(&ops.state), ino, 0);
             });
         }
         match data {
-            _ if !keeps => (),
-            Some(from) if !sure => self.stale_pages(&mut state, ino, from),
-            data => self.drop_inode(&mut state, ino, data),
+            _ if !is_cached => (),
+            Some(from) if !cacheable => self.invalidate_pages(&mut state, ino, from),
+            data => self.drop_cached_inode(&mut state, ino, data),
         }
     }
 
     pub fn inval_entry(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>, index: u64) {
         let mut state = lock(&self.state);
         let known = state.inodes.is_known(parent);
-        state.prune();
-        let next = state.requests.next_id();
-        state.changes.name(parent, name, index, next);
+        state.prune_changes();
+        let next = state.inflight.next_id();
+        state.changes.record_name(parent, name, index, next);
         [Some(parent), lost]
             .into_iter()
             .flatten()
-            .for_each(|ino| state.dirs.forget(ino));
+            .for_each(|ino| state.dir_cache.forget(ino));
         if lost.is_some() {
-            state.moved += 1;
+            state.lost_name_count += 1;
         }
-        if state.keeper == Keeper::Fused {
-            let dir = lost.filter(|ino| state.parents.is_known(*ino));
+        if state.cache_mode == CacheMode::Fused {
+            let dir = lost.filter(|ino| state.parent_pins.is_known(*ino));
             drop(state);
             if let Some(dir) = dir {
-                self.find_above(dir, Vec::new());
+                self.find_new_ancestors(dir, Vec::new());
             }
-            return self.stale_name(parent, name, lost);
+            return self.invalidate_name(parent, name, lost);
         }
         let lost = lost.filter(|ino| known && state.inodes.is_known(*ino));
         if let Some(ino) = lost {
-            state.lost.lost(ino, (parent, name), index);
+            state.stale_dentries.record(ino, (parent, name), index);
         }
         drop(state);
         if known {
-            self.stale_name(parent, name, lost);
+            self.invalidate_name(parent, name, lost);
         }
     }
 
     pub fn inval_owner(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
-        state.dirs.forget(ino);
+        state.dir_cache.forget(ino);
         if let Some(inode) = state.inodes.get(ino) {
-            inode.give_away();
+            inode.set_owner_changed();
         }
-        if state.keeper == Keeper::Kernel && state.inodes.is_known(ino) {
+        if state.cache_mode == CacheMode::Kernel && state.inodes.is_known(ino) {
             drop(state);
-            self.invalidations.names();
+            self.invalidations.push_epoch();
         }
     }
 
     pub fn inval_all(&self, index: u64) {
         let mut state = lock(&self.state);
-        state.changes.all(index);
-        state.inodes.all_changed();
-        state.dirs.clear();
-        if state.keeper == Keeper::Fused {
-            state.names.clear();
-            state.inodes.clear_all(true);
+        state.changes.record_all(index);
+        state.inodes.invalidate_all_checksums();
+        state.dir_cache.clear();
+        if state.cache_mode == CacheMode::Fused {
+            state.name_cache.clear();
+            state.inodes.clear_all_caches(true);
             return;
         }
-        state.lost.lost_all(index);
-        let (known, listed) = state.inodes.known();
+        state.stale_dentries.record_all(index);
+        let (known, listed) = state.inodes.invalidate_all();
         drop(state);
-        self.invalidations.everything(&known, &listed);
+        self.invalidations.push_all(&known, &listed);
     }
 
     pub fn fence(&self, number: u64) {
@@ -122,49 +122,49 @@ impl Ops {
                 ops.control.send(&FusedToRaftd::Fenced { number });
             }
         };
-        self.after_all(ReqId(0), self.deadline(), Box::new(then));
+        self.after_all_invalidated(ReqId(0), self.deadline(), Box::new(then));
     }
 
     /// What was told of the inode is not true any more nor, with `data`, are
     /// its bytes from there on: whoever keeps it drops it.
-    pub(super) fn stale_inode(&self, ino: InodeNo, data: Option<u64>) {
+    pub(super) fn invalidate_inode(&self, ino: InodeNo, data: Option<u64>) {
         let mut state = lock(&self.state);
-        state.inodes.changed(ino, data);
-        self.drop_inode(&mut state, ino, data);
+        state.inodes.invalidate_checksums(ino, data);
+        self.drop_cached_inode(&mut state, ino, data);
     }
 
-    pub(super) fn drop_inode(&self, state: &mut State, ino: InodeNo, data: Option<u64>) {
-        match state.keeper {
-            Keeper::Fused => state.inodes.clear(ino, data.is_some()),
-            Keeper::Kernel => {
+    pub(super) fn drop_cached_inode(&self, state: &mut State, ino: InodeNo, data: Option<u64>) {
+        match state.cache_mode {
+            CacheMode::Fused => state.inodes.clear_cache(ino, data.is_some()),
+            CacheMode::Kernel => {
                 if let Some(inode) = state.inodes.get(ino) {
-                    inode.given.notify(data);
+                    inode.kernel_cache.begin_notify(data);
                 }
-                self.invalidations.inode(ino, data);
+                self.invalidations.push_inode(ino, data);
             }
         }
     }
 
     /// The name does not mean any more what was told, which was `lost`.
-    pub(super) fn stale_name(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>) {
+    pub(super) fn invalidate_name(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>) {
         let mut state = lock(&self.state);
-        match state.keeper {
-            Keeper::Fused => {
-                let meant = state.names.take(parent, name).flatten();
-                let both = [meant, lost].into_iter().flatten();
-                both.for_each(|ino| state.inodes.clear(ino, false));
-                state.inodes.clear(parent, false);
+        match state.cache_mode {
+            CacheMode::Fused => {
+                let cached = state.name_cache.take(parent, name).flatten();
+                let both = [cached, lost].into_iter().flatten();
+                both.for_each(|ino| state.inodes.clear_cache(ino, false));
+                state.inodes.clear_cache(parent, false);
             }
-            Keeper::Kernel => {
+            CacheMode::Kernel => {
                 drop(state);
-                self.invalidations.entry(parent, name, lost);
+                self.invalidations.push_entry(parent, name, lost);
             }
         }
     }
 
     /// Gives the answer when the inode's invalidations have returned from the
     /// kernel, so that nothing newer than the answer is still cached.
-    pub(super) fn after_invalidation(
+    pub(super) fn after_inode_notified(
         &self,
         ino: InodeNo,
         id: ReqId,
@@ -175,52 +175,52 @@ impl Ops {
             return then(self, Ok(()));
         }
         let mut state = lock(&self.state);
-        let id = self.hold(&mut state, id, deadline, then);
+        let id = self.defer_reply(&mut state, id, deadline, then);
         drop(state);
-        if !self.invalidations.hold(ino, id) {
-            self.unhold(id);
+        if !self.invalidations.defer_for_inode(ino, id) {
+            self.resume_reply(id);
         }
     }
 
     /// Gives the answer when the kernel has been told of all that is queued now.
-    pub(super) fn after_queued(
+    pub(super) fn after_queues_notified(
         &self,
         id: ReqId,
         deadline: Instant,
         then: impl FnOnce(&Ops, Result<(), Errno>) + Send + 'static,
     ) {
         let mut state = lock(&self.state);
-        let id = self.hold(&mut state, id, deadline, then);
+        let id = self.defer_reply(&mut state, id, deadline, then);
         drop(state);
-        if !self.invalidations.hold_all(id) {
-            self.unhold(id);
+        if !self.invalidations.defer_for_all(id) {
+            self.resume_reply(id);
         }
     }
 
-    pub fn has_epochs(&self) -> bool {
-        self.epochs.load(Ordering::Relaxed)
+    pub fn can_inc_epoch(&self) -> bool {
+        self.can_inc_epoch.load(Ordering::Relaxed)
     }
 
-    pub fn set_epochs(&self, epochs: bool) {
-        self.epochs.store(epochs, Ordering::Relaxed);
+    pub fn set_can_inc_epoch(&self, epochs: bool) {
+        self.can_inc_epoch.store(epochs, Ordering::Relaxed);
     }
 
-    pub fn set_prunes(&self, prunes: bool) {
-        self.prunes.store(prunes, Ordering::Relaxed);
+    pub fn set_can_prune(&self, prunes: bool) {
+        self.can_prune.store(prunes, Ordering::Relaxed);
     }
 
     /// Has the kernel forget some inodes if it keeps too many.
-    pub(super) fn make_room(&self, state: &mut State) {
-        if let Some(count) = state.inodes.crowd() {
-            if self.prunes.load(Ordering::Relaxed) {
-                self.invalidations.crowded(count);
+    pub(super) fn prune_if_needed(&self, state: &mut State) {
+        if let Some(count) = state.inodes.prune_due() {
+            if self.can_prune.load(Ordering::Relaxed) {
+                self.invalidations.push_prune(count);
             }
         }
     }
 
     /// What it may forget of the next so many.
-    pub fn idle(&self, count: usize) -> Vec<InodeNo> {
-        lock(&self.state).inodes.idle(count)
+    pub fn prune_candidates(&self, count: usize) -> Vec<InodeNo> {
+        lock(&self.state).inodes.prune_candidates(count)
     }
 
     pub fn is_known(&self, ino: InodeNo) -> bool {
@@ -234,7 +234,7 @@ impl Ops {
         let listed = state.inodes.get(dir).map(|inode| &mut inode.listed);
         let listed = listed.is_some_and(std::mem::take);
         if listed {
-            state.listings.forgotten(dir);
+            state.dir_streams.forgotten(dir);
         }
         listed
     }
@@ -242,12 +242,12 @@ impl Ops {
     /// The kernel has dropped names of these inodes; None: all names.
     pub fn names_dropped(&self, lost: &[Option<InodeNo>]) {
         let mut state = lock(&self.state);
-        let next = state.requests.next_id();
-        let held: Vec<ReqId> = lost
+        let next = state.inflight.next_id();
+        let deferred: Vec<ReqId> = lost
             .iter()
-            .flat_map(|ino| state.lost.told(*ino, next))
+            .flat_map(|ino| state.stale_dentries.notified(*ino, next))
             .collect();
         drop(state);
-        held.into_iter().for_each(|id| self.unhold(id));
+        deferred.into_iter().for_each(|id| self.resume_reply(id));
     }
 }

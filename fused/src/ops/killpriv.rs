@@ -23,7 +23,7 @@ use common::fs::{InodeNo, KillPriv};
 
 impl Ops {
     /// Whether the caller is in the group; None if that cannot be seen.
-    pub(super) fn is_in(&self, caller: Caller, group: u32) -> Option<bool> {
+    pub(super) fn is_in_group(&self, caller: Caller, group: u32) -> Option<bool> {
         if caller.cred.gid == group {
             return Some(true);
         }
@@ -37,11 +37,16 @@ impl Ops {
             return KillPriv::No;
         }
         let mut state = lock(&self.state);
-        let inode = state.inodes.get(ino).filter(|inode| inode.is_no_program());
+        let inode = state
+            .inodes
+            .get(ino)
+            .filter(|inode| inode.is_sgid_without_exec());
         let group = inode.and_then(|inode| inode.group());
         drop(state);
         match group {
-            Some(group) if caller.cred.uid != 0 && self.is_in(caller, group) == Some(false) => {
+            Some(group)
+                if caller.cred.uid != 0 && self.is_in_group(caller, group) == Some(false) =>
+            {
                 KillPriv::Stranger
             }
             _ => KillPriv::Program,

@@ -21,9 +21,9 @@
 //! open file descriptions, end with RELEASE.
 
 use super::errno::errno;
-use super::request::unexpected;
-use super::{Answer, Then};
+use super::request::unexpected_response;
 use super::{Caller, Ops, Reply, Wake};
+use super::{Completion, Response};
 use crate::util::lock;
 use common::fs::{Cred, Fh, FsError, InodeNo};
 use common::lock::{LockInfo, LockKind, LockRange};
@@ -33,7 +33,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 /// Who waits for a lock does so for as long as it takes.
-const FOR_EVER: Duration = Duration::from_secs(365 * 86400);
+const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86400);
 
 const ALL: LockRange = LockRange {
     start: 0,
@@ -42,7 +42,7 @@ const ALL: LockRange = LockRange {
 
 /// A lock as the kernel asks for it.
 #[derive(Clone, Copy)]
-pub struct Wanted {
+pub struct LockIn {
     pub ino: InodeNo,
     pub fh: Fh,
     pub owner: u64,
@@ -53,39 +53,39 @@ pub struct Wanted {
 
 /// An owner's locks of an inode.
 #[derive(Default)]
-struct Owned {
+struct OwnerLocks {
     handles: BTreeSet<Fh>,
     /// It may hold some.
-    held: bool,
+    may_hold: bool,
     /// Requests under way.
-    asking: u32,
+    inflight: u32,
 }
 
 /// Who has locks or asks for some.
 #[derive(Default)]
-pub struct Owners {
-    table: HashMap<(InodeNo, u64), Owned>,
+pub struct LockOwners {
+    table: HashMap<(InodeNo, u64), OwnerLocks>,
     /// The same, by handle.
     handles: HashMap<Fh, BTreeSet<u64>>,
 }
 
-impl Owners {
-    fn ask(&mut self, ino: InodeNo, owner: u64, fh: Fh) {
+impl LockOwners {
+    fn begin_request(&mut self, ino: InodeNo, owner: u64, fh: Fh) {
         let owned = self.table.entry((ino, owner)).or_default();
-        owned.asking += 1;
+        owned.inflight += 1;
         owned.handles.insert(fh);
         self.handles.entry(fh).or_default().insert(owner);
     }
 
-    fn answered(&mut self, ino: InodeNo, owner: u64, fh: Fh, held: bool) {
+    fn end_request(&mut self, ino: InodeNo, owner: u64, fh: Fh, held: bool) {
         if held {
             // Again, if another handle of the owner was closed meanwhile.
-            self.ask(ino, owner, fh);
+            self.begin_request(ino, owner, fh);
         }
         if let Some(owned) = self.table.get_mut(&(ino, owner)) {
-            owned.asking = owned.asking.saturating_sub(1 + u32::from(held));
-            owned.held |= held;
-            if owned.asking == 0 && !owned.held {
+            owned.inflight = owned.inflight.saturating_sub(1 + u32::from(held));
+            owned.may_hold |= held;
+            if owned.inflight == 0 && !owned.may_hold {
                 self.take(ino, owner);
             }
         }
@@ -95,7 +95,7 @@ impl Owners {
     /// unlocked with others.
     fn adopt(&mut self, ino: InodeNo, owner: u64) -> bool {
         let owned = self.table.get_mut(&(ino, owner));
-        owned.map(|owned| owned.held = true).is_some()
+        owned.map(|owned| owned.may_hold = true).is_some()
     }
 
     pub(super) fn has(&self, ino: InodeNo, owner: u64) -> bool {
@@ -120,7 +120,7 @@ impl Owners {
     fn unlocked(&mut self, ino: InodeNo, owner: u64) {
         let owned = self.table.get_mut(&(ino, owner));
         match owned {
-            Some(owned) if owned.asking > 0 => owned.held = false,
+            Some(owned) if owned.inflight > 0 => owned.may_hold = false,
             _ => drop(self.take(ino, owner)),
         }
     }
@@ -128,17 +128,17 @@ impl Owners {
     /// The handle is closed; the owners that had no other.
     pub(super) fn closed(&mut self, ino: InodeNo, fh: Fh) -> Vec<u64> {
         let owners = self.handles.remove(&fh).unwrap_or_default();
-        let mut over = Vec::new();
+        let mut released = Vec::new();
         for owner in owners {
             if let Some(owned) = self.table.get_mut(&(ino, owner)) {
                 owned.handles.remove(&fh);
                 if owned.handles.is_empty() {
                     self.table.remove(&(ino, owner));
-                    over.push(owner);
+                    released.push(owner);
                 }
             }
         }
-        over
+        released
     }
 }
 
@@ -148,17 +148,17 @@ impl Ops {
         !self.mount.local_lock
     }
 
-    pub fn lock(&self, caller: Caller, wanted: Wanted, wait: bool, reply: Reply<()>) {
-        let Wanted {
+    pub fn lock(&self, caller: Caller, lock_in: LockIn, wait: bool, reply: Reply<()>) {
+        let LockIn {
             ino,
             fh,
             owner,
             pid,
             range,
             kind,
-        } = wanted;
+        } = lock_in;
         let mut state = lock(&self.state);
-        if state.handles.is_lost(fh) {
+        if state.handles.has_lost_lock(fh) {
             drop(state);
             return reply(Err(Errno::EIO));
         }
@@ -171,38 +171,38 @@ impl Ops {
             wait,
         };
         let deadline = match wait {
-            true => Instant::now() + FOR_EVER,
+            true => Instant::now() + NO_TIMEOUT,
             false => self.deadline(),
         };
         // Before it is sent: whoever closes from now on unlocks it.
-        state.locks.ask(ino, owner, fh);
-        let then = Then::Answer(Box::new(move |ops, answer| {
-            ops.lock_answered(caller.pid, wanted, answer, reply);
+        state.lock_owners.begin_request(ino, owner, fh);
+        let then = Completion::Callback(Box::new(move |ops, response| {
+            ops.finish_lock(caller.pid, lock_in, response, reply);
         }));
         let id = self.register(&mut state, deadline, &op, then);
         if wait {
-            state.waiters.begin(id, caller.pid, ino);
-            self.waiting.notify_one();
+            state.lock_waiters.begin(id, caller.pid, ino);
+            self.lock_wait_began.notify_one();
         }
         drop(state);
         let cred = caller.cred;
         self.control.send(&FusedToRaftd::Req { id, cred, op });
     }
 
-    fn lock_answered(&self, pid: u32, wanted: Wanted, answer: Answer<'_>, reply: Reply<()>) {
-        let Wanted {
+    fn finish_lock(&self, pid: u32, lock_in: LockIn, response: Response<'_>, reply: Reply<()>) {
+        let LockIn {
             ino,
             fh,
             owner,
             range,
             ..
-        } = wanted;
-        let held = answer.result.is_ok();
+        } = lock_in;
+        let held = response.result.is_ok();
         let mut state = lock(&self.state);
-        state.locks.answered(ino, owner, fh, held);
-        let interrupted = state.waiters.end(answer.id);
+        state.lock_owners.end_request(ino, owner, fh, held);
+        let interrupted = state.lock_waiters.end(response.id);
         drop(state);
-        match answer.result {
+        match response.result {
             Ok(_) => {}
             Err(_) if interrupted => return reply(Err(Errno::EINTR)),
             Err(e) => return reply(Err(errno(e))),
@@ -215,25 +215,25 @@ impl Ops {
         };
         // What the last holder did is applied here, to this file and to others;
         // now all that this kernel keeps from before must go.
-        let (id, deadline) = (answer.id, self.deadline());
+        let (id, deadline) = (response.id, self.deadline());
         let dropped = move |ops: &Ops, done: Result<(), Errno>| match done {
-            Ok(()) => ops.tell_end((pid, ino), id, deadline, Box::new(then)),
+            Ok(()) => ops.sync_size((pid, ino), id, deadline, Box::new(then)),
             Err(e) => then(ops, Err(e)),
         };
-        self.after_all(id, deadline, Box::new(dropped));
+        self.after_all_invalidated(id, deadline, Box::new(dropped));
     }
 
     /// Behind everything that was written under the lock.
     pub fn unlock(&self, pid: u32, ino: InodeNo, owner: u64, range: LockRange, reply: Reply<()>) {
-        self.ends_looking(pid, ino);
-        if !lock(&self.state).locks.has(ino, owner) {
+        self.end_size_check(pid, ino);
+        if !lock(&self.state).lock_owners.has(ino, owner) {
             return reply(Ok(()));
         }
-        self.unlock_written(ino, owner, range, move |ops, result| {
+        self.unlock_after_writes(ino, owner, range, move |ops, result| {
             let whole = range.start == 0 && range.end >= LockRange::WHOLE.end;
             if whole && result.is_ok() {
                 let mut state = lock(&ops.state);
-                state.locks.unlocked(ino, owner);
+                state.lock_owners.unlocked(ino, owner);
             }
             reply(result.map_err(errno));
         });
@@ -246,11 +246,11 @@ impl Ops {
         owner: u64,
         then: impl FnOnce(&Ops) + Send + 'static,
     ) {
-        lock(&self.state).locks.take(ino, owner);
-        self.unlock_written(ino, owner, ALL, |ops, _| then(ops));
+        lock(&self.state).lock_owners.take(ino, owner);
+        self.unlock_after_writes(ino, owner, ALL, |ops, _| then(ops));
     }
 
-    fn unlock_written(
+    fn unlock_after_writes(
         &self,
         ino: InodeNo,
         owner: u64,
@@ -270,8 +270,8 @@ impl Ops {
     /// raftd: it must not come after what the next holder of a lock writes.
     fn after_late(&self, ino: InodeNo, then: Wake) {
         let mut state = lock(&self.state);
-        if state.requests.is_late(ino) {
-            state.late_waits.entry(ino).or_default().push(then);
+        if state.inflight.has_late(ino) {
+            state.late_waiters.entry(ino).or_default().push(then);
             return;
         }
         drop(state);
@@ -286,41 +286,41 @@ impl Ops {
         then: impl FnOnce(&Ops, Result<(), FsError>) + Send + 'static,
     ) {
         let op = FsOp::Unlock { ino, owner, range };
-        self.ask(Cred::default(), op, |ops, answer| {
-            then(ops, answer.result.map(drop));
+        self.request(Cred::default(), op, |ops, response| {
+            then(ops, response.result.map(drop));
         });
     }
 
-    pub fn test_lock(&self, cred: Cred, wanted: Wanted, reply: Reply<Option<LockInfo>>) {
+    pub fn test_lock(&self, cred: Cred, lock_in: LockIn, reply: Reply<Option<LockInfo>>) {
         let op = FsOp::TestLock {
-            ino: wanted.ino,
-            owner: wanted.owner,
-            range: wanted.range,
-            kind: wanted.kind,
+            ino: lock_in.ino,
+            owner: lock_in.owner,
+            range: lock_in.range,
+            kind: lock_in.kind,
         };
-        self.ask(cred, op, |_, answer| match answer.result {
+        self.request(cred, op, |_, response| match response.result {
             Ok(FsRep::Lock(found)) => reply(Ok(found)),
-            Ok(_) => unexpected(),
+            Ok(_) => unexpected_response(),
             Err(e) => reply(Err(errno(e))),
         });
     }
 
     /// A lock came after its owner was told EIO.
-    pub(super) fn late_lock(&self, ino: InodeNo, owner: u64) {
-        let adopted = lock(&self.state).locks.adopt(ino, owner);
+    pub(super) fn on_late_lock(&self, ino: InodeNo, owner: u64) {
+        let adopted = lock(&self.state).lock_owners.adopt(ino, owner);
         if !adopted {
             self.send_unlock(ino, owner, ALL, |_, _| ());
         }
     }
 
     /// raftd has lost the owner's locks: its handles are good for nothing.
-    pub fn lock_lost(&self, ino: InodeNo, owner: u64) {
+    pub fn on_lock_lost(&self, ino: InodeNo, owner: u64) {
         let mut state = lock(&self.state);
-        for fh in state.locks.take(ino, owner) {
-            state.handles.lose(fh);
+        for fh in state.lock_owners.take(ino, owner) {
+            state.handles.set_lost_lock(fh);
         }
         drop(state);
-        self.stale_inode(ino, Some(0));
+        self.invalidate_inode(ino, Some(0));
         self.after_writes(ino, move |ops| {
             ops.control.send(&FusedToRaftd::LockLostAck { ino, owner });
         });
@@ -333,28 +333,28 @@ mod tests {
 
     #[test]
     fn who_has_to_unlock() {
-        let mut owners = Owners::default();
+        let mut owners = LockOwners::default();
         let (ino, a, b) = (InodeNo(2), Fh(1), Fh(2));
-        owners.ask(ino, 7, a);
+        owners.begin_request(ino, 7, a);
         assert!(owners.has(ino, 7), "it may be held before it is answered");
-        owners.answered(ino, 7, a, false);
+        owners.end_request(ino, 7, a, false);
         assert!(!owners.has(ino, 7));
         assert!(!owners.adopt(ino, 7));
 
-        owners.ask(ino, 7, a);
-        owners.ask(ino, 7, b);
-        owners.answered(ino, 7, b, true);
+        owners.begin_request(ino, 7, a);
+        owners.begin_request(ino, 7, b);
+        owners.end_request(ino, 7, b, true);
         owners.unlocked(ino, 7);
         assert!(owners.has(ino, 7), "one is still asked for");
-        owners.answered(ino, 7, b, true);
+        owners.end_request(ino, 7, b, true);
         assert!(owners.closed(ino, a).is_empty(), "the other handle is open");
         assert!(owners.closed(ino, a).is_empty());
         assert_eq!(owners.closed(ino, b), [7]);
         assert!(!owners.has(ino, 7));
 
-        owners.ask(ino, 8, a);
+        owners.begin_request(ino, 8, a);
         assert!(owners.adopt(ino, 8));
-        owners.answered(ino, 8, a, false);
+        owners.end_request(ino, 8, a, false);
         assert!(owners.has(ino, 8));
         assert_eq!(owners.take(ino, 8), BTreeSet::from([a]));
         assert!(owners.closed(ino, a).is_empty());

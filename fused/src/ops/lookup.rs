@@ -17,8 +17,8 @@
 use super::errno::{errno, lookup_errno};
 use super::request::attr_of;
 use super::{Caller, Ops, Reply, State};
-use crate::state::estale::RETRY;
-use crate::state::{Keeper, SHORT_TTL, TTL};
+use crate::state::estale::RETRY_WINDOW;
+use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
 use common::fs::{check_name, Attr, FsError, InodeNo, ReqId};
 use common::msg::FsOp;
@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 const LOOKUP_TRIES: u32 = 8;
 
 /// A name and what it means; `attr.ino` 0 means that there is none.
-pub struct Entry {
+pub struct EntryOut {
     pub attr: Attr,
     pub attr_ttl: Duration,
     pub entry_ttl: Duration,
@@ -39,121 +39,125 @@ pub(super) fn is_dot(name: &[u8]) -> bool {
 }
 
 /// From where each of these names was, and on from there.
-fn ways(lost: Vec<(InodeNo, Vec<u8>)>, below: &[Vec<u8>]) -> Vec<(InodeNo, Vec<Vec<u8>>)> {
-    let way = |(dir, name)| (dir, [&[name], below].concat());
-    lost.into_iter().map(way).collect()
+fn candidate_paths(
+    lost: Vec<(InodeNo, Vec<u8>)>,
+    below: &[Vec<u8>],
+) -> Vec<(InodeNo, Vec<Vec<u8>>)> {
+    let path = |(dir, name)| (dir, [&[name], below].concat());
+    lost.into_iter().map(path).collect()
 }
 
 /// A LOOKUP in a directory that has lost names, or one above it has.
-struct LostName {
+struct StaleLookup {
     caller: Caller,
     parent: InodeNo,
     name: Vec<u8>,
     /// Where it may be by now, each a directory and the names from there on.
-    ways: Vec<(InodeNo, Vec<Vec<u8>>)>,
+    candidates: Vec<(InodeNo, Vec<Vec<u8>>)>,
     /// The call is tried again.
-    again: bool,
+    is_retry: bool,
     tries: u32,
     deadline: Instant,
-    reply: Reply<Entry>,
+    reply: Reply<EntryOut>,
 }
 
 impl Ops {
-    pub fn lookup(&self, caller: Caller, parent: InodeNo, name: &[u8], reply: Reply<Entry>) {
+    pub fn lookup(&self, caller: Caller, parent: InodeNo, name: &[u8], reply: Reply<EntryOut>) {
         let mut state = lock(&self.state);
-        let keeper = state.keeper;
-        let asked = match caller.cred.uid {
-            0 => state.parents.by_number(name, caller.pid),
+        let cache_mode = state.cache_mode;
+        let requested = match caller.cred.uid {
+            0 => state.parent_pins.resolve_numeric(name, caller.pid),
             _ => None,
         };
-        let found = asked.map(|ino| state.directory(ino));
-        if let Some(attr) = found.or_else(|| state.remembered(parent, name)) {
+        let found = requested.map(|ino| state.last_dir_attr(ino));
+        if let Some(attr) = found.or_else(|| state.cached_lookup(parent, name)) {
             state.inodes.looked_up(attr.ino, parent);
             if attr.is_dir() {
-                state.parents.named(attr.ino, parent);
+                state.parent_pins.set_parent(attr.ino, parent);
             }
             drop(state);
-            return reply(Ok(Entry {
+            return reply(Ok(EntryOut {
                 attr,
                 attr_ttl: Duration::ZERO,
                 entry_ttl: Duration::ZERO,
             }));
         }
-        let hold = !is_dot(name) && state.retries.looks(caller.pid, Instant::now());
+        let pin = !is_dot(name) && state.estale.begin_lookup(caller.pid, Instant::now());
         drop(state);
         if let Err(e) = check_name(name) {
             if !is_dot(name) {
-                return reply(Err(lookup_errno(keeper, e)));
+                return reply(Err(lookup_errno(cache_mode, e)));
             }
         }
-        self.ask_name(caller, (parent, name.to_vec()), hold, LOOKUP_TRIES, reply);
+        self.request_lookup(caller, (parent, name.to_vec()), pin, LOOKUP_TRIES, reply);
     }
 
     /// What the name means, asked again if others have changed it meanwhile:
     /// the kernel shall not open by what was already so when it asked.
-    fn ask_name(
+    fn request_lookup(
         &self,
         caller: Caller,
         (parent, name): (InodeNo, Vec<u8>),
-        hold: bool,
+        pin: bool,
         tries: u32,
-        reply: Reply<Entry>,
+        reply: Reply<EntryOut>,
     ) {
-        let asked = name.clone();
-        let op = match hold {
+        let requested = name.clone();
+        let op = match pin {
             false => FsOp::Lookup { parent, name },
             true => FsOp::LookupHold { parent, name },
         };
-        let name = asked;
-        self.ask(caller.cred, op, move |ops, answer| {
+        let name = requested;
+        self.request(caller.cred, op, move |ops, response| {
             let mut state = lock(&ops.state);
-            let (keeper, index) = (state.keeper, answer.index);
-            let moved = tries > 0 && state.changes.name_since(parent, &name, index);
-            let all = state.lost.has_lost_all();
+            let (cache_mode, index) = (state.cache_mode, response.index);
+            let changed = tries > 0 && state.changes.name_changed_since(parent, &name, index);
+            let all_stale = state.stale_dentries.are_all_stale();
             let now = Instant::now();
-            if hold {
-                state.retries.found(caller.pid, now);
+            if pin {
+                state.estale.end_lookup(caller.pid, now);
             }
             // It was told ESTALE in there already, and came back by no name; of a
             // thread without a number that is not known.
-            let works_there =
-                caller.pid == 0 || state.retries.has_failed_in(caller.pid, parent, now);
-            let (at, below) = match answer.result {
-                Err(FsError::Stale | FsError::NotFound) if !works_there => {
-                    state.lost_above(parent).unwrap_or((parent, Vec::new()))
-                }
+            let is_cwd = caller.pid == 0 || state.estale.has_failed_in(caller.pid, parent, now);
+            let (at, below) = match response.result {
+                Err(FsError::Stale | FsError::NotFound) if !is_cwd => state
+                    .stale_ancestor_path(parent)
+                    .unwrap_or((parent, Vec::new())),
                 _ => (parent, Vec::new()),
             };
-            let lost = state.lost.names_of(at, now);
+            let lost = state.stale_dentries.names_of(at, now);
             drop(state);
-            let attr = answer.result.map(attr_of);
-            if let (Ok(attr), true) = (&attr, hold) {
-                ops.hold_inode(caller.pid, attr.ino);
+            let attr = response.result.map(attr_of);
+            if let (Ok(attr), true) = (&attr, pin) {
+                ops.pin_inode(caller.pid, attr.ino);
             }
             match attr {
-                Ok(_) if moved => ops.ask_name(caller, (parent, name), hold, tries - 1, reply),
+                Ok(_) if changed => {
+                    ops.request_lookup(caller, (parent, name), pin, tries - 1, reply)
+                }
                 Ok(attr) => {
-                    let mut entry = ops.entry(parent, &name, attr, index);
-                    lock(&ops.state).answered(caller.pid, entry.attr.ino, index);
-                    if hold {
+                    let mut entry = ops.entry_out(parent, &name, attr, index);
+                    lock(&ops.state).note_attr_reply(caller.pid, entry.attr.ino, index);
+                    if pin {
                         // For this call alone.
                         entry.entry_ttl = Duration::ZERO;
                     }
                     reply(Ok(entry));
                 }
-                Err(FsError::Stale) if keeper == Keeper::Kernel && all => {
-                    reply(Err(ops.errno_to_retry(caller.pid, FsError::Stale)));
+                Err(FsError::Stale) if cache_mode == CacheMode::Kernel && all_stale => {
+                    reply(Err(ops.errno_noting_retry(caller.pid, FsError::Stale)));
                 }
-                Err(FsError::Stale | FsError::NotFound) if !lost.is_empty() && !works_there => {
+                Err(FsError::Stale | FsError::NotFound) if !lost.is_empty() && !is_cwd => {
                     let below = [below, vec![name.clone()]].concat();
-                    ops.ask_lost_names(LostName {
+                    ops.walk_lost_names(StaleLookup {
                         caller,
                         parent,
                         name,
-                        ways: ways(lost, &below),
-                        again: hold,
+                        candidates: candidate_paths(lost, &below),
+                        is_retry: pin,
                         tries: LOOKUP_TRIES,
-                        deadline: answer.deadline,
+                        deadline: response.deadline,
                         reply,
                     });
                 }
@@ -164,10 +168,10 @@ impl Ops {
                         e => e,
                     };
                     if e == FsError::NotFound {
-                        lock(&ops.state).remember(parent, &name, None, index);
+                        lock(&ops.state).cache_lookup(parent, &name, None, index);
                     }
-                    reply(Err(lookup_errno(keeper, e)));
-                    ops.let_parent_go(parent, &name);
+                    reply(Err(lookup_errno(cache_mode, e)));
+                    ops.drop_negative_dentry(parent, &name);
                 }
             }
         });
@@ -178,9 +182,9 @@ impl Ops {
     /// mkdir(2) and others, which fail with it.  So it is only for what is there
     /// by that name now: else there was no such name, or the program works in
     /// the directory.
-    fn ask_lost_names(&self, mut lost: LostName) {
-        let Some((dir, names)) = lost.ways.pop() else {
-            return self.not_found(lost, FsError::NotFound);
+    fn walk_lost_names(&self, mut lost: StaleLookup) {
+        let Some((dir, names)) = lost.candidates.pop() else {
+            return self.fail_stale_lookup(lost, FsError::NotFound);
         };
         let (cred, deadline) = (lost.caller.cred, lost.deadline);
         // In one state: others may put one directory after another in its place.
@@ -188,68 +192,66 @@ impl Ops {
             dir,
             names: names.clone(),
         };
-        self.ask_by(deadline, cred, op, move |ops, answer| match answer.result {
-            Ok(_) => ops.not_found(lost, FsError::Stale),
-            Err(FsError::Stale) if lost.tries > 0 => {
-                // Gone as well, and its place taken.
-                let above = lock(&ops.state).lost.names_of(dir, Instant::now());
-                match above.is_empty() && !lost.again {
-                    // What it was called is known no more: once the kernel walks anew.
-                    true => ops.not_found(lost, FsError::Stale),
-                    false => {
-                        lost.tries -= 1;
-                        lost.ways.extend(ways(above, &names));
-                        ops.ask_lost_names(lost);
+        self.request_until(deadline, cred, op, move |ops, response| {
+            match response.result {
+                Ok(_) => ops.fail_stale_lookup(lost, FsError::Stale),
+                Err(FsError::Stale) if lost.tries > 0 => {
+                    // Gone as well, and its place taken.
+                    let above = lock(&ops.state)
+                        .stale_dentries
+                        .names_of(dir, Instant::now());
+                    match above.is_empty() && !lost.is_retry {
+                        // What it was called is known no more: once the kernel walks anew.
+                        true => ops.fail_stale_lookup(lost, FsError::Stale),
+                        false => {
+                            lost.tries -= 1;
+                            lost.candidates.extend(candidate_paths(above, &names));
+                            ops.walk_lost_names(lost);
+                        }
                     }
                 }
+                Err(FsError::Stale | FsError::NotFound | FsError::NotDir) => {
+                    ops.walk_lost_names(lost);
+                }
+                Err(e) => ops.fail_stale_lookup(lost, e),
             }
-            Err(FsError::Stale | FsError::NotFound | FsError::NotDir) => {
-                ops.ask_lost_names(lost);
-            }
-            Err(e) => ops.not_found(lost, e),
         });
     }
 
-    fn not_found(&self, lost: LostName, e: FsError) {
+    fn fail_stale_lookup(&self, lost: StaleLookup, e: FsError) {
         if e == FsError::Stale {
             let mut state = lock(&self.state);
             let (pid, now) = (lost.caller.pid, Instant::now());
-            state.retries.begin_looking(pid, lost.parent, now);
+            state.estale.begin_from_lookup(pid, lost.parent, now);
         }
         (lost.reply)(Err(errno(e)));
-        self.let_parent_go(lost.parent, &lost.name);
+        self.drop_negative_dentry(lost.parent, &lost.name);
     }
 
     /// That there is no such name the kernel keeps, and with it the directory: if
     /// another node has removed that, until memory is short.
-    fn let_parent_go(&self, parent: InodeNo, name: &[u8]) {
+    fn drop_negative_dentry(&self, parent: InodeNo, name: &[u8]) {
         let state = lock(&self.state);
         let orphan = state.inodes.is_orphan(parent);
         drop(state);
         if orphan {
-            self.stale_name(parent, name, None);
+            self.invalidate_name(parent, name, None);
         }
     }
 
     /// Keeps what a LOOKUP of the thread holds, until it has had its try.
-    fn hold_inode(&self, pid: u32, ino: InodeNo) {
+    fn pin_inode(&self, pid: u32, ino: InodeNo) {
         let mut state = lock(&self.state);
-        let hold = state.requests.next_id();
-        state.retries.held(pid, hold, ino);
-        self.keep_held(&mut state, (pid, ino), hold, Instant::now() + RETRY);
+        let pin = state.inflight.next_id();
+        state.estale.add_pin(pid, pin, ino);
+        self.unpin_at(&mut state, (pid, ino), pin, Instant::now() + RETRY_WINDOW);
     }
 
-    fn keep_held(
-        &self,
-        state: &mut State,
-        (pid, ino): (u32, InodeNo),
-        hold: ReqId,
-        until: Instant,
-    ) {
-        self.hold(state, ReqId(0), until, move |ops, _| {
+    fn unpin_at(&self, state: &mut State, (pid, ino): (u32, InodeNo), pin: ReqId, until: Instant) {
+        self.defer_reply(state, ReqId(0), until, move |ops, _| {
             let mut state = lock(&ops.state);
-            match state.retries.let_go(pid, hold, Instant::now()) {
-                Some(until) => ops.keep_held(&mut state, (pid, ino), hold, until),
+            match state.estale.expire_pin(pid, pin, Instant::now()) {
+                Some(until) => ops.unpin_at(&mut state, (pid, ino), pin, until),
                 None => {
                     drop(state);
                     ops.release_inode(ino);
@@ -261,11 +263,11 @@ impl Ops {
     pub fn forget(&self, ino: InodeNo, nlookup: u64) {
         let mut state = lock(&self.state);
         let orphan = state.inodes.forget(ino, nlookup);
-        let known = state.inodes.is_known(ino);
-        state.parents.forgotten(ino, known);
-        if !known {
-            state.lost.forgotten(ino);
-            state.listings.forgotten(ino);
+        let out = state.inodes.is_known(ino);
+        state.parent_pins.forgotten(ino, out);
+        if !out {
+            state.stale_dentries.forgotten(ino);
+            state.dir_streams.forgotten(ino);
         }
         drop(state);
         if orphan {
@@ -274,24 +276,30 @@ impl Ops {
     }
 
     /// An entry for the kernel, counted as looked up.
-    pub(super) fn entry(&self, parent: InodeNo, name: &[u8], attr: Attr, index: u64) -> Entry {
+    pub(super) fn entry_out(
+        &self,
+        parent: InodeNo,
+        name: &[u8],
+        attr: Attr,
+        index: u64,
+    ) -> EntryOut {
         let mut state = lock(&self.state);
-        let found = state.inodes.found(attr.ino).map(|(parent, _)| parent);
+        let found = state.inodes.parent_of(attr.ino).map(|(parent, _)| parent);
         let found = found.filter(|_| is_dot(name)).unwrap_or(parent);
         state.inodes.looked_up(attr.ino, found);
         if attr.is_dir() && !is_dot(name) {
-            state.inodes.found_dir(attr.ino, name);
-            state.parents.named(attr.ino, parent);
+            state.inodes.set_dir_name(attr.ino, name);
+            state.parent_pins.set_parent(attr.ino, parent);
         }
-        state.lost.looked_up(attr.ino, index);
-        state.remember(parent, name, Some(attr.ino), index);
-        let known = state.known(attr, index);
+        state.stale_dentries.looked_up(attr.ino, index);
+        state.cache_lookup(parent, name, Some(attr.ino), index);
+        let out = state.attr_out(attr, index);
         let entry_ttl = self.entry_ttl(&state, parent, name, index);
-        self.make_room(&mut state);
+        self.prune_if_needed(&mut state);
         drop(state);
-        Entry {
-            attr: known.attr,
-            attr_ttl: known.ttl,
+        EntryOut {
+            attr: out.attr,
+            attr_ttl: out.ttl,
             entry_ttl,
         }
     }
@@ -303,10 +311,10 @@ impl Ops {
         name: &[u8],
         index: u64,
     ) -> Duration {
-        let stale = state.changes.name_since(parent, name, index);
-        if stale || state.strict || state.keeper == Keeper::Fused {
+        let stale = state.changes.name_changed_since(parent, name, index);
+        if stale || state.strict || state.cache_mode == CacheMode::Fused {
             Duration::ZERO
-        } else if self.has_epochs() {
+        } else if self.can_inc_epoch() {
             TTL
         } else {
             SHORT_TTL

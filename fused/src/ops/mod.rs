@@ -56,25 +56,25 @@ mod sparse;
 pub mod write;
 mod xattr;
 
-use self::attrs::Setting;
-use self::inflight::Requests;
-use self::interrupt::Waiters;
-use self::locks::Owners;
-use self::read::Reads;
-use self::write::Writing;
-use crate::raftd::Lane;
-use crate::state::changes::Changes;
-use crate::state::dir_cache::Dirs;
-use crate::state::dotdot::Parents;
-use crate::state::estale::Retries;
+use self::attrs::PendingSetattr;
+use self::inflight::Inflight;
+use self::interrupt::LockWaiters;
+use self::locks::LockOwners;
+use self::read::ReadQueue;
+use self::write::PendingWrite;
+use crate::raftd::RaftdChannel;
+use crate::state::changes::RecentChanges;
+use crate::state::dir_cache::DirCache;
+use crate::state::dotdot::ParentPins;
+use crate::state::estale::EstaleRetries;
 use crate::state::handle::Handles;
 use crate::state::inode::Inodes;
 use crate::state::invalidate::Invalidations;
-use crate::state::kernel_cache::Threads;
-use crate::state::name_cache::Names;
-use crate::state::readdir::Listings;
-use crate::state::stale_dentries::LostNames;
-use crate::state::Keeper;
+use crate::state::kernel_cache::ThreadTable;
+use crate::state::name_cache::NameCache;
+use crate::state::readdir::DirStreams;
+use crate::state::stale_dentries::StaleDentries;
+use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::conf::Mount;
 use common::fs::FsError;
@@ -102,13 +102,13 @@ pub struct Caller {
 }
 
 /// Attributes, and how long the kernel may keep them.
-pub struct Known {
+pub struct AttrOut {
     pub attr: Attr,
     pub ttl: Duration,
 }
 
 /// What raftd said, or that it did not in time.
-pub struct Answer<'a> {
+pub struct Response<'a> {
     id: ReqId,
     deadline: Instant,
     index: u64,
@@ -119,10 +119,10 @@ pub struct Answer<'a> {
     data: &'a [u8],
 }
 
-impl Answer<'_> {
+impl Response<'_> {
     /// What raftd has said before it was asked.
-    pub(super) fn told(deadline: Instant, index: u64, attr: Attr) -> Self {
-        Answer {
+    pub(super) fn cached(deadline: Instant, index: u64, attr: Attr) -> Self {
+        Response {
             id: ReqId(0),
             deadline,
             index,
@@ -134,7 +134,7 @@ impl Answer<'_> {
     }
 
     pub(super) fn failed(id: ReqId, deadline: Instant, error: FsError) -> Self {
-        Answer {
+        Response {
             id,
             deadline,
             index: 0,
@@ -147,24 +147,24 @@ impl Answer<'_> {
 }
 
 /// What is done with an answer of raftd.
-pub type OnAnswer = Box<dyn FnOnce(&Ops, Answer<'_>) + Send>;
+pub type OnResponse = Box<dyn FnOnce(&Ops, Response<'_>) + Send>;
 
 /// What is done with an answer that was held back; or it was for too long.
-pub type OnRelease = Box<dyn FnOnce(&Ops, Result<(), Errno>) + Send>;
+pub type OnResume = Box<dyn FnOnce(&Ops, Result<(), Errno>) + Send>;
 
 /// What happens with the answer of a request.
-pub enum Then {
-    Answer(OnAnswer),
-    Write(Box<Writing>),
-    Setattr(Box<Setting>),
+pub enum Completion {
+    Callback(OnResponse),
+    Write(Box<PendingWrite>),
+    Setattr(Box<PendingSetattr>),
     /// The answer is known and waits until the kernel has dropped what it
     /// makes stale.
-    Held(OnRelease),
+    Deferred(OnResume),
 }
 
 /// Where to read.
 #[derive(Clone, Copy)]
-pub struct At {
+pub struct FilePos {
     pub ino: InodeNo,
     pub fh: Fh,
     pub offset: u64,
@@ -174,64 +174,64 @@ pub struct At {
 pub type Wake = Box<dyn FnOnce(&Ops) + Send>;
 
 struct State {
-    keeper: Keeper,
+    cache_mode: CacheMode,
     /// Nothing may be kept that others could change.
     strict: bool,
     inodes: Inodes<Wake>,
     handles: Handles,
-    listings: Listings,
-    dirs: Dirs,
+    dir_streams: DirStreams,
+    dir_cache: DirCache,
     /// The last entry by which this mount may have cut some file.
-    resized: u64,
-    requests: Requests,
-    changes: Changes,
-    lost: LostNames,
+    resized_index: u64,
+    inflight: Inflight,
+    changes: RecentChanges,
+    stale_dentries: StaleDentries,
     /// How often raftd has told that others have taken a name away.
-    moved: u64,
+    lost_name_count: u64,
     /// Who must not overtake changes whose time is over, but which may still
     /// happen.
-    late_waits: HashMap<InodeNo, Vec<Wake>>,
-    retries: Retries,
-    threads: Threads,
+    late_waiters: HashMap<InodeNo, Vec<Wake>>,
+    estale: EstaleRetries,
+    threads: ThreadTable,
     /// Inodes with pages that are old, and stay until nobody looks; and the answers
     /// that wait for that.
-    old: BTreeMap<InodeNo, Vec<ReqId>>,
-    names: Names,
+    stale_page_waiters: BTreeMap<InodeNo, Vec<ReqId>>,
+    name_cache: NameCache,
     quorum: bool,
     /// Little room is left somewhere.
-    short: bool,
+    low_space: bool,
     statfs: Option<Statfs>,
     /// Bytes of the pending writes that went over the control lane.
-    quick_bytes: u64,
-    root: Option<Attr>,
-    locks: Owners,
-    waiters: Waiters,
-    parents: Parents,
+    control_bytes: u64,
+    root_attr: Option<Attr>,
+    lock_owners: LockOwners,
+    lock_waiters: LockWaiters,
+    parent_pins: ParentPins,
     /// Files that were opened when they were made: for which thread, and what closes
     /// them if it does not want that.
-    to_open: HashMap<InodeNo, (u32, Fh, ReqId)>,
+    preopened: HashMap<InodeNo, (u32, Fh, ReqId)>,
 }
 
 pub struct Ops {
     mount: Mount,
-    control: Arc<Lane>,
-    bulk: Arc<Lane>,
+    control: Arc<RaftdChannel>,
+    bulk: Arc<RaftdChannel>,
     state: Mutex<State>,
     timer: Condvar,
     /// Somebody waits for a lock.
-    waiting: Condvar,
+    lock_wait_began: Condvar,
     /// Where it is seen who asks, if it can be.
     processes: Option<Processes>,
-    pub reads: Reads,
+    pub reads: ReadQueue,
     pub invalidations: Invalidations,
     /// The kernel can drop all names at once.
-    epochs: AtomicBool,
+    can_inc_epoch: AtomicBool,
     /// And forgets inodes that it does not use.
-    prunes: AtomicBool,
+    can_prune: AtomicBool,
     /// Device readers that wait for room for a WRITE.
-    parked: AtomicUsize,
+    blocked_readers: AtomicUsize,
     /// How many there are.
-    pub readers: usize,
+    pub device_readers: usize,
 }
 
 impl Ops {
@@ -239,75 +239,75 @@ impl Ops {
     /// read the device.
     pub fn new(
         mount: Mount,
-        control: Arc<Lane>,
-        bulk: Arc<Lane>,
-        cap: usize,
-        readers: usize,
+        control: Arc<RaftdChannel>,
+        bulk: Arc<RaftdChannel>,
+        backing_max: usize,
+        device_readers: usize,
         processes: Option<Processes>,
-        parents: Parents,
+        parent_pins: ParentPins,
     ) -> Arc<Ops> {
         Arc::new(Ops {
             control,
             bulk,
             state: Mutex::new(State {
-                keeper: Keeper::Fused,
+                cache_mode: CacheMode::Fused,
                 strict: mount.strict,
-                inodes: Inodes::new(cap),
+                inodes: Inodes::new(backing_max),
                 handles: Handles::default(),
-                listings: Listings::default(),
-                dirs: Dirs::default(),
-                resized: 0,
-                requests: Requests::default(),
-                changes: Changes::default(),
-                lost: LostNames::default(),
-                moved: 0,
-                late_waits: HashMap::new(),
-                retries: Retries::default(),
-                threads: Threads::default(),
-                old: BTreeMap::new(),
-                names: Names::default(),
+                dir_streams: DirStreams::default(),
+                dir_cache: DirCache::default(),
+                resized_index: 0,
+                inflight: Inflight::default(),
+                changes: RecentChanges::default(),
+                stale_dentries: StaleDentries::default(),
+                lost_name_count: 0,
+                late_waiters: HashMap::new(),
+                estale: EstaleRetries::default(),
+                threads: ThreadTable::default(),
+                stale_page_waiters: BTreeMap::new(),
+                name_cache: NameCache::default(),
                 quorum: true,
-                short: false,
+                low_space: false,
                 statfs: None,
-                quick_bytes: 0,
-                root: None,
-                locks: Owners::default(),
-                waiters: Waiters::default(),
-                parents,
-                to_open: HashMap::new(),
+                control_bytes: 0,
+                root_attr: None,
+                lock_owners: LockOwners::default(),
+                lock_waiters: LockWaiters::default(),
+                parent_pins,
+                preopened: HashMap::new(),
             }),
             timer: Condvar::new(),
-            waiting: Condvar::new(),
+            lock_wait_began: Condvar::new(),
             processes,
-            reads: Reads::default(),
+            reads: ReadQueue::default(),
             invalidations: Invalidations::new(),
-            epochs: AtomicBool::new(false),
-            prunes: AtomicBool::new(false),
-            parked: AtomicUsize::new(0),
+            can_inc_epoch: AtomicBool::new(false),
+            can_prune: AtomicBool::new(false),
+            blocked_readers: AtomicUsize::new(0),
             mount,
-            readers,
+            device_readers,
         })
     }
 
     /// The kernel has said in its INIT what it can; until then it was told
     /// nothing that could be kept.
-    pub fn set_keeper(&self, keeper: Keeper) {
-        lock(&self.state).keeper = keeper;
+    pub fn set_cache_mode(&self, cache_mode: CacheMode) {
+        lock(&self.state).cache_mode = cache_mode;
     }
 
-    pub fn keeper(&self) -> Keeper {
-        lock(&self.state).keeper
+    pub fn cache_mode(&self) -> CacheMode {
+        lock(&self.state).cache_mode
     }
 }
 
 /// Starts the timer: no request waits longer than its time, whatever raftd
 /// does.  And who hears of the process for lookups, if there is one.
 pub fn start(ops: &Arc<Ops>) {
-    let lookups = lock(&ops.state).parents.lookups();
+    let lookups = lock(&ops.state).parent_pins.lookups();
     if let Some(lookups) = lookups {
         let ops = ops.clone();
-        spawn("lookups", move || ops.hear_lookups(lookups));
+        spawn("lookups", move || ops.read_lookup_acks(lookups));
     }
     let ops = ops.clone();
-    spawn("timer", move || ops.watch());
+    spawn("timer", move || ops.run_timer());
 }

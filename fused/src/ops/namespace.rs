@@ -16,13 +16,13 @@
 //! only.
 
 use super::errno::errno;
-use super::lookup::Entry;
-use super::open::Opening;
+use super::lookup::EntryOut;
+use super::open::OpenOut;
 use super::request::attr_of;
-use super::revalidate::Way;
-use super::Answer;
+use super::revalidate::Resolution;
+use super::Response;
 use super::{Caller, Ops, Reply};
-use crate::state::Keeper;
+use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{check_name, Attr, FsError, InodeNo, SYMLINK_MAX, S_IFMT, S_IFREG};
 use common::msg::FsOp;
@@ -34,44 +34,53 @@ const RENAME_EXCHANGE: u32 = 2;
 
 impl Ops {
     /// MKNOD, MKDIR, SYMLINK, LINK: `op` makes the name.
-    fn make(&self, caller: Caller, parent: InodeNo, name: &[u8], op: FsOp, reply: Reply<Entry>) {
+    fn make_entry(
+        &self,
+        caller: Caller,
+        parent: InodeNo,
+        name: &[u8],
+        op: FsOp,
+        reply: Reply<EntryOut>,
+    ) {
         if let Err(e) = check_name(name) {
             return reply(Err(errno(e)));
         }
         let (name, done, pid) = (name.to_vec(), op.clone(), caller.pid);
-        self.ask_to_make(caller, parent, op, move |ops, answer| match answer.result {
-            Ok(rep) => {
-                let told = (answer.dirs, answer.index);
-                let entry = ops.made(&done, (parent, &name), attr_of(rep), told);
-                lock(&ops.state).retries.end(pid);
-                reply(Ok(entry));
+        self.request_new_entry(caller, parent, op, move |ops, response| {
+            match response.result {
+                Ok(rep) => {
+                    let applied = (response.dirs, response.index);
+                    let entry = ops.finish_entry(&done, (parent, &name), attr_of(rep), applied);
+                    lock(&ops.state).estale.end(pid);
+                    reply(Ok(entry));
+                }
+                Err(e) => reply(Err(ops.errno_for_dirs(pid, &[parent], e))),
             }
-            Err(e) => reply(Err(ops.errno_in(pid, &[parent], e))),
         });
     }
 
     /// A name that this mount has made, which has left the directories so.
-    fn made(
+    fn finish_entry(
         &self,
         op: &FsOp,
         (parent, name): (InodeNo, &[u8]),
         attr: Attr,
         (dirs, index): (Vec<Attr>, u64),
-    ) -> Entry {
+    ) -> EntryOut {
         let mut state = lock(&self.state);
-        state.tree_changed(op, dirs, index);
+        state.local_mutation(op, dirs, index);
         let linked = matches!(op, FsOp::Link { .. });
-        let counted = state.keeper == Keeper::Kernel || !linked;
+        let counted = state.cache_mode == CacheMode::Kernel || !linked;
         drop(state);
-        let mut entry = self.entry(parent, name, attr, index);
+        let mut entry = self.entry_out(parent, name, attr, index);
         if !counted {
             // OpenBSD's kernel looks at nothing in the answer to a LINK.
             self.forget(entry.attr.ino, 1);
         }
         if let Some(inode) = lock(&self.state).inodes.get(entry.attr.ino) {
             match linked {
-                true => inode.given.changes(Instant::now()),
-                false => inode.given.made(Instant::now()),
+                true => inode.kernel_cache.local_change(Instant::now()),
+                false => inode.kernel_cache.created(Instant::now()),
             }
         }
         if linked {
@@ -89,14 +98,14 @@ impl Ops {
         name: &[u8],
         (mode, umask): (u32, u32),
         rdev: u32,
-        reply: Reply<Entry>,
+        reply: Reply<EntryOut>,
     ) {
         // OpenBSD's kernel makes a file so, and opens it next.
-        if mode & S_IFMT == S_IFREG && lock(&self.state).keeper == Keeper::Fused {
+        if mode & S_IFMT == S_IFREG && lock(&self.state).cache_mode == CacheMode::Fused {
             let (pid, flags) = (caller.pid, libc::O_RDWR | libc::O_EXCL);
-            let then = move |ops: &Ops, made: Result<(Entry, Opening), Errno>| {
-                reply(made.map(|(entry, opening)| {
-                    ops.is_opened_next(pid, entry.attr.ino, opening.fh);
+            let then = move |ops: &Ops, made: Result<(EntryOut, OpenOut), Errno>| {
+                reply(made.map(|(entry, opened)| {
+                    ops.keep_preopened(pid, entry.attr.ino, opened.fh);
                     entry
                 }));
             };
@@ -109,7 +118,7 @@ impl Ops {
             umask,
             rdev,
         };
-        self.make(caller, parent, name, op, reply);
+        self.make_entry(caller, parent, name, op, reply);
     }
 
     pub fn mkdir(
@@ -118,7 +127,7 @@ impl Ops {
         parent: InodeNo,
         name: &[u8],
         (mode, umask): (u32, u32),
-        reply: Reply<Entry>,
+        reply: Reply<EntryOut>,
     ) {
         let op = FsOp::Mkdir {
             parent,
@@ -126,7 +135,7 @@ impl Ops {
             mode,
             umask,
         };
-        self.make(caller, parent, name, op, reply);
+        self.make_entry(caller, parent, name, op, reply);
     }
 
     pub fn symlink(
@@ -135,7 +144,7 @@ impl Ops {
         parent: InodeNo,
         name: &[u8],
         target: &[u8],
-        reply: Reply<Entry>,
+        reply: Reply<EntryOut>,
     ) {
         if target.len() > SYMLINK_MAX {
             return reply(Err(Errno::ENAMETOOLONG));
@@ -145,7 +154,7 @@ impl Ops {
             name: name.to_vec(),
             target: target.to_vec(),
         };
-        self.make(caller, parent, name, op, reply);
+        self.make_entry(caller, parent, name, op, reply);
     }
 
     pub fn link(
@@ -154,14 +163,14 @@ impl Ops {
         ino: InodeNo,
         parent: InodeNo,
         name: &[u8],
-        reply: Reply<Entry>,
+        reply: Reply<EntryOut>,
     ) {
         let op = FsOp::Link {
             ino,
             parent,
             name: name.to_vec(),
         };
-        self.make(caller, parent, name, op, reply);
+        self.make_entry(caller, parent, name, op, reply);
     }
 
     #[allow(clippy::too_many_arguments)]
@@ -172,7 +181,7 @@ impl Ops {
         name: &[u8],
         (mode, umask): (u32, u32),
         flags: i32,
-        then: impl FnOnce(&Ops, Result<(Entry, Opening), Errno>) + Send + 'static,
+        then: impl FnOnce(&Ops, Result<(EntryOut, OpenOut), Errno>) + Send + 'static,
     ) {
         if let Err(e) = check_name(name) {
             return then(self, Err(errno(e)));
@@ -186,38 +195,43 @@ impl Ops {
             excl: flags & libc::O_EXCL != 0,
         };
         let (done, pid) = (op.clone(), caller.pid);
-        self.ask_to_make(caller, parent, op, move |ops, answer| {
-            match answer.result {
+        self.request_new_entry(caller, parent, op, move |ops, response| {
+            match response.result {
                 Ok(rep) => {
-                    let told = (answer.dirs, answer.index);
-                    let entry = ops.made(&done, (parent, &name), attr_of(rep), told);
+                    let applied = (response.dirs, response.index);
+                    let entry = ops.finish_entry(&done, (parent, &name), attr_of(rep), applied);
                     let (ino, attr) = (entry.attr.ino, &entry.attr);
-                    let opening = {
+                    let opened = {
                         let mut state = lock(&ops.state);
-                        state.retries.end(pid);
-                        let keep_cache = state.keep_cache(attr);
-                        let opening = state.open(ino, flags);
+                        state.estale.end(pid);
+                        let keep_cache = state.may_keep_cache(attr);
+                        let opened = state.open_handle(ino, flags);
                         // Attributes set while it is new are awaited at close.
-                        state.handles.made(opening.fh, pid);
-                        state.inodes.get_or_new(ino).busy().made = Some(opening.fh);
-                        Opening {
+                        state.handles.set_creator(opened.fh, pid);
+                        state.inodes.get_or_new(ino).active().created_by = Some(opened.fh);
+                        OpenOut {
                             keep_cache,
                             no_flush: false,
-                            ..opening
+                            ..opened
                         }
                     };
-                    ops.after_invalidation(ino, answer.id, answer.deadline, move |ops, done| {
-                        if done.is_err() {
-                            ops.release(opening.fh);
-                            ops.forget(ino, 1);
-                            // It is there, and the kernel is told that it failed.
-                            ops.stale_name(parent, &name, None);
-                            ops.stale_inode(parent, Some(0));
-                        }
-                        then(ops, done.map(|()| (entry, opening)));
-                    });
+                    ops.after_inode_notified(
+                        ino,
+                        response.id,
+                        response.deadline,
+                        move |ops, done| {
+                            if done.is_err() {
+                                ops.release(opened.fh);
+                                ops.forget(ino, 1);
+                                // It is there, and the kernel is told that it failed.
+                                ops.invalidate_name(parent, &name, None);
+                                ops.invalidate_inode(parent, Some(0));
+                            }
+                            then(ops, done.map(|()| (entry, opened)));
+                        },
+                    );
                 }
-                Err(e) => then(ops, Err(ops.errno_in(pid, &[parent], e))),
+                Err(e) => then(ops, Err(ops.errno_for_dirs(pid, &[parent], e))),
             }
         });
     }
@@ -227,7 +241,7 @@ impl Ops {
             return reply(Err(errno(e)));
         }
         let name = name.to_vec();
-        self.ask_unnamed(caller, FsOp::Unlink { parent, name }, reply);
+        self.remove_entry(caller, FsOp::Unlink { parent, name }, reply);
     }
 
     pub fn rmdir(&self, caller: Caller, parent: InodeNo, name: &[u8], reply: Reply<()>) {
@@ -235,7 +249,7 @@ impl Ops {
             return reply(Err(errno(e)));
         }
         let name = name.to_vec();
-        self.ask_unnamed(caller, FsOp::Rmdir { parent, name }, reply);
+        self.remove_entry(caller, FsOp::Rmdir { parent, name }, reply);
     }
 
     /// `flags` are those of renameat2(2).
@@ -265,11 +279,11 @@ impl Ops {
             no_replace: flags & RENAME_NOREPLACE != 0,
             exchange: flags & RENAME_EXCHANGE != 0,
         };
-        self.ask_unnamed(caller, op, reply);
+        self.remove_entry(caller, op, reply);
     }
 
     /// The same for one that takes names away.
-    fn ask_unnamed(&self, caller: Caller, op: FsOp, reply: Reply<()>) {
+    fn remove_entry(&self, caller: Caller, op: FsOp, reply: Reply<()>) {
         let (done, pid) = (op.clone(), caller.pid);
         let dirs = match &op {
             FsOp::Unlink { parent, .. } | FsOp::Rmdir { parent, .. } => vec![*parent],
@@ -278,24 +292,24 @@ impl Ops {
             } => vec![*parent, *new_parent],
             _ => Vec::new(),
         };
-        let ways = dirs.clone();
-        let then = move |ops: &Ops, answer: Answer<'_>| {
-            if answer.result.is_ok() {
-                ops.show_moved(&done);
+        let inodes = dirs.clone();
+        let then = move |ops: &Ops, response: Response<'_>| {
+            if response.result.is_ok() {
+                ops.update_renamed_parent(&done);
                 let mut state = lock(&ops.state);
-                state.tree_changed(&done, answer.dirs, answer.index);
-                state.retries.end(pid);
+                state.local_mutation(&done, response.dirs, response.index);
+                state.estale.end(pid);
             }
-            let result = answer.result.map(drop);
+            let result = response.result.map(drop);
             reply(result.map_err(|e| match (e, &done) {
                 // unlink(2) there, where the kernel does not look at the type.
-                (FsError::IsDir, FsOp::Unlink { .. }) if ops.keeper() == Keeper::Fused => {
+                (FsError::IsDir, FsOp::Unlink { .. }) if ops.cache_mode() == CacheMode::Fused => {
                     Errno::EPERM
                 }
-                (e, _) => ops.errno_in(pid, &dirs, e),
+                (e, _) => ops.errno_for_dirs(pid, &dirs, e),
             }));
         };
-        let ways = (ways, Way::ByPath);
-        self.ask_by_path(self.deadline(), caller, ways, op, Box::new(then));
+        let inodes = (inodes, Resolution::Cached);
+        self.request_by_path(self.deadline(), caller, inodes, op, Box::new(then));
     }
 }

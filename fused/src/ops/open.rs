@@ -15,11 +15,11 @@
 //! OPEN and RELEASE.
 
 use super::request::attr_of;
-use super::Answer;
+use super::Response;
 use super::{Caller, Ops, Reply, State};
 use crate::state::backing::Backing;
 use crate::state::handle::Handle;
-use crate::state::Keeper;
+use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Attr, Fh, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep};
@@ -29,11 +29,11 @@ use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
 /// Who makes a file on OpenBSD opens it by then, or wanted no more than the name.
-const OPENED_BY: Duration = Duration::from_secs(1);
+const PREOPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a file was opened.
 #[derive(Clone, Copy)]
-pub struct Opening {
+pub struct OpenOut {
     pub fh: Fh,
     /// The kernel's pages are still right.
     pub keep_cache: bool,
@@ -44,18 +44,18 @@ pub struct Opening {
 }
 
 impl State {
-    pub(super) fn open(&mut self, ino: InodeNo, flags: i32) -> Opening {
+    pub(super) fn open_handle(&mut self, ino: InodeNo, flags: i32) -> OpenOut {
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let sync = flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.strict;
         // The kernel's own idea of the end of the file is not good enough.  Nor
         // for O_DIRECT, where it even cuts the file there when a write fails;
         // nor where others have just changed it.
         let inode = self.inodes.get_or_new(ino);
-        let unsure = inode.given.is_unsure();
-        let direct = flags & (libc::O_APPEND | O_DIRECT) != 0 || self.strict || unsure;
-        inode.busy().opens += 1;
+        let uncacheable = inode.kernel_cache.is_uncacheable();
+        let direct = flags & (libc::O_APPEND | O_DIRECT) != 0 || self.strict || uncacheable;
+        inode.active().opens += 1;
         let fh = self.handles.open(Handle::new(ino, write, sync, direct));
-        Opening {
+        OpenOut {
             fh,
             keep_cache: false,
             direct,
@@ -65,11 +65,11 @@ impl State {
 
     /// The pages are kept if they are of the contents that are opened now, and none of
     /// them old.
-    pub(super) fn keep_cache(&mut self, attr: &Attr) -> bool {
+    pub(super) fn may_keep_cache(&mut self, attr: &Attr) -> bool {
         let version = Some(attr.data_version);
         let inode = self.inodes.get_or_new(attr.ino);
         let is_same = std::mem::replace(&mut inode.version, version) == version;
-        is_same && !inode.given.is_old()
+        is_same && !inode.kernel_cache.has_stale_pages()
     }
 }
 
@@ -79,142 +79,143 @@ impl Ops {
         Caller { cred, pid }: Caller,
         ino: InodeNo,
         flags: i32,
-        reply: Reply<Opening>,
+        reply: Reply<OpenOut>,
     ) {
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         if write && self.mount.read_only {
             return reply(Err(Errno::EROFS));
         }
-        if let Some(opening) = self.opened_before(pid, ino, flags) {
-            return reply(Ok(opening));
+        if let Some(opened) = self.take_preopened(pid, ino, flags) {
+            return reply(Ok(opened));
         }
-        let held = lock(&self.state).retries.may_open(pid, ino, Instant::now());
+        let held = lock(&self.state).estale.may_open(pid, ino, Instant::now());
         let op = FsOp::Open { ino, write, held };
-        self.ask(cred, op, move |ops, answer| {
-            ops.opened((pid, held), ino, flags, answer, reply);
+        self.request(cred, op, move |ops, response| {
+            ops.finish_open((pid, held), ino, flags, response, reply);
         });
     }
 
     /// The thread has made the file, which is open by `fh`, and is about to open it.
-    pub(super) fn is_opened_next(&self, pid: u32, ino: InodeNo, fh: Fh) {
+    pub(super) fn keep_preopened(&self, pid: u32, ino: InodeNo, fh: Fh) {
         let mut state = lock(&self.state);
-        let until = Instant::now() + OPENED_BY;
-        let id = self.hold(&mut state, ReqId(0), until, move |ops, _| {
-            lock(&ops.state).to_open.remove(&ino);
+        let until = Instant::now() + PREOPEN_TIMEOUT;
+        let id = self.defer_reply(&mut state, ReqId(0), until, move |ops, _| {
+            lock(&ops.state).preopened.remove(&ino);
             ops.release(fh);
         });
-        state.to_open.insert(ino, (pid, fh, id));
+        state.preopened.insert(ino, (pid, fh, id));
     }
 
     /// By that handle, which goes.
-    fn opened_before(&self, pid: u32, ino: InodeNo, flags: i32) -> Option<Opening> {
+    fn take_preopened(&self, pid: u32, ino: InodeNo, flags: i32) -> Option<OpenOut> {
         let mut state = lock(&self.state);
-        let (maker, before, id) = *state.to_open.get(&ino)?;
-        if maker != pid || state.requests.remove(id).is_none() {
+        let (creator, preopened, id) = *state.preopened.get(&ino)?;
+        if creator != pid || state.inflight.remove(id).is_none() {
             return None;
         }
-        state.to_open.remove(&ino);
-        let opening = state.open(ino, flags);
-        state.handles.close(before);
+        state.preopened.remove(&ino);
+        let opened = state.open_handle(ino, flags);
+        state.handles.close(preopened);
         // That kernel says nothing of the close of one that only reads, which could wait
         // for attributes.
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
         if writes {
-            state.handles.made(opening.fh, pid);
+            state.handles.set_creator(opened.fh, pid);
         }
-        let busy = state.inodes.get_or_new(ino).busy();
-        busy.opens -= 1;
-        busy.made = writes.then_some(opening.fh);
-        Some(Opening {
+        let active = state.inodes.get_or_new(ino).active();
+        active.opens -= 1;
+        active.created_by = writes.then_some(opened.fh);
+        Some(OpenOut {
             no_flush: false,
-            ..opening
+            ..opened
         })
     }
 
-    fn opened(
+    fn finish_open(
         &self,
         (pid, held): (u32, bool),
         ino: InodeNo,
         flags: i32,
-        answer: Answer<'_>,
-        reply: Reply<Opening>,
+        response: Response<'_>,
+        reply: Reply<OpenOut>,
     ) {
-        let (attr, sums) = match answer.result {
+        let (attr, sums) = match response.result {
             Ok(FsRep::Opened { attr, sums }) => (attr, sums),
             Ok(rep) => (attr_of(rep), Vec::new()),
-            Err(e) => return reply(Err(self.errno_to_retry(pid, e))),
+            Err(e) => return reply(Err(self.errno_noting_retry(pid, e))),
         };
-        let (id, index, deadline) = (answer.id, answer.index, answer.deadline);
+        let (id, index, deadline) = (response.id, response.index, response.deadline);
         let mut state = lock(&self.state);
         // OpenBSD's kernel has no operations for a FIFO or a device on such a mount:
         // it would read and write here, and what is written would be gone.
-        if state.keeper == Keeper::Fused && !attr.is_file() && !attr.is_dir() {
+        if state.cache_mode == CacheMode::Fused && !attr.is_file() && !attr.is_dir() {
             drop(state);
             self.release_inode(ino);
             return reply(Err(Errno::EOPNOTSUPP));
         }
-        let lost = match state.lost.is_stale(ino, id, index) {
+        let lost = match state.stale_dentries.is_stale(ino, id, index) {
             true => Some(ino),
-            false => state.lost_on_the_way(ino),
+            false => state.stale_ancestor(ino),
         };
         if let Some(lost) = lost.filter(|_| !held) {
-            state.retries.begin(pid, Instant::now());
-            return self.stale_open(state, (ino, lost), id, deadline, reply);
+            state.estale.begin(pid, Instant::now());
+            return self.fail_stale_open(state, (ino, lost), id, deadline, reply);
         }
-        state.retries.end(pid);
-        let keep_cache = state.keep_cache(&attr) && state.keeper == Keeper::Kernel;
-        let opening = state.open(ino, flags);
-        let mut opening = Opening {
+        state.estale.end(pid);
+        let keep_cache = state.may_keep_cache(&attr) && state.cache_mode == CacheMode::Kernel;
+        let opened = state.open_handle(ino, flags);
+        let mut opened = OpenOut {
             keep_cache,
             // A close may have to unlock.
-            no_flush: opening.no_flush && self.mount.local_lock,
-            ..opening
+            no_flush: opened.no_flush && self.mount.local_lock,
+            ..opened
         };
-        if let Some(fd) = answer.fd {
-            let is_old = state.changes.inode_since(ino, index) || index < state.resized;
-            let first = (!is_old).then_some((attr.size, sums));
+        if let Some(fd) = response.fd {
+            let is_stale =
+                state.changes.inode_changed_since(ino, index) || index < state.resized_index;
+            let first = (!is_stale).then_some((attr.size, sums));
             let backing = Backing::new(fd, first);
             state.inodes.set_backing(ino, backing);
         }
-        let killed = state.inodes.get_or_new(ino).note(&attr, index);
-        opening.keep_cache &= !state.must_see_access(&self.mount, ino, flags);
-        match state.keeper {
-            Keeper::Kernel => (),
-            Keeper::Fused => drop(state.known(attr, index)),
+        let suid_cleared = state.inodes.get_or_new(ino).record_unsent(&attr, index);
+        opened.keep_cache &= !state.must_see_reads(&self.mount, ino, flags);
+        match state.cache_mode {
+            CacheMode::Kernel => (),
+            CacheMode::Fused => drop(state.attr_out(attr, index)),
         }
-        if killed {
-            self.drop_inode(&mut state, ino, None);
+        if suid_cleared {
+            self.drop_cached_inode(&mut state, ino, None);
         }
         let then = move |ops: &Ops, done: Result<(), Errno>| {
             if done.is_err() {
-                ops.release(opening.fh);
+                ops.release(opened.fh);
             }
-            reply(done.map(|()| opening));
+            reply(done.map(|()| opened));
         };
         // By other descriptors pages may be filled, so that notifications come.
-        let busy = state.inodes.if_busy(ino);
-        let beside = busy.is_some_and(|busy| busy.opens > 1);
+        let active = state.inodes.if_active(ino);
+        let is_shared = active.is_some_and(|active| active.opens > 1);
         drop(state);
-        match beside {
-            true => self.tell_end((pid, ino), id, deadline, Box::new(then)),
-            false => self.before_look((pid, ino), id, deadline, Box::new(then)),
+        match is_shared {
+            true => self.sync_size((pid, ino), id, deadline, Box::new(then)),
+            false => self.begin_size_check((pid, ino), id, deadline, Box::new(then)),
         }
     }
 
     /// The kernel may have decided on this OPEN by a name which the inode, or a
     /// directory on the way, has lost.  It is told ESTALE, looks the name up again
     /// and tries once more; so not before it has dropped the old name.
-    fn stale_open(
+    fn fail_stale_open(
         &self,
         mut state: MutexGuard<'_, State>,
         (ino, lost): (InodeNo, InodeNo),
         id: ReqId,
         deadline: Instant,
-        reply: Reply<Opening>,
+        reply: Reply<OpenOut>,
     ) {
         let then = move |_: &Ops, _| reply(Err(Errno::ESTALE));
-        if state.lost.hold(lost, id) {
-            self.hold(&mut state, id, deadline, then);
+        if state.stale_dentries.defer_reply(lost, id) {
+            self.defer_reply(&mut state, id, deadline, then);
             drop(state);
         } else {
             drop(state);
@@ -229,7 +230,7 @@ impl Ops {
         let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) else {
             return;
         };
-        let owners = state.locks.closed(ino, fh);
+        let owners = state.lock_owners.closed(ino, fh);
         if !owners.is_empty() {
             drop(state);
             for owner in owners {
@@ -238,10 +239,10 @@ impl Ops {
             state = lock(&self.state);
         }
         if state.handles.close(fh).is_some() {
-            if let Some(busy) = state.inodes.if_busy(ino) {
-                busy.opens = busy.opens.saturating_sub(1);
+            if let Some(active) = state.inodes.if_active(ino) {
+                active.opens = active.opens.saturating_sub(1);
             }
-            state.inodes.tidy(ino);
+            state.inodes.drop_if_unused(ino);
             drop(state);
             self.release_inode(ino);
         }

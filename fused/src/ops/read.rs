@@ -15,12 +15,12 @@
 //! READ.
 
 use super::errno::errno;
-use super::request::unexpected;
-use super::At;
+use super::request::unexpected_response;
+use super::FilePos;
 use super::{DataReply, Ops, State, Wake};
-use crate::state::backing::{Backing, Sums, Verdict};
-use crate::state::readahead::{Plan, Round, AHEAD};
-use crate::state::Keeper;
+use crate::state::backing::{Backing, Checksums, Verdict};
+use crate::state::readahead::{FillId, ReadPlan, READAHEAD_SIZE};
+use crate::state::CacheMode;
 use crate::util::{lock, spawn, wait};
 use common::fs::{Cred, FsError, InodeNo, BLOCK, IO_MAX};
 use common::msg::{FsOp, FsRep, SUMS_MAX};
@@ -32,39 +32,39 @@ use std::sync::{Arc, Condvar, Mutex};
 const THREADS: usize = 4;
 
 /// A READ of a backing file.
-pub struct Read {
+pub struct BackingRead {
     pub ino: InodeNo,
     pub offset: u64,
     /// What was asked for.
     pub size: u32,
     /// AHEAD is read, for this round.
-    pub fill: Option<Round>,
+    pub fill: Option<FillId>,
     pub backing: Arc<Backing>,
     /// The kernel keeps the answer in the pages of the mount.
-    pub paged: bool,
+    pub buffered: bool,
     /// Changes were under way when it came.
-    pub is_beside: bool,
+    pub had_pending: bool,
     /// It came up short before.
-    pub again: bool,
+    pub is_retry: bool,
     /// Those that were asked for this read.
-    pub sums: Option<Sums>,
+    pub checksums: Option<Checksums>,
     pub reply: DataReply,
 }
 
 /// Reads that no thread has taken yet.
 #[derive(Default)]
-pub struct Reads {
-    queue: Mutex<VecDeque<Read>>,
+pub struct ReadQueue {
+    queue: Mutex<VecDeque<BackingRead>>,
     ready: Condvar,
 }
 
-impl Reads {
-    pub fn push(&self, read: Read) {
+impl ReadQueue {
+    pub fn push(&self, read: BackingRead) {
         lock(&self.queue).push_back(read);
         self.ready.notify_one();
     }
 
-    fn next(&self) -> Read {
+    fn next(&self) -> BackingRead {
         let mut queue = lock(&self.queue);
         loop {
             if let Some(read) = queue.pop_front() {
@@ -84,7 +84,7 @@ pub fn start(ops: &Arc<Ops>) {
             loop {
                 let read = ops.reads.next();
                 let size = match read.fill {
-                    Some(_) => AHEAD as usize,
+                    Some(_) => READAHEAD_SIZE as usize,
                     None => (read.size as usize).min(IO_MAX),
                 };
                 // Whole blocks have checksums.
@@ -93,141 +93,141 @@ pub fn start(ops: &Arc<Ops>) {
                 if buf.len() < size {
                     buf.resize(size, 0);
                 }
-                ops.pread(read, buf.get_mut(..size).unwrap_or(&mut []));
+                ops.read_backing(read, buf.get_mut(..size).unwrap_or(&mut []));
             }
         });
     }
 }
 
 /// As much as was asked for.
-fn first(data: &[u8], want: u32) -> &[u8] {
+fn prefix(data: &[u8], want: u32) -> &[u8] {
     data.get(..want as usize).unwrap_or(data)
 }
 
 impl State {
     /// How to answer a READ.
-    fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> Plan {
-        match self.keeper {
-            Keeper::Kernel => Plan::Plain,
-            Keeper::Fused if self.strict => Plan::Plain,
-            Keeper::Fused => self.inodes.plan_read(ino, offset, size),
+    fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> ReadPlan {
+        match self.cache_mode {
+            CacheMode::Kernel => ReadPlan::Bypass,
+            CacheMode::Fused if self.strict => ReadPlan::Bypass,
+            CacheMode::Fused => self.inodes.plan_read(ino, offset, size),
         }
     }
 }
 
 impl Ops {
     /// `paged`: for the kernel to keep.
-    pub fn read(&self, cred: Cred, at: At, size: u32, paged: bool, reply: DataReply) {
-        let At { ino, fh, offset } = at;
+    pub fn read(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
+        let FilePos { ino, fh, offset } = at;
         let size = size.min(IO_MAX as u32);
         let range = offset..offset.saturating_add(u64::from(size));
         let mut state = lock(&self.state);
-        if state.handles.is_lost(fh) {
+        if state.handles.has_lost_lock(fh) {
             drop(state);
             return reply(Err(Errno::EIO));
         }
-        let go: Wake = Box::new(move |ops| ops.read_now(cred, at, size, paged, reply));
-        let accessed = state.take_access(&self.mount, ino);
-        if let Some(inode) = state.inodes.get(ino).filter(|_| paged) {
-            inode.given.page(range.end);
+        let resume: Wake = Box::new(move |ops| ops.read_now(cred, at, size, buffered, reply));
+        let accessed = state.take_atime_due(&self.mount, ino);
+        if let Some(inode) = state.inodes.get(ino).filter(|_| buffered) {
+            inode.kernel_cache.add_pages(range.end);
         }
         // The backing file does not have the bytes of pending writes yet.
-        let go = state.inodes.wait_pending(ino, Some(range), go);
+        let resume = state.inodes.wait_pending(ino, Some(range), resume);
         drop(state);
         if accessed {
-            self.accessed(ino);
+            self.report_access(ino);
         }
-        match go {
-            Err(go) => go(self),
-            Ok(()) => self.hurry(ino),
+        match resume {
+            Err(resume) => resume(self),
+            Ok(()) => self.expedite(ino),
         }
     }
 
-    fn read_now(&self, cred: Cred, at: At, size: u32, paged: bool, reply: DataReply) {
-        let At { ino, offset, .. } = at;
+    fn read_now(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
+        let FilePos { ino, offset, .. } = at;
         let mut state = lock(&self.state);
         let fill = match state.plan_read(ino, offset, size) {
-            Plan::Plain => None,
-            Plan::Fill(round) => Some(round),
-            Plan::Have(bytes, range) => {
+            ReadPlan::Bypass => None,
+            ReadPlan::Fill(fill_id) => Some(fill_id),
+            ReadPlan::Hit(bytes, range) => {
                 drop(state);
                 return reply(Ok(bytes.get(range).unwrap_or(&[])));
             }
         };
         let backing = state.inodes.backing(ino);
-        let is_beside = state.inodes.has_pending(ino);
+        let had_pending = state.inodes.has_pending(ino);
         drop(state);
         if let Some(backing) = backing {
-            return self.reads.push(Read {
+            return self.reads.push(BackingRead {
                 ino,
                 offset,
                 size,
                 fill,
                 backing,
-                paged,
-                is_beside,
-                again: false,
-                sums: None,
+                buffered,
+                had_pending,
+                is_retry: false,
+                checksums: None,
                 reply,
             });
         }
-        self.read_remote(cred, ino, offset, size, fill, reply);
+        self.read_via_raftd(cred, ino, offset, size, fill, reply);
     }
 
     /// Reads through raftd.
-    fn read_remote(
+    fn read_via_raftd(
         &self,
         cred: Cred,
         ino: InodeNo,
         offset: u64,
         want: u32,
-        fill: Option<Round>,
+        fill: Option<FillId>,
         reply: DataReply,
     ) {
-        let size = if fill.is_some() { AHEAD } else { want };
+        let size = if fill.is_some() { READAHEAD_SIZE } else { want };
         let op = FsOp::Read { ino, offset, size };
-        self.ask(cred, op, move |ops, answer| {
-            if let Some(round) = fill {
-                let data = answer.result.as_ref().map(|_| answer.data);
+        self.request(cred, op, move |ops, response| {
+            if let Some(fill_id) = fill {
+                let data = response.result.as_ref().map(|_| response.data);
                 let data = data.map_err(|e| *e);
-                ops.filled(ino, round, offset, data, answer.index);
+                ops.finish_readahead(ino, fill_id, offset, data, response.index);
             }
-            match answer.result {
-                Ok(FsRep::Data { .. }) => reply(Ok(first(answer.data, want))),
-                Ok(_) => unexpected(),
+            match response.result {
+                Ok(FsRep::Data { .. }) => reply(Ok(prefix(response.data, want))),
+                Ok(_) => unexpected_response(),
                 Err(e) => reply(Err(errno(e))),
             }
         });
     }
 
     /// A fill has ended; `index` is as of when it was read at least.
-    fn filled(
+    fn finish_readahead(
         &self,
         ino: InodeNo,
-        round: Round,
+        fill_id: FillId,
         offset: u64,
         data: Result<&[u8], FsError>,
         index: u64,
     ) {
         let mut state = lock(&self.state);
         match data {
-            Ok(data) if !state.changes.inode_since(ino, index) => {
-                state.inodes.filled(ino, round, offset, data);
+            Ok(data) if !state.changes.inode_changed_since(ino, index) => {
+                state.inodes.fill_readahead(ino, fill_id, offset, data);
             }
-            _ => state.inodes.clear(ino, true),
+            _ => state.inodes.clear_cache(ino, true),
         }
     }
 
     /// Reads a backing file; called by its own threads.
-    pub fn pread(&self, read: Read, buf: &mut [u8]) {
+    pub fn read_backing(&self, read: BackingRead, buf: &mut [u8]) {
         let lead = read.offset % BLOCK;
         let begin = read.offset - lead;
-        if read.sums.is_none() && !read.backing.has_sums(begin, buf.len()) {
-            return self.get_sums(read);
+        if read.checksums.is_none() && !read.backing.has_checksums(begin, buf.len()) {
+            return self.fetch_checksums(read);
         }
         // A long file would be in memory twice.  After a smaller read the next one may
         // want the rest of the same pages.
-        let uncached = read.paged && read.size as usize == IO_MAX;
+        let uncached = read.buffered && read.size as usize == IO_MAX;
         let n = match read.backing.read(buf, begin, uncached) {
             Ok(n) => n,
             Err(e) => {
@@ -237,34 +237,34 @@ impl Ops {
                     e,
                     "mount {point}: backing file unreadable: reading through raftd"
                 );
-                return self.read_judged(read);
+                return self.fall_back_to_raftd(read);
             }
         };
         let data = buf.get(..n).unwrap_or(&[]);
         // These are newer than the READ, and so is the size that has come with them.
         let data = read
-            .sums
+            .checksums
             .as_ref()
-            .map_or(data, |sums| sums.within(begin, data));
-        let verdict = match &read.sums {
-            Some(sums) => sums.judge(begin, data, buf.len()),
-            None => read.backing.judge(begin, data, buf.len()),
+            .map_or(data, |sums| sums.clamp(begin, data));
+        let verdict = match &read.checksums {
+            Some(sums) => sums.verify(begin, data, buf.len()),
+            None => read.backing.verify(begin, data, buf.len()),
         };
         match verdict {
-            Verdict::Right => {}
-            Verdict::Unknown if read.sums.is_none() => return self.get_sums(read),
-            Verdict::Unknown | Verdict::Wrong => return self.read_judged(read),
+            Verdict::Valid => {}
+            Verdict::Unknown if read.checksums.is_none() => return self.fetch_checksums(read),
+            Verdict::Unknown | Verdict::Mismatch => return self.fall_back_to_raftd(read),
         }
         let data = data.get(lead as usize..).unwrap_or(&[]);
         // What was read beyond that was for the checksum of its block.
-        let most = read.fill.map_or(read.size, |_| AHEAD);
-        let data = first(data, most);
-        if let Some(round) = read.fill {
+        let limit = read.fill.map_or(read.size, |_| READAHEAD_SIZE);
+        let data = prefix(data, limit);
+        if let Some(fill_id) = read.fill {
             // No index: a change that is applied but not yet told of ends the
             // round when it is.
-            self.filled(read.ino, round, read.offset, Ok(data), u64::MAX);
+            self.finish_readahead(read.ino, fill_id, read.offset, Ok(data), u64::MAX);
         }
-        let wanted = first(data, read.size);
+        let wanted = prefix(data, read.size);
         if wanted.len() == read.size as usize {
             return (read.reply)(Ok(wanted));
         }
@@ -272,34 +272,36 @@ impl Ops {
         // under way may move that, or has by now, wait for it, once; otherwise it is
         // true, because the file is never shorter than a size that raftd has told.
         let mut state = lock(&self.state);
-        let busy = state.inodes.if_busy(read.ino);
-        match busy.filter(|busy| !read.again && (read.is_beside || busy.pending.is_any())) {
+        let active = state.inodes.if_active(read.ino);
+        match active
+            .filter(|active| !read.is_retry && (read.had_pending || active.pending.has_any()))
+        {
             None => {
                 drop(state);
                 (read.reply)(Ok(wanted));
             }
-            Some(busy) => {
-                let again = Read {
-                    again: true,
-                    sums: None,
+            Some(active) => {
+                let retry = BackingRead {
+                    is_retry: true,
+                    checksums: None,
                     fill: None,
                     ..read
                 };
-                let go: Wake = Box::new(|ops| ops.reads.push(again));
-                let (waits, ino) = (busy.pending.wait(None, go), read.ino);
+                let resume: Wake = Box::new(|ops| ops.reads.push(retry));
+                let (waits, ino) = (active.pending.wait(None, resume), read.ino);
                 drop(state);
                 match waits {
-                    Err(go) => go(self),
-                    Ok(()) => self.hurry(ino),
+                    Err(resume) => resume(self),
+                    Ok(()) => self.expedite(ino),
                 }
             }
         }
     }
 
     /// raftd reads it.
-    fn read_judged(&self, read: Read) {
+    fn fall_back_to_raftd(&self, read: BackingRead) {
         let cred = Cred::default();
-        self.read_remote(
+        self.read_via_raftd(
             cred,
             read.ino,
             read.offset,
@@ -310,7 +312,7 @@ impl Ops {
     }
 
     /// Reads again when there are checksums.
-    fn get_sums(&self, mut read: Read) {
+    fn fetch_checksums(&self, mut read: BackingRead) {
         let window = read.offset / BLOCK / SUMS_MAX;
         // One read may need some of the next window.
         let (block, count) = (window * SUMS_MAX, SUMS_MAX + IO_MAX as u64 / BLOCK + 1);
@@ -320,15 +322,15 @@ impl Ops {
             block,
             count: count as u32,
         };
-        self.ask(Cred::default(), op, move |ops, answer| {
-            match answer.result {
+        self.request(Cred::default(), op, move |ops, response| {
+            match response.result {
                 Ok(_) => {
-                    let sums = Sums::new(block, count, decode(answer.data));
-                    read.backing.know(window, sums.clone(), changes);
-                    read.sums = Some(sums);
+                    let sums = Checksums::new(block, count, decode(response.data));
+                    read.backing.cache_checksums(window, sums.clone(), changes);
+                    read.checksums = Some(sums);
                     ops.reads.push(read);
                 }
-                Err(_) => ops.read_judged(read),
+                Err(_) => ops.fall_back_to_raftd(read),
             }
         });
     }

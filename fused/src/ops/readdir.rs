@@ -16,9 +16,9 @@
 
 use super::errno::errno;
 use super::lookup::is_dot;
-use super::request::unexpected;
+use super::request::unexpected_response;
 use super::{Ops, Reply};
-use crate::state::Keeper;
+use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cookie, Cred, Dirent, Fh, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep};
@@ -34,17 +34,17 @@ const DIRENTPLUS_SIZE: usize = 152;
 const OPENBSD_DIR_SIZE: u32 = 4096;
 
 /// An entry of a listing; with attributes it counts as a lookup.
-pub struct Listed {
+pub struct DirentOut {
     pub dirent: Dirent,
     pub attr_ttl: Duration,
     pub entry_ttl: Duration,
 }
 
 /// Entries of a directory; none at its end.
-pub struct Listing {
-    pub entries: Vec<Listed>,
+pub struct ReaddirOut {
+    pub entries: Vec<DirentOut>,
     /// It is not the end of what the kernel may keep.
-    pub cut: bool,
+    pub partial_end: bool,
 }
 
 impl Ops {
@@ -52,14 +52,14 @@ impl Ops {
     /// it by others invalidates it and its own the kernel sees itself.  Whether
     /// it may is the answer, with the handle.
     pub fn opendir(&self, ino: InodeNo, reply: Reply<(Fh, bool)>) {
-        let keep = lock(&self.state).keeps_listings();
-        self.after_invalidation(ino, ReqId(0), self.deadline(), move |ops, done| {
-            reply(done.map(|()| (lock(&ops.state).listings.open(ino), keep)));
+        let cacheable = lock(&self.state).kernel_caches_dirs();
+        self.after_inode_notified(ino, ReqId(0), self.deadline(), move |ops, done| {
+            reply(done.map(|()| (lock(&ops.state).dir_streams.open(ino), cacheable)));
         });
     }
 
     pub fn releasedir(&self, ino: InodeNo, fh: Fh) {
-        lock(&self.state).listings.close(ino, fh);
+        lock(&self.state).dir_streams.close(ino, fh);
     }
 
     pub fn readdir(
@@ -69,20 +69,20 @@ impl Ops {
         after: Cookie,
         size: u32,
         plus: bool,
-        reply: Reply<Listing>,
+        reply: Reply<ReaddirOut>,
     ) {
         let mut state = lock(&self.state);
-        let size = match state.keeper {
-            Keeper::Kernel => {
+        let size = match state.cache_mode {
+            CacheMode::Kernel => {
                 state.inodes.get_or_new(ino).listed = true;
                 size
             }
-            Keeper::Fused => OPENBSD_DIR_SIZE,
+            CacheMode::Fused => OPENBSD_DIR_SIZE,
         };
-        let accessed = state.take_access(&self.mount, ino);
+        let accessed = state.take_atime_due(&self.mount, ino);
         drop(state);
         if accessed {
-            self.accessed(ino);
+            self.report_access(ino);
         }
         let op = FsOp::Readdir {
             ino,
@@ -90,40 +90,43 @@ impl Ops {
             size,
             plus,
         };
-        self.ask(cred, op, move |ops, answer| match answer.result {
+        self.request(cred, op, move |ops, response| match response.result {
             Ok(FsRep::Dirents { mut entries, last }) => {
                 let mut state = lock(&ops.state);
-                let end = state.listings.end(ino, fh, after, last);
+                let end = state.dir_streams.end(ino, fh, after, last);
                 entries.retain(|dirent| dirent.next <= end);
-                let kept = entries.is_empty() && state.keeps_listings();
-                let cut = kept && !state.listings.is_whole(ino, last);
+                let at_cached_end = entries.is_empty() && state.kernel_caches_dirs();
+                let partial_end = at_cached_end && !state.dir_streams.may_cache(ino, last);
                 drop(state);
-                let entries = ops.listed(ino, entries, size as usize, plus, answer.index);
-                reply(Ok(Listing { entries, cut }));
+                let entries = ops.dirents_out(ino, entries, size as usize, plus, response.index);
+                reply(Ok(ReaddirOut {
+                    entries,
+                    partial_end,
+                }));
             }
-            Ok(_) => unexpected(),
+            Ok(_) => unexpected_response(),
             Err(e) => reply(Err(errno(e))),
         });
     }
 
-    fn listed(
+    fn dirents_out(
         &self,
         dir: InodeNo,
         entries: Vec<Dirent>,
         size: usize,
         plus: bool,
         index: u64,
-    ) -> Vec<Listed> {
-        let head = if plus { DIRENTPLUS_SIZE } else { DIRENT_SIZE };
+    ) -> Vec<DirentOut> {
+        let header_size = if plus { DIRENTPLUS_SIZE } else { DIRENT_SIZE };
         let mut left = size;
         let mut state = lock(&self.state);
-        let head = match state.keeper {
-            Keeper::Kernel => head,
-            Keeper::Fused => head + 1,
+        let header_size = match state.cache_mode {
+            CacheMode::Kernel => header_size,
+            CacheMode::Fused => header_size + 1,
         };
         let mut listed = Vec::with_capacity(entries.len());
         for mut dirent in entries {
-            let cost = (head + dirent.name.len()).next_multiple_of(8);
+            let cost = (header_size + dirent.name.len()).next_multiple_of(8);
             match left.checked_sub(cost) {
                 Some(rest) => left = rest,
                 None => break,
@@ -134,23 +137,23 @@ impl Ops {
             if let Some(attr) = attr {
                 state.inodes.looked_up(attr.ino, dir);
                 if attr.is_dir() {
-                    state.inodes.found_dir(attr.ino, &dirent.name);
+                    state.inodes.set_dir_name(attr.ino, &dirent.name);
                 }
-                let known = state.known(*attr, index);
-                attr_ttl = known.ttl;
-                dirent.attr = Some(Box::new(known.attr));
+                let out = state.attr_out(*attr, index);
+                attr_ttl = out.ttl;
+                dirent.attr = Some(Box::new(out.attr));
             }
             let entry_ttl = match plus {
                 true => self.entry_ttl(&state, dir, &dirent.name, index),
                 false => Duration::ZERO,
             };
-            listed.push(Listed {
+            listed.push(DirentOut {
                 dirent,
                 attr_ttl,
                 entry_ttl,
             });
         }
-        self.make_room(&mut state);
+        self.prune_if_needed(&mut state);
         listed
     }
 }

@@ -15,8 +15,8 @@
 //! Sends requests to raftd.
 
 use super::errno::errno;
-use super::inflight::Request;
-use super::{Answer, Then};
+use super::inflight::InflightRequest;
+use super::{Completion, Response};
 use super::{Ops, Reply, State};
 use crate::util::{lock, wait, wait_timeout};
 use common::conf::Mount;
@@ -28,14 +28,14 @@ use std::time::{Duration, Instant};
 
 /// Statfs and the root's attributes are answered from memory after so long:
 /// df(1) and path lookup must not hang with raftd.
-pub(super) const BRIEF: Duration = Duration::from_secs(1);
+pub(super) const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often the end looks whether raftd has answered everything.
-const SETTLE_POLL: Duration = Duration::from_millis(5);
+const DRAIN_POLL: Duration = Duration::from_millis(5);
 
 /// Whether the operation changes the tree, and so needs a quorum.
-fn changes_tree(op: &FsOp) -> bool {
-    let settles = matches!(
+fn is_mutation(op: &FsOp) -> bool {
+    let is_exempt = matches!(
         op,
         FsOp::Release { .. }
             | FsOp::Settle { .. }
@@ -46,25 +46,25 @@ fn changes_tree(op: &FsOp) -> bool {
             | FsOp::Unlock { .. }
             | FsOp::TestLock { .. }
     );
-    !settles && !op.only_looks()
+    !is_exempt && !op.only_looks()
 }
 
 /// raftd runs another version of the protocol, or is wrong.
-pub(super) fn unexpected() -> ! {
+pub(super) fn unexpected_response() -> ! {
     fatalx!("raftd: response does not match its request: exiting")
 }
 
 pub(super) fn attr_of(rep: FsRep) -> Attr {
     match rep {
         FsRep::Attr(attr) | FsRep::Entry { attr, .. } | FsRep::Opened { attr, .. } => attr,
-        _ => unexpected(),
+        _ => unexpected_response(),
     }
 }
 
 impl State {
     /// Why a change need not even be sent.
-    pub(super) fn refuse(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
-        let refused = changes_tree(op) && (mount.read_only || !self.quorum);
+    pub(super) fn local_refusal(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
+        let refused = is_mutation(op) && (mount.read_only || !self.quorum);
         refused.then_some(FsError::ReadOnly)
     }
 }
@@ -75,34 +75,39 @@ impl Ops {
     }
 
     /// The deadline of what can be answered from memory if `cached`.
-    pub(super) fn brief_deadline(&self, cached: bool) -> Instant {
+    pub(super) fn fallback_deadline(&self, cached: bool) -> Instant {
         let timeout = self.mount.timeout;
-        Instant::now() + if cached { BRIEF.min(timeout) } else { timeout }
+        Instant::now()
+            + if cached {
+                FALLBACK_TIMEOUT.min(timeout)
+            } else {
+                timeout
+            }
     }
 
     /// Sends a request; `then` has its answer in the end.
-    pub(super) fn ask(
+    pub(super) fn request(
         &self,
         cred: Cred,
         op: FsOp,
-        then: impl FnOnce(&Ops, Answer<'_>) + Send + 'static,
+        then: impl FnOnce(&Ops, Response<'_>) + Send + 'static,
     ) {
-        self.ask_by(self.deadline(), cred, op, then);
+        self.request_until(self.deadline(), cred, op, then);
     }
 
-    pub(super) fn ask_by(
+    pub(super) fn request_until(
         &self,
         deadline: Instant,
         cred: Cred,
         op: FsOp,
-        then: impl FnOnce(&Ops, Answer<'_>) + Send + 'static,
+        then: impl FnOnce(&Ops, Response<'_>) + Send + 'static,
     ) {
         let mut state = lock(&self.state);
-        if let Some(e) = state.refuse(&self.mount, &op) {
+        if let Some(e) = state.local_refusal(&self.mount, &op) {
             drop(state);
-            return then(self, Answer::failed(ReqId(0), deadline, e));
+            return then(self, Response::failed(ReqId(0), deadline, e));
         }
-        let then = Then::Answer(Box::new(then));
+        let then = Completion::Callback(Box::new(then));
         let id = self.register(&mut state, deadline, &op, then);
         drop(state);
         self.control.send(&FusedToRaftd::Req { id, cred, op });
@@ -110,9 +115,9 @@ impl Ops {
 
     /// For requests of which the kernel only wants to know whether they
     /// succeeded.
-    pub(super) fn ask_done(&self, cred: Cred, op: FsOp, reply: Reply<()>) {
-        self.ask(cred, op, |_, answer| {
-            reply(answer.result.map(drop).map_err(errno));
+    pub(super) fn request_status(&self, cred: Cred, op: FsOp, reply: Reply<()>) {
+        self.request(cred, op, |_, response| {
+            reply(response.result.map(drop).map_err(errno));
         });
     }
 
@@ -121,27 +126,27 @@ impl Ops {
         state: &mut State,
         deadline: Instant,
         op: &FsOp,
-        then: Then,
+        then: Completion,
     ) -> ReqId {
-        let held = matches!(
+        let takes_reference = matches!(
             op,
             FsOp::Open { .. } | FsOp::LookupHold { .. } | FsOp::Lock { .. }
         );
-        debug_assert!(state.refuse(&self.mount, op).is_none());
-        let lasting = changes_tree(op) || held;
-        let request = Request {
+        debug_assert!(state.local_refusal(&self.mount, op).is_none());
+        let has_effect = is_mutation(op) || takes_reference;
+        let request = InflightRequest {
             deadline,
-            then,
-            op: lasting.then(|| op.clone()),
+            completion: then,
+            op: has_effect.then(|| op.clone()),
         };
-        let id = state.requests.insert(request);
-        self.set_alarm(state, deadline);
+        let id = state.inflight.insert(request);
+        self.arm_timer(state, deadline);
         id
     }
 
-    pub(super) fn set_alarm(&self, state: &mut State, deadline: Instant) {
-        if state.requests.alarm.is_none_or(|at| at > deadline) {
-            state.requests.alarm = Some(deadline);
+    pub(super) fn arm_timer(&self, state: &mut State, deadline: Instant) {
+        if state.inflight.timer_deadline.is_none_or(|at| at > deadline) {
+            state.inflight.timer_deadline = Some(deadline);
             self.timer.notify_one();
         }
     }
@@ -156,34 +161,34 @@ impl Ops {
     }
 
     /// `id` may be 0 for an answer that raftd was not asked for.
-    pub(super) fn hold(
+    pub(super) fn defer_reply(
         &self,
         state: &mut State,
         id: ReqId,
         deadline: Instant,
         then: impl FnOnce(&Ops, Result<(), Errno>) + Send + 'static,
     ) -> ReqId {
-        let request = Request {
+        let request = InflightRequest {
             deadline,
-            then: Then::Held(Box::new(then)),
+            completion: Completion::Deferred(Box::new(then)),
             op: None,
         };
         let id = match id {
-            ReqId(0) => state.requests.insert(request),
+            ReqId(0) => state.inflight.insert(request),
             id => {
-                state.requests.put(id, request);
+                state.inflight.reinsert(id, request);
                 id
             }
         };
-        self.set_alarm(state, deadline);
+        self.arm_timer(state, deadline);
         id
     }
 
     /// What an answer was held for has happened.
-    pub fn unhold(&self, id: ReqId) {
-        let request = lock(&self.state).requests.remove(id);
-        if let Some(Request {
-            then: Then::Held(then),
+    pub fn resume_reply(&self, id: ReqId) {
+        let request = lock(&self.state).inflight.remove(id);
+        if let Some(InflightRequest {
+            completion: Completion::Deferred(then),
             ..
         }) = request
         {
@@ -191,19 +196,19 @@ impl Ops {
         }
     }
 
-    pub(super) fn watch(&self) {
+    pub(super) fn run_timer(&self) {
         let mut state = lock(&self.state);
         loop {
             let now = Instant::now();
-            if let Some((id, request)) = state.requests.expire(now) {
+            if let Some((id, request)) = state.inflight.expire(now) {
                 drop(state);
-                let answer = Answer::failed(id, request.deadline, FsError::TimedOut);
-                self.conclude(request.then, answer);
+                let response = Response::failed(id, request.deadline, FsError::TimedOut);
+                self.complete(request.completion, response);
                 state = lock(&self.state);
                 continue;
             }
-            let next = state.requests.next_deadline();
-            state.requests.alarm = next;
+            let next = state.inflight.next_deadline();
+            state.inflight.timer_deadline = next;
             state = match next {
                 Some(at) => wait_timeout(&self.timer, state, at.saturating_duration_since(now)),
                 None => wait(&self.timer, state),
@@ -213,12 +218,12 @@ impl Ops {
 
     /// After the unmount, which has flushed what was mapped: waits until raftd
     /// has answered everything, for what only the socket has dies with us.
-    pub fn settle_all(&self, limit: Duration) {
+    pub fn drain(&self, limit: Duration) {
         let until = Instant::now() + limit;
         let mut state = lock(&self.state);
-        while !state.requests.is_empty() && Instant::now() < until {
+        while !state.inflight.is_empty() && Instant::now() < until {
             drop(state);
-            std::thread::sleep(SETTLE_POLL);
+            std::thread::sleep(DRAIN_POLL);
             state = lock(&self.state);
         }
     }
@@ -243,7 +248,7 @@ mod tests {
                 owner: None,
             },
         ];
-        assert!(changing.iter().all(changes_tree));
+        assert!(changing.iter().all(is_mutation));
         let looking = [
             FsOp::Open {
                 ino,
@@ -255,6 +260,6 @@ mod tests {
             FsOp::Release { ino },
             FsOp::Statfs,
         ];
-        assert!(!looking.iter().any(changes_tree));
+        assert!(!looking.iter().any(is_mutation));
     }
 }

@@ -24,9 +24,9 @@
 //! A program that works in a directory, or names a file by a descriptor, comes
 //! back to the same inode, and means it.
 
-use super::{Answer, OnAnswer, Then};
-use super::{Caller, Known, Ops, State};
-use crate::state::Keeper;
+use super::{AttrOut, Caller, Ops, State};
+use super::{Completion, OnResponse, Response};
+use crate::state::CacheMode;
 use crate::util::lock;
 use common::conf::Mount;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
@@ -38,27 +38,27 @@ const DEPTH_MAX: usize = 2048;
 
 /// How the kernel has come to what is to be changed.
 #[derive(Clone, Copy)]
-pub(super) enum Way {
+pub(super) enum Resolution {
     /// By a descriptor, or names that it has just asked for.
-    Certain,
-    ByPath,
+    Verified,
+    Cached,
 }
 
 impl State {
     /// What has lost a name by which the kernel may have come to the inode: that
     /// one itself or a directory above.
-    pub(super) fn lost_on_the_way(&self, ino: InodeNo) -> Option<InodeNo> {
-        self.lost_above(ino).map(|(at, _)| at)
+    pub(super) fn stale_ancestor(&self, ino: InodeNo) -> Option<InodeNo> {
+        self.stale_ancestor_path(ino).map(|(at, _)| at)
     }
 
     /// The same, with the names that lead down from there to a directory.
-    pub(super) fn lost_above(&self, ino: InodeNo) -> Option<(InodeNo, Vec<Vec<u8>>)> {
-        if self.lost.is_empty() {
+    pub(super) fn stale_ancestor_path(&self, ino: InodeNo) -> Option<(InodeNo, Vec<Vec<u8>>)> {
+        if self.stale_dentries.is_empty() {
             return None;
         }
         let (mut at, mut below) = (ino, Vec::new());
-        while !self.lost.has(at) {
-            let (parent, name) = self.inodes.found(at)?;
+        while !self.stale_dentries.has(at) {
+            let (parent, name) = self.inodes.parent_of(at)?;
             if below.len() >= DEPTH_MAX {
                 return None;
             }
@@ -70,61 +70,69 @@ impl State {
     }
 
     /// Whether the kernel shall walk to these once more.
-    fn leads_astray(&mut self, pid: u32, ways: &[InodeNo]) -> bool {
-        let lost = |ino: &InodeNo| self.lost_on_the_way(*ino).is_some();
+    fn must_rewalk(&mut self, pid: u32, inodes: &[InodeNo]) -> bool {
+        let lost = |ino: &InodeNo| self.stale_ancestor(*ino).is_some();
         // Of a thread without a number it is not known when it comes back.
-        let known = self.keeper == Keeper::Kernel && pid != 0;
-        known && ways.iter().any(lost) && self.retries.begin_lost(pid, ways, Instant::now())
+        let known = self.cache_mode == CacheMode::Kernel && pid != 0;
+        known
+            && inodes.iter().any(lost)
+            && self.estale.begin_if_unverified(pid, inodes, Instant::now())
     }
 
     /// Whether a program can have named the inode by a path alone.
-    fn is_by_path(&mut self, ino: InodeNo) -> bool {
-        let Some(inode) = self.inodes.get(ino).filter(|i| i.opens_are_told) else {
+    fn is_named_by_path(&mut self, ino: InodeNo) -> bool {
+        let Some(inode) = self.inodes.get(ino).filter(|i| i.opens_are_visible) else {
             return false;
         };
-        inode.if_busy().is_none_or(|busy| busy.opens == 0)
+        inode.if_active().is_none_or(|active| active.opens == 0)
     }
 
     /// Linux fails link(2) by itself for a file without links.  One to which it may have
     /// just come by its last name has that for the moment: so LINK comes, and is told to walk
     /// once more.
-    pub(super) fn with_lost_name(&mut self, mut known: Known) -> Known {
+    pub(super) fn mask_zero_nlink(&mut self, mut known: AttrOut) -> AttrOut {
         let ino = known.attr.ino;
-        let is_nameless = known.attr.nlink == 0 && self.is_by_path(ino);
-        if is_nameless && !self.lost.names_of(ino, Instant::now()).is_empty() {
+        let is_nameless = known.attr.nlink == 0 && self.is_named_by_path(ino);
+        if is_nameless && !self.stale_dentries.names_of(ino, Instant::now()).is_empty() {
             (known.attr.nlink, known.ttl) = (1, Duration::ZERO);
         }
         known
     }
 
     /// For a change of the inode itself, why it is not even sent; or how it is.
-    pub(super) fn way_to(
+    pub(super) fn check_path(
         &mut self,
         mount: &Mount,
         pid: u32,
         ino: InodeNo,
         op: &FsOp,
-    ) -> Result<Way, FsError> {
-        if let Some(e) = self.refuse(mount, op) {
+    ) -> Result<Resolution, FsError> {
+        if let Some(e) = self.local_refusal(mount, op) {
             return Err(e);
         }
-        let again = self.retries.take_moved(pid, Instant::now());
-        if !self.is_by_path(ino) {
-            return Ok(Way::Certain);
+        let again = self.estale.take_moved(pid, Instant::now());
+        if !self.is_named_by_path(ino) {
+            return Ok(Resolution::Verified);
         }
-        match self.leads_astray(pid, &[ino]) {
+        match self.must_rewalk(pid, &[ino]) {
             true => Err(FsError::Moved),
-            false if again => Ok(Way::Certain),
-            false => Ok(Way::ByPath),
+            false if again => Ok(Resolution::Verified),
+            false => Ok(Resolution::Cached),
         }
     }
 
-    pub(super) fn request(&self, way: Way, id: ReqId, cred: Cred, op: FsOp) -> FusedToRaftd {
+    pub(super) fn request_message(
+        &self,
+        resolution: Resolution,
+        id: ReqId,
+        cred: Cred,
+        op: FsOp,
+    ) -> FusedToRaftd {
         // Of these names are asked for each time.
-        let certain = self.strict || self.keeper == Keeper::Fused;
-        let seen = self.moved;
-        match way {
-            Way::ByPath if !certain => FusedToRaftd::ReqByPath { id, cred, op, seen },
+        let uncached = self.strict || self.cache_mode == CacheMode::Fused;
+        let seen = self.lost_name_count;
+        match resolution {
+            Resolution::Cached if !uncached => FusedToRaftd::ReqByPath { id, cred, op, seen },
             _ => FusedToRaftd::Req { id, cred, op },
         }
     }
@@ -132,61 +140,76 @@ impl State {
 
 impl Ops {
     /// Makes a name in a directory to which the kernel has walked.
-    pub(super) fn ask_to_make(
+    pub(super) fn request_new_entry(
         &self,
         caller: Caller,
         parent: InodeNo,
         op: FsOp,
-        then: impl FnOnce(&Ops, Answer<'_>) + Send + 'static,
+        then: impl FnOnce(&Ops, Response<'_>) + Send + 'static,
     ) {
         if let FsOp::Link { ino, .. } = op {
-            let ways = (vec![parent, ino], Way::ByPath);
-            return self.ask_by_path(self.deadline(), caller, ways, op, Box::new(then));
+            let inodes = (vec![parent, ino], Resolution::Cached);
+            return self.request_by_path(self.deadline(), caller, inodes, op, Box::new(then));
         }
-        if lock(&self.state).leads_astray(caller.pid, &[parent]) {
+        if lock(&self.state).must_rewalk(caller.pid, &[parent]) {
             return then(
                 self,
-                Answer::failed(ReqId(0), self.deadline(), FsError::Moved),
+                Response::failed(ReqId(0), self.deadline(), FsError::Moved),
             );
         }
-        self.ask(caller.cred, op, move |ops, answer| {
-            lock(&ops.state).dirs.changed_by(caller.pid, &answer.dirs);
-            then(ops, answer);
+        self.request(caller.cred, op, move |ops, response| {
+            lock(&ops.state)
+                .dir_cache
+                .record_writer(caller.pid, &response.dirs);
+            then(ops, response);
         });
     }
 
     /// Changes names in directories to which the kernel has walked.
-    pub(super) fn ask_by_path(
+    pub(super) fn request_by_path(
         &self,
         deadline: Instant,
         caller: Caller,
-        (ways, way): (Vec<InodeNo>, Way),
+        (inodes, resolution): (Vec<InodeNo>, Resolution),
         op: FsOp,
-        then: OnAnswer,
+        then: OnResponse,
     ) {
         let mut state = lock(&self.state);
-        let refused = match state.refuse(&self.mount, &op) {
-            None if state.leads_astray(caller.pid, &ways) => Some(FsError::Moved),
+        let refused = match state.local_refusal(&self.mount, &op) {
+            None if state.must_rewalk(caller.pid, &inodes) => Some(FsError::Moved),
             refused => refused,
         };
         if let Some(e) = refused {
             drop(state);
-            return then(self, Answer::failed(ReqId(0), deadline, e));
+            return then(self, Response::failed(ReqId(0), deadline, e));
         }
         let again = op.clone();
-        let then = move |ops: &Ops, answer: Answer<'_>| match answer.result {
+        let then = move |ops: &Ops, response: Response<'_>| match response.result {
             // Something has moved: perhaps not on this way.  All that was done before
             // the program called is known here now.
             Err(FsError::Moved) => {
-                ops.ask_by_path(deadline, caller, (ways, Way::Certain), again, then);
+                ops.request_by_path(
+                    deadline,
+                    caller,
+                    (inodes, Resolution::Verified),
+                    again,
+                    then,
+                );
             }
             _ => {
-                lock(&ops.state).dirs.changed_by(caller.pid, &answer.dirs);
-                then(ops, answer);
+                lock(&ops.state)
+                    .dir_cache
+                    .record_writer(caller.pid, &response.dirs);
+                then(ops, response);
             }
         };
-        let id = self.register(&mut state, deadline, &op, Then::Answer(Box::new(then)));
-        let req = state.request(way, id, caller.cred, op);
+        let id = self.register(
+            &mut state,
+            deadline,
+            &op,
+            Completion::Callback(Box::new(then)),
+        );
+        let req = state.request_message(resolution, id, caller.cred, op);
         drop(state);
         self.control.send(&req);
     }

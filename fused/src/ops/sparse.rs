@@ -18,10 +18,10 @@
 //! it touches wait for it.  The kernel drops its own pages of a range of zeros
 //! when it has the answer.
 
-use super::errno::{errno, errno_to};
-use super::request::{attr_of, unexpected};
-use super::{Answer, Then};
+use super::errno::{errno, error_reply};
+use super::request::{attr_of, unexpected_response};
 use super::{Caller, Ops, Reply, Wake};
+use super::{Completion, Response};
 use crate::util::lock;
 use common::fs::{Cred, Fallocate, FallocateHow, Fh, InodeNo, KillPriv, FILE_MAX, RESERVE_MAX};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
@@ -36,7 +36,7 @@ const SEEK_DATA: i32 = 3;
 const SEEK_HOLE: i32 = 4;
 
 /// What the mode of fallocate(2) means; a hole beyond the end is none.
-fn how(mode: i32) -> Option<(FallocateHow, bool)> {
+fn parse_mode(mode: i32) -> Option<(FallocateHow, bool)> {
     let keep_size = mode & FALLOC_KEEP_SIZE != 0;
     let how = match mode & !FALLOC_KEEP_SIZE {
         0 => FallocateHow::Reserve,
@@ -48,8 +48,8 @@ fn how(mode: i32) -> Option<(FallocateHow, bool)> {
 }
 
 /// The range of bytes, if a file can have them.
-fn checked(mode: i32, offset: u64, len: u64, kill_priv: KillPriv) -> Result<Fallocate, Errno> {
-    let (how, keep_size) = how(mode).ok_or(Errno::EOPNOTSUPP)?;
+fn validate(mode: i32, offset: u64, len: u64, kill_priv: KillPriv) -> Result<Fallocate, Errno> {
+    let (how, keep_size) = parse_mode(mode).ok_or(Errno::EOPNOTSUPP)?;
     if len == 0 {
         return Err(Errno::EINVAL);
     }
@@ -80,9 +80,9 @@ impl Ops {
     ) {
         let cred = caller.cred;
         let kill_priv = self.kill_priv(caller, ino, cred.uid != 0);
-        match checked(mode, offset, len, kill_priv) {
+        match validate(mode, offset, len, kill_priv) {
             Ok(what) if what.how != FallocateHow::Punch && what.len > RESERVE_MAX => {
-                self.allocate_pieces(cred, ino, fh, what, reply);
+                self.allocate_if_fits(cred, ino, fh, what, reply);
             }
             Ok(what) => self.allocate(cred, ino, fh, what, reply),
             Err(e) => reply(Err(e)),
@@ -90,19 +90,28 @@ impl Ops {
     }
 
     /// What cannot fit is not begun.
-    fn allocate_pieces(&self, cred: Cred, ino: InodeNo, fh: Fh, what: Fallocate, reply: Reply<()>) {
-        self.ask(cred, FsOp::Getattr { ino }, move |ops, answer| {
-            let has = match answer.result {
+    fn allocate_if_fits(
+        &self,
+        cred: Cred,
+        ino: InodeNo,
+        fh: Fh,
+        what: Fallocate,
+        reply: Reply<()>,
+    ) {
+        self.request(cred, FsOp::Getattr { ino }, move |ops, response| {
+            let allocated = match response.result {
                 Ok(rep) => attr_of(rep).blocks.saturating_mul(512),
                 Err(e) => return reply(Err(errno(e))),
             };
-            ops.ask(cred, FsOp::Statfs, move |ops, answer| match answer.result {
-                Ok(FsRep::Statfs(st)) if what.len.saturating_sub(has) > st.bytes_free => {
-                    reply(Err(Errno::ENOSPC));
+            ops.request(cred, FsOp::Statfs, move |ops, response| {
+                match response.result {
+                    Ok(FsRep::Statfs(st)) if what.len.saturating_sub(allocated) > st.bytes_free => {
+                        reply(Err(Errno::ENOSPC));
+                    }
+                    Ok(FsRep::Statfs(_)) => ops.allocate(cred, ino, fh, what, reply),
+                    Ok(_) => unexpected_response(),
+                    Err(e) => reply(Err(errno(e))),
                 }
-                Ok(FsRep::Statfs(_)) => ops.allocate(cred, ino, fh, what, reply),
-                Ok(_) => unexpected(),
-                Err(e) => reply(Err(errno(e))),
             });
         });
     }
@@ -120,11 +129,11 @@ impl Ops {
         }
         let op = FsOp::Fallocate { ino, what };
         let mut state = lock(&self.state);
-        if state.handles.is_lost(fh) {
+        if state.handles.has_lost_lock(fh) {
             drop(state);
             return reply(Err(Errno::EIO));
         }
-        if let Some(e) = state.refuse(&self.mount, &op) {
+        if let Some(e) = state.local_refusal(&self.mount, &op) {
             drop(state);
             return reply(Err(errno(e)));
         }
@@ -133,48 +142,57 @@ impl Ops {
             true => 0,
             false => what.offset + what.len,
         };
-        let then = Then::Answer(Box::new(move |ops, answer| match rest {
-            None => ops.allocated(ino, fh, end, answer, reply),
-            Some(_) if answer.result.is_err() => ops.allocated(ino, fh, 0, answer, reply),
+        let then = Completion::Callback(Box::new(move |ops, response| match rest {
+            None => ops.finish_fallocate(ino, fh, end, response, reply),
+            Some(_) if response.result.is_err() => {
+                ops.finish_fallocate(ino, fh, 0, response, reply)
+            }
             Some(rest) => {
-                ops.allocated(ino, fh, 0, answer, Box::new(|_| ()));
+                ops.finish_fallocate(ino, fh, 0, response, Box::new(|_| ()));
                 ops.allocate(cred, ino, fh, rest, reply);
             }
         }));
         let id = self.register(&mut state, self.deadline(), &op, then);
         let inode = state.inodes.get_or_new(ino);
-        inode.clear(true);
-        inode.given.changes(Instant::now());
+        inode.clear_cache(true);
+        inode.kernel_cache.local_change(Instant::now());
         // Up to the end of all, since the end of the file may move.
-        inode.busy().pending.begin(id, offset..u64::MAX);
-        let lane = self.lane_of(&state, ino);
+        inode.active().pending.begin(id, offset..u64::MAX);
+        let channel = self.channel_for(&state, ino);
         drop(state);
-        lane.send(&FusedToRaftd::Req { id, cred, op });
+        channel.send(&FusedToRaftd::Req { id, cred, op });
     }
 
     /// A FALLOCATE is applied, or never will be.
-    fn allocated(&self, ino: InodeNo, fh: Fh, end: u64, answer: Answer<'_>, reply: Reply<()>) {
+    fn finish_fallocate(
+        &self,
+        ino: InodeNo,
+        fh: Fh,
+        end: u64,
+        response: Response<'_>,
+        reply: Reply<()>,
+    ) {
         let mut state = lock(&self.state);
-        let ready = state.inodes.end_pending(ino, answer.id);
-        let attr = match answer.result {
+        let ready = state.inodes.end_pending(ino, response.id);
+        let attr = match response.result {
             Ok(FsRep::Attr(attr)) => attr,
-            Ok(_) => unexpected(),
+            Ok(_) => unexpected_response(),
             Err(e) => {
-                let reply = Some(errno_to(reply));
-                return self.change_failed(state, ino, Some(fh), e, reply, ready);
+                let reply = Some(error_reply(reply));
+                return self.fail_mutation(state, ino, Some(fh), e, reply, ready);
             }
         };
         let inode = state.inodes.get_or_new(ino);
         inode.version = Some(attr.data_version);
-        inode.given.changes(Instant::now());
-        let killed = inode.note(&attr, answer.index);
+        inode.kernel_cache.local_change(Instant::now());
+        let suid_cleared = inode.record_unsent(&attr, response.index);
         inode.grow(end);
-        state.inodes.tidy(ino);
-        state.changed(ino, Some(&attr), answer.index);
+        state.inodes.drop_if_unused(ino);
+        state.local_inode_change(ino, Some(&attr), response.index);
         drop(state);
         ready.into_iter().for_each(|wake| wake(self));
-        if killed {
-            self.stale_inode(ino, None);
+        if suid_cleared {
+            self.invalidate_inode(ino, None);
         }
         reply(Ok(()));
     }
@@ -190,14 +208,14 @@ impl Ops {
             return reply(Err(Errno::ENXIO));
         };
         let op = FsOp::Seek { ino, offset, hole };
-        let go: Wake = Box::new(move |ops| {
-            ops.ask(cred, op, move |_, answer| match answer.result {
+        let resume: Wake = Box::new(move |ops| {
+            ops.request(cred, op, move |_, response| match response.result {
                 Ok(FsRep::Offset(at)) => reply(i64::try_from(at).map_err(|_| Errno::EOVERFLOW)),
-                Ok(_) => unexpected(),
+                Ok(_) => unexpected_response(),
                 Err(e) => reply(Err(errno(e))),
             });
         });
-        self.after_pending(ino, Some(offset..u64::MAX), go);
+        self.after_pending(ino, Some(offset..u64::MAX), resume);
     }
 }
 
@@ -220,7 +238,7 @@ mod tests {
             (0x40, 0, 4096, Errno::EOPNOTSUPP),
             (-1, 0, 4096, Errno::EOPNOTSUPP),
         ] {
-            assert_eq!(checked(mode, offset, len, none), Err(want), "{mode:#x}");
+            assert_eq!(validate(mode, offset, len, none), Err(want), "{mode:#x}");
         }
         for (mode, how, keep_size) in [
             (0, FallocateHow::Reserve, false),
@@ -229,7 +247,7 @@ mod tests {
             (0x10, FallocateHow::Zero, false),
             (0x11, FallocateHow::Zero, true),
         ] {
-            let got = checked(mode, 1, FILE_MAX - 1, none).unwrap();
+            let got = validate(mode, 1, FILE_MAX - 1, none).unwrap();
             assert_eq!((got.how, got.keep_size), (how, keep_size));
         }
     }

@@ -14,14 +14,14 @@
 
 //! WRITE, FLUSH and FSYNC.
 
-use super::errno::{errno, errno_to};
-use super::request::unexpected;
-use super::At;
-use super::{Answer, Then};
+use super::errno::{errno, error_reply};
+use super::request::unexpected_response;
+use super::FilePos;
 use super::{Caller, Ops, Reply, State, Wake};
-use crate::raftd::{Lane, SMALL};
-use crate::state::handle::Cut;
-use crate::state::Keeper;
+use super::{Completion, Response};
+use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
+use crate::state::handle::Rollback;
+use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{Cred, Fh, FsError, InodeNo, KillPriv, FILE_MAX, IO_MAX};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
@@ -34,10 +34,10 @@ use std::time::Instant;
 
 /// So much may be answered at once and not be applied; beyond, the answer
 /// waits for raftd.
-const QUICK_MAX: u64 = 1 << 20;
+const UNAPPLIED_MAX: u64 = 1 << 20;
 
-pub struct Write<'a> {
-    pub at: At,
+pub struct WriteIn<'a> {
+    pub at: FilePos,
     pub data: &'a [u8],
     /// O_APPEND, O_SYNC, O_DSYNC, O_DIRECT.
     pub flags: i32,
@@ -47,7 +47,7 @@ pub struct Write<'a> {
 }
 
 /// A WRITE under way; `reply` is gone once the kernel has it.
-pub struct Writing {
+pub struct PendingWrite {
     ino: InodeNo,
     fh: Option<Fh>,
     offset: u64,
@@ -56,19 +56,19 @@ pub struct Writing {
     direct: bool,
     pub(super) sync: bool,
     /// Went over the control lane.
-    quick: bool,
+    on_control: bool,
     pub(super) reply: Option<Reply<u32>>,
 }
 
-impl Writing {
+impl PendingWrite {
     /// Of which inode, and how far, as the kernel has it.
-    pub(super) fn range(&self) -> (InodeNo, u64) {
+    pub(super) fn inode_and_end(&self) -> (InodeNo, u64) {
         (self.ino, self.offset.saturating_add(u64::from(self.len)))
     }
 }
 
 /// Each one alone takes raftd a while, and others may wait for all of them.
-fn quick_cost(len: u32) -> u64 {
+fn control_cost(len: u32) -> u64 {
     u64::from(len) + 1024
 }
 
@@ -77,12 +77,12 @@ impl State {
     /// mapping nobody waits for the answer; and if that is an error, the kernel
     /// tells all that call msync(2) or fsync(2), by whatever descriptor.  And
     /// where nobody has the file open to write, nobody could be told later.
-    fn is_sync(&self, write: &Write<'_>) -> bool {
-        let asked = write.flags & (libc::O_SYNC | libc::O_DSYNC) != 0;
+    fn is_sync(&self, write: &WriteIn<'_>) -> bool {
+        let requested = write.flags & (libc::O_SYNC | libc::O_DSYNC) != 0;
         let handle = self.handles.get(write.at.fh);
         match handle.filter(|handle| handle.ino == write.at.ino) {
-            Some(handle) => asked || write.mapped || handle.sync,
-            None => asked || write.mapped || !self.handles.is_written(write.at.ino),
+            Some(handle) => requested || write.mapped || handle.sync,
+            None => requested || write.mapped || !self.handles.has_writer(write.at.ino),
         }
     }
 
@@ -93,17 +93,17 @@ impl State {
     /// Linux asks at each close of a copy of the descriptor, and so for a program
     /// that was started from this one and knows nothing of the file.
     fn close_error(&mut self, fh: Fh) -> Option<FsError> {
-        match self.keeper {
-            Keeper::Kernel => self.handles.error(fh),
-            Keeper::Fused => self.handles.take_error(fh),
+        match self.cache_mode {
+            CacheMode::Kernel => self.handles.error(fh),
+            CacheMode::Fused => self.handles.take_error(fh),
         }
     }
 }
 
 impl Ops {
-    pub fn write(&self, cred: Cred, write: Write<'_>, reply: Reply<u32>) {
+    pub fn write(&self, cred: Cred, write: WriteIn<'_>, reply: Reply<u32>) {
         let deadline = self.deadline();
-        let At { ino, fh, offset } = write.at;
+        let FilePos { ino, fh, offset } = write.at;
         let end = offset.saturating_add(write.data.len() as u64);
         if end > FILE_MAX {
             return reply(Err(Errno::EFBIG));
@@ -111,8 +111,8 @@ impl Ops {
         if write.data.len() > IO_MAX {
             return reply(Err(Errno::EINVAL));
         }
-        if !self.wait_room(deadline) {
-            return self.refuse_write(&write, FsError::Io, reply);
+        if !self.throttle_write(deadline) {
+            return self.fail_write(&write, FsError::Io, reply);
         }
         let mut state = lock(&self.state);
         let append = write.flags & libc::O_APPEND != 0 && !write.mapped;
@@ -128,27 +128,27 @@ impl Ops {
             // Its handle is any that can write.
             true => None,
             false => {
-                let unpaged = write.flags & O_DIRECT != 0;
+                let is_o_direct = write.flags & O_DIRECT != 0;
                 let handles = &mut state.handles;
-                handles.write_error(fh, offset, write.data.len(), unpaged)
+                handles.write_error(fh, offset, write.data.len(), is_o_direct)
             }
         };
-        if let Some(e) = failed.or_else(|| state.refuse(&self.mount, &op)) {
+        if let Some(e) = failed.or_else(|| state.local_refusal(&self.mount, &op)) {
             drop(state);
-            return self.refuse_write(&write, e, reply);
+            return self.fail_write(&write, e, reply);
         }
         self.send_write(state, cred, (op, write), deadline, reply);
     }
 
     /// What a mapping holds and the tree will not must not be shown, nor written
     /// back with the rest of its page some day.
-    fn refuse_write(&self, write: &Write<'_>, e: FsError, reply: Reply<u32>) {
+    fn fail_write(&self, write: &WriteIn<'_>, e: FsError, reply: Reply<u32>) {
         if write.mapped {
             let ino = write.at.ino;
             if let Some(inode) = lock(&self.state).inodes.get(ino) {
                 inode.version = None;
             }
-            self.stale_inode(ino, Some(0));
+            self.invalidate_inode(ino, Some(0));
         }
         reply(Err(errno(e)));
     }
@@ -157,29 +157,34 @@ impl Ops {
         &self,
         mut state: MutexGuard<'_, State>,
         cred: Cred,
-        (op, write): (FsOp, Write<'_>),
+        (op, write): (FsOp, WriteIn<'_>),
         deadline: Instant,
         reply: Reply<u32>,
     ) {
-        let At { ino, fh, offset } = write.at;
+        let FilePos { ino, fh, offset } = write.at;
         let FsOp::Write {
             len, append, sync, ..
         } = op
         else {
-            unexpected();
+            unexpected_response();
         };
         let direct = !write.mapped && state.handles.get(fh).is_some_and(|h| h.direct);
-        let late = state.requests.is_late(ino);
-        let busy = state.inodes.get_or_new(ino).busy();
-        let quick = busy.quick > 0 || (write.data.len() <= SMALL && !late);
-        busy.quick += u32::from(quick);
-        let at_once = quick && !sync && !append && !state.short && state.quick_bytes <= QUICK_MAX;
-        state.quick_bytes += if quick { quick_cost(len) } else { 0 };
-        let (now, later) = match at_once {
+        let late = state.inflight.has_late(ino);
+        let active = state.inodes.get_or_new(ino).active();
+        let on_control =
+            active.control_writes > 0 || (write.data.len() <= SMALL_PAYLOAD_MAX && !late);
+        active.control_writes += u32::from(on_control);
+        let ack_early = on_control
+            && !sync
+            && !append
+            && !state.low_space
+            && state.control_bytes <= UNAPPLIED_MAX;
+        state.control_bytes += if on_control { control_cost(len) } else { 0 };
+        let (now, later) = match ack_early {
             true => (Some(reply), None),
             false => (None, Some(reply)),
         };
-        let writing = Writing {
+        let pending = PendingWrite {
             ino,
             fh: (!write.mapped).then_some(fh),
             offset,
@@ -187,56 +192,60 @@ impl Ops {
             append,
             direct,
             sync,
-            quick,
+            on_control,
             reply: later,
         };
-        let (_, end) = writing.range();
-        let then = Then::Write(Box::new(writing));
+        let (_, end) = pending.inode_and_end();
+        let then = Completion::Write(Box::new(pending));
         let id = self.register(&mut state, deadline, &op, then);
         let range = offset..if append { u64::MAX } else { end };
         let inode = state.inodes.get_or_new(ino);
-        inode.clear(true);
-        inode.given.changes(Instant::now());
+        inode.clear_cache(true);
+        inode.kernel_cache.local_change(Instant::now());
         if !direct {
-            inode.given.page(end);
+            inode.kernel_cache.add_pages(end);
         }
-        if at_once {
+        if ack_early {
             inode.grow(end);
         }
-        inode.busy().pending.begin(id, range);
+        inode.active().pending.begin(id, range);
         drop(state);
         let req = FusedToRaftd::Req { id, cred, op };
-        let lane = if quick { &self.control } else { &self.bulk };
-        lane.send_with(&req, write.data);
+        let channel = if on_control {
+            &self.control
+        } else {
+            &self.bulk
+        };
+        channel.send_with(&req, write.data);
         if let Some(reply) = now {
             reply(Ok(len));
         }
     }
 
     /// Notes what the kernel, told of an error, may do next.
-    pub fn write_refused(&self, at: At, len: u64, flags: i32, pid: u32, error: Errno) {
+    pub fn expect_rollback(&self, at: FilePos, len: u64, flags: i32, pid: u32, error: Errno) {
         let mut state = lock(&self.state);
-        let told = state.told_size(at.ino);
+        let kernel_size = state.kernel_size(at.ino);
         let size = match flags & libc::O_APPEND {
-            0 => told,
+            0 => kernel_size,
             _ => at.offset,
         };
         if at.offset.saturating_add(len) > size {
-            let unpaged = flags & O_DIRECT != 0;
-            let cut = Cut {
+            let is_o_direct = flags & O_DIRECT != 0;
+            let rollback = Rollback {
                 pid,
                 size,
-                told,
+                kernel_size,
                 error,
             };
-            state.handles.write_refused(at.fh, cut, unpaged);
+            state.handles.expect_rollback(at.fh, rollback, is_o_direct);
         }
     }
 
     /// Of the changes of an inode whose time is over some may still be on their
     /// way in the bulk lane, and nothing that comes later may overtake them.
-    pub(super) fn lane_of(&self, state: &State, ino: InodeNo) -> &Lane {
-        match state.requests.is_late(ino) {
+    pub(super) fn channel_for(&self, state: &State, ino: InodeNo) -> &RaftdChannel {
+        match state.inflight.has_late(ino) {
             true => &self.bulk,
             false => &self.control,
         }
@@ -244,65 +253,65 @@ impl Ops {
 
     /// Holds a WRITE back while too much waits for raftd; but the last reader
     /// of the device always goes on, so that everything else is served.
-    fn wait_room(&self, deadline: Instant) -> bool {
-        if self.bulk.has_room() {
+    fn throttle_write(&self, deadline: Instant) -> bool {
+        if self.bulk.has_capacity() {
             return true;
         }
-        let parked = self.parked.fetch_add(1, Ordering::Relaxed) + 1;
-        let room = parked >= self.readers || self.bulk.wait_room(deadline);
-        self.parked.fetch_sub(1, Ordering::Relaxed);
+        let parked = self.blocked_readers.fetch_add(1, Ordering::Relaxed) + 1;
+        let room = parked >= self.device_readers || self.bulk.wait_capacity(deadline);
+        self.blocked_readers.fetch_sub(1, Ordering::Relaxed);
         room
     }
 
     /// A WRITE is applied, or never will be.
-    pub(super) fn written(&self, writing: Writing, answer: Answer<'_>) {
-        debug_assert!(!writing.sync || writing.reply.is_some(), "acked early");
-        let ino = writing.ino;
+    pub(super) fn finish_write(&self, write: PendingWrite, response: Response<'_>) {
+        debug_assert!(!write.sync || write.reply.is_some(), "acked early");
+        let ino = write.ino;
         let mut state = lock(&self.state);
         let mut ready = Vec::new();
-        if let Some(busy) = state.inodes.if_busy(ino) {
-            busy.quick -= u32::from(writing.quick);
-            ready = busy.pending.end(answer.id);
+        if let Some(active) = state.inodes.if_active(ino) {
+            active.control_writes -= u32::from(write.on_control);
+            ready = active.pending.end(response.id);
         }
-        if writing.quick {
-            state.quick_bytes -= quick_cost(writing.len);
+        if write.on_control {
+            state.control_bytes -= control_cost(write.len);
         }
-        let (offset, attr) = match answer.result {
+        let (offset, attr) = match response.result {
             Ok(FsRep::Written { offset, attr }) => (offset, attr),
-            Ok(_) => unexpected(),
+            Ok(_) => unexpected_response(),
             Err(e) => {
-                let reply = writing.reply.map(errno_to);
-                return self.change_failed(state, ino, writing.fh, e, reply, ready);
+                let reply = write.reply.map(error_reply);
+                return self.fail_mutation(state, ino, write.fh, e, reply, ready);
             }
         };
         let inode = state.inodes.get_or_new(ino);
         inode.version = Some(attr.data_version);
-        let killed = inode.note(&attr, answer.index);
-        inode.grow(writing.offset.saturating_add(u64::from(writing.len)));
-        inode.given.changes(Instant::now());
+        let suid_cleared = inode.record_unsent(&attr, response.index);
+        inode.grow(write.offset.saturating_add(u64::from(write.len)));
+        inode.kernel_cache.local_change(Instant::now());
         // Pages that were filled by another way before these bytes were there.
-        let from = offset.min(writing.offset);
-        let beside = writing.direct && inode.given.has_pages(from);
-        state.inodes.tidy(ino);
-        state.changed(ino, Some(&attr), answer.index);
-        let moved = beside || (writing.append && offset != writing.offset);
-        if moved {
-            self.drop_inode(&mut state, ino, Some(from));
+        let from = offset.min(write.offset);
+        let has_pages = write.direct && inode.kernel_cache.has_pages(from);
+        state.inodes.drop_if_unused(ino);
+        state.local_inode_change(ino, Some(&attr), response.index);
+        let stale_pages = has_pages || (write.append && offset != write.offset);
+        if stale_pages {
+            self.drop_cached_inode(&mut state, ino, Some(from));
         }
         drop(state);
         ready.into_iter().for_each(|wake| wake(self));
-        if killed {
-            self.stale_inode(ino, None);
+        if suid_cleared {
+            self.invalidate_inode(ino, None);
         }
-        let Some(reply) = writing.reply else {
+        let Some(reply) = write.reply else {
             return;
         };
-        let len = writing.len;
-        match moved && writing.direct {
+        let len = write.len;
+        match stale_pages && write.direct {
             // A write through the pages holds them locked: dropping them has
             // to wait for its answer, not the other way round.
             false => reply(Ok(len)),
-            true => self.after_invalidation(ino, answer.id, answer.deadline, move |_, _| {
+            true => self.after_inode_notified(ino, response.id, response.deadline, move |_, _| {
                 reply(Ok(len));
             }),
         }
@@ -310,7 +319,7 @@ impl Ops {
 
     /// A change of an inode has failed.  If the kernel has had its answer, the
     /// handle keeps the error, and what the kernel believes is wrong.
-    pub(super) fn change_failed(
+    pub(super) fn fail_mutation(
         &self,
         mut state: MutexGuard<'_, State>,
         ino: InodeNo,
@@ -325,9 +334,9 @@ impl Ops {
         if let Some(inode) = state.inodes.get(ino) {
             inode.version = None;
         }
-        state.inodes.tidy(ino);
+        state.inodes.drop_if_unused(ino);
         drop(state);
-        self.stale_inode(ino, Some(0));
+        self.invalidate_inode(ino, Some(0));
         ready.into_iter().for_each(|wake| wake(self));
         if let Some(reply) = reply {
             reply(errno(error));
@@ -339,13 +348,13 @@ impl Ops {
         let waits = lock(&self.state).inodes.wait_pending(ino, range, wake);
         match waits {
             Err(wake) => wake(self),
-            Ok(()) => self.hurry(ino),
+            Ok(()) => self.expedite(ino),
         }
     }
 
     /// raftd lets wait what nobody waits for: somebody does now.
-    pub(super) fn hurry(&self, ino: InodeNo) {
-        self.ask(Cred::default(), FsOp::Settle { ino }, |_, _| ());
+    pub(super) fn expedite(&self, ino: InodeNo) {
+        self.request(Cred::default(), FsOp::Settle { ino }, |_, _| ());
     }
 
     /// Answered when no change that this mount made to the inode is under way
@@ -359,37 +368,40 @@ impl Ops {
         owner: u64,
         reply: Reply<()>,
     ) {
-        self.ends_looking(pid, ino);
+        self.end_size_check(pid, ino);
         let mut state = lock(&self.state);
         let pending = state.inodes.has_pending(ino);
-        let locked = state.locks.has(ino, owner);
-        let settles = state.handles.get(fh).is_none_or(|handle| handle.settles);
-        state.handles.closing(fh);
+        let locked = state.lock_owners.has(ino, owner);
+        let waits_at_close = state
+            .handles
+            .get(fh)
+            .is_none_or(|handle| handle.waits_at_close);
+        state.handles.clear_creator(fh);
         drop(state);
         if locked {
             return self.unlock_owner(ino, owner, move |ops| {
-                ops.settle(ino, fh, State::close_error, Ok(()), reply);
+                ops.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
             });
         }
-        if !settles || self.mount.async_close {
+        if !waits_at_close || self.mount.async_close {
             let failed = lock(&self.state).close_error(fh);
             return reply(failed.map_or(Ok(()), |e| Err(errno(e))));
         }
         if !pending {
-            return self.settle(ino, fh, State::close_error, Ok(()), reply);
+            return self.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
         }
         // raftd lets wait what nobody waits for.
-        self.ask(cred, FsOp::Close { ino }, move |ops, answer| {
-            if matches!(answer.result, Ok(FsRep::Foreseen)) {
+        self.request(cred, FsOp::Close { ino }, move |ops, response| {
+            if matches!(response.result, Ok(FsRep::Foreseen)) {
                 let failed = lock(&ops.state).close_error(fh);
                 return reply(failed.map_or(Ok(()), |e| Err(errno(e))));
             }
-            let result = answer.result.map(drop);
-            ops.settle(ino, fh, State::close_error, result, reply);
+            let result = response.result.map(drop);
+            ops.reply_after_pending(ino, fh, State::close_error, result, reply);
         });
     }
 
-    fn settle(
+    fn reply_after_pending(
         &self,
         ino: InodeNo,
         fh: Fh,
@@ -409,13 +421,19 @@ impl Ops {
     }
 
     pub fn fsync(&self, cred: Cred, ino: InodeNo, fh: Fh, reply: Reply<()>) {
-        self.ask(cred, FsOp::Fsync { ino }, move |ops, answer| {
-            ops.settle(ino, fh, State::fsync_error, answer.result.map(drop), reply);
+        self.request(cred, FsOp::Fsync { ino }, move |ops, response| {
+            ops.reply_after_pending(
+                ino,
+                fh,
+                State::fsync_error,
+                response.result.map(drop),
+                reply,
+            );
         });
     }
 
     /// Matters only with `ahead yes`: otherwise a name is committed when its call returns.
     pub fn fsyncdir(&self, cred: Cred, ino: InodeNo, reply: Reply<()>) {
-        self.ask_done(cred, FsOp::Fsync { ino }, reply);
+        self.request_status(cred, FsOp::Fsync { ino }, reply);
     }
 }

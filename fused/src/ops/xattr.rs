@@ -19,8 +19,8 @@
 //! Most have none: then the newest attributes say so, and nobody is asked.
 
 use super::errno::errno;
-use super::request::unexpected;
-use super::Then;
+use super::request::unexpected_response;
+use super::Completion;
 use super::{Caller, DataReply, Ops, Reply, State};
 use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
@@ -49,7 +49,7 @@ fn fit(data: &[u8], size: u32) -> Result<&[u8], Errno> {
 }
 
 /// Whether the names of attributes that only root sees are hidden.
-fn shown(list: &[u8], cred: Cred) -> Vec<u8> {
+fn visible_names(list: &[u8], cred: Cred) -> Vec<u8> {
     let names = list.split_inclusive(|&b| b == 0);
     let hidden = |name: &[u8]| {
         let name = name.strip_suffix(b"\0").unwrap_or(name);
@@ -66,29 +66,29 @@ impl State {
     /// Whether there are any is not known any more.
     pub(super) fn forget_xattrs(&mut self, ino: InodeNo) {
         if let Some(inode) = self.inodes.get(ino) {
-            inode.xattrs = None;
+            inode.has_xattrs = None;
         }
     }
 
     /// This mount has set or removed one, with `index`.
     fn xattr_changed(&mut self, attr: &Attr, index: u64) -> bool {
-        let stale = self.changes.inode_since(attr.ino, index);
-        let killed = self.inodes.get(attr.ino).is_some_and(|inode| {
-            inode.xattrs = (!stale && inode.is_newest(index)).then_some(attr.xattrs);
-            inode.note(attr, index)
+        let stale = self.changes.inode_changed_since(attr.ino, index);
+        let suid_cleared = self.inodes.get(attr.ino).is_some_and(|inode| {
+            inode.has_xattrs = (!stale && inode.is_newest(index)).then_some(attr.xattrs);
+            inode.record_unsent(attr, index)
         });
-        self.changed(attr.ino, Some(attr), index);
-        killed
+        self.local_inode_change(attr.ino, Some(attr), index);
+        suid_cleared
     }
 }
 
 impl Ops {
     /// Whether the newest attributes say that there are no extended ones; a
     /// strict mount has them asked for each time.
-    fn has_none(&self, ino: InodeNo) -> bool {
+    fn has_no_xattrs(&self, ino: InodeNo) -> bool {
         let mut state = lock(&self.state);
         let inode = state.inodes.get(ino);
-        inode.is_some_and(|inode| inode.xattrs == Some(false)) && !self.mount.strict
+        inode.is_some_and(|inode| inode.has_xattrs == Some(false)) && !self.mount.strict
     }
 
     pub fn getxattr(
@@ -102,17 +102,17 @@ impl Ops {
         if let Err(e) = namespace(name) {
             return reply(Err(errno(e)));
         }
-        if self.has_none(ino) {
+        if self.has_no_xattrs(ino) {
             return reply(Err(errno(FsError::NoAttr)));
         }
         let name = name.to_vec();
-        self.ask(
+        self.request(
             cred,
             FsOp::Getxattr { ino, name },
-            move |ops, answer| match answer.result {
-                Ok(FsRep::Data { .. }) => reply(fit(answer.data, size)),
-                Ok(_) => unexpected(),
-                Err(e) => reply(Err(ops.errno_to_retry(pid, e))),
+            move |ops, response| match response.result {
+                Ok(FsRep::Data { .. }) => reply(fit(response.data, size)),
+                Ok(_) => unexpected_response(),
+                Err(e) => reply(Err(ops.errno_noting_retry(pid, e))),
             },
         );
     }
@@ -124,16 +124,16 @@ impl Ops {
         size: u32,
         reply: DataReply,
     ) {
-        if self.has_none(ino) {
+        if self.has_no_xattrs(ino) {
             return reply(Ok(&[]));
         }
-        self.ask(
+        self.request(
             cred,
             FsOp::Listxattr { ino },
-            move |ops, answer| match answer.result {
-                Ok(FsRep::Data { .. }) => reply(fit(&shown(answer.data, cred), size)),
-                Ok(_) => unexpected(),
-                Err(e) => reply(Err(ops.errno_to_retry(pid, e))),
+            move |ops, response| match response.result {
+                Ok(FsRep::Data { .. }) => reply(fit(&visible_names(response.data, cred), size)),
+                Ok(_) => unexpected_response(),
+                Err(e) => reply(Err(ops.errno_noting_retry(pid, e))),
             },
         );
     }
@@ -157,7 +157,7 @@ impl Ops {
             return reply(Err(errno(FsError::TooLong)));
         }
         let mut state = lock(&self.state);
-        let (owner, group) = (state.owner(ino), state.group(ino));
+        let (owner, group) = (state.kernel_uid(ino), state.kernel_gid(ino));
         drop(state);
         let op = FsOp::Setxattr {
             ino,
@@ -167,7 +167,7 @@ impl Ops {
             owner,
         };
         match name == ACL_ACCESS && caller.cred.uid != 0 {
-            true => self.set_access(caller, group, op, value, reply),
+            true => self.set_access_acl(caller, group, op, value, reply),
             false => self.change_xattr(caller, op, value, |_, done| reply(done.map(drop))),
         }
     }
@@ -176,7 +176,7 @@ impl Ops {
     /// the group.  The log knows one group of his, and so is told the one that
     /// counts; and it leaves directories alone, whose bit is taken here, after
     /// that: nobody could abuse it meanwhile.
-    fn set_access(
+    fn set_access_acl(
         &self,
         mut caller: Caller,
         group: Option<u32>,
@@ -184,14 +184,14 @@ impl Ops {
         value: &[u8],
         reply: Reply<()>,
     ) {
-        if let Some(group) = group.filter(|group| self.is_in(caller, *group) == Some(true)) {
+        if let Some(group) = group.filter(|group| self.is_in_group(caller, *group) == Some(true)) {
             caller.cred.gid = group;
         }
         self.change_xattr(caller, op, value, move |ops, done| match done {
             Ok(attr)
                 if attr.is_dir()
                     && attr.mode & S_ISGID != 0
-                    && ops.is_in(caller, attr.gid) == Some(false) =>
+                    && ops.is_in_group(caller, attr.gid) == Some(false) =>
             {
                 let set = SetAttr {
                     mode: Some(attr.mode & !S_IFMT & !S_ISGID),
@@ -208,7 +208,7 @@ impl Ops {
         let op = FsOp::Removexattr {
             ino,
             name: name.to_vec(),
-            owner: lock(&self.state).owner(ino),
+            owner: lock(&self.state).kernel_uid(ino),
         };
         self.change_xattr(caller, op, &[], |_, done| reply(done.map(drop)));
     }
@@ -228,30 +228,31 @@ impl Ops {
             return then(self, Err(errno(e)));
         }
         let mut state = lock(&self.state);
-        let way = match state.way_to(&self.mount, pid, ino, &op) {
-            Ok(way) => way,
+        let resolution = match state.check_path(&self.mount, pid, ino, &op) {
+            Ok(resolution) => resolution,
             Err(e) => {
                 drop(state);
                 return then(self, Err(errno(e)));
             }
         };
         state.forget_xattrs(ino);
-        let on_answer = Then::Answer(Box::new(move |ops: &Ops, answer| match answer.result {
-            Ok(FsRep::Attr(attr)) => {
-                let mut state = lock(&ops.state);
-                let killed = state.xattr_changed(&attr, answer.index);
-                state.retries.end(pid);
-                drop(state);
-                if killed {
-                    ops.stale_inode(attr.ino, None);
+        let completion =
+            Completion::Callback(Box::new(move |ops: &Ops, response| match response.result {
+                Ok(FsRep::Attr(attr)) => {
+                    let mut state = lock(&ops.state);
+                    let suid_cleared = state.xattr_changed(&attr, response.index);
+                    state.estale.end(pid);
+                    drop(state);
+                    if suid_cleared {
+                        ops.invalidate_inode(attr.ino, None);
+                    }
+                    then(ops, Ok(attr));
                 }
-                then(ops, Ok(attr));
-            }
-            Ok(_) => unexpected(),
-            Err(e) => then(ops, Err(ops.errno_to_retry(pid, e))),
-        }));
-        let id = self.register(&mut state, self.deadline(), &op, on_answer);
-        let req = state.request(way, id, cred, op);
+                Ok(_) => unexpected_response(),
+                Err(e) => then(ops, Err(ops.errno_noting_retry(pid, e))),
+            }));
+        let id = self.register(&mut state, self.deadline(), &op, completion);
+        let req = state.request_message(resolution, id, cred, op);
         drop(state);
         self.control.send_with(&req, value);
     }
@@ -273,10 +274,10 @@ mod tests {
     fn only_root_sees_all() {
         let list = b"user.a\0trusted.b\0security.c\0";
         let cred = |uid| Cred { uid, gid: 0 };
-        assert_eq!(shown(list, cred(0)), list);
-        assert_eq!(shown(list, cred(1)), b"user.a\0security.c\0");
-        assert_eq!(shown(b"trusted.b\0", cred(1)), b"");
-        assert_eq!(shown(b"", cred(1)), b"");
+        assert_eq!(visible_names(list, cred(0)), list);
+        assert_eq!(visible_names(list, cred(1)), b"user.a\0security.c\0");
+        assert_eq!(visible_names(b"trusted.b\0", cred(1)), b"");
+        assert_eq!(visible_names(b"", cred(1)), b"");
     }
 
     #[test]

@@ -40,55 +40,55 @@ const WINDOWS_MAX: usize = 64;
 
 /// Checksums of some blocks, as raftd had them once.
 #[derive(Clone)]
-pub struct Sums {
-    first: u64,
-    sums: Vec<u32>,
+pub struct Checksums {
+    first_block: u64,
+    values: Vec<u32>,
     /// Of the inode then.  The backing file may have more, which is not agreed on.
     size: u64,
     /// It has changed since, and may be longer than the backing file is yet.
-    is_old: bool,
+    is_stale: bool,
 }
 
-impl Sums {
+impl Checksums {
     /// Those of `count` blocks from that one on; what is missing nobody knows.
-    pub fn new(first: u64, count: u64, (size, mut sums): (u64, Vec<u32>)) -> Sums {
-        sums.resize(count as usize, UNKNOWN);
-        Sums {
-            first,
-            sums,
+    pub fn new(first: u64, count: u64, (size, mut checksums): (u64, Vec<u32>)) -> Checksums {
+        checksums.resize(count as usize, UNKNOWN);
+        Checksums {
+            first_block: first,
+            values: checksums,
             size,
-            is_old: false,
+            is_stale: false,
         }
     }
 
     /// As much of these bytes as the file had.
-    pub fn within<'a>(&self, offset: u64, bytes: &'a [u8]) -> &'a [u8] {
+    pub fn clamp<'a>(&self, offset: u64, bytes: &'a [u8]) -> &'a [u8] {
         let len = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
         bytes.get(..len).unwrap_or(bytes)
     }
 
     /// None unless all of these are there.
-    fn of(&self, first: u64, count: u64) -> Option<&[u32]> {
-        let skip = usize::try_from(first.checked_sub(self.first)?).ok()?;
-        self.sums.get(skip..skip.checked_add(count as usize)?)
+    fn slice(&self, first: u64, count: u64) -> Option<&[u32]> {
+        let skip = usize::try_from(first.checked_sub(self.first_block)?).ok()?;
+        self.values.get(skip..skip.checked_add(count as usize)?)
     }
 
     /// Whether these bytes, which begin with a block, are what was written, if so much was
     /// wanted.
-    pub fn judge(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
+    pub fn verify(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
         let count = wanted.div_ceil(BLOCK as usize) as u64;
-        let Some(known) = self.of(offset / BLOCK, count) else {
+        let Some(known) = self.slice(offset / BLOCK, count) else {
             return Verdict::Unknown;
         };
         let is_longer = !bytes.is_empty() && offset + bytes.len() as u64 > self.size;
-        let is_short = self.is_old && bytes.len() < wanted;
+        let is_short = self.is_stale && bytes.len() < wanted;
         let mut blocks = bytes.chunks(BLOCK as usize).zip(known);
-        let is_new =
+        let is_unchecked =
             |(block, known): (&[u8], &u32)| *known == UNKNOWN && block.iter().any(|b| *b != 0);
         match sums::are_right(bytes, known) {
-            false => Verdict::Wrong,
-            true if is_longer || is_short || blocks.any(is_new) => Verdict::Unknown,
-            true => Verdict::Right,
+            false => Verdict::Mismatch,
+            true if is_longer || is_short || blocks.any(is_unchecked) => Verdict::Unknown,
+            true => Verdict::Valid,
         }
     }
 }
@@ -96,9 +96,9 @@ impl Sums {
 /// What they say of bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    Right,
+    Valid,
     /// Or changed since; raftd can tell.
-    Wrong,
+    Mismatch,
     /// These blocks are not among them.
     Unknown,
 }
@@ -107,7 +107,7 @@ pub struct Backing {
     file: File,
     /// By the numbers of windows of SUMS_MAX blocks; those of the first blocks come
     /// with the file.
-    sums: Mutex<BTreeMap<u64, Sums>>,
+    checksums: Mutex<BTreeMap<u64, Checksums>>,
     /// Counts `changed`, under the lock of the former.
     changes: AtomicU64,
 }
@@ -117,23 +117,23 @@ impl Backing {
     pub fn new(fd: OwnedFd, first: Option<(u64, Vec<u32>)>) -> Arc<Self> {
         let backing = Backing {
             file: File::from(fd),
-            sums: Mutex::default(),
+            checksums: Mutex::default(),
             changes: AtomicU64::new(0),
         };
         if let Some(first) = first {
-            backing.know(0, Sums::new(0, SUMS_FIRST, first), 0);
+            backing.cache_checksums(0, Checksums::new(0, SUMS_FIRST, first), 0);
         }
         Arc::new(backing)
     }
 
     /// The inode may end there now, though the backing file still has what was behind;
     /// or go on, though that does not yet.
-    pub fn changed(&self, from: u64) {
-        let mut known = lock(&self.sums);
+    pub fn invalidate(&self, from: u64) {
+        let mut known = lock(&self.checksums);
         self.changes.fetch_add(1, Ordering::Relaxed);
-        for sums in known.values_mut() {
-            sums.size = sums.size.min(from);
-            sums.is_old = true;
+        for checksums in known.values_mut() {
+            checksums.size = checksums.size.min(from);
+            checksums.is_stale = true;
         }
     }
 
@@ -142,36 +142,36 @@ impl Backing {
     }
 
     /// They were asked for after so many changes.
-    pub fn know(&self, window: u64, sums: Sums, changes: u64) {
-        let mut known = lock(&self.sums);
+    pub fn cache_checksums(&self, window: u64, checksums: Checksums, changes: u64) {
+        let mut known = lock(&self.checksums);
         if changes != self.changes() {
             return;
         }
         if known.len() >= WINDOWS_MAX {
             known.clear();
         }
-        known.insert(window, sums);
+        known.insert(window, checksums);
     }
 
     /// By the checksums at hand, of which those that do not fit are dropped.
-    pub fn judge(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
+    pub fn verify(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
         let window = offset / BLOCK / SUMS_MAX;
-        let mut known = lock(&self.sums);
-        let verdict = known
-            .get(&window)
-            .map_or(Verdict::Unknown, |sums| sums.judge(offset, bytes, wanted));
-        if verdict != Verdict::Right {
+        let mut known = lock(&self.checksums);
+        let verdict = known.get(&window).map_or(Verdict::Unknown, |checksums| {
+            checksums.verify(offset, bytes, wanted)
+        });
+        if verdict != Verdict::Valid {
             known.remove(&window);
         }
         verdict
     }
 
     /// Whether there are checksums at hand for so many bytes, which begin with a block.
-    pub fn has_sums(&self, offset: u64, len: usize) -> bool {
+    pub fn has_checksums(&self, offset: u64, len: usize) -> bool {
         let (first, count) = (offset / BLOCK, (len as u64).div_ceil(BLOCK));
-        let known = lock(&self.sums);
-        let sums = known.get(&(first / SUMS_MAX));
-        sums.is_some_and(|sums| sums.of(first, count).is_some())
+        let known = lock(&self.checksums);
+        let checksums = known.get(&(first / SUMS_MAX));
+        checksums.is_some_and(|checksums| checksums.slice(first, count).is_some())
     }
 
     /// Fills `buf` as far as the file goes.  `uncached`: the kernel need not keep it.

@@ -44,9 +44,9 @@ impl Change {
 /// the last change of its inode or name may reach the kernel after the
 /// notification, which then found nothing to drop: so it must not be cached.
 #[derive(Default)]
-pub struct Changes {
+pub struct RecentChanges {
     /// Everything has changed with this index.
-    floor: u64,
+    all_index: u64,
     /// The highest of all that were told.
     highest: u64,
     inodes: HashMap<InodeNo, Change>,
@@ -54,34 +54,34 @@ pub struct Changes {
     order: VecDeque<(ReqId, Key)>,
 }
 
-impl Changes {
-    pub fn inode(&mut self, ino: InodeNo, index: u64, next: ReqId) {
+impl RecentChanges {
+    pub fn record_inode(&mut self, ino: InodeNo, index: u64, next: ReqId) {
         let change = Change::or_later(self.inodes.get(&ino), index, next);
         self.inodes.insert(ino, change);
-        self.note(index, next, Key::Inode(ino));
+        self.push(index, next, Key::Inode(ino));
     }
 
-    pub fn name(&mut self, parent: InodeNo, name: &[u8], index: u64, next: ReqId) {
+    pub fn record_name(&mut self, parent: InodeNo, name: &[u8], index: u64, next: ReqId) {
         let names = self.names.entry(parent).or_default();
         let change = Change::or_later(names.get(name), index, next);
         names.insert(name.to_vec(), change);
-        self.note(index, next, Key::Name(parent, name.to_vec()));
+        self.push(index, next, Key::Name(parent, name.to_vec()));
     }
 
-    pub fn all(&mut self, index: u64) {
+    pub fn record_all(&mut self, index: u64) {
         let highest = self.highest.max(index);
-        *self = Changes {
-            floor: highest,
+        *self = RecentChanges {
+            all_index: highest,
             highest,
-            ..Changes::default()
+            ..RecentChanges::default()
         };
     }
 
-    fn note(&mut self, index: u64, next: ReqId, key: Key) {
+    fn push(&mut self, index: u64, next: ReqId, key: Key) {
         self.highest = self.highest.max(index);
         self.order.push_back((next, key));
         if self.order.len() > CHANGES_MAX {
-            self.all(index);
+            self.record_all(index);
         }
     }
 
@@ -116,16 +116,16 @@ impl Changes {
     }
 
     /// Whether the inode has changed since `index`.
-    pub fn inode_since(&self, ino: InodeNo, index: u64) -> bool {
+    pub fn inode_changed_since(&self, ino: InodeNo, index: u64) -> bool {
         let at = self.inodes.get(&ino).map_or(0, |c| c.index);
-        index < at.max(self.floor)
+        index < at.max(self.all_index)
     }
 
     /// Whether the name has come to mean something else since `index`.
-    pub fn name_since(&self, parent: InodeNo, name: &[u8], index: u64) -> bool {
+    pub fn name_changed_since(&self, parent: InodeNo, name: &[u8], index: u64) -> bool {
         let names = self.names.get(&parent);
         let at = names.and_then(|n| n.get(name)).map_or(0, |c| c.index);
-        index < at.max(self.floor)
+        index < at.max(self.all_index)
     }
 }
 
@@ -138,53 +138,53 @@ mod tests {
 
     #[test]
     fn replies_older_than_a_change() {
-        let mut changes = Changes::default();
-        changes.inode(A, 10, ReqId(5));
-        changes.name(A, b"x", 11, ReqId(6));
-        assert!(changes.inode_since(A, 9));
-        assert!(!changes.inode_since(A, 10));
-        assert!(!changes.inode_since(B, 0));
-        assert!(changes.name_since(A, b"x", 10));
-        assert!(!changes.name_since(A, b"x", 11));
-        assert!(!changes.name_since(A, b"y", 0));
-        assert!(!changes.name_since(B, b"x", 0));
+        let mut changes = RecentChanges::default();
+        changes.record_inode(A, 10, ReqId(5));
+        changes.record_name(A, b"x", 11, ReqId(6));
+        assert!(changes.inode_changed_since(A, 9));
+        assert!(!changes.inode_changed_since(A, 10));
+        assert!(!changes.inode_changed_since(B, 0));
+        assert!(changes.name_changed_since(A, b"x", 10));
+        assert!(!changes.name_changed_since(A, b"x", 11));
+        assert!(!changes.name_changed_since(A, b"y", 0));
+        assert!(!changes.name_changed_since(B, b"x", 0));
 
         // Requests from before the second change, and from before both of
         // A's, are in flight.
-        changes.inode(A, 20, ReqId(9));
+        changes.record_inode(A, 20, ReqId(9));
         changes.prune(ReqId(5));
-        assert!(changes.inode_since(A, 19) && changes.name_since(A, b"x", 10));
+        assert!(changes.inode_changed_since(A, 19) && changes.name_changed_since(A, b"x", 10));
         changes.prune(ReqId(8));
-        assert!(changes.inode_since(A, 19) && !changes.name_since(A, b"x", 10));
+        assert!(changes.inode_changed_since(A, 19) && !changes.name_changed_since(A, b"x", 10));
         changes.prune(ReqId(9));
-        assert!(!changes.inode_since(A, 19));
+        assert!(!changes.inode_changed_since(A, 19));
         assert!(changes.inodes.is_empty() && changes.names.is_empty());
 
-        changes.all(30);
-        assert!(changes.inode_since(B, 29) && changes.name_since(B, b"z", 29));
-        assert!(!changes.inode_since(B, 30));
+        changes.record_all(30);
+        assert!(changes.inode_changed_since(B, 29) && changes.name_changed_since(B, b"z", 29));
+        assert!(!changes.inode_changed_since(B, 30));
     }
 
     #[test]
     fn a_later_change_stays() {
-        let mut changes = Changes::default();
-        changes.inode(A, 50, ReqId(1));
-        changes.name(A, b"x", 60, ReqId(1));
-        changes.inode(A, 0, ReqId(2));
-        changes.name(A, b"x", 7, ReqId(2));
-        assert!(changes.inode_since(A, 49) && changes.name_since(A, b"x", 59));
-        changes.all(0);
-        assert!(changes.inode_since(A, 59) && changes.inode_since(B, 59));
-        assert!(!changes.inode_since(A, 60));
+        let mut changes = RecentChanges::default();
+        changes.record_inode(A, 50, ReqId(1));
+        changes.record_name(A, b"x", 60, ReqId(1));
+        changes.record_inode(A, 0, ReqId(2));
+        changes.record_name(A, b"x", 7, ReqId(2));
+        assert!(changes.inode_changed_since(A, 49) && changes.name_changed_since(A, b"x", 59));
+        changes.record_all(0);
+        assert!(changes.inode_changed_since(A, 59) && changes.inode_changed_since(B, 59));
+        assert!(!changes.inode_changed_since(A, 60));
     }
 
     #[test]
     fn too_many_changes_are_all() {
-        let mut changes = Changes::default();
+        let mut changes = RecentChanges::default();
         for i in 0..=CHANGES_MAX as u64 {
-            changes.inode(InodeNo(i), i, ReqId(1));
+            changes.record_inode(InodeNo(i), i, ReqId(1));
         }
         assert!(changes.inodes.is_empty());
-        assert!(changes.inode_since(InodeNo(1 << 40), CHANGES_MAX as u64 - 1));
+        assert!(changes.inode_changed_since(InodeNo(1 << 40), CHANGES_MAX as u64 - 1));
     }
 }

@@ -25,28 +25,28 @@ use std::collections::HashMap;
 const DIRS_MAX: usize = 256;
 
 #[derive(Default)]
-pub struct Dirs {
+pub struct DirCache {
     /// As the last change has left them, and by which entry.
     attrs: HashMap<InodeNo, (Attr, u64)>,
-    changers: HashMap<InodeNo, Changer>,
+    writers: HashMap<InodeNo, LastWriter>,
     changes: u64,
 }
 
 /// The thread that has made the last change, which may not have run since it was answered.
 #[derive(Default)]
-struct Changer {
+struct LastWriter {
     pid: u32,
     /// Of that change, among all.
     number: u64,
     /// What it has made, until somebody is shown that.
     version: Option<u64>,
     /// Others ask as well, and may be just as slow to take an older answer.
-    is_watched: bool,
+    is_shared: bool,
 }
 
-impl Dirs {
+impl DirCache {
     /// This mount has done `op`, which has left these as they are, by that entry.
-    pub fn changed(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
+    pub fn update(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
         match op {
             FsOp::Create { parent, .. }
             | FsOp::Mknod { parent, .. }
@@ -65,31 +65,31 @@ impl Dirs {
     }
 
     /// That thread is going to be told of its change, which has left these as they are.
-    pub fn changed_by(&mut self, pid: u32, dirs: &[Attr]) {
-        if self.changers.len() >= DIRS_MAX {
+    pub fn record_writer(&mut self, pid: u32, dirs: &[Attr]) {
+        if self.writers.len() >= DIRS_MAX {
             // Not those that were answered just now.  A change has two directories at most.
             let old = self.changes.saturating_sub(DIRS_MAX as u64 / 4);
-            self.changers.retain(|_, changer| changer.number > old);
+            self.writers.retain(|_, writer| writer.number > old);
         }
         self.changes += 1;
         for dir in dirs {
-            let changer = self.changers.entry(dir.ino).or_default();
-            (changer.pid, changer.version) = (pid, Some(dir.data_version));
-            changer.number = self.changes;
+            let writer = self.writers.entry(dir.ino).or_default();
+            (writer.pid, writer.version) = (pid, Some(dir.data_version));
+            writer.number = self.changes;
         }
     }
 
     /// Whether Linux must drop what it keeps before that thread is shown these.  By itself it
     /// does so only when who has changed them runs again; and it does not keep an answer
     /// that another one has overtaken, so that the next stat(2) would go back in time.
-    pub fn overtakes(&mut self, pid: u32, attr: &Attr) -> bool {
-        let Some(changer) = self.changers.get_mut(&attr.ino) else {
+    pub fn overtakes_writer(&mut self, pid: u32, attr: &Attr) -> bool {
+        let Some(writer) = self.writers.get_mut(&attr.ino) else {
             return false;
         };
-        let is_other = changer.pid != pid;
-        changer.is_watched |= is_other;
-        let first = changer.version.take_if(|made| attr.data_version >= *made);
-        first.is_some() && std::mem::replace(&mut changer.is_watched, is_other)
+        let is_other = writer.pid != pid;
+        writer.is_shared |= is_other;
+        let first = writer.version.take_if(|made| attr.data_version >= *made);
+        first.is_some() && std::mem::replace(&mut writer.is_shared, is_other)
     }
 
     /// Its attributes, and as of which entry they are.
@@ -102,7 +102,7 @@ impl Dirs {
     }
 
     pub fn clear(&mut self) {
-        *self = Dirs::default();
+        *self = DirCache::default();
     }
 }
 
@@ -122,14 +122,14 @@ mod tests {
 
     #[test]
     fn a_changer_outlasts_the_next_change() {
-        let mut dirs = Dirs::default();
+        let mut dirs = DirCache::default();
         let dir = |n| attr(InodeNo(n), 2);
-        dirs.changed_by(1, &[dir(0)]);
+        dirs.record_writer(1, &[dir(0)]);
         for n in 1..3 * DIRS_MAX as u64 {
-            dirs.changed_by(1, &[dir(n)]);
-            assert!(dirs.overtakes(2, &dir(n - 1)));
+            dirs.record_writer(1, &[dir(n)]);
+            assert!(dirs.overtakes_writer(2, &dir(n - 1)));
         }
-        assert!(dirs.changers.len() <= DIRS_MAX);
+        assert!(dirs.writers.len() <= DIRS_MAX);
     }
 
     fn mkdir(parent: InodeNo, name: &[u8]) -> FsOp {
@@ -144,19 +144,19 @@ mod tests {
     #[test]
     fn as_the_last_change_has_left_them() {
         let mkdir = mkdir(DIR, b"x");
-        let mut dirs = Dirs::default();
-        dirs.changed(&mkdir, vec![attr(DIR, 3)], 5);
+        let mut dirs = DirCache::default();
+        dirs.update(&mkdir, vec![attr(DIR, 3)], 5);
         assert_eq!(dirs.get(DIR), Some((attr(DIR, 3), 5)));
-        dirs.changed(&mkdir, vec![attr(DIR, 4)], 5);
+        dirs.update(&mkdir, vec![attr(DIR, 4)], 5);
         assert_eq!(dirs.get(DIR), Some((attr(DIR, 4), 5)));
-        dirs.changed(&mkdir, vec![], 6);
+        dirs.update(&mkdir, vec![], 6);
         assert_eq!(dirs.get(DIR), None, "raftd has not told");
-        dirs.changed(&mkdir, vec![attr(DIR, 5)], 7);
+        dirs.update(&mkdir, vec![attr(DIR, 5)], 7);
         let rmdir = FsOp::Rmdir {
             parent: InodeNo(9),
             name: b"x".to_vec(),
         };
-        dirs.changed(&rmdir, vec![attr(InodeNo(9), 2)], 8);
+        dirs.update(&rmdir, vec![attr(InodeNo(9), 2)], 8);
         assert_eq!(dirs.get(DIR), None, "it may be that one");
         assert!(dirs.get(InodeNo(9)).is_some());
     }
@@ -167,12 +167,12 @@ mod tests {
             data_version,
             ..attr(DIR, 2)
         });
-        let mut dirs = Dirs::default();
+        let mut dirs = DirCache::default();
         for (first, overtakes) in [(7, false), (8, true), (7, true), (7, false)] {
-            dirs.changed_by(7, std::slice::from_ref(&new));
-            assert!(!dirs.overtakes(first, &old));
-            assert_eq!(dirs.overtakes(first, &new), overtakes);
-            assert!(!dirs.overtakes(first, &new), "once is enough");
+            dirs.record_writer(7, std::slice::from_ref(&new));
+            assert!(!dirs.overtakes_writer(first, &old));
+            assert_eq!(dirs.overtakes_writer(first, &new), overtakes);
+            assert!(!dirs.overtakes_writer(first, &new), "once is enough");
         }
     }
 }

@@ -47,7 +47,7 @@ const OPEN_MAX: usize = 48;
 const OPEN_FOR: Duration = Duration::from_millis(500);
 
 /// The longest way down; the kernel takes 1023 bytes.
-const WAY_MAX: usize = 1000;
+const PATH_LEN_MAX: usize = 1000;
 
 /// So many ways the socket has room for.
 const SENT_MAX: usize = 100;
@@ -56,9 +56,9 @@ const MARK: u8 = 1;
 #[derive(Default)]
 struct Dir {
     /// Where the kernel has found it last.
-    up: InodeNo,
+    parent: InodeNo,
     /// How many others have this one as `up`.
-    below: usize,
+    children: usize,
     /// The kernel has not forgotten it.
     known: bool,
     /// It is about to ask for the attributes of a new vnode, with the directory above
@@ -67,26 +67,26 @@ struct Dir {
 }
 
 #[derive(Default)]
-pub struct Parents {
+pub struct ParentPins {
     /// To the process for lookups; None where the kernel needs none.
     lookups: Option<File>,
     /// Its thread, once it has been seen.
-    looks: Option<u32>,
+    lookup_thread: Option<u32>,
     dirs: HashMap<InodeNo, Dir>,
     /// Who waits until these are open.
-    waits: HashMap<InodeNo, Vec<ReqId>>,
+    waiters: HashMap<InodeNo, Vec<ReqId>>,
     /// The ways that the process has not done, each from below the root.
     sent: VecDeque<Vec<InodeNo>>,
     /// What it has open, the last one at the end.
     open: VecDeque<(InodeNo, Instant)>,
 }
 
-impl Parents {
+impl ParentPins {
     /// `lookups` does not block.
-    pub fn new(lookups: Option<File>) -> Parents {
-        Parents {
+    pub fn new(lookups: Option<File>) -> ParentPins {
+        ParentPins {
             lookups,
-            ..Parents::default()
+            ..ParentPins::default()
         }
     }
 
@@ -96,15 +96,15 @@ impl Parents {
     }
 
     /// The kernel is told that `ino` is a directory in `parent`.
-    pub fn named(&mut self, ino: InodeNo, parent: InodeNo) {
+    pub fn set_parent(&mut self, ino: InodeNo, parent: InodeNo) {
         if self.lookups.is_some() && ino != InodeNo::ROOT {
             let dir = self.dirs.entry(ino).or_default();
             dir.new |= !dir.known;
             dir.known = true;
-            if dir.up != parent {
-                let before = std::mem::replace(&mut dir.up, parent);
-                self.dirs.entry(parent).or_default().below += 1;
-                self.leave(before);
+            if dir.parent != parent {
+                let before = std::mem::replace(&mut dir.parent, parent);
+                self.dirs.entry(parent).or_default().children += 1;
+                self.remove_child(before);
             }
         }
     }
@@ -115,28 +115,28 @@ impl Parents {
     }
 
     /// Whether the kernel has come there from the root.
-    pub fn has_way(&self, ino: InodeNo) -> bool {
-        let up = self.dirs.get(&ino).map(|dir| dir.up);
-        ino == InodeNo::ROOT || up.is_some_and(|up| up != InodeNo::default())
+    pub fn has_path(&self, ino: InodeNo) -> bool {
+        let parent = self.dirs.get(&ino).map(|dir| dir.parent);
+        ino == InodeNo::ROOT || parent.is_some_and(|parent| parent != InodeNo::default())
     }
 
     /// Somebody has moved the directory below these, of which the first has a way.  Until
     /// the kernel has been shown that, it goes up from there to where it was.
-    pub fn moved(&mut self, ino: InodeNo, above: &[InodeNo], now: Instant) {
-        let (Some(first), Some(dir)) = (above.first(), self.dirs.get(&ino)) else {
+    pub fn moved(&mut self, ino: InodeNo, ancestors: &[InodeNo], now: Instant) {
+        let (Some(first), Some(dir)) = (ancestors.first(), self.dirs.get(&ino)) else {
             return;
         };
-        if !dir.known || above.last() == Some(&dir.up) {
+        if !dir.known || ancestors.last() == Some(&dir.parent) {
             return;
         }
-        let before = self.way(dir.up);
-        let mut way = self.way(*first);
-        way.extend(above.iter().skip(1));
+        let before = self.path(dir.parent);
+        let mut path = self.path(*first);
+        path.extend(ancestors.iter().skip(1));
         // Who is in there may be about to go up.
         self.keep_open(&before, now);
-        self.keep_open(&way, now);
-        way.push(ino);
-        self.send(way);
+        self.keep_open(&path, now);
+        path.push(ino);
+        self.send(path);
     }
 
     /// The kernel has given up the vnode; if it is `known` all the same, it has looked it up
@@ -144,21 +144,21 @@ impl Parents {
     pub fn forgotten(&mut self, ino: InodeNo, known: bool) {
         if let Some(dir) = self.dirs.get_mut(&ino) {
             (dir.known, dir.new) = (known, true);
-            self.tidy(ino);
+            self.drop_if_unused(ino);
         }
     }
 
     /// The directory above `ino` if the kernel may have lost it, for a thread that
     /// can wait.
-    pub fn lost(&mut self, ino: InodeNo, thread: u32, now: Instant) -> Option<InodeNo> {
+    pub fn unpinned_parent(&mut self, ino: InodeNo, thread: u32, now: Instant) -> Option<InodeNo> {
         let dir = self.dirs.get_mut(&ino)?;
         if std::mem::take(&mut dir.new) {
             return None;
         }
-        let up = dir.up;
-        let is_open = self.is_open(up, now, OPEN_FOR);
+        let parent = dir.parent;
+        let is_open = self.is_open(parent, now, OPEN_FOR);
         // Who looks must not wait for himself.
-        (ino != InodeNo::ROOT && !is_open && self.looks != Some(thread)).then_some(up)
+        (ino != InodeNo::ROOT && !is_open && self.lookup_thread != Some(thread)).then_some(parent)
     }
 
     fn is_open(&self, ino: InodeNo, now: Instant, since: Duration) -> bool {
@@ -168,57 +168,57 @@ impl Parents {
 
     /// Has `ino` opened, for `id` to go on when it is.  If that fails the time of `id`
     /// runs out.
-    pub fn ask(&mut self, ino: InodeNo, id: ReqId, now: Instant) {
-        self.waits.entry(ino).or_default().push(id);
-        self.keep_open(&self.way(ino), now);
+    pub fn pin(&mut self, ino: InodeNo, id: ReqId, now: Instant) {
+        self.waiters.entry(ino).or_default().push(id);
+        self.keep_open(&self.path(ino), now);
     }
 
     /// All on the way, the root too, for at least half of the time.
-    fn keep_open(&mut self, way: &[InodeNo], now: Instant) {
-        for len in 0..=way.len() {
-            let way = way.get(..len).unwrap_or(way);
-            let is_open = self.is_open(end_of(way), now, OPEN_FOR / 2);
-            if !is_open && !self.sent.iter().any(|sent| sent == way) {
-                self.send(way.to_vec());
+    fn keep_open(&mut self, path: &[InodeNo], now: Instant) {
+        for len in 0..=path.len() {
+            let path = path.get(..len).unwrap_or(path);
+            let is_open = self.is_open(end_of(path), now, OPEN_FOR / 2);
+            if !is_open && !self.sent.iter().any(|sent| sent == path) {
+                self.send(path.to_vec());
             }
         }
     }
 
     /// The process has done the next one.  Who has waited for that.
     pub fn done(&mut self, now: Instant) -> Vec<ReqId> {
-        let Some(way) = self.sent.pop_front() else {
+        let Some(path) = self.sent.pop_front() else {
             return Vec::new();
         };
-        let ino = end_of(&way);
+        let ino = end_of(&path);
         self.open.push_back((ino, now));
         if self.open.len() > OPEN_MAX {
             self.open.pop_front();
         }
-        self.waits.remove(&ino).unwrap_or_default()
+        self.waiters.remove(&ino).unwrap_or_default()
     }
 
-    fn send(&mut self, way: Vec<InodeNo>) {
+    fn send(&mut self, path: Vec<InodeNo>) {
         let name = |ino: &InodeNo| format!("{}{}", char::from(MARK), ino.0);
-        let names: Vec<_> = way.iter().map(name).collect();
+        let names: Vec<_> = path.iter().map(name).collect();
         let line = names.join("/") + "\n";
         let sent = match self.lookups.as_ref() {
-            Some(mut lookups) if line.len() <= WAY_MAX && self.sent.len() < SENT_MAX => {
+            Some(mut lookups) if line.len() <= PATH_LEN_MAX && self.sent.len() < SENT_MAX => {
                 lookups.write(line.as_bytes())
             }
             _ => return,
         };
         if sent.is_ok() {
-            self.sent.push_back(way);
+            self.sent.push_back(path);
         }
     }
 
     /// Nobody waits any longer.
-    pub fn give_up(&mut self, ino: InodeNo) {
-        self.waits.remove(&ino);
+    pub fn cancel(&mut self, ino: InodeNo) {
+        self.waiters.remove(&ino);
     }
 
     /// What a name on such a way means, to a thread of root.
-    pub fn by_number(&mut self, name: &[u8], thread: u32) -> Option<InodeNo> {
+    pub fn resolve_numeric(&mut self, name: &[u8], thread: u32) -> Option<InodeNo> {
         let (&MARK, digits) = name.split_first()? else {
             return None;
         };
@@ -226,46 +226,46 @@ impl Parents {
         if !self.sent.iter().flatten().any(|at| *at == ino) {
             return None;
         }
-        self.looks = Some(thread);
+        self.lookup_thread = Some(thread);
         Some(ino)
     }
 
     /// From below the root to the directory.
-    fn way(&self, ino: InodeNo) -> Vec<InodeNo> {
-        let up = |at: &InodeNo| self.dirs.get(at).map(|dir| dir.up);
-        let up_from = std::iter::successors(Some(ino), up)
+    fn path(&self, ino: InodeNo) -> Vec<InodeNo> {
+        let parent = |at: &InodeNo| self.dirs.get(at).map(|dir| dir.parent);
+        let upward = std::iter::successors(Some(ino), parent)
             .take_while(|at| *at != InodeNo::ROOT)
             // Others may have moved two directories into each other in turn.
-            .take(WAY_MAX);
-        let mut way: Vec<_> = up_from.collect();
-        way.reverse();
-        way
+            .take(PATH_LEN_MAX);
+        let mut path: Vec<_> = upward.collect();
+        path.reverse();
+        path
     }
 
-    fn leave(&mut self, up: InodeNo) {
-        if let Some(dir) = self.dirs.get_mut(&up) {
-            dir.below = dir.below.saturating_sub(1);
-            self.tidy(up);
+    fn remove_child(&mut self, parent: InodeNo) {
+        if let Some(dir) = self.dirs.get_mut(&parent) {
+            dir.children = dir.children.saturating_sub(1);
+            self.drop_if_unused(parent);
         }
     }
 
     /// Drops a directory that nobody can come back to, and those above it.
-    fn tidy(&mut self, mut ino: InodeNo) {
+    fn drop_if_unused(&mut self, mut ino: InodeNo) {
         while let Some(dir) = self.dirs.get(&ino) {
-            if dir.known || dir.below > 0 {
+            if dir.known || dir.children > 0 {
                 return;
             }
-            let up = dir.up;
+            let parent = dir.parent;
             self.dirs.remove(&ino);
-            match self.dirs.get_mut(&up) {
-                Some(dir) => dir.below = dir.below.saturating_sub(1),
+            match self.dirs.get_mut(&parent) {
+                Some(dir) => dir.children = dir.children.saturating_sub(1),
                 None => return,
             }
-            ino = up;
+            ino = parent;
         }
     }
 }
 
-fn end_of(way: &[InodeNo]) -> InodeNo {
-    way.last().copied().unwrap_or(InodeNo::ROOT)
+fn end_of(path: &[InodeNo]) -> InodeNo {
+    path.last().copied().unwrap_or(InodeNo::ROOT)
 }

@@ -26,7 +26,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// The kernel tries again at once; what it waits for us meanwhile does not count.
-pub const RETRY: Duration = Duration::from_secs(5);
+pub const RETRY_WINDOW: Duration = Duration::from_secs(5);
 
 /// More threads than this have no business here at a time.
 const RETRIES_MAX: usize = 4096;
@@ -34,20 +34,20 @@ const RETRIES_MAX: usize = 4096;
 struct Retry {
     until: Instant,
     /// The call has looked a name up since, the last time then.
-    looked: Option<Instant>,
+    last_lookup: Option<Instant>,
     /// Each with the hold that keeps it: one from a call before may end any time.
-    held: Vec<(ReqId, InodeNo)>,
+    pins: Vec<(ReqId, InodeNo)>,
     /// Directories in which its call failed.
-    failed: Vec<InodeNo>,
+    failed_dirs: Vec<InodeNo>,
     /// Its call failed because something has moved.
     moved: bool,
 }
 
 /// By the number of the thread, as the kernel tells it.
 #[derive(Default)]
-pub struct Retries(HashMap<u32, Retry>);
+pub struct EstaleRetries(HashMap<u32, Retry>);
 
-impl Retries {
+impl EstaleRetries {
     /// The thread is told ESTALE.  0 is one of whom the kernel cannot tell.
     pub fn begin(&mut self, pid: u32, now: Instant) {
         if self.0.len() >= RETRIES_MAX {
@@ -56,22 +56,22 @@ impl Retries {
         if pid != 0 && self.0.len() < RETRIES_MAX {
             let retry = self.0.entry(pid).or_insert(Retry {
                 until: now,
-                looked: None,
-                held: Vec::new(),
-                failed: Vec::new(),
+                last_lookup: None,
+                pins: Vec::new(),
+                failed_dirs: Vec::new(),
                 moved: false,
             });
-            retry.until = now + RETRY;
-            retry.looked = None;
+            retry.until = now + RETRY_WINDOW;
+            retry.last_lookup = None;
         }
     }
 
     /// The thread is told ESTALE by a LOOKUP in this directory.
-    pub fn begin_looking(&mut self, pid: u32, dir: InodeNo, now: Instant) {
+    pub fn begin_from_lookup(&mut self, pid: u32, dir: InodeNo, now: Instant) {
         self.begin(pid, now);
-        self.looks(pid, now);
+        self.begin_lookup(pid, now);
         if let Some(retry) = self.0.get_mut(&pid) {
-            retry.failed = vec![dir];
+            retry.failed_dirs = vec![dir];
         }
     }
 
@@ -92,29 +92,29 @@ impl Retries {
     /// Whether the call comes to this directory again, so not by a name.
     pub fn has_failed_in(&self, pid: u32, dir: InodeNo, now: Instant) -> bool {
         let retry = self.0.get(&pid).filter(|retry| retry.until > now);
-        retry.is_some_and(|retry| retry.failed.contains(&dir))
+        retry.is_some_and(|retry| retry.failed_dirs.contains(&dir))
     }
 
     /// Whether the call that the thread tries again has found one of these, or
     /// has come back to it and so means it.
-    fn means(&self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
+    fn is_intended(&self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
         let retry = self.0.get(&pid).filter(|retry| retry.until > now);
         retry.is_some_and(|retry| {
-            let held = retry.held.iter().map(|(_, ino)| ino);
-            let mut known = held.chain(&retry.failed);
+            let pinned = retry.pins.iter().map(|(_, ino)| ino);
+            let mut known = pinned.chain(&retry.failed_dirs);
             known.any(|dir| dirs.contains(dir))
         })
     }
 
     /// The kernel may have come to one of these by a name that it has lost.  True
     /// if the thread shall try again.
-    pub fn begin_lost(&mut self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
-        if self.means(pid, dirs, now) {
+    pub fn begin_if_unverified(&mut self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
+        if self.is_intended(pid, dirs, now) {
             return false;
         }
         self.begin_moved(pid, now);
         if let Some(retry) = self.0.get_mut(&pid) {
-            retry.failed = dirs.to_vec();
+            retry.failed_dirs = dirs.to_vec();
         }
         true
     }
@@ -122,8 +122,8 @@ impl Retries {
     /// A call for names in these directories has failed because one is gone.
     /// True if it shall be tried again; not if that was found by this call, or
     /// is where the program works.
-    pub fn begin_in(&mut self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
-        let again = self.begin_lost(pid, dirs, now);
+    pub fn begin_or_end(&mut self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
+        let again = self.begin_if_unverified(pid, dirs, now);
         if !again {
             self.end(pid);
         }
@@ -131,10 +131,10 @@ impl Retries {
     }
 
     /// The thread looks a name up; true if it tries a call again.
-    pub fn looks(&mut self, pid: u32, now: Instant) -> bool {
+    pub fn begin_lookup(&mut self, pid: u32, now: Instant) -> bool {
         match self.0.get_mut(&pid).filter(|retry| retry.until > now) {
             Some(retry) => {
-                retry.looked = Some(now);
+                retry.last_lookup = Some(now);
                 true
             }
             None => false,
@@ -142,17 +142,17 @@ impl Retries {
     }
 
     /// Its LOOKUP is answered.
-    pub fn found(&mut self, pid: u32, now: Instant) {
+    pub fn end_lookup(&mut self, pid: u32, now: Instant) {
         if let Some(retry) = self.0.get_mut(&pid) {
-            let asked = retry.looked.replace(now);
+            let asked = retry.last_lookup.replace(now);
             retry.until += asked.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
         }
     }
 
     /// A LOOKUP of the thread holds the inode; to be let go of later.
-    pub fn held(&mut self, pid: u32, hold: ReqId, ino: InodeNo) {
+    pub fn add_pin(&mut self, pid: u32, pin: ReqId, ino: InodeNo) {
         if let Some(retry) = self.0.get_mut(&pid) {
-            retry.held.push((hold, ino));
+            retry.pins.push((pin, ino));
         }
     }
 
@@ -160,8 +160,8 @@ impl Retries {
     /// or the call has made none, and so goes by no name, as of /proc/self/fd.
     pub fn may_open(&self, pid: u32, ino: InodeNo, now: Instant) -> bool {
         let retry = self.0.get(&pid).filter(|retry| retry.until > now);
-        let holds = |retry: &Retry| retry.held.iter().any(|(_, held)| *held == ino);
-        retry.is_some_and(|retry| retry.looked.is_none() || holds(retry))
+        let has_pin = |retry: &Retry| retry.pins.iter().any(|(_, pinned)| *pinned == ino);
+        retry.is_some_and(|retry| retry.last_lookup.is_none() || has_pin(retry))
     }
 
     /// The call is over: the next one of the thread begins anew.
@@ -171,14 +171,14 @@ impl Retries {
 
     /// The time of a hold is over.  It goes on if the thread still tries: until
     /// then.
-    pub fn let_go(&mut self, pid: u32, hold: ReqId, now: Instant) -> Option<Instant> {
+    pub fn expire_pin(&mut self, pid: u32, pin: ReqId, now: Instant) -> Option<Instant> {
         let retry = self.0.get_mut(&pid)?;
-        let at = retry.held.iter().position(|(held, _)| *held == hold)?;
+        let at = retry.pins.iter().position(|(pinned, _)| *pinned == pin)?;
         if retry.until > now {
             return Some(retry.until);
         }
-        retry.held.swap_remove(at);
-        if retry.held.is_empty() {
+        retry.pins.swap_remove(at);
+        if retry.pins.is_empty() {
             self.0.remove(&pid);
         }
         None
@@ -191,61 +191,64 @@ mod tests {
 
     #[test]
     fn names_in_directories_that_are_gone() {
-        let mut retries = Retries::default();
+        let mut retries = EstaleRetries::default();
         let (now, a, b) = (Instant::now(), InodeNo(7), InodeNo(8));
-        assert!(retries.begin_in(1, &[a], now), "maybe by an old name");
-        assert!(!retries.begin_in(1, &[a], now), "it works in there");
-        assert!(retries.begin_in(1, &[a], now), "another call");
-        retries.held(1, ReqId(1), b);
-        assert!(!retries.begin_in(1, &[b, a], now), "found by the call");
-        assert!(retries.begin_in(1, &[a], now));
-        assert!(retries.begin_in(1, &[b], now), "found by an old name again");
-        assert!(retries.begin_in(1, &[b], now + RETRY));
-        assert!(retries.begin_in(0, &[a], now) && retries.begin_in(0, &[a], now));
+        assert!(retries.begin_or_end(1, &[a], now), "maybe by an old name");
+        assert!(!retries.begin_or_end(1, &[a], now), "it works in there");
+        assert!(retries.begin_or_end(1, &[a], now), "another call");
+        retries.add_pin(1, ReqId(1), b);
+        assert!(!retries.begin_or_end(1, &[b, a], now), "found by the call");
+        assert!(retries.begin_or_end(1, &[a], now));
+        assert!(
+            retries.begin_or_end(1, &[b], now),
+            "found by an old name again"
+        );
+        assert!(retries.begin_or_end(1, &[b], now + RETRY_WINDOW));
+        assert!(retries.begin_or_end(0, &[a], now) && retries.begin_or_end(0, &[a], now));
     }
 
     #[test]
     fn a_thread_tries_again() {
-        let mut retries = Retries::default();
+        let mut retries = EstaleRetries::default();
         let (now, ino) = (Instant::now(), InodeNo(7));
         let (first, second) = (ReqId(1), ReqId(2));
         retries.begin(0, now);
-        assert!(!retries.looks(0, now));
-        retries.held(1, first, ino);
+        assert!(!retries.begin_lookup(0, now));
+        retries.add_pin(1, first, ino);
         assert!(!retries.may_open(1, ino, now), "it does not try again");
         retries.begin(1, now);
         assert!(retries.may_open(1, ino, now), "by no name");
-        assert!(retries.looks(1, now) && !retries.looks(2, now));
+        assert!(retries.begin_lookup(1, now) && !retries.begin_lookup(2, now));
         assert!(!retries.may_open(1, ino, now), "a name that is not there");
-        retries.held(1, first, ino);
-        assert_eq!(retries.let_go(1, second, now), None, "of a call before");
+        retries.add_pin(1, first, ino);
+        assert_eq!(retries.expire_pin(1, second, now), None, "of a call before");
         assert!(retries.may_open(1, ino, now) && !retries.may_open(1, InodeNo(8), now));
         // raftd has taken so long to find it.
-        let found = now + 2 * RETRY;
-        retries.found(1, found);
+        let found = now + 2 * RETRY_WINDOW;
+        retries.end_lookup(1, found);
         assert!(retries.may_open(1, ino, found));
-        let over = found + RETRY;
+        let over = found + RETRY_WINDOW;
         assert_eq!(
-            retries.let_go(1, first, found),
+            retries.expire_pin(1, first, found),
             Some(over),
             "it still tries"
         );
-        assert!(!retries.may_open(1, ino, over) && !retries.looks(1, over));
+        assert!(!retries.may_open(1, ino, over) && !retries.begin_lookup(1, over));
         retries.begin(1, over);
         assert!(
             retries.may_open(1, InodeNo(8), over),
             "another call, by no name"
         );
-        assert_eq!(retries.let_go(1, first, over + RETRY), None);
+        assert_eq!(retries.expire_pin(1, first, over + RETRY_WINDOW), None);
         assert!(retries.0.is_empty());
-        retries.begin_looking(1, InodeNo(9), now);
+        retries.begin_from_lookup(1, InodeNo(9), now);
         assert!(retries.has_failed_in(1, InodeNo(9), now) && !retries.has_failed_in(1, ino, now));
         assert!(!retries.may_open(1, ino, now), "found by no LOOKUP");
         assert!(!retries.take_moved(1, now));
         retries.begin_moved(1, now);
         assert!(retries.take_moved(1, now) && !retries.take_moved(1, now));
         retries.end(1);
-        assert!(!retries.may_open(1, ino, now) && !retries.looks(1, now));
-        assert_eq!(retries.let_go(1, first, now), None);
+        assert!(!retries.may_open(1, ino, now) && !retries.begin_lookup(1, now));
+        assert_eq!(retries.expire_pin(1, first, now), None);
     }
 }

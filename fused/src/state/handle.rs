@@ -19,12 +19,12 @@ use nix::errno::Errno;
 use std::collections::HashMap;
 
 /// A truncation that would take back a WRITE that has failed.
-pub struct Cut {
+pub struct Rollback {
     /// By the thread that has written.
     pub pid: u32,
     pub size: u64,
     /// The size that the kernel was told last before.
-    pub told: u64,
+    pub kernel_size: u64,
     pub error: Errno,
 }
 
@@ -37,19 +37,19 @@ pub struct Handle {
     /// Reads and writes do not go through the pages.
     pub direct: bool,
     /// Its close waits for changes that it may have made.
-    pub settles: bool,
+    pub waits_at_close: bool,
     /// The thread that made the file by it, until it closes it.
-    pub maker: Option<u32>,
+    pub creator: Option<u32>,
     /// A write that was answered and then failed; reported once.
     error: Option<FsError>,
     /// Where its last WRITE ended, if that did not fail.
-    wrote_to: Option<u64>,
+    write_end: Option<u64>,
     /// The last WRITE was without pages and failed.
-    unpaged: bool,
+    direct_failed: bool,
     /// What the kernel may do because a WRITE has failed.
-    cut: Option<Cut>,
+    rollback: Option<Rollback>,
     /// A lock that was taken through it is lost.
-    lost: bool,
+    lost_lock: bool,
 }
 
 impl Handle {
@@ -59,13 +59,13 @@ impl Handle {
             write,
             sync,
             direct,
-            settles: write,
-            maker: None,
+            waits_at_close: write,
+            creator: None,
             error: None,
-            wrote_to: None,
-            unpaged: false,
-            cut: None,
-            lost: false,
+            write_end: None,
+            direct_failed: false,
+            rollback: None,
+            lost_lock: false,
         }
     }
 }
@@ -112,7 +112,7 @@ impl Handles {
     }
 
     /// Whether anybody could have written it.
-    pub fn is_written(&self, ino: InodeNo) -> bool {
+    pub fn has_writer(&self, ino: InodeNo) -> bool {
         let mut handles = self.table.values();
         handles.any(|handle| handle.ino == ino && handle.write)
     }
@@ -120,7 +120,7 @@ impl Handles {
     /// A handle that has lost a lock has an error for good.
     pub fn error(&self, fh: Fh) -> Option<FsError> {
         let handle = self.table.get(&fh)?;
-        match handle.lost {
+        match handle.lost_lock {
             true => Some(FsError::Io),
             false => handle.error,
         }
@@ -144,23 +144,23 @@ impl Handles {
         fh: Fh,
         offset: u64,
         len: usize,
-        unpaged: bool,
+        is_o_direct: bool,
     ) -> Option<FsError> {
-        let goes_on = self.table.get(&fh)?.wrote_to == Some(offset);
-        let error = match goes_on {
+        let is_contiguous = self.table.get(&fh)?.write_end == Some(offset);
+        let error = match is_contiguous {
             true => self.error(fh),
             false => self.take_error(fh),
         };
         let end = offset.saturating_add(len as u64);
         let handle = self.table.get_mut(&fh)?;
-        let again = unpaged && goes_on && !handle.unpaged;
-        handle.unpaged = error.is_some() && again;
-        handle.wrote_to = match error {
+        let again = is_o_direct && is_contiguous && !handle.direct_failed;
+        handle.direct_failed = error.is_some() && again;
+        handle.write_end = match error {
             None => Some(end),
             Some(_) => again.then_some(offset),
         };
         if error.is_none() {
-            handle.cut = None;
+            handle.rollback = None;
         }
         error
     }
@@ -169,48 +169,54 @@ impl Handles {
     /// longer.  To take back a write without pages, or one that nobody waits for,
     /// Linux then cuts the file to the size that it knows; but it may be an old
     /// one, and what is behind it others have written.
-    pub fn write_refused(&mut self, fh: Fh, cut: Cut, unpaged: bool) {
-        if let Some(handle) = self.table.get_mut(&fh).filter(|h| h.direct || unpaged) {
-            handle.cut = Some(cut);
+    pub fn expect_rollback(&mut self, fh: Fh, rollback: Rollback, is_o_direct: bool) {
+        if let Some(handle) = self.table.get_mut(&fh).filter(|h| h.direct || is_o_direct) {
+            handle.rollback = Some(rollback);
         }
     }
 
     /// If a truncation to `size` may be the one that follows on that, the error.
     /// A program's own can look the same.  Who has asked for the size since then,
     /// and the kernel was told another, means it.
-    pub fn takes_back(&mut self, fh: Fh, pid: u32, size: u64, told: u64) -> Option<Errno> {
-        let cut = self.table.get_mut(&fh)?.cut.take()?;
-        let same = (cut.pid, cut.size, cut.told) == (pid, size, told);
-        same.then_some(cut.error)
+    pub fn take_rollback(
+        &mut self,
+        fh: Fh,
+        pid: u32,
+        size: u64,
+        kernel_size: u64,
+    ) -> Option<Errno> {
+        let rollback = self.table.get_mut(&fh)?.rollback.take()?;
+        let same = (rollback.pid, rollback.size, rollback.kernel_size) == (pid, size, kernel_size);
+        same.then_some(rollback.error)
     }
 
-    pub fn lose(&mut self, fh: Fh) {
+    pub fn set_lost_lock(&mut self, fh: Fh) {
         if let Some(handle) = self.table.get_mut(&fh) {
-            handle.lost = true;
+            handle.lost_lock = true;
         }
     }
 
-    pub fn is_lost(&self, fh: Fh) -> bool {
-        self.table.get(&fh).is_some_and(|handle| handle.lost)
+    pub fn has_lost_lock(&self, fh: Fh) -> bool {
+        self.table.get(&fh).is_some_and(|handle| handle.lost_lock)
     }
 
     /// The thread has made the file by opening it so.
-    pub fn made(&mut self, fh: Fh, maker: u32) {
+    pub fn set_creator(&mut self, fh: Fh, creator: u32) {
         if let Some(handle) = self.table.get_mut(&fh) {
-            handle.settles = true;
-            handle.maker = Some(maker);
+            handle.waits_at_close = true;
+            handle.creator = Some(creator);
         }
     }
 
     /// The handle by which the thread has made the file and not closed it yet.
-    pub fn made_by(&self, fh: Fh, ino: InodeNo, maker: u32) -> Option<Fh> {
+    pub fn created_by(&self, fh: Fh, ino: InodeNo, creator: u32) -> Option<Fh> {
         let handle = self.table.get(&fh)?;
-        (handle.ino == ino && handle.maker == Some(maker)).then_some(fh)
+        (handle.ino == ino && handle.creator == Some(creator)).then_some(fh)
     }
 
-    pub fn closing(&mut self, fh: Fh) {
+    pub fn clear_creator(&mut self, fh: Fh) {
         if let Some(handle) = self.table.get_mut(&fh) {
-            handle.maker = None;
+            handle.creator = None;
         }
     }
 }

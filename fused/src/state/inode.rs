@@ -17,9 +17,9 @@
 //! for closing descriptors.
 
 use super::backing::Backing;
-use super::kernel_cache::Given;
+use super::kernel_cache::KernelCache;
 use super::pending::Pending;
-use super::readahead::{Ahead, Plan, Round, AHEADS_MAX};
+use super::readahead::{FillId, ReadPlan, Readahead, READAHEAD_INODES_MAX};
 use common::fs::ReqId;
 use common::fs::{atime_due, Attr, Fh, InodeNo, Time, S_ISGID, S_ISUID};
 use std::collections::{BTreeMap, VecDeque};
@@ -35,39 +35,39 @@ const KNOWN_MAX: usize = 200_000;
 
 /// For each new one so many are looked at, and so many at a time: those that the kernel
 /// cannot forget must not cost all others their place.
-const CROWD: usize = 2;
-const CROWD_MIN: usize = 256;
+const PRUNE_PER_INODE: usize = 2;
+const PRUNE_BATCH_MIN: usize = 256;
 
 /// The user id that nobody has, chown(2).
 const NOBODY: u32 = u32::MAX;
 
 /// What an inode has while it is open or changing.
-pub struct Busy<W> {
+pub struct Active<W> {
     pub opens: u32,
     /// The open that made it.
-    pub made: Option<Fh>,
+    pub created_by: Option<Fh>,
     pub backing: Option<Arc<Backing>>,
     /// Its place in the clock, if it has a backing file.
-    place: u64,
+    clock_slot: u64,
     /// Read since the clock hand last came by.
-    used: bool,
+    referenced: bool,
     pub pending: Pending<W>,
     /// Pending writes that went over the control lane.
-    pub quick: u32,
-    ahead: Ahead,
+    pub control_writes: u32,
+    readahead: Readahead,
 }
 
-impl<W> Default for Busy<W> {
+impl<W> Default for Active<W> {
     fn default() -> Self {
-        Busy {
+        Active {
             opens: 0,
-            made: None,
+            created_by: None,
             backing: None,
-            place: 0,
-            used: false,
+            clock_slot: 0,
+            referenced: false,
             pending: Pending::default(),
-            quick: 0,
-            ahead: Ahead::default(),
+            control_writes: 0,
+            readahead: Readahead::default(),
         }
     }
 }
@@ -87,34 +87,34 @@ pub struct Inode<W> {
     group: Option<u32>,
     /// Another node has given it away.  By whom the kernel judges is not known
     /// from then on: it may not take the attributes that it is answered.
-    given_away: bool,
+    owner_changed: bool,
     /// A directory of whose listing the kernel may keep something.
     pub listed: bool,
     /// What Linux may keep.
-    pub given: Given,
+    pub kernel_cache: KernelCache,
     /// The directory in which the kernel has found it last, and if it is one
     /// itself by which name.
     parent: InodeNo,
     name: Box<[u8]>,
     /// Linux sends an OPEN for each descriptor of it, or there can be none.
-    pub opens_are_told: bool,
+    pub opens_are_visible: bool,
     /// A directory that has been removed.
     orphan: bool,
     /// Whether it has extended attributes, if that is known: by the newest
     /// attributes, and no change of others since.
-    pub xattrs: Option<bool>,
+    pub has_xattrs: Option<bool>,
     /// From this second on a read moves the time of access.
-    access_due: i64,
-    access_ctime: Time,
+    atime_due: i64,
+    last_ctime: Time,
     /// The ctime as it was when raftd was told of a read.
-    access_told: Option<Time>,
+    reported_ctime: Option<Time>,
     /// What a kernel that keeps no attributes was told last, and whether it may
     /// be told again.
-    told: Option<Box<Attr>>,
-    keeps: bool,
+    last_attr: Option<Box<Attr>>,
+    attr_valid: bool,
     /// That kernel has asked for the attributes since it forgot the inode.
     has_vnode: bool,
-    busy: Option<Box<Busy<W>>>,
+    active: Option<Box<Active<W>>>,
 }
 
 impl<W> Default for Inode<W> {
@@ -127,21 +127,21 @@ impl<W> Default for Inode<W> {
             size: 0,
             owner: None,
             group: None,
-            given_away: false,
+            owner_changed: false,
             listed: false,
-            given: Given::new(),
+            kernel_cache: KernelCache::new(),
             parent: InodeNo::ROOT,
             name: Box::default(),
-            opens_are_told: false,
+            opens_are_visible: false,
             orphan: false,
-            xattrs: None,
-            access_due: i64::MIN,
-            access_ctime: Time::default(),
-            access_told: None,
-            told: None,
-            keeps: false,
+            has_xattrs: None,
+            atime_due: i64::MIN,
+            last_ctime: Time::default(),
+            reported_ctime: None,
+            last_attr: None,
+            attr_valid: false,
             has_vnode: false,
-            busy: None,
+            active: None,
         }
     }
 }
@@ -149,11 +149,11 @@ impl<W> Default for Inode<W> {
 impl<W> Inode<W> {
     /// Takes note of attributes for the kernel; false if they are older than
     /// others before.
-    pub fn show(&mut self, attr: &Attr, index: u64) -> bool {
+    pub fn record_sent(&mut self, attr: &Attr, index: u64) -> bool {
         self.mode = if attr.is_file() { attr.mode } else { 0 };
-        self.see_access(attr);
+        self.update_atime_due(attr);
         self.size = attr.size;
-        self.opens_are_told = attr.is_file() || attr.is_symlink();
+        self.opens_are_visible = attr.is_file() || attr.is_symlink();
         self.owner = Some(attr.uid);
         self.group = Some(attr.gid);
         let newest = self.is_newest(index);
@@ -163,7 +163,7 @@ impl<W> Inode<W> {
 
     /// By which the kernel has judged what it asks now.
     pub fn owner(&self) -> Option<u32> {
-        match self.given_away {
+        match self.owner_changed {
             true => Some(NOBODY),
             false => self.owner,
         }
@@ -175,16 +175,16 @@ impl<W> Inode<W> {
 
     /// Whether it is a file with the set-group-id bit that its group may not
     /// execute.
-    pub fn is_no_program(&self) -> bool {
+    pub fn is_sgid_without_exec(&self) -> bool {
         self.mode & (S_ISGID | S_IXGRP) == S_ISGID
     }
 
-    pub fn give_away(&mut self) {
-        self.given_away = true;
+    pub fn set_owner_changed(&mut self) {
+        self.owner_changed = true;
     }
 
     /// The kernel is told what it has asked for before that is so.
-    pub fn foresee(&mut self, attr: &Attr) {
+    pub fn record_accepted(&mut self, attr: &Attr) {
         self.owner = Some(attr.uid);
         self.group = Some(attr.gid);
     }
@@ -205,25 +205,25 @@ impl<W> Inode<W> {
 
     /// Takes note of attributes that the kernel is not given; true if it now
     /// believes in a set-user-id or set-group-id bit that is gone.
-    pub fn note(&mut self, attr: &Attr, index: u64) -> bool {
-        self.see_access(attr);
+    pub fn record_unsent(&mut self, attr: &Attr, index: u64) -> bool {
+        self.update_atime_due(attr);
         self.index = self.index.max(index);
         self.mode & !attr.mode & (S_ISUID | S_ISGID) != 0
     }
 
-    fn see_access(&mut self, attr: &Attr) {
-        self.access_ctime = attr.ctime;
-        self.access_due = match atime_due(attr) {
+    fn update_atime_due(&mut self, attr: &Attr) {
+        self.last_ctime = attr.ctime;
+        self.atime_due = match atime_due(attr) {
             // raftd takes its time.
-            i64::MIN if self.access_told == Some(attr.ctime) => i64::MAX,
+            i64::MIN if self.reported_ctime == Some(attr.ctime) => i64::MAX,
             due => due,
         };
     }
 
     /// Whether a read would move the time of access, as far as is known.
-    pub fn is_access_due(&self) -> bool {
+    pub fn is_atime_due(&self) -> bool {
         // What is known to be told of does not cost a look at the clock.
-        match self.access_due {
+        match self.atime_due {
             i64::MIN => true,
             i64::MAX => false,
             due => {
@@ -233,57 +233,62 @@ impl<W> Inode<W> {
     }
 
     /// The same for one that is told of, and so is due no more.
-    pub fn take_access(&mut self) -> bool {
-        let due = self.is_access_due();
+    pub fn take_atime_due(&mut self) -> bool {
+        let due = self.is_atime_due();
         if due {
-            self.access_due = i64::MAX;
-            self.access_told = Some(self.access_ctime);
+            self.atime_due = i64::MAX;
+            self.reported_ctime = Some(self.last_ctime);
         }
         due
     }
 
     /// What is known of the time of access is old.
-    pub fn forget_access(&mut self) {
-        self.access_due = i64::MIN;
+    pub fn reset_atime(&mut self) {
+        self.atime_due = i64::MIN;
     }
 
     /// The kernel is told that; and again until `clear`, if it may be `kept`.
-    pub fn tell(&mut self, attr: &Attr, kept: bool) {
-        if kept || !self.keeps {
-            self.told = Some(Box::new(attr.clone()));
-            self.keeps = kept;
+    pub fn cache_attr(&mut self, attr: &Attr, valid: bool) {
+        if valid || !self.attr_valid {
+            self.last_attr = Some(Box::new(attr.clone()));
+            self.attr_valid = valid;
         }
     }
 
     /// What is kept, unless a change under way makes it old.
-    pub fn kept(&self) -> Option<&Attr> {
-        let changing = self.busy.as_ref().is_some_and(|busy| busy.pending.is_any());
-        self.told.as_deref().filter(|_| self.keeps && !changing)
+    pub fn cached_attr(&self) -> Option<&Attr> {
+        let changing = self
+            .active
+            .as_ref()
+            .is_some_and(|active| active.pending.has_any());
+        self.last_attr
+            .as_deref()
+            .filter(|_| self.attr_valid && !changing)
     }
 
-    pub fn told(&self) -> Option<&Attr> {
-        self.told.as_deref()
+    pub fn last_attr(&self) -> Option<&Attr> {
+        self.last_attr.as_deref()
     }
 
     /// Whether this is the first GETATTR since the kernel forgot the inode.
-    pub fn first_look(&mut self) -> bool {
+    pub fn take_first_getattr(&mut self) -> bool {
         !std::mem::replace(&mut self.has_vnode, true)
     }
 
     /// Forgets what is kept: attributes and, with `bytes`, what was read ahead.
-    pub fn clear(&mut self, bytes: bool) {
-        self.keeps = false;
-        if let Some(busy) = self.busy.as_deref_mut().filter(|_| bytes) {
-            busy.ahead.clear();
+    pub fn clear_cache(&mut self, bytes: bool) {
+        self.attr_valid = false;
+        if let Some(active) = self.active.as_deref_mut().filter(|_| bytes) {
+            active.readahead.clear();
         }
     }
 
-    pub fn busy(&mut self) -> &mut Busy<W> {
-        self.busy.get_or_insert_default()
+    pub fn active(&mut self) -> &mut Active<W> {
+        self.active.get_or_insert_default()
     }
 
-    pub fn if_busy(&mut self) -> Option<&mut Busy<W>> {
-        self.busy.as_deref_mut()
+    pub fn if_active(&mut self) -> Option<&mut Active<W>> {
+        self.active.as_deref_mut()
     }
 }
 
@@ -291,34 +296,34 @@ pub struct Inodes<W> {
     /// Boxed, and no hash table: what was many gives its memory back.
     table: BTreeMap<InodeNo, Box<Inode<W>>>,
     /// The last one that was looked at for something to forget, and how many are to be.
-    hand: InodeNo,
-    crowd: usize,
+    prune_cursor: InodeNo,
+    prune_due: usize,
     /// How many inodes the kernel has come to know.
-    births: u64,
+    instantiations: u64,
     /// Inodes with a backing file, for the clock that finds one to close.
     clock: BTreeMap<u64, InodeNo>,
-    last_place: u64,
+    last_slot: u64,
     /// Most backing files to hold.
-    cap: usize,
+    backing_max: usize,
     /// Inodes of which bytes were read ahead, the last one last.
-    aheads: VecDeque<InodeNo>,
+    readahead_order: VecDeque<InodeNo>,
 }
 
 impl<W> Inodes<W> {
-    pub fn new(cap: usize) -> Self {
+    pub fn new(backing_max: usize) -> Self {
         let root = Box::new(Inode {
             nlookup: 1,
             ..Inode::default()
         });
         Inodes {
             table: BTreeMap::from([(InodeNo::ROOT, root)]),
-            hand: InodeNo::ROOT,
-            crowd: 0,
-            births: 0,
+            prune_cursor: InodeNo::ROOT,
+            prune_due: 0,
+            instantiations: 0,
             clock: BTreeMap::new(),
-            last_place: 0,
-            cap,
-            aheads: VecDeque::new(),
+            last_slot: 0,
+            backing_max,
+            readahead_order: VecDeque::new(),
         }
     }
 
@@ -330,12 +335,13 @@ impl<W> Inodes<W> {
         self.table.entry(ino).or_default()
     }
 
-    pub fn if_busy(&mut self, ino: InodeNo) -> Option<&mut Busy<W>> {
-        self.table.get_mut(&ino)?.if_busy()
+    pub fn if_active(&mut self, ino: InodeNo) -> Option<&mut Active<W>> {
+        self.table.get_mut(&ino)?.if_active()
     }
 
     pub fn has_pending(&mut self, ino: InodeNo) -> bool {
-        self.if_busy(ino).is_some_and(|busy| busy.pending.is_any())
+        self.if_active(ino)
+            .is_some_and(|active| active.pending.has_any())
     }
 
     /// See `Pending::wait`.
@@ -345,26 +351,26 @@ impl<W> Inodes<W> {
         range: Option<Range<u64>>,
         wake: W,
     ) -> Result<(), W> {
-        match self.if_busy(ino) {
-            Some(busy) => busy.pending.wait(range, wake),
+        match self.if_active(ino) {
+            Some(active) => active.pending.wait(range, wake),
             None => Err(wake),
         }
     }
 
     /// See `Pending::end`.
     pub fn end_pending(&mut self, ino: InodeNo, id: ReqId) -> Vec<W> {
-        self.if_busy(ino)
-            .map_or(Vec::new(), |busy| busy.pending.end(id))
+        self.if_active(ino)
+            .map_or(Vec::new(), |active| active.pending.end(id))
     }
 
     /// Counts a lookup; to be called before the kernel is answered.
     pub fn looked_up(&mut self, ino: InodeNo, parent: InodeNo) -> &mut Inode<W> {
         if !self.is_known(ino) {
-            self.births += 1;
-            let births = self.births;
-            self.get_or_new(ino).given.renew(births);
+            self.instantiations += 1;
+            let count = self.instantiations;
+            self.get_or_new(ino).kernel_cache.renew(count);
             if self.table.len() > KNOWN_MAX {
-                self.crowd += CROWD;
+                self.prune_due += PRUNE_PER_INODE;
             }
         }
         let inode = self.get_or_new(ino);
@@ -380,15 +386,15 @@ impl<W> Inodes<W> {
         };
         inode.nlookup = inode.nlookup.saturating_sub(nlookup);
         inode.has_vnode = false;
-        inode.given_away &= inode.nlookup > 0;
+        inode.owner_changed &= inode.nlookup > 0;
         let over = inode.nlookup == 0 && std::mem::take(&mut inode.orphan);
-        self.tidy(ino);
+        self.drop_if_unused(ino);
         over
     }
 
     /// A directory without a name, to be kept until the kernel forgets it; false
     /// if it has.
-    pub fn orphan(&mut self, ino: InodeNo) -> bool {
+    pub fn keep_orphan(&mut self, ino: InodeNo) -> bool {
         let known = self.is_known(ino);
         if known {
             self.get_or_new(ino).orphan = true;
@@ -398,12 +404,12 @@ impl<W> Inodes<W> {
 
     /// The directory by which the kernel has come to the inode; and the name, of
     /// a directory.
-    pub fn found(&self, ino: InodeNo) -> Option<(InodeNo, &[u8])> {
+    pub fn parent_of(&self, ino: InodeNo) -> Option<(InodeNo, &[u8])> {
         let inode = self.table.get(&ino).filter(|_| ino != InodeNo::ROOT);
         inode.map(|inode| (inode.parent, &*inode.name))
     }
 
-    pub fn found_dir(&mut self, ino: InodeNo, name: &[u8]) {
+    pub fn set_dir_name(&mut self, ino: InodeNo, name: &[u8]) {
         if let Some(inode) = self.table.get_mut(&ino) {
             inode.name = name.into();
         }
@@ -419,32 +425,32 @@ impl<W> Inodes<W> {
     }
 
     /// Among how many something is to be looked for that the kernel can forget; told once.
-    pub fn crowd(&mut self) -> Option<usize> {
-        let is_due = self.crowd >= CROWD_MIN;
-        is_due.then(|| std::mem::take(&mut self.crowd))
+    pub fn prune_due(&mut self) -> Option<usize> {
+        let is_due = self.prune_due >= PRUNE_BATCH_MIN;
+        is_due.then(|| std::mem::take(&mut self.prune_due))
     }
 
     /// Of the next so many those that are not open or changing.
-    pub fn idle(&mut self, count: usize) -> Vec<InodeNo> {
-        let after = (Bound::Excluded(self.hand), Bound::Unbounded);
+    pub fn prune_candidates(&mut self, count: usize) -> Vec<InodeNo> {
+        let after = (Bound::Excluded(self.prune_cursor), Bound::Unbounded);
         let next: Vec<_> = self.table.range(after).take(count).collect();
         let last = next.last().filter(|_| next.len() == count);
-        let hand = last.map_or(InodeNo::ROOT, |(ino, _)| **ino);
-        let idle = next.iter().filter(|(_, inode)| inode.busy.is_none());
+        let cursor = last.map_or(InodeNo::ROOT, |(ino, _)| **ino);
+        let idle = next.iter().filter(|(_, inode)| inode.active.is_none());
         let idle = idle.map(|(ino, _)| **ino).collect();
-        self.hand = hand;
+        self.prune_cursor = cursor;
         idle
     }
 
     /// All that the kernel has been given, and of them those listed.
-    pub fn known(&mut self) -> (Vec<InodeNo>, Vec<InodeNo>) {
+    pub fn invalidate_all(&mut self) -> (Vec<InodeNo>, Vec<InodeNo>) {
         let mut known = vec![InodeNo::ROOT];
         let mut listed = Vec::new();
         for (ino, inode) in &mut self.table {
             inode.version = None;
-            inode.xattrs = None;
-            inode.given.changed(Some(0));
-            inode.given.notify(Some(0));
+            inode.has_xattrs = None;
+            inode.kernel_cache.remote_change(Some(0));
+            inode.kernel_cache.begin_notify(Some(0));
             if inode.nlookup > 0 && *ino != InodeNo::ROOT {
                 known.push(*ino);
             }
@@ -456,68 +462,70 @@ impl<W> Inodes<W> {
     }
 
     /// Takes note of attributes for the kernel, of what it knows.
-    pub fn tell(&mut self, attr: &Attr, kept: bool) {
+    pub fn cache_attr(&mut self, attr: &Attr, valid: bool) {
         let known = self.is_known(attr.ino);
         if known {
-            self.get_or_new(attr.ino).tell(attr, kept);
+            self.get_or_new(attr.ino).cache_attr(attr, valid);
         }
     }
 
-    pub fn clear(&mut self, ino: InodeNo, bytes: bool) {
+    pub fn clear_cache(&mut self, ino: InodeNo, bytes: bool) {
         if let Some(inode) = self.table.get_mut(&ino) {
-            inode.clear(bytes);
+            inode.clear_cache(bytes);
         }
     }
 
-    pub fn clear_all(&mut self, bytes: bool) {
-        self.table.values_mut().for_each(|inode| inode.clear(bytes));
+    pub fn clear_all_caches(&mut self, bytes: bool) {
+        self.table
+            .values_mut()
+            .for_each(|inode| inode.clear_cache(bytes));
     }
 
     /// How to answer a READ for a kernel that does not read ahead.
-    pub fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> Plan {
-        let busy = self.if_busy(ino);
+    pub fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> ReadPlan {
+        let active = self.if_active(ino);
         // Half of a change must not be kept.
-        match busy.filter(|busy| busy.opens > 0 && !busy.pending.is_any()) {
-            Some(busy) => busy.ahead.plan(offset, size),
-            None => Plan::Plain,
+        match active.filter(|active| active.opens > 0 && !active.pending.has_any()) {
+            Some(active) => active.readahead.plan(offset, size),
+            None => ReadPlan::Bypass,
         }
     }
 
     /// What was read ahead; for the latest of many the oldest are dropped.
-    pub fn filled(&mut self, ino: InodeNo, round: Round, offset: u64, bytes: &[u8]) {
-        let busy = self.if_busy(ino);
-        if !busy.is_some_and(|busy| busy.ahead.filled(round, offset, bytes)) {
+    pub fn fill_readahead(&mut self, ino: InodeNo, fill_id: FillId, offset: u64, bytes: &[u8]) {
+        let active = self.if_active(ino);
+        if !active.is_some_and(|active| active.readahead.filled(fill_id, offset, bytes)) {
             return;
         }
-        self.aheads.retain(|other| *other != ino);
-        self.aheads.push_back(ino);
-        while self.aheads.len() > AHEADS_MAX {
-            let oldest = self.aheads.pop_front();
-            if let Some(busy) = oldest.and_then(|ino| self.if_busy(ino)) {
-                busy.ahead.clear();
+        self.readahead_order.retain(|other| *other != ino);
+        self.readahead_order.push_back(ino);
+        while self.readahead_order.len() > READAHEAD_INODES_MAX {
+            let oldest = self.readahead_order.pop_front();
+            if let Some(active) = oldest.and_then(|ino| self.if_active(ino)) {
+                active.readahead.clear();
             }
         }
     }
 
     /// Drops what nothing needs any more.
-    pub fn tidy(&mut self, ino: InodeNo) {
+    pub fn drop_if_unused(&mut self, ino: InodeNo) {
         let Some(inode) = self.table.get_mut(&ino) else {
             return;
         };
-        if let Some(busy) = inode.busy.as_deref_mut() {
-            if busy.opens == 0 {
-                busy.ahead.clear();
-                if busy.backing.take().is_some() {
-                    self.clock.remove(&busy.place);
+        if let Some(active) = inode.active.as_deref_mut() {
+            if active.opens == 0 {
+                active.readahead.clear();
+                if active.backing.take().is_some() {
+                    self.clock.remove(&active.clock_slot);
                 }
             }
-            if busy.opens == 0 && !busy.pending.is_any() {
-                inode.busy = None;
+            if active.opens == 0 && !active.pending.has_any() {
+                inode.active = None;
             }
         }
         // The root's attributes are asked for with each path.
-        let kept = ino == InodeNo::ROOT && inode.told.is_some();
-        if inode.nlookup == 0 && inode.busy.is_none() && !kept {
+        let valid = ino == InodeNo::ROOT && inode.last_attr.is_some();
+        if inode.nlookup == 0 && inode.active.is_none() && !valid {
             self.table.remove(&ino);
         }
     }
@@ -525,63 +533,65 @@ impl<W> Inodes<W> {
     /// Keeps the backing file of an open inode, and for that closes another
     /// which was not read for long if there are too many.
     pub fn set_backing(&mut self, ino: InodeNo, backing: Arc<Backing>) {
-        let Some(busy) = self.if_busy(ino).filter(|busy| busy.opens > 0) else {
+        let Some(active) = self.if_active(ino).filter(|active| active.opens > 0) else {
             return;
         };
-        busy.used = true;
-        if busy.backing.replace(backing).is_none() {
-            self.seat(ino);
-            self.make_room();
+        active.referenced = true;
+        if active.backing.replace(backing).is_none() {
+            self.append_to_clock(ino);
+            self.evict_backing();
         }
-        debug_assert!(self.clock.len() <= self.cap);
+        debug_assert!(self.clock.len() <= self.backing_max);
     }
 
     /// Last in the clock.
-    fn seat(&mut self, ino: InodeNo) {
-        self.last_place += 1;
-        let place = self.last_place;
-        if let Some(busy) = self.if_busy(ino) {
-            busy.place = place;
-            self.clock.insert(place, ino);
+    fn append_to_clock(&mut self, ino: InodeNo) {
+        self.last_slot += 1;
+        let slot = self.last_slot;
+        if let Some(active) = self.if_active(ino) {
+            active.clock_slot = slot;
+            self.clock.insert(slot, ino);
         }
     }
 
-    fn make_room(&mut self) {
-        while self.clock.len() > self.cap {
+    fn evict_backing(&mut self) {
+        while self.clock.len() > self.backing_max {
             let Some((_, ino)) = self.clock.pop_first() else {
                 return;
             };
-            let Some(busy) = self.if_busy(ino) else {
+            let Some(active) = self.if_active(ino) else {
                 continue;
             };
-            if std::mem::take(&mut busy.used) {
-                self.seat(ino);
+            if std::mem::take(&mut active.referenced) {
+                self.append_to_clock(ino);
             } else {
-                busy.backing = None;
+                active.backing = None;
             }
         }
     }
 
     /// The backing file to read from.
     pub fn backing(&mut self, ino: InodeNo) -> Option<Arc<Backing>> {
-        let busy = self.if_busy(ino)?;
-        busy.used = true;
-        busy.backing.clone()
+        let active = self.if_active(ino)?;
+        active.referenced = true;
+        active.backing.clone()
     }
 
     /// Its bytes have changed from there on, and it may be shorter.
-    pub fn changed(&mut self, ino: InodeNo, from: Option<u64>) {
-        let backing = self.if_busy(ino).and_then(|busy| busy.backing.as_ref());
+    pub fn invalidate_checksums(&mut self, ino: InodeNo, from: Option<u64>) {
+        let backing = self
+            .if_active(ino)
+            .and_then(|active| active.backing.as_ref());
         if let Some((backing, from)) = backing.zip(from) {
-            backing.changed(from);
+            backing.invalidate(from);
         }
     }
 
-    pub fn all_changed(&mut self) {
+    pub fn invalidate_all_checksums(&mut self) {
         let backed: Vec<InodeNo> = self.clock.values().copied().collect();
         backed
             .into_iter()
-            .for_each(|ino| self.changed(ino, Some(0)));
+            .for_each(|ino| self.invalidate_checksums(ino, Some(0)));
     }
 }
 
@@ -599,16 +609,20 @@ mod tests {
         inodes.looked_up(ino, InodeNo::ROOT);
         inodes.forget(ino, 1);
         assert!(inodes.is_known(ino));
-        inodes.get_or_new(ino).busy().opens = 1;
+        inodes.get_or_new(ino).active().opens = 1;
         inodes.forget(ino, 5);
         assert!(!inodes.is_known(ino));
-        assert!(inodes.if_busy(ino).is_some());
-        inodes.get_or_new(ino).busy().pending.begin(ReqId(1), 0..1);
-        inodes.get_or_new(ino).busy().opens = 0;
-        inodes.tidy(ino);
-        assert!(inodes.if_busy(ino).is_some(), "a change is under way");
-        inodes.get_or_new(ino).busy().pending.end(ReqId(1));
-        inodes.tidy(ino);
+        assert!(inodes.if_active(ino).is_some());
+        inodes
+            .get_or_new(ino)
+            .active()
+            .pending
+            .begin(ReqId(1), 0..1);
+        inodes.get_or_new(ino).active().opens = 0;
+        inodes.drop_if_unused(ino);
+        assert!(inodes.if_active(ino).is_some(), "a change is under way");
+        inodes.get_or_new(ino).active().pending.end(ReqId(1));
+        inodes.drop_if_unused(ino);
         assert!(inodes.get(ino).is_none());
     }
 
@@ -618,8 +632,14 @@ mod tests {
         for ino in 2..=6 {
             inodes.looked_up(InodeNo(ino), InodeNo::ROOT);
         }
-        inodes.get_or_new(InodeNo(3)).busy().opens = 1;
-        let mut next = || inodes.idle(3).iter().map(|ino| ino.0).collect::<Vec<_>>();
+        inodes.get_or_new(InodeNo(3)).active().opens = 1;
+        let mut next = || {
+            inodes
+                .prune_candidates(3)
+                .iter()
+                .map(|ino| ino.0)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(
             [next(), next(), next()],
             [vec![2, 4], vec![5, 6], vec![2, 4]]
@@ -634,22 +654,29 @@ mod tests {
             ..Attr::default()
         };
         let ino = InodeNo(2);
-        inodes.tell(&attr(ino), true);
+        inodes.cache_attr(&attr(ino), true);
         assert!(inodes.get(ino).is_none(), "never looked up");
         inodes.looked_up(ino, InodeNo::ROOT);
-        inodes.tell(&attr(ino), true);
-        inodes.tell(&attr(InodeNo::ROOT), true);
-        assert!(inodes.get(ino).unwrap().kept().is_some());
-        inodes.get_or_new(ino).busy().pending.begin(ReqId(1), 0..1);
-        assert!(inodes.get(ino).unwrap().kept().is_none(), "it changes");
-        inodes.get_or_new(ino).busy().pending.end(ReqId(1));
-        assert!(inodes.get(ino).unwrap().kept().is_some());
-        inodes.clear(ino, false);
-        assert!(inodes.get(ino).unwrap().kept().is_none());
-        inodes.tidy(InodeNo::ROOT);
+        inodes.cache_attr(&attr(ino), true);
+        inodes.cache_attr(&attr(InodeNo::ROOT), true);
+        assert!(inodes.get(ino).unwrap().cached_attr().is_some());
+        inodes
+            .get_or_new(ino)
+            .active()
+            .pending
+            .begin(ReqId(1), 0..1);
+        assert!(
+            inodes.get(ino).unwrap().cached_attr().is_none(),
+            "it changes"
+        );
+        inodes.get_or_new(ino).active().pending.end(ReqId(1));
+        assert!(inodes.get(ino).unwrap().cached_attr().is_some());
+        inodes.clear_cache(ino, false);
+        assert!(inodes.get(ino).unwrap().cached_attr().is_none());
+        inodes.drop_if_unused(InodeNo::ROOT);
         assert!(inodes.get(InodeNo::ROOT).is_some());
-        inodes.clear_all(true);
-        assert!(inodes.get(InodeNo::ROOT).unwrap().kept().is_none());
+        inodes.clear_all_caches(true);
+        assert!(inodes.get(InodeNo::ROOT).unwrap().cached_attr().is_none());
     }
 
     /// Whatever it is answered, until it has forgotten the inode.
@@ -662,18 +689,22 @@ mod tests {
             uid,
             ..Attr::default()
         };
-        inodes.looked_up(ino, InodeNo::ROOT).show(&attr(1000), 1);
+        inodes
+            .looked_up(ino, InodeNo::ROOT)
+            .record_sent(&attr(1000), 1);
         assert_eq!(inodes.get_or_new(ino).owner(), Some(1000));
         for uid in [0, 1000, 0] {
-            inodes.get_or_new(ino).show(&attr(uid), 2);
-            inodes.get_or_new(ino).give_away();
+            inodes.get_or_new(ino).record_sent(&attr(uid), 2);
+            inodes.get_or_new(ino).set_owner_changed();
             assert_eq!(inodes.get_or_new(ino).owner(), Some(NOBODY));
-            inodes.get_or_new(ino).show(&attr(uid), 3);
+            inodes.get_or_new(ino).record_sent(&attr(uid), 3);
             assert_eq!(inodes.get_or_new(ino).owner(), Some(NOBODY));
         }
-        inodes.get_or_new(ino).busy().opens = 1;
+        inodes.get_or_new(ino).active().opens = 1;
         inodes.forget(ino, 1);
-        inodes.looked_up(ino, InodeNo::ROOT).show(&attr(7), 4);
+        inodes
+            .looked_up(ino, InodeNo::ROOT)
+            .record_sent(&attr(7), 4);
         assert_eq!(inodes.get_or_new(ino).owner(), Some(7));
     }
 
@@ -685,47 +716,51 @@ mod tests {
             ctime: time(5),
             ..Attr::default()
         };
-        assert!(inode.show(&attr, 1));
-        assert!(inode.is_access_due() && inode.take_access());
-        assert!(!inode.take_access());
+        assert!(inode.record_sent(&attr, 1));
+        assert!(inode.is_atime_due() && inode.take_atime_due());
+        assert!(!inode.take_atime_due());
         // The same once more, since the entry is not there yet.
-        inode.note(&attr, 1);
-        assert!(!inode.take_access());
+        inode.record_unsent(&attr, 1);
+        assert!(!inode.take_atime_due());
         attr.ctime = time(6);
-        inode.note(&attr, 2);
-        assert!(inode.take_access());
-        inode.forget_access();
-        assert!(inode.take_access());
+        inode.record_unsent(&attr, 2);
+        assert!(inode.take_atime_due());
+        inode.reset_atime();
+        assert!(inode.take_atime_due());
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         attr.atime = time(now.as_secs() as i64 - 100);
-        inode.show(&attr, 3);
-        assert!(!inode.is_access_due());
+        inode.record_sent(&attr, 3);
+        assert!(!inode.is_atime_due());
         attr.atime = time(now.as_secs() as i64 - 90_000);
-        inode.show(&attr, 4);
-        assert!(inode.take_access(), "a day old");
+        inode.record_sent(&attr, 4);
+        assert!(inode.take_atime_due(), "a day old");
     }
 
     #[test]
     fn few_inodes_have_bytes_waiting() {
         let mut inodes: Inodes<()> = Inodes::new(8);
-        let all: Vec<_> = (2..AHEADS_MAX as u64 + 3).map(InodeNo).collect();
-        assert_eq!(inodes.plan_read(all[0], 0, 100), Plan::Plain, "not open");
+        let all: Vec<_> = (2..READAHEAD_INODES_MAX as u64 + 3).map(InodeNo).collect();
+        assert_eq!(
+            inodes.plan_read(all[0], 0, 100),
+            ReadPlan::Bypass,
+            "not open"
+        );
         for ino in &all {
-            inodes.get_or_new(*ino).busy().opens = 1;
-            let Plan::Fill(round) = inodes.plan_read(*ino, 0, 100) else {
+            inodes.get_or_new(*ino).active().opens = 1;
+            let ReadPlan::Fill(fill_id) = inodes.plan_read(*ino, 0, 100) else {
                 panic!("inode {ino}");
             };
-            inodes.filled(*ino, round, 0, &[1; 100]);
+            inodes.fill_readahead(*ino, fill_id, 0, &[1; 100]);
         }
-        let mut has = |ino| matches!(inodes.plan_read(ino, 0, 100), Plan::Have(..));
+        let mut has = |ino| matches!(inodes.plan_read(ino, 0, 100), ReadPlan::Hit(..));
         assert!(!has(all[0]));
         assert!(all[1..].iter().all(|ino| has(*ino)));
         inodes
             .get_or_new(all[1])
-            .busy()
+            .active()
             .pending
             .begin(ReqId(1), 0..1);
-        assert_eq!(inodes.plan_read(all[1], 0, 100), Plan::Plain);
+        assert_eq!(inodes.plan_read(all[1], 0, 100), ReadPlan::Bypass);
     }
 
     #[test]
@@ -735,12 +770,15 @@ mod tests {
             mode: 0o104755,
             ..Attr::default()
         };
-        assert!(inode.show(&attr, 5));
-        assert!(!inode.show(&attr, 4));
-        assert!(inode.show(&attr, 5));
+        assert!(inode.record_sent(&attr, 5));
+        assert!(!inode.record_sent(&attr, 4));
+        assert!(inode.record_sent(&attr, 5));
         attr.mode = 0o100755;
-        assert!(inode.note(&attr, 6), "the kernel still believes in the bit");
-        assert!(!inode.show(&attr, 5));
-        assert!(!inode.note(&attr, 7));
+        assert!(
+            inode.record_unsent(&attr, 6),
+            "the kernel still believes in the bit"
+        );
+        assert!(!inode.record_sent(&attr, 5));
+        assert!(!inode.record_unsent(&attr, 7));
     }
 }

@@ -61,10 +61,10 @@ use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
 /// Between two attempts on an inode that the kernel is still instantiating.
-const UNBORN_DELAY: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Of inodes to forget so many are looked at before the next name, for which replies wait.
-const CROWD_MAX: usize = 1024;
+const PRUNE_BATCH_MAX: usize = 1024;
 
 /// A queue in which each key stands once.
 struct Coalescing<K, V> {
@@ -117,21 +117,21 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
 
 /// What the kernel is told of an inode: that its attributes are stale, and
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct News {
+pub struct InodeInval {
     /// from where on its pages are;
     pub data: Option<u64>,
     /// that it has that size at least, and which byte is the last.
-    pub end: Option<(u64, u8)>,
+    pub eof: Option<(u64, u8)>,
 }
 
 struct InodeQueue {
-    queue: Coalescing<InodeNo, News>,
+    queue: Coalescing<InodeNo, InodeInval>,
     /// The one that the worker is telling the kernel of.
     active: Option<InodeNo>,
     /// How many at the end of the queue the kernel did not know yet.
-    unborn: usize,
+    retries: usize,
     /// Replies that wait until their inode is out of the queue.
-    held: HashMap<InodeNo, Vec<ReqId>>,
+    deferred: HashMap<InodeNo, Vec<ReqId>>,
     /// Replies that wait for all that was queued before them.
     fences: Fences,
 }
@@ -141,18 +141,18 @@ type Fences = VecDeque<(u64, ReqId)>;
 
 /// Those for which that is so.
 fn passed(fences: &mut Fences, taken: u64) -> Vec<ReqId> {
-    let over = fences.iter().take_while(|(last, _)| *last <= taken).count();
-    fences.drain(..over).map(|(_, id)| id).collect()
+    let ready = fences.iter().take_while(|(last, _)| *last <= taken).count();
+    fences.drain(..ready).map(|(_, id)| id).collect()
 }
 
 impl InodeQueue {
-    fn push(&mut self, ino: InodeNo, news: News) {
-        self.queue.push(ino, news, |old, new| {
+    fn push(&mut self, ino: InodeNo, inval: InodeInval) {
+        self.queue.push(ino, inval, |old, new| {
             old.data = match (old.data, new.data) {
                 (Some(a), Some(b)) => Some(a.min(b)),
                 (a, b) => a.or(b),
             };
-            old.end = new.end.or(old.end);
+            old.eof = new.eof.or(old.eof);
         });
     }
 
@@ -167,7 +167,7 @@ struct EntryQueue {
     /// All names are to be dropped; for so many times that all was lost.
     epoch: Option<usize>,
     /// Among so many inodes there may be some for the kernel to forget.
-    crowd: usize,
+    prune: usize,
     /// The worker is telling the kernel of one.
     active: bool,
     fences: Fences,
@@ -179,7 +179,7 @@ pub enum EntryWork {
     /// All names at once; all was lost so many times.
     Epoch(usize),
     /// The kernel may forget what it does not use of the next so many inodes.
-    Crowd(usize),
+    Prune(usize),
     Entry {
         parent: InodeNo,
         name: Vec<u8>,
@@ -204,15 +204,15 @@ impl Invalidations {
             inodes: Mutex::new(InodeQueue {
                 queue: Coalescing::new(),
                 active: None,
-                unborn: 0,
-                held: HashMap::new(),
+                retries: 0,
+                deferred: HashMap::new(),
                 fences: Fences::new(),
             }),
             inode_ready: Condvar::new(),
             entries: Mutex::new(EntryQueue {
                 queue: Coalescing::new(),
                 epoch: None,
-                crowd: 0,
+                prune: 0,
                 active: false,
                 fences: Fences::new(),
             }),
@@ -220,16 +220,16 @@ impl Invalidations {
         }
     }
 
-    pub fn inode(&self, ino: InodeNo, data: Option<u64>) {
-        self.news(ino, News { data, end: None });
+    pub fn push_inode(&self, ino: InodeNo, data: Option<u64>) {
+        self.push_inval(ino, InodeInval { data, eof: None });
     }
 
-    pub fn news(&self, ino: InodeNo, news: News) {
-        lock(&self.inodes).push(ino, news);
+    pub fn push_inval(&self, ino: InodeNo, inval: InodeInval) {
+        lock(&self.inodes).push(ino, inval);
         self.inode_ready.notify_one();
     }
 
-    pub fn entry(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>) {
+    pub fn push_entry(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>) {
         let mut entries = lock(&self.entries);
         let key = (parent, name.to_vec());
         let lost = lost.into_iter().collect();
@@ -238,26 +238,26 @@ impl Invalidations {
     }
 
     /// The kernel shall look up all names again.
-    pub fn names(&self) {
+    pub fn push_epoch(&self) {
         lock(&self.entries).epoch.get_or_insert(0);
         self.entry_ready.notify_one();
     }
 
     /// The kernel keeps too many inodes, of which so many are to be looked at.
-    pub fn crowded(&self, count: usize) {
-        lock(&self.entries).crowd += count;
+    pub fn push_prune(&self, count: usize) {
+        lock(&self.entries).prune += count;
         self.entry_ready.notify_one();
     }
 
     /// All names, and everything of these inodes; `listed` are the
     /// directories among them whose listing the kernel may keep.
-    pub fn everything(&self, inodes: &[InodeNo], listed: &[InodeNo]) {
+    pub fn push_all(&self, inodes: &[InodeNo], listed: &[InodeNo]) {
         *lock(&self.entries).epoch.get_or_insert(0) += 1;
         listed
             .iter()
-            .for_each(|dir| self.entry(*dir, NO_NAME, None));
+            .for_each(|dir| self.push_entry(*dir, NO_NAME, None));
         self.entry_ready.notify_one();
-        inodes.iter().for_each(|ino| self.inode(*ino, Some(0)));
+        inodes.iter().for_each(|ino| self.push_inode(*ino, Some(0)));
     }
 
     pub fn is_queued(&self, ino: InodeNo) -> bool {
@@ -266,18 +266,18 @@ impl Invalidations {
 
     /// Keeps the reply `id` until the inode is out of the queue; false if it
     /// already is.
-    pub fn hold(&self, ino: InodeNo, id: ReqId) -> bool {
+    pub fn defer_for_inode(&self, ino: InodeNo, id: ReqId) -> bool {
         let mut inodes = lock(&self.inodes);
         let queued = inodes.is_queued(ino);
         if queued {
-            inodes.held.entry(ino).or_default().push(id);
+            inodes.deferred.entry(ino).or_default().push(id);
         }
         queued
     }
 
     /// Keeps the reply `id` until the kernel has been told of all that is queued
     /// now; false if nothing is.
-    pub fn hold_all(&self, id: ReqId) -> bool {
+    pub fn defer_for_all(&self, id: ReqId) -> bool {
         let mut entries = lock(&self.entries);
         if entries.active || entries.epoch.is_some() || entries.queue.len() > 0 {
             let last = entries.queue.last();
@@ -285,10 +285,10 @@ impl Invalidations {
             return true;
         }
         drop(entries);
-        self.hold_inodes(id)
+        self.defer_for_inodes(id)
     }
 
-    fn hold_inodes(&self, id: ReqId) -> bool {
+    fn defer_for_inodes(&self, id: ReqId) -> bool {
         let mut inodes = lock(&self.inodes);
         let queued = inodes.active.is_some() || inodes.queue.len() > 0;
         if queued {
@@ -308,21 +308,21 @@ impl Invalidations {
         let taken = entries.queue.taken;
         let passed = passed(&mut entries.fences, taken);
         drop(entries);
-        let over = |id: &ReqId| !self.hold_inodes(*id);
-        passed.into_iter().filter(over).collect()
+        let ready = |id: &ReqId| !self.defer_for_inodes(*id);
+        passed.into_iter().filter(ready).collect()
     }
 
     /// The next inode to tell the kernel of; waits for one.
-    pub fn next_inode(&self) -> (InodeNo, News) {
+    pub fn next_inode(&self) -> (InodeNo, InodeInval) {
         let mut inodes = lock(&self.inodes);
         loop {
-            if inodes.unborn > 0 && inodes.unborn >= inodes.queue.len() {
-                inodes = wait_timeout(&self.inode_ready, inodes, UNBORN_DELAY);
-                inodes.unborn = 0;
+            if inodes.retries > 0 && inodes.retries >= inodes.queue.len() {
+                inodes = wait_timeout(&self.inode_ready, inodes, RETRY_DELAY);
+                inodes.retries = 0;
             }
-            if let Some((ino, news)) = inodes.queue.pop() {
+            if let Some((ino, inval)) = inodes.queue.pop() {
                 inodes.active = Some(ino);
-                return (ino, news);
+                return (ino, inval);
             }
             inodes = wait(&self.inode_ready, inodes);
         }
@@ -331,21 +331,21 @@ impl Invalidations {
     /// The kernel was told of the inode.  With `unborn` it did not know it,
     /// though it was given to it: the notification would be lost, so it is
     /// tried again.  Returns the replies that waited.
-    pub fn inode_done(&self, ino: InodeNo, news: News, unborn: bool) -> Vec<ReqId> {
+    pub fn inode_done(&self, ino: InodeNo, inval: InodeInval, must_retry: bool) -> Vec<ReqId> {
         let mut inodes = lock(&self.inodes);
         inodes.active = None;
-        if unborn {
-            inodes.push(ino, news);
-            inodes.unborn += 1;
+        if must_retry {
+            inodes.push(ino, inval);
+            inodes.retries += 1;
         } else {
-            inodes.unborn = 0;
+            inodes.retries = 0;
         }
         let taken = inodes.queue.taken;
-        let mut over = passed(&mut inodes.fences, taken);
+        let mut ready = passed(&mut inodes.fences, taken);
         if !inodes.is_queued(ino) {
-            over.extend(inodes.held.remove(&ino).unwrap_or_default());
+            ready.extend(inodes.deferred.remove(&ino).unwrap_or_default());
         }
-        over
+        ready
     }
 
     /// The next name to tell the kernel of; waits for one.
@@ -360,10 +360,10 @@ impl Invalidations {
                 entries.active = true;
                 return EntryWork::Entry { parent, name, lost };
             }
-            if entries.crowd > 0 {
-                let count = entries.crowd.min(CROWD_MAX);
-                entries.crowd -= count;
-                return EntryWork::Crowd(count);
+            if entries.prune > 0 {
+                let count = entries.prune.min(PRUNE_BATCH_MAX);
+                entries.prune -= count;
+                return EntryWork::Prune(count);
             }
             entries = wait(&self.entry_ready, entries);
         }
@@ -396,33 +396,33 @@ mod tests {
     #[test]
     fn inodes_are_told_again_until_born() {
         let queue = Invalidations::new();
-        let news = |data| News { data, end: None };
-        queue.inode(A, None);
-        queue.inode(A, Some(500));
-        queue.inode(A, Some(100));
-        assert!(queue.hold(A, ReqId(1)));
-        assert!(!queue.hold(B, ReqId(2)));
-        assert_eq!(queue.next_inode(), (A, news(Some(100))));
+        let inval = |data| InodeInval { data, eof: None };
+        queue.push_inode(A, None);
+        queue.push_inode(A, Some(500));
+        queue.push_inode(A, Some(100));
+        assert!(queue.defer_for_inode(A, ReqId(1)));
+        assert!(!queue.defer_for_inode(B, ReqId(2)));
+        assert_eq!(queue.next_inode(), (A, inval(Some(100))));
         assert!(queue.is_queued(A), "until it has returned");
-        assert!(queue.inode_done(A, news(Some(100)), true).is_empty());
-        assert_eq!(queue.next_inode(), (A, news(Some(100))));
+        assert!(queue.inode_done(A, inval(Some(100)), true).is_empty());
+        assert_eq!(queue.next_inode(), (A, inval(Some(100))));
         // One more while the kernel is being told.
-        queue.inode(A, None);
-        assert!(queue.inode_done(A, news(Some(100)), false).is_empty());
-        assert_eq!(queue.next_inode(), (A, news(None)));
-        assert_eq!(queue.inode_done(A, news(None), false), [ReqId(1)]);
+        queue.push_inode(A, None);
+        assert!(queue.inode_done(A, inval(Some(100)), false).is_empty());
+        assert_eq!(queue.next_inode(), (A, inval(None)));
+        assert_eq!(queue.inode_done(A, inval(None), false), [ReqId(1)]);
         assert!(!queue.is_queued(A));
     }
 
     #[test]
     fn names_after_the_epoch() {
         let queue = Invalidations::new();
-        queue.entry(A, b"x", Some(B));
-        queue.entry(A, b"x", None);
-        queue.entry(A, b"x", Some(A));
-        queue.everything(&[B], &[A]);
-        queue.names();
-        queue.everything(&[], &[]);
+        queue.push_entry(A, b"x", Some(B));
+        queue.push_entry(A, b"x", None);
+        queue.push_entry(A, b"x", Some(A));
+        queue.push_all(&[B], &[A]);
+        queue.push_epoch();
+        queue.push_all(&[], &[]);
         let entry = |name: &[u8], lost| EntryWork::Entry {
             parent: A,
             name: name.to_vec(),

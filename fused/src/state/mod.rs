@@ -34,7 +34,7 @@ use std::time::Duration;
 /// Who keeps what was told of names, attributes and bytes.  It is decided
 /// when the kernel says in its INIT what it can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keeper {
+pub enum CacheMode {
     /// The kernel, until a notification.
     Kernel,
     /// This process, since the kernel asks again each time.

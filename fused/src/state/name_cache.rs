@@ -25,12 +25,12 @@ const NAMES_MAX: usize = 65536;
 /// free then: good enough to know that a rename replaces nothing, since a
 /// change by others takes it out of here before.
 #[derive(Default)]
-pub struct Names {
+pub struct NameCache {
     table: HashMap<InodeNo, HashMap<Vec<u8>, Option<InodeNo>>>,
     count: usize,
 }
 
-impl Names {
+impl NameCache {
     pub fn put(&mut self, parent: InodeNo, name: &[u8], ino: Option<InodeNo>) {
         if self.count >= NAMES_MAX {
             self.clear();
@@ -58,7 +58,7 @@ impl Names {
     }
 
     pub fn clear(&mut self) {
-        *self = Names::default();
+        *self = NameCache::default();
     }
 }
 
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn names_and_what_they_meant() {
-        let mut names = Names::default();
+        let mut names = NameCache::default();
         names.put(A, b"x", Some(B));
         names.put(A, b"free", None);
         assert_eq!(names.get(A, b"x"), Some(B));

@@ -70,7 +70,7 @@ impl<W> Pending<W> {
                 false => ready.push(waiter.wake),
             }
         }
-        debug_assert!(self.is_any() || self.waiters.is_empty());
+        debug_assert!(self.has_any() || self.waiters.is_empty());
         ready
     }
 
@@ -95,7 +95,7 @@ impl<W> Pending<W> {
         Ok(())
     }
 
-    pub fn is_any(&self) -> bool {
+    pub fn has_any(&self) -> bool {
         !self.mutations.is_empty()
     }
 }
@@ -126,9 +126,9 @@ mod tests {
         assert!(pending.end(ReqId(1)).is_empty());
         assert_eq!(pending.end(ReqId(2)), ["both"]);
         assert_eq!(pending.end(ReqId(3)), ["all"]);
-        assert!(pending.is_any());
+        assert!(pending.has_any());
         assert!(pending.end(ReqId(4)).is_empty());
-        assert!(!pending.is_any());
+        assert!(!pending.has_any());
     }
 
     #[test]

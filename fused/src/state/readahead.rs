@@ -26,56 +26,56 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Bytes that are read at once.
-pub const AHEAD: u32 = 128 << 10;
+pub const READAHEAD_SIZE: u32 = 128 << 10;
 
 /// Who reads so much at once gains nothing.
-const SMALL_MAX: u32 = AHEAD / 2;
+const SMALL_MAX: u32 = READAHEAD_SIZE / 2;
 
 /// Most inodes that have bytes waiting: 8 MiB.
-pub const AHEADS_MAX: usize = 64;
+pub const READAHEAD_INODES_MAX: usize = 64;
 
 /// Names a fill; what has changed since, it must not keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Round(u64);
+pub struct FillId(u64);
 
 /// How a READ is answered.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Plan {
+pub enum ReadPlan {
     /// With these bytes.
-    Have(Arc<Vec<u8>>, Range<usize>),
+    Hit(Arc<Vec<u8>>, Range<usize>),
     /// Read AHEAD bytes instead, answer with the first of them, and give them
     /// to `filled`.
-    Fill(Round),
+    Fill(FillId),
     /// As it was asked.
-    Plain,
+    Bypass,
 }
 
 /// What was read of one inode.
 #[derive(Default)]
-pub struct Ahead {
+pub struct Readahead {
     /// Where a sequential reader goes on.
     next: u64,
     /// Of the first byte.
     offset: u64,
     bytes: Option<Arc<Vec<u8>>>,
     /// The file ends behind them.
-    end: bool,
-    round: u64,
+    at_eof: bool,
+    generation: u64,
     filling: bool,
 }
 
-impl Ahead {
-    pub fn plan(&mut self, offset: u64, size: u32) -> Plan {
+impl Readahead {
+    pub fn plan(&mut self, offset: u64, size: u32) -> ReadPlan {
         let sequential = offset == self.next;
         self.next = offset.saturating_add(u64::from(size));
         if let Some((bytes, range)) = self.find(offset, size) {
-            return Plan::Have(bytes, range);
+            return ReadPlan::Hit(bytes, range);
         }
         if !sequential || self.filling || size > SMALL_MAX {
-            return Plan::Plain;
+            return ReadPlan::Bypass;
         }
         self.filling = true;
-        Plan::Fill(Round(self.round))
+        ReadPlan::Fill(FillId(self.generation))
     }
 
     fn find(&self, offset: u64, size: u32) -> Option<(Arc<Vec<u8>>, Range<usize>)> {
@@ -85,7 +85,7 @@ impl Ahead {
         let len = bytes.len();
         let range = match to <= len {
             true => from..to,
-            false if self.end => from.min(len)..len,
+            false if self.at_eof => from.min(len)..len,
             false => return None,
         };
         Some((bytes, range))
@@ -93,23 +93,23 @@ impl Ahead {
 
     /// What a fill has read; fewer than AHEAD are the end of the file.  False
     /// if they are worth nothing by now.
-    pub fn filled(&mut self, round: Round, offset: u64, bytes: &[u8]) -> bool {
-        if round != Round(self.round) {
+    pub fn filled(&mut self, fill_id: FillId, offset: u64, bytes: &[u8]) -> bool {
+        if fill_id != FillId(self.generation) {
             return false;
         }
         self.filling = false;
         self.offset = offset;
         self.bytes = Some(Arc::new(bytes.to_vec()));
-        self.end = bytes.len() < AHEAD as usize;
+        self.at_eof = bytes.len() < READAHEAD_SIZE as usize;
         true
     }
 
     /// The inode has changed, or a fill has failed.
     pub fn clear(&mut self) {
-        *self = Ahead {
+        *self = Readahead {
             next: self.next,
-            round: self.round + 1,
-            ..Ahead::default()
+            generation: self.generation + 1,
+            ..Readahead::default()
         };
     }
 }
@@ -118,61 +118,65 @@ impl Ahead {
 mod tests {
     use super::*;
 
-    fn have(plan: Plan) -> Vec<u8> {
+    fn have(plan: ReadPlan) -> Vec<u8> {
         match plan {
-            Plan::Have(bytes, range) => bytes[range].to_vec(),
+            ReadPlan::Hit(bytes, range) => bytes[range].to_vec(),
             other => panic!("{other:?}"),
         }
     }
 
-    fn fill(plan: Plan) -> Round {
+    fn fill(plan: ReadPlan) -> FillId {
         match plan {
-            Plan::Fill(round) => round,
+            ReadPlan::Fill(fill_id) => fill_id,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
     fn one_fill_for_many_reads() {
-        let mut ahead = Ahead::default();
-        let bytes: Vec<u8> = (0..AHEAD).map(|i| (i >> 8) as u8).collect();
-        let round = fill(ahead.plan(0, 2048));
-        assert_eq!(ahead.plan(2048, 2048), Plan::Plain, "one fill at a time");
-        assert!(ahead.filled(round, 0, &bytes));
-        for at in (0..u64::from(AHEAD)).step_by(2048) {
+        let mut readahead = Readahead::default();
+        let bytes: Vec<u8> = (0..READAHEAD_SIZE).map(|i| (i >> 8) as u8).collect();
+        let fill_id = fill(readahead.plan(0, 2048));
+        assert_eq!(
+            readahead.plan(2048, 2048),
+            ReadPlan::Bypass,
+            "one fill at a time"
+        );
+        assert!(readahead.filled(fill_id, 0, &bytes));
+        for at in (0..u64::from(READAHEAD_SIZE)).step_by(2048) {
             let from = at as usize;
-            assert_eq!(have(ahead.plan(at, 2048)), bytes[from..from + 2048]);
+            assert_eq!(have(readahead.plan(at, 2048)), bytes[from..from + 2048]);
         }
         // The next, and then the end.
-        let at = u64::from(AHEAD);
-        let round = fill(ahead.plan(at, 2048));
-        assert!(ahead.filled(round, at, &[7; 3000]));
-        assert_eq!(have(ahead.plan(at, 2048)), [7; 2048]);
-        assert_eq!(have(ahead.plan(at + 2048, 2048)), [7; 952]);
-        assert_eq!(have(ahead.plan(at + 3000, 2048)), [0; 0]);
-        assert_eq!(have(ahead.plan(at + 9999, 1)), [0; 0]);
+        let at = u64::from(READAHEAD_SIZE);
+        let fill_id = fill(readahead.plan(at, 2048));
+        assert!(readahead.filled(fill_id, at, &[7; 3000]));
+        assert_eq!(have(readahead.plan(at, 2048)), [7; 2048]);
+        assert_eq!(have(readahead.plan(at + 2048, 2048)), [7; 952]);
+        assert_eq!(have(readahead.plan(at + 3000, 2048)), [0; 0]);
+        assert_eq!(have(readahead.plan(at + 9999, 1)), [0; 0]);
     }
 
     #[test]
     fn what_is_not_read_ahead() {
-        let mut ahead = Ahead::default();
-        assert_eq!(ahead.plan(0, AHEAD), Plan::Plain);
-        assert_eq!(ahead.plan(500, 100), Plan::Plain);
-        assert_eq!(ahead.plan(700, 100), Plan::Plain);
-        fill(ahead.plan(800, 100));
-        assert_eq!(ahead.plan(u64::MAX, 100), Plan::Plain);
+        let mut readahead = Readahead::default();
+        assert_eq!(readahead.plan(0, READAHEAD_SIZE), ReadPlan::Bypass);
+        assert_eq!(readahead.plan(500, 100), ReadPlan::Bypass);
+        assert_eq!(readahead.plan(700, 100), ReadPlan::Bypass);
+        fill(readahead.plan(800, 100));
+        assert_eq!(readahead.plan(u64::MAX, 100), ReadPlan::Bypass);
     }
 
     #[test]
     fn nothing_survives_a_change() {
-        let mut ahead = Ahead::default();
-        let round = fill(ahead.plan(0, 100));
-        ahead.clear();
-        assert!(!ahead.filled(round, 0, b"old"));
-        let round = fill(ahead.plan(100, 100));
-        assert!(ahead.filled(round, 0, &[1; 500]));
-        assert_eq!(have(ahead.plan(200, 100)), [1; 100]);
-        ahead.clear();
-        fill(ahead.plan(300, 100));
+        let mut readahead = Readahead::default();
+        let fill_id = fill(readahead.plan(0, 100));
+        readahead.clear();
+        assert!(!readahead.filled(fill_id, 0, b"old"));
+        let fill_id = fill(readahead.plan(100, 100));
+        assert!(readahead.filled(fill_id, 0, &[1; 500]));
+        assert_eq!(have(readahead.plan(200, 100)), [1; 100]);
+        readahead.clear();
+        fill(readahead.plan(300, 100));
     }
 }

@@ -30,47 +30,47 @@ use common::fs::{Cookie, Fh, InodeNo};
 use std::collections::HashMap;
 
 #[derive(Default)]
-struct Listing {
+struct OpenDir {
     /// The end is None to who has not read anything yet.
     readers: Vec<(Fh, Option<Cookie>)>,
     /// The end of what the kernel took for the whole last.
-    whole: Option<Cookie>,
+    cached_end: Option<Cookie>,
 }
 
 #[derive(Default)]
-pub struct Listings {
-    table: HashMap<InodeNo, Listing>,
+pub struct DirStreams {
+    table: HashMap<InodeNo, OpenDir>,
     last: u64,
 }
 
-impl Listings {
+impl DirStreams {
     pub fn open(&mut self, dir: InodeNo) -> Fh {
         self.last += 1;
         let fh = Fh(self.last);
-        let listing = self.table.entry(dir).or_default();
+        let open_dir = self.table.entry(dir).or_default();
         // He may be given that before he asks here.
-        listing.readers.push((fh, listing.whole));
+        open_dir.readers.push((fh, open_dir.cached_end));
         fh
     }
 
     pub fn close(&mut self, dir: InodeNo, fh: Fh) {
-        if let Some(listing) = self.table.get_mut(&dir) {
-            listing.readers.retain(|(reader, _)| *reader != fh);
-            self.tidy(dir);
+        if let Some(open_dir) = self.table.get_mut(&dir) {
+            open_dir.readers.retain(|(reader, _)| *reader != fh);
+            self.drop_if_unused(dir);
         }
     }
 
     /// The kernel has forgotten the directory, or at least what it kept of its
     /// listing.
     pub fn forgotten(&mut self, dir: InodeNo) {
-        if let Some(listing) = self.table.get_mut(&dir) {
-            listing.whole = None;
-            self.tidy(dir);
+        if let Some(open_dir) = self.table.get_mut(&dir) {
+            open_dir.cached_end = None;
+            self.drop_if_unused(dir);
         }
     }
 
-    fn tidy(&mut self, dir: InodeNo) {
-        let unused = |l: &Listing| l.readers.is_empty() && l.whole.is_none();
+    fn drop_if_unused(&mut self, dir: InodeNo) {
+        let unused = |l: &OpenDir| l.readers.is_empty() && l.cached_end.is_none();
         if self.table.get(&dir).is_some_and(unused) {
             self.table.remove(&dir);
         }
@@ -88,18 +88,18 @@ impl Listings {
     }
 
     /// Whether the kernel may take what ends with `last` for the whole.
-    pub fn is_whole(&mut self, dir: InodeNo, last: Cookie) -> bool {
-        let Some(listing) = self.table.get_mut(&dir) else {
+    pub fn may_cache(&mut self, dir: InodeNo, last: Cookie) -> bool {
+        let Some(open_dir) = self.table.get_mut(&dir) else {
             return false;
         };
-        let mut ends = listing.readers.iter().filter_map(|(_, end)| *end);
-        let whole = ends.all(|end| end == last);
-        if whole {
-            listing.whole = Some(last);
-            let readers = listing.readers.iter_mut();
+        let mut ends = open_dir.readers.iter().filter_map(|(_, end)| *end);
+        let same_end = ends.all(|end| end == last);
+        if same_end {
+            open_dir.cached_end = Some(last);
+            let readers = open_dir.readers.iter_mut();
             readers.for_each(|(_, end)| *end = Some(last));
         }
-        whole
+        same_end
     }
 }
 
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn each_has_the_end_of_his_beginning() {
-        let mut l = Listings::default();
+        let mut l = DirStreams::default();
         let (a, b) = (l.open(DIR), l.open(DIR));
         assert_eq!(l.end(DIR, a, START, Cookie(5)), Cookie(5));
         assert_eq!(l.end(DIR, b, START, Cookie(7)), Cookie(7));
@@ -133,20 +133,20 @@ mod tests {
 
     #[test]
     fn the_whole_is_that_of_all() {
-        let mut l = Listings::default();
+        let mut l = DirStreams::default();
         let (a, b) = (l.open(DIR), l.open(DIR));
         l.end(DIR, a, START, Cookie(5));
-        assert!(!l.is_whole(DIR, Cookie(6)), "he has not seen it");
+        assert!(!l.may_cache(DIR, Cookie(6)), "he has not seen it");
         // Who has read nothing, and who comes now, may begin with that.
-        assert!(l.is_whole(DIR, Cookie(5)));
+        assert!(l.may_cache(DIR, Cookie(5)));
         let c = l.open(DIR);
         assert_eq!(l.end(DIR, b, Cookie(4), Cookie(9)), Cookie(5));
         assert_eq!(l.end(DIR, c, Cookie(4), Cookie(9)), Cookie(5));
         l.end(DIR, a, START, Cookie(9));
-        assert!(!l.is_whole(DIR, Cookie(9)), "others are in the middle");
+        assert!(!l.may_cache(DIR, Cookie(9)), "others are in the middle");
         l.close(DIR, b);
         l.close(DIR, c);
-        assert!(l.is_whole(DIR, Cookie(9)));
+        assert!(l.may_cache(DIR, Cookie(9)));
         l.forgotten(DIR);
         let d = l.open(DIR);
         assert_eq!(l.end(DIR, d, Cookie(4), Cookie(12)), Cookie(12), "no more");

@@ -19,56 +19,56 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// Linux walks from a name to what it asks next within so long.
-const WALK: Duration = Duration::from_secs(1);
+const WALK_MAX: Duration = Duration::from_secs(1);
 
 /// So many names are remembered that an inode has lost.
-const LOST_MAX: usize = 8;
+const LOST_NAMES_MAX: usize = 8;
 
 /// OPENs of an inode which lost a name: the kernel may have decided on them
 /// by the old entry, also when it sends them after it has dropped that; until
 /// it has looked the inode up again.
-struct Lost {
+struct StaleEntry {
     index: u64,
     /// The last of them, of an inode's.
     names: Vec<(InodeNo, Vec<u8>)>,
     /// Notifications under way.
-    untold: u32,
+    unnotified: u32,
     /// The first request after the last of them, and when that was.
     next: ReqId,
-    told: Instant,
+    notified_at: Instant,
     /// Answers that wait for them.
-    held: Vec<ReqId>,
+    deferred: Vec<ReqId>,
 }
 
 /// By inode; None stands for all.
 #[derive(Default)]
-pub struct LostNames(HashMap<Option<InodeNo>, Lost>);
+pub struct StaleDentries(HashMap<Option<InodeNo>, StaleEntry>);
 
-impl LostNames {
-    pub fn lost(&mut self, ino: InodeNo, (parent, name): (InodeNo, &[u8]), index: u64) {
+impl StaleDentries {
+    pub fn record(&mut self, ino: InodeNo, (parent, name): (InodeNo, &[u8]), index: u64) {
         let names = &mut self.add(Some(ino), index).names;
         let name = (parent, name.to_vec());
         names.retain(|known| *known != name);
-        if names.len() >= LOST_MAX {
+        if names.len() >= LOST_NAMES_MAX {
             names.remove(0);
         }
         names.push(name);
     }
 
-    pub fn lost_all(&mut self, index: u64) {
+    pub fn record_all(&mut self, index: u64) {
         self.add(None, index);
     }
 
-    fn add(&mut self, ino: Option<InodeNo>, index: u64) -> &mut Lost {
-        let lost = self.0.entry(ino).or_insert(Lost {
+    fn add(&mut self, ino: Option<InodeNo>, index: u64) -> &mut StaleEntry {
+        let lost = self.0.entry(ino).or_insert(StaleEntry {
             index,
             names: Vec::new(),
-            untold: 0,
+            unnotified: 0,
             next: ReqId(0),
-            told: Instant::now(),
-            held: Vec::new(),
+            notified_at: Instant::now(),
+            deferred: Vec::new(),
         });
-        lost.untold += 1;
+        lost.unnotified += 1;
         lost.index = lost.index.max(index);
         lost
     }
@@ -82,13 +82,15 @@ impl LostNames {
     }
 
     /// Whether any name may be one that its inode has lost.
-    pub fn has_lost_all(&self) -> bool {
+    pub fn are_all_stale(&self) -> bool {
         self.0.contains_key(&None)
     }
 
     /// The names that the inode has lost, if a walk by one may still be under way.
     pub fn names_of(&self, ino: InodeNo, now: Instant) -> Vec<(InodeNo, Vec<u8>)> {
-        let walked = |l: &&Lost| l.untold == 0 && now.saturating_duration_since(l.told) > WALK;
+        let walked = |l: &&StaleEntry| {
+            l.unnotified == 0 && now.saturating_duration_since(l.notified_at) > WALK_MAX
+        };
         let lost = self.0.get(&Some(ino)).filter(|lost| !walked(lost));
         lost.map_or(Vec::new(), |lost| lost.names.clone())
     }
@@ -96,28 +98,32 @@ impl LostNames {
     /// The kernel is told, as of `index`, that some name means the inode.
     pub fn looked_up(&mut self, ino: InodeNo, index: u64) {
         let lost = self.0.get(&Some(ino));
-        if lost.is_some_and(|l| l.untold == 0 && index >= l.index) {
+        if lost.is_some_and(|l| l.unnotified == 0 && index >= l.index) {
             self.0.remove(&Some(ino));
         }
     }
 
     /// The kernel knows the inode no more, by whatever name.
     pub fn forgotten(&mut self, ino: InodeNo) {
-        if self.0.get(&Some(ino)).is_some_and(|l| l.held.is_empty()) {
+        if self
+            .0
+            .get(&Some(ino))
+            .is_some_and(|l| l.deferred.is_empty())
+        {
             self.0.remove(&Some(ino));
         }
     }
 
     /// The kernel has dropped one such name; returns the answers to give.
-    pub fn told(&mut self, ino: Option<InodeNo>, next: ReqId) -> Vec<ReqId> {
+    pub fn notified(&mut self, ino: Option<InodeNo>, next: ReqId) -> Vec<ReqId> {
         let Some(lost) = self.0.get_mut(&ino) else {
             return Vec::new();
         };
-        lost.untold = lost.untold.saturating_sub(1);
+        lost.unnotified = lost.unnotified.saturating_sub(1);
         lost.next = next;
-        lost.told = Instant::now();
-        match lost.untold {
-            0 => std::mem::take(&mut lost.held),
+        lost.notified_at = Instant::now();
+        match lost.unnotified {
+            0 => std::mem::take(&mut lost.deferred),
             _ => Vec::new(),
         }
     }
@@ -125,7 +131,7 @@ impl LostNames {
     /// Every request before `oldest` is answered.
     pub fn prune(&mut self, oldest: ReqId) {
         self.0
-            .retain(|ino, lost| ino.is_some() || lost.untold > 0 || lost.next > oldest);
+            .retain(|ino, lost| ino.is_some() || lost.unnotified > 0 || lost.next > oldest);
     }
 
     /// Whether the OPEN, answered as of `index`, may mean a name which the
@@ -134,17 +140,17 @@ impl LostNames {
         [Some(ino), None].iter().any(|key| {
             let lost = self.0.get(key);
             let all = key.is_none();
-            let sent = |l: &Lost| !all || l.untold > 0 || open < l.next;
+            let sent = |l: &StaleEntry| !all || l.unnotified > 0 || open < l.next;
             lost.is_some_and(|l| index >= l.index && sent(l))
         })
     }
 
     /// Keeps the answer until the kernel has dropped the names; false if it
     /// already has.
-    pub fn hold(&mut self, ino: InodeNo, id: ReqId) -> bool {
+    pub fn defer_reply(&mut self, ino: InodeNo, id: ReqId) -> bool {
         for key in [Some(ino), None] {
-            if let Some(lost) = self.0.get_mut(&key).filter(|lost| lost.untold > 0) {
-                lost.held.push(id);
+            if let Some(lost) = self.0.get_mut(&key).filter(|lost| lost.unnotified > 0) {
+                lost.deferred.push(id);
                 return true;
             }
         }
@@ -161,36 +167,36 @@ mod tests {
 
     #[test]
     fn opens_by_a_lost_name() {
-        let mut lost = LostNames::default();
+        let mut lost = StaleDentries::default();
         assert!(!lost.is_stale(A, ReqId(1), 100));
-        lost.lost(A, (B, b"x"), 10);
+        lost.record(A, (B, b"x"), 10);
         assert_eq!(lost.names_of(A, Instant::now()), [(B, b"x".to_vec())]);
         assert!(!lost.is_stale(A, ReqId(5), 9), "before it lost the name");
         assert!(lost.is_stale(A, ReqId(5), 10));
         assert!(!lost.is_stale(B, ReqId(5), 10));
-        assert!(lost.hold(A, ReqId(5)));
-        assert_eq!(lost.told(Some(A), ReqId(7)), [ReqId(5)]);
+        assert!(lost.defer_reply(A, ReqId(5)));
+        assert_eq!(lost.notified(Some(A), ReqId(7)), [ReqId(5)]);
         assert!(lost.is_stale(A, ReqId(6), 10), "sent before");
         assert!(lost.is_stale(A, ReqId(7), 10), "decided before");
-        assert!(!lost.hold(A, ReqId(6)));
+        assert!(!lost.defer_reply(A, ReqId(6)));
         assert_eq!(lost.names_of(A, Instant::now()).len(), 1);
-        let later = Instant::now() + 2 * WALK;
+        let later = Instant::now() + 2 * WALK_MAX;
         assert!(lost.names_of(A, later).is_empty(), "nobody walks by it now");
         lost.prune(ReqId(8));
         lost.looked_up(A, 9);
         assert!(lost.is_stale(A, ReqId(8), 10), "by what was so before");
         lost.looked_up(A, 10);
         assert!(!lost.is_stale(A, ReqId(8), 10));
-        lost.lost(A, (B, b"y"), 12);
+        lost.record(A, (B, b"y"), 12);
         assert_eq!(lost.names_of(A, Instant::now()), [(B, b"y".to_vec())]);
         lost.looked_up(A, 12);
         assert!(lost.is_stale(A, ReqId(8), 12), "still to be told");
         lost.forgotten(A);
         assert!(lost.0.is_empty());
         assert!(lost.names_of(A, Instant::now()).is_empty());
-        assert!(!lost.has_lost_all());
-        lost.lost_all(20);
-        assert!(lost.has_lost_all());
+        assert!(!lost.are_all_stale());
+        lost.record_all(20);
+        assert!(lost.are_all_stale());
         assert!(lost.is_stale(B, ReqId(8), 20));
     }
 }
