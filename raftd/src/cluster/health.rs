@@ -141,7 +141,7 @@ pub async fn watch(engine: Arc<Engine>) {
             led = now;
         }
         // Not by `current_leader`, which names a dead leader until the next election.
-        let has_leader = engine.peers().silent_for().min(now - led) < LEADERLESS;
+        let has_leader = engine.leases.silent_for().min(now - led) < LEADERLESS;
         // Whoever has what this one has forgotten must lead, and be it later.
         let steps_back = is_old || is_sick && has_leader && engine.peers().is_any_well();
         if steps_back == told.is_empty() {
@@ -149,9 +149,7 @@ pub async fn watch(engine: Arc<Engine>) {
         }
         tell(&mut told, steps_back, why);
         let again = tried.is_none_or(|at| now.duration_since(at) >= AGAIN);
-        let has_handed_over = engine
-            .peers()
-            .has_handed_over(engine.metrics().current_term);
+        let has_handed_over = engine.leases.has_handed_over(engine.metrics().current_term);
         if (steps_back || has_handed_over) && again && engine.raft().is_leader() {
             tried = Some(now);
             engine.hand_over().await;
@@ -195,8 +193,8 @@ pub async fn beat(engine: Arc<Engine>) {
         tick(HEARTBEAT).await;
         let leads = raft.is_leader();
         let members = raft.metrics().borrow_watched().membership_config.clone();
-        engine.peers().check_quorum(members.get_joint_config());
-        let is_led = leads || engine.peers().silent_for() < 2 * HEARTBEAT;
+        engine.leases.check_quorum(members.get_joint_config());
+        let is_led = leads || engine.leases.silent_for() < 2 * HEARTBEAT;
         raft.runtime_config().tick(!is_led);
         if leads && raft.trigger().heartbeat().await.is_err() {
             return;

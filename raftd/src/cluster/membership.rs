@@ -30,7 +30,7 @@ use crate::peer::handshake::{NOBODY, VERSIONS};
 use crate::peer::wire::{Candidate, LogId, PeerMsg, Vote};
 use crate::peer::PeerView;
 use crate::raft::transfer::{self, To};
-use crate::session::lease;
+use crate::session::expiry;
 use crate::store::datadir::known_peers::StoreId;
 use crate::store::types::{PeerNode, TypeConfig};
 use common::conf::VOTERS_MAX;
@@ -264,7 +264,7 @@ async fn follow(engine: &Engine, node: NodeId, role: MemberRole) -> Result<(), S
                 return Err(format!("node {node} stays: the others cannot go on alone"));
             }
             if node == engine.peers().me.node {
-                transfer::hand_over(engine.raft(), engine.peers(), To::Anybody).await;
+                transfer::hand_over(&engine.consensus, To::Anybody).await;
                 return Ok(());
             }
             change(engine, ChangeMembers::RemoveVoters([node].into()), true).await?;
@@ -309,7 +309,7 @@ fn has_heard(engine: &Engine, m: &RaftMetrics<TypeConfig>, node: NodeId) -> bool
 /// Whether a node that is cut off may count on locks, which end with its session: until
 /// the leader has taken them away, when its lease has run out (lease.rs).
 pub fn has_locks(engine: &Engine, node: NodeId) -> bool {
-    let mut sessions = lease::sessions(&engine.store).into_iter();
+    let mut sessions = expiry::sessions(&engine.store).into_iter();
     sessions.any(|(_, session, has_locks)| session.node == node && has_locks)
 }
 

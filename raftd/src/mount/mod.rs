@@ -45,6 +45,7 @@ use crate::fs::inode::ReadError;
 use crate::fs::op::Op;
 use crate::fs::{dirent, inode, Change};
 use crate::peer::handshake::NOBODY;
+use crate::raft::proposer::Attachment;
 use crate::raft::proposer::{How, Proposer};
 use crate::raft::read_index::Barrier;
 use crate::session::delegation::Ahead;
@@ -142,11 +143,6 @@ struct Queued {
     /// The attributes as they will be.
     attr: Option<Attr>,
 }
-
-/// One fused in the life of raftd.  The successor of one that was lost has the
-/// same mount and a kernel that was told nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Attachment(u64);
 
 /// One mount.
 pub struct Fused {

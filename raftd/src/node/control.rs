@@ -224,13 +224,10 @@ impl Control {
             CtlReq::SetAddress { node, addr } => {
                 return done(membership::set_address(engine, node, addr).await)
             }
-            CtlReq::Transfer(to) => {
-                let (raft, peers) = (engine.raft(), engine.peers());
-                match transfer::transfer(raft, peers, &engine.barrier, to).await {
-                    true => CtlResult::Ok,
-                    false => CtlResult::NotFit,
-                }
-            }
+            CtlReq::Transfer(to) => match transfer::transfer(&engine.consensus, to).await {
+                true => CtlResult::Ok,
+                false => CtlResult::NotFit,
+            },
             CtlReq::Replace(node) => replace::replace(engine, node).await,
             CtlReq::SetQuota {
                 path,

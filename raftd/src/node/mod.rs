@@ -18,6 +18,7 @@
 pub mod control;
 pub mod parent;
 pub mod quota;
+mod rpc;
 pub mod socket;
 
 use crate::cluster::health;
@@ -37,14 +38,17 @@ use crate::peer::handshake::{Identity, NOBODY, VERSIONS};
 use crate::peer::wire::PeerMsg;
 use crate::peer::{server, Peers};
 use crate::raft::config::{self, Raft};
+use crate::raft::leader_lease::Leases;
 use crate::raft::network::NetworkFactory;
 use crate::raft::proposer::Proposer;
 use crate::raft::read_index::Barrier;
 use crate::raft::transfer::{self, To};
+use crate::raft::vote_guard;
 use crate::raft::Consensus;
 use crate::repair::{blocks, resync, verify};
 use crate::session::delegation::Ahead;
-use crate::session::lease::{self, Lease, Sent};
+use crate::session::expiry::{self, Heard};
+use crate::session::lease::{Lease, Sent};
 use crate::session::locks::Locks;
 use crate::session::staleness::{self, Age};
 use crate::space::compaction;
@@ -100,6 +104,7 @@ const MISCOUNTED: &str = "metadata: counters are wrong";
 pub struct Engine {
     conf: RwLock<Conf>,
     pub consensus: Consensus,
+    heard: Arc<Heard>,
     mounts: Arc<Mounts>,
     age: Arc<Age>,
     applied: watch::Receiver<u64>,
@@ -136,24 +141,27 @@ struct Wiring {
 /// Callers may have been answered by `known` before the start.
 fn tell_applied(
     wiring: Arc<OnceLock<Wiring>>,
-    peers: Arc<Peers>,
+    leases: Arc<Leases>,
+    heard: Arc<Heard>,
     known: u64,
     applied: watch::Sender<u64>,
 ) -> Sink {
     Box::new(move |entry: Applied| {
-        let index = entry.index;
-        peers.will_answer(index);
+        let (index, peers) = (entry.index, &leases.peers);
+        leases.will_answer(index);
         for change in &entry.changes {
             match change {
-                Change::Away { session } => peers.heard.left(*session),
-                Change::LetGo(session) => peers.heard.has_let_go(*session),
-                Change::Lost { node, store } => give_up(&peers, *node, *store),
-                Change::Member { node, member } => learn(&peers, *node, member),
-                Change::Level(level) => raise(&peers, *level),
+                Change::Away { session } => heard.left(*session),
+                Change::LetGo(session) => heard.has_let_go(*session),
+                Change::Lost { node, store } => give_up(peers, *node, *store),
+                Change::Member { node, member } => learn(peers, *node, member),
+                Change::Level(level) => raise(peers, *level),
                 _ => {}
             }
         }
-        peers.readers.applied(peers.me.store.meta(), &entry.changes);
+        leases
+            .readers
+            .applied(peers.me.store.meta(), &entry.changes);
         // Nobody waits for what is replayed, nor has seen what was before.
         if let Some(to) = wiring.get().filter(|_| index > known) {
             let from = to.proposer.source(&entry);
@@ -173,16 +181,23 @@ impl Engine {
         let store = me.store.clone();
         let is_resyncing = store.is_resyncing();
         let peers = Peers::new(me, &conf.peers);
+        let (leases, heard) = (Leases::new(peers.clone()), Arc::new(Heard::default()));
         let wiring: Arc<OnceLock<Wiring>> = Arc::default();
         let at = store.checkpointed().index().unwrap_or(0);
         let known = store.log().recovered().committed.map_or(0, |id| id.index);
-        peers.will_answer(known);
+        leases.will_answer(known);
         let (applied_tx, applied) = watch::channel(at);
-        let sink = tell_applied(wiring.clone(), peers.clone(), known, applied_tx);
+        let sink = tell_applied(
+            wiring.clone(),
+            leases.clone(),
+            heard.clone(),
+            known,
+            applied_tx,
+        );
         remember(&peers);
         let state_machine = StateMachine::new(store.clone(), sink);
         let replay = state_machine.replay();
-        let raft = start_raft(&conf, &store, state_machine, &peers).await;
+        let raft = start_raft(&conf, &store, state_machine, &leases).await;
         let replayed = store.clone();
         spawn(async move {
             if let Err(e) = replay.await {
@@ -190,12 +205,17 @@ impl Engine {
                 fatal!(e, "replay");
             }
         });
-        let proposer = Proposer::new(raft.clone(), peers.clone(), nonce, conf.lock_lease);
-        let barrier = Barrier::start(raft.clone(), peers.clone(), applied.clone());
+        let proposer = Proposer::new(raft.clone(), leases.clone(), nonce, conf.lock_lease);
+        let barrier = Barrier::start(raft.clone(), leases.clone(), applied.clone());
         let (quorum_tx, quorum) = watch::channel(true);
         let (recovered_tx, recovered) = watch::channel(false);
         let lease = Arc::new(Lease::new(conf.lock_lease));
-        let ahead = Ahead::new(barrier.clone(), peers.clone(), proposer.clone());
+        let ahead = Ahead::new(
+            barrier.clone(),
+            peers.clone(),
+            proposer.clone(),
+            heard.clone(),
+        );
         let locks = Locks::new(store.clone(), proposer.clone(), lease.clone());
         let age = Arc::new(Age::default());
         let unsure = match staleness::unsure(store.log()).await {
@@ -247,7 +267,7 @@ impl Engine {
         spawn(ahead.clone().run());
         spawn(ahead.watch());
         spawn(locks.watch());
-        spawn(lease::expire(raft.clone(), peers.clone(), store.clone()));
+        spawn(expiry::expire(raft.clone(), leases.clone(), heard.clone()));
         mounts.start();
         let engine = Arc::new(Engine {
             conf: RwLock::new(conf),
@@ -255,9 +275,11 @@ impl Engine {
                 raft,
                 store,
                 peers,
+                leases,
                 proposer,
                 barrier,
             },
+            heard,
             mounts,
             age,
             applied,
@@ -339,7 +361,7 @@ impl Engine {
         spawn(async move {
             sleep(config::LEASE.saturating_sub(self.started.elapsed())).await;
             spawn(self.clone().elect());
-            server::serve(listener, self, connections).await;
+            server::serve(listener, self.peers.clone(), connections, self).await;
         });
     }
 
@@ -350,7 +372,7 @@ impl Engine {
         }
         let mut told = Vec::new();
         loop {
-            let unmet = self.peers.unmet(&self.raft);
+            let unmet = vote_guard::unmet(&self.raft, &self.peers);
             if unmet.is_empty() {
                 break;
             }
@@ -361,7 +383,7 @@ impl Engine {
             }
             sleep(UNMET_POLL).await;
         }
-        while self.peers.is_unsure(&self.raft) {
+        while vote_guard::is_unsure(&self.raft, &self.peers) {
             sleep(UNMET_POLL).await;
         }
         self.raft.runtime_config().elect(true);
@@ -457,7 +479,7 @@ impl Engine {
     }
 
     pub async fn hand_over(&self) {
-        transfer::hand_over(&self.raft, &self.peers, To::Anybody).await;
+        transfer::hand_over(&self.consensus, To::Anybody).await;
     }
 
     pub async fn show_summary(&self) -> CtlSummary {
@@ -731,7 +753,7 @@ impl Engine {
             checkpoints: self.store.checkpoint_count(),
             ahead,
             recalls: self.ahead().recalls(),
-            unasked: self.peers.reading.unasked.load(Ordering::Relaxed),
+            unasked: self.leases.reading.unasked.load(Ordering::Relaxed),
         }
     }
 }
@@ -740,14 +762,14 @@ async fn start_raft(
     conf: &Conf,
     store: &Arc<Store>,
     state_machine: StateMachine,
-    peers: &Arc<Peers>,
+    leases: &Arc<Leases>,
 ) -> Raft {
     let config = match config::checked(config::config(&conf.cluster)) {
         Ok(config) => config,
         Err(e) => fatal!(e, "raft"),
     };
     let network = NetworkFactory {
-        peers: peers.clone(),
+        leases: leases.clone(),
     };
     let log: LogStore = store.log().clone();
     let raft = match Raft::new(conf.node, config, network, log, state_machine).await {

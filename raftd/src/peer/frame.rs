@@ -27,9 +27,9 @@
 //!               lengths and checksums are in the head
 //! ```
 
-use super::handshake::Run;
 use super::tls::TlsStream;
 use super::wire::{Body, Entry, PeerMsg, RequestId};
+use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
 use crate::fs::payload::{At, Payload};
 use crate::store::datadir::known_peers::StoreId;
@@ -78,6 +78,22 @@ impl PeerMsg {
             PeerMsg::FetchRep(blocks) => vec![&mut blocks.bytes],
             _ => Vec::new(),
         }
+    }
+}
+
+/// Which run of raftd on a data directory it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Run(pub(super) [u8; 3]);
+
+impl Run {
+    pub(super) fn new() -> io::Result<Run> {
+        let [a, b, c, ..] = random_u64()?.to_le_bytes();
+        Ok(Run([a | 1, b, c]))
+    }
+
+    /// Of two that are known.
+    pub fn is_other(self, run: Run) -> bool {
+        self != run && self != Run::default() && run != Run::default()
     }
 }
 
@@ -226,7 +242,7 @@ fn join(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
 }
 
 pub struct FrameWriter {
-    pub(super) half: WriteHalf<TlsStream>,
+    pub(crate) half: WriteHalf<TlsStream>,
     written: u64,
 }
 

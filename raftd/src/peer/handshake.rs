@@ -49,11 +49,10 @@
 //! and in place of the proof it shows the secret of that token.
 
 use super::dial::dial;
-use super::frame::Conn;
+use super::frame::{Conn, Run};
 use super::tls::{Session, Tls};
 use crate::env::clock::timeout;
 use crate::env::net::TcpStream;
-use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
 use crate::fs::member;
 use crate::store::datadir::key::{self, PublicKey};
@@ -116,22 +115,6 @@ struct Hello {
     /// The highest version that it speaks.
     version: u16,
     proof: [u8; 32],
-}
-
-/// Which run of raftd on a data directory it is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Run([u8; 3]);
-
-impl Run {
-    fn new() -> io::Result<Run> {
-        let [a, b, c, ..] = random_u64()?.to_le_bytes();
-        Ok(Run([a | 1, b, c]))
-    }
-
-    /// Of two that are known.
-    pub fn is_other(self, run: Run) -> bool {
-        self != run && self != Run::default() && run != Run::default()
-    }
 }
 
 /// What a node is to the one that it connects to.
@@ -429,7 +412,7 @@ pub async fn accept<F: Future<Output = Standing>>(
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::env::net::TcpListener;
     use crate::store::{log_store, Options};

@@ -15,13 +15,20 @@
 //! Consensus.
 
 pub mod config;
+mod convert;
+mod heartbeat;
+pub mod inbound;
+pub mod leader_lease;
 pub mod network;
 pub mod proposer;
 pub mod read_index;
 pub mod read_lease;
+pub mod submit;
 pub mod transfer;
+pub mod vote_guard;
 pub mod write_set;
 
+use crate::env::clock::Instant;
 use crate::fs::op::Op;
 use crate::peer::Peers;
 use crate::store::types::TypeConfig;
@@ -29,12 +36,13 @@ use crate::store::Store;
 use bytes::Bytes;
 use common::fs::{FsError, NodeId};
 use config::Raft;
+use leader_lease::Leases;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::RaftMetrics;
 use proposer::{How, Proposer};
 use read_index::Barrier;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A cloneable handle to the replicated log, for the services in higher layers.  It must never
 /// gain a field from one of those layers.
@@ -43,6 +51,7 @@ pub struct Consensus {
     pub raft: Raft,
     pub store: Arc<Store>,
     pub peers: Arc<Peers>,
+    pub leases: Arc<Leases>,
     pub proposer: Arc<Proposer>,
     pub barrier: Barrier,
 }

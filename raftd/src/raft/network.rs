@@ -16,10 +16,11 @@
 //! traits over the links of link.rs.  raftd only.
 
 use super::config::SnapshotData;
+use super::leader_lease::Leases;
 use crate::env::clock::{sleep_until, timeout, Instant};
 use crate::peer::link::Link;
 use crate::peer::wire::{PeerMsg, Voted};
-use crate::peer::{Peers, Waits};
+use crate::peer::Waits;
 use crate::store::types::{Entry, EntryPayload, PeerNode, TypeConfig, Vote};
 use crate::util::invalid;
 use common::fs::NodeId;
@@ -61,7 +62,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Makes a Network for each peer.
 pub struct NetworkFactory {
-    pub peers: Arc<Peers>,
+    pub leases: Arc<Leases>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -69,7 +70,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
     async fn new_client(&mut self, target: NodeId, _node: &PeerNode) -> Network {
         Network {
-            peers: self.peers.clone(),
+            leases: self.leases.clone(),
             target,
             heartbeats: None,
         }
@@ -90,7 +91,7 @@ fn lost(e: io::Error) -> RpcError {
 
 /// One client of one peer.
 pub struct Network {
-    peers: Arc<Peers>,
+    leases: Arc<Leases>,
     target: NodeId,
     /// If it is for these: those without an answer.
     heartbeats: Option<FuturesUnordered<Sent>>,
@@ -110,12 +111,16 @@ impl Network {
     /// same, and for how long this node leads is not judged by openraft's word,
     /// but by `Peers::led_at`.
     async fn heartbeat(&mut self, rpc: Append) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
-        if self.peers.withholds_heartbeat(self.target) {
+        if self.leases.withholds_heartbeat(self.target) {
             return Err(unreachable(io::Error::other("no quorum")));
         }
         let (at, term, prev) = (Instant::now(), rpc.vote.leader_id.term, rpc.prev_log_id);
-        self.peers.will_answer(commit_of(&rpc));
-        let link = self.peers.control(self.target).map_err(unreachable)?;
+        self.leases.will_answer(commit_of(&rpc));
+        let link = self
+            .leases
+            .peers
+            .control(self.target)
+            .map_err(unreachable)?;
         let answer = link.request(PeerMsg::Heartbeat(rpc.into())).await;
         let answer = answer.map_err(unreachable)?;
         let under_way = self.heartbeats.get_or_insert_default();
@@ -153,20 +158,24 @@ impl Network {
     /// Whoever has a higher vote follows another.
     fn followed(&self, term: u64, sent: Instant, rep: &StreamAppendResult<TypeConfig>) {
         if !matches!(rep, Err(StreamAppendError::HigherVote(_))) {
-            self.peers.followed(self.target, term, sent);
+            self.leases.followed(self.target, term, sent);
         }
     }
 
     fn voted(&self, rep: Voted) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let last = rep.last.map_or(0, |id| id.index);
-        match rep.granted && !self.peers.counts(self.target, last) {
+        match rep.granted && !self.leases.peers.counts(self.target, last) {
             true => Err(lost(io::Error::other("its vote is of an old copy"))),
             false => Ok(rep.into()),
         }
     }
 
     async fn call(&self, msg: PeerMsg, limit: Duration) -> Result<PeerMsg, RpcError> {
-        let link = self.peers.control(self.target).map_err(unreachable)?;
+        let link = self
+            .leases
+            .peers
+            .control(self.target)
+            .map_err(unreachable)?;
         link.call(msg, limit).await.map_err(lost)
     }
 }
@@ -272,13 +281,14 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
         let req = req?;
         // Entries that a stalled log has freed by itself read as none.  openraft would ask
         // for them indefinitely, unless the stream ends and lets it catch up with the purge.
-        if req.entries.is_empty() && req.prev_log_id < self.net.peers.me.store.log().purged() {
+        if req.entries.is_empty() && req.prev_log_id < self.net.leases.peers.me.store.log().purged()
+        {
             return Some(Err(io::Error::other("entries purged")));
         }
         let own = self.own(&req);
         let (at, bytes) = (Instant::now(), payload_bytes(&req, &own));
         self.term = req.vote.leader_id.term;
-        self.net.peers.will_answer(commit_of(&req));
+        self.net.leases.will_answer(commit_of(&req));
         let request = self.link.request(match own.is_empty() {
             true => PeerMsg::Append(req.into()),
             false => PeerMsg::AppendOwn(req.into(), own),
@@ -295,7 +305,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
 
     /// Which of them the peer has proposed, and so has the bytes of.
     fn own(&self, req: &Append) -> BTreeSet<u32> {
-        if self.net.peers.me.store.level() < OWN_SINCE {
+        if self.net.leases.peers.me.store.level() < OWN_SINCE {
             return BTreeSet::new();
         }
         let is_own = |entry: &Entry| match &entry.payload {
@@ -317,7 +327,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
             Ok(PeerMsg::AppendRep(rep)) => StreamAppendResult::from(rep),
             Ok(PeerMsg::Refused) => {
                 // Nothing of what is in the log by now is refused for that again.
-                let last = self.net.peers.me.store.log().last();
+                let last = self.net.leases.peers.me.store.log().last();
                 self.waits.lacks(last.map_or(0, |id| id.index));
                 self.inflight.pop_front();
                 self.drain().await;
@@ -394,7 +404,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: Append,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        self.peers.will_answer(commit_of(&rpc));
+        self.leases.will_answer(commit_of(&rpc));
         match self
             .call(PeerMsg::Append(rpc.into()), APPEND_TIMEOUT)
             .await?
@@ -427,11 +437,15 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 let answer = self.heartbeat(rpc).await?;
                 return Ok(stream::iter([Ok(answer)]).boxed());
             }
-            let link = self.peers.entries(self.target).map_err(unreachable)?;
+            let link = self
+                .leases
+                .peers
+                .entries(self.target)
+                .map_err(unreachable)?;
             // An error now would cost another RETRY, however soon the link is back.
             let _ = timeout(RETRY, link.up()).await;
             link.check().map_err(unreachable)?;
-            let waits = self.peers.waits(self.target);
+            let waits = self.leases.peers.waits(self.target);
             let appends = Appends {
                 net: self,
                 link,
@@ -499,12 +513,16 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let begins = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         // One that has an old copy had applied it, and lacks it.
-        let last = self.peers.view(self.target).map_or(0, |p| p.last_index);
-        if self.peers.applied(self.target).min(last) >= begins {
+        let last = self
+            .leases
+            .peers
+            .view(self.target)
+            .map_or(0, |p| p.last_index);
+        if self.leases.peers.applied(self.target).min(last) >= begins {
             return Ok(SnapshotResponse::new(vote));
         }
-        self.peers.gave_up(self.target);
-        if let Ok(link) = self.peers.control(self.target) {
+        self.leases.peers.gave_up(self.target);
+        if let Ok(link) = self.leases.peers.control(self.target) {
             let (from, first) = (vote.into(), begins + 1);
             let _ = link.tell(PeerMsg::LogGone { from, first }).await;
         }

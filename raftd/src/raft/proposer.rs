@@ -39,31 +39,32 @@
 //! node holds what it needs waits here, and so does all that is behind it.
 
 mod speculative;
+mod window;
 
-use super::config::{Raft, LEASE};
-use crate::env::clock::{now, sleep, sleep_until, tick, timeout, timeout_at, Instant};
-use crate::fs::op::{Command, Op, Origin};
+use super::config::Raft;
+use super::leader_lease::Leases;
+use super::submit::{may_write, submit};
+use crate::env::clock::{sleep, sleep_until, tick, timeout, timeout_at, Instant};
+use crate::fs::op::{Op, Origin};
 use crate::fs::payload::Payload;
-use crate::fs::{Outcome, Verdict};
-use crate::mount::Attachment;
+use crate::fs::Outcome;
 use crate::peer::link::Link;
 use crate::peer::wire::{PeerMsg, Proposal};
-use crate::peer::Peers;
 use crate::store::state_machine::Applied;
 use crate::util::Mutex;
 use bytes::Bytes;
-use common::fs::{FsError, NodeId, SessionId, Time};
+use common::fs::{FsError, NodeId, SessionId};
 use common::{fatalx, log_debug, log_info};
 use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::async_runtime::Instant as _;
-use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{oneshot, watch, Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{oneshot, watch, Notify, Semaphore};
 use tokio::task::unconstrained;
+use window::{concat, Pending, Stall, Window};
+pub use window::{Attachment, Done, Room};
 
 /// Payload bytes of a node between the request and its apply.  Whatever else
 /// is proposed waits behind them in the log, so this is what a stream of writes
@@ -74,11 +75,6 @@ const SMALL_BYTES: usize = 2 << 20;
 const SMALL: usize = 16 << 10;
 /// Operations of a node between the request and their apply.
 const WINDOW_OPS: usize = 4096;
-/// What the leader's own log may have in memory, of all nodes.
-const QUEUE_BYTES: usize = 64 << 20;
-/// One batch on its way to the leader.
-const BATCH_OPS: usize = 256;
-const BATCH_BYTES: usize = 1 << 20;
 /// What nobody waits for waits for company so long, and for so much: one
 /// flush on every node then serves a write and the attributes set after it.
 const LAZY: Lazy = Lazy {
@@ -96,22 +92,6 @@ const LAZY_AHEAD: Lazy = Lazy {
 const TICK: Duration = Duration::from_millis(200);
 /// Before a leader that was lost is tried again.
 const RETRY: Duration = Duration::from_millis(20);
-/// A probe is sent after this long without a result: openraft silently drops a
-/// proposal that reaches it just as its lease expires.  Doubled for each further probe.
-const STALL_MIN: Duration = Duration::from_secs(1);
-const STALL_MAX: Duration = Duration::from_secs(16);
-/// The first probe also waits until a batch could have crossed a link this slow, in
-/// bytes a second.
-const SLOW_LINK: usize = 256 << 10;
-/// A leader whose lease has expired holds proposals this long for its renewal.  To
-/// refuse them would make the proposer resend those that are already logged.
-const LEASE_GRACE: Duration = Duration::from_secs(2);
-/// Operations and payloads that go together in one entry.  A larger payload is that of one.
-const RUN_BYTES: usize = 64 << 10;
-
-/// Called once: when this node has applied the operation, with the index of
-/// its entry; or when it is given up, with index 0.
-pub type Done = Box<dyn FnOnce(u64, Outcome) + Send>;
 
 /// By when an operation is given up, for whom it is, and whether that one
 /// waits for it.
@@ -126,235 +106,6 @@ struct Lazy {
     time: Duration,
     ops: usize,
     bytes: usize,
-}
-
-/// A share of the window, given back when its operation is resolved.
-pub struct Room {
-    _ops: OwnedSemaphorePermit,
-    _bytes: Option<OwnedSemaphorePermit>,
-}
-
-struct Pending {
-    op: Op,
-    payload: Payload,
-    deadline: Instant,
-    done: Option<Done>,
-    room: Option<Room>,
-    /// The fused that asked.
-    from: Option<Attachment>,
-    /// Its number among the speculative operations, if it is one.
-    foreseen: Option<u64>,
-}
-
-struct Window {
-    session: Option<SessionId>,
-    /// Seq of the first pending one; all below are resolved.
-    first: u64,
-    pending: VecDeque<Pending>,
-    /// All up to this seq have been sent on the present route.
-    sent: u64,
-    /// Moves with each resolved one.
-    resolved: u64,
-    /// This node leads, and nothing is on another way.
-    local: bool,
-    /// The task has a batch in its hands.
-    sending: bool,
-    /// The seq that a Gap has asked for.
-    gap: Option<u64>,
-    /// Seq of the latest probe, if nothing was resent after it was queued.
-    probe: Option<u64>,
-    /// The first one was refused: others hold what it needs.
-    held: bool,
-    /// The leader's clock when this node last heard of it, and the last time that was
-    /// told by that.
-    clock: (Time, Instant),
-    told: Time,
-    /// Until when something may wait that nobody waits for.
-    lazy: Option<Instant>,
-    /// Moves when `sent` goes back, so that a batch under way notices.
-    rewinds: u64,
-}
-
-impl Window {
-    fn new() -> Window {
-        Window {
-            session: None,
-            first: 1,
-            pending: VecDeque::new(),
-            sent: 0,
-            resolved: 0,
-            local: false,
-            sending: false,
-            gap: None,
-            probe: None,
-            held: false,
-            clock: (Time::default(), Instant::now()),
-            told: Time::default(),
-            lazy: None,
-            rewinds: 0,
-        }
-    }
-
-    /// The pending one that this verdict resolves.
-    fn take(&mut self, seq: u64, verdict: &Verdict) -> Option<(Pending, Outcome)> {
-        let outcome = match verdict {
-            Verdict::Done(outcome) | Verdict::Duplicate(Some(outcome)) => outcome.clone(),
-            Verdict::Duplicate(None) => return None,
-            Verdict::Gap { expected } => {
-                // Of a burst of them the first is enough, unless the resend was lost too.
-                if self.gap.replace(*expected) != Some(*expected) || self.probe == Some(seq) {
-                    self.probe = None;
-                    self.sent = self.sent.min(expected.saturating_sub(1));
-                    self.rewinds += 1;
-                }
-                return None;
-            }
-            Verdict::Held { .. } => {
-                // What was sent behind it comes upon a gap.
-                (self.held, self.gap) = (true, Some(seq));
-                self.probe = None;
-                self.sent = self.sent.min(seq.saturating_sub(1));
-                self.rewinds += 1;
-                return None;
-            }
-            // fused/loss.rs replaces it.
-            Verdict::Lost => return None,
-            Verdict::Retired => fatalx!("session retired: another raftd runs as this node"),
-        };
-        if seq != self.first {
-            return None;
-        }
-        let pending = self.pending.pop_front()?;
-        // One that was refused may have been given up.
-        self.held = false;
-        self.first += 1;
-        self.sent = self.sent.max(seq);
-        self.resolved += 1;
-        Some((pending, outcome))
-    }
-
-    /// Everything pending is to be sent again.
-    fn rewind(&mut self) {
-        self.sent = self.first - 1;
-        self.local = false;
-        self.gap = None;
-        self.probe = None;
-        self.rewinds += 1;
-    }
-
-    /// Queues a Nop whose verdict shows whether the leader has logged all before it.
-    fn queue_probe(&mut self) {
-        self.pending.push_back(Pending {
-            op: Op::Nop,
-            payload: Payload::none(),
-            deadline: Instant::now(),
-            done: None,
-            room: None,
-            from: None,
-            foreseen: None,
-        });
-        self.probe = Some(self.last());
-    }
-
-    /// Whether what is not sent may wait for more of its kind.
-    fn is_lazy(&self) -> bool {
-        self.lazy.is_some_and(|until| Instant::now() < until)
-    }
-
-    /// Operations that are not sent, and their bytes, if these are few.
-    fn unsent(&self, few: usize) -> (usize, usize) {
-        let skip = (self.sent + 1).saturating_sub(self.first) as usize;
-        let unsent = self.pending.len().saturating_sub(skip);
-        let bytes = self.pending.iter().rev().take(unsent.min(few));
-        (unsent, bytes.map(|p| p.payload.len as usize).sum())
-    }
-
-    fn last(&self) -> u64 {
-        self.first + self.pending.len() as u64 - 1
-    }
-
-    /// The next operations to send, and the last of them.
-    fn batch(&self) -> (Vec<Proposal>, Option<u64>) {
-        let Some(session) = self.session else {
-            return (Vec::new(), None);
-        };
-        let skip = (self.sent + 1).saturating_sub(self.first) as usize;
-        let (mut bytes, mut last, mut of_run) = (0, None, 0);
-        let mut runs: Vec<Vec<&Pending>> = Vec::new();
-        for (i, p) in self.pending.iter().enumerate().skip(skip).take(BATCH_OPS) {
-            let len = p.payload.len as usize + p.op.run_len();
-            (bytes, of_run) = (bytes + len, of_run + len);
-            let is_held = self.held && p.op.changes_tree();
-            if is_held || bytes > BATCH_BYTES && last.is_some() {
-                break;
-            }
-            last = Some(self.first + i as u64);
-            let goes_with = |run: &&mut Vec<&Pending>| run.last().is_some_and(|q| p.is_like(q));
-            match runs.last_mut().filter(goes_with) {
-                Some(run) if of_run <= RUN_BYTES => run.push(p),
-                _ => {
-                    runs.push(vec![p]);
-                    of_run = len;
-                }
-            }
-        }
-        let mut origin = Origin {
-            session,
-            seq: self.first + skip as u64,
-            acked: self.first - 1,
-        };
-        let proposal = |run: Vec<&Pending>| {
-            let first = Some(origin);
-            origin.seq += run.len() as u64;
-            let (op, payload) = joined(&run);
-            Proposal {
-                origin: first,
-                op,
-                payload,
-            }
-        };
-        (runs.into_iter().map(proposal).collect(), last)
-    }
-}
-
-impl Pending {
-    /// Whether both can be in one entry: answered ahead, and for the same fused.
-    fn is_like(&self, other: &Pending) -> bool {
-        match (&self.op, &other.op) {
-            (Op::Run { hold: a, .. }, Op::Run { hold: b, .. }) => a == b && self.from == other.from,
-            _ => false,
-        }
-    }
-}
-
-/// Those of what is queued are in memory.
-fn concat<'p>(payloads: impl Iterator<Item = &'p Payload> + Clone) -> Payload {
-    let payloads = payloads.filter(|payload| payload.len > 0);
-    match payloads.clone().count() {
-        0 | 1 => payloads.clone().next().cloned().unwrap_or_default(),
-        _ => {
-            let bytes = payloads.filter_map(|payload| payload.bytes().ok());
-            Payload::new(bytes.collect::<Vec<_>>().concat().into())
-        }
-    }
-}
-
-/// All of them as one.
-fn joined(run: &[&Pending]) -> (Op, Payload) {
-    let [first, others @ ..] = run else {
-        return (Op::Nop, Payload::none());
-    };
-    let mut op = first.op.clone();
-    let Op::Run { items, .. } = &mut op else {
-        return (op, first.payload.clone());
-    };
-    for p in others {
-        if let Op::Run { items: more, .. } = &p.op {
-            items.extend_from_slice(more);
-        }
-    }
-    let payload = concat(run.iter().map(|p| &p.payload));
-    (op, payload)
 }
 
 /// The way to the leader: in which term, and who.
@@ -381,7 +132,7 @@ impl Route {
 
 pub struct Proposer {
     raft: Raft,
-    peers: Arc<Peers>,
+    leases: Arc<Leases>,
     nonce: u64,
     lease: Duration,
     window: Mutex<Window>,
@@ -404,10 +155,10 @@ fn kib(bytes: usize) -> u32 {
 
 impl Proposer {
     /// `nonce` tells this run of raftd from all others of the node.
-    pub fn new(raft: Raft, peers: Arc<Peers>, nonce: u64, lease: Duration) -> Arc<Proposer> {
+    pub fn new(raft: Raft, leases: Arc<Leases>, nonce: u64, lease: Duration) -> Arc<Proposer> {
         Arc::new(Proposer {
             raft,
-            peers,
+            leases,
             nonce,
             lease,
             window: Mutex::new(Window::new()),
@@ -608,7 +359,7 @@ impl Proposer {
             false => (Vec::new(), None),
         };
         // tokio's task budget must not stop it halfway: the task would log all again.
-        let taken = unconstrained(take(&self.raft, &self.peers, batch));
+        let taken = unconstrained(submit(&self.raft, &self.leases, batch));
         match last {
             Some(seq) if taken.now_or_never() == Some(true) => {
                 window.sent = seq;
@@ -635,7 +386,7 @@ impl Proposer {
 
     /// What the state machine did with an entry; called in log order.
     pub fn applied(&self, applied: &Applied) {
-        if applied.opened == Some((self.peers.me.node, self.nonce)) {
+        if applied.opened == Some((self.leases.peers.me.node, self.nonce)) {
             self.opened(SessionId(applied.index));
         }
         let Some(origin) = applied.origin else {
@@ -655,7 +406,7 @@ impl Proposer {
             return self.wake.notify_one();
         }
         if let Some(number) = resolved.iter().filter_map(|(p, _)| p.foreseen).max() {
-            self.peers.me.store.meta().came_true(number);
+            self.leases.peers.me.store.meta().came_true(number);
         }
         for (mut pending, outcome) in resolved {
             if let Some(done) = pending.done.take() {
@@ -747,7 +498,7 @@ impl Proposer {
     /// Keeps to the leader of the term, or goes over to a new one, who is
     /// then sent everything.
     fn follow(&self, route: Route, leader: Option<NodeId>, now: u64) -> Route {
-        let me = self.peers.me.node;
+        let me = self.leases.peers.me.node;
         match (leader, route) {
             (None, _) => {
                 self.window.lock().rewind();
@@ -765,7 +516,7 @@ impl Proposer {
                     self.window.lock().local = true;
                     return Route::Local { term: now };
                 }
-                match self.peers.entries(to) {
+                match self.leases.peers.entries(to) {
                     Ok(link) => Route::Remote {
                         term: now,
                         to,
@@ -812,7 +563,7 @@ impl Proposer {
             Route::None => return Ok(false),
             Route::Local { .. } => {
                 // No rewind: earlier batches stay in the log while the term lasts.
-                if !may_write(&self.raft) || !take(&self.raft, &self.peers, batch).await {
+                if !may_write(&self.raft) || !submit(&self.raft, &self.leases, batch).await {
                     sleep(RETRY).await;
                     return Ok(true);
                 }
@@ -838,7 +589,7 @@ impl Proposer {
         Proposal {
             origin: None,
             op: Op::StartSession {
-                node: self.peers.me.node,
+                node: self.leases.peers.me.node,
                 nonce: self.nonce,
                 lease: self.lease,
             },
@@ -861,151 +612,5 @@ struct Sending<'a>(&'a Proposer);
 impl Drop for Sending<'_> {
     fn drop(&mut self) {
         self.0.window.lock().sending = false;
-    }
-}
-
-/// Decides when to send a probe.
-struct Stall {
-    /// `Window::resolved` when it last moved.
-    resolved: u64,
-    /// The time of the last result or probe.
-    since: Instant,
-    limit: Duration,
-}
-
-impl Stall {
-    fn new(resolved: u64, since: Instant) -> Stall {
-        Stall {
-            resolved,
-            since,
-            limit: STALL_MIN,
-        }
-    }
-
-    fn probe_if_due(&mut self, window: &mut Window, now: Instant) {
-        let awaits_result = window.sent >= window.first && !window.held;
-        if window.resolved != self.resolved || !awaits_result {
-            *self = Stall::new(window.resolved, now);
-            return;
-        }
-        let Some(late) = now.duration_since(self.since).checked_sub(self.limit) else {
-            return;
-        };
-        let bytes: usize = window.pending.iter().map(|p| p.payload.len as usize).sum();
-        if late.as_secs() >= (bytes.min(BATCH_BYTES) / SLOW_LINK) as u64 {
-            window.queue_probe();
-            (self.since, self.limit) = (now, STALL_MAX.min(2 * self.limit));
-        }
-    }
-}
-
-/// The leader's part: stamps proposals with its clock and logs them in their
-/// order.  False if this node does not lead; what was logged before that was
-/// noticed does no harm, since it will be sent again under the same seqs.
-pub async fn take(raft: &Raft, peers: &Peers, batch: Vec<Proposal>) -> bool {
-    let log = peers.me.store.log();
-    let mut flushed = log.flushed();
-    loop {
-        if !await_lease(raft).await {
-            return false;
-        }
-        if log.queued_bytes() <= QUEUE_BYTES {
-            break;
-        }
-        // The others may go on without this node's disk, see health.rs.
-        let _ = timeout(RETRY, flushed.changed()).await;
-    }
-    if batch.iter().any(|p| p.op.is_seen()) {
-        let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
-        peers.readers.end_for(peers, &ops).await;
-        // That may have taken a while.
-        if !may_write(raft) {
-            return false;
-        }
-    }
-    for p in batch {
-        let command = Command {
-            origin: p.origin,
-            time: now(),
-            op: p.op,
-            payload: p.payload,
-        };
-        if raft.client_write_ff(command, None).await.is_err() {
-            return false;
-        }
-    }
-    true
-}
-
-/// Whether openraft would take a proposal.  It drops one that it does not
-/// take, and tells nobody: a leader whose lease has run out, as that of a new
-/// one before its first answer has, takes none.
-fn may_write(raft: &Raft) -> bool {
-    lease_age(raft).is_some_and(|age| age < LEASE)
-}
-
-/// Like `may_write`, but waits for the renewal of a lease that has just expired.
-async fn await_lease(raft: &Raft) -> bool {
-    loop {
-        match lease_age(raft) {
-            Some(age) if age < LEASE => return true,
-            Some(age) if age < LEASE + LEASE_GRACE => sleep(RETRY).await,
-            _ => return false,
-        }
-    }
-}
-
-/// The time since a quorum last acknowledged this node; None unless it is the leader.
-fn lease_age(raft: &Raft) -> Option<Duration> {
-    let m = raft.metrics();
-    let m = m.borrow_watched();
-    match m.membership_config.voter_ids().count() {
-        _ if !m.state.is_leader() => None,
-        1 => Some(Duration::ZERO),
-        _ => m.last_quorum_acked.map(|at| at.elapsed()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A window in which three operations have been sent.
-    fn three_sent() -> Window {
-        let mut window = Window::new();
-        (0..3).for_each(|_| window.queue_probe());
-        (window.sent, window.probe) = (3, None);
-        window
-    }
-
-    #[test]
-    fn a_stall_sends_probes_and_resends_nothing() {
-        let (mut window, start) = (three_sent(), Instant::now());
-        let mut stall = Stall::new(0, start);
-        let mut probes = Vec::new();
-        for second in 0..50 {
-            stall.probe_if_due(&mut window, start + Duration::from_secs(second));
-            if window.sent < window.last() {
-                probes.push(second);
-                window.sent += 1;
-            }
-        }
-        assert_eq!(probes, [1, 3, 7, 15, 31, 47]);
-        assert_eq!(window.rewinds, 0);
-    }
-
-    #[test]
-    fn a_probe_finds_a_lost_resend() {
-        let mut window = three_sent();
-        let gap = Verdict::Gap { expected: 1 };
-        window.take(2, &gap);
-        assert_eq!(window.sent, 0);
-        window.sent = 3;
-        window.take(3, &gap);
-        assert_eq!(window.sent, 3, "one resend for a burst of gaps");
-        window.queue_probe();
-        window.sent = 4;
-        window.take(4, &gap);
-        assert_eq!(window.sent, 0);
     }
 }

@@ -23,13 +23,12 @@
 //! lease (readers.rs).
 
 use super::config::{Raft, LEASE};
-use super::read_lease::{self, LeaseId, Progress};
+use super::leader_lease::{suspended, Leases};
+use super::read_lease::{self, Progress};
 use crate::env::clock::{boottime, sleep, timeout, timeout_at, Instant};
 use crate::env::task::spawn;
 use crate::fs::inode_set::Scope;
-use crate::peer::wire::PeerMsg;
-use crate::peer::Peers;
-use crate::util::Mutex;
+use crate::peer::wire::{LeaseId, PeerMsg};
 use common::fs::{FsError, NodeId};
 use common::log_debug;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -47,15 +46,13 @@ const RETRY: Duration = Duration::from_millis(50);
 /// So long before its end a lease is not trusted any more: clocks need not run
 /// at the same speed.
 const LEASE_SLACK: Duration = Duration::from_millis(100);
-/// A suspend shorter than this cannot have cost the lease.
-const SUSPEND_MIN: Duration = Duration::from_millis(50);
 
 type Waiter = oneshot::Sender<u64>;
 
 #[derive(Clone)]
 pub struct Barrier {
     raft: Raft,
-    peers: Arc<Peers>,
+    leases: Arc<Leases>,
     /// Highest index applied on this node.
     applied: watch::Receiver<u64>,
     questions: mpsc::UnboundedSender<Waiter>,
@@ -63,12 +60,12 @@ pub struct Barrier {
 
 impl Barrier {
     /// Starts the task that asks.
-    pub fn start(raft: Raft, peers: Arc<Peers>, applied: watch::Receiver<u64>) -> Barrier {
+    pub fn start(raft: Raft, leases: Arc<Leases>, applied: watch::Receiver<u64>) -> Barrier {
         let (questions, waiters) = mpsc::unbounded_channel();
-        spawn(ask(raft.clone(), peers.clone(), waiters));
+        spawn(ask(raft.clone(), leases.clone(), waiters));
         Barrier {
             raft,
-            peers,
+            leases,
             applied,
             questions,
         }
@@ -79,12 +76,12 @@ impl Barrier {
     }
 
     pub fn is_leader(&self) -> bool {
-        self.leader() == Some(self.peers.me.node)
+        self.leader() == Some(self.leases.peers.me.node)
     }
 
     /// The same as `wait`, without a question while this node has a lease for these.
     pub async fn pass(&self, scope: &Scope, deadline: Instant) -> Result<(), FsError> {
-        match self.peers.reading.look(scope) {
+        match self.leases.reading.look(scope) {
             Some(index) => self.applied(index, deadline).await,
             None => self.wait(deadline).await,
         }
@@ -99,7 +96,7 @@ impl Barrier {
     /// The leader's read index: `wait` without waiting for apply.
     pub async fn index(&self, deadline: Instant) -> Result<u64, FsError> {
         let index = match self.raft.is_leader() {
-            true => read_index(&self.raft, &self.peers).await,
+            true => read_index(&self.raft, &self.leases).await,
             false => None,
         };
         match index {
@@ -138,7 +135,7 @@ impl Barrier {
 }
 
 /// The task: one question in flight for all who wait.
-async fn ask(raft: Raft, peers: Arc<Peers>, mut waiters: mpsc::UnboundedReceiver<Waiter>) {
+async fn ask(raft: Raft, leases: Arc<Leases>, mut waiters: mpsc::UnboundedReceiver<Waiter>) {
     while let Some(first) = waiters.recv().await {
         let mut all = vec![first];
         while let Ok(more) = waiters.try_recv() {
@@ -149,7 +146,7 @@ async fn ask(raft: Raft, peers: Arc<Peers>, mut waiters: mpsc::UnboundedReceiver
             if all.is_empty() {
                 break None;
             }
-            match question(&raft, &peers).await {
+            match question(&raft, &leases).await {
                 Ok(Some(index)) => break Some(index),
                 Ok(None) => {}
                 Err(e) => log_debug!("read barrier: {e}"),
@@ -164,16 +161,17 @@ async fn ask(raft: Raft, peers: Arc<Peers>, mut waiters: mpsc::UnboundedReceiver
 }
 
 /// Asks whoever leads; None when nobody can tell now.
-async fn question(raft: &Raft, peers: &Peers) -> io::Result<Option<u64>> {
+async fn question(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     let leader = raft.server_metrics().borrow_watched().current_leader;
     let Some(leader) = leader else {
         return Ok(None);
     };
-    if leader == peers.me.node {
-        return Ok(read_index(raft, peers).await);
+    if leader == leases.peers.me.node {
+        return Ok(read_index(raft, leases).await);
     }
-    let leader = peers.control(leader)?;
-    let wants_lease = peers.reading.looks_much() && peers.me.store.level() >= read_lease::SINCE;
+    let leader = leases.peers.control(leader)?;
+    let wants_lease =
+        leases.reading.looks_much() && leases.peers.me.store.level() >= read_lease::SINCE;
     let question = match wants_lease {
         true => PeerMsg::ReadMuch,
         false => PeerMsg::ReadIndex,
@@ -182,7 +180,7 @@ async fn question(raft: &Raft, peers: &Peers) -> io::Result<Option<u64>> {
     match leader.call(question, ASK_TIMEOUT).await? {
         PeerMsg::ReadIndexRep(index) => Ok(index),
         PeerMsg::ReadLease { index, id, except } => {
-            peers.reading.leased(id, index, except, asked);
+            leases.reading.leased(id, index, except, asked);
             Ok(Some(index))
         }
         _ => Err(io::ErrorKind::InvalidData.into()),
@@ -190,24 +188,24 @@ async fn question(raft: &Raft, peers: &Peers) -> io::Result<Option<u64>> {
 }
 
 /// On the leader: to a question, perhaps with a lease for who looks much.
-pub async fn answer(raft: &Raft, peers: &Peers, reader: Option<NodeId>) -> PeerMsg {
-    let index = read_index(raft, peers).await;
+pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> PeerMsg {
+    let index = read_index(raft, leases).await;
     let reader = reader.filter(|_| index.is_some());
-    let lease = reader.and_then(|node| lease(raft, peers, node));
+    let lease = reader.and_then(|node| lease(raft, leases, node));
     match lease {
         Some((id, except)) => {
             // More may be done since then.
-            let index = peers.answered();
+            let index = leases.answered();
             PeerMsg::ReadLease { index, id, except }
         }
         None => PeerMsg::ReadIndexRep(index),
     }
 }
 
-fn lease(raft: &Raft, peers: &Peers, node: NodeId) -> Option<(LeaseId, Scope)> {
+fn lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, Scope)> {
     // Nobody else is elected before its end.
     let is_safe = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK - read_lease::LENGTH;
-    let is_safe = !suspended() && led_at(raft, peers).is_some_and(is_safe);
+    let is_safe = !suspended() && led_at(raft, leases).is_some_and(is_safe);
     let (term, log) = {
         let m = raft.metrics();
         let m = m.borrow_watched();
@@ -217,30 +215,34 @@ fn lease(raft: &Raft, peers: &Peers, node: NodeId) -> Option<(LeaseId, Scope)> {
     };
     // Or who writes would wait for it.
     let is_near = |way: Duration| way < read_lease::NEAR;
-    let view = peers.view(node).filter(|view| view.up);
+    let view = leases.peers.view(node).filter(|view| view.up);
     let is_near = view.and_then(|view| view.round_trip).is_some_and(is_near);
-    let may = is_safe && is_near && !peers.has_handed_over(term);
-    may.then(|| peers.readers.lease(peers.me.store.meta(), node, term, log))?
+    let may = is_safe && is_near && !leases.has_handed_over(term);
+    may.then(|| {
+        leases
+            .readers
+            .lease(leases.peers.me.store.meta(), node, term, log)
+    })?
 }
 
 /// On the leader: up to where a read that comes now must wait; None when it
 /// does not lead, or cannot prove that it does.
-pub async fn read_index(raft: &Raft, peers: &Peers) -> Option<u64> {
+pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     let asked = Instant::now();
     let is_leased = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK;
     let term = raft.metrics().borrow_watched().current_term;
-    let is_leased = !suspended() && led_at(raft, peers).is_some_and(is_leased);
-    if is_leased && !peers.has_handed_over(term) {
-        return Some(peers.answered());
+    let is_leased = !suspended() && led_at(raft, leases).is_some_and(is_leased);
+    if is_leased && !leases.has_handed_over(term) {
+        return Some(leases.answered());
     }
-    let (mut followed, mut metrics) = (peers.watch_followed(), raft.server_metrics());
+    let (mut followed, mut metrics) = (leases.watch_followed(), raft.server_metrics());
     raft.trigger().heartbeat().await.ok()?;
     // Who answers what was sent after the question has elected nobody else
     // before it.
     let proof = async {
         while raft.is_leader() {
-            if led_at(raft, peers).is_some_and(|at| at >= asked) {
-                return Some(peers.answered());
+            if led_at(raft, leases).is_some_and(|at| at >= asked) {
+                return Some(leases.answered());
             }
             // Another one may have taken over, and can tell sooner.
             tokio::select! {
@@ -255,47 +257,12 @@ pub async fn read_index(raft: &Raft, peers: &Peers) -> Option<u64> {
 
 /// When this node is known to have led; None before it has applied all that was
 /// committed when it began to.
-fn led_at(raft: &Raft, peers: &Peers) -> Option<Instant> {
+fn led_at(raft: &Raft, leases: &Leases) -> Option<Instant> {
     let m = raft.metrics();
     let m = m.borrow_watched();
     let applied = m.last_applied.map(|id| id.leader_id.term);
     match m.state.is_leader() && applied == Some(m.current_term) {
-        true => peers.led_at(m.current_term, m.membership_config.get_joint_config()),
+        true => leases.led_at(m.current_term, m.membership_config.get_joint_config()),
         false => None,
     }
-}
-
-/// Whether the machine slept less than a lease ago.  The lease is measured on a
-/// clock that stands still meanwhile, so that a leader which woke up would trust
-/// one that has long run out.
-fn suspended() -> bool {
-    static CLOCK: Mutex<Option<Clock>> = Mutex::new(None);
-    let Ok(boottime) = boottime() else {
-        return true;
-    };
-    let now = Instant::now();
-    let mut clock = CLOCK.lock();
-    let clock = clock.get_or_insert(Clock {
-        awake: now,
-        all: boottime,
-        trusted: now,
-    });
-    let slept = boottime
-        .saturating_sub(clock.all)
-        .saturating_sub(now.saturating_duration_since(clock.awake));
-    if slept > SUSPEND_MIN {
-        *clock = Clock {
-            awake: now,
-            all: boottime,
-            trusted: now + LEASE,
-        };
-    }
-    now < clock.trusted
-}
-
-/// Two clocks at one moment, and from when on a lease can be trusted.
-struct Clock {
-    awake: Instant,
-    all: Duration,
-    trusted: Instant,
 }

@@ -33,12 +33,11 @@ use crate::fs::inode_set::Scope;
 use crate::fs::op::Op;
 use crate::fs::Change;
 use crate::meta::Meta;
-use crate::peer::wire::PeerMsg;
+use crate::peer::wire::{LeaseId, PeerMsg};
 use crate::peer::Peers;
-use crate::util::{Mutex, MutexGuard};
+use crate::util::Mutex;
 use common::fs::NodeId;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -52,13 +51,6 @@ const MUCH: u32 = 16;
 pub const NEAR: Duration = Duration::from_millis(20);
 /// All members must know this version.
 pub const SINCE: u16 = 14;
-
-/// Of the leader's term and the lease's number in it: later ones are greater.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LeaseId {
-    pub term: u64,
-    pub number: u64,
-}
 
 /// Of the leader: who may read without asking.
 #[derive(Default)]
@@ -205,14 +197,10 @@ struct Lease {
 }
 
 impl Reading {
-    fn lock(&self) -> MutexGuard<'_, Lease> {
-        self.lease.lock()
-    }
-
     /// This node looks at these: up to where it must have applied the log, if it knows that.
     pub fn look(&self, scope: &Scope) -> Option<u64> {
         let now = boottime().ok()?;
-        let mut lease = self.lock();
+        let mut lease = self.lease.lock();
         let passed = now.saturating_sub(lease.since).as_secs();
         if passed > 0 {
             lease.many = passed == 1 && lease.looks >= MUCH;
@@ -227,13 +215,13 @@ impl Reading {
     }
 
     pub fn looks_much(&self) -> bool {
-        let lease = self.lock();
+        let lease = self.lease.lock();
         lease.many || lease.looks >= MUCH
     }
 
     /// It has asked for it at that time.
     pub fn leased(&self, id: LeaseId, index: u64, except: Scope, asked: Duration) {
-        let mut lease = self.lock();
+        let mut lease = self.lease.lock();
         if id > lease.ended {
             (lease.id, lease.index, lease.until) = (id, index, asked + LENGTH);
             lease.except = except;
@@ -241,7 +229,7 @@ impl Reading {
     }
 
     pub fn end(&self, id: LeaseId) {
-        let mut lease = self.lock();
+        let mut lease = self.lease.lock();
         lease.ended = lease.ended.max(id);
         if id >= lease.id {
             lease.until = Duration::ZERO;

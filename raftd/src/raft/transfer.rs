@@ -21,7 +21,7 @@
 //! somebody is elected a second later, and health.rs sees to it that it tries again.
 
 use super::config::Raft;
-use super::read_index::Barrier;
+use super::Consensus;
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::peer::wire::PeerMsg;
 use crate::peer::Peers;
@@ -48,8 +48,9 @@ pub enum To {
 
 /// From this node, if it leads.  One at a time: two who were told to take over would
 /// depose each other.  Answers whether one was told.
-pub async fn hand_over(raft: &Raft, peers: &Peers, to: To) -> bool {
-    let _alone = peers.handing_over.lock().await;
+pub async fn hand_over(consensus: &Consensus, to: To) -> bool {
+    let (raft, peers, leases) = (&consensus.raft, &consensus.peers, &consensus.leases);
+    let _alone = leases.handing_over.lock().await;
     if !raft.is_leader() {
         return false;
     }
@@ -64,8 +65,8 @@ pub async fn hand_over(raft: &Raft, peers: &Peers, to: To) -> bool {
         }
     };
     // The other one need not wait until this lease is over.
-    peers.hand_over(raft.metrics().borrow_watched().current_term);
-    peers.readers.end(peers).await;
+    leases.hand_over(raft.metrics().borrow_watched().current_term);
+    leases.readers.end(peers).await;
     if raft.trigger().transfer_leader(fit).await.is_err() {
         return false;
     }
@@ -99,11 +100,12 @@ fn fit(raft: &Raft, peers: &Peers, to: To, committed: Option<LogId>) -> Option<N
 
 /// Has another node lead, or that one, wherever the leader is.  Answers whether it
 /// does.
-pub async fn transfer(raft: &Raft, peers: &Peers, barrier: &Barrier, to: Option<NodeId>) -> bool {
+pub async fn transfer(consensus: &Consensus, to: Option<NodeId>) -> bool {
+    let (raft, peers) = (&consensus.raft, &consensus.peers);
     let until = Instant::now() + TRANSFER;
     let mut first = None;
     // Who is cut off may believe in one that leads no more.
-    while barrier.wait(until).await.is_ok() {
+    while consensus.barrier.wait(until).await.is_ok() {
         let leader = raft.metrics().borrow_watched().current_leader;
         let was = *first.get_or_insert(leader);
         let Some(leader) = leader.filter(|_| Instant::now() < until) else {
@@ -113,7 +115,7 @@ pub async fn transfer(raft: &Raft, peers: &Peers, barrier: &Barrier, to: Option<
             return true;
         }
         if leader == peers.me.node {
-            hand_over(raft, peers, To::Well(to)).await;
+            hand_over(consensus, To::Well(to)).await;
         } else {
             ask(peers, leader, to).await;
         }

@@ -25,8 +25,8 @@ use crate::fs::payload::Payload;
 use crate::fs::space::EXTENT_BYTES;
 use crate::meta::{Meta, MetaError};
 use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, Records};
-use crate::peer::Peers;
 use crate::raft::config::Raft;
+use crate::raft::leader_lease::Leases;
 use crate::raft::read_index;
 use crate::store::Store;
 use bytes::Buf;
@@ -55,16 +55,16 @@ pub fn sum(block: &[u8]) -> BlockSum {
 /// None: not now.
 pub async fn lend(
     raft: &Raft,
-    peers: &Peers,
+    leases: &Leases,
     to: NodeId,
     loan: Option<u64>,
     from: Vec<u8>,
 ) -> Option<Records> {
     let loan = match loan {
         Some(loan) => loan,
-        None => new_loan(raft, peers, to).await?,
+        None => new_loan(raft, leases, to).await?,
     };
-    let store = peers.me.store.clone();
+    let store = leases.peers.me.store.clone();
     let read = spawn_blocking(move || pack(store.meta(), loan, &from));
     match read.await.ok()? {
         Ok(records) => records,
@@ -78,10 +78,11 @@ pub async fn lend(
 /// The log must not be freed behind the checkpoint.  From now on the leader lets
 /// nobody free more of it, and what it has said before was applied by then: so the
 /// checkpoint has to be as of now.
-async fn new_loan(raft: &Raft, peers: &Peers, to: NodeId) -> Option<u64> {
+async fn new_loan(raft: &Raft, leases: &Leases, to: NodeId) -> Option<u64> {
+    let peers = &leases.peers;
     let store = &peers.me.store;
     peers.lends(to);
-    let index = read_index::read_index(raft, peers).await.unwrap_or(0);
+    let index = read_index::read_index(raft, leases).await.unwrap_or(0);
     let index = index.max(store.agreed());
     let mut checkpoints = store.checkpoints();
     let made = async {

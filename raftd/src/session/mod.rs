@@ -15,6 +15,7 @@
 //! This node's session, its locks and its delegations.
 
 pub mod delegation;
+pub mod expiry;
 pub mod lease;
 pub mod locks;
 pub mod staleness;

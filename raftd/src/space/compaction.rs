@@ -33,7 +33,7 @@ use crate::fs::overwrite::{self, Limits};
 use crate::fs::space::{self, Capacity};
 use crate::node::Engine;
 use crate::raft::proposer::{How, Proposer};
-use crate::session::lease;
+use crate::session::expiry;
 use crate::space::overwrites;
 use crate::store::limits;
 use crate::store::types::LogId;
@@ -416,7 +416,7 @@ fn floor(engine: &Engine, limit: u64) -> Option<u64> {
         return None;
     }
     let full = engine.store.log().bytes() > limit;
-    let patience = GIVE_UP_AFTER.min(lease::dead_after());
+    let patience = GIVE_UP_AFTER.min(expiry::dead_after());
     let first = engine.store.log().first_index();
     let last = m.last_log_index.unwrap_or(0);
     let mut behind = engine.behind.lock();

@@ -17,13 +17,12 @@
 //! The speculative state must include every pending mutation.  So an ordinary mutation stops
 //! speculation, which can begin again when no mutation is pending.
 
-use super::{Done, How, Proposer, Room};
+use super::{Attachment, Done, How, Proposer, Room};
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::batch;
 use crate::fs::inode_set::Scope;
 use crate::fs::op::{Command, Op};
 use crate::fs::payload::Payload;
-use crate::mount::Attachment;
 use crate::util::MutexGuard;
 use common::fatalx;
 use common::fs::{SessionId, Time};

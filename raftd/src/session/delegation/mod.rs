@@ -36,6 +36,7 @@ use self::filling::Filling;
 pub use self::filling::Place;
 use self::recall::Recalls;
 pub use self::recall::Wants;
+use super::expiry::Heard;
 use super::lease::{Lease, HOLD};
 use crate::env::clock::{tick, Instant};
 use crate::fs::delegation::{self, Hold};
@@ -71,6 +72,7 @@ pub struct Ahead {
     peers: Arc<Peers>,
     proposer: Arc<Proposer>,
     barrier: Barrier,
+    heard: Arc<Heard>,
     pub lease: Lease,
     own: Arc<Mutex<Own>>,
     filling: Mutex<Filling>,
@@ -96,12 +98,18 @@ enum Own {
 }
 
 impl Ahead {
-    pub fn new(barrier: Barrier, peers: Arc<Peers>, proposer: Arc<Proposer>) -> Arc<Ahead> {
+    pub fn new(
+        barrier: Barrier,
+        peers: Arc<Peers>,
+        proposer: Arc<Proposer>,
+        heard: Arc<Heard>,
+    ) -> Arc<Ahead> {
         Arc::new(Ahead {
             store: peers.me.store.clone(),
             peers,
             proposer,
             barrier,
+            heard,
             lease: Lease::new(HOLD),
             own: Arc::new(Mutex::new(Own::Nothing)),
             filling: Mutex::default(),

@@ -75,7 +75,7 @@ impl Ahead {
             if !is_known || !self.barrier.is_leader() {
                 return None;
             }
-            self.peers.heard.is_wanted(holder);
+            self.heard.is_wanted(holder);
             return self.ask_one(holder, holder, wants).await;
         }
         self.recalls.received.fetch_add(1, Ordering::Relaxed);
@@ -179,7 +179,7 @@ impl Ahead {
     async fn ask(&self, holder: NodeId, wants: Wants) -> Option<u64> {
         match self.ask_one(holder, holder, wants).await {
             None if self.barrier.is_leader() => {
-                self.peers.heard.is_wanted(holder);
+                self.heard.is_wanted(holder);
                 None
             }
             None => {

@@ -19,10 +19,10 @@
 //! durable.  It needs only that the follower's vote is, and that the follower has
 //! restarted its election timer.
 
-use super::wire::Appended;
-use super::Peers;
+use super::config::Raft;
+use super::leader_lease::Leases;
 use crate::env::clock::sleep;
-use crate::raft::config::Raft;
+use crate::peer::wire::Appended;
 use crate::store::types::TypeConfig;
 use futures_util::{stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
@@ -37,13 +37,13 @@ const STALLED_WAIT: Duration = Duration::from_secs(1);
 /// None if openraft has stopped.
 pub async fn answer(
     raft: &Raft,
-    peers: &Peers,
+    leases: &Leases,
     rpc: AppendEntriesRequest<TypeConfig>,
 ) -> Option<Appended> {
     let (vote, received) = (rpc.vote, TypeConfig::now());
     let mut answers = Box::pin(raft.stream_append(stream::iter([rpc])));
     let accepted = async {
-        let log = peers.me.store.log();
+        let log = leases.peers.me.store.log();
         let mut wait = FLUSH_WAIT;
         loop {
             sleep(wait).await;
@@ -58,7 +58,7 @@ pub async fn answer(
                 return Some(Appended::UpTo(None));
             }
             if wait == FLUSH_WAIT {
-                peers.follows();
+                leases.follows();
                 wait = STALLED_WAIT;
             }
         }
@@ -69,7 +69,7 @@ pub async fn answer(
         answer = accepted => answer?,
     };
     if !matches!(answer, Appended::HigherVote(_)) {
-        peers.follows();
+        leases.follows();
     }
     Some(answer)
 }

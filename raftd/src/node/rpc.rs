@@ -1,0 +1,461 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Routes each request of a peer to the service that answers it.
+
+use super::Engine;
+use crate::cluster::{join, membership, rejoin};
+use crate::peer::frame::Conn;
+use crate::peer::server::{Accepted, Handler};
+use crate::peer::wire::{Denied, PeerMsg, RequestId};
+use crate::raft::inbound::{check_leader, Inbound};
+use crate::raft::transfer::{self, To};
+use crate::repair::{source, verify};
+use crate::session::delegation::Wants;
+use crate::store::datadir::key::PublicKey;
+use crate::store::types::LogId;
+use crate::store::Store;
+use crate::util::invalid;
+use common::fs::NodeId;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+impl Handler for Arc<Engine> {
+    async fn serve_joining(
+        self,
+        conn: Conn,
+        from: IpAddr,
+        secret: [u8; 32],
+        key: PublicKey,
+    ) -> io::Result<()> {
+        join::admit(&self, conn, from, secret, key).await
+    }
+
+    async fn serve_peer(self, conn: Accepted) -> io::Result<()> {
+        let mut inbound = Inbound::new(self.consensus.clone(), conn);
+        while let Some((id, msg)) = inbound.read().await? {
+            match must_refuse(&self.store, &msg) {
+                true => inbound.conn.reply(id, PeerMsg::Refused).await?,
+                false => route(&self, &mut inbound, id, msg).await?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether this node lacks the state to answer `msg`: it has lost its Raft state, is being
+/// resynced, or is a witness, which stores no file data.
+fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
+    match msg {
+        PeerMsg::Ping | PeerMsg::Recall => false,
+        _ if store.forgotten().is_some() => true,
+        PeerMsg::SumUp(_) | PeerMsg::Fetch(_) => store.is_resyncing() || store.is_witness(),
+        // During a resync the node votes and takes heartbeats, but its log will be replaced.
+        PeerMsg::Append(_)
+        | PeerMsg::AppendOwn(..)
+        | PeerMsg::TransferLeader { .. }
+        | PeerMsg::Borrow { .. } => store.is_resyncing(),
+        _ => false,
+    }
+}
+
+/// Serves one request.  An error closes the connection.
+async fn route(
+    engine: &Arc<Engine>,
+    inbound: &mut Inbound,
+    id: RequestId,
+    msg: PeerMsg,
+) -> io::Result<()> {
+    let (peers, peer) = (engine.peers(), inbound.conn.peer);
+    let may_renew = |peer| engine.heard.from(peer);
+    let reply = match msg {
+        PeerMsg::Append(rpc) => return inbound.append(id, rpc).await,
+        PeerMsg::AppendOwn(rpc, own) => return inbound.append_own(id, rpc, &own).await,
+        PeerMsg::Heartbeat(rpc) => return inbound.heartbeat(id, rpc).await,
+        PeerMsg::Vote(rpc) => return inbound.vote(id, rpc, false).await,
+        PeerMsg::PreVote(rpc) => return inbound.vote(id, rpc, true).await,
+        PeerMsg::TransferLeader { from, to, last } => {
+            let last = last.map(LogId::from);
+            return inbound.transfer_leader(id, from, to, last).await;
+        }
+        PeerMsg::ReadIndex => return inbound.read_index(id, false, may_renew).await,
+        PeerMsg::ReadMuch => return inbound.read_index(id, true, may_renew).await,
+        PeerMsg::Propose(batch) => return inbound.propose(id, batch).await,
+        PeerMsg::LogGone { from, first } => {
+            check_leader(peer, &from)?;
+            if inbound.has_gap_before(first) {
+                peers.left_behind.notify_one();
+            }
+            return Ok(());
+        }
+        PeerMsg::Differs(from) => {
+            check_leader(peer, &from)?;
+            peers.differs.notify_one();
+            return Ok(());
+        }
+        PeerMsg::Ping => PeerMsg::Pong(peers.own_status()),
+        PeerMsg::Recall => PeerMsg::Recalled {
+            had: peers.recall(peer),
+            agreed: engine.store.known(),
+        },
+        PeerMsg::EndReadLease(lease) => {
+            engine.leases.reading.end(lease);
+            PeerMsg::ReadLeaseEnded
+        }
+        PeerMsg::Members => PeerMsg::MembersRep(membership::there(engine)),
+        PeerMsg::HowFar => PeerMsg::HowFarRep(engine.show_sync()),
+        PeerMsg::Borrow { .. }
+        | PeerMsg::Fetch(_)
+        | PeerMsg::Flush { .. }
+        | PeerMsg::HandOver(_)
+        | PeerMsg::Hears(_)
+        | PeerMsg::Rejoin(_)
+        | PeerMsg::SumUp(_)
+        | PeerMsg::Turn(_) => {
+            let answer = answer_slow(engine.clone(), peer, msg);
+            return inbound.conn.reply_later(id, answer).await;
+        }
+        PeerMsg::AppendRep(_)
+        | PeerMsg::BorrowRep(_)
+        | PeerMsg::FetchRep(_)
+        | PeerMsg::Flushed(_)
+        | PeerMsg::HandOverRep
+        | PeerMsg::HearsRep(_)
+        | PeerMsg::HowFarRep(_)
+        | PeerMsg::Join(_)
+        | PeerMsg::JoinRep(_)
+        | PeerMsg::MembersRep(_)
+        | PeerMsg::NotLeader
+        | PeerMsg::Pong(_)
+        | PeerMsg::ReadIndexRep(_)
+        | PeerMsg::ReadLease { .. }
+        | PeerMsg::ReadLeaseEnded
+        | PeerMsg::Recalled { .. }
+        | PeerMsg::Refused
+        | PeerMsg::SumUpRep(_)
+        | PeerMsg::TransferLeaderRep(_)
+        | PeerMsg::VoteRep(_) => return Err(invalid("reply without a request")),
+    };
+    inbound.conn.reply(id, reply).await
+}
+
+/// Answers what takes a while, and needs nothing of the connection.
+async fn answer_slow(engine: Arc<Engine>, peer: NodeId, msg: PeerMsg) -> Option<PeerMsg> {
+    let (raft, peers, ahead) = (engine.raft(), engine.peers(), engine.ahead());
+    let store = peers.me.store.clone();
+    match msg {
+        PeerMsg::Borrow { loan, from } => {
+            let part = source::lend(raft, &engine.leases, peer, loan, from).await;
+            part.map(PeerMsg::BorrowRep)
+        }
+        PeerMsg::Fetch(fetch) => source::give(store, fetch).await.map(PeerMsg::FetchRep),
+        PeerMsg::Flush { holder, let_go } => {
+            let wants = match let_go {
+                true => Wants::Return,
+                false => Wants::Flush,
+            };
+            ahead.flush(holder, wants).await.map(PeerMsg::Flushed)
+        }
+        PeerMsg::Turn(holder) => {
+            let flushed = ahead.flush(holder, Wants::Return).await;
+            flushed.map(PeerMsg::Flushed)
+        }
+        PeerMsg::HandOver(to) => {
+            transfer::hand_over(&engine.consensus, To::Well(to)).await;
+            Some(PeerMsg::HandOverRep)
+        }
+        PeerMsg::Hears(node) => Some(PeerMsg::HearsRep(peers.reaches(node).await)),
+        PeerMsg::Rejoin(store) => {
+            let joined = rejoin::readmit(&engine, peer, store).await;
+            Some(PeerMsg::JoinRep(joined.map_err(Denied::from)))
+        }
+        PeerMsg::SumUp(span) => {
+            let summed = verify::sum_up(store, peers.me.node, span).await;
+            summed.map(PeerMsg::SumUpRep)
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::op::{Command, Op, Origin};
+    use crate::fs::payload::Payload;
+    use crate::peer::handshake::tests::{me, run, Dir, Node};
+    use crate::peer::handshake::{connect, Identity};
+    use crate::peer::wire::{Append, Body, Candidate, Entry, JoinReq, LogId, Vote};
+    use common::conf::{Conf, Peer, DEFAULTS};
+    use common::ctl::MemberRole;
+    use common::fs::{SessionId, Time};
+    use common::sys::random::random_u64;
+    use std::net::SocketAddr;
+    use std::time::Duration;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpSocket, TcpStream};
+    use tokio::time::timeout;
+
+    const LIMIT: Duration = Duration::from_secs(30);
+
+    fn conf(addr: SocketAddr) -> Conf {
+        let peer = |id, port| Peer {
+            id: NodeId(id),
+            addr: (addr.ip(), port).into(),
+            descr: None,
+        };
+        Conf {
+            cluster: "test".into(),
+            node: NodeId(1),
+            listen: addr,
+            data: DEFAULTS.data.into(),
+            socket: DEFAULTS.socket.into(),
+            lock_lease: DEFAULTS.lock_lease,
+            log_limit: DEFAULTS.log_limit,
+            reserve: DEFAULTS.reserve,
+            scrub_rate: 0,
+            scrub_hours: None,
+            discover: Vec::new(),
+            // Nobody is at home there.
+            peers: vec![peer(1, addr.port()), peer(2, 1), peer(3, 1)],
+            mounts: Vec::new(),
+        }
+    }
+
+    /// Node 1 of three, which takes 16 connections.
+    async fn start() -> (Arc<Engine>, SocketAddr, Dir) {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("bind");
+        listener.set_nonblocking(true).expect("nonblocking");
+        let addr = listener.local_addr().expect("addr");
+        let Node { identity, dir } = me(1);
+        let engine = Engine::start(conf(addr), identity, 1).await;
+        engine.clone().serve_peers(listener.into(), 16);
+        (engine, addr, dir)
+    }
+
+    async fn say(to: &mut Conn, bytes: &[u8]) {
+        // It may have hung up already.
+        let _ = to.writer.half.write_all(bytes).await;
+        let _ = to.writer.half.flush().await;
+    }
+
+    async fn is_closed(conn: &mut Conn) -> bool {
+        let end = async { while matches!(conn.reader.read().await, Ok(Some(_))) {} };
+        timeout(LIMIT, end).await.is_ok()
+    }
+
+    /// The next frame that is not a keep-alive.
+    async fn answer(conn: &mut Conn) -> io::Result<Option<(RequestId, PeerMsg)>> {
+        loop {
+            match conn.reader.read().await {
+                Ok(Some((RequestId::KEEP_ALIVE, _))) => {}
+                other => return other,
+            }
+        }
+    }
+
+    async fn answers(me: &Identity, at: SocketAddr) -> bool {
+        let conn = connect(me, NodeId(1), at, LIMIT).await;
+        let mut conn = conn.expect("connect");
+        let said = conn.writer.write(RequestId(1), PeerMsg::Ping).await;
+        said.expect("write");
+        let answer = timeout(LIMIT, answer(&mut conn)).await.expect("in time");
+        matches!(answer, Ok(Some((RequestId(1), PeerMsg::Pong(_)))))
+    }
+
+    fn frame(head_len: u32, payload_len: u32, rest: &[u8]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for word in [head_len, payload_len, 1] {
+            bytes.extend_from_slice(&word.to_le_bytes());
+        }
+        bytes.extend_from_slice(rest);
+        bytes
+    }
+
+    fn message(msg: &PeerMsg) -> Vec<u8> {
+        let head = postcard::to_stdvec(msg).expect("postcard");
+        frame(head.len() as u32, 0, &head)
+    }
+
+    /// Whole messages that no member in its right mind would send.
+    fn nonsense() -> Vec<PeerMsg> {
+        let vote = |node, committed| Vote {
+            term: u64::MAX / 2,
+            node: NodeId(node),
+            committed,
+        };
+        let id = |term, index| LogId {
+            term,
+            node: NodeId(2),
+            index,
+        };
+        let append = |vote, prev, entries: &[LogId]| {
+            let entry = |id: &LogId| Entry {
+                id: *id,
+                body: Body::Blank,
+            };
+            PeerMsg::Append(Append {
+                vote,
+                prev,
+                commit: None,
+                entries: entries.iter().map(entry).collect(),
+            })
+        };
+        let candidate = |vote| Candidate {
+            vote,
+            last: None,
+            transfer: false,
+        };
+        vec![
+            append(vote(3, true), None, &[]),
+            append(vote(2, false), None, &[]),
+            append(vote(2, true), None, &[id(1, 5)]),
+            append(vote(2, true), None, &[id(2, 0), id(1, 1)]),
+            append(vote(2, true), Some(id(3, u64::MAX)), &[id(3, 0)]),
+            PeerMsg::Vote(candidate(vote(3, false))),
+            PeerMsg::PreVote(candidate(vote(2, true))),
+            PeerMsg::NotLeader,
+            PeerMsg::TransferLeaderRep(true),
+            PeerMsg::Join(JoinReq {
+                addr: None,
+                port: 1,
+                role: MemberRole::Voter,
+            }),
+        ]
+    }
+
+    /// It has proven who it is, and then says what it should not.
+    #[test]
+    fn a_mad_peer_harms_nobody() {
+        run(async {
+            let (engine, addr, dir) = start().await;
+            let mad = me(2);
+
+            let mut said = vec![
+                frame(u32::MAX, 0, &[]),
+                frame((8 << 20) + 1, 0, &[]),
+                frame(16, u32::MAX, &[0; 16]),
+                frame(0, 0, &[]),
+                frame(64, 0, &[0xff; 64]),
+                frame(1, 0, &[0x7f]),
+                frame(1, 1000, &[11; 1001]),
+            ];
+            said.extend(nonsense().iter().map(message));
+            for bytes in said {
+                let conn = connect(&mad.identity, NodeId(1), addr, LIMIT).await;
+                let mut conn = conn.expect("connect");
+                say(&mut conn, &bytes).await;
+                assert!(is_closed(&mut conn).await, "{bytes:?}");
+            }
+            for _ in 0..200 {
+                let conn = connect(&mad.identity, NodeId(1), addr, LIMIT).await;
+                let mut conn = conn.expect("connect");
+                let words: Vec<u64> = (0..20).map(|_| random_u64().expect("random")).collect();
+                let mut head: Vec<u8> = words.iter().flat_map(|w| w.to_le_bytes()).collect();
+                head[0] %= 15;
+                say(&mut conn, &frame(head.len() as u32, 0, &head)).await;
+            }
+            assert!(answers(&mad.identity, addr).await);
+            drop((engine, dir));
+        });
+    }
+
+    /// Without the bytes, which this node has not proposed, or keeps no more.
+    #[test]
+    fn what_is_not_kept_is_refused() {
+        run(async {
+            let (engine, addr, dir) = start().await;
+            let conn = connect(&me(2).identity, NodeId(1), addr, LIMIT).await;
+            let mut conn = conn.expect("connect");
+            let origin = Origin {
+                session: SessionId(7),
+                seq: 1,
+                acked: 0,
+            };
+            let id = LogId {
+                term: 1,
+                node: NodeId(2),
+                index: 0,
+            };
+            let command = Command {
+                origin: Some(origin),
+                time: Time::default(),
+                op: Op::Nop,
+                payload: Payload::new(vec![1; 100_000].into()),
+            };
+            let append = Append {
+                vote: Vote {
+                    term: 1,
+                    node: NodeId(2),
+                    committed: true,
+                },
+                prev: None,
+                commit: None,
+                entries: vec![Entry {
+                    id,
+                    body: Body::Command(command),
+                }],
+            };
+            for own in [0, 1] {
+                let msg = PeerMsg::AppendOwn(append.clone(), [own].into());
+                conn.writer
+                    .write(RequestId(own + 1), msg)
+                    .await
+                    .expect("write");
+                let answer = timeout(LIMIT, answer(&mut conn)).await.expect("in time");
+                assert!(matches!(answer, Ok(Some((_, PeerMsg::Refused)))), "{own}");
+            }
+            drop((engine, dir));
+        });
+    }
+
+    /// Who says nothing must not keep out who has something to say.
+    #[test]
+    fn the_silent_make_room() {
+        run(async {
+            let (engine, addr, dir) = start().await;
+            let other = me(2);
+            assert!(answers(&other.identity, addr).await);
+            let mut silent = Vec::new();
+            for _ in 0..300 {
+                silent.push(TcpStream::connect(addr).await.expect("connect"));
+            }
+            assert!(answers(&other.identity, addr).await);
+            drop((engine, dir, silent));
+        });
+    }
+
+    /// Nor must those from elsewhere keep out who is far, and slow to say it.
+    #[test]
+    fn strangers_make_room_for_their_own() {
+        run(async {
+            let (engine, addr, dir) = start().await;
+            let peer = TcpStream::connect(addr).await.expect("connect");
+            let mut strangers = Vec::new();
+            for _ in 0..20 {
+                let socket = TcpSocket::new_v4().expect("socket");
+                if socket.bind(([127, 0, 0, 9], 0).into()).is_err() {
+                    // Where the loopback has one address.
+                    return;
+                }
+                strangers.push(socket.connect(addr).await.expect("connect"));
+            }
+            let ended = timeout(LIMIT, strangers[10].read_u8()).await;
+            assert!(ended.expect("a stranger stays").is_err());
+            let said = peer.try_read(&mut [0]).expect_err("hung up");
+            assert_eq!(said.kind(), io::ErrorKind::WouldBlock);
+            drop((engine, dir));
+        });
+    }
+}

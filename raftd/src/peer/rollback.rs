@@ -1,0 +1,165 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Detects a data directory that was rolled back.
+
+use super::link::Link;
+use super::wire::{PeerMsg, Pong};
+use super::{Peer, Peers, PING_INTERVAL};
+use common::fs::NodeId;
+use common::log_warnx;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Whoever can answer has done so by then.
+const RECALL_MAX: Duration = Duration::from_secs(3);
+/// Who is being started accepts connections by then.
+const STARTS_FOR: Duration = Duration::from_millis(1500);
+
+impl Peers {
+    /// Once for each connection: without a new one neither has begun anew.
+    pub(super) async fn ask_to_recall(&self, id: NodeId, control: &Link) {
+        if self
+            .table
+            .lock()
+            .get(&id)
+            .is_none_or(|peer| peer.has_recalled)
+        {
+            return;
+        }
+        let Ok(PeerMsg::Recalled { had, agreed }) =
+            control.call(PeerMsg::Recall, PING_INTERVAL).await
+        else {
+            return;
+        };
+        self.had.fetch_max(had, Ordering::Relaxed);
+        self.agreed.fetch_max(agreed, Ordering::Relaxed);
+        let last = self.own_last_index();
+        if had > last && !self.me.store.is_resyncing() {
+            let first = last + 1;
+            log_warnx!(
+                "an old copy of the data directory: lacks entries {first} to {had} of the log"
+            );
+        }
+        if let Some(peer) = self.table.lock().get_mut(&id) {
+            peer.has_recalled = true;
+        }
+    }
+
+    /// The last entry that the peer ever told to have applied.
+    pub fn recall(&self, id: NodeId) -> u64 {
+        self.table
+            .lock()
+            .get(&id)
+            .map_or(0, |p| p.had.max(p.applied))
+    }
+
+    /// Whether the rollback check with one of `voters` is still to come.  A voter that refuses
+    /// connections is not running and has nothing to tell; one that is cut off is not awaited
+    /// for long.
+    pub fn awaits_rollback_check(&self, mut voters: impl Iterator<Item = NodeId>) -> bool {
+        let (table, since) = (self.table.lock(), self.started.elapsed());
+        let is_silent = |id: NodeId| {
+            let Some(peer) = table.get(&id).filter(|peer| !peer.has_recalled) else {
+                return false;
+            };
+            let state = peer.links.as_ref().map(|links| links.control.check());
+            let refuses = |e: io::Error| e.kind() == io::ErrorKind::ConnectionRefused;
+            since < STARTS_FOR || !state.is_some_and(|state| state.is_err_and(refuses))
+        };
+        since < RECALL_MAX && voters.any(|id| id != self.me.node && is_silent(id))
+    }
+
+    /// Whether this node may vote for one whose log ends there: it must have all that is
+    /// agreed, and this node could have forgotten that.
+    pub fn may_lead(&self, last: u64) -> bool {
+        let known = [&self.had, &self.agreed].map(|known| known.load(Ordering::Relaxed));
+        known.iter().all(|known| last >= *known)
+    }
+
+    /// Whether its data directory is an old copy: it has forgotten what it had.
+    pub fn is_old_copy(&self) -> bool {
+        let last = self.own_last_index();
+        last < self.had.load(Ordering::Relaxed)
+    }
+
+    /// Whether the vote of a peer whose log ends there counts.  Not if it has forgotten
+    /// what this node cannot prove to have.
+    pub fn counts(&self, id: NodeId, last: u64) -> bool {
+        let had = self.recall(id);
+        last >= had || self.me.store.agreed() >= had
+    }
+}
+
+impl Peer {
+    /// Whatever is applied is in the log on its disk, and stays there: if not, this is
+    /// another disk, or what it had some time ago.
+    pub(super) fn note_applied(&mut self, pong: &Pong) {
+        if pong.resync.is_none() && pong.last_index < self.applied {
+            let label = self.label();
+            log_warnx!("{label}: has an old copy of its data directory");
+            (self.had, self.applied) = (self.had.max(self.applied), 0);
+        }
+        if pong.last_index >= self.had {
+            self.had = 0;
+        }
+        self.applied = self.applied.max(pong.applied);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::handshake::tests::me;
+
+    #[test]
+    fn the_vote_of_an_old_copy_does_not_count() {
+        let node = me(1);
+        let it = common::conf::Peer {
+            id: NodeId(2),
+            addr: ([127, 0, 0, 1], 1).into(),
+            descr: None,
+        };
+        let peers = Peers::new(node.identity, &[it]);
+        let it = NodeId(2);
+        let says = |last_index, applied| {
+            let pong = Pong {
+                last_index,
+                applied,
+                floor: 0,
+                sick: false,
+                reach: None,
+                digest: None,
+                resync: None,
+            };
+            peers.heard(it, Ok(pong), Duration::ZERO);
+            peers.table.lock().get(&it).unwrap().had
+        };
+        assert_eq!(says(10, 8), 0);
+        assert!(peers.counts(it, 10));
+        assert!(!peers.counts(it, 7), "not even before the next ping");
+        // Started anew, it has applied less, but its log is there.
+        assert_eq!(says(10, 3), 0);
+        assert_eq!(says(5, 3), 8);
+        assert_eq!(says(6, 4), 8);
+        assert!(!peers.counts(it, 6));
+        assert!(peers.counts(it, 8));
+        assert_eq!(says(9, 4), 0);
+        // With another directory it is another node.
+        peers.forget(it);
+        assert!(peers.counts(it, 0));
+        assert_eq!(says(1, 1), 0);
+    }
+}

@@ -1,0 +1,325 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Raft RPCs from a peer.  openraft asserts on impossible requests, so each is validated here
+//! before openraft sees it.  An invalid request closes the connection.
+
+use super::config::Raft;
+use super::leader_lease::Leases;
+use super::proposer::Proposer;
+use super::{heartbeat, read_index, submit, vote_guard, Consensus};
+use crate::env::clock::timeout;
+use crate::env::task::spawn;
+use crate::peer::server::{Accepted, REPLY_MAX};
+use crate::peer::wire::{Append, Body, Candidate, PeerMsg, Proposal, RequestId, Vote};
+use crate::store::types::{LogId, TypeConfig};
+use crate::store::wal::ENTRY_MAX;
+use crate::util::{invalid, Mutex};
+use common::fs::NodeId;
+use futures_util::{stream, StreamExt};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+/// An upper bound on the bytes that a log entry adds to its proposal.
+const ENTRY_OVERHEAD: usize = 512;
+/// The most appends of one connection that wait for openraft to take them.
+const APPENDS_MAX: usize = 16;
+
+/// Serves the Raft RPCs that arrive on one connection.
+pub struct Inbound {
+    raft: Raft,
+    leases: Arc<Leases>,
+    proposer: Arc<Proposer>,
+    pub conn: Accepted,
+    appends: Option<AppendStream>,
+}
+
+impl Inbound {
+    pub fn new(consensus: Consensus, conn: Accepted) -> Inbound {
+        Inbound {
+            raft: consensus.raft,
+            leases: consensus.leases,
+            proposer: consensus.proposer,
+            conn,
+            appends: None,
+        }
+    }
+
+    /// Reads the next request of any kind; None at the end of the connection.
+    pub async fn read(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
+        let (peer, has_appended) = (self.conn.peer, self.appends.is_some());
+        let leader = || self.raft.server_metrics().borrow_watched().current_leader;
+        // On a slow link, heartbeats are lost or delayed among the packets of a
+        // batch.  Those packets show as well that the leader is alive.
+        let on_partial = || {
+            if has_appended && leader() == Some(peer) {
+                self.leases.follows();
+            }
+        };
+        self.conn.read(on_partial).await
+    }
+
+    /// Serves an AppendEntries RPC without entries.
+    pub async fn heartbeat(&mut self, id: RequestId, rpc: Append) -> io::Result<()> {
+        check_leader(self.conn.peer, &rpc.vote)?;
+        if !rpc.entries.is_empty() {
+            return Err(invalid("heartbeat with entries"));
+        }
+        let rpc = rpc.try_into()?;
+        let (raft, leases) = (self.raft.clone(), self.leases.clone());
+        let answer = async move {
+            let answer = heartbeat::answer(&raft, &leases, rpc).await;
+            answer.map(PeerMsg::AppendRep)
+        };
+        self.conn.reply_later(id, answer).await
+    }
+
+    /// Serves a RequestVote RPC, or a pre-vote, whose answer promises nothing.
+    pub async fn vote(
+        &mut self,
+        id: RequestId,
+        rpc: Candidate,
+        is_pre_vote: bool,
+    ) -> io::Result<()> {
+        check_candidate(self.conn.peer, &rpc)?;
+        let last = rpc.last.map_or(0, |id| id.index);
+        let may_vote = vote_guard::may_vote(&self.raft, &self.leases.peers, last);
+        let raft = self.raft.clone();
+        let answer = async move {
+            let rep = match (may_vote, is_pre_vote) {
+                (true, true) => raft.pre_vote(rpc.into()).await.ok(),
+                (true, false) => raft.vote(rpc.into()).await.ok(),
+                (false, _) => None,
+            };
+            Some(PeerMsg::VoteRep(rep?.into()))
+        };
+        self.conn.reply_later(id, answer).await
+    }
+
+    /// Serves the leader's notice that it transfers leadership to the node `to`.
+    pub async fn transfer_leader(
+        &mut self,
+        id: RequestId,
+        from: Vote,
+        to: NodeId,
+        last: Option<LogId>,
+    ) -> io::Result<()> {
+        check_leader(self.conn.peer, &from)?;
+        let req = TransferLeaderRequest::new(from.into(), to, last);
+        let peers = &self.leases.peers;
+        let may_vote = vote_guard::may_vote(&self.raft, peers, peers.own_last_index());
+        let raft = self.raft.clone();
+        let answer = async move {
+            let rep = match may_vote {
+                true => raft.handle_transfer_leader(req).await.ok(),
+                false => None,
+            }?;
+            Some(PeerMsg::TransferLeaderRep(rep.is_ok()))
+        };
+        self.conn.reply_later(id, answer).await
+    }
+
+    /// Whether this node's log ends before the entry that precedes `first`, so that a log which
+    /// begins at `first` cannot continue it.
+    pub fn has_gap_before(&self, first: u64) -> bool {
+        let last = self.raft.metrics().borrow_watched().last_log_index;
+        first > last.map_or(0, |last| last.saturating_add(1))
+    }
+
+    /// Serves a ReadIndex request.  The answer also renews the lease of the peer's session, so
+    /// a member gets one only if `may_renew` agrees, and a removed node never does.
+    pub async fn read_index(
+        &mut self,
+        id: RequestId,
+        wants_lease: bool,
+        may_renew: impl FnOnce(NodeId) -> bool,
+    ) -> io::Result<()> {
+        let (raft, leases, peer) = (self.raft.clone(), self.leases.clone(), self.conn.peer);
+        let may_answer = self.is_from_member() && may_renew(peer);
+        let answer = async move {
+            let answer = match may_answer {
+                true => read_index::answer(&raft, &leases, wants_lease.then_some(peer)).await,
+                false => PeerMsg::ReadIndexRep(None),
+            };
+            leases.peers.waits(peer).reads();
+            Some(answer)
+        };
+        self.conn.reply_later(id, answer).await
+    }
+
+    fn is_from_member(&self) -> bool {
+        let m = self.raft.metrics();
+        let m = m.borrow_watched();
+        let mut nodes = m.membership_config.nodes();
+        nodes.any(|(id, _)| *id == self.conn.peer)
+    }
+
+    /// Appends the peer's proposals to the log.  Replies only if this node is not the leader.
+    pub async fn propose(&mut self, id: RequestId, batch: Vec<Proposal>) -> io::Result<()> {
+        check_proposals(&batch)?;
+        let session = batch.first().and_then(|p| p.origin).map(|o| o.session);
+        self.leases.peers.waits(self.conn.peer).proposes(session);
+        match submit::submit(&self.raft, &self.leases, batch).await {
+            true => Ok(()),
+            false => self.conn.reply(id, PeerMsg::NotLeader).await,
+        }
+    }
+
+    /// Serves an append that omits the payloads of the entries at the positions `own`, which
+    /// this node has proposed.  Refuses it if the proposer no longer has one of them.
+    pub async fn append_own(
+        &mut self,
+        id: RequestId,
+        mut rpc: Append,
+        own: &BTreeSet<u32>,
+    ) -> io::Result<()> {
+        let is_complete = own.iter().all(|i| {
+            let entry = rpc.entries.get_mut(*i as usize);
+            let Some(Body::Command(cmd)) = entry.map(|entry| &mut entry.body) else {
+                return false;
+            };
+            let (len, crc) = (cmd.payload.len, cmd.payload.crc);
+            let kept = cmd
+                .origin
+                .and_then(|origin| self.proposer.kept(origin, len));
+            let kept = kept.filter(|kept| (kept.len, kept.crc) == (len, crc));
+            kept.map(|kept| cmd.payload = kept).is_some()
+        });
+        match is_complete {
+            true => self.append(id, rpc).await,
+            false => self.conn.reply(id, PeerMsg::Refused).await,
+        }
+    }
+
+    /// Passes an AppendEntries RPC to the connection's append stream, which writes the reply.
+    /// Starts a new stream if the last one has ended.
+    pub async fn append(&mut self, id: RequestId, rpc: Append) -> io::Result<()> {
+        check_leader(self.conn.peer, &rpc.vote)?;
+        check_entries(&rpc)?;
+        let rpc = rpc.try_into()?;
+        let running = self.appends.as_ref().filter(|appends| appends.register(id));
+        let requests = match running {
+            Some(appends) => appends.requests.clone(),
+            None => {
+                let appends = self.start_append_stream();
+                appends.register(id);
+                self.appends.insert(appends).requests.clone()
+            }
+        };
+        // A stream that has ended meanwhile refuses this request with its others.  If the log
+        // blocks for REPLY_MAX, the leader has already reconnected.
+        let _ = timeout(REPLY_MAX, requests.send(rpc)).await?;
+        Ok(())
+    }
+
+    /// Starts an append stream and the task that writes its replies.  The stream ends at the
+    /// first append that openraft rejects, and the task refuses all later ones: the leader has
+    /// to resume from an earlier index.
+    fn start_append_stream(&self) -> AppendStream {
+        let (requests, rx) = mpsc::channel(APPENDS_MAX);
+        let input = stream::unfold(
+            rx,
+            |mut rx| async move { rx.recv().await.map(|rpc| (rpc, rx)) },
+        );
+        let mut results = Box::pin(self.raft.stream_append(input));
+        let writer = self.conn.writer.clone();
+        let unanswered = Arc::new(Mutex::new(Some(VecDeque::new())));
+        let appends = AppendStream {
+            requests,
+            unanswered: unanswered.clone(),
+        };
+        spawn(async move {
+            while let Some(Ok(rep)) = results.next().await {
+                let id = unanswered.lock().as_mut().and_then(VecDeque::pop_front);
+                let (Some(id), is_rejected) = (id, rep.is_err()) else {
+                    break;
+                };
+                let written = writer.reply(id, PeerMsg::AppendRep(rep.into())).await;
+                if is_rejected || written.is_err() {
+                    break;
+                }
+            }
+            let left = unanswered.lock().take();
+            for id in left.into_iter().flatten() {
+                if writer.reply(id, PeerMsg::Refused).await.is_err() {
+                    return;
+                }
+            }
+        });
+        appends
+    }
+}
+
+/// The input side of a running `Raft::stream_append`.
+struct AppendStream {
+    requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
+    /// The requests that await a reply, oldest first; None once the stream has ended.
+    unanswered: Arc<Mutex<Option<VecDeque<RequestId>>>>,
+}
+
+impl AppendStream {
+    /// Queues `id` for a reply.  Returns false if the stream has ended.
+    fn register(&self, id: RequestId) -> bool {
+        let mut unanswered = self.unanswered.lock();
+        let ids = unanswered.as_mut();
+        ids.map(|ids| ids.push_back(id)).is_some()
+    }
+}
+
+/// A leader speaks for itself, by a vote that a quorum has granted.
+pub fn check_leader(peer: NodeId, vote: &Vote) -> io::Result<()> {
+    match vote.committed && vote.node == peer {
+        true => Ok(()),
+        false => Err(invalid("not the leader it says it is")),
+    }
+}
+
+fn check_candidate(peer: NodeId, rpc: &Candidate) -> io::Result<()> {
+    match !rpc.vote.committed && rpc.vote.node == peer {
+        true => Ok(()),
+        false => Err(invalid("asks votes for another node")),
+    }
+}
+
+/// The log takes no entry that is larger, and openraft stops when the log
+/// refuses one.
+fn check_proposals(batch: &[Proposal]) -> io::Result<()> {
+    let fits = |p: &Proposal| {
+        let head = postcard::experimental::serialized_size(p).unwrap_or(usize::MAX);
+        head.saturating_add(p.payload.len as usize) < ENTRY_MAX - ENTRY_OVERHEAD
+    };
+    match batch.iter().all(fits) {
+        true => Ok(()),
+        false => Err(invalid("proposal too large")),
+    }
+}
+
+/// Indexes are consecutive and leaders do not go back, as in any log.
+fn check_entries(rpc: &Append) -> io::Result<()> {
+    let mut prev = rpc.prev;
+    for entry in &rpc.entries {
+        let id = entry.id;
+        let want = prev.map_or(0, |p| p.index.saturating_add(1));
+        let back = prev.is_some_and(|p| (id.term, id.node) < (p.term, p.node));
+        if id.index != want || back || (id.term, id.node) > (rpc.vote.term, rpc.vote.node) {
+            return Err(invalid("entries out of order"));
+        }
+        prev = Some(id);
+    }
+    Ok(())
+}

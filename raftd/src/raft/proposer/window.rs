@@ -1,0 +1,356 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The window of pending proposals: their order, batching, and when to resend or probe.
+
+use crate::env::clock::Instant;
+use crate::fs::op::{Op, Origin};
+use crate::fs::payload::Payload;
+use crate::fs::{Outcome, Verdict};
+use crate::peer::wire::Proposal;
+use common::fatalx;
+use common::fs::{SessionId, Time};
+use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// One batch on its way to the leader.
+const BATCH_OPS: usize = 256;
+const BATCH_BYTES: usize = 1 << 20;
+/// Operations and payloads that go together in one entry.  A larger payload is that of one.
+const RUN_BYTES: usize = 64 << 10;
+/// A probe is sent after this long without a result: openraft silently drops a
+/// proposal that reaches it just as its lease expires.  Doubled for each further probe.
+const STALL_MIN: Duration = Duration::from_secs(1);
+const STALL_MAX: Duration = Duration::from_secs(16);
+/// The first probe also waits until a batch could have crossed a link this slow, in
+/// bytes a second.
+const SLOW_LINK: usize = 256 << 10;
+
+/// Called once: when this node has applied the operation, with the index of
+/// its entry; or when it is given up, with index 0.
+pub type Done = Box<dyn FnOnce(u64, Outcome) + Send>;
+
+/// One fused in the life of raftd.  The successor of one that was lost has the
+/// same mount and a kernel that was told nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Attachment(pub u64);
+
+/// A share of the window, given back when its operation is resolved.
+pub struct Room {
+    pub(super) _ops: OwnedSemaphorePermit,
+    pub(super) _bytes: Option<OwnedSemaphorePermit>,
+}
+
+pub struct Pending {
+    pub op: Op,
+    pub payload: Payload,
+    pub deadline: Instant,
+    pub done: Option<Done>,
+    pub room: Option<Room>,
+    /// The fused that asked.
+    pub from: Option<Attachment>,
+    /// Its number among the speculative operations, if it is one.
+    pub foreseen: Option<u64>,
+}
+
+pub struct Window {
+    pub session: Option<SessionId>,
+    /// Seq of the first pending one; all below are resolved.
+    pub first: u64,
+    pub pending: VecDeque<Pending>,
+    /// All up to this seq have been sent on the present route.
+    pub sent: u64,
+    /// Moves with each resolved one.
+    pub resolved: u64,
+    /// This node leads, and nothing is on another way.
+    pub local: bool,
+    /// The task has a batch in its hands.
+    pub sending: bool,
+    /// The seq that a Gap has asked for.
+    pub gap: Option<u64>,
+    /// Seq of the latest probe, if nothing was resent after it was queued.
+    pub probe: Option<u64>,
+    /// The first one was refused: others hold what it needs.
+    pub held: bool,
+    /// The leader's clock when this node last heard of it, and the last time that was
+    /// told by that.
+    pub clock: (Time, Instant),
+    pub told: Time,
+    /// Until when something may wait that nobody waits for.
+    pub lazy: Option<Instant>,
+    /// Moves when `sent` goes back, so that a batch under way notices.
+    pub rewinds: u64,
+}
+
+impl Window {
+    pub fn new() -> Window {
+        Window {
+            session: None,
+            first: 1,
+            pending: VecDeque::new(),
+            sent: 0,
+            resolved: 0,
+            local: false,
+            sending: false,
+            gap: None,
+            probe: None,
+            held: false,
+            clock: (Time::default(), Instant::now()),
+            told: Time::default(),
+            lazy: None,
+            rewinds: 0,
+        }
+    }
+
+    /// The pending one that this verdict resolves.
+    pub fn take(&mut self, seq: u64, verdict: &Verdict) -> Option<(Pending, Outcome)> {
+        let outcome = match verdict {
+            Verdict::Done(outcome) | Verdict::Duplicate(Some(outcome)) => outcome.clone(),
+            Verdict::Duplicate(None) => return None,
+            Verdict::Gap { expected } => {
+                // Of a burst of them the first is enough, unless the resend was lost too.
+                if self.gap.replace(*expected) != Some(*expected) || self.probe == Some(seq) {
+                    self.probe = None;
+                    self.sent = self.sent.min(expected.saturating_sub(1));
+                    self.rewinds += 1;
+                }
+                return None;
+            }
+            Verdict::Held { .. } => {
+                // What was sent behind it comes upon a gap.
+                (self.held, self.gap) = (true, Some(seq));
+                self.probe = None;
+                self.sent = self.sent.min(seq.saturating_sub(1));
+                self.rewinds += 1;
+                return None;
+            }
+            // fused/loss.rs replaces it.
+            Verdict::Lost => return None,
+            Verdict::Retired => fatalx!("session retired: another raftd runs as this node"),
+        };
+        if seq != self.first {
+            return None;
+        }
+        let pending = self.pending.pop_front()?;
+        // One that was refused may have been given up.
+        self.held = false;
+        self.first += 1;
+        self.sent = self.sent.max(seq);
+        self.resolved += 1;
+        Some((pending, outcome))
+    }
+
+    /// Everything pending is to be sent again.
+    pub fn rewind(&mut self) {
+        self.sent = self.first - 1;
+        self.local = false;
+        self.gap = None;
+        self.probe = None;
+        self.rewinds += 1;
+    }
+
+    /// Queues a Nop whose verdict shows whether the leader has logged all before it.
+    fn queue_probe(&mut self) {
+        self.pending.push_back(Pending {
+            op: Op::Nop,
+            payload: Payload::none(),
+            deadline: Instant::now(),
+            done: None,
+            room: None,
+            from: None,
+            foreseen: None,
+        });
+        self.probe = Some(self.last());
+    }
+
+    /// Whether what is not sent may wait for more of its kind.
+    pub fn is_lazy(&self) -> bool {
+        self.lazy.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Operations that are not sent, and their bytes, if these are few.
+    pub fn unsent(&self, few: usize) -> (usize, usize) {
+        let skip = (self.sent + 1).saturating_sub(self.first) as usize;
+        let unsent = self.pending.len().saturating_sub(skip);
+        let bytes = self.pending.iter().rev().take(unsent.min(few));
+        (unsent, bytes.map(|p| p.payload.len as usize).sum())
+    }
+
+    pub fn last(&self) -> u64 {
+        self.first + self.pending.len() as u64 - 1
+    }
+
+    /// The next operations to send, and the last of them.
+    pub fn batch(&self) -> (Vec<Proposal>, Option<u64>) {
+        let Some(session) = self.session else {
+            return (Vec::new(), None);
+        };
+        let skip = (self.sent + 1).saturating_sub(self.first) as usize;
+        let (mut bytes, mut last, mut of_run) = (0, None, 0);
+        let mut runs: Vec<Vec<&Pending>> = Vec::new();
+        for (i, p) in self.pending.iter().enumerate().skip(skip).take(BATCH_OPS) {
+            let len = p.payload.len as usize + p.op.run_len();
+            (bytes, of_run) = (bytes + len, of_run + len);
+            let is_held = self.held && p.op.changes_tree();
+            if is_held || bytes > BATCH_BYTES && last.is_some() {
+                break;
+            }
+            last = Some(self.first + i as u64);
+            let goes_with = |run: &&mut Vec<&Pending>| run.last().is_some_and(|q| p.is_like(q));
+            match runs.last_mut().filter(goes_with) {
+                Some(run) if of_run <= RUN_BYTES => run.push(p),
+                _ => {
+                    runs.push(vec![p]);
+                    of_run = len;
+                }
+            }
+        }
+        let mut origin = Origin {
+            session,
+            seq: self.first + skip as u64,
+            acked: self.first - 1,
+        };
+        let proposal = |run: Vec<&Pending>| {
+            let first = Some(origin);
+            origin.seq += run.len() as u64;
+            let (op, payload) = joined(&run);
+            Proposal {
+                origin: first,
+                op,
+                payload,
+            }
+        };
+        (runs.into_iter().map(proposal).collect(), last)
+    }
+}
+
+impl Pending {
+    /// Whether both can be in one entry: answered ahead, and for the same fused.
+    fn is_like(&self, other: &Pending) -> bool {
+        match (&self.op, &other.op) {
+            (Op::Run { hold: a, .. }, Op::Run { hold: b, .. }) => a == b && self.from == other.from,
+            _ => false,
+        }
+    }
+}
+
+/// Those of what is queued are in memory.
+pub fn concat<'p>(payloads: impl Iterator<Item = &'p Payload> + Clone) -> Payload {
+    let payloads = payloads.filter(|payload| payload.len > 0);
+    match payloads.clone().count() {
+        0 | 1 => payloads.clone().next().cloned().unwrap_or_default(),
+        _ => {
+            let bytes = payloads.filter_map(|payload| payload.bytes().ok());
+            Payload::new(bytes.collect::<Vec<_>>().concat().into())
+        }
+    }
+}
+
+/// All of them as one.
+fn joined(run: &[&Pending]) -> (Op, Payload) {
+    let [first, others @ ..] = run else {
+        return (Op::Nop, Payload::none());
+    };
+    let mut op = first.op.clone();
+    let Op::Run { items, .. } = &mut op else {
+        return (op, first.payload.clone());
+    };
+    for p in others {
+        if let Op::Run { items: more, .. } = &p.op {
+            items.extend_from_slice(more);
+        }
+    }
+    let payload = concat(run.iter().map(|p| &p.payload));
+    (op, payload)
+}
+
+/// Decides when to send a probe.
+pub struct Stall {
+    /// `Window::resolved` when it last moved.
+    resolved: u64,
+    /// The time of the last result or probe.
+    since: Instant,
+    limit: Duration,
+}
+
+impl Stall {
+    pub fn new(resolved: u64, since: Instant) -> Stall {
+        Stall {
+            resolved,
+            since,
+            limit: STALL_MIN,
+        }
+    }
+
+    pub fn probe_if_due(&mut self, window: &mut Window, now: Instant) {
+        let awaits_result = window.sent >= window.first && !window.held;
+        if window.resolved != self.resolved || !awaits_result {
+            *self = Stall::new(window.resolved, now);
+            return;
+        }
+        let Some(late) = now.duration_since(self.since).checked_sub(self.limit) else {
+            return;
+        };
+        let bytes: usize = window.pending.iter().map(|p| p.payload.len as usize).sum();
+        if late.as_secs() >= (bytes.min(BATCH_BYTES) / SLOW_LINK) as u64 {
+            window.queue_probe();
+            (self.since, self.limit) = (now, STALL_MAX.min(2 * self.limit));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A window in which three operations have been sent.
+    fn three_sent() -> Window {
+        let mut window = Window::new();
+        (0..3).for_each(|_| window.queue_probe());
+        (window.sent, window.probe) = (3, None);
+        window
+    }
+
+    #[test]
+    fn a_stall_sends_probes_and_resends_nothing() {
+        let (mut window, start) = (three_sent(), Instant::now());
+        let mut stall = Stall::new(0, start);
+        let mut probes = Vec::new();
+        for second in 0..50 {
+            stall.probe_if_due(&mut window, start + Duration::from_secs(second));
+            if window.sent < window.last() {
+                probes.push(second);
+                window.sent += 1;
+            }
+        }
+        assert_eq!(probes, [1, 3, 7, 15, 31, 47]);
+        assert_eq!(window.rewinds, 0);
+    }
+
+    #[test]
+    fn a_probe_finds_a_lost_resend() {
+        let mut window = three_sent();
+        let gap = Verdict::Gap { expected: 1 };
+        window.take(2, &gap);
+        assert_eq!(window.sent, 0);
+        window.sent = 3;
+        window.take(3, &gap);
+        assert_eq!(window.sent, 3, "one resend for a burst of gaps");
+        window.queue_probe();
+        window.sent = 4;
+        window.take(4, &gap);
+        assert_eq!(window.sent, 0);
+    }
+}

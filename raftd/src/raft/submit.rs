@@ -1,0 +1,100 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The leader's side of a proposal: stamps it with the leader's clock and appends it to the log.
+
+use super::config::{Raft, LEASE};
+use super::leader_lease::Leases;
+use crate::env::clock::{now, sleep, timeout};
+use crate::fs::op::{Command, Op};
+use crate::peer::wire::Proposal;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::async_runtime::Instant as _;
+use std::time::Duration;
+
+/// What the leader's own log may have in memory, of all nodes.
+const QUEUE_BYTES: usize = 64 << 20;
+/// A leader whose lease has expired holds proposals this long for its renewal.  To
+/// refuse them would make the proposer resend those that are already logged.
+const LEASE_GRACE: Duration = Duration::from_secs(2);
+/// Interval at which a waiting batch checks the lease and the log's queue again.
+const RETRY: Duration = Duration::from_millis(20);
+
+/// The leader's part: stamps proposals with its clock and logs them in their
+/// order.  False if this node does not lead; what was logged before that was
+/// noticed does no harm, since it will be sent again under the same seqs.
+pub async fn submit(raft: &Raft, leases: &Leases, batch: Vec<Proposal>) -> bool {
+    let peers = &leases.peers;
+    let log = peers.me.store.log();
+    let mut flushed = log.flushed();
+    loop {
+        if !await_lease(raft).await {
+            return false;
+        }
+        if log.queued_bytes() <= QUEUE_BYTES {
+            break;
+        }
+        // The others may go on without this node's disk, see health.rs.
+        let _ = timeout(RETRY, flushed.changed()).await;
+    }
+    if batch.iter().any(|p| p.op.is_seen()) {
+        let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
+        leases.readers.end_for(peers, &ops).await;
+        // That may have taken a while.
+        if !may_write(raft) {
+            return false;
+        }
+    }
+    for p in batch {
+        let command = Command {
+            origin: p.origin,
+            time: now(),
+            op: p.op,
+            payload: p.payload,
+        };
+        if raft.client_write_ff(command, None).await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
+/// Whether openraft would take a proposal.  It drops one that it does not
+/// take, and tells nobody: a leader whose lease has run out, as that of a new
+/// one before its first answer has, takes none.
+pub(super) fn may_write(raft: &Raft) -> bool {
+    lease_age(raft).is_some_and(|age| age < LEASE)
+}
+
+/// Like `may_write`, but waits for the renewal of a lease that has just expired.
+async fn await_lease(raft: &Raft) -> bool {
+    loop {
+        match lease_age(raft) {
+            Some(age) if age < LEASE => return true,
+            Some(age) if age < LEASE + LEASE_GRACE => sleep(RETRY).await,
+            _ => return false,
+        }
+    }
+}
+
+/// The time since a quorum last acknowledged this node; None unless it is the leader.
+fn lease_age(raft: &Raft) -> Option<Duration> {
+    let m = raft.metrics();
+    let m = m.borrow_watched();
+    match m.membership_config.voter_ids().count() {
+        _ if !m.state.is_leader() => None,
+        1 => Some(Duration::ZERO),
+        _ => m.last_quorum_acked.map(|at| at.elapsed()),
+    }
+}

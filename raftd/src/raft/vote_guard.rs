@@ -1,0 +1,56 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Keeps a node from voting while its data directory may be new, or rolled back.  Such a node
+//! could have forgotten entries that it acknowledged, and elect a leader that lacks them.
+
+use super::config::Raft;
+use crate::peer::Peers;
+use common::fs::NodeId;
+use openraft::async_runtime::watch::WatchReceiver;
+
+/// Whether this node may vote for a candidate whose log ends at `last`.
+pub fn may_vote(raft: &Raft, peers: &Peers, last: u64) -> bool {
+    unmet(raft, peers).is_empty() && !is_unsure(raft, peers) && peers.may_lead(last)
+}
+
+/// The voters in dfsd.conf with which this node has never completed a handshake.
+///
+/// If this node has an empty data directory under an old node ID, a peer notices that in the
+/// handshake, and any one of them may be the last that remembers.  A replaced node need not
+/// wait, because the cluster knows its state (cluster/replace.rs), and a node that joined with
+/// a token has a new ID.
+pub fn unmet(raft: &Raft, peers: &Peers) -> Vec<NodeId> {
+    let m = raft.metrics();
+    let m = m.borrow_watched();
+    let met = peers.me.store.met();
+    if met.is_replaced(peers.me.node) {
+        return Vec::new();
+    }
+    let is_unmet =
+        |id| peers.is_configured(id) && met.store_of(id).is_none() && !met.is_replaced(id);
+    let voters = m.membership_config.voter_ids();
+    voters
+        .filter(|id| *id != peers.me.node && is_unmet(*id))
+        .collect()
+}
+
+/// Whether a running voter has yet to tell how much of the log this node once had
+/// (peer/rollback.rs).  Two rolled-back nodes of three would be a majority that has forgotten
+/// committed entries.
+pub fn is_unsure(raft: &Raft, peers: &Peers) -> bool {
+    let m = raft.metrics();
+    let m = m.borrow_watched();
+    peers.awaits_rollback_check(m.membership_config.voter_ids())
+}
