@@ -53,7 +53,9 @@ use crate::{lookup, Parent, Stop};
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlAttach, CtlResult};
 use common::log::reason;
-use common::msg::{FusedToParent, Lane, ParentToFused, ParentToRaftd, BULK_BUF, CONTROL_BUF};
+use common::msg::{
+    ChannelKind, FusedToParent, ParentToFused, ParentToRaftd, BULK_BUF, CONTROL_BUF,
+};
 use common::proc::{Exit, Pid};
 use common::sys::mount::LOSES_PARENTS;
 use common::sys::socket::{set_bufs, socketpair};
@@ -315,10 +317,13 @@ impl Parent {
         };
         let mut fused = Fused::start("fused", self.options.debug)?;
         fused.send(ParentToFused::ReconfMount(m.clone()), None);
-        for (lane, bytes) in [(Lane::Control, CONTROL_BUF), (Lane::Bulk, BULK_BUF)] {
+        for (channel, bytes) in [
+            (ChannelKind::Control, CONTROL_BUF),
+            (ChannelKind::Bulk, BULK_BUF),
+        ] {
             let (ours, theirs) = lane_pair(bytes).map_err(say("socketpair"))?;
-            fused.send(ParentToFused::SocketIpc { lane }, Some(ours));
-            self.lanes.push((m.id, lane, theirs));
+            fused.send(ParentToFused::SocketIpc { channel }, Some(ours));
+            self.lanes.push((m.id, channel, theirs));
         }
         if self.restart.is_none() {
             self.pass_lanes();
@@ -344,10 +349,10 @@ impl Parent {
 
     /// Gives raftd its ends of the channels to new fused processes.
     pub fn pass_lanes(&mut self) {
-        for (mount, lane, socket) in std::mem::take(&mut self.lanes) {
+        for (mount, channel, socket) in std::mem::take(&mut self.lanes) {
             // A reload during a restart may have removed it.
             if self.conf.mount(mount).is_some() {
-                let msg = ParentToRaftd::SocketIpc { mount, lane };
+                let msg = ParentToRaftd::SocketIpc { mount, channel };
                 self.raftd.send(msg, Some(socket));
             }
         }
@@ -357,7 +362,7 @@ impl Parent {
     pub fn ctl_mount(&mut self, client: u32, attach: CtlAttach) {
         let id = attach.mount;
         if let Some(narrow) = self.conf.mount(id).and_then(|m| attach.wider(m)) {
-            return self.answer(client, CtlResult::Wider(narrow));
+            return self.answer(client, CtlResult::NotRestricted(narrow));
         }
         let slot = self.mounts.get_mut(&id);
         let result = match slot.as_ref().map(|slot| &slot.state) {

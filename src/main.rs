@@ -37,7 +37,7 @@ mod sock;
 use child::Child;
 use common::conf::{Conf, Mount, MountId, Secret, CONF_FILE};
 use common::log::{self, reason};
-use common::msg::{Lane, ParentToRaftd, RaftdToParent};
+use common::msg::{ChannelKind, ParentToRaftd, RaftdToParent};
 use common::proc::{self, Exit};
 use common::sys::daemon;
 use common::sys::mount::FUSE_DEVICE;
@@ -110,7 +110,7 @@ struct Parent {
     /// raftd ends to start anew, and is killed if it has not by then.
     restart: Option<Instant>,
     /// Channels of the mounts started during a restart, for the next raftd.
-    lanes: Vec<(MountId, Lane, OwnedFd)>,
+    lanes: Vec<(MountId, ChannelKind, OwnedFd)>,
 }
 
 fn usage() -> ! {

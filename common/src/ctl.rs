@@ -19,12 +19,16 @@
 //! A request is answered by records of its kind and End, or by Result alone.
 
 use crate::conf::{Mount, MountId};
-use crate::fs::{FsError, InodeNo, NodeId};
+use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
 use crate::imsg::Message;
 use crate::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
+use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Deref;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::Path;
 
 /// Largest frame on the control socket.
 pub const CTL_FRAME_MAX: usize = 16384;
@@ -45,19 +49,19 @@ pub enum CtlReq {
     Umount(MountId),
     /// Quota for the tree that the path lies in, or for each that has one.
     /// Anybody may ask.
-    ShowQuota(Option<String>),
+    ShowQuota(Option<CtlPath>),
     /// Limits of a directory tree, or of the whole for "/"; None stays as it
     /// is, 0 is no limit.
     SetQuota {
-        path: String,
+        path: CtlPath,
         bytes: Option<u64>,
         inodes: Option<u64>,
     },
-    DropQuota(String),
+    DropQuota(CtlPath),
     /// An exclusive lock of the whole file of that path of the tree, held until
     /// the client closes its end: Locked or Result, then LockLost if it is.
     Lock {
-        path: String,
+        path: CtlPath,
         /// The client's, to be shown.
         pid: u32,
         wait: bool,
@@ -66,7 +70,7 @@ pub enum CtlReq {
     CancelLock(u64),
     /// The leader hands over to that node, or to any that is fit.
     Transfer(Option<NodeId>),
-    /// Differs for whatever differs between nodes, and again and again Verified,
+    /// Difference for whatever differs between nodes, and again and again Verified,
     /// until it is over or the client has gone.
     Verify,
     /// The data of that node are lost: it may come back with an empty directory.
@@ -83,7 +87,7 @@ pub enum CtlReq {
         addr: Option<IpAddr>,
     },
     /// Let one more node join, in place of that one, which is down for good: Token.
-    Invite(Option<NodeId>),
+    CreateToken(Option<NodeId>),
     Join {
         token: String,
         role: MemberRole,
@@ -93,7 +97,7 @@ pub enum CtlReq {
     /// The same of one that is down.
     Remove(NodeId),
     /// Whether a member votes.
-    SetVotes {
+    SetVoter {
         node: NodeId,
         votes: bool,
     },
@@ -103,6 +107,24 @@ pub enum CtlReq {
     },
     /// This node goes on alone, in the cluster of that name.
     Recover(String),
+}
+
+/// A path in a request.  serde rejects a `PathBuf` that is not UTF-8; this takes any bytes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CtlPath(#[serde(with = "as_bytes")] Vec<u8>);
+
+impl<P: Into<OsString>> From<P> for CtlPath {
+    fn from(path: P) -> CtlPath {
+        CtlPath(path.into().into_vec())
+    }
+}
+
+impl Deref for CtlPath {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        Path::new(OsStr::from_bytes(&self.0))
+    }
 }
 
 /// What a member of the cluster is there for.
@@ -115,7 +137,7 @@ pub enum MemberRole {
     Witness,
     Leaving,
     /// Was a member once.
-    Gone,
+    Removed,
 }
 
 impl fmt::Display for MemberRole {
@@ -125,7 +147,7 @@ impl fmt::Display for MemberRole {
             MemberRole::Learner => "learner",
             MemberRole::Witness => "witness",
             MemberRole::Leaving => "leaving",
-            MemberRole::Gone => "gone",
+            MemberRole::Removed => "gone",
         })
     }
 }
@@ -175,13 +197,13 @@ impl CtlAttach {
     }
 
     /// The first that is taken for granted and not so.
-    pub fn wider(&self, conf: &Mount) -> Option<Narrow> {
+    pub fn wider(&self, conf: &Mount) -> Option<Restriction> {
         [
-            (self.read_only, conf.read_only, Narrow::ReadOnly),
-            (self.nosuid, conf.nosuid, Narrow::Nosuid),
-            (self.nodev, conf.nodev, Narrow::Nodev),
-            (self.noexec, conf.noexec, Narrow::Noexec),
-            (self.noatime, conf.noatime, Narrow::Noatime),
+            (self.read_only, conf.read_only, Restriction::ReadOnly),
+            (self.nosuid, conf.nosuid, Restriction::Nosuid),
+            (self.nodev, conf.nodev, Restriction::Nodev),
+            (self.noexec, conf.noexec, Restriction::Noexec),
+            (self.noatime, conf.noatime, Restriction::Noatime),
         ]
         .into_iter()
         .find_map(|(want, is, narrow)| (want && !is).then_some(narrow))
@@ -190,7 +212,7 @@ impl CtlAttach {
 
 /// What makes a mount narrower; prints as dfsd.conf has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Narrow {
+pub enum Restriction {
     ReadOnly,
     Nosuid,
     Nodev,
@@ -198,14 +220,14 @@ pub enum Narrow {
     Noatime,
 }
 
-impl fmt::Display for Narrow {
+impl fmt::Display for Restriction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Narrow::ReadOnly => "read only",
-            Narrow::Nosuid => "nosuid",
-            Narrow::Nodev => "nodev",
-            Narrow::Noexec => "noexec",
-            Narrow::Noatime => "noatime",
+            Restriction::ReadOnly => "read only",
+            Restriction::Nosuid => "nosuid",
+            Restriction::Nodev => "nodev",
+            Restriction::Noexec => "noexec",
+            Restriction::Noatime => "noatime",
         })
     }
 }
@@ -224,7 +246,7 @@ pub enum CtlRep {
     End,
     Result(CtlResult),
     Quota(CtlQuota),
-    Differs(CtlDiffers),
+    Difference(CtlDifference),
     Verified(CtlVerified),
     Sync(CtlSync),
     Recovery(CtlRecovery),
@@ -232,7 +254,7 @@ pub enum CtlRep {
     Token(String),
     /// Why it was not done, for people.
     Error(String),
-    /// A path of the file that the preceding Differs is about.
+    /// A path of the file that the preceding Difference is about.
     Path(String),
 }
 
@@ -271,7 +293,7 @@ pub struct CtlSource {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CtlDiffers {
+pub struct CtlDifference {
     /// Those that are not as a majority is, or all if there is none.
     pub nodes: Vec<NodeId>,
     pub what: String,
@@ -332,8 +354,8 @@ pub struct CtlSummary {
     /// Why apply has stopped, if it has.
     pub alarm: Option<String>,
     /// The version that all members know, and the newest that this one does.
-    pub level: u16,
-    pub newest: u16,
+    pub version: u16,
+    pub newest_version: u16,
     /// Room of the tree in bytes and inodes, as all nodes agree.
     pub bytes: u64,
     pub bytes_free: u64,
@@ -485,7 +507,7 @@ pub enum CtlResult {
     AlreadyMounted,
     NotMounted,
     /// Not as the client takes for granted.
-    Wider(Narrow),
+    NotRestricted(Restriction),
     /// The mount(2) or the start of fused failed; the log says how.
     MountFailed,
     Failed,
@@ -500,11 +522,11 @@ pub enum CtlResult {
     /// One is running.
     Busy,
     /// No other node, or not that one, can lead now.
-    NotFit,
+    NoEligibleLeader,
     NoSuchNode,
     /// So its data are not lost.
     NodeIsUp,
-    NeverMet,
+    UnknownPeer,
     /// It has come by a token.
     NotInConf,
 }
@@ -512,7 +534,7 @@ pub enum CtlResult {
 impl fmt::Display for CtlResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            CtlResult::Wider(narrow) => {
+            CtlResult::NotRestricted(narrow) => {
                 return write!(f, "not {narrow} in dfsd.conf; add: {narrow} yes")
             }
             CtlResult::Refused(e) => return e.fmt(f),
@@ -521,9 +543,9 @@ impl fmt::Display for CtlResult {
             CtlResult::Lock(error) => return write!(f, "{error}"),
             CtlResult::NoSuchWaiter => "nobody waits with that number",
             CtlResult::Busy => "somebody else is at it",
-            CtlResult::NotFit => "no node that can lead now",
+            CtlResult::NoEligibleLeader => "no node that can lead now",
             CtlResult::NoSuchNode => "no such node",
-            CtlResult::NeverMet => "this node has never met it: ask another one",
+            CtlResult::UnknownPeer => "this node has never met it: ask another one",
             CtlResult::NotInConf => "not in dfsd.conf: remove it, and let it join anew",
             CtlResult::NodeIsUp => "it answers, and so has its data",
             CtlResult::Ok => "ok",
@@ -557,11 +579,11 @@ impl Message for CtlReq {
             CtlReq::ShowRecoveries => "IMSG_CTL_SHOW_RECOVERY",
             CtlReq::ShowDiscovery => "IMSG_CTL_SHOW_SOURCE",
             CtlReq::Init { .. } => "IMSG_CTL_INIT",
-            CtlReq::Invite(..) => "IMSG_CTL_INVITE",
+            CtlReq::CreateToken(..) => "IMSG_CTL_INVITE",
             CtlReq::Join { .. } => "IMSG_CTL_JOIN",
             CtlReq::Leave => "IMSG_CTL_LEAVE",
             CtlReq::Remove(..) => "IMSG_CTL_REMOVE",
-            CtlReq::SetVotes { .. } => "IMSG_CTL_SET_VOTES",
+            CtlReq::SetVoter { .. } => "IMSG_CTL_SET_VOTES",
             CtlReq::SetAddress { .. } => "IMSG_CTL_SET_ADDRESS",
             CtlReq::Recover(..) => "IMSG_CTL_RECOVER",
             CtlReq::LogVerbose(..) => "IMSG_CTL_LOG_VERBOSE",
@@ -591,7 +613,7 @@ impl Message for CtlRep {
             CtlRep::End => "IMSG_CTL_END",
             CtlRep::Result(..) => "IMSG_CTL_RESULT",
             CtlRep::Quota(..) => "IMSG_CTL_SHOW_QUOTA",
-            CtlRep::Differs(..) => "IMSG_CTL_DIFFERS",
+            CtlRep::Difference(..) => "IMSG_CTL_DIFFERS",
             CtlRep::Verified(..) => "IMSG_CTL_VERIFY",
             CtlRep::Sync(..) => "IMSG_CTL_SHOW_SYNC",
             CtlRep::Recovery(..) => "IMSG_CTL_SHOW_RECOVERY",

@@ -204,7 +204,7 @@ pub enum KillPriv {
     /// set-group-id bit.
     Program,
     /// The set-group-id bit in any case, since he is not in the group.
-    Stranger,
+    NotInGroup,
 }
 
 /// The attributes to change; None leaves one as it is.
@@ -241,7 +241,7 @@ impl SetAttr {
 /// What fallocate(2) does to a range of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fallocate {
-    pub how: FallocateHow,
+    pub how: FallocateMode,
     pub offset: u64,
     pub len: u64,
     /// The size stays, also where the range goes beyond it.
@@ -250,7 +250,7 @@ pub struct Fallocate {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FallocateHow {
+pub enum FallocateMode {
     /// Takes room for the range; no bytes change.
     Reserve,
     /// Zeros, and the room is given back.

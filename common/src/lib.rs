@@ -1,3 +1,4 @@
+pub mod checksum;
 pub mod conf;
 pub mod ctl;
 pub mod fs;
@@ -6,6 +7,5 @@ pub mod lock;
 pub mod log;
 pub mod msg;
 pub mod proc;
-pub mod sums;
 pub mod sys;
 pub mod xattr;

@@ -39,7 +39,7 @@ impl LockRange {
     }
 
     /// Whether the two are one range together.
-    pub fn joins(&self, other: &LockRange) -> bool {
+    pub fn touches(&self, other: &LockRange) -> bool {
         self.start <= other.end.saturating_add(1) && other.start <= self.end.saturating_add(1)
     }
 
@@ -83,8 +83,8 @@ mod tests {
     fn ranges() {
         let r = |start, end| LockRange { start, end };
         assert!(r(0, 9).overlaps(&r(9, 9)) && !r(0, 9).overlaps(&r(10, 19)));
-        assert!(r(0, 9).joins(&r(10, 19)) && !r(0, 9).joins(&r(11, 19)));
-        assert!(r(0, u64::MAX).joins(&r(5, 5)));
+        assert!(r(0, 9).touches(&r(10, 19)) && !r(0, 9).touches(&r(11, 19)));
+        assert!(r(0, u64::MAX).touches(&r(5, 5)));
         assert_eq!(r(0, 9).without(&r(3, 5)), [Some(r(0, 2)), Some(r(6, 9))]);
         assert_eq!(r(0, 9).without(&r(0, 5)), [None, Some(r(6, 9))]);
         assert_eq!(r(0, 9).without(&r(5, 20)), [Some(r(0, 4)), None]);

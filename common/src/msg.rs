@@ -35,12 +35,12 @@ use crate::fs::{
 };
 use crate::imsg::Message;
 use crate::lock::{LockInfo, LockKind, LockRange};
-use crate::xattr::XattrHow;
+use crate::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
 
 /// Which of the two socket pairs between a fused and raftd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Lane {
+pub enum ChannelKind {
     /// Everything but what goes over Bulk, and small WRITEs.  raftd takes what
     /// comes over one lane in its order.
     Control,
@@ -51,11 +51,11 @@ pub enum Lane {
 
 /// Largest frame between parent and children.
 pub const PARENT_FRAME_MAX: usize = 16384;
-/// Largest frame on either lane: a full WRITE or READ and its header.
+/// Largest frame on either channel: a full WRITE or READ and its header.
 pub const FUSED_FRAME_MAX: usize = IO_MAX + 16384;
 /// Blocks in a window of checksums, and those whose checksums come with Opened.
-pub const SUMS_MAX: u64 = 4096;
-pub const SUMS_FIRST: u64 = 256;
+pub const CHECKSUM_WINDOW: u64 = 4096;
+pub const CHECKSUMS_AT_OPEN: u64 = 256;
 /// Socket buffers of the lanes, in bytes.
 pub const CONTROL_BUF: usize = 1 << 20;
 pub const BULK_BUF: usize = 4 << 20;
@@ -73,7 +73,7 @@ pub enum ParentToRaftd {
     /// One end of a socket pair to the fused of that mount.  [fd]
     SocketIpc {
         mount: MountId,
-        lane: Lane,
+        channel: ChannelKind,
     },
     /// The bound socket for peers; raftd listens.  [fd]
     Listener,
@@ -125,7 +125,7 @@ pub enum ParentToFused {
     ReconfMount(Mount),
     /// One end of a socket pair to raftd.  [fd]
     SocketIpc {
-        lane: Lane,
+        channel: ChannelKind,
     },
     /// The FUSE device, mounted.  [fd]
     FuseFd,
@@ -177,7 +177,7 @@ pub enum FsOp {
     },
     /// The same, of no "." or "..", with a barrier before; and the inode
     /// outlives its names until a Release more.
-    LookupHold {
+    LookupPin {
         parent: InodeNo,
         name: Vec<u8>,
     },
@@ -258,7 +258,7 @@ pub enum FsOp {
     Open {
         ino: InodeNo,
         write: bool,
-        /// By a LookupHold of the same call: no name need lead to it any more.
+        /// By a LookupPin of the same call: no name need lead to it any more.
         held: bool,
     },
     /// Not answered.
@@ -272,7 +272,7 @@ pub enum FsOp {
     },
     /// Checksums of so many blocks from that one on, or of fewer, and the size of the file,
     /// answered by Data as sums.rs encodes them.
-    Sums {
+    Checksums {
         ino: InodeNo,
         block: u64,
         count: u32,
@@ -291,10 +291,10 @@ pub enum FsOp {
         sync: bool,
     },
     /// Answered when all that this node has queued for the inode is applied.
-    Settle {
+    WaitPending {
         ino: InodeNo,
     },
-    /// The same for who closes it; or at once, with Foreseen.
+    /// The same for who closes it; or at once, with Speculative.
     Close {
         ino: InodeNo,
     },
@@ -326,7 +326,7 @@ pub enum FsOp {
         ino: InodeNo,
         name: Vec<u8>,
         len: u32,
-        how: XattrHow,
+        how: XattrMode,
         /// As Setattr has it.
         owner: Option<u32>,
     },
@@ -350,7 +350,7 @@ pub enum FsOp {
     },
     /// How the file ends, by what is applied: changes that this node has queued do
     /// not count.
-    End {
+    LastByte {
         ino: InodeNo,
     },
     /// Not answered: the inode was read, and its time of access may be due.
@@ -383,23 +383,23 @@ pub enum FsOp {
 
 impl FsOp {
     /// Whether it is answered from what this node has, and changes nothing.
-    pub fn only_looks(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         matches!(
             self,
             FsOp::Open { .. }
                 | FsOp::Lookup { .. }
-                | FsOp::LookupHold { .. }
+                | FsOp::LookupPin { .. }
                 | FsOp::Walk { .. }
                 | FsOp::Getattr { .. }
                 | FsOp::Readlink { .. }
                 | FsOp::Read { .. }
-                | FsOp::Sums { .. }
+                | FsOp::Checksums { .. }
                 | FsOp::Readdir { .. }
                 | FsOp::Statfs
                 | FsOp::Getxattr { .. }
                 | FsOp::Listxattr { .. }
                 | FsOp::Seek { .. }
-                | FsOp::End { .. }
+                | FsOp::LastByte { .. }
         )
     }
 }
@@ -453,7 +453,7 @@ pub enum RaftdToFused {
     Quorum(bool),
     /// Whether little room is left in some directory tree: who writes is answered
     /// by raftd.
-    Short(bool),
+    LowSpace(bool),
     /// The owner's locks of the inode are lost; then LockLostAck.
     LockLost { ino: InodeNo, owner: u64 },
     /// An acknowledged change to this open file is lost: its writers are to be told EIO.
@@ -494,13 +494,13 @@ pub enum FsRep {
     /// What Seek has found.
     Offset(u64),
     /// Its size and the last byte, 0 if there is none.
-    End {
+    LastByte {
         size: u64,
         last: u8,
     },
     Lock(Option<LockInfo>),
     /// What is queued will come to what was told, and others see it before that.
-    Foreseen,
+    Speculative,
 }
 
 /// Names of the variants as logs print them.
@@ -592,7 +592,7 @@ message!(RaftdToFused, 6, {
     RaftdToFused::Backing { .. } => "IMSG_FS_BACKING",
     RaftdToFused::Revoke { .. } => "IMSG_FS_REVOKE",
     RaftdToFused::Quorum(..) => "IMSG_QUORUM",
-    RaftdToFused::Short(..) => "IMSG_FS_SHORT",
+    RaftdToFused::LowSpace(..) => "IMSG_FS_LOW_SPACE",
     RaftdToFused::LockLost { .. } => "IMSG_FS_LOCK_LOST",
     RaftdToFused::Lost { .. } => "IMSG_FS_LOST",
 }, fd: RaftdToFused::Rep { result: Ok(FsRep::Opened { .. }), .. } | RaftdToFused::Backing { .. },

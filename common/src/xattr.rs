@@ -46,7 +46,7 @@ pub enum Namespace {
 
 /// Whether an attribute must or must not be there when it is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum XattrHow {
+pub enum XattrMode {
     Any,
     Create,
     Replace,

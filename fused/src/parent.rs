@@ -18,7 +18,7 @@ use crate::util::{linger, spawn};
 use common::conf::Mount;
 use common::imsg::{Imsg, ImsgReader, Imsgbuf, Message};
 use common::log::log_setverbose;
-use common::msg::{FusedToParent, Lane, ParentToFused};
+use common::msg::{ChannelKind, FusedToParent, ParentToFused};
 use common::{fatal, fatalx};
 use std::os::fd::OwnedFd;
 
@@ -47,9 +47,11 @@ pub fn receive(parent: &mut Parent) -> Setup {
         match &imsg.msg {
             ParentToFused::ReconfMount(conf) => mount = Some(conf.clone()),
             ParentToFused::SocketIpc {
-                lane: Lane::Control,
+                channel: ChannelKind::Control,
             } => control = Some(take_fd(&mut imsg)),
-            ParentToFused::SocketIpc { lane: Lane::Bulk } => bulk = Some(take_fd(&mut imsg)),
+            ParentToFused::SocketIpc {
+                channel: ChannelKind::Bulk,
+            } => bulk = Some(take_fd(&mut imsg)),
             ParentToFused::FuseFd => device = Some(take_fd(&mut imsg)),
             ParentToFused::LookupFd => lookups = Some(take_fd(&mut imsg)),
             ParentToFused::LogVerbose(verbose) => log_setverbose(*verbose),

@@ -24,9 +24,9 @@ mod built;
 
 use common::conf::MountId;
 use common::ctl::{
-    CtlAttach, CtlDiffers, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRep, CtlReq, CtlResult,
-    CtlSource, CtlSummary, CtlSync, CtlVerified, MemberRole, MountState, PeerState, Role,
-    CTL_FRAME_MAX,
+    CtlAttach, CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRep, CtlReq,
+    CtlResult, CtlSource, CtlSummary, CtlSync, CtlVerified, MemberRole, MountState, PeerState,
+    Role, CTL_FRAME_MAX,
 };
 use common::fs::{FsError, InodeNo, NodeId};
 use common::imsg::Imsgbuf;
@@ -116,8 +116,8 @@ fn summary() -> CtlSummary {
         current: true,
         age: Some(0),
         alarm: None,
-        level: 12,
-        newest: 12,
+        version: 12,
+        newest_version: 12,
         bytes: 10 << 30,
         bytes_free: 9 << 30,
         inodes: 1000000,
@@ -365,7 +365,7 @@ fn first_lines() {
             ..summary()
         },
         CtlSummary {
-            level: 11,
+            version: 11,
             ..summary()
         },
         CtlSummary {
@@ -411,7 +411,7 @@ fn members() {
         (&["remove", "3"], CtlReq::Remove(NodeId(3))),
         (
             &["demote", "3"],
-            CtlReq::SetVotes {
+            CtlReq::SetVoter {
                 node: NodeId(3),
                 votes: false,
             },
@@ -423,8 +423,8 @@ fn members() {
                 addr: addr("[2001:db8::3]:7400"),
             },
         ),
-        (&["token"], CtlReq::Invite(None)),
-        (&["token", "3"], CtlReq::Invite(Some(NodeId(3)))),
+        (&["token"], CtlReq::CreateToken(None)),
+        (&["token", "3"], CtlReq::CreateToken(Some(NodeId(3)))),
     ];
     for (words, req) in cases {
         let no = CtlRep::Error("not now".into());
@@ -449,7 +449,7 @@ fn members() {
 fn differences() {
     let socket = Socket::new("differences");
     let differs = |nodes: &[u64], what: &str| {
-        CtlRep::Differs(CtlDiffers {
+        CtlRep::Difference(CtlDifference {
             nodes: nodes.iter().copied().map(NodeId).collect(),
             what: what.into(),
         })
@@ -557,7 +557,7 @@ fn lock_runs_a_command() {
     assert_eq!(asked.first(), Some(&CtlReq::ShowMounts));
     match asked.get(1) {
         Some(CtlReq::Lock { path, wait, .. }) => {
-            assert_eq!((path.as_str(), *wait), ("/mnt/home/a", true))
+            assert_eq!((&**path, *wait), (Path::new("/mnt/home/a"), true))
         }
         other => panic!("{other:?}"),
     }

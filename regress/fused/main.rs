@@ -38,7 +38,9 @@ mod xattr;
 use common::conf::{Mount as Conf, MountId};
 use common::fs::IO_MAX;
 use common::imsg::Imsgbuf;
-use common::msg::{FusedToParent, Lane, ParentToFused, BULK_BUF, CONTROL_BUF, PARENT_FRAME_MAX};
+use common::msg::{
+    ChannelKind, FusedToParent, ParentToFused, BULK_BUF, CONTROL_BUF, PARENT_FRAME_MAX,
+};
 use common::sys::mount::{fuse_mount, fuse_open, unmount, MountFlags};
 use common::sys::socket::{set_bufs, socketpair};
 use kernel::Device;
@@ -248,10 +250,10 @@ impl Fused {
         };
         let mut send = |msg, fd| parent.compose(&msg, 0, fd, &[]).unwrap();
         send(ParentToFused::ReconfMount(conf), None);
-        let lane = Lane::Control;
-        send(ParentToFused::SocketIpc { lane }, Some(control_peer));
-        let lane = Lane::Bulk;
-        send(ParentToFused::SocketIpc { lane }, Some(bulk_peer));
+        let channel = ChannelKind::Control;
+        send(ParentToFused::SocketIpc { channel }, Some(control_peer));
+        let channel = ChannelKind::Bulk;
+        send(ParentToFused::SocketIpc { channel }, Some(bulk_peer));
         send(ParentToFused::FuseFd, Some(device));
         if let Some(lookups) = lookups {
             send(ParentToFused::LookupFd, Some(lookups));

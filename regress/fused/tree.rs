@@ -20,15 +20,15 @@
 
 #![forbid(unsafe_code)]
 
+use common::checksum;
 use common::fs::{
-    Attr, Cookie, Cred, Dirent, Fallocate, FallocateHow, FsError, InodeNo, KillPriv, ReqId,
+    Attr, Cookie, Cred, Dirent, Fallocate, FallocateMode, FsError, InodeNo, KillPriv, ReqId,
     SetAttr, SetTime, Statfs, Time, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, S_ISGID,
     S_ISUID,
 };
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
-use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX, SUMS_FIRST};
-use common::sums;
-use common::xattr::XattrHow;
+use common::msg::{FsOp, FsRep, FusedToRaftd, RaftdToFused, CHECKSUMS_AT_OPEN, FUSED_FRAME_MAX};
+use common::xattr::XattrMode;
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -115,7 +115,7 @@ pub struct Tree {
 fn name_of(op: &FsOp) -> &'static str {
     match op {
         FsOp::Lookup { .. } => "lookup",
-        FsOp::LookupHold { .. } => "lookup hold",
+        FsOp::LookupPin { .. } => "lookup hold",
         FsOp::Walk { .. } => "walk",
         FsOp::Getattr { .. } => "getattr",
         FsOp::Setattr { .. } => "setattr",
@@ -132,7 +132,7 @@ fn name_of(op: &FsOp) -> &'static str {
         FsOp::Release { .. } => "release",
         FsOp::Read { .. } => "read",
         FsOp::Write { .. } => "write",
-        FsOp::Settle { .. } | FsOp::Close { .. } | FsOp::Fsync { .. } => "fsync",
+        FsOp::WaitPending { .. } | FsOp::Close { .. } | FsOp::Fsync { .. } => "fsync",
         FsOp::Readdir { .. } => "readdir",
         FsOp::Statfs => "statfs",
         FsOp::Getxattr { .. } => "getxattr",
@@ -141,8 +141,8 @@ fn name_of(op: &FsOp) -> &'static str {
         FsOp::Removexattr { .. } => "removexattr",
         FsOp::Fallocate { .. } => "fallocate",
         FsOp::Seek { .. } => "seek",
-        FsOp::Sums { .. } => "sums",
-        FsOp::End { .. } => "end",
+        FsOp::Checksums { .. } => "sums",
+        FsOp::LastByte { .. } => "end",
         FsOp::Accessed { .. } => "accessed",
         FsOp::Lock { .. } => "lock",
         FsOp::Unlock { .. } => "unlock",
@@ -593,7 +593,7 @@ impl Tree {
             ino,
             name: name.into(),
             len: value.len() as u32,
-            how: XattrHow::Any,
+            how: XattrMode::Any,
             owner: None,
         };
         self.elsewhere(op, value, false);
@@ -724,7 +724,10 @@ impl Inode {
 
     fn sums(&self, block: u64, count: u64) -> Vec<u32> {
         let bytes = self.read(block * BLOCK, (count * BLOCK) as usize);
-        bytes.chunks(BLOCK as usize).map(sums::sum).collect()
+        bytes
+            .chunks(BLOCK as usize)
+            .map(checksum::block_checksum)
+            .collect()
     }
 
     fn read(&self, offset: u64, size: usize) -> Vec<u8> {
@@ -831,7 +834,7 @@ impl State {
     fn settled(&self, op: &FsOp) -> bool {
         let ino = match op {
             FsOp::Getattr { ino } | FsOp::Read { ino, .. } => *ino,
-            FsOp::Settle { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => *ino,
+            FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => *ino,
             FsOp::Getxattr { ino, .. } | FsOp::Listxattr { ino } => *ino,
             FsOp::Seek { ino, .. } => *ino,
             FsOp::Open { ino, .. } => *ino,
@@ -989,7 +992,7 @@ impl State {
         }
         let end = end.min(self.get(ino)?.attr.size);
         match what.how {
-            FallocateHow::Reserve => Ok(self.get(ino)?.attr.clone()),
+            FallocateMode::Reserve => Ok(self.get(ino)?.attr.clone()),
             _ if end <= what.offset => Ok(self.get(ino)?.attr.clone()),
             _ => self.put_bytes(ino, what.offset, &vec![0; (end - what.offset) as usize]),
         }
@@ -1121,7 +1124,7 @@ impl State {
                 }
                 FsRep::Attr(self.get(ino)?.attr.clone())
             }
-            FsOp::LookupHold { parent, name } => {
+            FsOp::LookupPin { parent, name } => {
                 let ino = self.find(*parent, name)?;
                 let inode = self.get_mut(ino)?;
                 inode.opens += 1;
@@ -1145,12 +1148,12 @@ impl State {
                 FsRep::Done
             }
             FsOp::TestLock { .. } => FsRep::Lock(None),
-            FsOp::End { ino } => {
+            FsOp::LastByte { ino } => {
                 let inode = self.get(*ino)?;
                 let size = inode.attr.size;
                 let last = inode.read(size.saturating_sub(1), 1);
                 let last = last.first().copied().unwrap_or(0);
-                FsRep::End { size, last }
+                FsRep::LastByte { size, last }
             }
             FsOp::Getattr { ino } => FsRep::Attr(self.get(*ino)?.attr.clone()),
             FsOp::Setattr { ino, set, .. } => {
@@ -1248,7 +1251,7 @@ impl State {
                 inode.opens += 1;
                 let attr = inode.attr.clone();
                 let sums = match inode.what {
-                    What::Backing(_) => inode.sums(0, SUMS_FIRST),
+                    What::Backing(_) => inode.sums(0, CHECKSUMS_AT_OPEN),
                     _ => Vec::new(),
                 };
                 FsRep::Opened { attr, sums }
@@ -1280,7 +1283,7 @@ impl State {
                 let attr = self.put_bytes(*ino, offset, data)?;
                 FsRep::Written { offset, attr }
             }
-            FsOp::Settle { .. } | FsOp::Close { .. } | FsOp::Fsync { .. } => FsRep::Done,
+            FsOp::WaitPending { .. } | FsOp::Close { .. } | FsOp::Fsync { .. } => FsRep::Done,
             FsOp::Readdir {
                 ino,
                 after,
@@ -1308,8 +1311,8 @@ impl State {
             FsOp::Setxattr { ino, name, how, .. } => {
                 let xattrs = &mut self.get_mut(*ino)?.xattrs;
                 match (how, xattrs.contains_key(name)) {
-                    (XattrHow::Create, true) => return Err(FsError::Exists),
-                    (XattrHow::Replace, false) => return Err(FsError::NoAttr),
+                    (XattrMode::Create, true) => return Err(FsError::Exists),
+                    (XattrMode::Replace, false) => return Err(FsError::NoAttr),
                     _ => xattrs.insert(name.clone(), data.to_vec()),
                 };
                 FsRep::Attr(self.get_mut(*ino)?.noted().clone())
@@ -1321,9 +1324,9 @@ impl State {
             }
             FsOp::Fallocate { ino, what } => FsRep::Attr(self.fallocate(*ino, what)?),
             // Nobody has made any.
-            FsOp::Sums { ino, block, count } => {
+            FsOp::Checksums { ino, block, count } => {
                 let inode = self.get(*ino)?;
-                *bytes = sums::encode(inode.attr.size, &inode.sums(*block, u64::from(*count)));
+                *bytes = checksum::encode(inode.attr.size, &inode.sums(*block, u64::from(*count)));
                 let len = bytes.len() as u32;
                 FsRep::Data { len }
             }

@@ -152,7 +152,7 @@ fn log(samples: &mut Samples) {
 fn block_checksums(samples: &mut Samples) {
     let dir = Dir::new("golden");
     let (store, ino) = (store(&dir.0), InodeNo(0x1abc));
-    let sums = [b"a", b"b", b"c"].map(|block| common::sums::sum(block));
+    let sums = [b"a", b"b", b"c"].map(|block| common::checksum::block_checksum(block));
     store.set_sums(ino, 15, &sums).unwrap();
     let view = store.meta().read();
     let mut records = view.range(b"", meta::CONTENT_SUMS).unwrap();

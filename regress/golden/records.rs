@@ -24,7 +24,7 @@ use crate::samples::{hex, Samples};
 use common::ctl::MemberRole;
 use common::fs::*;
 use common::lock::{LockKind, LockRange};
-use common::xattr::{XattrHow, ACL_DEFAULT};
+use common::xattr::{XattrMode, ACL_DEFAULT};
 use raftd::fs::apply::{apply, confirm, init};
 use raftd::fs::inode_set::Scope;
 use raftd::fs::lock::Wish;
@@ -191,12 +191,12 @@ fn truncate(ino: InodeNo, size: u64) -> Op {
     Op::Setattr { ino, set, check }
 }
 
-fn fallocate(ino: InodeNo, how: FallocateHow, offset: u64, len: u64) -> Op {
+fn fallocate(ino: InodeNo, how: FallocateMode, offset: u64, len: u64) -> Op {
     let what = Fallocate {
         how,
         offset,
         len,
-        keep_size: how == FallocateHow::Punch,
+        keep_size: how == FallocateMode::Punch,
         kill_priv: KillPriv::No,
     };
     Op::Fallocate { ino, what }
@@ -206,7 +206,7 @@ fn set_xattr(ino: InodeNo, name: &[u8]) -> Op {
     Op::SetXattr {
         ino,
         name: name.into(),
-        how: XattrHow::Any,
+        how: XattrMode::Any,
         cred: CRED,
         check: CHECK,
     }
@@ -270,12 +270,12 @@ fn contents(log: &mut Log, s: SessionId) {
     log.entry(Some(s), write(ino, WriteAt::Offset(2)), b"inline");
     log.entry(Some(s), write(ino, WriteAt::End), &[1; 5000]);
     log.entry(Some(s), write(ino, WriteAt::EndAt(9)), &[2; 5000]);
-    log.by(s, fallocate(ino, FallocateHow::Punch, 4096, 4096));
-    log.by(s, fallocate(ino, FallocateHow::Zero, 1 << 20, 4096));
+    log.by(s, fallocate(ino, FallocateMode::Punch, 4096, 4096));
+    log.by(s, fallocate(ino, FallocateMode::Zero, 1 << 20, 4096));
     // Before the first Trim an entry does all of its work, after it only a part.
     for _ in 0..2 {
-        log.by(s, fallocate(ino, FallocateHow::Reserve, 0, 1025 << 20));
-        log.by(s, fallocate(ino, FallocateHow::Reserve, 1 << 30, 2 << 20));
+        log.by(s, fallocate(ino, FallocateMode::Reserve, 0, 1025 << 20));
+        log.by(s, fallocate(ino, FallocateMode::Reserve, 1 << 30, 2 << 20));
         log.by(s, truncate(ino, 100));
         log.leader(Op::Trim);
     }

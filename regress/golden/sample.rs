@@ -19,7 +19,7 @@
 //! takes its first.  Options are present, collections have one element, and each integer
 //! is distinct and too large for the next smaller type.
 
-use serde::de::value::{Error, U32Deserializer};
+use serde::de::value::{BytesDeserializer, Error, U32Deserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Error as _, Visitor};
 use std::any::type_name;
 
@@ -138,9 +138,14 @@ impl<'de> de::Deserializer<'de> for &mut Trace {
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
         self,
-        _: &'static str,
+        name: &'static str,
         visitor: V,
     ) -> Result<V::Value, Error> {
+        // A path that is text must be encoded like a string.
+        if name == "CtlPath" {
+            let text = format!("s{}", self.next());
+            return visitor.visit_newtype_struct(BytesDeserializer::new(text.as_bytes()));
+        }
         visitor.visit_newtype_struct(self)
     }
 

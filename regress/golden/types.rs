@@ -117,7 +117,7 @@ fn sent_between_processes() {
     types.check_message::<msg::FusedToParent>("FusedToParent");
     types.check_message::<msg::FusedToRaftd>("FusedToRaftd");
     types.check_message::<msg::RaftdToFused>("RaftdToFused");
-    let checksums = common::sums::encode(0x0102, &[0x0304, 0x0506]);
+    let checksums = common::checksum::encode(0x0102, &[0x0304, 0x0506]);
     types.samples.check_bytes("block checksums", &checksums);
     types.samples.finish();
 }

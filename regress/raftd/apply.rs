@@ -22,7 +22,7 @@ mod attributes;
 use crate::dir::Dir;
 use bytes::Bytes;
 use common::fs::*;
-use common::xattr::{XattrHow, ACL_ACCESS, ACL_DEFAULT, CAPABILITY};
+use common::xattr::{XattrMode, ACL_ACCESS, ACL_DEFAULT, CAPABILITY};
 use raftd::fs::apply::{apply, init};
 use raftd::fs::inode::{Contents, Inode, ReadError};
 use raftd::fs::op::{Check, Command, Op, Origin, RenameHow, WriteAt};
@@ -925,7 +925,7 @@ fn larger_files_move_out() {
     check_books(&t.meta);
 }
 
-fn fallocate(ino: InodeNo, how: FallocateHow, range: std::ops::Range<u64>, keep_size: bool) -> Op {
+fn fallocate(ino: InodeNo, how: FallocateMode, range: std::ops::Range<u64>, keep_size: bool) -> Op {
     let what = Fallocate {
         how,
         offset: range.start,
@@ -945,7 +945,7 @@ fn blocks(t: &Tree, ino: InodeNo) -> u64 {
 
 #[test]
 fn room_before_it_is_written() {
-    use FallocateHow::{Punch, Reserve, Zero};
+    use FallocateMode::{Punch, Reserve, Zero};
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     t.write(f, 0, 100).0.unwrap();
@@ -1032,7 +1032,7 @@ fn room_before_it_is_written() {
 
 #[test]
 fn fallocate_refused() {
-    use FallocateHow::{Punch, Reserve, Zero};
+    use FallocateMode::{Punch, Reserve, Zero};
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     let d = t.make(mkdir(ROOT, "d"));
@@ -1091,7 +1091,7 @@ fn set_id_bits_after_a_change() {
         let by = [
             (KillPriv::No, mode),
             (KillPriv::Program, program),
-            (KillPriv::Stranger, stranger),
+            (KillPriv::NotInGroup, stranger),
         ];
         for (kill_priv, want) in by {
             let at = WriteAt::Offset(0);
@@ -1099,7 +1099,7 @@ fn set_id_bits_after_a_change() {
                 kill_priv,
                 ..size(1)
             };
-            let Op::Fallocate { ino, mut what } = fallocate(f, FallocateHow::Zero, 0..1, true)
+            let Op::Fallocate { ino, mut what } = fallocate(f, FallocateMode::Zero, 0..1, true)
             else {
                 panic!();
             };
@@ -1142,7 +1142,7 @@ fn holes_are_found() {
     let far = 1 << 30;
     for range in [2..4, 255..257, 512..768, far..far + 1] {
         let range = range.start * BLOCK..range.end * BLOCK;
-        t.op(fallocate(f, FallocateHow::Zero, range, false))
+        t.op(fallocate(f, FallocateMode::Zero, range, false))
             .unwrap();
     }
     let data = |from, n| space::find_data(&t.meta.read(), f, from, n).unwrap();
@@ -2107,7 +2107,7 @@ impl Script {
         match self.rng.below(3) {
             0 => KillPriv::No,
             1 => KillPriv::Program,
-            _ => KillPriv::Stranger,
+            _ => KillPriv::NotInGroup,
         }
     }
 
@@ -2235,9 +2235,9 @@ impl Script {
                     ino,
                     what: Fallocate {
                         how: [
-                            FallocateHow::Reserve,
-                            FallocateHow::Punch,
-                            FallocateHow::Zero,
+                            FallocateMode::Reserve,
+                            FallocateMode::Punch,
+                            FallocateMode::Zero,
                         ][self.rng.below(3) as usize],
                         offset: self.size(),
                         len,
@@ -2274,7 +2274,7 @@ impl Script {
             let check = Check::Kernel;
             return (Op::RemoveXattr { ino, name, check }, Payload::none());
         }
-        let hows = [XattrHow::Any, XattrHow::Create, XattrHow::Replace];
+        let hows = [XattrMode::Any, XattrMode::Create, XattrMode::Replace];
         let how = hows[self.rng.below(3) as usize];
         let value = match name.starts_with(b"system.") {
             true => attributes::acl(&[(7, None), (5, Some(1)), (5, None)], self.rng.flip()),

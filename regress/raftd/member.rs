@@ -103,12 +103,12 @@ fn who_has_left_is_refused_for_ever() {
         invite(&mut t, [n; 32]);
         t.op(join([n; 32], n)).unwrap();
     }
-    assert_eq!(t.op(set(3, Role::Gone)), Err(NotOwner));
+    assert_eq!(t.op(set(3, Role::Removed)), Err(NotOwner));
     t.op(set(3, Role::Learner)).unwrap();
     assert_eq!(t.op(set(3, Role::Witness)), Err(NotOwner));
     t.op(set(3, Role::Leaving)).unwrap();
     assert_eq!(t.op(set(3, Role::Voter)), Err(NotOwner));
-    let effects = t.effects(set(3, Role::Gone));
+    let effects = t.effects(set(3, Role::Removed));
     let (node, store) = (NodeId(3), 3);
     assert!(effects.changes.contains(&Change::Lost { node, store }));
     invite(&mut t, TOKEN);
@@ -147,7 +147,7 @@ fn one_goes_on_alone() {
     assert_eq!(recoveries[0].lost, [NodeId(2), NodeId(5)]);
     assert_eq!(
         (role(&t, 1), role(&t, 5)),
-        (Some(Role::Voter), Some(Role::Gone))
+        (Some(Role::Voter), Some(Role::Removed))
     );
     // Numbers of nodes that no token had brought are not used again either.
     invite(&mut t, [9; 32]);

@@ -261,7 +261,7 @@ fn what_was_told_is_not_refused_for_what_is_counted_late() {
     let (mut node, mut log) = (nodes().remove(0), Vec::new());
     let dir = node.t.make(mkdir(ROOT, "d"));
     let [large, small] = ["large", "small"].map(|name| node.t.make(create(dir, name)));
-    let reserve = fallocate(large, FallocateHow::Reserve, 0..600 << 20, false);
+    let reserve = fallocate(large, FallocateMode::Reserve, 0..600 << 20, false);
     node.t.op(reserve).unwrap();
     let (ino, bytes, inodes) = (dir, Some(500 << 20), None);
     node.t.op(Op::SetQuota { ino, bytes, inodes }).unwrap();

@@ -17,7 +17,7 @@
 //! is left over.
 
 use super::*;
-use common::sums::are_right;
+use common::checksum::verify_blocks;
 
 const MIB: u64 = 1 << 20;
 
@@ -219,9 +219,9 @@ fn change(r: &mut Random, ino: InodeNo, end: &mut u64) -> (Op, Vec<u8>) {
         13 => (was + r.below(MIB), 0),
         _ => {
             let hows = [
-                FallocateHow::Reserve,
-                FallocateHow::Zero,
-                FallocateHow::Punch,
+                FallocateMode::Reserve,
+                FallocateMode::Zero,
+                FallocateMode::Punch,
             ];
             let what = Fallocate {
                 how: hows[r.below(3) as usize],
@@ -275,7 +275,7 @@ impl Twins {
             let found = store.data().read(ino, 0, size as usize).unwrap();
             assert!(found == self.plain.read(ino), "before entry {to}");
             let sums = store.sums(ino, 0, size.div_ceil(BLOCK)).unwrap();
-            assert!(self.has_replayed || are_right(&found, &sums));
+            assert!(self.has_replayed || verify_blocks(&found, &sums));
         }
     }
 
@@ -361,7 +361,7 @@ fn a_replay_keeps_what_is_reserved() {
         .unwrap();
     node.last_checkpoint();
     let what = Fallocate {
-        how: FallocateHow::Reserve,
+        how: FallocateMode::Reserve,
         offset: 0,
         len: 80 * MIB,
         keep_size: false,

@@ -388,9 +388,9 @@ fn random_entry(seed: u64, index: u64) -> Entry {
         20..=24 => {
             let what = Fallocate {
                 how: match r.below(4) {
-                    0 => FallocateHow::Reserve,
-                    1 => FallocateHow::Zero,
-                    _ => FallocateHow::Punch,
+                    0 => FallocateMode::Reserve,
+                    1 => FallocateMode::Zero,
+                    _ => FallocateMode::Punch,
                 },
                 offset: r.below(100_000) >> r.below(17),
                 len: 1 + (r.below(100_000) >> r.below(17)),
@@ -438,7 +438,7 @@ impl Model {
                     file.resize(attr.size as usize, 0);
                     let to = file.len().min((what.offset + what.len) as usize);
                     let zeros = file.get_mut(what.offset as usize..to).unwrap_or(&mut []);
-                    if what.how != FallocateHow::Reserve {
+                    if what.how != FallocateMode::Reserve {
                         zeros.fill(0);
                     }
                 }
@@ -979,7 +979,7 @@ fn replay_reserves_what_there_is() {
     let reserve = |ino, len| Op::Fallocate {
         ino,
         what: Fallocate {
-            how: FallocateHow::Reserve,
+            how: FallocateMode::Reserve,
             offset: 0,
             len,
             keep_size: false,

@@ -17,13 +17,13 @@
 //! checksums is right, and the file as well.
 
 use super::*;
-use common::sums::{sum, UNKNOWN};
+use common::checksum::{block_checksum, UNKNOWN};
 
 const INO: InodeNo = InodeNo(2);
 /// The checksums of more than the first 1040 blocks are in a second one.
 const BLOCKS: u64 = 1500;
 
-fn allocate(how: FallocateHow, offset: u64, len: u64) -> Op {
+fn allocate(how: FallocateMode, offset: u64, len: u64) -> Op {
     let what = Fallocate {
         how,
         offset,
@@ -45,7 +45,7 @@ fn changes() -> Vec<(&'static str, Op, Vec<u8>)> {
         ("ftruncate", resize(INO, 300 * BLOCK + 5), vec![]),
         (
             "fallocate",
-            allocate(FallocateHow::Punch, 100 * BLOCK + 5, 50 * BLOCK),
+            allocate(FallocateMode::Punch, 100 * BLOCK + 5, 50 * BLOCK),
             vec![],
         ),
     ]
@@ -109,7 +109,7 @@ fn checksums_that_cannot_be_read() {
         let (node, want) = (Node::open(&dir), good.read(INO));
         assert!(node.read(INO) == want, "{call}");
         let known = node.store.sums(INO, 0, BLOCKS).unwrap();
-        let right: Vec<u32> = want.chunks(BLOCK as usize).map(sum).collect();
+        let right: Vec<u32> = want.chunks(BLOCK as usize).map(block_checksum).collect();
         let is_known = |n: usize| known.get(n).is_some_and(|known| *known != UNKNOWN);
         for (n, right) in right.iter().enumerate() {
             assert!(!is_known(n) || known[n] == *right, "{call}: block {n}");

@@ -19,7 +19,7 @@ use super::*;
 use raftd::fs::fallocate::rest;
 use raftd::fs::space::Found;
 use raftd::fs::trim::{is_due, is_left, STEP};
-use FallocateHow::{Punch, Reserve, Zero};
+use FallocateMode::{Punch, Reserve, Zero};
 
 const GIB: u64 = 1 << 30;
 const GIB_BLOCKS: u64 = GIB / BLOCK;
@@ -40,7 +40,7 @@ fn step(t: &mut Tree, op: Op) -> Outcome {
 }
 
 /// All entries of one fallocate(2), and how many they are.
-fn steps(t: &mut Tree, ino: InodeNo, how: FallocateHow, range: std::ops::Range<u64>) -> usize {
+fn steps(t: &mut Tree, ino: InodeNo, how: FallocateMode, range: std::ops::Range<u64>) -> usize {
     let mut next = Some(range.start);
     for n in 0.. {
         let Some(offset) = next else {

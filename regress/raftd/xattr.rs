@@ -79,7 +79,7 @@ impl Tree {
         ino: InodeNo,
         name: &[u8],
         value: &[u8],
-        how: XattrHow,
+        how: XattrMode,
         cred: Cred,
     ) -> Result<Attr, FsError> {
         let op = Op::SetXattr {
@@ -94,7 +94,7 @@ impl Tree {
     }
 
     fn set(&mut self, ino: InodeNo, name: &[u8], value: &[u8]) -> Result<Attr, FsError> {
-        self.set_how(ino, name, value, XattrHow::Any, SUPER)
+        self.set_how(ino, name, value, XattrMode::Any, SUPER)
     }
 
     fn remove(&mut self, ino: InodeNo, name: &[u8]) -> Result<Attr, FsError> {
@@ -151,7 +151,7 @@ fn the_owner_that_was() {
         let set = Op::SetXattr {
             ino: f,
             name: name.clone(),
-            how: XattrHow::Any,
+            how: XattrMode::Any,
             cred: SUPER,
             check,
         };
@@ -191,15 +191,15 @@ fn values() {
 
     let how = |t: &mut Tree, name, how| t.set_how(f, name, b"v", how, SUPER).map(drop);
     assert_eq!(
-        how(&mut t, b"user.a", XattrHow::Create),
+        how(&mut t, b"user.a", XattrMode::Create),
         Err(FsError::Exists)
     );
     assert_eq!(
-        how(&mut t, b"user.b", XattrHow::Replace),
+        how(&mut t, b"user.b", XattrMode::Replace),
         Err(FsError::NoAttr)
     );
-    assert_eq!(how(&mut t, b"user.a", XattrHow::Replace), Ok(()));
-    assert_eq!(how(&mut t, b"user.b", XattrHow::Create), Ok(()));
+    assert_eq!(how(&mut t, b"user.a", XattrMode::Replace), Ok(()));
+    assert_eq!(how(&mut t, b"user.b", XattrMode::Create), Ok(()));
     assert_eq!(t.get(f, b"user.a").unwrap(), b"v");
 
     t.checkpoint();
@@ -376,7 +376,7 @@ fn acl_and_mode() {
         (OTHER, d, 0o6764),
     ] {
         t.op(setattr(ino, chmod(0o6755))).unwrap();
-        let attr = t.set_how(ino, ACL_ACCESS, &named(4), XattrHow::Any, cred);
+        let attr = t.set_how(ino, ACL_ACCESS, &named(4), XattrMode::Any, cred);
         assert_eq!(attr.unwrap().mode & 0o7777, want, "{cred:?}");
     }
     check_books(&t.meta);

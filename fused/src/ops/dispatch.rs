@@ -63,7 +63,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             lost,
             index,
         } => ops.inval_entry(parent, &name, lost, index),
-        RaftdToFused::Short(low_space) => ops.on_low_space(low_space),
+        RaftdToFused::LowSpace(low_space) => ops.on_low_space(low_space),
         RaftdToFused::Orphan { ino } => ops.on_orphan(ino),
         RaftdToFused::InvalOwner { ino } => ops.inval_owner(ino),
         RaftdToFused::InvalAll { index } => ops.inval_all(index),
@@ -184,7 +184,7 @@ impl Ops {
         };
         match op {
             FsOp::Open { ino, .. } if result.is_ok() => self.release_inode(ino),
-            FsOp::LookupHold { .. } => {
+            FsOp::LookupPin { .. } => {
                 if let Ok(FsRep::Entry { attr, .. }) = result {
                     self.release_inode(attr.ino);
                 }

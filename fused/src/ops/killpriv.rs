@@ -47,7 +47,7 @@ impl Ops {
             Some(group)
                 if caller.cred.uid != 0 && self.is_in_group(caller, group) == Some(false) =>
             {
-                KillPriv::Stranger
+                KillPriv::NotInGroup
             }
             _ => KillPriv::Program,
         }

@@ -105,7 +105,7 @@ impl Ops {
         let requested = name.clone();
         let op = match pin {
             false => FsOp::Lookup { parent, name },
-            true => FsOp::LookupHold { parent, name },
+            true => FsOp::LookupPin { parent, name },
         };
         let name = requested;
         self.request(caller.cred, op, move |ops, response| {

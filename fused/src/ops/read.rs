@@ -22,9 +22,9 @@ use crate::state::backing::{Backing, Checksums, Verdict};
 use crate::state::readahead::{FillId, ReadPlan, READAHEAD_SIZE};
 use crate::state::CacheMode;
 use crate::util::{lock, spawn, wait};
+use common::checksum::decode;
 use common::fs::{Cred, FsError, InodeNo, BLOCK, IO_MAX};
-use common::msg::{FsOp, FsRep, SUMS_MAX};
-use common::sums::decode;
+use common::msg::{FsOp, FsRep, CHECKSUM_WINDOW};
 use nix::errno::Errno;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
@@ -313,11 +313,14 @@ impl Ops {
 
     /// Reads again when there are checksums.
     fn fetch_checksums(&self, mut read: BackingRead) {
-        let window = read.offset / BLOCK / SUMS_MAX;
+        let window = read.offset / BLOCK / CHECKSUM_WINDOW;
         // One read may need some of the next window.
-        let (block, count) = (window * SUMS_MAX, SUMS_MAX + IO_MAX as u64 / BLOCK + 1);
+        let (block, count) = (
+            window * CHECKSUM_WINDOW,
+            CHECKSUM_WINDOW + IO_MAX as u64 / BLOCK + 1,
+        );
         let changes = read.backing.changes();
-        let op = FsOp::Sums {
+        let op = FsOp::Checksums {
             ino: read.ino,
             block,
             count: count as u32,

@@ -38,7 +38,7 @@ fn is_mutation(op: &FsOp) -> bool {
     let is_exempt = matches!(
         op,
         FsOp::Release { .. }
-            | FsOp::Settle { .. }
+            | FsOp::WaitPending { .. }
             | FsOp::Close { .. }
             | FsOp::Fsync { .. }
             | FsOp::Accessed { .. }
@@ -46,7 +46,7 @@ fn is_mutation(op: &FsOp) -> bool {
             | FsOp::Unlock { .. }
             | FsOp::TestLock { .. }
     );
-    !is_exempt && !op.only_looks()
+    !is_exempt && !op.is_read_only()
 }
 
 /// raftd runs another version of the protocol, or is wrong.
@@ -130,7 +130,7 @@ impl Ops {
     ) -> ReqId {
         let takes_reference = matches!(
             op,
-            FsOp::Open { .. } | FsOp::LookupHold { .. } | FsOp::Lock { .. }
+            FsOp::Open { .. } | FsOp::LookupPin { .. } | FsOp::Lock { .. }
         );
         debug_assert!(state.local_refusal(&self.mount, op).is_none());
         let has_effect = is_mutation(op) || takes_reference;

@@ -231,10 +231,10 @@ impl Ops {
         deadline: Instant,
         then: impl FnOnce(&Ops, Result<(u64, u64, u8), Errno>) + Send + 'static,
     ) {
-        let op = FsOp::End { ino };
+        let op = FsOp::LastByte { ino };
         self.request_until(deadline, Cred::default(), op, move |ops, response| {
             match response.result {
-                Ok(FsRep::End { size, last }) => then(ops, Ok((response.index, size, last))),
+                Ok(FsRep::LastByte { size, last }) => then(ops, Ok((response.index, size, last))),
                 Ok(_) => unexpected_response(),
                 Err(e) => then(ops, Err(errno(e))),
             };

@@ -23,7 +23,7 @@ use super::request::{attr_of, unexpected_response};
 use super::{Caller, Ops, Reply, Wake};
 use super::{Completion, Response};
 use crate::util::lock;
-use common::fs::{Cred, Fallocate, FallocateHow, Fh, InodeNo, KillPriv, FILE_MAX, RESERVE_MAX};
+use common::fs::{Cred, Fallocate, FallocateMode, Fh, InodeNo, KillPriv, FILE_MAX, RESERVE_MAX};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;
 use std::time::Instant;
@@ -36,12 +36,12 @@ const SEEK_DATA: i32 = 3;
 const SEEK_HOLE: i32 = 4;
 
 /// What the mode of fallocate(2) means; a hole beyond the end is none.
-fn parse_mode(mode: i32) -> Option<(FallocateHow, bool)> {
+fn parse_mode(mode: i32) -> Option<(FallocateMode, bool)> {
     let keep_size = mode & FALLOC_KEEP_SIZE != 0;
     let how = match mode & !FALLOC_KEEP_SIZE {
-        0 => FallocateHow::Reserve,
-        FALLOC_PUNCH_HOLE if keep_size => FallocateHow::Punch,
-        FALLOC_ZERO_RANGE => FallocateHow::Zero,
+        0 => FallocateMode::Reserve,
+        FALLOC_PUNCH_HOLE if keep_size => FallocateMode::Punch,
+        FALLOC_ZERO_RANGE => FallocateMode::Zero,
         _ => return None,
     };
     Some((how, keep_size))
@@ -81,7 +81,7 @@ impl Ops {
         let cred = caller.cred;
         let kill_priv = self.kill_priv(caller, ino, cred.uid != 0);
         match validate(mode, offset, len, kill_priv) {
-            Ok(what) if what.how != FallocateHow::Punch && what.len > RESERVE_MAX => {
+            Ok(what) if what.how != FallocateMode::Punch && what.len > RESERVE_MAX => {
                 self.allocate_if_fits(cred, ino, fh, what, reply);
             }
             Ok(what) => self.allocate(cred, ino, fh, what, reply),
@@ -119,7 +119,7 @@ impl Ops {
     /// A long range is reserved piece by piece; an error leaves what was before.
     fn allocate(&self, cred: Cred, ino: InodeNo, fh: Fh, mut what: Fallocate, reply: Reply<()>) {
         let (offset, mut rest) = (what.offset, None);
-        if what.how != FallocateHow::Punch && what.len > RESERVE_MAX {
+        if what.how != FallocateMode::Punch && what.len > RESERVE_MAX {
             rest = Some(Fallocate {
                 offset: offset + RESERVE_MAX,
                 len: what.len - RESERVE_MAX,
@@ -241,11 +241,11 @@ mod tests {
             assert_eq!(validate(mode, offset, len, none), Err(want), "{mode:#x}");
         }
         for (mode, how, keep_size) in [
-            (0, FallocateHow::Reserve, false),
-            (1, FallocateHow::Reserve, true),
-            (3, FallocateHow::Punch, true),
-            (0x10, FallocateHow::Zero, false),
-            (0x11, FallocateHow::Zero, true),
+            (0, FallocateMode::Reserve, false),
+            (1, FallocateMode::Reserve, true),
+            (3, FallocateMode::Punch, true),
+            (0x10, FallocateMode::Zero, false),
+            (0x11, FallocateMode::Zero, true),
         ] {
             let got = validate(mode, 1, FILE_MAX - 1, none).unwrap();
             assert_eq!((got.how, got.keep_size), (how, keep_size));

@@ -354,7 +354,7 @@ impl Ops {
 
     /// raftd lets wait what nobody waits for: somebody does now.
     pub(super) fn expedite(&self, ino: InodeNo) {
-        self.request(Cred::default(), FsOp::Settle { ino }, |_, _| ());
+        self.request(Cred::default(), FsOp::WaitPending { ino }, |_, _| ());
     }
 
     /// Answered when no change that this mount made to the inode is under way
@@ -392,7 +392,7 @@ impl Ops {
         }
         // raftd lets wait what nobody waits for.
         self.request(cred, FsOp::Close { ino }, move |ops, response| {
-            if matches!(response.result, Ok(FsRep::Foreseen)) {
+            if matches!(response.result, Ok(FsRep::Speculative)) {
                 let failed = lock(&ops.state).close_error(fh);
                 return reply(failed.map_or(Ok(()), |e| Err(errno(e))));
             }

@@ -25,17 +25,17 @@ use super::{Caller, DataReply, Ops, Reply, State};
 use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
 use common::msg::{FsOp, FsRep};
-use common::xattr::{namespace, Namespace, XattrHow, ACL_ACCESS, XATTR_SIZE_MAX};
+use common::xattr::{namespace, Namespace, XattrMode, ACL_ACCESS, XATTR_SIZE_MAX};
 use nix::errno::Errno;
 
 const XATTR_CREATE: i32 = 1;
 const XATTR_REPLACE: i32 = 2;
 
-fn how(flags: i32) -> Option<XattrHow> {
+fn how(flags: i32) -> Option<XattrMode> {
     match flags {
-        0 => Some(XattrHow::Any),
-        XATTR_CREATE => Some(XattrHow::Create),
-        XATTR_REPLACE => Some(XattrHow::Replace),
+        0 => Some(XattrMode::Any),
+        XATTR_CREATE => Some(XattrMode::Create),
+        XATTR_REPLACE => Some(XattrMode::Replace),
         _ => None,
     }
 }
@@ -282,9 +282,9 @@ mod tests {
 
     #[test]
     fn flags() {
-        assert_eq!(how(0), Some(XattrHow::Any));
-        assert_eq!(how(1), Some(XattrHow::Create));
-        assert_eq!(how(2), Some(XattrHow::Replace));
+        assert_eq!(how(0), Some(XattrMode::Any));
+        assert_eq!(how(1), Some(XattrMode::Create));
+        assert_eq!(how(2), Some(XattrMode::Replace));
         for other in [3, 4, -1, i32::MAX] {
             assert_eq!(how(other), None);
         }

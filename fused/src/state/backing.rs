@@ -22,10 +22,10 @@
 //! as FUSE passthrough has it.
 
 use crate::util::lock;
+use common::checksum;
+use common::checksum::UNKNOWN;
 use common::fs::BLOCK;
-use common::msg::{SUMS_FIRST, SUMS_MAX};
-use common::sums;
-use common::sums::UNKNOWN;
+use common::msg::{CHECKSUMS_AT_OPEN, CHECKSUM_WINDOW};
 use common::sys::file::read_uncached;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -85,7 +85,7 @@ impl Checksums {
         let mut blocks = bytes.chunks(BLOCK as usize).zip(known);
         let is_unchecked =
             |(block, known): (&[u8], &u32)| *known == UNKNOWN && block.iter().any(|b| *b != 0);
-        match sums::are_right(bytes, known) {
+        match checksum::verify_blocks(bytes, known) {
             false => Verdict::Mismatch,
             true if is_longer || is_short || blocks.any(is_unchecked) => Verdict::Unknown,
             true => Verdict::Valid,
@@ -105,7 +105,7 @@ pub enum Verdict {
 
 pub struct Backing {
     file: File,
-    /// By the numbers of windows of SUMS_MAX blocks; those of the first blocks come
+    /// By the numbers of windows of CHECKSUM_WINDOW blocks; those of the first blocks come
     /// with the file.
     checksums: Mutex<BTreeMap<u64, Checksums>>,
     /// Counts `changed`, under the lock of the former.
@@ -121,7 +121,7 @@ impl Backing {
             changes: AtomicU64::new(0),
         };
         if let Some(first) = first {
-            backing.cache_checksums(0, Checksums::new(0, SUMS_FIRST, first), 0);
+            backing.cache_checksums(0, Checksums::new(0, CHECKSUMS_AT_OPEN, first), 0);
         }
         Arc::new(backing)
     }
@@ -155,7 +155,7 @@ impl Backing {
 
     /// By the checksums at hand, of which those that do not fit are dropped.
     pub fn verify(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
-        let window = offset / BLOCK / SUMS_MAX;
+        let window = offset / BLOCK / CHECKSUM_WINDOW;
         let mut known = lock(&self.checksums);
         let verdict = known.get(&window).map_or(Verdict::Unknown, |checksums| {
             checksums.verify(offset, bytes, wanted)
@@ -170,7 +170,7 @@ impl Backing {
     pub fn has_checksums(&self, offset: u64, len: usize) -> bool {
         let (first, count) = (offset / BLOCK, (len as u64).div_ceil(BLOCK));
         let known = lock(&self.checksums);
-        let checksums = known.get(&(first / SUMS_MAX));
+        let checksums = known.get(&(first / CHECKSUM_WINDOW));
         checksums.is_some_and(|checksums| checksums.slice(first, count).is_some())
     }
 

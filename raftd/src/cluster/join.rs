@@ -262,7 +262,9 @@ pub fn joined(engine: &Engine, is_it: impl Fn(&Identity) -> bool) -> Result<Join
     let members = member::list(&engine.store.meta().read()).map_err(|_| FsError::Io)?;
     let own = members.iter().rev().find(|(_, m)| is_it(&m.identity));
     let (node, own) = own.ok_or(FsError::Io)?;
-    let there = members.iter().filter(|(_, m)| m.role != MemberRole::Gone);
+    let there = members
+        .iter()
+        .filter(|(_, m)| m.role != MemberRole::Removed);
     Ok(Joined {
         node: *node,
         role: own.role,

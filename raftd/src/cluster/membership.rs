@@ -142,7 +142,7 @@ async fn vouch(engine: &Engine) -> Result<(), String> {
 /// The members that have not left, where this node reaches them.
 pub fn there(engine: &Engine) -> Vec<(NodeId, Identity)> {
     let members = wanted(engine).into_iter();
-    let there = members.filter(|(_, member)| member.role != MemberRole::Gone);
+    let there = members.filter(|(_, member)| member.role != MemberRole::Removed);
     let now = |(node, Member { identity, .. })| {
         let addr = engine.peers().has_moved(node).unwrap_or(identity.addr);
         (node, Identity { addr, ..identity })
@@ -167,7 +167,7 @@ fn is_due(engine: &Engine) -> bool {
         let is_member = m.membership_config.nodes().any(|(id, _)| id == node);
         let is_voter = is_voter(&m, *node);
         match member.role {
-            MemberRole::Gone => !is_member,
+            MemberRole::Removed => !is_member,
             MemberRole::Leaving => false,
             MemberRole::Learner => is_member && !is_voter,
             MemberRole::Voter | MemberRole::Witness => is_voter,
@@ -223,7 +223,7 @@ async fn step(engine: &Engine) -> Result<(), String> {
             && wanted.iter().any(|(next, other)| {
                 let is_it = other.identity.key == member.identity.key && *next != node;
                 let is_up = engine.peers().view(*next).is_some_and(|view| view.up);
-                is_it && !is_up && !matches!(other.role, MemberRole::Leaving | MemberRole::Gone)
+                is_it && !is_up && !matches!(other.role, MemberRole::Leaving | MemberRole::Removed)
             });
         if !is_awaited && (!is_replaced || member.role == MemberRole::Leaving) {
             done = follow(engine, node, member.role).await.and(done);
@@ -259,7 +259,7 @@ async fn follow(engine: &Engine, node: NodeId, role: MemberRole) -> Result<(), S
     let is_voter = is_voter(&m, node);
     let is_member = members.nodes().any(|(id, _)| *id == node);
     match role {
-        MemberRole::Leaving | MemberRole::Gone | MemberRole::Learner if is_voter => {
+        MemberRole::Leaving | MemberRole::Removed | MemberRole::Learner if is_voter => {
             if !can_go(engine, node) {
                 return Err(format!("node {node} stays: the others cannot go on alone"));
             }
@@ -270,19 +270,19 @@ async fn follow(engine: &Engine, node: NodeId, role: MemberRole) -> Result<(), S
             change(engine, ChangeMembers::RemoveVoters([node].into()), true).await?;
             log_info!("node {node}: votes no more");
         }
-        MemberRole::Leaving | MemberRole::Gone if is_member && !has_heard(engine, &m, node) => {}
-        MemberRole::Leaving | MemberRole::Gone if is_member => {
+        MemberRole::Leaving | MemberRole::Removed if is_member && !has_heard(engine, &m, node) => {}
+        MemberRole::Leaving | MemberRole::Removed if is_member => {
             change(engine, ChangeMembers::RemoveNodes([node].into()), false).await?;
         }
         MemberRole::Leaving if has_locks(engine, node) => {
             return Err(format!("node {node} may still count on its locks"));
         }
         MemberRole::Leaving => {
-            let role = MemberRole::Gone;
+            let role = MemberRole::Removed;
             propose(engine, Op::SetRole { node, role }).await?;
             log_info!("node {node}: has left");
         }
-        MemberRole::Gone => {}
+        MemberRole::Removed => {}
         MemberRole::Voter | MemberRole::Witness | MemberRole::Learner if !is_member => {
             let added = engine.raft().add_learner(node, PeerNode, false).await;
             added.map_err(|e| e.to_string())?;
@@ -390,7 +390,7 @@ fn unlisted(engine: &Engine, wanted: &[(NodeId, Member)]) -> Vec<(NodeId, Identi
     let known = |node: NodeId| {
         let is_me = node == peers.me.node;
         let known = wanted.iter().find(|(id, _)| *id == node);
-        if known.is_some_and(|(_, m)| matches!(m.role, MemberRole::Leaving | MemberRole::Gone)) {
+        if known.is_some_and(|(_, m)| matches!(m.role, MemberRole::Leaving | MemberRole::Removed)) {
             return None;
         }
         let known = known.map(|(_, member)| member.identity);
@@ -428,7 +428,7 @@ fn unlisted(engine: &Engine, wanted: &[(NodeId, Member)]) -> Vec<(NodeId, Identi
 fn find(engine: &Engine, node: NodeId) -> Result<Member, String> {
     let found = member::get(&engine.store.meta().read(), node);
     let found = found.map_err(|e| e.to_string())?;
-    let found = found.filter(|member| member.role != MemberRole::Gone);
+    let found = found.filter(|member| member.role != MemberRole::Removed);
     found.ok_or("no such node".into())
 }
 
@@ -539,7 +539,7 @@ pub fn has_left(engine: &Engine) -> bool {
     let own = member::get(&engine.store.meta().read(), node)
         .ok()
         .flatten();
-    let leaves = own.is_some_and(|m| matches!(m.role, MemberRole::Leaving | MemberRole::Gone));
+    let leaves = own.is_some_and(|m| matches!(m.role, MemberRole::Leaving | MemberRole::Removed));
     let members = engine.metrics().committed_membership_config;
     leaves && !members.voter_ids().any(|id| id == node)
 }
@@ -613,7 +613,7 @@ pub async fn remove(engine: &Engine, node: NodeId) -> Result<(), String> {
     for (next, other) in wanted(engine) {
         // Under another number it is awaited, and as dead.
         let is_it = other.identity.key == member.identity.key && next != node;
-        let is_there = !matches!(other.role, MemberRole::Leaving | MemberRole::Gone);
+        let is_there = !matches!(other.role, MemberRole::Leaving | MemberRole::Removed);
         if is_it && is_there && !engine.peers().answers(next).await {
             propose(engine, Op::SetRole { node: next, role }).await?;
         }
@@ -631,7 +631,7 @@ pub async fn set_votes(engine: &Engine, node: NodeId, votes: bool) -> Result<(),
         (MemberRole::Voter | MemberRole::Learner, false) => MemberRole::Learner,
         (MemberRole::Witness, true) => return Ok(()),
         (MemberRole::Witness, false) => return Err("a witness is there to vote".into()),
-        (MemberRole::Leaving | MemberRole::Gone, _) => return Err("it leaves".into()),
+        (MemberRole::Leaving | MemberRole::Removed, _) => return Err("it leaves".into()),
     };
     if !votes {
         check_rest(engine, node)?;

@@ -136,7 +136,7 @@ pub async fn replace(engine: &Engine, node: NodeId) -> CtlResult {
         Some(store) if is_member || is_begun => store.0,
         // It can join: that is when nobody knows its directory any more.
         None if is_begun => return CtlResult::Ok,
-        None if is_member => return CtlResult::NeverMet,
+        None if is_member => return CtlResult::UnknownPeer,
         _ => return CtlResult::NoSuchNode,
     };
     let step = || {

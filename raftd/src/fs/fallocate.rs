@@ -26,7 +26,7 @@ use super::inode::{self, Contents, Inode, ReadError};
 use super::space::{self, Plan, BITS};
 use super::{trim, DataOp, Reply};
 use crate::meta::MetaError;
-use common::fs::{Fallocate, FallocateHow, FsError, InodeNo, BLOCK, FILE_MAX, INLINE_MAX};
+use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, BLOCK, FILE_MAX, INLINE_MAX};
 use std::ops::Range;
 
 /// Where one entry stops.
@@ -51,12 +51,12 @@ impl Apply<'_, '_> {
     pub(super) fn fallocate(&mut self, ino: InodeNo, what: &Fallocate) -> Result<Reply, ReadError> {
         let mut inode = inode::load(self.tx, ino)?;
         check_file(&inode)?;
-        if what.len == 0 || (what.how == FallocateHow::Punch && !what.keep_size) {
+        if what.len == 0 || (what.how == FallocateMode::Punch && !what.keep_size) {
             return Err(FsError::Invalid.into());
         }
         let end = what.offset.checked_add(what.len);
         let end = end.filter(|e| *e <= FILE_MAX).ok_or(FsError::TooBig)?;
-        let punch = what.how == FallocateHow::Punch;
+        let punch = what.how == FallocateMode::Punch;
         let stays_inline =
             matches!(inode.contents, Contents::Inline(_)) && (punch || end <= INLINE_MAX as u64);
         if !stays_inline && !punch {
@@ -75,7 +75,7 @@ impl Apply<'_, '_> {
         let size = if what.keep_size { old } else { old.max(end) };
         if stays_inline {
             let contents = self.resize_inline(&mut inode, size as usize)?;
-            if what.how != FallocateHow::Reserve {
+            if what.how != FallocateMode::Reserve {
                 zero_inline(contents, &bytes);
             }
         } else if punch {
@@ -85,8 +85,8 @@ impl Apply<'_, '_> {
         }
         // From where on the bytes are others than before.
         let changed = match what.how {
-            FallocateHow::Reserve => (size != old).then_some(old),
-            FallocateHow::Punch | FallocateHow::Zero => Some(what.offset.min(old)),
+            FallocateMode::Reserve => (size != old).then_some(old),
+            FallocateMode::Punch | FallocateMode::Zero => Some(what.offset.min(old)),
         };
         match changed {
             Some(_) => inode.touch(self.time),
@@ -125,7 +125,7 @@ impl Apply<'_, '_> {
         &mut self,
         ino: InodeNo,
         inode: &mut Inode,
-        how: FallocateHow,
+        how: FallocateMode,
         bytes: &Range<u64>,
         new: u64,
     ) -> Result<(), ReadError> {
@@ -138,7 +138,7 @@ impl Apply<'_, '_> {
         if bytes.end > new {
             self.keep_beyond(ino)?;
         }
-        if how == FallocateHow::Zero {
+        if how == FallocateMode::Zero {
             self.zero(ino, bytes.clone());
         }
         if let Contents::Backing { size, blocks } = &mut inode.contents {

@@ -271,7 +271,7 @@ impl Inode {
             return;
         }
         self.mode &= !S_ISUID;
-        if self.mode & 0o010 != 0 || how == KillPriv::Stranger {
+        if self.mode & 0o010 != 0 || how == KillPriv::NotInGroup {
             self.mode &= !S_ISGID;
         }
     }

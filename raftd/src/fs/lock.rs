@@ -128,8 +128,9 @@ impl Locks {
     fn hold(&mut self, mut lock: Lock) {
         self.carve(lock.owner, &lock.range);
         self.held.retain(|held| {
-            let joins =
-                held.owner == lock.owner && held.kind == lock.kind && held.range.joins(&lock.range);
+            let joins = held.owner == lock.owner
+                && held.kind == lock.kind
+                && held.range.touches(&lock.range);
             if joins {
                 lock.range.start = lock.range.start.min(held.range.start);
                 lock.range.end = lock.range.end.max(held.range.end);

@@ -20,7 +20,7 @@
 //! when these have gone, and so do those of tokens until they would have expired.
 //!
 //! ```text
-//! Voter, Witness, Learner --> Leaving --> Gone: its directory is refused for ever
+//! Voter, Witness, Learner --> Leaving --> Removed: its directory is refused for ever
 //! ```
 //!
 //! The cluster's level is the version of peer/hello.rs that all members know.  What
@@ -219,7 +219,7 @@ impl Apply<'_, '_> {
             return Ok(());
         }
         let old = get(self.tx, node)?.ok_or(FsError::NotFound)?;
-        if matches!(old.role, MemberRole::Leaving | MemberRole::Gone) {
+        if matches!(old.role, MemberRole::Leaving | MemberRole::Removed) {
             return Err(FsError::NotOwner.into());
         }
         let next = next_number(&members, least)?;
@@ -235,7 +235,7 @@ impl Apply<'_, '_> {
     /// in, has another directory now, or another address.
     pub(super) fn introduce(&mut self, node: NodeId, identity: Identity) -> Result<(), ReadError> {
         let role = match get(self.tx, node)?.map(|m| m.role) {
-            Some(MemberRole::Leaving | MemberRole::Gone) => return Err(FsError::NotOwner.into()),
+            Some(MemberRole::Leaving | MemberRole::Removed) => return Err(FsError::NotOwner.into()),
             Some(role) => role,
             None => MemberRole::Voter,
         };
@@ -246,11 +246,11 @@ impl Apply<'_, '_> {
         let member = get(self.tx, node)?.ok_or(FsError::NotFound)?;
         match (member.role, role) {
             (was, role) if was == role => return Ok(()),
-            (MemberRole::Leaving, MemberRole::Gone) => {
+            (MemberRole::Leaving, MemberRole::Removed) => {
                 self.lose(node, member.identity.store)?;
             }
             // If it was to come back with another directory, it is not any more.
-            (_, MemberRole::Leaving) if member.role != MemberRole::Gone => {
+            (_, MemberRole::Leaving) if member.role != MemberRole::Removed => {
                 for (store, lost) in replace::list(self.tx)? {
                     if lost.node == node {
                         replace::refuse(self.tx, node, store, Step::Member)?;
@@ -258,12 +258,12 @@ impl Apply<'_, '_> {
                 }
             }
             // What it does not have it cannot begin to have.
-            (MemberRole::Leaving | MemberRole::Gone | MemberRole::Witness, role)
+            (MemberRole::Leaving | MemberRole::Removed | MemberRole::Witness, role)
                 if role != MemberRole::Leaving =>
             {
                 return Err(FsError::NotOwner.into())
             }
-            (MemberRole::Gone, _) | (_, MemberRole::Gone | MemberRole::Witness) => {
+            (MemberRole::Removed, _) | (_, MemberRole::Removed | MemberRole::Witness) => {
                 return Err(FsError::NotOwner.into())
             }
             _ => {}
@@ -298,7 +298,7 @@ impl Apply<'_, '_> {
             };
             let known = get(self.tx, *lost)?;
             let identity = known.map_or(unknown, |member| member.identity);
-            let role = MemberRole::Gone;
+            let role = MemberRole::Removed;
             self.save_member(*lost, Member { identity, role })?;
         }
         // It may have had no vote, or been about to leave.

@@ -23,7 +23,7 @@ use super::replace::Step;
 use common::ctl::MemberRole;
 use common::fs::{Cred, Fallocate, InodeNo, KillPriv, NodeId, SessionId, SetAttr, Time, TreeNo};
 use common::lock::LockRange;
-use common::xattr::XattrHow;
+use common::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
@@ -148,7 +148,7 @@ pub enum Op {
     SetXattr {
         ino: InodeNo,
         name: Vec<u8>,
-        how: XattrHow,
+        how: XattrMode,
         cred: Cred,
         check: Check,
     },

@@ -32,7 +32,7 @@ use common::fs::{
     Cred, FsError, InodeNo, KillPriv, TreeNo, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFMT, S_ISGID,
 };
 use common::xattr::{
-    namespace, Namespace, XattrHow, ACL_ACCESS, ACL_DEFAULT, ACL_SIZE_MAX, CAPABILITY, XATTRS_MAX,
+    namespace, Namespace, XattrMode, ACL_ACCESS, ACL_DEFAULT, ACL_SIZE_MAX, CAPABILITY, XATTRS_MAX,
     XATTR_LIST_MAX, XATTR_SIZE_MAX,
 };
 
@@ -120,7 +120,7 @@ impl Apply<'_, '_> {
         &mut self,
         ino: InodeNo,
         name: &[u8],
-        how: XattrHow,
+        how: XattrMode,
         (cred, check): (Cred, &Check),
         payload: &Payload,
     ) -> Result<Reply, ReadError> {
@@ -133,8 +133,8 @@ impl Apply<'_, '_> {
         check_owner(namespace, &inode, check)?;
         let there = self.tx.get(&xattr_key(ino, name))?.is_some();
         match how {
-            XattrHow::Create if there => return Err(FsError::Exists.into()),
-            XattrHow::Replace if !there => return Err(FsError::NoAttr.into()),
+            XattrMode::Create if there => return Err(FsError::Exists.into()),
+            XattrMode::Replace if !there => return Err(FsError::NoAttr.into()),
             _ => {}
         }
         let value = payload.bytes().map_err(MetaError::Io)?;

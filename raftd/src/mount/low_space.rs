@@ -63,14 +63,14 @@ impl Mounts {
         let was = std::mem::replace(&mut *short, found).is_any();
         if was != short.is_any() {
             for fused in self.all() {
-                fused.push(&RaftdToFused::Short(short.is_any()));
+                fused.push(&RaftdToFused::LowSpace(short.is_any()));
             }
         }
     }
 
     pub(super) fn tell_short(&self, fused: &Fused) {
         let short = self.short.lock();
-        fused.push(&RaftdToFused::Short(short.is_any()));
+        fused.push(&RaftdToFused::LowSpace(short.is_any()));
     }
 
     fn find_short(&self) -> Result<Short, MetaError> {

@@ -59,7 +59,7 @@ use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
 use common::fs::{Attr, FsError, InodeNo, ReqId};
 use common::imsg::{Imsg, ImsgError};
-use common::msg::{FsRep, FusedToRaftd, Lane as LaneKind, RaftdToFused};
+use common::msg::{ChannelKind, FsRep, FusedToRaftd, RaftdToFused};
 use common::{log_info, log_warnx};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -277,9 +277,9 @@ impl Mounts {
         fused.push(&RaftdToFused::Quorum(quorum));
         self.tell_short(&fused);
         spawn(fused.clone().work_off());
-        let control = fused.clone().start(LaneKind::Control, control_reader);
+        let control = fused.clone().start(ChannelKind::Control, control_reader);
         control
-            .and_then(|()| fused.clone().start(LaneKind::Bulk, bulk_reader))
+            .and_then(|()| fused.clone().start(ChannelKind::Bulk, bulk_reader))
             .inspect_err(|_| self.detach(&fused))
     }
 
@@ -615,7 +615,7 @@ impl Fused {
     /// A lane is read by a thread of its own: what is answered from memory
     /// then costs no more than two switches between the processes, a fifth of
     /// what it takes through the runtime's poller.
-    fn start(self: Arc<Self>, lane: LaneKind, mut reader: channel::Reader) -> io::Result<()> {
+    fn start(self: Arc<Self>, lane: ChannelKind, mut reader: channel::Reader) -> io::Result<()> {
         let runtime = Handle::current();
         spawn_thread(&format!("{lane:?}"), move || {
             let _inside = runtime.enter();
@@ -630,7 +630,7 @@ impl Fused {
     /// Serves one lane until the other end is gone.
     fn serve(
         self: &Arc<Self>,
-        lane: LaneKind,
+        lane: ChannelKind,
         reader: &mut channel::Reader,
     ) -> Result<(), ImsgError> {
         while let Some(imsg) = reader.recv_blocking()? {
@@ -639,7 +639,7 @@ impl Fused {
         Ok(())
     }
 
-    fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, lane: LaneKind) {
+    fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, lane: ChannelKind) {
         match imsg.msg {
             FusedToRaftd::Req { id, cred, op } => {
                 let bulk = Bytes::from(imsg.frame).slice(imsg.bulk_at..);
@@ -888,10 +888,10 @@ pub struct Pair {
 
 impl Pair {
     /// Both, control first, once they are there.
-    pub fn add(&mut self, lane: LaneKind, fd: OwnedFd) -> Option<(OwnedFd, OwnedFd)> {
+    pub fn add(&mut self, lane: ChannelKind, fd: OwnedFd) -> Option<(OwnedFd, OwnedFd)> {
         match lane {
-            LaneKind::Control => self.control = Some(fd),
-            LaneKind::Bulk => self.bulk = Some(fd),
+            ChannelKind::Control => self.control = Some(fd),
+            ChannelKind::Bulk => self.bulk = Some(fd),
         }
         match (self.control.take(), self.bulk.take()) {
             (Some(control), Some(bulk)) => Some((control, bulk)),

@@ -21,7 +21,7 @@ use crate::fs::op::Op;
 use crate::fs::space::{self, Found};
 use crate::fs::{fallocate, inode, trim, Outcome, Reply};
 use bytes::Bytes;
-use common::fs::{Fallocate, FallocateHow, FsError, InodeNo, ReqId, BLOCK};
+use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, ReqId, BLOCK};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,7 +118,7 @@ impl Fused {
 
     /// Where there are no blocks, none can be given back.
     fn behind_hole(&self, ino: InodeNo, what: Fallocate) -> Option<Fallocate> {
-        if what.how != FallocateHow::Punch {
+        if what.how != FallocateMode::Punch {
             return Some(what);
         }
         let meta = self.mounts.store.meta().read();

@@ -23,9 +23,9 @@ use crate::fs::inode;
 use crate::fs::inode::Contents;
 use crate::fs::inode_set::Scope;
 use bytes::Bytes;
+use common::checksum::BAD;
 use common::fs::{Attr, FsError, InodeNo, ReqId};
-use common::msg::{FsOp, FsRep, SUMS_FIRST};
-use common::sums::BAD;
+use common::msg::{FsOp, FsRep, CHECKSUMS_AT_OPEN};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl Fused {
     pub(super) async fn wait_for(self: Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let answer = match op {
             FsOp::Open { ino, held, .. } => return self.open(id, ino, held, deadline).await,
-            FsOp::LookupHold { parent, name } => {
+            FsOp::LookupPin { parent, name } => {
                 let passed = self.pass_barrier(&Scope::all(), deadline).await;
                 // Before the state is read: it may be newer, never older.
                 let index = self.applied();
@@ -54,7 +54,7 @@ impl Fused {
             FsOp::Fsync { ino } if self.mounts.ahead.is_wanted() => {
                 self.synced(ino, deadline).await
             }
-            FsOp::Settle { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => {
+            FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => {
                 match self.real(ino) {
                     Ok(ino) => self.mounts.settled(ino, deadline).await,
                     Err(e) => Err(e),
@@ -151,12 +151,14 @@ impl Fused {
         let fd = self.backing(&attr);
         let attr = self.show_attr(attr);
         // What it reads first it can judge at once.
-        let sums = fd.as_ref().map(|_| self.sums(attr.ino, 0, SUMS_FIRST));
+        let sums = fd
+            .as_ref()
+            .map(|_| self.sums(attr.ino, 0, CHECKSUMS_AT_OPEN));
         let sums = match sums {
             None => Vec::new(),
             Some(Ok((size, sums))) if size == attr.size => sums,
             // That size is only foreseen: it shall believe nothing, and ask.
-            Some(_) => vec![BAD; SUMS_FIRST as usize],
+            Some(_) => vec![BAD; CHECKSUMS_AT_OPEN as usize],
         };
         let opened = FsRep::Opened { attr, sums };
         self.reply_with(id, index, Ok(opened), fd, Bytes::new());
@@ -192,7 +194,7 @@ impl Fused {
         }
     }
 
-    /// Whether an orphan that is being opened by no name stays: a LookupHold of
+    /// Whether an orphan that is being opened by no name stays: a LookupPin of
     /// the same call has it, or it has not been let go of yet.
     fn keeps(&self, ino: InodeNo) -> bool {
         let count = self.open.lock().get(&ino).map_or(0, |entry| entry.count);

@@ -25,9 +25,9 @@ use crate::fs::space::EXTENT_BYTES;
 use crate::fs::{dirent, inode, space, xattr};
 use crate::meta::View;
 use bytes::Bytes;
+use common::checksum::{encode, BAD, UNKNOWN};
 use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
-use common::msg::{FsOp, FsRep, SUMS_MAX};
-use common::sums::{encode, BAD, UNKNOWN};
+use common::msg::{FsOp, FsRep, CHECKSUM_WINDOW};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,7 +88,7 @@ impl Fused {
     fn unsettled(&self, op: &FsOp) -> Option<InodeNo> {
         let is_foreseen = self.mounts.ahead.is_on();
         let ino = match op {
-            FsOp::End { ino } if is_foreseen => self.real(*ino).ok()?,
+            FsOp::LastByte { ino } if is_foreseen => self.real(*ino).ok()?,
             FsOp::Read { ino, .. } | FsOp::Seek { ino, .. } => self.real(*ino).ok()?,
             _ if is_foreseen => return None,
             FsOp::Getattr { ino } | FsOp::Getxattr { ino, .. } | FsOp::Listxattr { ino } => {
@@ -127,7 +127,7 @@ impl Fused {
             FsOp::Walk { .. } => return self.look_again(id, op, deadline),
             FsOp::Getattr { ino } => self.getattr(*ino).map(FsRep::Attr),
             FsOp::Readlink { ino } => self.readlink(*ino),
-            FsOp::Read { .. } | FsOp::End { .. } => match self.contents(&op) {
+            FsOp::Read { .. } | FsOp::LastByte { .. } => match self.contents(&op) {
                 Ok(None) => return self.read_again(id, op, deadline),
                 Ok(Some((rep, bytes))) => {
                     bulk = bytes;
@@ -135,7 +135,7 @@ impl Fused {
                 }
                 Err(e) => Err(e),
             },
-            FsOp::Sums { ino, block, count } => {
+            FsOp::Checksums { ino, block, count } => {
                 let sums = self.sums(*ino, *block, u64::from(*count));
                 sums.map(|(size, sums)| data(encode(size, &sums).into(), &mut bulk))
             }
@@ -220,7 +220,7 @@ impl Fused {
             FsOp::Read { ino, offset, size } => {
                 (*ino, *offset, u64::from(*size).min(IO_MAX as u64))
             }
-            FsOp::End { ino } => {
+            FsOp::LastByte { ino } => {
                 let size = self.getattr(*ino).map_or(0, |attr| attr.size);
                 (*ino, size.saturating_sub(1), 1)
             }
@@ -243,7 +243,7 @@ impl Fused {
                 let read = self.read(*ino, *offset, *size)?;
                 read.map(|bytes| data(bytes, &mut bulk))
             }
-            FsOp::End { ino } => self.end(*ino)?,
+            FsOp::LastByte { ino } => self.end(*ino)?,
             _ => return Err(FsError::Unsupported),
         };
         Ok(rep.map(|rep| (rep, bulk)))
@@ -258,7 +258,7 @@ impl Fused {
     ) -> Result<(u64, Vec<u32>), FsError> {
         let ino = self.real(ino)?;
         let size = self.applied_file(ino)?.map_or(0, |(size, _)| size);
-        let count = count.min(2 * SUMS_MAX);
+        let count = count.min(2 * CHECKSUM_WINDOW);
         let mut sums = self.mounts.store.sums(ino, block, count).map_err(|e| {
             common::log_warn!(e, "inode {ino}: checksums");
             FsError::Io
@@ -451,7 +451,7 @@ impl Fused {
             None => None,
         };
         let last = last.unwrap_or(0);
-        Ok(Some(FsRep::End { size, last }))
+        Ok(Some(FsRep::LastByte { size, last }))
     }
 
     fn getxattr(&self, ino: InodeNo, name: &[u8]) -> Result<Bytes, FsError> {

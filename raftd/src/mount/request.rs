@@ -29,7 +29,7 @@ use crate::meta::MetaError;
 use bytes::Bytes;
 use common::fatal;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
-use common::msg::{FsOp, FsRep, Lane};
+use common::msg::{ChannelKind, FsOp, FsRep};
 use futures_util::FutureExt;
 use std::future::Future;
 use std::sync::atomic::Ordering;
@@ -41,7 +41,7 @@ pub(super) type Answer = Result<FsRep, FsError>;
 #[derive(Clone, Copy)]
 pub(super) struct How {
     pub(super) deadline: Instant,
-    pub(super) lane: Lane,
+    pub(super) lane: ChannelKind,
 }
 
 /// For who only reads.  A record that its disk has changed harms nobody else;
@@ -69,7 +69,7 @@ impl Fused {
         cred: Cred,
         op: FsOp,
         bulk: Bytes,
-        lane: Lane,
+        lane: ChannelKind,
     ) {
         if let FsOp::Release { ino } = op {
             return self.release(ino);
@@ -82,7 +82,7 @@ impl Fused {
         let recovered = *self.mounts.recovered.borrow();
         // Writes would wait for that each on its own, and in no order.
         let writes = matches!(op, FsOp::Open { write: true, .. });
-        let dirty = self.conf.dirty && op.only_looks() && (recovered || !writes);
+        let dirty = self.conf.dirty && op.is_read_only() && (recovered || !writes);
         let known = self.mounts.dirty.known;
         if dirty && self.applied() < known {
             let fused = self.clone();
@@ -124,7 +124,7 @@ impl Fused {
         cred: Cred,
         (op, seen): (FsOp, u64),
         bulk: Bytes,
-        lane: Lane,
+        lane: ChannelKind,
     ) {
         let deadline = Instant::now() + self.conf.timeout;
         let fused = self.clone();
@@ -142,17 +142,17 @@ impl Fused {
     pub(super) fn begin(self: &Arc<Self>, id: ReqId, cred: Cred, op: FsOp, bulk: Bytes, how: How) {
         let deadline = how.deadline;
         match op {
-            FsOp::Settle { ino } | FsOp::Close { ino } | FsOp::Fsync { ino }
+            FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino }
                 if self.is_settled(ino, &op) =>
             {
                 self.reply(id, self.applied(), Ok(FsRep::Done));
             }
             FsOp::Close { .. } if self.mounts.ahead.is_on() => {
-                self.reply(id, self.applied(), Ok(FsRep::Foreseen));
+                self.reply(id, self.applied(), Ok(FsRep::Speculative));
             }
             FsOp::Open { .. }
-            | FsOp::LookupHold { .. }
-            | FsOp::Settle { .. }
+            | FsOp::LookupPin { .. }
+            | FsOp::WaitPending { .. }
             | FsOp::Close { .. }
             | FsOp::Fsync { .. } => {
                 begin(self.clone().wait_for(id, op, deadline));
@@ -162,10 +162,10 @@ impl Fused {
             | FsOp::Getattr { .. }
             | FsOp::Readlink { .. }
             | FsOp::Read { .. }
-            | FsOp::Sums { .. }
+            | FsOp::Checksums { .. }
             | FsOp::Readdir { .. }
             | FsOp::Seek { .. }
-            | FsOp::End { .. }
+            | FsOp::LastByte { .. }
             | FsOp::Statfs
             | FsOp::Getxattr { .. }
             | FsOp::Listxattr { .. } => self.look(id, op, deadline),
@@ -193,18 +193,18 @@ impl Fused {
             return None;
         }
         let ino = match op {
-            FsOp::Lookup { parent, name } | FsOp::LookupHold { parent, name } => {
+            FsOp::Lookup { parent, name } | FsOp::LookupPin { parent, name } => {
                 return self.refuse_unsure_name(*parent, name);
             }
             FsOp::Getattr { ino }
             | FsOp::Readlink { ino }
             | FsOp::Read { ino, .. }
-            | FsOp::Sums { ino, .. }
+            | FsOp::Checksums { ino, .. }
             | FsOp::Readdir { ino, .. }
             | FsOp::Open { ino, .. }
             | FsOp::Getxattr { ino, .. }
             | FsOp::Seek { ino, .. }
-            | FsOp::End { ino }
+            | FsOp::LastByte { ino }
             | FsOp::Listxattr { ino } => *ino,
             _ => return None,
         };
@@ -266,10 +266,10 @@ impl Fused {
             | FsOp::Setattr { ino, .. }
             | FsOp::Readlink { ino }
             | FsOp::Read { ino, .. }
-            | FsOp::Sums { ino, .. }
+            | FsOp::Checksums { ino, .. }
             | FsOp::Readdir { ino, .. }
             | FsOp::Seek { ino, .. }
-            | FsOp::End { ino }
+            | FsOp::LastByte { ino }
             | FsOp::Getxattr { ino, .. }
             | FsOp::Listxattr { ino }
             | FsOp::Setxattr { ino, .. }

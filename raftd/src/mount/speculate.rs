@@ -32,7 +32,7 @@ use crate::session::delegation::Place;
 use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo, ReqId, Time};
-use common::msg::{Lane, RaftdToFused};
+use common::msg::{ChannelKind, RaftdToFused};
 use common::{fatal, log_warnx};
 use std::future::Future;
 use std::sync::Arc;
@@ -269,7 +269,7 @@ impl Fused {
         // Only now: another mount may read at once, and must find the write to wait for.
         self.tell_others(&effects.changes, index);
         // fused itself acknowledges a small write, unless it appends or space is low.
-        let is_awaited = asked.how.lane == Lane::Bulk
+        let is_awaited = asked.how.lane == ChannelKind::Bulk
             || matches!(&cmd.op, Op::Write { at, .. } if at.is_end())
             || self.mounts.is_any_short();
         let dirs = cmd.op.dirs();

@@ -30,7 +30,7 @@ use crate::store::indirect;
 use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
-use common::msg::{FsOp, FsRep, Lane, RaftdToFused};
+use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,9 +138,9 @@ impl Fused {
             ..
         } = asked;
         let waits = waits || matches!(op, Op::Write { ino, .. } if self.mounts.is_short(ino));
-        let asks = how.lane == Lane::Bulk || self.mounts.is_any_short();
+        let asks = how.lane == ChannelKind::Bulk || self.mounts.is_any_short();
         let accepts = asks && !waits;
-        let ordered = how.lane == Lane::Bulk || self.follows(&op);
+        let ordered = how.lane == ChannelKind::Bulk || self.follows(&op);
         let (queued, accepted) = self.queue(id, &op, bulk.len() as u64, early, accepts);
         let change = TreeChange {
             id,
@@ -194,11 +194,11 @@ impl Fused {
     /// The thread of the bulk lane waits while too much does: then the socket
     /// fills, and writers wait in fused.  That of the control lane, by which
     /// large writes come only behind small ones, does so much later.
-    fn hold_back(&self, mut backlog: MutexGuard<'_, VecDeque<TreeChange>>, lane: Lane) {
+    fn hold_back(&self, mut backlog: MutexGuard<'_, VecDeque<TreeChange>>, lane: ChannelKind) {
         let bytes = |b: &VecDeque<TreeChange>| b.iter().map(|c| c.bulk.len()).sum::<usize>();
         let max = match lane {
-            Lane::Bulk => BACKLOG_MAX,
-            Lane::Control => 4 * BACKLOG_MAX,
+            ChannelKind::Bulk => BACKLOG_MAX,
+            ChannelKind::Control => 4 * BACKLOG_MAX,
         };
         while bytes(&backlog) > max {
             let waited = self.worked_off.wait_timeout(backlog, BACKLOG_WAIT);

@@ -33,7 +33,7 @@ use crate::fs::op::Op;
 use crate::raft::transfer;
 use crate::repair::verify::Verify;
 use crate::util::Mutex;
-use common::ctl::{CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
+use common::ctl::{CtlPath, CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
 use common::fs::{FsError, ReqId};
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
 use common::lock::{LockKind, LockRange};
@@ -43,7 +43,6 @@ use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::iter::once;
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
@@ -209,7 +208,7 @@ impl Control {
                     _ => CtlResult::Failed,
                 }
             }
-            CtlReq::Invite(lost) => match join::invite(engine, lost).await {
+            CtlReq::CreateToken(lost) => match join::invite(engine, lost).await {
                 Ok(token) => return vec![CtlRep::Token(token)],
                 Err(e) => return vec![CtlRep::Error(e)],
             },
@@ -218,7 +217,7 @@ impl Control {
                 Err(e) => return vec![CtlRep::Error(e)],
             },
             CtlReq::Remove(node) => return done(membership::remove(engine, node).await),
-            CtlReq::SetVotes { node, votes } => {
+            CtlReq::SetVoter { node, votes } => {
                 return done(membership::set_votes(engine, node, votes).await)
             }
             CtlReq::SetAddress { node, addr } => {
@@ -226,7 +225,7 @@ impl Control {
             }
             CtlReq::Transfer(to) => match transfer::transfer(&engine.consensus, to).await {
                 true => CtlResult::Ok,
-                false => CtlResult::NotFit,
+                false => CtlResult::NoEligibleLeader,
             },
             CtlReq::Replace(node) => replace::replace(engine, node).await,
             CtlReq::SetQuota {
@@ -251,7 +250,7 @@ impl Control {
     async fn serve_lock(
         &self,
         mut client: Client,
-        path: String,
+        path: CtlPath,
         pid: u32,
         wait: bool,
     ) -> Result<(), ImsgError> {
@@ -267,7 +266,7 @@ impl Control {
             false
         }));
         let asked = async {
-            let ino = match self.engine.find(Path::new(&path), SHOW_TIMEOUT).await {
+            let ino = match self.engine.find(&path, SHOW_TIMEOUT).await {
                 Ok(ino) => ino,
                 Err(e) => return drop(tx.send(CtlRep::Result(CtlResult::Lock(e)))),
             };

@@ -505,8 +505,8 @@ impl Engine {
             current: reached,
             age: self.age.get().map(|age| age.as_secs()),
             alarm: self.alarm(),
-            level: self.store.level(),
-            newest: *VERSIONS.end(),
+            version: self.store.level(),
+            newest_version: *VERSIONS.end(),
             bytes: statfs.bytes,
             bytes_free: statfs.bytes_free,
             inodes: statfs.inodes,
@@ -843,7 +843,7 @@ fn remember(peers: &Peers) {
 /// Before a checkpoint can have that entry; the next start does it again.
 fn learn(peers: &Peers, node: NodeId, member: &Member) {
     let met = peers.me.store.met();
-    if member.role == MemberRole::Gone {
+    if member.role == MemberRole::Removed {
         met.bury(node);
         return peers.remove(node);
     }

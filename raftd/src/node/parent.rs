@@ -210,10 +210,10 @@ impl Dispatch {
         parent: &Parent,
     ) {
         match imsg.msg {
-            ParentToRaftd::SocketIpc { mount, lane } => {
+            ParentToRaftd::SocketIpc { mount, channel } => {
                 let fd = imsg.take_fd().unwrap_or_else(|e| broken(e));
                 let pair = self.pairs.entry(mount).or_default();
-                if let Some((control, bulk)) = pair.add(lane, fd) {
+                if let Some((control, bulk)) = pair.add(channel, fd) {
                     self.pairs.remove(&mount);
                     engine.attach(mount, control, bulk);
                 }

@@ -34,13 +34,13 @@ fn broken(e: ReadError) -> CtlResult {
 }
 
 /// What the path means, with all that was done before the call.
-async fn resolve(engine: &Engine, path: &str) -> Result<InodeNo, CtlResult> {
-    let found = engine.find(Path::new(path), LIMIT).await;
+async fn resolve(engine: &Engine, path: &Path) -> Result<InodeNo, CtlResult> {
+    let found = engine.find(path, LIMIT).await;
     found.map_err(CtlResult::Refused)
 }
 
 /// Sets or takes away the quota of what is at the path.
-pub async fn change(engine: &Engine, path: &str, op: impl FnOnce(InodeNo) -> Op) -> CtlResult {
+pub async fn change(engine: &Engine, path: &Path, op: impl FnOnce(InodeNo) -> Op) -> CtlResult {
     let ino = match resolve(engine, path).await {
         Ok(ino) => ino,
         Err(result) => return result,
@@ -57,8 +57,8 @@ pub async fn change(engine: &Engine, path: &str, op: impl FnOnce(InodeNo) -> Op)
 
 /// The quota of the tree that the path lies in, or without one all of them,
 /// that of the whole first.
-pub async fn show(engine: &Engine, path: Option<&str>) -> Result<Vec<CtlQuota>, CtlResult> {
-    let ino = resolve(engine, path.unwrap_or("/")).await?;
+pub async fn show(engine: &Engine, path: Option<&Path>) -> Result<Vec<CtlQuota>, CtlResult> {
+    let ino = resolve(engine, path.unwrap_or(Path::new("/"))).await?;
     let quotas = found(engine, path.map(|_| ino)).map_err(broken)?;
     let mut records = Vec::new();
     if quotas.is_empty() || path.is_none() {

@@ -41,8 +41,8 @@ use crate::store::damage::At;
 use crate::store::wal::{Checked, SegmentId};
 use crate::store::Store;
 use crate::util::invalid;
+use common::checksum::{block_checksum, verify_blocks, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
-use common::sums::{are_right, sum, UNKNOWN, UNSURE};
 use common::{log_debug, log_info, log_warn, log_warnx};
 use std::io;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ pub fn mismatches(store: &Store, (ino, extent): At, bytes: &io::Result<Vec<u8>>)
     let count = (bytes.len() as u64).div_ceil(BLOCK);
     let known = store.sums(ino, extent * EXTENT_BYTES / BLOCK, count);
     let mut blocks = bytes.chunks(BLOCK as usize).zip(known.unwrap_or_default());
-    blocks.any(|(block, known)| known != UNSURE && !are_right(block, &[known]))
+    blocks.any(|(block, known)| known != UNVERIFIED && !verify_blocks(block, &[known]))
 }
 
 /// Whether an extent is corrupt on the disk.  Pauses apply, so that no write is half done.
@@ -165,14 +165,14 @@ struct Found {
 impl Found {
     /// After a crash the disk may have just what it should.
     fn is_unsure(&self) -> bool {
-        let known = |n: &usize| self.known.get(*n) == Some(&UNSURE);
+        let known = |n: &usize| self.known.get(*n) == Some(&UNVERIFIED);
         self.wrong.iter().all(known)
     }
 
     /// What is only doubted is what it should be.
     fn believed(&self) -> Blocks {
         let is = |known: &u32| match *known {
-            UNSURE => Block::Same,
+            UNVERIFIED => Block::Same,
             known => Block::Wrong(known),
         };
         Blocks {
@@ -210,7 +210,7 @@ fn find(store: &Store, (ino, extent): At) -> io::Result<Found> {
             .filter(|disk| memory.is_some_and(|memory| memory == *disk));
         if !found
             .as_ref()
-            .is_some_and(|found| are_right(found, &[*known]))
+            .is_some_and(|found| verify_blocks(found, &[*known]))
         {
             wrong.push(n);
         }
@@ -259,7 +259,7 @@ async fn repair(engine: &Engine, at: At) -> io::Result<Mended> {
         // A block that apply wrote while it was being read only seemed corrupt.
         let between = store.between_entries().await;
         let written = store.wrong.written(at);
-        let is_corrupt = |n: &usize| !written.has(*n) && found.known.get(*n) != Some(&UNSURE);
+        let is_corrupt = |n: &usize| !written.has(*n) && found.known.get(*n) != Some(&UNVERIFIED);
         if between.is_some() && found.wrong.iter().any(is_corrupt) && store.wrong.confirm(at) {
             log_warnx!("inode {ino}: wrong checksum in megabyte {extent}");
         }
@@ -338,17 +338,20 @@ fn put(store: &Store, at: At, found: &Found, blocks: &Blocks) -> io::Result<Mend
             extent * EXTENT_BYTES + begin,
             extent * EXTENT_BYTES / BLOCK + n as u64,
         );
-        let own = || data.read_disk(ino, at, size).map(|own| sum(&own));
+        let own = || {
+            data.read_disk(ino, at, size)
+                .map(|own| block_checksum(&own))
+        };
         let is_own = match is {
             // The other has changed its copy, and knows what that was.
-            Block::Wrong(was) if *was > UNSURE && own().is_ok_and(|own| own == *was) => true,
+            Block::Wrong(was) if *was > UNVERIFIED && own().is_ok_and(|own| own == *was) => true,
             Block::Wrong(_) => {
                 failed = Some("it is wrong there as well");
                 continue;
             }
             // It was the checksum that was wrong, or nothing.
             Block::Same => true,
-            _ if *known > UNSURE && sum(&given) != *known => {
+            _ if *known > UNVERIFIED && block_checksum(&given) != *known => {
                 failed = Some("it is not what was written here");
                 continue;
             }
@@ -356,7 +359,7 @@ fn put(store: &Store, at: At, found: &Found, blocks: &Blocks) -> io::Result<Mend
         };
         if is_own {
             store.set_sums(ino, number, &[own()?])?;
-            is_mended |= *known != UNSURE;
+            is_mended |= *known != UNVERIFIED;
             continue;
         }
         let mut block = given.to_vec();
@@ -372,7 +375,7 @@ fn put(store: &Store, at: At, found: &Found, blocks: &Blocks) -> io::Result<Mend
         if size < BLOCK as usize {
             data.shorten(ino, at + size as u64)?;
         }
-        store.set_sums(ino, number, &[sum(&given)])?;
+        store.set_sums(ino, number, &[block_checksum(&given)])?;
         is_mended = true;
     }
     if let Some(why) = failed {
@@ -574,7 +577,7 @@ async fn look(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usiz
     if !is_still {
         return Ok((u64::from(len), 0));
     }
-    let Some(bytes) = bytes.ok().filter(|bytes| are_right(bytes, &known)) else {
+    let Some(bytes) = bytes.ok().filter(|bytes| verify_blocks(bytes, &known)) else {
         store.wrong.report(at);
         return Ok((u64::from(len), 0));
     };
@@ -582,7 +585,7 @@ async fn look(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usiz
     let mut is_new = false;
     for (block, known) in bytes.chunks(BLOCK as usize).zip(&mut known) {
         if *known == UNKNOWN && block.iter().any(|byte| *byte != 0) {
-            (*known, is_new) = (sum(block), true);
+            (*known, is_new) = (block_checksum(block), true);
         }
     }
     if !is_new {

@@ -48,10 +48,10 @@ use crate::store::checksum::IN_RECORD;
 use crate::store::position;
 use crate::util::invalid;
 use bytes::Bytes;
+use common::checksum::{self, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::ctl::CtlSync;
 use common::fs::{InodeNo, NodeId, BLOCK};
 use common::msg::RaftdToParent;
-use common::sums::{self, are_right, BAD, UNKNOWN, UNSURE};
 use common::{fatal, log_info, log_warn, log_warnx};
 use futures_util::stream::FuturesOrdered;
 use futures_util::StreamExt;
@@ -570,7 +570,7 @@ impl Taking {
             Ok(bytes) => {
                 let blocks = bytes.chunks(BLOCK as usize);
                 blocks
-                    .map(|block| (source::sum(block), sums::sum(block)))
+                    .map(|block| (source::sum(block), checksum::block_checksum(block)))
                     .unzip()
             }
             Err(e) => {
@@ -649,7 +649,7 @@ impl Taking {
                     if asked.is_here {
                         data.zero(ino, offset, run)?;
                     }
-                    sums.resize(next as usize, sums::sum(&[]));
+                    sums.resize(next as usize, checksum::block_checksum(&[]));
                 }
                 Block::Given if run > bytes.len() as u64 => {
                     return Err(invalid("contents are shorter"))
@@ -657,7 +657,7 @@ impl Taking {
                 Block::Given => {
                     let given = bytes.split_to(run as usize);
                     data.write(ino, offset, &given)?;
-                    sums.extend(given.chunks(BLOCK as usize).map(sums::sum));
+                    sums.extend(given.chunks(BLOCK as usize).map(checksum::block_checksum));
                 }
             }
             sums.resize(next as usize, UNKNOWN);
@@ -672,7 +672,7 @@ impl Taking {
         let data = self.engine.store.data();
         let sum = |block| {
             let own = data.read(ino, block * BLOCK, BLOCK as usize);
-            let is_right = known > BAD && own.is_ok_and(|own| are_right(&own, &[known]));
+            let is_right = known > BAD && own.is_ok_and(|own| verify_blocks(&own, &[known]));
             if is_right {
                 known
             } else {
@@ -731,7 +731,7 @@ async fn get(engine: &Engine, mut turn: usize, fetch: Fetch) -> Blocks {
                 // Another one may have it right.
                 // After a crash it soon verifies the blocks that it cannot vouch for yet.
                 let mut are = blocks.are.iter().flatten();
-                tried += usize::from(!are.any(|is| *is == Block::Wrong(UNSURE)));
+                tried += usize::from(!are.any(|is| *is == Block::Wrong(UNVERIFIED)));
                 let is_right = blocks
                     .are
                     .iter()

@@ -30,9 +30,9 @@ use crate::raft::leader_lease::Leases;
 use crate::raft::read_index;
 use crate::store::Store;
 use bytes::Buf;
+use common::checksum::{verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{NodeId, BLOCK};
 use common::log_warn;
-use common::sums::{are_right, BAD, UNKNOWN, UNSURE};
 use ring::digest::{digest, SHA256};
 use std::io;
 use std::sync::Arc;
@@ -190,7 +190,7 @@ fn read(store: &Store, extent: &Extent, bytes: &mut Vec<u8>) -> io::Result<Vec<B
         found => Ok::<_, io::Error>((found?, store.sums(ino, offset / BLOCK, count as u64)?)),
     };
     let (mut found, mut known) = read()?;
-    if !are_right(&found, &known) {
+    if !verify_blocks(&found, &known) {
         // An entry that is being applied may do that.
         let between = store.between_entries_blocking();
         let _between = between.ok_or(io::Error::other("half of an entry is applied"))?;
@@ -206,14 +206,14 @@ fn read(store: &Store, extent: &Extent, bytes: &mut Vec<u8>) -> io::Result<Vec<B
     let mut are = Vec::new();
     for (n, block) in found.chunks(BLOCK as usize).enumerate() {
         let known = known.get(n).copied().unwrap_or(UNKNOWN);
-        let is_right = are_right(block, &[known]);
+        let is_right = verify_blocks(block, &[known]);
         let rest = len - n * BLOCK as usize;
         let block = block.get(..rest).unwrap_or(block);
         let theirs = extent.sums.get(n);
         let is_same = theirs.is_some_and(|theirs| *theirs == sum(block));
         are.push(match block.iter().all(|byte| *byte == 0) {
             // No two disks change a block alike.
-            _ if is_same && (is_right || known == UNSURE) => Block::Same,
+            _ if is_same && (is_right || known == UNVERIFIED) => Block::Same,
             _ if !is_right => Block::Wrong(known),
             true => Block::Zeros,
             false => {

@@ -47,7 +47,7 @@ use crate::node::Engine;
 use crate::peer::wire::{PeerMsg, Span, Summed};
 use crate::store::Store;
 use crate::util::{Mutex, MutexGuard};
-use common::ctl::{CtlDiffers, CtlRep, CtlVerified, MemberRole};
+use common::ctl::{CtlDifference, CtlRep, CtlVerified, MemberRole};
 use common::fs::{InodeNo, NodeId};
 use common::{log_warn, log_warnx};
 use std::collections::{BTreeMap, BTreeSet};
@@ -381,11 +381,11 @@ impl Verify {
         let paths = spawn_blocking(move || path::of(store.meta(), &inodes));
         let paths = paths.await.unwrap_or_default();
         for told in self.told.values() {
-            let differs = CtlDiffers {
+            let differs = CtlDifference {
                 nodes: told.nodes.clone(),
                 what: name(&told.key),
             };
-            let _ = self.client.send(CtlRep::Differs(differs)).await;
+            let _ = self.client.send(CtlRep::Difference(differs)).await;
             if let Some(path) = inode_of(&told.key).and_then(|ino| paths.get(&ino)) {
                 let path = String::from_utf8_lossy(path.get(..PATH_MAX).unwrap_or(path));
                 let _ = self.client.send(CtlRep::Path(path.into())).await;

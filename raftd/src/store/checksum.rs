@@ -38,8 +38,8 @@ use crate::fs::inode::{self, Contents};
 use crate::fs::space::{self, BITS, EXTENT_BYTES};
 use crate::fs::DataOp;
 use crate::meta::{Meta, MetaError, View, CONTENT_SUMS};
+use common::checksum::{self, block_checksum, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
-use common::sums::{self, sum, BAD, UNKNOWN, UNSURE};
 use common::{log_warn, log_warnx};
 use std::io;
 
@@ -69,7 +69,7 @@ fn number(bytes: &[u8]) -> u32 {
 pub(super) struct Edges {
     from: u64,
     to: u64,
-    /// BAD or UNSURE.
+    /// BAD or UNVERIFIED.
     wrong: [Option<(u64, u32)>; 2],
     /// That one is BAD was not known.
     is_news: bool,
@@ -107,7 +107,7 @@ impl Store {
             read => read?,
         };
         let known = self.sums(ino, first, (whole as u64) / BLOCK)?;
-        if !sums::are_right(&bytes, &known) {
+        if !checksum::verify_blocks(&bytes, &known) {
             return Ok(None);
         }
         bytes.truncate(lead as usize + len);
@@ -133,7 +133,7 @@ impl Store {
             sums.resize(count as usize, UNKNOWN);
             // The checksums may be gone too, and without one the hole would pass for data.
             for (block, sum) in (0..).zip(&mut sums) {
-                if bitmap.has(block) && *sum <= UNSURE {
+                if bitmap.has(block) && *sum <= UNVERIFIED {
                     *sum = BAD;
                 }
             }
@@ -193,20 +193,20 @@ impl Store {
     fn mark(&self, ino: InodeNo, block: u64, is_replay: bool) -> Option<u32> {
         let known = self.sums(ino, block, 1).unwrap_or_default();
         let is_right = match self.data.read(ino, block * BLOCK, BLOCK as usize) {
-            Ok(bytes) => sums::are_right(&bytes, &known),
+            Ok(bytes) => checksum::verify_blocks(&bytes, &known),
             Err(e) if is_unreadable(&e) => {
                 if let Err(e) = self.data.blank(ino, block * BLOCK) {
                     log_warn!(e, "inode {ino}");
                 }
                 return Some(BAD);
             }
-            Err(e) if e.kind() == io::ErrorKind::NotFound => sums::are_right(&[], &known),
-            Err(_) => !matches!(known[..], [BAD | UNSURE]),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => checksum::verify_blocks(&[], &known),
+            Err(_) => !matches!(known[..], [BAD | UNVERIFIED]),
         };
         match known.first() {
             _ if is_right => None,
-            Some(known @ (&BAD | &UNSURE)) => Some(*known),
-            _ if is_replay => Some(UNSURE),
+            Some(known @ (&BAD | &UNVERIFIED)) => Some(*known),
+            _ if is_replay => Some(UNVERIFIED),
             _ => Some(BAD),
         }
     }
@@ -272,8 +272,8 @@ impl Store {
                 bytes.get(at..at + BLOCK as usize)
             });
             sums.push(match whole {
-                Some(whole) => sum(whole),
-                None => sum(&self.data.read(ino, at, BLOCK as usize)?),
+                Some(whole) => block_checksum(whole),
+                None => block_checksum(&self.data.read(ino, at, BLOCK as usize)?),
             });
         }
         self.set_sums(ino, blocks.start, &sums)
@@ -287,7 +287,7 @@ impl Store {
             return Ok(());
         }
         let bytes = self.data.read(ino, block * BLOCK, BLOCK as usize)?;
-        self.set_sums(ino, block, &[sum(&bytes)])
+        self.set_sums(ino, block, &[block_checksum(&bytes)])
     }
 }
 

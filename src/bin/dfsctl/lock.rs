@@ -181,10 +181,7 @@ impl Lock {
             Answer::Result(result) => return Ok(Err(result)),
             _ => return Ok(Err(CtlResult::Failed)),
         };
-        let path = wanted(words, real, &mounts).into_os_string();
-        let Ok(path) = path.into_string() else {
-            return Ok(Err(CtlResult::Lock(FsError::NotFound)));
-        };
+        let path = wanted(words, real, &mounts).into();
         let pid = std::process::id();
         let wait = self.wait != Some(Duration::ZERO);
         channel.compose(&CtlReq::Lock { path, pid, wait }, 0, None, &[])?;

@@ -162,7 +162,7 @@ fn ask(channel: &mut Channel, req: &CtlReq) -> Result<Answer, ImsgError> {
             CtlRep::Log(log) => records.log = Some(log),
             CtlRep::Quota(quota) => records.quotas.push(quota),
             CtlRep::Lock(lock) => records.locks.push(lock),
-            CtlRep::Differs(differs) => records.differing.push((differs, None)),
+            CtlRep::Difference(differs) => records.differing.push((differs, None)),
             CtlRep::Path(path) => {
                 if let Some((_, last)) = records.differing.last_mut() {
                     *last = Some(path);

@@ -20,7 +20,7 @@
 
 use common::conf::DEFAULTS;
 use common::ctl::{
-    CtlDiffers, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource,
+    CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource,
     CtlSummary, CtlSync, CtlVerified, MemberRole, PeerState, Role,
 };
 use common::fs::NodeId;
@@ -39,7 +39,7 @@ pub struct Records {
     pub quotas: Vec<CtlQuota>,
     pub locks: Vec<CtlLock>,
     /// Each with a path of its file, if it has one.
-    pub differing: Vec<(CtlDiffers, Option<String>)>,
+    pub differing: Vec<(CtlDifference, Option<String>)>,
     pub verified: Option<CtlVerified>,
     pub syncs: Vec<CtlSync>,
     pub recoveries: Vec<CtlRecovery>,
@@ -87,8 +87,8 @@ fn summary(s: &CtlSummary) -> String {
         (false, Some(age)) => out += &format!(", not current for {}", Age(age)),
         (false, None) => out += ", not current since its start",
     }
-    if is_member && s.level < s.newest {
-        out += &format!(", version {} of {}", s.level, s.newest);
+    if is_member && s.version < s.newest_version {
+        out += &format!(", version {} of {}", s.version, s.newest_version);
     }
     if let Some(alarm) = &s.alarm {
         out += &format!("\nalarm: {}", visible(alarm));
@@ -503,8 +503,8 @@ fn json_summary(o: &mut Object, s: &CtlSummary) {
     o.plain("current", s.current);
     o.number("age", s.age);
     o.string("alarm", s.alarm.as_deref());
-    o.plain("version", s.level);
-    o.plain("newest_version", s.newest);
+    o.plain("version", s.version);
+    o.plain("newest_version", s.newest_version);
     o.plain("bytes", s.bytes);
     o.plain("bytes_free", s.bytes_free);
     o.plain("inodes", s.inodes);

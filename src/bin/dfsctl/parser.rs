@@ -100,14 +100,14 @@ const MAIN: Table = &[
         parsed("address", address),
         parsed("demote", |words| {
             let votes = false;
-            number(words).map(|node| CtlReq::SetVotes { node, votes })
+            number(words).map(|node| CtlReq::SetVoter { node, votes })
         }),
         parsed("init", init),
         parsed("join", join),
         ask("leave", CtlReq::Leave),
         parsed("promote", |words| {
             let votes = true;
-            number(words).map(|node| CtlReq::SetVotes { node, votes })
+            number(words).map(|node| CtlReq::SetVoter { node, votes })
         }),
         Token {
             word: "recover",
@@ -115,7 +115,7 @@ const MAIN: Table = &[
         },
         parsed("remove", |words| number(words).map(CtlReq::Remove)),
         parsed("replace", |words| number(words).map(CtlReq::Replace)),
-        parsed("token", |words| optional(words).map(CtlReq::Invite)),
+        parsed("token", |words| optional(words).map(CtlReq::CreateToken)),
         parsed("transfer", |words| optional(words).map(CtlReq::Transfer)),
         ask("verify", CtlReq::Verify),
     ],
@@ -332,7 +332,7 @@ fn quota(words: &[String]) -> Result<CtlReq, Invalid> {
     let path = match args.operands.as_slice() {
         [] if sets || drops => return Err(usage()),
         [] => return Ok(CtlReq::ShowQuota(None)),
-        [path] => absolute(path)?,
+        [path] => absolute(path)?.into(),
         [_, word, ..] => return Err(superfluous(word)),
     };
     match (sets, drops) {

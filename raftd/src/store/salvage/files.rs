@@ -25,8 +25,8 @@ use crate::fs::inode::{self, Contents};
 use crate::fs::space::{self, Bitmap, BITS, EXTENT_BYTES};
 use crate::meta::MetaError;
 use crate::store::data_path::sums_of;
+use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
-use common::sums::{sum, UNKNOWN, UNSURE};
 use common::sys::file::next_data;
 use std::fs::File;
 use std::io;
@@ -157,9 +157,9 @@ impl Salvage<'_> {
             if has_data && !bitmap.has(n) {
                 check::allocate(&mut self.meta.write(), ino, at..at + 1)?;
             }
-            differs |= ![UNKNOWN, UNSURE, sum(&block)].contains(known);
+            differs |= ![UNKNOWN, UNVERIFIED, block_checksum(&block)].contains(known);
             sums.push(if has_data || bitmap.has(n) {
-                sum(&block)
+                block_checksum(&block)
             } else {
                 UNKNOWN
             });

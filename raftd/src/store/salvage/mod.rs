@@ -233,7 +233,7 @@ fn seal(meta: &Meta, node: NodeId, id: LogId) -> Result<(), MetaError> {
 fn others(dir: &Path, meta: &Meta, node: NodeId) -> Result<Vec<(NodeId, StoreId)>, StoreError> {
     let mut others = BTreeMap::new();
     for (id, member) in member::list(&meta.read())? {
-        if member.role != member::MemberRole::Gone {
+        if member.role != member::MemberRole::Removed {
             others.insert(id, StoreId(member.identity.store));
         }
     }

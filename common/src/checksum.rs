@@ -25,23 +25,23 @@ pub const UNKNOWN: u32 = 0;
 pub const BAD: u32 = 1;
 /// The block was changed in part when it was not what the last checksum says, and that may
 /// be right: after a crash it can be as later entries have left it.
-pub const UNSURE: u32 = 2;
+pub const UNVERIFIED: u32 = 2;
 
 static ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
 
 /// Of a block, or of the last one of a file, as if zeros came behind it.
-pub fn sum(block: &[u8]) -> u32 {
+pub fn block_checksum(block: &[u8]) -> u32 {
     let rest = ZEROS.get(block.len()..).unwrap_or_default();
-    crc32c_append(crc32c(block), rest).max(UNSURE + 1)
+    crc32c_append(crc32c(block), rest).max(UNVERIFIED + 1)
 }
 
 /// Whether these bytes, which begin with a block, are what was written, by the checksums
 /// of all blocks that were wanted.  Of what has none nobody knows better.
-pub fn are_right(bytes: &[u8], sums: &[u32]) -> bool {
+pub fn verify_blocks(bytes: &[u8], sums: &[u32]) -> bool {
     let mut blocks = bytes.chunks(BLOCK as usize);
     sums.iter().all(|known| match (blocks.next(), *known) {
         (_, UNKNOWN) => true,
-        (Some(block), known) => sum(block) == known,
+        (Some(block), known) => block_checksum(block) == known,
         (None, _) => false,
     })
 }
@@ -67,22 +67,22 @@ mod tests {
     #[test]
     fn each_bit_counts() {
         let mut bytes = vec![7; 2 * BLOCK as usize + 100];
-        let sums: Vec<u32> = bytes.chunks(BLOCK as usize).map(sum).collect();
+        let sums: Vec<u32> = bytes.chunks(BLOCK as usize).map(block_checksum).collect();
         assert_eq!(decode(&encode(8292, &sums)), (8292, sums.clone()));
-        assert!(are_right(&bytes, &sums));
+        assert!(verify_blocks(&bytes, &sums));
         for at in [0, 4095, 4096, 8191, 8192, 8291] {
             bytes[at] ^= 1;
-            assert!(!are_right(&bytes, &sums), "{at}");
+            assert!(!verify_blocks(&bytes, &sums), "{at}");
             let mut unsure = sums.clone();
             unsure[at / BLOCK as usize] = UNKNOWN;
-            assert!(are_right(&bytes, &unsure));
+            assert!(verify_blocks(&bytes, &unsure));
             bytes[at] ^= 1;
         }
         // Whoever reads behind the end sees zeros.
         bytes.resize(3 * BLOCK as usize, 0);
-        assert!(are_right(&bytes, &sums));
-        assert!(!are_right(&bytes, &[sums[0], BAD, sums[2]]));
-        assert!(!are_right(&bytes, &[sums[0], UNSURE, sums[2]]));
-        assert!(!are_right(&bytes[..4096], &sums), "the end is missing");
+        assert!(verify_blocks(&bytes, &sums));
+        assert!(!verify_blocks(&bytes, &[sums[0], BAD, sums[2]]));
+        assert!(!verify_blocks(&bytes, &[sums[0], UNVERIFIED, sums[2]]));
+        assert!(!verify_blocks(&bytes[..4096], &sums), "the end is missing");
     }
 }
