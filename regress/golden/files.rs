@@ -17,7 +17,7 @@
 use crate::dir::Dir;
 use crate::samples::Samples;
 use common::fs::{InodeNo, NodeId};
-use raftd::fs::member::Identity;
+use raftd::fs::op::Identity;
 use raftd::meta::{self, Meta};
 use raftd::store::datadir::crash;
 use raftd::store::datadir::key::{self, PublicKey};
@@ -155,7 +155,7 @@ fn block_checksums(samples: &mut Samples) {
     let sums = [b"a", b"b", b"c"].map(|block| common::checksum::block_checksum(block));
     store.set_sums(ino, 15, &sums).unwrap();
     let view = store.meta().read();
-    let mut records = view.range(b"", meta::CONTENT_SUMS).unwrap();
+    let mut records = view.range(b"", meta::BLOCK_CHECKSUMS).unwrap();
     let (key, value) = records.next().unwrap().unwrap();
     samples.check_bytes("block checksums: key", key);
     samples.check_bytes("block checksums: record", value);

@@ -25,21 +25,20 @@ use common::ctl::MemberRole;
 use common::fs::*;
 use common::lock::{LockKind, LockRange};
 use common::xattr::{XattrMode, ACL_DEFAULT};
-use raftd::fs::apply::{apply, confirm, init};
-use raftd::fs::inode_set::Scope;
-use raftd::fs::lock::Wish;
-use raftd::fs::member::Identity;
-use raftd::fs::op::{Check, Command, Op, Origin, RenameHow, WriteAt};
+use raftd::fs::apply::{apply, apply_acknowledged, init};
+use raftd::fs::inode_set::InodeSet;
+use raftd::fs::op::{
+    Command, Identity, LockRequest, Op, Origin, PermCheck, RenameHow, ReplaceStep, WriteAt,
+};
 use raftd::fs::payload::Payload;
-use raftd::fs::replace::Step;
-use raftd::fs::{batch, dirent, session, space, Verdict};
+use raftd::fs::{batch, dirent, session, superblock, Verdict};
 use raftd::meta::Meta;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const ROOT: InodeNo = InodeNo::ROOT;
 const CRED: Cred = Cred { uid: 10, gid: 20 };
-const CHECK: Check = Check::Kernel;
+const CHECK: PermCheck = PermCheck::Kernel;
 const LEASE: Duration = Duration::from_secs(10);
 /// Longer lists of changes end in a checksum of the rest.
 const LISTED_MAX: usize = 12;
@@ -84,7 +83,7 @@ impl Log {
         for (cmd, hold) in self.command(session, op, payload).steps().unwrap() {
             let tx = &mut self.meta.write();
             let applied = match hold {
-                Some(hold) => confirm(tx, self.index, &cmd, hold),
+                Some(hold) => apply_acknowledged(tx, self.index, &cmd, hold),
                 None => apply(tx, self.index, &cmd),
             };
             let (verdict, _) = applied.unwrap();
@@ -117,7 +116,7 @@ impl Log {
             let rest = changes.split_off(LISTED_MAX).concat();
             changes.push(format!("...{:08x}", crc32c::crc32c(rest.as_bytes())));
         }
-        changes.push(format!("digest {:016x}", view.sum().unwrap().0));
+        changes.push(format!("digest {:016x}", view.digest().unwrap().0));
         let name = format!("{} {name}", self.index);
         self.samples.check(&name, &changes.join(" "));
         self.records = now;
@@ -294,7 +293,7 @@ fn attributes(log: &mut Log, s: SessionId) {
     log.by(s, Op::Setattr { ino, set, check });
     let attr = raftd::fs::inode::getattr(&log.meta.read(), ino).unwrap();
     let inodes = vec![(ino, attr.ctime)];
-    log.by(s, Op::Accessed { inodes });
+    log.by(s, Op::UpdateAtime { inodes });
     log.entry(Some(s), set_xattr(ino, b"user.a"), b"value");
     let name = "user.a".into();
     log.by(s, Op::RemoveXattr { ino, name, check });
@@ -315,7 +314,7 @@ fn quotas(log: &mut Log, s: SessionId) {
     log.by(s, set_quota(ROOT));
     let tree = TreeNo(log.by(s, set_quota(dir)));
     for max in [1, 100] {
-        log.leader(Op::Adopt { tree, max });
+        log.leader(Op::ScanQuota { tree, max });
     }
     log.by(s, Op::DropQuota { ino: dir });
 }
@@ -323,7 +322,7 @@ fn quotas(log: &mut Log, s: SessionId) {
 fn locks(log: &mut Log, s: SessionId, other: SessionId) {
     let (ino, mount, range) = (log.file(s, "locked"), 5, LockRange::WHOLE);
     let lock = |owner, kind| {
-        let wish = Wish {
+        let wish = LockRequest {
             owner,
             pid: 77,
             range,
@@ -333,7 +332,7 @@ fn locks(log: &mut Log, s: SessionId, other: SessionId) {
         Op::Lock {
             ino,
             mount,
-            wish,
+            request: wish,
             wait,
         }
     };
@@ -357,39 +356,49 @@ fn delegations(log: &mut Log, s: SessionId) {
     let batch = |log: &Log, hold, ops: Vec<(Op, &[u8])>| {
         let item = |(op, payload)| batch::item(&log.command(None, op, payload)).unwrap();
         let items = ops.into_iter().flat_map(item).collect();
-        Op::Run { hold, items }
+        Op::Batch {
+            delegation: hold,
+            items,
+        }
     };
-    let hold = log.by(s, Op::Hold);
+    let hold = log.by(s, Op::AcquireGlobal);
     let op = postcard::to_stdvec(&create(ROOT, "early")).unwrap();
     let time = Time { sec: 9, nsec: 9 };
-    log.by(s, Op::Ahead { hold, time, op });
+    log.by(
+        s,
+        Op::Speculative {
+            delegation: hold,
+            time,
+            op,
+        },
+    );
     let append = || write(log.lookup(ROOT, "early"), WriteAt::End);
     let op = batch(log, hold, vec![(append(), b"ab"), (append(), b"c")]);
     let bytes = postcard::to_stdvec(&op).unwrap();
     log.samples.check_bytes("items of a batch", &bytes);
     log.entry(Some(s), op, b"abc");
-    log.by(s, Op::LetGo { session: s });
+    log.by(s, Op::ReleaseDelegation { session: s });
 
-    let scope = Scope::of([ROOT]);
-    let hold = log.by(s, Op::HoldPart { scope });
+    let scope = InodeSet::of([ROOT]);
+    let hold = log.by(s, Op::AcquirePartial { scope });
     log.by(s, create(ROOT, "takes numbers"));
     let op = batch(log, hold, vec![(create(ROOT, "uses one"), b"")]);
     log.by(s, op);
-    log.leader(Op::LetGo { session: s });
+    log.leader(Op::ReleaseDelegation { session: s });
 }
 
 fn orphans(log: &mut Log, s: SessionId, other: SessionId) {
     let ino = log.file(s, "orphan");
     log.by(s, unlink("orphan"));
-    log.by(s, Op::Release { inodes: vec![ino] });
-    log.leader(Op::Away { session: other });
-    log.leader(Op::Reap { max: 100 });
+    log.by(s, Op::ReleaseOrphans { inodes: vec![ino] });
+    log.leader(Op::EvictSession { session: other });
+    log.leader(Op::ReapOrphans { max: 100 });
     log.by(other, Op::Nop);
 }
 
 /// Only a wrong counter makes the record that asks for a recount.
 fn recount(log: &mut Log, s: SessionId) {
-    let mut counters = space::load(&log.meta.read()).unwrap();
+    let mut counters = superblock::load(&log.meta.read()).unwrap();
     counters.used_blocks = 0;
     log.meta.write().save(b"s", &counters, "super").unwrap();
     log.by(s, truncate(log.lookup(ROOT, "data"), 0));
@@ -403,8 +412,8 @@ fn members(log: &mut Log) {
         addr: ([192, 0, 2, n], 7400).into(),
     };
     let (node, token, least) = (NodeId(1), [9; 32], NodeId(1));
-    log.leader(Op::Level(15));
-    let introduce = Op::Introduce {
+    log.leader(Op::SetClusterVersion(15));
+    let introduce = Op::UpdateMember {
         node,
         identity: identity(1),
     };
@@ -413,12 +422,12 @@ fn members(log: &mut Log) {
         sec: 1 << 31,
         nsec: 0,
     };
-    log.leader(Op::Invite { token, until });
+    log.leader(Op::AddToken { token, until });
     let join = Op::Join {
         token,
         identity: identity(2),
         role: MemberRole::Learner,
-        least,
+        min_id: least,
     };
     log.leader(join);
     let (second, role) = (NodeId(2), MemberRole::Voter);
@@ -426,28 +435,34 @@ fn members(log: &mut Log) {
     let rejoin = Op::Rejoin {
         node: second,
         store: 0x2002,
-        least,
+        min_id: least,
     };
     log.leader(rejoin);
-    let (store, step) = (0x1001, Step::Leaving);
-    log.leader(Op::Replace { node, store, step });
+    let (store, step) = (0x1001, ReplaceStep::Leaving);
+    log.leader(Op::ReplaceStore { node, store, step });
     let (last, lost) = (log.index, vec![(second, 0x1002)]);
     log.leader(Op::Recover { node, last, lost });
 }
 
 /// The rules of cluster version 16.
 fn revocation(log: &mut Log) {
-    log.leader(Op::Level(16));
+    log.leader(Op::SetClusterVersion(16));
     let (s, other) = (log.start(1, 3), log.start(4, 1));
     let file = log.file(s, "delegated");
-    let scope = Scope::of([ROOT, file]);
-    let hold = log.by(s, Op::HoldPart { scope });
+    let scope = InodeSet::of([ROOT, file]);
+    let hold = log.by(s, Op::AcquirePartial { scope });
     log.by(s, create(ROOT, "takes a global number"));
-    log.leader(Op::LetGo { session: s });
+    log.leader(Op::ReleaseDelegation { session: s });
     log.by(other, truncate(file, 1));
     let items = batch::item(&log.command(None, create(ROOT, "late"), b"")).unwrap();
-    log.by(s, Op::Run { hold, items });
-    log.by(s, Op::LetGo { session: s });
+    log.by(
+        s,
+        Op::Batch {
+            delegation: hold,
+            items,
+        },
+    );
+    log.by(s, Op::ReleaseDelegation { session: s });
 }
 
 fn overwrites(log: &mut Log) {
@@ -469,8 +484,8 @@ fn script(log: &mut Log) {
         inodes: 1 << 31,
     };
     log.leader(capacity);
-    log.leader(Op::Crowded { node, is: true });
-    log.leader(Op::Floor { index: 3 });
+    log.leader(Op::DiskPressure { node, active: true });
+    log.leader(Op::SetCompactionIndex { index: 3 });
     names(log, s);
     contents(log, s);
     attributes(log, s);
@@ -484,12 +499,13 @@ fn script(log: &mut Log) {
     overwrites(log);
 }
 
-/// The first byte of each key in the table at the top of fs/inode.rs.
+/// The tag byte of each replicated key that meta/schema.rs defines.
 fn documented_tags() -> BTreeSet<char> {
-    let source = include_str!("../../raftd/src/fs/inode.rs");
-    let table = source.split("```").nth(1).unwrap();
-    let first_words = table.lines().filter_map(|row| row.split(' ').nth(1));
-    first_words.filter_map(|word| word.parse().ok()).collect()
+    let source = include_str!("../../raftd/src/meta/schema.rs");
+    let constants = source.lines().filter(|line| line.starts_with("pub const"));
+    let literals = constants.filter_map(|line| line.split(" = b").nth(1));
+    let tags = literals.filter_map(|literal| literal.chars().nth(1));
+    tags.filter(|tag| *tag != '!').collect()
 }
 
 #[test]
@@ -514,7 +530,7 @@ fn each_operation_and_key() {
     assert_eq!(
         written,
         documented_tags(),
-        "keys of the script and of fs/inode.rs"
+        "keys of the script and of meta/schema.rs"
     );
     log.samples.finish();
 }

@@ -91,16 +91,16 @@ fn stored_and_sent_to_peers() {
     types.check::<types::StoredMembership>("raft::StoredMembership");
 
     types.check::<fs::Outcome>("Outcome");
-    types.check::<fs::session::Session>("Session");
-    types.check::<fs::delegation::Hold>("Hold");
+    types.check::<fs::session::SessionRecord>("Session");
+    types.check::<fs::Delegation>("Delegation");
     types.check::<fs::inode::Inode>("Inode");
-    types.check::<fs::lock::Locks>("Locks");
-    types.check::<fs::member::Member>("Member");
-    types.check::<fs::member::Recovery>("Recovery");
+    types.check::<fs::lock::InodeLocks>("Locks");
+    types.check::<fs::Member>("Member");
+    types.check::<fs::member::ForcedRecovery>("Recovery");
     types.check::<fs::quota::Quota>("Quota");
-    types.check::<fs::replace::Lost>("Lost");
-    types.check::<fs::space::Capacity>("Capacity");
-    types.check::<fs::space::Super>("Super");
+    types.check::<fs::replace::Replacement>("Replacement");
+    types.check::<fs::superblock::Capacity>("Capacity");
+    types.check::<fs::superblock::Superblock>("Superblock");
 
     types.check::<PeerMsg>("PeerMsg");
     types.samples.finish();

@@ -24,21 +24,24 @@ use bytes::Bytes;
 use common::fs::*;
 use common::xattr::{XattrMode, ACL_ACCESS, ACL_DEFAULT, CAPABILITY};
 use raftd::fs::apply::{apply, init};
-use raftd::fs::inode::{Contents, Inode, ReadError};
-use raftd::fs::op::{Check, Command, Op, Origin, RenameHow, WriteAt};
+use raftd::fs::inode::{self, Contents, Inode};
+use raftd::fs::op::{Command, Op, Origin, PermCheck, RenameHow, WriteAt};
 use raftd::fs::payload::Payload;
-use raftd::fs::{dirent, inode, orphan, recount, session, space};
-use raftd::fs::{Change, DataOp, Effects, Outcome, Reply, Verdict};
-use raftd::meta::digest::Sum;
-use raftd::meta::{part, Meta, View};
+use raftd::fs::quota::statfs;
+use raftd::fs::{
+    capacity, dirent, extent, orphan, recount, session, superblock, Change, DataOp, Effects,
+    OpError, Outcome, Reply, Verdict,
+};
+use raftd::meta::digest::DigestSum;
+use raftd::meta::{digest_of, Meta, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+mod delegation;
 mod dir;
-mod hold;
+mod global_delegation;
 mod member;
-mod parts;
 mod quota;
 mod revoked;
 mod trim;
@@ -136,12 +139,14 @@ impl Tree {
         }
     }
 
-    fn counted_blocks(&self) -> u64 {
-        space::load(&self.meta.read()).unwrap().counted_blocks()
+    fn charged_blocks(&self) -> u64 {
+        superblock::load(&self.meta.read())
+            .unwrap()
+            .charged_blocks()
     }
 
     fn used_blocks(&self) -> u64 {
-        space::load(&self.meta.read()).unwrap().used_blocks
+        superblock::load(&self.meta.read()).unwrap().used_blocks
     }
 
     fn checkpoint(&self) {
@@ -164,7 +169,7 @@ impl Tree {
                 nonce,
                 lease: LEASE
             }),
-            Ok(Reply::Session)
+            Ok(Reply::SessionStarted)
         );
         SessionId(self.index)
     }
@@ -176,10 +181,10 @@ fn open(dir: &Path, map_size: usize) -> Meta {
     meta
 }
 
-fn fs<T>(result: Result<T, ReadError>) -> Result<T, FsError> {
+fn fs<T>(result: Result<T, OpError>) -> Result<T, FsError> {
     result.map_err(|e| match e {
-        ReadError::Fs(e) => e,
-        ReadError::Meta(e) => panic!("{e}"),
+        OpError::Fs(e) => e,
+        OpError::Meta(e) => panic!("{e}"),
     })
 }
 
@@ -260,7 +265,7 @@ fn unlink(parent: InodeNo, name: &str) -> Op {
     Op::Unlink {
         parent,
         name: name.into(),
-        check: Check::Kernel,
+        check: PermCheck::Kernel,
     }
 }
 
@@ -268,7 +273,7 @@ fn rmdir(parent: InodeNo, name: &str) -> Op {
     Op::Rmdir {
         parent,
         name: name.into(),
-        check: Check::Kernel,
+        check: PermCheck::Kernel,
     }
 }
 
@@ -289,15 +294,15 @@ fn rename_how(
         new_parent,
         new_name: new_name.into(),
         how,
-        check: Check::Kernel,
+        check: PermCheck::Kernel,
     }
 }
 
 fn setattr(ino: InodeNo, set: SetAttr) -> Op {
-    setattr_as(ino, set, Check::Kernel)
+    setattr_as(ino, set, PermCheck::Kernel)
 }
 
-fn setattr_as(ino: InodeNo, set: SetAttr, check: Check) -> Op {
+fn setattr_as(ino: InodeNo, set: SetAttr, check: PermCheck) -> Op {
     Op::Setattr { ino, set, check }
 }
 
@@ -342,7 +347,7 @@ fn root() {
     assert_eq!(t.lookup(ROOT, "..").unwrap().ino, ROOT);
     t.checkpoint();
     let t = t.reopen();
-    assert_eq!(space::load(&t.meta.read()).unwrap().used_inodes, 1);
+    assert_eq!(superblock::load(&t.meta.read()).unwrap().used_inodes, 1);
 }
 
 #[test]
@@ -423,7 +428,7 @@ fn refusals() {
         (setattr(p, size(0)), Invalid),
         (setattr(f, size(FILE_MAX + 1)), TooBig),
         (setattr(f, size(u64::MAX)), TooBig),
-        (Op::Release { inodes: vec![f] }, Invalid),
+        (Op::ReleaseOrphans { inodes: vec![f] }, Invalid),
     ];
     let before = dump(&t.meta.read());
     for (op, want) in table {
@@ -526,7 +531,7 @@ fn effects_name_what_changed() {
         entry(ROOT, "h", Some(f)),
         entry(ROOT, "g", Some(g)),
         inode(g),
-        Change::Gone { ino: g },
+        Change::Deleted { ino: g },
     ];
     assert_eq!(e.changes, want);
     let e = t.effects(rename_how(ROOT, "d", ROOT, "g", RenameHow::Exchange));
@@ -543,7 +548,7 @@ fn effects_name_what_changed() {
         inode(ROOT),
         entry(ROOT, "g", Some(d)),
         inode(d),
-        Change::Gone { ino: d },
+        Change::Deleted { ino: d },
     ];
     assert_eq!(e.changes, want);
     assert_eq!(e.data, []);
@@ -747,7 +752,7 @@ fn ownership() {
     ];
     for (cred, set, want) in table {
         let what = format!("{cred:?} {set:?}");
-        let outcome = t.op(setattr_as(f, set, Check::Apply(cred)));
+        let outcome = t.op(setattr_as(f, set, PermCheck::Apply(cred)));
         let mode = outcome.map(|r| attr_of(Ok(r)).mode & 0o7777);
         assert_eq!(mode, want, "{what}");
     }
@@ -758,7 +763,7 @@ fn ownership() {
 fn an_owner_that_was() {
     let mut t = Tree::new();
     let f = t.make(create_as(ROOT, "f", 0o644, USER));
-    let by = |owner| Check::Owner {
+    let by = |owner| PermCheck::Owner {
         uid: USER.uid,
         owner,
     };
@@ -802,7 +807,7 @@ fn sticky() {
     }
     t.make(mkdir(tmp, "d"));
     t.make(create_as(tmp, "other", 0o644, OTHER));
-    let check = Check::Apply(OTHER);
+    let check = PermCheck::Apply(OTHER);
     let unlink = |parent, name: &str, check| Op::Unlink {
         parent,
         name: name.into(),
@@ -831,9 +836,9 @@ fn sticky() {
     assert_eq!(t.op(rename("other", "a", exchange, check)), refused);
     t.op(rename("other", "x", replace, check)).unwrap();
     t.op(unlink(mine, "a", check)).unwrap();
-    t.op(unlink(tmp, "a", Check::Apply(USER))).unwrap();
-    t.op(unlink(tmp, "b", Check::Apply(SUPER))).unwrap();
-    t.op(unlink(tmp, "c", Check::Kernel)).unwrap();
+    t.op(unlink(tmp, "a", PermCheck::Apply(USER))).unwrap();
+    t.op(unlink(tmp, "b", PermCheck::Apply(SUPER))).unwrap();
+    t.op(unlink(tmp, "c", PermCheck::Kernel)).unwrap();
 }
 
 // Contents.
@@ -938,7 +943,7 @@ fn fallocate(ino: InodeNo, how: FallocateMode, range: std::ops::Range<u64>, keep
 
 /// The blocks of a file, in three ways that must agree.
 fn blocks(t: &Tree, ino: InodeNo) -> u64 {
-    let counted = space::count(&t.meta.read(), ino).unwrap();
+    let counted = extent::count(&t.meta.read(), ino).unwrap();
     assert_eq!(t.attr(ino).blocks, counted * (BLOCK / 512));
     counted
 }
@@ -1132,7 +1137,7 @@ fn kill_priv_of_older_logs() {
 
 #[test]
 fn holes_are_found() {
-    use space::Found::{Block, Nothing, Unto};
+    use extent::SearchResult::{Found, NotFound, Paused};
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     let g = t.make(create(ROOT, "g"));
@@ -1145,28 +1150,28 @@ fn holes_are_found() {
         t.op(fallocate(f, FallocateMode::Zero, range, false))
             .unwrap();
     }
-    let data = |from, n| space::find_data(&t.meta.read(), f, from, n).unwrap();
-    let hole = |from, n| space::find_hole(&t.meta.read(), f, from, n).unwrap();
+    let data = |from, n| extent::find_data(&t.meta.read(), f, from, n).unwrap();
+    let hole = |from, n| extent::find_hole(&t.meta.read(), f, from, n).unwrap();
     for (from, want_data, want_hole) in [
-        (0, Block(2), Block(0)),
-        (2, Block(2), Block(4)),
-        (3, Block(3), Block(4)),
-        (4, Block(255), Block(4)),
-        (255, Block(255), Block(257)),
-        (256, Block(256), Block(257)),
-        (257, Block(512), Block(257)),
-        (600, Block(600), Block(768)),
-        (768, Block(far), Block(768)),
-        (far, Block(far), Block(far + 1)),
-        (far + 1, Nothing, Block(far + 1)),
-        (u64::MAX / BLOCK, Nothing, Block(u64::MAX / BLOCK)),
+        (0, Found(2), Found(0)),
+        (2, Found(2), Found(4)),
+        (3, Found(3), Found(4)),
+        (4, Found(255), Found(4)),
+        (255, Found(255), Found(257)),
+        (256, Found(256), Found(257)),
+        (257, Found(512), Found(257)),
+        (600, Found(600), Found(768)),
+        (768, Found(far), Found(768)),
+        (far, Found(far), Found(far + 1)),
+        (far + 1, NotFound, Found(far + 1)),
+        (u64::MAX / BLOCK, NotFound, Found(u64::MAX / BLOCK)),
     ] {
         assert_eq!(data(from, 9), want_data, "{from}");
         assert_eq!(hole(from, 9), want_hole, "{from}");
     }
-    assert_eq!(data(257, 1), Unto(512));
-    assert_eq!(hole(255, 1), Unto(256));
-    assert_eq!(hole(512, 0), Unto(512));
+    assert_eq!(data(257, 1), Paused(512));
+    assert_eq!(hole(255, 1), Paused(256));
+    assert_eq!(hole(512, 0), Paused(512));
 }
 
 #[test]
@@ -1174,7 +1179,7 @@ fn times_of_access() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     let made = t.attr(f);
-    let read = |t: &Tree, ino| Op::Accessed {
+    let read = |t: &Tree, ino| Op::UpdateAtime {
         inodes: vec![(InodeNo(999), Time::default()), (ino, t.attr(ino).ctime)],
     };
     let op = read(&t, f);
@@ -1276,7 +1281,7 @@ fn room() {
         inodes,
     };
     let free = |t: &Tree| {
-        let s = space::statfs(&t.meta.read(), ROOT).unwrap();
+        let s = statfs(&t.meta.read(), ROOT).unwrap();
         (s.bytes_free / BLOCK, s.inodes_free)
     };
     assert!(free(&t).0 > 1 << 30);
@@ -1375,7 +1380,7 @@ fn wrong_counters_are_counted_anew() {
     assert_eq!(t.effects(Op::Recount).changes, [Change::Recounted]);
     assert!(dump(&t.meta.read()) == right && !is_due(&t));
 
-    let mut sup = space::load(&t.meta.read()).unwrap();
+    let mut sup = superblock::load(&t.meta.read()).unwrap();
     (sup.used_blocks, sup.used_inodes, sup.extents) = (1, 0, 0);
     t.meta.write().save(b"s", &sup, "super").unwrap();
     let mut file = inode::load(&t.meta.read(), f).unwrap();
@@ -1402,12 +1407,12 @@ fn floor_only_rises() {
         t.op(Op::Nop).unwrap();
     }
     for (index, want) in [(5, 5), (3, 5), (9, 9)] {
-        t.op(Op::Floor { index }).unwrap();
-        assert_eq!(space::floor(&t.meta.read()).unwrap(), want);
+        t.op(Op::SetCompactionIndex { index }).unwrap();
+        assert_eq!(superblock::compaction_index(&t.meta.read()).unwrap(), want);
     }
     // Not even to where the log has not come.
-    t.op(Op::Floor { index: 1 << 40 }).unwrap();
-    assert!(space::floor(&t.meta.read()).unwrap() < 100);
+    t.op(Op::SetCompactionIndex { index: 1 << 40 }).unwrap();
+    assert!(superblock::compaction_index(&t.meta.read()).unwrap() < 100);
 }
 
 #[test]
@@ -1488,7 +1493,7 @@ fn exactly_once() {
     ));
     assert_eq!(verdict(&mut t, s, 0, 0, &mk("c")), Verdict::Duplicate(None));
     let unknown = verdict(&mut t, SessionId(77), 1, 0, &mk("d"));
-    assert_eq!(unknown, Verdict::Retired);
+    assert_eq!(unknown, Verdict::SessionEnded);
     let nested = Op::OpenSession {
         node: NodeId(1),
         nonce: 5,
@@ -1525,7 +1530,7 @@ fn sessions() {
     assert_eq!(live(&t), [b, c]);
     assert_eq!(dump(&t.meta.read()).len(), clean + 1);
     let old = t.apply(&by(a, 11, 0, create(ROOT, "x"))).0;
-    assert_eq!(old, Verdict::Retired);
+    assert_eq!(old, Verdict::SessionEnded);
     let session = session::session(&t.meta.read(), b).unwrap().unwrap();
     assert_eq!((session.next, session.acked), (11, 9));
 }
@@ -1535,7 +1540,7 @@ fn sessions() {
 fn release(t: &mut Tree, s: SessionId, inodes: &[InodeNo]) -> Effects {
     let next = session::session(&t.meta.read(), s).unwrap().unwrap().next;
     let inodes = inodes.to_vec();
-    let (verdict, effects) = t.apply(&by(s, next, 0, Op::Release { inodes }));
+    let (verdict, effects) = t.apply(&by(s, next, 0, Op::ReleaseOrphans { inodes }));
     assert_eq!(verdict, Verdict::Done(Ok(Reply::Done)));
     effects
 }
@@ -1565,7 +1570,7 @@ fn orphans() {
     t.attr(f);
     let e = release(&mut t, b, &[f]);
     assert_eq!(e.data, [DataOp::Remove { ino: f }]);
-    assert_eq!(e.changes, [Change::Gone { ino: f }]);
+    assert_eq!(e.changes, [Change::Deleted { ino: f }]);
     assert_eq!(t.used_blocks(), 0);
     assert_eq!(fs(inode::getattr(&t.meta.read(), f)), Err(FsError::Stale));
     assert!(orphan::list(&t.meta.read()).unwrap().is_empty());
@@ -1588,7 +1593,7 @@ fn orphans_end_with_their_sessions() {
         nonce: 2,
         lease: LEASE,
     });
-    assert_eq!(e.changes, [Change::Gone { ino: g }]);
+    assert_eq!(e.changes, [Change::Deleted { ino: g }]);
     assert_eq!(e.data, [], "never had a backing file");
     assert_eq!(orphan::list(&t.meta.read()).unwrap(), [(f, vec![b])]);
     check_books(&t.meta);
@@ -1610,15 +1615,19 @@ fn what_ended_sessions_held_goes_in_steps() {
         .map(|n| make_orphan(&mut t, &n.to_string()))
         .collect();
     release(&mut t, b, &old[..4]);
-    let reap = |t: &mut Tree, max| t.effects(Op::Reap { max }).changes;
+    let reap = |t: &mut Tree, max| t.effects(Op::ReapOrphans { max }).changes;
     assert_eq!(reap(&mut t, 9), [], "nobody is gone");
 
     let (node, nonce, lease) = (NodeId(1), 2, LEASE);
     let start = Op::StartSession { node, nonce, lease };
     assert_eq!(t.effects(start.clone()), Effects::default());
     let new = make_orphan(&mut t, "new");
-    assert!(orphan::is_unreaped(&t.meta.read()).unwrap());
-    let gone = |some: &[InodeNo]| some.iter().map(|ino| Change::Gone { ino: *ino }).collect();
+    assert!(orphan::is_reap_due(&t.meta.read()).unwrap());
+    let gone = |some: &[InodeNo]| {
+        some.iter()
+            .map(|ino| Change::Deleted { ino: *ino })
+            .collect()
+    };
     let want: Vec<Change> = gone(&old[..2]);
     assert_eq!(reap(&mut t, 2), want);
     // Whoever ends meanwhile has the walk begin anew.
@@ -1630,9 +1639,9 @@ fn what_ended_sessions_held_goes_in_steps() {
     assert_eq!(reap(&mut t, 0), []);
     let want: Vec<Change> = gone(&old[2..]);
     assert_eq!(reap(&mut t, 3), want);
-    assert!(orphan::is_unreaped(&t.meta.read()).unwrap());
+    assert!(orphan::is_reap_due(&t.meta.read()).unwrap());
     assert_eq!(reap(&mut t, 3), []);
-    assert!(!orphan::is_unreaped(&t.meta.read()).unwrap());
+    assert!(!orphan::is_reap_due(&t.meta.read()).unwrap());
     let left = orphan::list(&t.meta.read()).unwrap();
     assert_eq!(left.len(), 1);
     assert_eq!(left[0].0, new);
@@ -1651,26 +1660,33 @@ fn nobody_waits_for_the_dead() {
     };
     t.op(report(1, 40 * BLOCK)).unwrap();
     t.op(report(2, 20 * BLOCK)).unwrap();
-    let room = |t: &Tree| space::load(&t.meta.read()).unwrap().room.unwrap().bytes / BLOCK;
+    let room = |t: &Tree| {
+        superblock::load(&t.meta.read())
+            .unwrap()
+            .capacity
+            .unwrap()
+            .bytes
+            / BLOCK
+    };
     let holders = |t: &Tree| orphan::list(&t.meta.read()).unwrap();
-    let reap = Op::Reap { max: 9 };
+    let reap = Op::ReapOrphans { max: 9 };
     let before = t.make(create(ROOT, "before"));
     let kept = t.make(create(ROOT, "kept"));
     t.op(unlink(ROOT, "before")).unwrap();
     release(&mut t, a, &[before]);
     assert_eq!(room(&t), 20);
 
-    let e = t.effects(Op::Away { session: b });
-    assert_eq!(e.changes, [Change::Away { session: b }]);
+    let e = t.effects(Op::EvictSession { session: b });
+    assert_eq!(e.changes, [Change::SessionEvicted { session: b }]);
     assert_eq!(
-        t.effects(Op::Away { session: b }),
+        t.effects(Op::EvictSession { session: b }),
         e,
         "it may be told twice"
     );
     assert_eq!(room(&t), 40);
     assert_eq!(
         t.effects(reap.clone()).changes,
-        [Change::Gone { ino: before }]
+        [Change::Deleted { ino: before }]
     );
     let during = t.make(create(ROOT, "during"));
     t.op(unlink(ROOT, "during")).unwrap();
@@ -1684,19 +1700,19 @@ fn nobody_waits_for_the_dead() {
     assert!(matches!(t.apply(&late).0, Verdict::Duplicate(Some(Ok(_)))));
 
     // The same for its next session; and no session may say it of another.
-    t.op(Op::Away { session: b }).unwrap();
+    t.op(Op::EvictSession { session: b }).unwrap();
     assert_eq!(room(&t), 40);
     let c = t.session(2, 2);
     assert_eq!(room(&t), 20);
-    t.op(Op::Away { session: b }).unwrap();
+    t.op(Op::EvictSession { session: b }).unwrap();
     assert_eq!(room(&t), 20, "that one had ended");
-    let e = t.apply(&by(a, 2, 0, Op::Away { session: c })).0;
+    let e = t.apply(&by(a, 2, 0, Op::EvictSession { session: c })).0;
     assert_eq!(e, Verdict::Done(Err(FsError::Invalid)));
     check_books(&t.meta);
 
     // Should all be away, the least of them counts.
-    t.op(Op::Away { session: c }).unwrap();
-    t.op(Op::Away { session: a }).unwrap();
+    t.op(Op::EvictSession { session: c }).unwrap();
+    t.op(Op::EvictSession { session: a }).unwrap();
     assert_eq!(room(&t), 20);
 }
 
@@ -1704,8 +1720,21 @@ fn nobody_waits_for_the_dead() {
 fn who_fills_a_disk_holds_up_one_node() {
     let mut t = Tree::new();
     let node = NodeId;
-    let crowded = |t: &mut Tree, n, is| t.op(Op::Crowded { node: node(n), is }).unwrap();
-    let room = |t: &Tree| space::load(&t.meta.read()).unwrap().room.unwrap().bytes / BLOCK;
+    let crowded = |t: &mut Tree, n, is| {
+        t.op(Op::DiskPressure {
+            node: node(n),
+            active: is,
+        })
+        .unwrap()
+    };
+    let room = |t: &Tree| {
+        superblock::load(&t.meta.read())
+            .unwrap()
+            .capacity
+            .unwrap()
+            .bytes
+            / BLOCK
+    };
     let sessions: Vec<_> = (1..=3).map(|node| t.session(node, 1)).collect();
     for n in 1..=3 {
         t.op(Op::Capacity {
@@ -1718,7 +1747,7 @@ fn who_fills_a_disk_holds_up_one_node() {
     assert_eq!(room(&t), 10);
     crowded(&mut t, 1, true);
     assert_eq!(room(&t), 20);
-    assert!(space::is_crowded(&t.meta.read(), node(1)).unwrap());
+    assert!(capacity::has_disk_pressure(&t.meta.read(), node(1)).unwrap());
 
     // One of three is no majority.
     crowded(&mut t, 3, true);
@@ -1726,7 +1755,7 @@ fn who_fills_a_disk_holds_up_one_node() {
     crowded(&mut t, 3, false);
     assert_eq!(room(&t), 20);
     let session = sessions[1];
-    t.op(Op::Away { session }).unwrap();
+    t.op(Op::EvictSession { session }).unwrap();
     assert_eq!(room(&t), 10);
     crowded(&mut t, 1, false);
     assert_eq!(room(&t), 10);
@@ -1760,9 +1789,13 @@ fn overwrites_are_limited() {
     limit(&mut t, Some(7));
     assert_eq!(write(&mut t, 0, 1), Err(FsError::NoSpace));
     // A disk that other programs have filled does not count.
-    t.op(Op::Crowded { node, is: true }).unwrap();
+    t.op(Op::DiskPressure { node, active: true }).unwrap();
     write(&mut t, 0, 1).unwrap();
-    t.op(Op::Crowded { node, is: false }).unwrap();
+    t.op(Op::DiskPressure {
+        node,
+        active: false,
+    })
+    .unwrap();
     assert_eq!(write(&mut t, 0, 1), Err(FsError::NoSpace));
     limit(&mut t, None);
     write(&mut t, 0, 10).unwrap();
@@ -1787,7 +1820,7 @@ fn removed_directories() {
     assert_eq!(t.op(rmdir(d, "x")), Err(Stale));
     t.op(setattr(d, chmod(0o700))).unwrap();
     let e = release(&mut t, a, &[d]);
-    assert_eq!(e.changes, [Change::Gone { ino: d }]);
+    assert_eq!(e.changes, [Change::Deleted { ino: d }]);
     assert_eq!(e.data, []);
 
     // Replaced by rename.
@@ -1897,9 +1930,12 @@ fn dump(v: &View<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
 fn check_books(meta: &Meta) {
     let v = meta.read();
     let records = dump(&v);
-    let parts = records.iter().map(|(k, v)| part(k, Some(v)));
-    assert_eq!(v.sum(), Some(parts.fold(Sum::default(), Sum::with)));
-    let sup = space::load(&v).unwrap();
+    let parts = records.iter().map(|(k, v)| digest_of(k, Some(v)));
+    assert_eq!(
+        v.digest(),
+        Some(parts.fold(DigestSum::default(), DigestSum::with))
+    );
+    let sup = superblock::load(&v).unwrap();
     let mut inodes: BTreeMap<InodeNo, Inode> = BTreeMap::new();
     for (key, _) in dump(&v).iter().filter(|(k, _)| k.first() == Some(&b'i')) {
         let ino = InodeNo(u64::from_be_bytes(key[1..].try_into().unwrap()));
@@ -1909,14 +1945,14 @@ fn check_books(meta: &Meta) {
     assert!(inodes.keys().all(|ino| *ino < sup.next_ino));
 
     let sum = |count: fn(&Inode) -> u64| inodes.values().map(count).sum::<u64>();
-    assert_eq!(sup.extra, sum(Inode::extra));
-    assert_eq!(sup.counted_blocks(), sum(Inode::blocks));
+    assert_eq!(sup.extra_records, sum(Inode::extra_records));
+    assert_eq!(sup.charged_blocks(), sum(Inode::blocks));
     quota::check_books(&v, &inodes);
 
     let mut used = 0;
     let mut links: BTreeMap<InodeNo, u32> = BTreeMap::from([(ROOT, 1)]);
     for (ino, i) in &inodes {
-        let blocks = space::count(&v, *ino).unwrap();
+        let blocks = extent::count(&v, *ino).unwrap();
         used += blocks;
         let xattrs = attributes::bytes(&v, *ino);
         assert_eq!(i.xattrs as usize, xattrs, "{ino}");
@@ -2012,7 +2048,7 @@ struct Script {
     /// Not long ago these were there.
     dirs: Vec<InodeNo>,
     others: Vec<InodeNo>,
-    sessions: Vec<(SessionId, session::Session)>,
+    sessions: Vec<(SessionId, session::SessionRecord)>,
     nonce: u64,
     unfinished: Option<TreeNo>,
     /// Directories with a quota.
@@ -2035,7 +2071,7 @@ impl Script {
 
     /// Sees what has become of the commands.
     fn look(&mut self, v: &View<'_>) {
-        self.inodes = space::load(v).unwrap().next_ino.0 + 2;
+        self.inodes = superblock::load(v).unwrap().next_ino.0 + 2;
         self.sessions = session::sessions(v).unwrap();
         self.unfinished = raftd::fs::quota::unfinished(v).unwrap();
         let quotas = raftd::fs::quota::list(v).unwrap();
@@ -2083,10 +2119,10 @@ impl Script {
         [SUPER, USER, OTHER][self.rng.below(3) as usize]
     }
 
-    fn check(&mut self) -> Check {
+    fn check(&mut self) -> PermCheck {
         match self.rng.flip() {
-            true => Check::Kernel,
-            false => Check::Apply(self.cred()),
+            true => PermCheck::Kernel,
+            false => PermCheck::Apply(self.cred()),
         }
     }
 
@@ -2206,7 +2242,7 @@ impl Script {
                 let payload = Payload::new(Bytes::from(vec![byte; len]));
                 return (Op::Write { ino, at, kill_priv }, payload);
             }
-            37 => Op::Release {
+            37 => Op::ReleaseOrphans {
                 inodes: (0..50).map(|_| self.ino()).collect(),
             },
             38 => match self.rng.below(6) {
@@ -2215,16 +2251,16 @@ impl Script {
                     bytes: (50 + self.rng.below(1000)) * BLOCK,
                     inodes: 100 + self.rng.below(500),
                 },
-                1 => Op::Floor { index },
+                1 => Op::SetCompactionIndex { index },
                 2 => Op::Trim,
-                3 => Op::Reap {
+                3 => Op::ReapOrphans {
                     max: self.rng.below(200) as u32,
                 },
                 4 => {
                     let sessions = self.sessions.clone();
                     let one = self.rng.next() as usize % sessions.len().max(1);
                     let session = sessions.get(one).map_or(SessionId(1), |(id, _)| *id);
-                    Op::Away { session }
+                    Op::EvictSession { session }
                 }
                 _ => Op::Nop,
             },
@@ -2249,7 +2285,7 @@ impl Script {
             53 => {
                 let read = |_| (self.ino(), time(self.rng.below(1000) as i64));
                 let inodes = (0..9).map(read).collect();
-                Op::Accessed { inodes }
+                Op::UpdateAtime { inodes }
             }
             _ => match self.rng.below(8) {
                 0 => return self.open_session(),
@@ -2271,7 +2307,7 @@ impl Script {
         ];
         let name = names[self.rng.below(6) as usize].to_vec();
         if self.rng.below(4) == 0 {
-            let check = Check::Kernel;
+            let check = PermCheck::Kernel;
             return (Op::RemoveXattr { ino, name, check }, Payload::none());
         }
         let hows = [XattrMode::Any, XattrMode::Create, XattrMode::Replace];
@@ -2285,7 +2321,7 @@ impl Script {
             name,
             how,
             cred,
-            check: Check::Kernel,
+            check: PermCheck::Kernel,
         };
         (op, Payload::new(Bytes::from(value)))
     }
@@ -2305,7 +2341,7 @@ impl Script {
                 let ino = self.one_of(&roots);
                 Op::DropQuota { ino }
             }
-            _ => Op::Adopt {
+            _ => Op::ScanQuota {
                 tree: self.unfinished.unwrap_or(TreeNo(self.rng.below(index + 1))),
                 max: self.rng.below(4) as u32,
             },
@@ -2328,7 +2364,7 @@ impl Script {
         let wild = self.rng.below(20);
         let one = self.rng.next() as usize % self.sessions.len().max(1);
         let origin = match (&op, self.sessions.get(one)) {
-            (Op::OpenSession { .. } | Op::StartSession { .. } | Op::Away { .. }, _) => None,
+            (Op::OpenSession { .. } | Op::StartSession { .. } | Op::EvictSession { .. }, _) => None,
             (_, None) => None,
             _ if wild < 4 => None,
             (_, Some((id, session))) => {
@@ -2414,7 +2450,7 @@ fn run(seed: u64, count: u64) {
     plain.op(Op::Recount).unwrap();
     assert!(dump(&plain.meta.read()) == all);
     let v = plain.meta.read();
-    assert!(space::load(&v).unwrap().used_blocks > 0);
+    assert!(superblock::load(&v).unwrap().used_blocks > 0);
 }
 
 #[test]

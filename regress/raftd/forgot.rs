@@ -17,7 +17,7 @@
 //! and comes to the same.
 
 use super::*;
-use raftd::fs::member::Identity;
+use raftd::fs::op::Identity;
 use std::os::unix::process::ExitStatusExt;
 
 /// What moves, makes, removes and cuts files, or has written to the log.  fsync(2) comes

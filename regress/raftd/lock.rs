@@ -22,8 +22,8 @@ use bytes::Bytes;
 use common::fs::*;
 use common::lock::{LockKind, LockRange};
 use raftd::fs::apply::{apply, init};
-use raftd::fs::lock::{self, Locks, Owner, Wish, INODE_MAX, LOCKS_MAX};
-use raftd::fs::op::{Check, Command, Op, Origin, WriteAt};
+use raftd::fs::lock::{self, InodeLocks, LockOwner, INODE_MAX, LOCKS_MAX};
+use raftd::fs::op::{Command, LockRequest, Op, Origin, PermCheck, WriteAt};
 use raftd::fs::payload::Payload;
 use raftd::fs::{Change, Effects, Outcome, Reply, Verdict};
 use raftd::meta::Meta;
@@ -121,7 +121,7 @@ impl Tree {
             nonce,
             lease: LEASE,
         });
-        assert_eq!(outcome, Ok(Reply::Session));
+        assert_eq!(outcome, Ok(Reply::SessionStarted));
         self.sessions.truncate(at.max(self.sessions.len()));
         let session = (SessionId(self.index), 0);
         match self.sessions.get_mut(at) {
@@ -149,8 +149,8 @@ impl Tree {
         }
     }
 
-    fn owner(&self, who: Who) -> Owner {
-        Owner {
+    fn owner(&self, who: Who) -> LockOwner {
+        LockOwner {
             session: self.sessions[who.0].0,
             mount: who.1,
             id: who.2,
@@ -165,7 +165,7 @@ impl Tree {
         kind: LockKind,
         wait: bool,
     ) -> (Outcome, Vec<Change>) {
-        let wish = Wish {
+        let wish = LockRequest {
             owner: who.2,
             pid: 100 + who.2 as u32,
             range,
@@ -174,7 +174,7 @@ impl Tree {
         let op = Op::Lock {
             ino: self.files[file],
             mount: who.1,
-            wish,
+            request: wish,
             wait,
         };
         self.by(who.0, op)
@@ -209,14 +209,14 @@ impl Tree {
     }
 
     fn got(&self, who: Who, ticket: u64) -> Change {
-        Change::Waited {
+        Change::LockWaitEnded {
             session: self.sessions[who.0].0,
             ticket,
             result: Ok(self.index),
         }
     }
 
-    fn table(&self, file: usize) -> Locks {
+    fn table(&self, file: usize) -> InodeLocks {
         lock::get(&self.meta.read(), self.files[file]).unwrap()
     }
 
@@ -296,7 +296,7 @@ fn ranges_of_one_owner() {
     assert!(t.unlock(B, 0, range(0, u64::MAX)).is_empty());
     assert!(t.unlock(A, 1, range(0, u64::MAX)).is_empty());
     assert!(t.unlock(A, 0, range(0, u64::MAX)).is_empty());
-    assert_eq!(t.table(0), Locks::default());
+    assert_eq!(t.table(0), InodeLocks::default());
     t.check();
     let (outcome, _) = t.lock(A, 0, range(5, 4), Shared, true);
     assert_eq!(outcome, Err(FsError::Invalid));
@@ -311,7 +311,7 @@ fn owners_exclude_each_other() {
         let (outcome, _) = t.lock(who, 0, range(0, 99), Exclusive, false);
         assert_eq!(outcome, Err(FsError::WouldBlock));
     }
-    let wish = |who: Who, kind| Wish {
+    let wish = |who: Who, kind| LockRequest {
         owner: who.2,
         pid: 0,
         range: range(0, 99),
@@ -415,7 +415,7 @@ fn mounts_and_sessions_end() {
     assert_eq!(outcome, Ok(Reply::Done));
     assert!(matches!(
         changes[..],
-        [Change::Waited { result: Ok(_), .. }]
+        [Change::LockWaitEnded { result: Ok(_), .. }]
     ));
     assert_eq!(t.held(B, 1), [(0, all.end, Shared)]);
     t.check();
@@ -449,7 +449,7 @@ fn a_lease_runs_out() {
         session,
         locks: vec![(t.files[0], 0, 1), (t.files[1], 1, 1)],
     };
-    let failed = Change::Waited {
+    let failed = Change::LockWaitEnded {
         session,
         ticket: b,
         result: Err(FsError::Io),
@@ -476,7 +476,7 @@ fn a_lease_runs_out() {
             size: Some(9),
             ..SetAttr::default()
         },
-        check: Check::Kernel,
+        check: PermCheck::Kernel,
     };
     assert_eq!(write(&mut t, 1, 0), Err(FsError::Io));
     assert_eq!(write(&mut t, 1, 1), Err(FsError::Io));
@@ -527,7 +527,7 @@ fn a_waiter_is_sent_away() {
     let session = t.sessions[1].0;
     let ticket = b;
     let result = Err(FsError::Io);
-    let gone = Change::Waited {
+    let gone = Change::LockWaitEnded {
         session,
         ticket,
         result,
@@ -547,17 +547,17 @@ fn a_file_goes_with_its_locks() {
     let op = Op::Unlink {
         parent: InodeNo::ROOT,
         name: b"a".to_vec(),
-        check: Check::Kernel,
+        check: PermCheck::Kernel,
     };
     assert_eq!(t.by(0, op).0, Ok(Reply::Done));
     // Whoever has it open may lock it.
     t.locks(A, 0, range(0, 9), Exclusive);
-    let release = || Op::Release { inodes: vec![ino] };
+    let release = || Op::ReleaseOrphans { inodes: vec![ino] };
     t.by(0, release()).0.unwrap();
     let (_, changes) = t.by(1, release());
     let session = t.sessions[1].0;
     let result = Err(FsError::Stale);
-    assert!(changes.contains(&Change::Waited {
+    assert!(changes.contains(&Change::LockWaitEnded {
         session,
         ticket,
         result
@@ -699,7 +699,7 @@ fn as_a_table_of_bytes() {
             }
         };
         for change in changes {
-            let Change::Waited { ticket, result, .. } = change else {
+            let Change::LockWaitEnded { ticket, result, .. } = change else {
                 panic!("{change:?}");
             };
             assert_eq!(result, Ok(t.index));

@@ -31,7 +31,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderId;
 use openraft::{OptionalSend, RaftLogReader, StorageError};
-use raftd::fs::op::{Check, Command, Op};
+use raftd::fs::op::{Command, Op, PermCheck};
 use raftd::fs::payload::Payload;
 use raftd::session::staleness::unsure;
 use raftd::store::log_store::{LogReader, LogStore, Options};
@@ -280,7 +280,7 @@ fn setattr(index: u64, ino: u64) -> Entry {
     let op = Op::Setattr {
         ino: InodeNo(ino),
         set: SetAttr::default(),
-        check: Check::Kernel,
+        check: PermCheck::Kernel,
     };
     let cmd = Command {
         origin: None,

@@ -17,11 +17,11 @@
 
 use super::*;
 use common::ctl::MemberRole as Role;
-use raftd::fs::member::{self, Hash, Identity};
-use raftd::fs::replace;
+use raftd::fs::op::{Identity, TokenHash};
+use raftd::fs::{member, replace};
 use FsError::{Exists, NotFound, NotOwner, Stale};
 
-const TOKEN: Hash = [7; 32];
+const TOKEN: TokenHash = [7; 32];
 
 fn identity(n: u8) -> Identity {
     Identity {
@@ -31,21 +31,21 @@ fn identity(n: u8) -> Identity {
     }
 }
 
-fn join(token: Hash, n: u8) -> Op {
+fn join(token: TokenHash, n: u8) -> Op {
     Op::Join {
         token,
         identity: identity(n),
         role: Role::Voter,
-        least: NodeId(1),
+        min_id: NodeId(1),
     }
 }
 
 /// Every entry is a second.
 const UNTIL: Time = Time { sec: 100, nsec: 0 };
 
-fn invite(t: &mut Tree, token: Hash) {
+fn invite(t: &mut Tree, token: TokenHash) {
     let until = UNTIL;
-    t.op(Op::Invite { token, until }).unwrap();
+    t.op(Op::AddToken { token, until }).unwrap();
 }
 
 fn role(t: &Tree, node: u64) -> Option<Role> {
@@ -75,7 +75,7 @@ fn a_token_lets_one_in_once() {
     // Who has made it looks at his clock.
     invite(&mut t, [9; 32]);
     let refusal = |t: &Tree, now| {
-        let refusal = member::refusal(&t.meta.read(), &[9; 32], &identity(2), now);
+        let refusal = member::check_token(&t.meta.read(), &[9; 32], &identity(2), now);
         refusal.map_err(|e| e.to_string())
     };
     assert_eq!(refusal(&t, UNTIL), Ok(()));
@@ -89,7 +89,7 @@ fn a_token_lets_one_in_once() {
             ..UNTIL
         },
     );
-    t.op(Op::Invite { token, until }).unwrap();
+    t.op(Op::AddToken { token, until }).unwrap();
     invite(&mut t, [11; 32]);
     assert_eq!(t.op(join([10; 32], 2)), Err(NotFound));
     t.op(join([9; 32], 2)).unwrap();
@@ -110,7 +110,9 @@ fn who_has_left_is_refused_for_ever() {
     assert_eq!(t.op(set(3, Role::Voter)), Err(NotOwner));
     let effects = t.effects(set(3, Role::Removed));
     let (node, store) = (NodeId(3), 3);
-    assert!(effects.changes.contains(&Change::Lost { node, store }));
+    assert!(effects
+        .changes
+        .contains(&Change::StoreRetired { node, store }));
     invite(&mut t, TOKEN);
     assert_eq!(t.op(join(TOKEN, 3)), Err(NotOwner));
     let lost = replace::list(&t.meta.read()).unwrap();
@@ -125,7 +127,7 @@ fn who_has_left_is_refused_for_ever() {
     let rejoin = Op::Rejoin {
         node: NodeId(4),
         store: 44,
-        least: NodeId(9),
+        min_id: NodeId(9),
     };
     t.op(rejoin.clone()).unwrap();
     t.op(rejoin).unwrap();
@@ -158,12 +160,12 @@ fn one_goes_on_alone() {
 #[test]
 fn levels_rise() {
     let mut t = Tree::new();
-    let level = |t: &Tree| member::level(&t.meta.read()).unwrap();
+    let level = |t: &Tree| member::cluster_version(&t.meta.read()).unwrap();
     assert_eq!(level(&t), 11);
-    let effects = t.effects(Op::Level(12));
-    assert_eq!(effects.changes, [Change::Level(12)]);
+    let effects = t.effects(Op::SetClusterVersion(12));
+    assert_eq!(effects.changes, [Change::ClusterVersion(12)]);
     for other in [11, 12] {
-        assert_eq!(t.effects(Op::Level(other)), Effects::default());
+        assert_eq!(t.effects(Op::SetClusterVersion(other)), Effects::default());
         assert_eq!(level(&t), 12);
     }
 }

@@ -281,7 +281,7 @@ impl Twins {
 
     fn next_file(&mut self) {
         let inodes = vec![self.file.0];
-        let ops = [unlink("f"), Op::Release { inodes }, create("f")];
+        let ops = [unlink("f"), Op::ReleaseOrphans { inodes }, create("f")];
         self.append(ops.map(|op| (op, Vec::new())).into());
         (self.file, self.has_replayed) = ((InodeNo(self.file.0 .0 + 1), 0), false);
         self.agree(self.log.len() as u64);

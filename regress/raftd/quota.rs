@@ -47,7 +47,7 @@ fn count_all(t: &mut Tree, max: u32) -> u32 {
         let Some(tree) = unfinished else {
             return n;
         };
-        t.op(Op::Adopt { tree, max }).unwrap();
+        t.op(Op::ScanQuota { tree, max }).unwrap();
     }
     0
 }
@@ -198,7 +198,7 @@ fn statfs_tells_the_least() {
     let f = t.make(create(s, "f"));
     t.write(f, 0, 3 * B).0.unwrap();
     let statfs = |t: &Tree, dir| {
-        let s = space::statfs(&t.meta.read(), dir).unwrap();
+        let s = quota::statfs(&t.meta.read(), dir).unwrap();
         let blocks = (s.bytes / BLOCK, s.bytes_free / BLOCK);
         (blocks.0, blocks.1, s.inodes, s.inodes_free)
     };
@@ -247,7 +247,7 @@ fn orphans_are_charged_until_they_are_free() {
     let cmd = Command {
         origin,
         time: time(9),
-        op: Op::Release { inodes: vec![f] },
+        op: Op::ReleaseOrphans { inodes: vec![f] },
         payload: Payload::none(),
     };
     assert_eq!(t.apply(&cmd).0, Verdict::Done(Ok(Reply::Done)));
@@ -331,7 +331,7 @@ fn a_quota_set_again_counts_again() {
     for _ in 0..3 {
         t.op(set(d, 0, 0)).unwrap();
         assert!(quota_at(&t, d).unwrap().counting);
-        t.op(Op::Adopt {
+        t.op(Op::ScanQuota {
             tree: t.tree(d),
             max: 5,
         })
@@ -377,7 +377,7 @@ fn counting_while_things_change() {
             let Some(tree) = unfinished else {
                 break;
             };
-            t.op(Op::Adopt { tree, max: 1 }).unwrap();
+            t.op(Op::ScanQuota { tree, max: 1 }).unwrap();
             for k in 0..6 {
                 let any = |rng: &mut Rng| dirs[rng.below(dirs.len() as u64) as usize];
                 let (from, to) = (any(&mut rng), any(&mut rng));

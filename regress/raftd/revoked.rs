@@ -15,11 +15,12 @@
 //! A revoked delegation: what its holder has acknowledged is still applied, up to the first
 //! operation that conflicts.
 
-use super::hold::command;
+use super::global_delegation::command;
 use super::*;
-use raftd::fs::apply::foresee;
-use raftd::fs::delegation::{revoked, SINCE};
-use raftd::fs::inode_set::Scope;
+use raftd::fs::apply::speculate;
+use raftd::fs::delegation::SINCE;
+use raftd::fs::inode_set::InodeSet;
+use raftd::fs::revoked;
 
 type Stream = (SessionId, u64);
 
@@ -36,11 +37,11 @@ struct Scene {
 impl Scene {
     fn new() -> Scene {
         let mut t = Tree::new();
-        t.op(Op::Level(SINCE)).unwrap();
+        t.op(Op::SetClusterVersion(SINCE)).unwrap();
         let (mut a, b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
         let dir = t.make(mkdir(ROOT, "new"));
-        let scope = Scope::of([dir]);
-        t.by(&mut a, Op::HoldPart { scope });
+        let scope = InodeSet::of([dir]);
+        t.by(&mut a, Op::AcquirePartial { scope });
         let (since, pending) = (t.index, Vec::new());
         Scene {
             t,
@@ -55,7 +56,7 @@ impl Scene {
     fn speculate_with(&mut self, op: Op, payload: Payload) -> Outcome {
         let number = self.pending.len() as u64 + 1;
         let cmd = command(op, payload, number);
-        let foreseen = foresee(&mut self.t.meta.foresee(number), &cmd, self.a.0);
+        let foreseen = speculate(&mut self.t.meta.speculate(number), &cmd, self.a.0);
         let outcome = foreseen.unwrap().0;
         if matches!(&outcome, Ok(reply) if !matches!(reply, Reply::Entry { created: false, .. })) {
             self.pending.push((cmd, outcome.clone()));
@@ -68,7 +69,9 @@ impl Scene {
     }
 
     fn revoke(&mut self) {
-        self.t.op(Op::LetGo { session: self.a.0 }).unwrap();
+        self.t
+            .op(Op::ReleaseDelegation { session: self.a.0 })
+            .unwrap();
         assert_eq!(self.t.holds(), []);
     }
 
@@ -82,12 +85,12 @@ impl Scene {
         let pending = std::mem::take(&mut self.pending);
         let mut verdicts = Vec::new();
         for (cmd, predicted) in pending {
-            let verdict = self.t.confirm(&mut self.a, cmd, self.since);
-            assert!(verdict == Verdict::Lost || verdict == Verdict::Done(predicted));
-            verdicts.push(verdict == Verdict::Lost);
+            let verdict = self.t.apply_acknowledged(&mut self.a, cmd, self.since);
+            assert!(verdict == Verdict::DelegationLost || verdict == Verdict::Done(predicted));
+            verdicts.push(verdict == Verdict::DelegationLost);
         }
         assert!(verdicts.is_sorted(), "applied behind a lost one");
-        self.t.meta.came_true(u64::MAX);
+        self.t.meta.drop_speculative(u64::MAX);
         check_books(&self.t.meta);
         verdicts.iter().filter(|is_lost| !**is_lost).count()
     }
@@ -110,7 +113,7 @@ fn without_a_conflict_all_is_committed() {
     assert_eq!(names(&s.t.meta, sub), [".", "..", "file"]);
     assert_eq!(s.records(), 1);
     let session = s.a.0;
-    s.t.by(&mut s.a, Op::LetGo { session });
+    s.t.by(&mut s.a, Op::ReleaseDelegation { session });
     assert_eq!(s.records(), 0);
 }
 
@@ -130,8 +133,8 @@ fn a_conflict_loses_the_rest_and_overwrites_nothing() {
     assert_eq!(s.t.attr(file).mode & 0o777, 0o600);
     assert_eq!(s.records(), 0);
 
-    let scope = Scope::of([s.dir]);
-    s.t.by(&mut s.a, Op::HoldPart { scope });
+    let scope = InodeSet::of([s.dir]);
+    s.t.by(&mut s.a, Op::AcquirePartial { scope });
     assert!(s.speculate(create(s.dir, "next")) > lost, "number reused");
 }
 
@@ -178,10 +181,10 @@ fn random_conflicts() {
             s.commit();
             for step in 0..2000 {
                 if step % 5 == 0 {
-                    script.look(&s.t.meta.read_ahead());
+                    script.look(&s.t.meta.read_speculative());
                 }
                 let (op, payload) = script.op(step);
-                let touched = Scope::touched(&s.t.meta.read_ahead(), &op).unwrap();
+                let touched = InodeSet::touched(&s.t.meta.read_speculative(), &op).unwrap();
                 if s.pending.len() < count && !touched.is_empty() && scope.covers(&touched) {
                     let _ = s.speculate_with(op, payload);
                 }

@@ -19,7 +19,7 @@
 
 use super::forgot::kill_at_each_step;
 use super::*;
-use raftd::fs::space;
+use raftd::fs::superblock;
 use raftd::store::salvage;
 
 const PAGE: usize = 4096;
@@ -145,7 +145,7 @@ fn files(node: &Node) -> Files {
         inodes += 1;
     }
     assert!(names.iter().all(|(ino, names)| load(*ino).nlink == *names));
-    let counters = space::load(&node.store.meta().read()).unwrap();
+    let counters = superblock::load(&node.store.meta().read()).unwrap();
     assert_eq!(counters.used_inodes, inodes + names.len() as u64);
     assert!(names.keys().all(|ino| *ino < counters.next_ino));
     files

@@ -31,11 +31,10 @@ use openraft::raft::{
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::vote::RaftLeaderId;
 use openraft::{RaftLogReader, RaftSnapshotBuilder};
-use raftd::fs::dirent;
 use raftd::fs::inode::{self, Contents};
-use raftd::fs::op::{Check, Command, Op, Origin, RenameHow, WriteAt};
+use raftd::fs::op::{Command, Op, Origin, PermCheck, RenameHow, WriteAt};
 use raftd::fs::payload::Payload;
-use raftd::fs::{Change, Outcome, Reply, Verdict};
+use raftd::fs::{dirent, Change, Outcome, Reply, Verdict};
 use raftd::raft::config::{Raft, SnapshotData};
 use raftd::store::checkpoint::Checkpoint;
 use raftd::store::data::Data;
@@ -56,11 +55,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-mod damage;
+mod batch;
 mod dir;
 mod forgot;
+mod meta_damage;
 mod placed;
-mod run;
 mod salvage;
 mod sums;
 
@@ -310,7 +309,7 @@ fn resize(ino: InodeNo, size: u64) -> Op {
         size: Some(size),
         ..SetAttr::default()
     };
-    let check = Check::Kernel;
+    let check = PermCheck::Kernel;
     Op::Setattr { ino, set, check }
 }
 
@@ -318,7 +317,7 @@ fn unlink(name: &str) -> Op {
     Op::Unlink {
         parent: ROOT,
         name: name.into(),
-        check: Check::Kernel,
+        check: PermCheck::Kernel,
     }
 }
 
@@ -377,13 +376,13 @@ fn random_entry(seed: u64, index: u64) -> Entry {
                 new_parent: ROOT,
                 new_name,
                 how: RenameHow::Replace,
-                check: Check::Kernel,
+                check: PermCheck::Kernel,
             };
             (op, Vec::new())
         }
         18 => {
             let inodes = (2..2 + index / 8).map(InodeNo).collect();
-            (Op::Release { inodes }, Vec::new())
+            (Op::ReleaseOrphans { inodes }, Vec::new())
         }
         20..=24 => {
             let what = Fallocate {
@@ -446,7 +445,7 @@ impl Model {
             }
         }
         for change in &applied.changes {
-            if let Change::Gone { ino } = change {
+            if let Change::Deleted { ino } = change {
                 self.0.remove(ino);
             }
         }
@@ -724,7 +723,7 @@ fn removed_files_go_after_the_checkpoint() {
     node.op(write(ino, WriteAt::End), &[1; 5000]).unwrap();
     node.checkpoint();
     node.op(unlink("f"), b"").unwrap();
-    let release = Op::Release { inodes: vec![ino] };
+    let release = Op::ReleaseOrphans { inodes: vec![ino] };
     node.op(release, b"").unwrap();
     assert!(inode::getattr(&node.store.meta().read(), ino).is_err());
     assert!(backing_files(&dir.0).contains_key(&ino.0));
@@ -992,7 +991,7 @@ fn replay_reserves_what_there_is() {
             size: Some(size),
             ..SetAttr::default()
         },
-        check: Check::Kernel,
+        check: PermCheck::Kernel,
     };
     node.op(write(f, WriteAt::End), &[1; 5000]).unwrap();
     node.checkpoint();

@@ -16,9 +16,10 @@
 //! steps, what counts in the meantime, and that nothing written is lost.
 
 use super::*;
+use raftd::fs::extent::{self, SearchResult};
 use raftd::fs::fallocate::rest;
-use raftd::fs::space::Found;
-use raftd::fs::trim::{is_due, is_left, STEP};
+use raftd::fs::superblock;
+use raftd::fs::trim::{has_leftover, is_due, STEP};
 use FallocateMode::{Punch, Reserve, Zero};
 
 const GIB: u64 = 1 << 30;
@@ -68,7 +69,7 @@ fn trim_all(t: &mut Tree) -> usize {
 }
 
 fn extents(t: &Tree) -> u64 {
-    space::load(&t.meta.read()).unwrap().extents
+    superblock::load(&t.meta.read()).unwrap().extents
 }
 
 #[test]
@@ -86,11 +87,11 @@ fn long_files_go_in_steps() {
     // The size is there at once, the room bit by bit.
     let cut = attr_of(step(&mut t, setattr(f, size(BLOCK + 1))));
     assert_eq!(cut.size, BLOCK + 1);
-    assert!(is_left(&t.meta.read(), f).unwrap() && blocks(&t, f) > 3 * GIB_BLOCKS - 256);
+    assert!(has_leftover(&t.meta.read(), f).unwrap() && blocks(&t, f) > 3 * GIB_BLOCKS - 256);
     check_books(&t.meta);
     assert_eq!(trim_all(&mut t), 4);
     assert_eq!((blocks(&t, f), t.used_blocks(), extents(&t)), (2, 2, 1));
-    assert!(!is_left(&t.meta.read(), f).unwrap());
+    assert!(!has_leftover(&t.meta.read(), f).unwrap());
 
     // Of a removed file only extents are left, which nobody pays for but the
     // metadata.
@@ -123,7 +124,7 @@ fn many_files_in_one_entry() {
     t.apply(&Command {
         origin,
         time: time(0),
-        op: Op::Release { inodes },
+        op: Op::ReleaseOrphans { inodes },
         payload: Payload::none(),
     });
     assert_eq!(t.used_blocks(), 0);
@@ -173,8 +174,8 @@ fn long_files_in_use() {
             _ => drop(step(&mut t, Op::Trim)),
         }
         for at in &written {
-            let found = space::find_data(&t.meta.read(), f, at / BLOCK, 1).unwrap();
-            assert_eq!(found, Found::Block(at / BLOCK), "{n}");
+            let found = extent::find_data(&t.meta.read(), f, at / BLOCK, 1).unwrap();
+            assert_eq!(found, SearchResult::Found(at / BLOCK), "{n}");
         }
         blocks(&t, f);
     }

@@ -23,8 +23,9 @@ use openraft::alias::LeaderIdOf;
 use openraft::storage::{IOFlushed, LeaderBoundedStreamError, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use raftd::fs::op::{Command, Op};
-use raftd::fs::payload::{At, Payload};
+use raftd::fs::payload::{Location, Payload};
 use raftd::store::log_store::{LogStore, Options};
+use raftd::store::logged_payload::LoggedPayload;
 use raftd::store::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 use raftd::store::wal::{
     self, Index, Kind, Misfit, Record, Replayed, SegmentId, Wal, WalError, Written,
@@ -320,7 +321,7 @@ fn entries_can_be_read_before_they_are_written() {
         let EntryPayload::Normal(command) = &entry.payload else {
             panic!("a blank entry");
         };
-        assert!(matches!(command.payload.at, At::Log { .. }));
+        assert!(matches!(command.payload.at, Location::Log { .. }));
     }
 }
 
@@ -551,7 +552,15 @@ fn a_flipped_bit_below_the_mark_is_named() {
 fn segments(log: &mut LogStore) -> Vec<u64> {
     let segment = |entry: &Entry| match &entry.payload {
         EntryPayload::Normal(command) => match &command.payload.at {
-            At::Log { segment, .. } => segment.id().0,
+            Location::Log(stored) => {
+                let stored: &dyn std::any::Any = &**stored;
+                stored
+                    .downcast_ref::<LoggedPayload>()
+                    .unwrap()
+                    .segment
+                    .id()
+                    .0
+            }
             _ => 0,
         },
         _ => 0,

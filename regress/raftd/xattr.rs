@@ -87,7 +87,7 @@ impl Tree {
             name: name.to_vec(),
             how,
             cred,
-            check: Check::Kernel,
+            check: PermCheck::Kernel,
         };
         let payload = Payload::new(Bytes::copy_from_slice(value));
         self.full(op, payload).0.map(|reply| attr_of(Ok(reply)))
@@ -99,7 +99,7 @@ impl Tree {
 
     fn remove(&mut self, ino: InodeNo, name: &[u8]) -> Result<Attr, FsError> {
         let name = name.to_vec();
-        let check = Check::Kernel;
+        let check = PermCheck::Kernel;
         let outcome = self.op(Op::RemoveXattr { ino, name, check });
         outcome.map(|reply| attr_of(Ok(reply)))
     }
@@ -146,7 +146,7 @@ fn the_owner_that_was() {
         (0, 1, ACL_ACCESS, Ok(())),
         (1, 1, &b"user.a"[..], Ok(())),
     ] {
-        let check = Check::Owner { uid, owner };
+        let check = PermCheck::Owner { uid, owner };
         let name = name.to_vec();
         let set = Op::SetXattr {
             ino: f,
@@ -256,8 +256,8 @@ fn how_much_fits() {
     let f = t.make(create(ROOT, "f"));
     t.set(f, b"user.big", &[1; XATTR_SIZE_MAX]).unwrap();
     assert_eq!(t.get(f, b"user.big").unwrap().len(), XATTR_SIZE_MAX);
-    assert_eq!(t.attr(f).blocks, t.counted_blocks() * 8);
-    assert_eq!(t.counted_blocks(), 17);
+    assert_eq!(t.attr(f).blocks, t.charged_blocks() * 8);
+    assert_eq!(t.charged_blocks(), 17);
     let mut n = 0;
     while t
         .set(f, format!("user.{n:02}").as_bytes(), &[2; 60000])
@@ -282,11 +282,11 @@ fn how_much_fits() {
     assert_eq!(t.list(g).len(), n * 256);
     check_books(&t.meta);
 
-    let used = t.counted_blocks();
+    let used = t.charged_blocks();
     for name in ["f", "g"] {
         t.op(unlink(ROOT, name)).unwrap();
     }
-    assert!(used > 0 && t.counted_blocks() == 0);
+    assert!(used > 0 && t.charged_blocks() == 0);
     assert!(!dump(&t.meta.read()).iter().any(|(k, _)| k[0] == b'x'));
 }
 
@@ -329,7 +329,7 @@ fn an_orphan_keeps_them_until_it_goes() {
             acked: 0,
         }),
         time: time(1),
-        op: Op::Release { inodes: vec![f] },
+        op: Op::ReleaseOrphans { inodes: vec![f] },
         payload: Payload::none(),
     };
     t.apply(&command);

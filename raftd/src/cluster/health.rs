@@ -160,7 +160,7 @@ pub async fn watch(engine: Arc<Engine>) {
         if is_known && !is_counted && !engine.raft().is_leader() {
             // From then on its sum is that of what it has, and right when that is.
             // That can take a while in which it applies nothing.
-            if let Err(e) = block_in_place(|| engine.store.meta().recount()) {
+            if let Err(e) = block_in_place(|| engine.store.meta().recompute_digest()) {
                 log_warn!(e, "tree");
             }
             is_counted = true;

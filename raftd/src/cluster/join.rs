@@ -34,8 +34,8 @@ use crate::env::clock::{now, timeout};
 use crate::env::net::TcpStream;
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
-use crate::fs::member::{self, Hash, Identity};
-use crate::fs::op::Op;
+use crate::fs::member;
+use crate::fs::op::{Identity, Op, TokenHash};
 use crate::mount::fs_error;
 use crate::node::Engine;
 use crate::peer::frame::Conn;
@@ -87,7 +87,7 @@ impl Token {
     }
 }
 
-fn sha256(bytes: &[u8]) -> Hash {
+fn sha256(bytes: &[u8]) -> TokenHash {
     let digest = digest(&SHA256, bytes);
     digest.as_ref().try_into().unwrap_or_default()
 }
@@ -160,7 +160,7 @@ pub async fn invite(engine: &Engine, lost: Option<NodeId>) -> Result<String, Str
     secret[..8].copy_from_slice(&one.to_le_bytes());
     secret[8..].copy_from_slice(&other.to_le_bytes());
     let now = now();
-    let op = Op::Invite {
+    let op = Op::AddToken {
         token: sha256(&secret),
         until: Time {
             sec: now.sec.saturating_add(LIFETIME),
@@ -226,7 +226,7 @@ async fn add_member(
     }
     let token = sha256(secret);
     // Strangers cost no entry of the log.
-    let known = member::refusal(&engine.store.meta().read(), &token, &identity, now());
+    let known = member::check_token(&engine.store.meta().read(), &token, &identity, now());
     known.map_err(fs_error)?;
     let members = member::list(&engine.store.meta().read()).unwrap_or_default();
     // One that asks again is counted already.
@@ -243,7 +243,7 @@ async fn add_member(
         token,
         identity,
         role,
-        least: least(engine),
+        min_id: least(engine),
     };
     engine.proposer.carry_out(op, LIMIT).await?;
     Ok(joined(engine, |other| other.key == identity.key)?)

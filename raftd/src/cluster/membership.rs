@@ -22,9 +22,8 @@
 use super::{join, replace};
 use crate::env::clock::{sleep, tick, timeout, Instant};
 use crate::env::task::block_in_place;
-use crate::fs::member::{self, Identity, Member};
-use crate::fs::op::Op;
-use crate::fs::replace::Step;
+use crate::fs::op::{Identity, Op, ReplaceStep};
+use crate::fs::{member, Member};
 use crate::node::Engine;
 use crate::peer::handshake::{NOBODY, VERSIONS};
 use crate::peer::wire::{Candidate, LogId, PeerMsg, Vote};
@@ -123,7 +122,7 @@ async fn vouch(engine: &Engine) -> Result<(), String> {
         let lost = replace::unfinished(engine);
         let is_awaited = |node| {
             let mut lost = lost.iter().map(|(_, lost)| lost);
-            lost.any(|lost| lost.node == node && lost.step == Step::Joining)
+            lost.any(|lost| lost.node == node && lost.step == ReplaceStep::Joining)
         };
         returned.retain(|(node, _)| is_awaited(*node));
         returned
@@ -134,7 +133,7 @@ async fn vouch(engine: &Engine) -> Result<(), String> {
     let current = engine.barrier.wait(Instant::now() + LIMIT / 5).await;
     current.map_err(|e| e.to_string())?;
     for (node, identity) in returned() {
-        propose(engine, Op::Introduce { node, identity }).await?;
+        propose(engine, Op::UpdateMember { node, identity }).await?;
     }
     Ok(())
 }
@@ -194,7 +193,7 @@ async fn step(engine: &Engine) -> Result<(), String> {
         return change(engine, ChangeMembers::AddVoterIds([].into()), true).await;
     }
     if let Some(level) = next_level(engine, None) {
-        propose(engine, Op::Level(level)).await?;
+        propose(engine, Op::SetClusterVersion(level)).await?;
         log_info!("all members know version {level}");
     }
     if let Some(lost) = engine.store.lost() {
@@ -210,7 +209,7 @@ async fn step(engine: &Engine) -> Result<(), String> {
         done = replace::advance(engine, *store, *lost).await.and(done);
     }
     for (node, identity) in unlisted(engine, &wanted(engine)) {
-        done = propose(engine, Op::Introduce { node, identity })
+        done = propose(engine, Op::UpdateMember { node, identity })
             .await
             .and(done);
     }
@@ -605,7 +604,7 @@ pub async fn remove(engine: &Engine, node: NodeId) -> Result<(), String> {
     check_rest(engine, node)?;
     if let Some(level) = next_level(engine, Some(node)) {
         // Nobody waits for it to be upgraded.
-        propose(engine, Op::Level(level)).await?;
+        propose(engine, Op::SetClusterVersion(level)).await?;
         until(|| find(engine, node).is_ok()).await?;
     }
     let member = find(engine, node)?;
@@ -650,5 +649,5 @@ pub async fn set_address(engine: &Engine, node: NodeId, addr: SocketAddr) -> Res
         addr,
         ..member.identity
     };
-    propose(engine, Op::Introduce { node, identity }).await
+    propose(engine, Op::UpdateMember { node, identity }).await
 }

@@ -69,7 +69,11 @@ fn take(engine: &Engine, joined: &Joined) -> io::Result<()> {
 /// On behalf of that member, whose next store this is.
 pub async fn readmit(engine: &Engine, node: NodeId, store: u64) -> Result<Joined, FsError> {
     let least = join::least(engine);
-    let op = Op::Rejoin { node, store, least };
+    let op = Op::Rejoin {
+        node,
+        store,
+        min_id: least,
+    };
     engine.proposer.carry_out(op, LIMIT).await?;
     join::joined(engine, |identity| identity.store == store)
 }

@@ -27,8 +27,8 @@
 use super::membership::{self, change, LIMIT};
 use crate::env::clock::{sleep, Instant};
 use crate::fs::member;
-use crate::fs::op::Op;
-use crate::fs::replace::{self, Lost, Step};
+use crate::fs::op::{Op, ReplaceStep};
+use crate::fs::replace::{self, Replacement};
 use crate::node::Engine;
 use crate::store::types::PeerNode;
 use common::ctl::{CtlResult, MemberRole};
@@ -40,9 +40,9 @@ use std::time::Duration;
 const LOOK: Duration = Duration::from_millis(200);
 
 /// Those that have not come back.
-pub fn unfinished(engine: &Engine) -> Vec<(u64, Lost)> {
+pub fn unfinished(engine: &Engine) -> Vec<(u64, Replacement)> {
     let mut lost = replace::list(&engine.store.meta().read()).unwrap_or_default();
-    lost.retain(|(_, lost)| lost.step != Step::Member);
+    lost.retain(|(_, lost)| lost.step != ReplaceStep::Member);
     lost
 }
 
@@ -58,14 +58,18 @@ pub fn forgotten(engine: &Engine) -> Vec<(NodeId, u64)> {
 
 /// Begins with such a node.
 pub async fn take_back(engine: &Engine, node: NodeId, store: u64) -> Result<(), String> {
-    let step = Step::Leaving;
-    let op = Op::Replace { node, store, step };
+    let step = ReplaceStep::Leaving;
+    let op = Op::ReplaceStore { node, store, step };
     let done = engine.proposer.carry_out(op, LIMIT).await;
     done.map(drop).map_err(|e| e.to_string())
 }
 
 /// Takes the next step.
-pub async fn advance(engine: &Engine, store: u64, Lost { node, step }: Lost) -> Result<(), String> {
+pub async fn advance(
+    engine: &Engine,
+    store: u64,
+    Replacement { node, step }: Replacement,
+) -> Result<(), String> {
     let m = engine.metrics();
     let config = &m.membership_config;
     let is_voter = config.voter_ids().any(|id| id == node);
@@ -74,30 +78,30 @@ pub async fn advance(engine: &Engine, store: u64, Lost { node, step }: Lost) -> 
     let member = member::get(&engine.store.meta().read(), node);
     let is_learner = matches!(member, Ok(Some(m)) if m.role == MemberRole::Learner);
     let next = match step {
-        Step::Leaving if is_up && is_voter => Step::Alive,
-        Step::Leaving if is_voter => {
+        ReplaceStep::Leaving if is_up && is_voter => ReplaceStep::Alive,
+        ReplaceStep::Leaving if is_voter => {
             return change(engine, ChangeMembers::RemoveVoters([node].into()), false).await;
         }
-        Step::Leaving if is_member => {
+        ReplaceStep::Leaving if is_member => {
             return change(engine, ChangeMembers::RemoveNodes([node].into()), false).await;
         }
-        Step::Leaving if membership::has_locks(engine, node) => {
+        ReplaceStep::Leaving if membership::has_locks(engine, node) => {
             return Err(format!("node {node} may still count on its locks"));
         }
-        Step::Leaving => Step::Joining,
-        Step::Joining if is_voter => Step::Member,
-        Step::Joining if !is_member => {
+        ReplaceStep::Leaving => ReplaceStep::Joining,
+        ReplaceStep::Joining if is_voter => ReplaceStep::Member,
+        ReplaceStep::Joining if !is_member => {
             let added = engine.raft().add_learner(node, PeerNode, false).await;
             return added.map(drop).map_err(|e| e.to_string());
         }
-        Step::Joining if !membership::is_nearly_current(engine, node) => return Ok(()),
-        Step::Joining if is_learner => Step::Member,
-        Step::Joining => {
+        ReplaceStep::Joining if !membership::is_nearly_current(engine, node) => return Ok(()),
+        ReplaceStep::Joining if is_learner => ReplaceStep::Member,
+        ReplaceStep::Joining => {
             return change(engine, ChangeMembers::AddVoterIds([node].into()), false).await;
         }
-        Step::Member | Step::Alive => return Ok(()),
+        ReplaceStep::Member | ReplaceStep::Alive => return Ok(()),
     };
-    let op = Op::Replace {
+    let op = Op::ReplaceStore {
         node,
         store,
         step: next,
@@ -105,8 +109,8 @@ pub async fn advance(engine: &Engine, store: u64, Lost { node, step }: Lost) -> 
     let done = engine.proposer.carry_out(op, LIMIT).await;
     done.map_err(|e| e.to_string())?;
     match next {
-        Step::Member => log_info!("node {node}: votes again"),
-        Step::Alive => log_info!("node {node}: is up, and not replaced"),
+        ReplaceStep::Member => log_info!("node {node}: votes again"),
+        ReplaceStep::Alive => log_info!("node {node}: is up, and not replaced"),
         _ => log_info!("node {node}: can come with an empty data directory"),
     }
     Ok(())
@@ -145,10 +149,10 @@ pub async fn replace(engine: &Engine, node: NodeId) -> CtlResult {
         found.map(|(_, lost)| lost.step)
     };
     if step().is_none() {
-        let op = Op::Replace {
+        let op = Op::ReplaceStore {
             node,
             store,
-            step: Step::Leaving,
+            step: ReplaceStep::Leaving,
         };
         if let Err(e) = engine.proposer.carry_out(op, LIMIT).await {
             return CtlResult::Refused(e);
@@ -157,8 +161,8 @@ pub async fn replace(engine: &Engine, node: NodeId) -> CtlResult {
     loop {
         match step() {
             // Locks that nobody renews last as long as that.
-            Some(Step::Leaving) if Instant::now() < until + LIMIT => sleep(LOOK).await,
-            Some(Step::Leaving) => return CtlResult::Refused(FsError::TimedOut),
+            Some(ReplaceStep::Leaving) if Instant::now() < until + LIMIT => sleep(LOOK).await,
+            Some(ReplaceStep::Leaving) => return CtlResult::Refused(FsError::TimedOut),
             Some(_) => return CtlResult::Ok,
             // The leader hears it.
             None => return CtlResult::NodeIsUp,

@@ -23,8 +23,6 @@
 //! |      0 |    4 | version, 2                                     |
 //! |      4 |    8 | each entry: tag 2, permissions 2, uid or gid 4 |
 
-#![forbid(unsafe_code)]
-
 use common::fs::FsError;
 
 const VERSION: [u8; 4] = 2u32.to_le_bytes();
@@ -41,7 +39,7 @@ const RWX: u16 = 0o7;
 const UNDEFINED_ID: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Entry {
+struct AclEntry {
     tag: u16,
     perm: u16,
     id: u32,
@@ -49,14 +47,14 @@ struct Entry {
 
 /// One of each of owner, group and other; a mask if users or groups are named.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Acl(Vec<Entry>);
+pub(super) struct Acl(Vec<AclEntry>);
 
 impl Acl {
     /// What is not an ACL is Invalid.
     pub fn decode(bytes: &[u8]) -> Result<Acl, FsError> {
         let entries = bytes.strip_prefix(&VERSION).ok_or(FsError::Invalid)?;
         let (entries, rest) = entries.as_chunks::<8>();
-        let acl = Acl(entries.iter().map(Entry::decode).collect());
+        let acl = Acl(entries.iter().map(AclEntry::decode).collect());
         match rest.is_empty() && acl.is_valid() {
             true => Ok(acl),
             false => Err(FsError::Invalid),
@@ -154,11 +152,11 @@ fn bits(mode: u32, shift: u32) -> u16 {
     (mode >> shift) as u16 & RWX
 }
 
-impl Entry {
-    fn decode(bytes: &[u8; 8]) -> Entry {
+impl AclEntry {
+    fn decode(bytes: &[u8; 8]) -> AclEntry {
         let [a, b, c, d, id @ ..] = *bytes;
         let tag = u16::from_le_bytes([a, b]);
-        Entry {
+        AclEntry {
             tag,
             perm: u16::from_le_bytes([c, d]),
             id: match tag {
@@ -180,7 +178,7 @@ mod tests {
     use super::*;
 
     fn bytes(entries: &[(u16, u16, u32)]) -> Vec<u8> {
-        let entry = |&(tag, perm, id)| Entry { tag, perm, id };
+        let entry = |&(tag, perm, id)| AclEntry { tag, perm, id };
         Acl(entries.iter().map(entry).collect()).encode()
     }
 

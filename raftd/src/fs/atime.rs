@@ -16,18 +16,17 @@
 //! it moves when it would else tell nothing, so that a file that is read again
 //! and again costs an entry of the log a day.  Runs in raftd, pure.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
-use super::inode::{self, ReadError};
-use super::Reply;
+use super::effects::Reply;
+use super::error::OpError;
+use super::inode;
+use super::txn::Txn;
 use common::fs::{atime_due, InodeNo, Time};
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     /// Inodes that were read some time ago.  What has changed since then, by
     /// its ctime, is left alone: it could be the time of access that somebody
     /// has set.  The change of that time counts as none of the inode.
-    pub(super) fn accessed(&mut self, inodes: &[(InodeNo, Time)]) -> Result<Reply, ReadError> {
+    pub(super) fn update_atime(&mut self, inodes: &[(InodeNo, Time)]) -> Result<Reply, OpError> {
         for (ino, ctime) in inodes {
             let Some(mut inode) = inode::get(self.tx, *ino)? else {
                 continue;
@@ -36,7 +35,7 @@ impl Apply<'_, '_> {
             if inode.ctime == *ctime && self.time.sec >= atime_due(&attr) {
                 inode.atime = self.time;
                 inode::put(self.tx, *ino, &inode)?;
-                self.changed(*ino, None);
+                self.inode_changed(*ino, None);
             }
         }
         Ok(Reply::Done)

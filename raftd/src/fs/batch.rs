@@ -25,8 +25,6 @@
 //! The first one has the seq of the entry's origin, and each other the next.  Their
 //! session knows what they come to: no reply is kept.
 
-#![forbid(unsafe_code)]
-
 use super::op::{Command, Op, Origin, WriteAt};
 use super::payload::Payload;
 use bytes::Bytes;
@@ -36,14 +34,14 @@ use std::io;
 /// What an entry has to have done, and if that was answered before, by which Hold.
 pub type Step = (Command, Option<u64>);
 
-type Item = (Time, u32, Op);
+type BatchItem = (Time, u32, Op);
 
 pub fn item(cmd: &Command) -> Result<Vec<u8>, postcard::Error> {
     postcard::to_stdvec(&(cmd.time, cmd.payload.len, &cmd.op))
 }
 
 /// Of what stands behind one that cannot be read nothing is done: it will be sent again.
-fn items(mut bytes: &[u8]) -> impl Iterator<Item = Item> + '_ {
+fn items(mut bytes: &[u8]) -> impl Iterator<Item = BatchItem> + '_ {
     std::iter::from_fn(move || {
         let (item, rest) = postcard::take_from_bytes(bytes).ok()?;
         bytes = rest;
@@ -52,7 +50,7 @@ fn items(mut bytes: &[u8]) -> impl Iterator<Item = Item> + '_ {
 }
 
 /// Whoever has made it notices that it does not come to what he has told.
-fn single(op: &[u8]) -> Op {
+fn decode_op(op: &[u8]) -> Op {
     postcard::from_bytes(op).unwrap_or(Op::Nop)
 }
 
@@ -60,13 +58,20 @@ impl Command {
     /// One after the other.  An error: the log has lost the payload.
     pub fn steps(self) -> io::Result<Vec<Step>> {
         match &self.op {
-            Op::Ahead { hold, time, op } => {
-                let (hold, time, op) = (*hold, *time, single(op));
-                Ok(vec![(Command { time, op, ..self }, Some(hold))])
+            Op::Speculative {
+                delegation,
+                time,
+                op,
+            } => {
+                let (delegation, time, op) = (*delegation, *time, decode_op(op));
+                Ok(vec![(Command { time, op, ..self }, Some(delegation))])
             }
-            Op::Run { hold, items } => {
+            Op::Batch { delegation, items } => {
                 let steps = split(items, self.origin, &self.payload)?;
-                Ok(steps.into_iter().map(|cmd| (cmd, Some(*hold))).collect())
+                Ok(steps
+                    .into_iter()
+                    .map(|cmd| (cmd, Some(*delegation)))
+                    .collect())
             }
             _ => Ok(vec![(self, None)]),
         }
@@ -75,7 +80,9 @@ impl Command {
     /// The file and the offset at which all of the payload is expected to be written.
     pub fn target(&self) -> Option<(InodeNo, u64)> {
         let op = match &self.op {
-            Op::Run { items: run, .. } => &items(run).find(|item| item.1 == self.payload.len)?.2,
+            Op::Batch { items: batch, .. } => {
+                &items(batch).find(|item| item.1 == self.payload.len)?.2
+            }
             op => op,
         };
         let Op::Write { ino, at, .. } = *op else {
@@ -91,15 +98,15 @@ impl Command {
 /// The operations of an entry.
 pub fn ops(op: &Op) -> Vec<Op> {
     match op {
-        Op::Ahead { op, .. } => vec![single(op)],
-        Op::Run { items: run, .. } => items(run).map(|(_, _, op)| op).collect(),
+        Op::Speculative { op, .. } => vec![decode_op(op)],
+        Op::Batch { items: batch, .. } => items(batch).map(|(_, _, op)| op).collect(),
         op => vec![op.clone()],
     }
 }
 
-fn split(run: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<Vec<Command>> {
+fn split(batch: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<Vec<Command>> {
     let mut bytes: Option<Bytes> = None;
-    let step = |(i, (time, len, op)): (u64, Item)| {
+    let step = |(i, (time, len, op)): (u64, BatchItem)| {
         let payload = match len {
             0 => Payload::none(),
             // All of it may stay where it is.
@@ -127,5 +134,5 @@ fn split(run: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<Ve
             payload,
         })
     };
-    (0..).zip(items(run)).map(step).collect()
+    (0..).zip(items(batch)).map(step).collect()
 }

@@ -16,14 +16,13 @@
 //! backing file.  Runs in raftd, pure; the bytes of backing files are moved
 //! afterwards, as the effects say.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
-use super::inode::{self, is_regular, Contents, Inode, ReadError};
+use super::effects::{Change, DataOp, Reply};
+use super::error::OpError;
+use super::extent::{self, Allocation, Freed};
+use super::inode::{self, is_regular, Contents, Inode};
 use super::op::WriteAt;
 use super::payload::Payload;
-use super::space::{self, Freed, Plan};
-use super::{Change, DataOp, Reply};
+use super::txn::Txn;
 use crate::meta::MetaError;
 use common::fs::{FsError, InodeNo, KillPriv, TreeNo, BLOCK, FILE_MAX, INLINE_MAX};
 
@@ -38,14 +37,14 @@ pub(super) fn check_file(inode: &Inode) -> Result<(), FsError> {
     Ok(())
 }
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     pub(super) fn write(
         &mut self,
         ino: InodeNo,
         at: WriteAt,
         kill_priv: KillPriv,
         payload: &Payload,
-    ) -> Result<Reply, ReadError> {
+    ) -> Result<Reply, OpError> {
         let mut inode = inode::load(self.tx, ino)?;
         check_file(&inode)?;
         let offset = match at {
@@ -70,7 +69,7 @@ impl Apply<'_, '_> {
             }
             inode.touch(self.time);
             inode::put(self.tx, ino, &inode)?;
-            self.changed(ino, Some(offset));
+            self.inode_changed(ino, Some(offset));
         }
         let attr = inode.attr(ino);
         Ok(Reply::Written { offset, attr })
@@ -82,15 +81,15 @@ impl Apply<'_, '_> {
         inode: &mut Inode,
         offset: u64,
         end: u64,
-    ) -> Result<(), ReadError> {
-        let mut plan = Plan::new(ino);
+    ) -> Result<(), OpError> {
+        let mut plan = Allocation::new(ino);
         if let Contents::Inline(bytes) = &inode.contents {
             plan.add(self.tx, 0..bytes.len() as u64)?;
         }
         plan.add(self.tx, offset..end)?;
         let blocks = end.div_ceil(BLOCK) - offset / BLOCK;
         let limits = self.admit_write(blocks, offset < inode.size() && plan.blocks < blocks)?;
-        self.take(ino, inode, &plan)?;
+        self.allocate(ino, inode, &plan)?;
         self.count_write(&limits)?;
         if let Contents::Backing { size, .. } = &mut inode.contents {
             *size = end.max(*size);
@@ -106,7 +105,7 @@ impl Apply<'_, '_> {
         ino: InodeNo,
         inode: &mut Inode,
         size: u64,
-    ) -> Result<Option<u64>, ReadError> {
+    ) -> Result<Option<u64>, OpError> {
         check_file(inode)?;
         if size > FILE_MAX {
             return Err(FsError::TooBig.into());
@@ -130,11 +129,12 @@ impl Apply<'_, '_> {
         &mut self,
         inode: &'i mut Inode,
         size: usize,
-    ) -> Result<&'i mut Vec<u8>, ReadError> {
+    ) -> Result<&'i mut Vec<u8>, OpError> {
+        debug_assert!(size <= INLINE_MAX, "too large to stay inline");
         let (old, new) = (inode.contents_blocks(), u64::from(size > 0));
         self.check_quota(inode.tree, new.saturating_sub(old), 0)?;
         self.charge(inode.tree, new as i64 - old as i64, 0)?;
-        self.sup.inline_blocks = self.less(self.sup.inline_blocks + new, old);
+        self.sup.inline_blocks = self.decrement(self.sup.inline_blocks + new, old);
         match &mut inode.contents {
             Contents::Inline(bytes) => {
                 bytes.resize(size, 0);
@@ -144,22 +144,17 @@ impl Apply<'_, '_> {
         }
     }
 
-    fn resize_backing(
-        &mut self,
-        ino: InodeNo,
-        inode: &mut Inode,
-        new: u64,
-    ) -> Result<(), ReadError> {
-        let mut plan = Plan::new(ino);
+    fn resize_backing(&mut self, ino: InodeNo, inode: &mut Inode, new: u64) -> Result<(), OpError> {
+        let mut plan = Allocation::new(ino);
         if let Contents::Inline(bytes) = &inode.contents {
             plan.add(self.tx, 0..bytes.len() as u64)?;
         }
-        self.take(ino, inode, &plan)?;
+        self.allocate(ino, inode, &plan)?;
         if let Contents::Backing { size, blocks } = &mut inode.contents {
             if new < *size {
-                let freed = self.cut(ino, new)?;
+                let freed = self.free_beyond(ino, new)?;
                 *blocks = self.blocks_left(ino, *blocks, &freed)?;
-                self.give_back(inode.tree, &freed)?;
+                self.release_blocks(inode.tree, &freed)?;
             }
             *size = new;
         }
@@ -169,12 +164,12 @@ impl Apply<'_, '_> {
 
     /// Takes the planned blocks, or refuses before anything has changed; what
     /// is inline moves out.
-    pub(super) fn take(
+    pub(super) fn allocate(
         &mut self,
         ino: InodeNo,
         inode: &mut Inode,
-        plan: &Plan,
-    ) -> Result<(), ReadError> {
+        plan: &Allocation,
+    ) -> Result<(), OpError> {
         // The block of a small file is in the plan, and charged already.
         let spills = matches!(inode.contents, Contents::Inline(_));
         let inline = match spills {
@@ -208,9 +203,9 @@ impl Apply<'_, '_> {
         Ok(())
     }
 
-    pub(super) fn give_back(&mut self, tree: TreeNo, freed: &Freed) -> Result<(), MetaError> {
-        self.sup.used_blocks = self.less(self.sup.used_blocks, freed.blocks);
-        self.sup.extents = self.less(self.sup.extents, freed.extents);
+    pub(super) fn release_blocks(&mut self, tree: TreeNo, freed: &Freed) -> Result<(), MetaError> {
+        self.sup.used_blocks = self.decrement(self.sup.used_blocks, freed.blocks);
+        self.sup.extents = self.decrement(self.sup.extents, freed.extents);
         self.charge(tree, -(freed.blocks as i64), 0)
     }
 
@@ -225,11 +220,11 @@ impl Apply<'_, '_> {
             return Ok(left);
         }
         self.miscounted = true;
-        space::count(self.tx, ino)
+        extent::count(self.tx, ino)
     }
 
     pub(super) fn free_inline(&mut self, blocks: u64) {
-        self.sup.inline_blocks = self.less(self.sup.inline_blocks, blocks);
+        self.sup.inline_blocks = self.decrement(self.sup.inline_blocks, blocks);
     }
 }
 

@@ -32,224 +32,225 @@
 //! delegates the entire file system, every inode that a holder creates is from its range, and
 //! a revoked delegation leaves no record.
 
-#![forbid(unsafe_code)]
-
-pub mod revoked;
-
-use super::apply::Apply;
-use super::inode::{key, ReadError};
-use super::inode_set::Scope;
-use super::{member, session, space, Change, Effects, Verdict};
-use crate::meta::{decode, MetaError, View, Writer};
+use super::effects::{Change, Delegation, Effects, Verdict};
+use super::error::OpError;
+use super::inode_set::InodeSet;
+use super::txn::Txn;
+use super::{member, revoked, session, superblock};
+use crate::meta::schema::{key, GLOBAL_DELEGATION, INO_RANGE, PARTIAL_DELEGATIONS};
+use crate::meta::{decode, MetaError, View, WriteView};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
-use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-const WHOLE: &[u8] = b"H";
-const PARTS: &[u8] = b"P";
-const NUMBERS: u8 = b'N';
 /// The cluster version (peer/hello.rs) from which the present rules apply.
 pub const SINCE: u16 = 16;
 
-const PARTS_MAX: usize = 8;
+const DELEGATIONS_MAX: usize = 8;
 /// A part with so many ranges gets nothing more that it asks for: each operation reads all.
 pub const RANGES_MAX: usize = 128;
-const NUMBERS_AT_ONCE: u64 = 4096;
+const INO_RANGE_SIZE: u64 = 4096;
 /// Operations that a node has answered and not applied: fsync(2) waits for all of them.
-pub const AHEAD_MAX: usize = 1024;
+pub const SPECULATIVE_MAX: usize = 1024;
 /// What they can take: 10 MiB of payloads (../propose.rs), and for each three blocks that it
 /// fills in part, or with ACLs.  And some to spare.
-const AHEAD_BLOCKS: u64 = 6 * AHEAD_MAX as u64;
-pub const RESERVE_BLOCKS: u64 = PARTS_MAX as u64 * AHEAD_BLOCKS;
-pub const RESERVE_INODES: u64 = (PARTS_MAX * AHEAD_MAX) as u64;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hold {
-    pub session: SessionId,
-    /// The entry by which it began.  The session may lose it and get another.
-    pub since: u64,
-    pub scope: Scope,
-}
-
-impl Hold {
-    fn whole((session, since): (SessionId, u64)) -> Hold {
-        Hold {
-            session,
-            since,
-            scope: Scope::all(),
-        }
-    }
-
-    pub fn is_whole(&self) -> bool {
-        self.scope.is_all()
-    }
-}
+const SPECULATIVE_BLOCKS: u64 = 6 * SPECULATIVE_MAX as u64;
+pub const RESERVE_BLOCKS: u64 = DELEGATIONS_MAX as u64 * SPECULATIVE_BLOCKS;
+pub const RESERVE_INODES: u64 = (DELEGATIONS_MAX * SPECULATIVE_MAX) as u64;
 
 /// No two have an inode in common, or their session.
-pub fn all(v: &View<'_>) -> Result<Vec<Hold>, MetaError> {
-    match v.load(WHOLE, "hold")? {
-        Some(whole) => Ok(vec![Hold::whole(whole)]),
-        None => Ok(v.load(PARTS, "hold")?.unwrap_or_default()),
+pub fn all(v: &View<'_>) -> Result<Vec<Delegation>, MetaError> {
+    match v.load(GLOBAL_DELEGATION, "hold")? {
+        Some(global) => Ok(vec![Delegation::global(global)]),
+        None => Ok(v.load(PARTIAL_DELEGATIONS, "hold")?.unwrap_or_default()),
     }
 }
 
 /// The same, each with the node of its session.
-pub fn with_nodes(v: &View<'_>) -> Result<Vec<(NodeId, Hold)>, MetaError> {
-    let with_node = |hold: Hold| match session::session(v, hold.session)? {
-        Some(session) => Ok((session.node, hold)),
+pub fn with_nodes(v: &View<'_>) -> Result<Vec<(NodeId, Delegation)>, MetaError> {
+    let with_node = |delegation: Delegation| match session::session(v, delegation.session)? {
+        Some(session) => Ok((session.node, delegation)),
         None => Err(MetaError::Corrupt("hold")),
     };
     all(v)?.into_iter().map(with_node).collect()
 }
 
 /// The numbers that inodes may get which are made from now on.
-pub fn unborn(v: &View<'_>) -> Result<Scope, MetaError> {
-    let mut unborn = Scope::default();
-    unborn.insert(space::load(v)?.next_ino.0..u64::MAX);
-    for item in v.range(&[], &[NUMBERS])? {
-        unborn.insert(decode(item?.1, "numbers")?);
+pub fn unallocated(v: &View<'_>) -> Result<InodeSet, MetaError> {
+    let mut unallocated = InodeSet::default();
+    unallocated.insert(superblock::load(v)?.next_ino.0..u64::MAX);
+    for item in v.range(&[], &[INO_RANGE])? {
+        unallocated.insert(decode(item?.1, "numbers")?);
     }
-    Ok(unborn)
+    Ok(unallocated)
 }
 
-fn numbers(v: &View<'_>, session: SessionId) -> Result<Range<u64>, MetaError> {
-    let numbers = v.load(&key(NUMBERS, session.0), "numbers")?;
+fn ino_range(v: &View<'_>, session: SessionId) -> Result<Range<u64>, MetaError> {
+    let numbers = v.load(&key(INO_RANGE, session.0), "numbers")?;
     Ok(numbers.unwrap_or_default())
 }
 
-fn let_go(tx: &mut Writer<'_>, session: SessionId) -> Result<Option<Change>, MetaError> {
-    let mut holds = all(tx)?;
-    let Some(hold) = holds.extract_if(.., |hold| hold.session == session).next() else {
+fn end_delegation(tx: &mut WriteView<'_>, session: SessionId) -> Result<Option<Change>, MetaError> {
+    let mut delegations = all(tx)?;
+    let Some(delegation) = delegations
+        .extract_if(.., |delegation| delegation.session == session)
+        .next()
+    else {
         return Ok(None);
     };
-    match holds.is_empty() {
-        true if hold.is_whole() => tx.delete(WHOLE)?,
-        true => tx.delete(PARTS)?,
-        false => tx.save(PARTS, &holds, "hold")?,
+    match delegations.is_empty() {
+        true if delegation.is_global() => tx.delete(GLOBAL_DELEGATION)?,
+        true => tx.delete(PARTIAL_DELEGATIONS)?,
+        false => tx.save(PARTIAL_DELEGATIONS, &delegations, "hold")?,
     }
-    Ok(Some(Change::LetGo(session)))
+    Ok(Some(Change::DelegationEnded(session)))
 }
 
 /// Whether the log follows the rules of version SINCE at this point.
-pub fn is_current(v: &View<'_>) -> Result<bool, MetaError> {
-    Ok(member::level(v)? >= SINCE)
+pub fn uses_current_rules(v: &View<'_>) -> Result<bool, MetaError> {
+    Ok(member::cluster_version(v)? >= SINCE)
 }
 
 /// An acknowledged operation of the session cannot be applied, so none behind it may be.  The
 /// inode numbers that the session has handed out are never used again.
-pub(super) fn lose(
-    tx: &mut Writer<'_>,
+pub(super) fn abort(
+    tx: &mut WriteView<'_>,
     session: SessionId,
 ) -> Result<(Verdict, Effects), MetaError> {
     let mut effects = Effects::default();
-    if is_current(tx)? {
-        effects.changes.extend(let_go(tx, session)?);
+    if uses_current_rules(tx)? {
+        effects.changes.extend(end_delegation(tx, session)?);
         revoked::remove(tx, session)?;
-        tx.delete(&key(NUMBERS, session.0))?;
+        tx.delete(&key(INO_RANGE, session.0))?;
     }
-    Ok((Verdict::Lost, effects))
+    Ok((Verdict::DelegationLost, effects))
 }
 
 /// An operation of the session has to wait until these have ended.
-pub(super) fn refuse(
-    tx: &mut Writer<'_>,
+pub(super) fn block(
+    tx: &mut WriteView<'_>,
     session: SessionId,
-    in_the_way: &[Hold],
+    blockers: &[Delegation],
 ) -> Result<(Verdict, Effects), MetaError> {
     let mut effects = Effects::default();
-    effects.changes.extend(let_go(tx, session)?);
-    let by = in_the_way.iter().map(|hold| hold.session).collect();
-    Ok((Verdict::Held { by }, effects))
+    effects.changes.extend(end_delegation(tx, session)?);
+    let by = blockers
+        .iter()
+        .map(|delegation| delegation.session)
+        .collect();
+    Ok((Verdict::Blocked { by }, effects))
 }
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     /// Unless anything is held.
-    pub(super) fn hold(&mut self, session: SessionId) -> Result<(), MetaError> {
+    pub(super) fn acquire_global(&mut self, session: SessionId) -> Result<(), MetaError> {
         if all(self.tx)?.is_empty() {
-            let whole = (session, self.index);
-            self.tx.save(WHOLE, &whole, "hold")?;
-            self.effects.changes.push(Change::Hold(Hold::whole(whole)));
+            let global = (session, self.index);
+            self.tx.save(GLOBAL_DELEGATION, &global, "hold")?;
+            self.effects
+                .changes
+                .push(Change::Delegated(Delegation::global(global)));
         }
         Ok(())
     }
 
     /// Those of them that nobody holds, or will when he makes them.
-    pub(super) fn hold_part(&mut self, session: SessionId, asked: &Scope) -> Result<(), MetaError> {
-        let holds = all(self.tx)?;
-        let own = holds.iter().find(|hold| hold.session == session);
+    pub(super) fn acquire_partial(
+        &mut self,
+        session: SessionId,
+        asked: &InodeSet,
+    ) -> Result<(), MetaError> {
+        let delegations = all(self.tx)?;
+        let own = delegations
+            .iter()
+            .find(|delegation| delegation.session == session);
         let is_full = match own {
             Some(own) => own.scope.ranges() >= RANGES_MAX,
-            None => holds.len() >= PARTS_MAX,
+            None => delegations.len() >= DELEGATIONS_MAX,
         };
-        if is_full || asked.ranges() > RANGES_MAX || holds.iter().any(Hold::is_whole) {
+        if is_full || asked.ranges() > RANGES_MAX || delegations.iter().any(Delegation::is_global) {
             return Ok(());
         }
         if revoked::of(self.tx, session)?.is_some() {
             return Ok(());
         }
-        if is_current(self.tx)? && numbers(self.tx, session)?.is_empty() {
-            let range = self.take_numbers(NUMBERS_AT_ONCE);
-            self.tx.save(&key(NUMBERS, session.0), &range, "numbers")?;
+        if uses_current_rules(self.tx)? && ino_range(self.tx, session)?.is_empty() {
+            let range = self.allocate_range(INO_RANGE_SIZE);
+            self.tx
+                .save(&key(INO_RANGE, session.0), &range, "numbers")?;
         }
         let mut free = asked.clone();
-        free.subtract(&unborn(self.tx)?);
-        holds.iter().for_each(|hold| free.subtract(&hold.scope));
-        free.insert(numbers(self.tx, session)?);
+        free.subtract(&unallocated(self.tx)?);
+        delegations
+            .iter()
+            .for_each(|delegation| free.subtract(&delegation.scope));
+        free.insert(ino_range(self.tx, session)?);
         self.extend(session, &free)
     }
 
-    fn extend(&mut self, session: SessionId, free: &Scope) -> Result<(), MetaError> {
-        let mut holds = all(self.tx)?;
-        let own = holds.extract_if(.., |hold| hold.session == session).next();
-        let mut own = own.unwrap_or(Hold {
+    fn extend(&mut self, session: SessionId, free: &InodeSet) -> Result<(), MetaError> {
+        let mut delegations = all(self.tx)?;
+        let own = delegations
+            .extract_if(.., |delegation| delegation.session == session)
+            .next();
+        let mut own = own.unwrap_or(Delegation {
             session,
             since: self.index,
-            scope: Scope::default(),
+            scope: InodeSet::default(),
         });
         own.scope.add(free);
-        self.effects.changes.push(Change::Hold(own.clone()));
-        holds.push(own);
-        self.tx.save(PARTS, &holds, "hold")
+        debug_assert!(
+            delegations
+                .iter()
+                .all(|other| !other.scope.intersects(&own.scope)),
+            "two delegations share an inode"
+        );
+        self.effects.changes.push(Change::Delegated(own.clone()));
+        delegations.push(own);
+        self.tx.save(PARTIAL_DELEGATIONS, &delegations, "hold")
     }
 
-    pub(super) fn let_go(&mut self, session: SessionId) -> Result<(), MetaError> {
-        self.effects.changes.extend(let_go(self.tx, session)?);
+    pub(super) fn end_delegation(&mut self, session: SessionId) -> Result<(), MetaError> {
+        self.effects
+            .changes
+            .extend(end_delegation(self.tx, session)?);
         revoked::remove(self.tx, session)
     }
 
     /// The leader ends the delegation of an unresponsive node.
     pub(super) fn revoke(&mut self, session: SessionId) -> Result<(), MetaError> {
-        let hold = all(self.tx)?.into_iter().find(|h| h.session == session);
-        self.effects.changes.extend(let_go(self.tx, session)?);
-        match hold {
-            Some(hold) if is_current(self.tx)? => revoked::add(self.tx, hold),
+        let delegation = all(self.tx)?.into_iter().find(|h| h.session == session);
+        self.effects
+            .changes
+            .extend(end_delegation(self.tx, session)?);
+        match delegation {
+            Some(delegation) if uses_current_rules(self.tx)? => revoked::add(self.tx, delegation),
             _ => Ok(()),
         }
     }
 
     /// The session has ended; nobody gets those that it has left.
-    pub(super) fn drop_numbers(&mut self, session: SessionId) -> Result<(), MetaError> {
-        self.tx.delete(&key(NUMBERS, session.0))
+    pub(super) fn drop_ino_range(&mut self, session: SessionId) -> Result<(), MetaError> {
+        self.tx.delete(&key(INO_RANGE, session.0))
     }
 
     /// For a new inode.  NoSpace, and nothing has changed, if it cannot be foreseen.
-    pub(super) fn next_number(&mut self) -> Result<InodeNo, ReadError> {
-        let Some(session) = self.terms.part else {
-            return Ok(InodeNo(self.take_numbers(1).start));
+    pub(super) fn allocate_ino(&mut self) -> Result<InodeNo, OpError> {
+        let Some(session) = self.options.partial_holder else {
+            return Ok(InodeNo(self.allocate_range(1).start));
         };
-        let mut own = numbers(self.tx, session)?;
-        if own.is_empty() && !self.terms.is_uncounted {
-            own = self.take_numbers(NUMBERS_AT_ONCE);
-            let mut more = Scope::default();
+        let mut own = ino_range(self.tx, session)?;
+        if own.is_empty() && !self.options.is_speculative {
+            own = self.allocate_range(INO_RANGE_SIZE);
+            let mut more = InodeSet::default();
             more.insert(own.clone());
             self.extend(session, &more)?;
         }
         let number = own.next().ok_or(FsError::NoSpace)?;
-        self.tx.save(&key(NUMBERS, session.0), &own, "numbers")?;
+        self.tx.save(&key(INO_RANGE, session.0), &own, "numbers")?;
         Ok(InodeNo(number))
     }
 
-    fn take_numbers(&mut self, count: u64) -> Range<u64> {
+    fn allocate_range(&mut self, count: u64) -> Range<u64> {
         let first = self.sup.next_ino.0;
         self.sup.next_ino.0 += count;
         first..first + count

@@ -16,15 +16,12 @@
 //! that a listing goes on where it was whatever happens to other entries.
 //! Runs in raftd, pure.
 
-#![forbid(unsafe_code)]
-
-use super::inode::{self, key, key2, kind_bits, kind_byte, Contents, Inode, ReadError};
-use crate::meta::{MetaError, View, Writer};
+use super::error::OpError;
+use super::inode::{self, kind_bits, kind_byte, Contents, Inode};
+use crate::meta::schema::{key, key2, BY_COOKIE, BY_NAME};
+use crate::meta::{number, MetaError, View, WriteView};
 use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, NAME_MAX, S_IFDIR};
 use serde::{Deserialize, Serialize};
-
-pub(super) const BY_NAME: u8 = b'd';
-pub(super) const BY_COOKIE: u8 = b'c';
 
 /// Cookies of `.` and `..`; those of entries follow.
 const DOT: Cookie = Cookie(1);
@@ -37,20 +34,20 @@ const DIRENT_COST: usize = 24;
 const ATTR_COST: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(super) struct NameRecord {
     pub ino: InodeNo,
     pub kind: u8,
     pub cookie: Cookie,
 }
 
-impl Entry {
+impl NameRecord {
     pub fn is_dir(&self) -> bool {
         kind_bits(self.kind) == S_IFDIR
     }
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Listed<'a> {
+pub(super) struct CookieRecord<'a> {
     pub ino: InodeNo,
     pub kind: u8,
     pub name: &'a [u8],
@@ -64,7 +61,11 @@ pub(super) fn name_key(parent: InodeNo, name: &[u8]) -> Vec<u8> {
     key
 }
 
-pub(super) fn find(v: &View<'_>, parent: InodeNo, name: &[u8]) -> Result<Option<Entry>, MetaError> {
+pub(super) fn find(
+    v: &View<'_>,
+    parent: InodeNo,
+    name: &[u8],
+) -> Result<Option<NameRecord>, MetaError> {
     // A longer key than any name has would be an error to LMDB.
     if name.len() > NAME_MAX {
         return Ok(None);
@@ -74,7 +75,7 @@ pub(super) fn find(v: &View<'_>, parent: InodeNo, name: &[u8]) -> Result<Option<
 
 /// Makes an entry, or puts another inode under its name in its place.
 pub(super) fn set(
-    tx: &mut Writer<'_>,
+    tx: &mut WriteView<'_>,
     parent: InodeNo,
     name: &[u8],
     cookie: Cookie,
@@ -82,15 +83,15 @@ pub(super) fn set(
     mode: u32,
 ) -> Result<(), MetaError> {
     let kind = kind_byte(mode);
-    let entry = Entry { ino, kind, cookie };
+    let entry = NameRecord { ino, kind, cookie };
     tx.save(&name_key(parent, name), &entry, "dirent")?;
-    let listed = Listed { ino, kind, name };
+    let listed = CookieRecord { ino, kind, name };
     tx.save(&key2(BY_COOKIE, parent.0, cookie.0), &listed, "dirent")
 }
 
 /// A new entry at the end of a directory.
 pub(super) fn insert(
-    tx: &mut Writer<'_>,
+    tx: &mut WriteView<'_>,
     parent: InodeNo,
     dir: &mut Inode,
     name: &[u8],
@@ -110,11 +111,11 @@ pub(super) fn insert(
 }
 
 pub(super) fn remove(
-    tx: &mut Writer<'_>,
+    tx: &mut WriteView<'_>,
     parent: InodeNo,
     dir: &mut Inode,
     name: &[u8],
-    entry: &Entry,
+    entry: &NameRecord,
 ) -> Result<(), MetaError> {
     match &mut dir.contents {
         Contents::Directory { entries, .. } if *entries > 0 => *entries -= 1,
@@ -125,7 +126,7 @@ pub(super) fn remove(
 }
 
 /// Up to `max` entries behind a cookie.
-pub(super) fn behind(
+pub(super) fn entries_after(
     v: &View<'_>,
     dir: InodeNo,
     after: Cookie,
@@ -136,20 +137,20 @@ pub(super) fn behind(
         .take(max)
         .map(|item| {
             let (key, value) = item?;
-            let listed = listed(value)?;
-            Ok((Cookie(inode::number(key, 9)?), listed.ino))
+            let listed = decode_listed(value)?;
+            Ok((Cookie(number(key, 9)?), listed.ino))
         })
         .collect()
 }
 
-pub(super) fn listed(value: &[u8]) -> Result<Listed<'_>, MetaError> {
+pub(super) fn decode_listed(value: &[u8]) -> Result<CookieRecord<'_>, MetaError> {
     match postcard::take_from_bytes(value) {
         Ok((listed, [])) => Ok(listed),
         _ => Err(MetaError::Corrupt("dirent")),
     }
 }
 
-fn parent_of(v: &View<'_>, dir: InodeNo) -> Result<InodeNo, ReadError> {
+fn parent_of(v: &View<'_>, dir: InodeNo) -> Result<InodeNo, OpError> {
     match inode::load(v, dir)?.contents {
         Contents::Directory { parent, .. } => Ok(parent),
         _ => Err(FsError::NotDir.into()),
@@ -162,7 +163,7 @@ pub(super) fn is_within(
     dir: InodeNo,
     ancestor: InodeNo,
     inodes: u64,
-) -> Result<bool, ReadError> {
+) -> Result<bool, OpError> {
     let mut at = dir;
     for _ in 0..=inodes {
         if at == ancestor {
@@ -176,7 +177,7 @@ pub(super) fn is_within(
     Err(MetaError::Corrupt("directory loop").into())
 }
 
-pub fn lookup(v: &View<'_>, parent: InodeNo, name: &[u8]) -> Result<Attr, ReadError> {
+pub fn lookup(v: &View<'_>, parent: InodeNo, name: &[u8]) -> Result<Attr, OpError> {
     let up = parent_of(v, parent)?;
     if name.len() > NAME_MAX {
         return Err(FsError::NameTooLong.into());
@@ -201,7 +202,7 @@ pub fn is_named(
 
 /// The directory (or file) at a path of plain names from a directory; symbolic
 /// links are not followed.
-pub fn walk(v: &View<'_>, from: InodeNo, path: &[u8]) -> Result<InodeNo, ReadError> {
+pub fn walk(v: &View<'_>, from: InodeNo, path: &[u8]) -> Result<InodeNo, OpError> {
     let names = path.split(|&b| b == b'/').filter(|name| !name.is_empty());
     let mut at = from;
     for name in names {
@@ -211,7 +212,7 @@ pub fn walk(v: &View<'_>, from: InodeNo, path: &[u8]) -> Result<InodeNo, ReadErr
 }
 
 /// The last entry that was made.
-pub fn last(v: &View<'_>, dir: InodeNo) -> Result<Cookie, ReadError> {
+pub fn last(v: &View<'_>, dir: InodeNo) -> Result<Cookie, OpError> {
     match inode::load(v, dir)?.contents {
         Contents::Directory { cookie, .. } => Ok(Cookie(cookie.0.saturating_sub(1))),
         _ => Err(FsError::NotDir.into()),
@@ -226,7 +227,7 @@ pub fn readdir(
     after: Cookie,
     max_bytes: usize,
     plus: bool,
-) -> Result<(Vec<Dirent>, bool), ReadError> {
+) -> Result<(Vec<Dirent>, bool), OpError> {
     let parent = parent_of(v, dir)?;
     let mut entries = Vec::new();
     let mut bytes = 0;
@@ -245,14 +246,14 @@ pub fn readdir(
     let from = key2(BY_COOKIE, dir.0, after.0.saturating_add(1));
     for item in v.range(&from, &key(BY_COOKIE, dir.0))? {
         let (key, value) = item?;
-        let listed = listed(value)?;
+        let listed = decode_listed(value)?;
         bytes += DIRENT_COST + listed.name.len() + if plus { ATTR_COST } else { 0 };
         if bytes > max_bytes && !entries.is_empty() {
             return Ok((entries, false));
         }
         entries.push(Dirent {
             ino: listed.ino,
-            next: Cookie(inode::number(key, 9)?),
+            next: Cookie(number(key, 9)?),
             kind: kind_bits(listed.kind),
             name: listed.name.to_vec(),
             attr: match plus.then(|| inode::linked(v, listed.ino)) {

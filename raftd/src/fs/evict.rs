@@ -21,60 +21,49 @@
 //! shows that it is there, and from that entry on it counts again; of what it had
 //! open, what has lost its last name meanwhile is gone.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
-use super::inode::key;
-use super::{session, space, Change};
-use crate::meta::{decode, MetaError, View, Writer};
-use common::fs::{NodeId, SessionId};
-
-const AWAY: u8 = b'y';
-
-pub fn is_away(v: &View<'_>, session: SessionId) -> Result<bool, MetaError> {
-    Ok(v.get(&key(AWAY, session.0))?.is_some())
-}
-
-/// The nodes of which that is so.
-pub(super) fn nodes(v: &View<'_>) -> Result<Vec<NodeId>, MetaError> {
-    v.range(&[], &[AWAY])?
-        .map(|item| decode(item?.1, "away"))
-        .collect()
-}
+use super::effects::Change;
+use super::txn::Txn;
+use super::{capacity, session, superblock};
+use crate::meta::schema::{key, EVICTED};
+use crate::meta::{MetaError, WriteView};
+use common::fs::SessionId;
 
 /// The session has proposed something.
-pub(super) fn back(tx: &mut Writer<'_>, session: SessionId) -> Result<(), MetaError> {
-    if is_away(tx, session)? {
-        tx.delete(&key(AWAY, session.0))?;
-        let mut sup = space::load(tx)?;
-        sup.room = space::least(tx)?;
-        space::save(tx, &sup)?;
+pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> Result<(), MetaError> {
+    if session::is_evicted(tx, session)? {
+        tx.delete(&key(EVICTED, session.0))?;
+        let mut sup = superblock::load(tx)?;
+        sup.capacity = capacity::minimum(tx)?;
+        superblock::save(tx, &sup)?;
     }
     Ok(())
 }
 
-impl Apply<'_, '_> {
-    pub(super) fn away(&mut self, session: SessionId) -> Result<(), MetaError> {
+impl Txn<'_, '_> {
+    pub(super) fn evict(&mut self, session: SessionId) -> Result<(), MetaError> {
         let Some(mut record) = session::session(self.tx, session)? else {
             return Ok(());
         };
-        self.effects.changes.push(Change::Away { session });
-        if is_away(self.tx, session)? {
+        self.effects
+            .changes
+            .push(Change::SessionEvicted { session });
+        if session::is_evicted(self.tx, session)? {
             return Ok(());
         }
         record.fenced = true;
         session::put(self.tx, session, &record)?;
         self.revoke(session)?;
-        self.tx.save(&key(AWAY, session.0), &record.node, "away")?;
-        self.sup.room = space::least(self.tx)?;
-        self.reap_anew()
+        self.tx
+            .save(&key(EVICTED, session.0), &record.node, "away")?;
+        self.sup.capacity = capacity::minimum(self.tx)?;
+        self.restart_reaping()
     }
 
     /// Another session of its node has begun.
-    pub(super) fn end_away(&mut self, session: SessionId) -> Result<(), MetaError> {
-        if is_away(self.tx, session)? {
-            self.tx.delete(&key(AWAY, session.0))?;
-            self.sup.room = space::least(self.tx)?;
+    pub(super) fn clear_eviction(&mut self, session: SessionId) -> Result<(), MetaError> {
+        if session::is_evicted(self.tx, session)? {
+            self.tx.delete(&key(EVICTED, session.0))?;
+            self.sup.capacity = capacity::minimum(self.tx)?;
         }
         Ok(())
     }

@@ -18,20 +18,20 @@
 //! One entry does the beginning of a long range, as far as STEP extents go, if
 //! there can be room for all of it.  Whoever asked asks for the rest.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
 use super::contents::check_file;
-use super::inode::{self, Contents, Inode, ReadError};
-use super::space::{self, Plan, BITS};
-use super::{trim, DataOp, Reply};
+use super::effects::{DataOp, Reply};
+use super::error::OpError;
+use super::extent::{self, Allocation, EXTENT_BLOCKS};
+use super::inode::{self, Contents, Inode};
+use super::trim;
+use super::txn::Txn;
 use crate::meta::MetaError;
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, BLOCK, FILE_MAX, INLINE_MAX};
 use std::ops::Range;
 
 /// Where one entry stops.
 fn stop(what: &Fallocate) -> u64 {
-    let step = trim::STEP as u64 * BITS * BLOCK;
+    let step = trim::STEP as u64 * EXTENT_BLOCKS * BLOCK;
     let end = what.offset.saturating_add(what.len);
     end.min((what.offset / step + 1).saturating_mul(step))
 }
@@ -47,8 +47,8 @@ pub fn rest(what: &Fallocate) -> Option<Fallocate> {
     })
 }
 
-impl Apply<'_, '_> {
-    pub(super) fn fallocate(&mut self, ino: InodeNo, what: &Fallocate) -> Result<Reply, ReadError> {
+impl Txn<'_, '_> {
+    pub(super) fn fallocate(&mut self, ino: InodeNo, what: &Fallocate) -> Result<Reply, OpError> {
         let mut inode = inode::load(self.tx, ino)?;
         check_file(&inode)?;
         if what.len == 0 || (what.how == FallocateMode::Punch && !what.keep_size) {
@@ -66,7 +66,7 @@ impl Apply<'_, '_> {
             self.sup.check_blocks(least)?;
             self.check_quota(inode.tree, least, 0)?;
         }
-        let end = match trim::has_begun(self.tx)? {
+        let end = match trim::is_enabled(self.tx)? {
             true => stop(what),
             false => end,
         };
@@ -94,7 +94,7 @@ impl Apply<'_, '_> {
         }
         self.kill_priv(ino, &mut inode, what.kill_priv)?;
         inode::put(self.tx, ino, &inode)?;
-        self.changed(ino, changed);
+        self.inode_changed(ino, changed);
         Ok(Reply::Attr(inode.attr(ino)))
     }
 
@@ -105,7 +105,7 @@ impl Apply<'_, '_> {
         ino: InodeNo,
         inode: &mut Inode,
         bytes: &Range<u64>,
-    ) -> Result<(), ReadError> {
+    ) -> Result<(), OpError> {
         let Contents::Backing { size, blocks } = &mut inode.contents else {
             return Err(MetaError::Corrupt("inode").into());
         };
@@ -113,9 +113,9 @@ impl Apply<'_, '_> {
             true => bytes.end.div_ceil(BLOCK),
             false => bytes.end / BLOCK,
         };
-        let freed = space::free(self.tx, ino, bytes.start.div_ceil(BLOCK)..last, usize::MAX)?;
+        let freed = extent::free(self.tx, ino, bytes.start.div_ceil(BLOCK)..last, usize::MAX)?;
         *blocks = self.blocks_left(ino, *blocks, &freed)?;
-        self.give_back(inode.tree, &freed)?;
+        self.release_blocks(inode.tree, &freed)?;
         self.zero(ino, bytes.start..bytes.end.max(last * BLOCK));
         Ok(())
     }
@@ -128,15 +128,15 @@ impl Apply<'_, '_> {
         how: FallocateMode,
         bytes: &Range<u64>,
         new: u64,
-    ) -> Result<(), ReadError> {
-        let mut plan = Plan::new(ino);
+    ) -> Result<(), OpError> {
+        let mut plan = Allocation::new(ino);
         if let Contents::Inline(contents) = &inode.contents {
             plan.add(self.tx, 0..contents.len() as u64)?;
         }
         plan.add(self.tx, bytes.clone())?;
-        self.take(ino, inode, &plan)?;
+        self.allocate(ino, inode, &plan)?;
         if bytes.end > new {
-            self.keep_beyond(ino)?;
+            self.cancel_trim(ino)?;
         }
         if how == FallocateMode::Zero {
             self.zero(ino, bytes.clone());

@@ -60,94 +60,14 @@
 //! z ino:8                   1: extents are left beyond its end, or it is gone
 //! ```
 
-#![forbid(unsafe_code)]
-
-use super::{dirent, lock, orphan, quota, space, xattr};
-use crate::meta::{decode, MetaError, View, Writer, DIGEST};
+use super::error::OpError;
+use crate::meta::schema::{key, INODE};
+use crate::meta::{decode, number, MetaError, View, WriteView};
 use common::fs::{
     as_bytes, Attr, Cookie, FsError, InodeNo, KillPriv, Time, TreeNo, BLOCK, INLINE_MAX, S_IFDIR,
     S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID,
 };
 use serde::{Deserialize, Serialize};
-use std::fmt;
-
-/// Why an operation did not go through: refused by a rule, or broken below.
-#[derive(Debug)]
-pub enum ReadError {
-    Fs(FsError),
-    Meta(MetaError),
-}
-
-impl From<FsError> for ReadError {
-    fn from(e: FsError) -> ReadError {
-        ReadError::Fs(e)
-    }
-}
-
-impl From<MetaError> for ReadError {
-    fn from(e: MetaError) -> ReadError {
-        ReadError::Meta(e)
-    }
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReadError::Fs(e) => e.fmt(f),
-            ReadError::Meta(e) => e.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for ReadError {}
-
-/// A tag and one number.
-pub(super) fn key(tag: u8, n: u64) -> [u8; 9] {
-    let mut key = [tag; 9];
-    key[1..].copy_from_slice(&n.to_be_bytes());
-    key
-}
-
-/// A tag and two numbers.
-pub(super) fn key2(tag: u8, n: u64, m: u64) -> [u8; 17] {
-    let mut key = [tag; 17];
-    key[1..9].copy_from_slice(&n.to_be_bytes());
-    key[9..].copy_from_slice(&m.to_be_bytes());
-    key
-}
-
-/// The number at this place of a key that came out of the store.
-pub(super) fn number(key: &[u8], at: usize) -> Result<u64, MetaError> {
-    let bytes = key.get(at..at + 8).and_then(|b| b.try_into().ok());
-    bytes
-        .map(u64::from_be_bytes)
-        .ok_or(MetaError::Corrupt("key"))
-}
-
-/// The record with this key, for people.
-pub fn describe(key: &[u8]) -> String {
-    if key == DIGEST {
-        return "sum of all records".into();
-    }
-    let text = |at| key.get(at..).unwrap_or_default().escape_ascii();
-    let (tag, rest) = (key.first().copied().unwrap_or_default(), key.get(1..9));
-    let Some(n) = rest.and_then(|n| n.try_into().ok().map(u64::from_be_bytes)) else {
-        return format!("record {}", text(0));
-    };
-    match tag {
-        INODE => format!("inode {n}"),
-        dirent::BY_NAME => format!("directory {n}: name \"{}\"", text(9)),
-        dirent::BY_COOKIE => format!("directory {n}: entry {}", number(key, 9).unwrap_or(0)),
-        space::EXTENT => format!("inode {n}: blocks"),
-        xattr::XATTR => format!("inode {n}: attribute \"{}\"", text(9)),
-        lock::LOCKS => format!("inode {n}: locks"),
-        orphan::ORPHAN => format!("inode {n}: removed"),
-        quota::QUOTA => format!("directory {n}: quota"),
-        tag => format!("record {} {n}", tag.escape_ascii()),
-    }
-}
-
-pub(super) const INODE: u8 = b'i';
 
 /// Where the inode is stored.
 pub fn inode_key(ino: InodeNo) -> [u8; 9] {
@@ -227,16 +147,16 @@ impl Inode {
 
     /// What it takes of the metadata beyond what each inode may: further
     /// names, a target that is longer than a small file, and many attributes.
-    pub fn extra(&self) -> u64 {
+    pub fn extra_records(&self) -> u64 {
         let names = match &self.contents {
             Contents::Directory { .. } => 0,
-            Contents::Symlink(target) if target.len() > INLINE_MAX => self.more_names() + 2,
-            _ => self.more_names(),
+            Contents::Symlink(target) if target.len() > INLINE_MAX => self.extra_links() + 2,
+            _ => self.extra_links(),
         };
         names + self.xattr_blocks()
     }
 
-    fn more_names(&self) -> u64 {
+    fn extra_links(&self) -> u64 {
         u64::from(self.nlink.saturating_sub(1))
     }
 
@@ -293,7 +213,7 @@ pub fn list(v: &View<'_>, from: InodeNo, most: usize) -> Result<Vec<(InodeNo, In
 }
 
 /// The record of an inode that a caller names by number.
-pub fn load(v: &View<'_>, ino: InodeNo) -> Result<Inode, ReadError> {
+pub fn load(v: &View<'_>, ino: InodeNo) -> Result<Inode, OpError> {
     Ok(get(v, ino)?.ok_or(FsError::Stale)?)
 }
 
@@ -302,19 +222,19 @@ pub(super) fn linked(v: &View<'_>, ino: InodeNo) -> Result<Inode, MetaError> {
     get(v, ino)?.ok_or(MetaError::Corrupt("dirent"))
 }
 
-pub(super) fn put(tx: &mut Writer<'_>, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
+pub(super) fn put(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
     tx.save(&inode_key(ino), inode, "inode")
 }
 
-pub(super) fn delete(tx: &mut Writer<'_>, ino: InodeNo) -> Result<(), MetaError> {
+pub(super) fn delete(tx: &mut WriteView<'_>, ino: InodeNo) -> Result<(), MetaError> {
     tx.delete(&inode_key(ino))
 }
 
-pub fn getattr(v: &View<'_>, ino: InodeNo) -> Result<Attr, ReadError> {
+pub fn getattr(v: &View<'_>, ino: InodeNo) -> Result<Attr, OpError> {
     Ok(load(v, ino)?.attr(ino))
 }
 
-pub fn readlink(v: &View<'_>, ino: InodeNo) -> Result<Vec<u8>, ReadError> {
+pub fn readlink(v: &View<'_>, ino: InodeNo) -> Result<Vec<u8>, OpError> {
     match load(v, ino)?.contents {
         Contents::Symlink(target) => Ok(target),
         _ => Err(FsError::Invalid.into()),
@@ -322,7 +242,7 @@ pub fn readlink(v: &View<'_>, ino: InodeNo) -> Result<Vec<u8>, ReadError> {
 }
 
 /// The bytes, or where they are.
-pub fn contents(v: &View<'_>, ino: InodeNo) -> Result<Contents, ReadError> {
+pub fn contents(v: &View<'_>, ino: InodeNo) -> Result<Contents, OpError> {
     Ok(load(v, ino)?.contents)
 }
 
@@ -339,4 +259,6 @@ pub(super) fn is_regular(mode: u32) -> bool {
     mode & S_IFMT == S_IFREG
 }
 
+/// The permission bits of a mode, with set-user-ID, set-group-ID and sticky.
+pub(super) const PERM: u32 = 0o7777;
 pub(super) const SYMLINK_MODE: u32 = S_IFLNK | 0o777;

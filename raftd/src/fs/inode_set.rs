@@ -19,11 +19,6 @@
 //! empty, none next to another.  One from a peer that is not so gives wrong answers, the
 //! same on each node.
 
-#![forbid(unsafe_code)]
-
-use super::dirent;
-use super::op::{Op, RenameHow};
-use crate::meta::{MetaError, View};
 use common::fs::InodeNo;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -31,49 +26,20 @@ use std::ops::Range;
 const ALL: Range<u64> = 0..u64::MAX;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scope(Vec<Range<u64>>);
+pub struct InodeSet(Vec<Range<u64>>);
 
-impl Scope {
+impl InodeSet {
     /// The whole tree, with all that is yet to be made.
-    pub fn all() -> Scope {
-        Scope(vec![ALL])
+    pub fn all() -> InodeSet {
+        InodeSet(vec![ALL])
     }
 
-    pub fn of(inodes: impl IntoIterator<Item = InodeNo>) -> Scope {
-        let mut scope = Scope::default();
+    pub fn of(inodes: impl IntoIterator<Item = InodeNo>) -> InodeSet {
+        let mut scope = InodeSet::default();
         for InodeNo(ino) in inodes {
             scope.insert(ino..ino.saturating_add(1));
         }
         scope
-    }
-
-    /// The inodes that the operation changes in that state, or on which its result depends.
-    /// Moving a directory changes the path of everything beneath it, and a file does not know
-    /// its directory: so that takes the entire file system, as quotas do.
-    pub fn touched(v: &View<'_>, op: &Op) -> Result<Scope, MetaError> {
-        let named @ [source, target] = named(v, op)?;
-        let needs_all = match op {
-            Op::SetQuota { .. } | Op::DropQuota { .. } | Op::Adopt { .. } => true,
-            Op::Rename { how, .. } => {
-                let moved = [source, target.filter(|_| *how == RenameHow::Exchange)];
-                moved.iter().flatten().any(|entry| entry.is_dir)
-            }
-            _ => false,
-        };
-        Ok(match needs_all {
-            true => Scope::all(),
-            false => Scope::with_named(op, named),
-        })
-    }
-
-    /// Only the inodes that the operation itself changes in that state.
-    pub fn changed(v: &View<'_>, op: &Op) -> Result<Scope, MetaError> {
-        Ok(Scope::with_named(op, named(v, op)?))
-    }
-
-    fn with_named(op: &Op, named: [Option<Named>; 2]) -> Scope {
-        let named = named.into_iter().flatten().map(|entry| entry.ino);
-        Scope::of(op.inodes().into_iter().chain(named))
     }
 
     pub fn inodes(&self) -> impl Iterator<Item = InodeNo> + '_ {
@@ -94,20 +60,20 @@ impl Scope {
     }
 
     /// The first range that ends behind that number.
-    fn behind(&self, number: u64) -> Option<&Range<u64>> {
+    fn first_after(&self, number: u64) -> Option<&Range<u64>> {
         self.0.iter().find(|range| range.end > number)
     }
 
-    pub fn covers(&self, other: &Scope) -> bool {
+    pub fn covers(&self, other: &InodeSet) -> bool {
         other.0.iter().all(|range| {
-            let own = self.behind(range.start);
+            let own = self.first_after(range.start);
             own.is_some_and(|own| own.start <= range.start && range.end <= own.end)
         })
     }
 
-    pub fn meets(&self, other: &Scope) -> bool {
+    pub fn intersects(&self, other: &InodeSet) -> bool {
         other.0.iter().any(|range| {
-            let own = self.behind(range.start);
+            let own = self.first_after(range.start);
             own.is_some_and(|own| own.start < range.end)
         })
     }
@@ -127,11 +93,11 @@ impl Scope {
         self.0.insert(before.count(), range);
     }
 
-    pub fn add(&mut self, other: &Scope) {
+    pub fn add(&mut self, other: &InodeSet) {
         other.0.iter().for_each(|range| self.insert(range.clone()));
     }
 
-    pub fn subtract(&mut self, other: &Scope) {
+    pub fn subtract(&mut self, other: &InodeSet) {
         for cut in other.0.iter().filter(|cut| !cut.is_empty()) {
             let sides = self.0.iter().flat_map(|own| {
                 let before = own.start..own.end.min(cut.start);
@@ -142,57 +108,26 @@ impl Scope {
     }
 }
 
-/// An inode that an operation finds by name.
-#[derive(Clone, Copy)]
-pub struct Named {
-    pub ino: InodeNo,
-    is_dir: bool,
-}
-
-/// The inode that the operation removes or moves, and the one at the target of a rename.
-pub fn named(v: &View<'_>, op: &Op) -> Result<[Option<Named>; 2], MetaError> {
-    let find = |parent: &InodeNo, name: &[u8]| {
-        let entry = dirent::find(v, *parent, name)?;
-        Ok::<_, MetaError>(entry.map(|entry| Named {
-            ino: entry.ino,
-            is_dir: entry.is_dir(),
-        }))
-    };
-    Ok(match op {
-        Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name, .. } => {
-            [find(parent, name)?, None]
-        }
-        Op::Rename {
-            parent,
-            name,
-            new_parent,
-            new_name,
-            ..
-        } => [find(parent, name)?, find(new_parent, new_name)?],
-        _ => [None, None],
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn of(bits: u8) -> Scope {
+    fn of(bits: u8) -> InodeSet {
         let numbers = [5, 0, 7, 2, 1, 6, 4, 3].into_iter();
-        Scope::of(numbers.filter(|n| bits >> n & 1 == 1).map(InodeNo))
+        InodeSet::of(numbers.filter(|n| bits >> n & 1 == 1).map(InodeNo))
     }
 
     #[test]
     fn as_sets_of_bits() {
         for (a, b) in (0..=255).flat_map(|a| (0..=255).map(move |b| (a, b))) {
             assert_eq!(of(a).covers(&of(b)), a & b == b);
-            assert_eq!(of(a).meets(&of(b)), a & b != 0);
+            assert_eq!(of(a).intersects(&of(b)), a & b != 0);
             let (mut both, mut rest) = (of(a), of(a));
             both.add(&of(b));
             rest.subtract(&of(b));
             assert_eq!((both, rest), (of(a | b), of(a & !b)));
         }
         assert!(of(0b0010_0011).inodes().eq([0, 1, 5].map(InodeNo)));
-        assert!(Scope::all().covers(&of(255)) && !of(255).covers(&Scope::all()));
+        assert!(InodeSet::all().covers(&of(255)) && !of(255).covers(&InodeSet::all()));
     }
 }

@@ -29,25 +29,17 @@
 //! know that yet: until it says that it does, by ResetLocks, what it writes to
 //! those inodes is refused, for that was meant to be done under the lock.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
-use super::inode::{self, key, number, ReadError};
-use super::session;
-use super::{Change, Reply};
-use crate::meta::{decode, MetaError, View};
+use super::effects::{Change, Reply};
+use super::error::OpError;
+use super::op::LockRequest;
+use super::txn::Txn;
+use super::{inode, session};
+use crate::meta::schema::{key, FENCED, LOCKS, LOCK_COUNT, LOCK_MOUNT, LOCK_WAITER};
+use crate::meta::{decode, number, MetaError, View};
 use common::fs::{FsError, InodeNo, SessionId};
 use common::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-
-pub(super) const LOCKS: u8 = b'l';
-/// Where somebody of a mount holds or waits.
-const MEMBER: u8 = b'w';
-/// Where an owner waits.
-const WAITING: u8 = b'v';
-const FENCED: u8 = b'f';
-const COUNT: &[u8] = b"n";
 
 /// Most locks of one inode, held or waited for.
 pub const INODE_MAX: usize = 1024;
@@ -55,27 +47,16 @@ pub const INODE_MAX: usize = 1024;
 pub const LOCKS_MAX: u64 = 1 << 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Owner {
+pub struct LockOwner {
     pub session: SessionId,
     /// One fused, or one client of the control socket, in the session's life.
     pub mount: u64,
     pub id: u64,
 }
 
-/// What an owner wants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wish {
-    /// Of the mount.
-    pub owner: u64,
-    /// For who asks; decides nothing.
-    pub pid: u32,
-    pub range: LockRange,
-    pub kind: LockKind,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lock {
-    pub owner: Owner,
+    pub owner: LockOwner,
     pub pid: u32,
     pub range: LockRange,
     pub kind: LockKind,
@@ -94,13 +75,13 @@ impl Lock {
 
 /// The locks of one inode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Locks {
+pub struct InodeLocks {
     pub held: Vec<Lock>,
     /// The first came first.
     pub waiting: Vec<Lock>,
 }
 
-impl Locks {
+impl InodeLocks {
     fn len(&self) -> usize {
         self.held.len() + self.waiting.len()
     }
@@ -111,7 +92,7 @@ impl Locks {
     }
 
     /// Takes the range from what the owner holds.
-    fn carve(&mut self, owner: Owner, range: &LockRange) {
+    fn remove_range(&mut self, owner: LockOwner, range: &LockRange) {
         let mut rest = Vec::new();
         self.held.retain(|held| {
             let hit = held.owner == owner && held.range.overlaps(range);
@@ -125,8 +106,9 @@ impl Locks {
     }
 
     /// Nobody holds anything against it.
-    fn hold(&mut self, mut lock: Lock) {
-        self.carve(lock.owner, &lock.range);
+    fn insert(&mut self, mut lock: Lock) {
+        debug_assert!(self.conflict(&lock).is_none(), "conflicting locks");
+        self.remove_range(lock.owner, &lock.range);
         self.held.retain(|held| {
             let joins = held.owner == lock.owner
                 && held.kind == lock.kind
@@ -141,7 +123,7 @@ impl Locks {
     }
 
     /// A waiter whose time has come.
-    fn next(&mut self) -> Option<Lock> {
+    fn pop_grantable(&mut self) -> Option<Lock> {
         let at = self
             .waiting
             .iter()
@@ -150,7 +132,7 @@ impl Locks {
     }
 
     /// The mounts that are in here.
-    fn members(&self) -> BTreeSet<(SessionId, u64)> {
+    fn mounts(&self) -> BTreeSet<(SessionId, u64)> {
         let all = self.held.iter().chain(&self.waiting);
         all.map(|l| (l.owner.session, l.owner.mount)).collect()
     }
@@ -166,25 +148,25 @@ fn keys(tag: u8, numbers: &[u64]) -> Vec<u8> {
     key
 }
 
-fn member_key(session: SessionId, mount: u64, ino: InodeNo) -> Vec<u8> {
-    keys(MEMBER, &[session.0, mount, ino.0])
+fn mount_key(session: SessionId, mount: u64, ino: InodeNo) -> Vec<u8> {
+    keys(LOCK_MOUNT, &[session.0, mount, ino.0])
 }
 
-fn owner_key(o: Owner) -> Vec<u8> {
-    keys(WAITING, &[o.session.0, o.mount, o.id])
+fn owner_key(o: LockOwner) -> Vec<u8> {
+    keys(LOCK_WAITER, &[o.session.0, o.mount, o.id])
 }
 
 fn waiting_key(w: &Lock) -> Vec<u8> {
     let o = w.owner;
-    keys(WAITING, &[o.session.0, o.mount, o.id, w.index])
+    keys(LOCK_WAITER, &[o.session.0, o.mount, o.id, w.index])
 }
 
-pub fn get(v: &View<'_>, ino: InodeNo) -> Result<Locks, MetaError> {
+pub fn get(v: &View<'_>, ino: InodeNo) -> Result<InodeLocks, MetaError> {
     Ok(v.load(&key(LOCKS, ino.0), "locks")?.unwrap_or_default())
 }
 
 /// All locks of all inodes.
-pub fn list(v: &View<'_>) -> Result<Vec<(InodeNo, Locks)>, MetaError> {
+pub fn list(v: &View<'_>) -> Result<Vec<(InodeNo, InodeLocks)>, MetaError> {
     v.range(&[], &[LOCKS])?
         .map(|item| {
             let (key, value) = item?;
@@ -197,15 +179,15 @@ pub fn list(v: &View<'_>) -> Result<Vec<(InodeNo, Locks)>, MetaError> {
 pub fn test(
     v: &View<'_>,
     ino: InodeNo,
-    owner: Owner,
-    wish: &Wish,
+    owner: LockOwner,
+    request: &LockRequest,
 ) -> Result<Option<Lock>, MetaError> {
-    Ok(get(v, ino)?.conflict(&wish.lock(owner, 0)).copied())
+    Ok(get(v, ino)?.conflict(&request.lock(owner, 0)).copied())
 }
 
 /// Whether the session holds or waits for any lock.
 pub fn has_any(v: &View<'_>, session: SessionId) -> Result<bool, MetaError> {
-    let first = v.range(&[], &key(MEMBER, session.0))?.next();
+    let first = v.range(&[], &key(LOCK_MOUNT, session.0))?.next();
     Ok(first.transpose()?.is_some())
 }
 
@@ -216,8 +198,8 @@ fn inodes(
     mount: Option<u64>,
 ) -> Result<BTreeSet<InodeNo>, MetaError> {
     let prefix = match mount {
-        Some(mount) => keys(MEMBER, &[session.0, mount]),
-        None => keys(MEMBER, &[session.0]),
+        Some(mount) => keys(LOCK_MOUNT, &[session.0, mount]),
+        None => keys(LOCK_MOUNT, &[session.0]),
     };
     v.range(&[], &prefix)?
         .map(|item| Ok(InodeNo(number(item?.0, 17)?)))
@@ -225,7 +207,7 @@ fn inodes(
 }
 
 /// What the session holds, each owner of an inode once.
-pub fn held_by(v: &View<'_>, session: SessionId) -> Result<Vec<(InodeNo, Owner)>, MetaError> {
+pub fn held_by(v: &View<'_>, session: SessionId) -> Result<Vec<(InodeNo, LockOwner)>, MetaError> {
     let mut all = BTreeSet::new();
     for ino in inodes(v, session, None)? {
         let held = get(v, ino)?.held.into_iter();
@@ -248,15 +230,15 @@ pub(super) fn is_fenced(v: &View<'_>, session: SessionId, ino: InodeNo) -> Resul
 
 /// Whether whoever wants the lock would wait for himself: the owners in his
 /// way, those in the way of what these wait for, and so on.
-fn is_deadlock(v: &View<'_>, locks: &Locks, wish: &Lock) -> Result<bool, MetaError> {
-    let blockers = |locks: &Locks, wish: &Lock| -> Vec<Owner> {
-        let held = locks.held.iter().filter(|held| held.conflicts(wish));
+fn is_deadlock(v: &View<'_>, locks: &InodeLocks, request: &Lock) -> Result<bool, MetaError> {
+    let blockers = |locks: &InodeLocks, request: &Lock| -> Vec<LockOwner> {
+        let held = locks.held.iter().filter(|held| held.conflicts(request));
         held.map(|held| held.owner).collect()
     };
-    let mut todo = blockers(locks, wish);
+    let mut todo = blockers(locks, request);
     let mut seen = BTreeSet::new();
     while let Some(owner) = todo.pop() {
-        if owner == wish.owner {
+        if owner == request.owner {
             return Ok(true);
         }
         if !seen.insert(owner) {
@@ -273,8 +255,8 @@ fn is_deadlock(v: &View<'_>, locks: &Locks, wish: &Lock) -> Result<bool, MetaErr
     Ok(false)
 }
 
-impl Wish {
-    fn lock(&self, owner: Owner, index: u64) -> Lock {
+impl LockRequest {
+    fn lock(&self, owner: LockOwner, index: u64) -> Lock {
         Lock {
             owner,
             pid: self.pid,
@@ -285,15 +267,15 @@ impl Wish {
     }
 }
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     pub(super) fn lock(
         &mut self,
         ino: InodeNo,
-        owner: Owner,
-        wish: &Wish,
+        owner: LockOwner,
+        request: &LockRequest,
         wait: bool,
-    ) -> Result<Reply, ReadError> {
-        if !wish.range.is_valid() {
+    ) -> Result<Reply, OpError> {
+        if !request.range.is_valid() {
             return Err(FsError::Invalid.into());
         }
         inode::load(self.tx, ino)?;
@@ -302,7 +284,7 @@ impl Apply<'_, '_> {
         if before.len() + 2 > INODE_MAX || count(self.tx)? + 2 > LOCKS_MAX {
             return Err(FsError::NoLocks.into());
         }
-        let lock = wish.lock(owner, self.index);
+        let lock = request.lock(owner, self.index);
         let mut locks = before.clone();
         if before.conflict(&lock).is_some() {
             if !wait {
@@ -316,7 +298,7 @@ impl Apply<'_, '_> {
             let ticket = self.index;
             return Ok(Reply::Waiting { ticket });
         }
-        locks.hold(lock);
+        locks.insert(lock);
         // A lock that became a shared one lets others in.
         self.grant(&mut locks);
         self.put_locks(ino, &before, &locks)?;
@@ -327,12 +309,12 @@ impl Apply<'_, '_> {
     pub(super) fn unlock(
         &mut self,
         ino: InodeNo,
-        owner: Owner,
+        owner: LockOwner,
         range: &LockRange,
-    ) -> Result<(), ReadError> {
+    ) -> Result<(), OpError> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();
-        locks.carve(owner, range);
+        locks.remove_range(owner, range);
         let is_full = locks.len() > INODE_MAX || count(self.tx)? >= LOCKS_MAX;
         if locks.len() > before.len() && is_full {
             return Err(FsError::NoLocks.into());
@@ -342,13 +324,13 @@ impl Apply<'_, '_> {
     }
 
     /// The waiter waits no longer.
-    pub(super) fn cancel_lock(&mut self, ino: InodeNo, ticket: u64) -> Result<Reply, ReadError> {
+    pub(super) fn cancel_lock(&mut self, ino: InodeNo, ticket: u64) -> Result<Reply, OpError> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();
         let at = locks.waiting.iter().position(|w| w.index == ticket);
         let waiter = locks.waiting.remove(at.ok_or(FsError::NotFound)?);
         self.put_locks(ino, &before, &locks)?;
-        self.answer(&waiter, Err(FsError::Io));
+        self.wake(&waiter, Err(FsError::Io));
         Ok(Reply::Done)
     }
 
@@ -379,7 +361,7 @@ impl Apply<'_, '_> {
         for ino in inodes(self.tx, session, None)? {
             let waits = get(self.tx, ino)?.waiting.into_iter();
             for waiter in waits.filter(|w| w.owner.session == session) {
-                self.answer(&waiter, Err(FsError::Io));
+                self.wake(&waiter, Err(FsError::Io));
             }
         }
         self.drop_locks(session, None)?;
@@ -416,15 +398,15 @@ impl Apply<'_, '_> {
     pub(super) fn free_locks(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         let before = get(self.tx, ino)?;
         for waiter in &before.waiting {
-            self.answer(waiter, Err(FsError::Stale));
+            self.wake(waiter, Err(FsError::Stale));
         }
-        self.put_locks(ino, &before, &Locks::default())
+        self.put_locks(ino, &before, &InodeLocks::default())
     }
 
     fn change_locks(
         &mut self,
         ino: InodeNo,
-        change: impl FnOnce(&mut Locks),
+        change: impl FnOnce(&mut InodeLocks),
     ) -> Result<(), MetaError> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();
@@ -434,16 +416,16 @@ impl Apply<'_, '_> {
     }
 
     /// Gives what is free to those who wait for it.
-    fn grant(&mut self, locks: &mut Locks) {
-        while let Some(waiter) = locks.next() {
-            self.answer(&waiter, Ok(self.index));
+    fn grant(&mut self, locks: &mut InodeLocks) {
+        while let Some(waiter) = locks.pop_grantable() {
+            self.wake(&waiter, Ok(self.index));
             let index = self.index;
-            locks.hold(Lock { index, ..waiter });
+            locks.insert(Lock { index, ..waiter });
         }
     }
 
-    fn answer(&mut self, waiter: &Lock, result: Result<u64, FsError>) {
-        self.effects.changes.push(Change::Waited {
+    fn wake(&mut self, waiter: &Lock, result: Result<u64, FsError>) {
+        self.effects.changes.push(Change::LockWaitEnded {
             session: waiter.owner.session,
             ticket: waiter.index,
             result,
@@ -451,16 +433,21 @@ impl Apply<'_, '_> {
     }
 
     /// Saves the locks of an inode, and what is kept of them elsewhere.
-    fn put_locks(&mut self, ino: InodeNo, before: &Locks, now: &Locks) -> Result<(), MetaError> {
+    fn put_locks(
+        &mut self,
+        ino: InodeNo,
+        before: &InodeLocks,
+        now: &InodeLocks,
+    ) -> Result<(), MetaError> {
         if before == now {
             return Ok(());
         }
-        let (was, is) = (before.members(), now.members());
+        let (was, is) = (before.mounts(), now.mounts());
         for (session, mount) in was.difference(&is) {
-            self.tx.delete(&member_key(*session, *mount, ino))?;
+            self.tx.delete(&mount_key(*session, *mount, ino))?;
         }
         for (session, mount) in is.difference(&was) {
-            self.tx.put(&member_key(*session, *mount, ino), vec![1]);
+            self.tx.put(&mount_key(*session, *mount, ino), vec![1]);
         }
         let (was, is) = (before.waiting_keys(), now.waiting_keys());
         for key in was.difference(&is) {
@@ -471,8 +458,8 @@ impl Apply<'_, '_> {
         }
         let count = (count(self.tx)? + now.len() as u64).saturating_sub(before.len() as u64);
         match count {
-            0 => self.tx.delete(COUNT)?,
-            n => self.tx.save(COUNT, &n, "number of locks")?,
+            0 => self.tx.delete(LOCK_COUNT)?,
+            n => self.tx.save(LOCK_COUNT, &n, "number of locks")?,
         }
         match now.len() {
             0 => self.tx.delete(&key(LOCKS, ino.0)),
@@ -483,5 +470,5 @@ impl Apply<'_, '_> {
 
 /// Of all locks.
 fn count(v: &View<'_>) -> Result<u64, MetaError> {
-    Ok(v.load(COUNT, "number of locks")?.unwrap_or(0))
+    Ok(v.load(LOCK_COUNT, "number of locks")?.unwrap_or(0))
 }

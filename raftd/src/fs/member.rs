@@ -26,56 +26,35 @@
 //! The cluster's level is the version of peer/hello.rs that all members know.  What
 //! came with a version is in no entry before the level is that.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
-use super::inode::{key, number, ReadError};
-use super::replace::{self, Step};
-use super::{session, space, Change};
-use crate::meta::{decode, MetaError, View};
+use super::effects::{Change, Member};
+use super::error::OpError;
+use super::op::{Identity, ReplaceStep, TokenHash};
+use super::txn::Txn;
+use super::{capacity, overwrite, replace, session};
+use crate::meta::schema::{key, CLUSTER_VERSION, MEMBER, RECOVERY, TOKEN};
+use crate::meta::{decode, number, MetaError, View};
 use common::conf::NODE_RANGE;
-pub use common::ctl::MemberRole;
+use common::ctl::MemberRole;
 use common::fs::{FsError, NodeId, Time};
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddr};
 
-const MEMBER: u8 = b'p';
-const TOKEN: u8 = b'h';
-const LEVEL: &[u8] = b"b";
-const RECOVERY: u8 = b'R';
 /// What a cluster has that was not told otherwise: that of the last release which knew
 /// none.
-pub const FIRST_LEVEL: u16 = 11;
+pub const FIRST_VERSION: u16 = 11;
 
 /// Seconds, at most.
-const CLOCKS_DIFFER: i64 = 86400;
-
-/// Of the secret of a token.
-pub type Hash = [u8; 32];
+const CLOCK_SKEW_MAX: i64 = 86400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
-    pub identity: Identity,
-    pub role: MemberRole,
-}
-
-/// Which directory it has, and where others reach it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
-    pub store: u64,
-    pub key: [u8; 32],
-    pub addr: SocketAddr,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Token {
+struct TokenRecord {
     until: Time,
     used: bool,
 }
 
 /// A majority was lost, and one node has gone on alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recovery {
+pub struct ForcedRecovery {
     pub time: Time,
     pub node: NodeId,
     /// The entry by which it did.
@@ -83,8 +62,8 @@ pub struct Recovery {
     pub lost: Vec<NodeId>,
 }
 
-pub fn level(v: &View<'_>) -> Result<u16, MetaError> {
-    Ok(v.load(LEVEL, "level")?.unwrap_or(FIRST_LEVEL))
+pub fn cluster_version(v: &View<'_>) -> Result<u16, MetaError> {
+    Ok(v.load(CLUSTER_VERSION, "level")?.unwrap_or(FIRST_VERSION))
 }
 
 /// All that there have been, by their numbers.
@@ -102,17 +81,17 @@ pub fn get(v: &View<'_>, node: NodeId) -> Result<Option<Member>, MetaError> {
 
 /// Why nobody can join with that token, as far as the tree has it here: join() has the
 /// last word.  Only who has made a token is asked, and it is his clock that counts.
-pub fn refusal(
+pub fn check_token(
     v: &View<'_>,
-    token: &Hash,
+    token: &TokenHash,
     identity: &Identity,
     now: Time,
-) -> Result<(), ReadError> {
+) -> Result<(), OpError> {
     let members = list(v)?;
     if members.iter().any(|(_, m)| m.identity.key == identity.key) {
         return Ok(());
     }
-    match v.load::<Token>(&token_key(token), "token")? {
+    match v.load::<TokenRecord>(&token_key(token), "token")? {
         None => Err(FsError::NotFound.into()),
         Some(token) if token.used => Err(FsError::Exists.into()),
         Some(token) if is_before(token.until, now) => Err(FsError::Stale.into()),
@@ -121,22 +100,22 @@ pub fn refusal(
 }
 
 /// Those that there have been, the first one first.
-pub fn recoveries(v: &View<'_>) -> Result<Vec<Recovery>, MetaError> {
+pub fn recoveries(v: &View<'_>) -> Result<Vec<ForcedRecovery>, MetaError> {
     let all = v.range(&[], &[RECOVERY])?;
     all.map(|item| decode(item?.1, "recovery")).collect()
 }
 
 /// One that nobody has had.
-fn next_number(members: &[(NodeId, Member)], least: NodeId) -> Result<NodeId, FsError> {
+fn next_id(members: &[(NodeId, Member)], min_id: NodeId) -> Result<NodeId, FsError> {
     let next = members.last().map_or(1, |(last, _)| last.0 + 1);
-    let node = NodeId(next.max(least.0));
+    let node = NodeId(next.max(min_id.0));
     match NODE_RANGE.contains(&node.0) {
         true => Ok(node),
         false => Err(FsError::TooBig),
     }
 }
 
-fn token_key(token: &Hash) -> Vec<u8> {
+fn token_key(token: &TokenHash) -> Vec<u8> {
     [&[TOKEN], &token[..]].concat()
 }
 
@@ -144,26 +123,26 @@ fn is_before(a: Time, b: Time) -> bool {
     (a.sec, a.nsec) < (b.sec, b.nsec)
 }
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     /// It only rises.
-    pub(super) fn raise(&mut self, to: u16) -> Result<(), MetaError> {
-        if to > level(self.tx)? {
-            self.tx.save(LEVEL, &to, "level")?;
-            self.effects.changes.push(Change::Level(to));
+    pub(super) fn raise_cluster_version(&mut self, to: u16) -> Result<(), MetaError> {
+        if to > cluster_version(self.tx)? {
+            self.tx.save(CLUSTER_VERSION, &to, "level")?;
+            self.effects.changes.push(Change::ClusterVersion(to));
         }
         Ok(())
     }
 
     /// What has expired goes, on whoever's clock.
-    pub(super) fn invite(&mut self, token: &Hash, until: Time) -> Result<(), MetaError> {
+    pub(super) fn add_token(&mut self, token: &TokenHash, until: Time) -> Result<(), MetaError> {
         let mut expired = Vec::new();
         let long_ago = Time {
-            sec: self.time.sec.saturating_sub(CLOCKS_DIFFER),
+            sec: self.time.sec.saturating_sub(CLOCK_SKEW_MAX),
             ..self.time
         };
         for item in self.tx.range(&[], &[TOKEN])? {
             let (key, value) = item?;
-            if is_before(decode::<Token>(value, "token")?.until, long_ago) {
+            if is_before(decode::<TokenRecord>(value, "token")?.until, long_ago) {
                 expired.push(key.to_vec());
             }
         }
@@ -172,37 +151,38 @@ impl Apply<'_, '_> {
         }
         let used = false;
         self.tx
-            .save(&token_key(token), &Token { until, used }, "token")
+            .save(&token_key(token), &TokenRecord { until, used }, "token")
     }
 
     /// A node comes with that token.  It may ask again, until it has heard its number:
     /// list() has it by its key.
     pub(super) fn join(
         &mut self,
-        token: &Hash,
+        token: &TokenHash,
         identity: Identity,
         role: MemberRole,
-        least: NodeId,
-    ) -> Result<(), ReadError> {
+        min_id: NodeId,
+    ) -> Result<(), OpError> {
         let members = list(self.tx)?;
         let known = members.iter().find(|(_, m)| m.identity.key == identity.key);
         if let Some((node, known)) = known {
             let mut sessions = session::sessions(self.tx)?.into_iter();
             // Once it has heard its number it does not ask: then this is a copy of it.
-            let has_come = sessions.any(|(_, session)| session.node == *node);
-            return match *known == (Member { identity, role }) && !has_come {
+            let has_session = sessions.any(|(_, session)| session.node == *node);
+            return match *known == (Member { identity, role }) && !has_session {
                 true => Ok(()),
                 false => Err(FsError::NotOwner.into()),
             };
         }
         let key = token_key(token);
-        let found: Token = self.tx.load(&key, "token")?.ok_or(FsError::NotFound)?;
+        let found: TokenRecord = self.tx.load(&key, "token")?.ok_or(FsError::NotFound)?;
         if found.used {
             return Err(FsError::Exists.into());
         }
-        let node = next_number(&members, least)?;
+        let node = next_id(&members, min_id)?;
         let used = true;
-        self.tx.save(&key, &Token { used, ..found }, "token")?;
+        self.tx
+            .save(&key, &TokenRecord { used, ..found }, "token")?;
         self.save_member(node, Member { identity, role })?;
         Ok(())
     }
@@ -212,8 +192,8 @@ impl Apply<'_, '_> {
         &mut self,
         node: NodeId,
         store: u64,
-        least: NodeId,
-    ) -> Result<(), ReadError> {
+        min_id: NodeId,
+    ) -> Result<(), OpError> {
         let members = list(self.tx)?;
         if members.iter().any(|(_, m)| m.identity.store == store) {
             return Ok(());
@@ -222,7 +202,7 @@ impl Apply<'_, '_> {
         if matches!(old.role, MemberRole::Leaving | MemberRole::Removed) {
             return Err(FsError::NotOwner.into());
         }
-        let next = next_number(&members, least)?;
+        let next = next_id(&members, min_id)?;
         let identity = Identity {
             store,
             ..old.identity
@@ -233,7 +213,11 @@ impl Apply<'_, '_> {
 
     /// A member as the leader knows it, who has met it: one that dfsd.conf has brought
     /// in, has another directory now, or another address.
-    pub(super) fn introduce(&mut self, node: NodeId, identity: Identity) -> Result<(), ReadError> {
+    pub(super) fn update_member(
+        &mut self,
+        node: NodeId,
+        identity: Identity,
+    ) -> Result<(), OpError> {
         let role = match get(self.tx, node)?.map(|m| m.role) {
             Some(MemberRole::Leaving | MemberRole::Removed) => return Err(FsError::NotOwner.into()),
             Some(role) => role,
@@ -242,18 +226,18 @@ impl Apply<'_, '_> {
         Ok(self.save_member(node, Member { identity, role })?)
     }
 
-    pub(super) fn set_role(&mut self, node: NodeId, role: MemberRole) -> Result<(), ReadError> {
+    pub(super) fn set_role(&mut self, node: NodeId, role: MemberRole) -> Result<(), OpError> {
         let member = get(self.tx, node)?.ok_or(FsError::NotFound)?;
         match (member.role, role) {
             (was, role) if was == role => return Ok(()),
             (MemberRole::Leaving, MemberRole::Removed) => {
-                self.lose(node, member.identity.store)?;
+                self.retire_member(node, member.identity.store)?;
             }
             // If it was to come back with another directory, it is not any more.
             (_, MemberRole::Leaving) if member.role != MemberRole::Removed => {
                 for (store, lost) in replace::list(self.tx)? {
                     if lost.node == node {
-                        replace::refuse(self.tx, node, store, Step::Member)?;
+                        replace::put(self.tx, node, store, ReplaceStep::Member)?;
                     }
                 }
             }
@@ -272,12 +256,15 @@ impl Apply<'_, '_> {
     }
 
     /// Its directory is refused from now on, and nobody waits for what it had.
-    fn lose(&mut self, node: NodeId, store: u64) -> Result<(), MetaError> {
+    fn retire_member(&mut self, node: NodeId, store: u64) -> Result<(), MetaError> {
         self.end_sessions(node, false)?;
-        space::forget(self.tx, node)?;
-        self.sup.room = space::least(self.tx)?;
-        replace::refuse(self.tx, node, store, Step::Member)?;
-        self.effects.changes.push(Change::Lost { node, store });
+        overwrite::set(self.tx, node, None)?;
+        capacity::forget(self.tx, node)?;
+        self.sup.capacity = capacity::minimum(self.tx)?;
+        replace::put(self.tx, node, store, ReplaceStep::Member)?;
+        self.effects
+            .changes
+            .push(Change::StoreRetired { node, store });
         Ok(())
     }
 
@@ -289,7 +276,7 @@ impl Apply<'_, '_> {
         lost: &[(NodeId, u64)],
     ) -> Result<(), MetaError> {
         for (lost, store) in lost {
-            self.lose(*lost, *store)?;
+            self.retire_member(*lost, *store)?;
             // Nobody shall have that number again.
             let unknown = Identity {
                 store: *store,
@@ -306,7 +293,7 @@ impl Apply<'_, '_> {
             let role = MemberRole::Voter;
             self.save_member(node, Member { role, ..member })?;
         }
-        let recovery = Recovery {
+        let recovery = ForcedRecovery {
             time: self.time,
             node,
             last,

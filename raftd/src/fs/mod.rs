@@ -12,25 +12,60 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The replicated file system: what every node computes alike from the log.
-//! Runs in raftd.  Does no I/O of its own, knows no clock, no randomness and
-//! no local state, and never waits: the same log gives the same bytes
-//! everywhere.
+//! The file system as a replicated state machine.
+//!
+//! `apply::apply` executes one Raft log entry (`op::Command`) against the metadata store.  It
+//! returns the result for the proposer (`Verdict`) and the work left to the layers above
+//! (`Effects`): writes to backing files, and cache invalidations.  The public functions that
+//! take a `View` serve reads.
+//!
+//! Invariants:
+//!
+//! - Apply is deterministic.  It uses no clock, randomness, hash order or node-local state,
+//!   so the same log gives the same records on every node and in every later release.  Even
+//!   ENOSPC depends only on capacities that were reported through the log.
+//! - An operation makes all its checks before its first change, so a failed one changes
+//!   nothing but its session's reply table.
+//! - Each proposal of a session is executed at most once, and in order.
+//! - Inode numbers and node IDs are never reused.
+//! - No two delegations share an inode, and no two held locks conflict.
+//!
+//! | Subject | Modules |
+//! | --- | --- |
+//! | log format | `op`, `batch`, `payload` |
+//! | execution | `apply`, `dispatch`, `txn`, `effects`, `error` |
+//! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path` |
+//! | attributes | `inode`, `setattr`, `atime`, `xattr`, `acl` |
+//! | file data | `contents`, `fallocate`, `extent`, `trim` |
+//! | space accounting | `superblock`, `capacity`, `quota`, `overwrite`, `recount` |
+//! | sessions and locks | `session`, `evict`, `lock` |
+//! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
+//! | cluster membership | `member`, `replace` |
+//! | offline repair | `fsck` |
+
+#![forbid(unsafe_code)]
 
 mod acl;
 pub mod apply;
 mod atime;
 pub mod batch;
-pub mod check;
+pub mod capacity;
 mod contents;
 pub mod delegation;
 pub mod dirent;
-pub mod evict;
+mod dispatch;
+mod effects;
+mod error;
+mod evict;
+pub mod extent;
 pub mod fallocate;
+pub mod footprint;
+pub mod fsck;
 pub mod inode;
 pub mod inode_set;
 pub mod lock;
 pub mod member;
+mod namespace;
 pub mod op;
 pub mod orphan;
 pub mod overwrite;
@@ -38,160 +73,15 @@ pub mod path;
 pub mod payload;
 pub mod quota;
 pub mod recount;
+mod rename;
 pub mod replace;
+pub mod revoked;
 pub mod session;
-pub mod space;
+mod setattr;
+pub mod superblock;
 pub mod trim;
+mod txn;
 pub mod xattr;
 
-use self::delegation::Hold;
-use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId};
-use member::Member;
-use serde::{Deserialize, Serialize};
-
-/// What the caller of an operation is told.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
-    Done,
-    /// The attributes afterwards.
-    Attr(Attr),
-    /// A name was made, or with `created` false found by Create.
-    Entry {
-        attr: Attr,
-        created: bool,
-    },
-    /// Where the bytes went, and the attributes afterwards.
-    Written {
-        offset: u64,
-        attr: Attr,
-    },
-    /// StartSession: the id is the entry's log index.
-    Session,
-    /// The lock is held.
-    Locked {
-        fence: u64,
-    },
-    /// It is waited for; Change::Waited says how that ends.
-    Waiting {
-        ticket: u64,
-    },
-}
-
-pub type Outcome = Result<Reply, FsError>;
-
-/// What became of one proposal in the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Carried out (or refused by a rule) here and now.
-    Done(Outcome),
-    /// Its seq was carried out by an earlier entry; the stored outcome, or
-    /// None when the session had acknowledged it already.
-    Duplicate(Option<Outcome>),
-    /// A seq before it is missing; nothing was done.
-    Gap { expected: u64 },
-    /// Its session has ended; nothing was done.
-    Retired,
-    /// These sessions hold what it needs; nothing was done.
-    Held { by: Vec<SessionId> },
-    /// It was answered ahead under a hold that has ended; nothing was done, nor will be
-    /// what comes behind it.
-    Lost,
-}
-
-/// Bytes to move in backing files, in this order, right after the metadata.
-/// Each is an idempotent physical redo.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DataOp {
-    /// Contents leave the inode record: these bytes are the file from now on.
-    Spill { ino: InodeNo, contents: Vec<u8> },
-    /// The command's payload goes to this offset.
-    Write { ino: InodeNo, offset: u64 },
-    /// The file has this size; what is beyond is cut, what is new is a hole.
-    Truncate { ino: InodeNo, size: u64 },
-    /// The inode is gone.  The file goes with the next checkpoint, since a
-    /// replay from the last one may still write to it.
-    Remove { ino: InodeNo },
-    /// These bytes are zeros, as far as the file has them.
-    Zero { ino: InodeNo, offset: u64, len: u64 },
-    /// The disk shall have room for this range, where it can promise that.
-    Reserve {
-        ino: InodeNo,
-        offset: u64,
-        len: u64,
-        /// Of the whole file, with the range.
-        blocks: u64,
-    },
-}
-
-impl DataOp {
-    pub fn ino(&self) -> InodeNo {
-        match self {
-            DataOp::Spill { ino, .. }
-            | DataOp::Write { ino, .. }
-            | DataOp::Truncate { ino, .. }
-            | DataOp::Remove { ino }
-            | DataOp::Zero { ino, .. }
-            | DataOp::Reserve { ino, .. } => *ino,
-        }
-    }
-}
-
-/// What kernels may hold a cached copy of, and no longer may.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// Attributes of the inode; with `data` also its bytes from that offset
-    /// to the end.
-    Inode { ino: InodeNo, data: Option<u64> },
-    /// The inode has another owner.
-    Owner { ino: InodeNo },
-    /// The entry of that name: made, replaced or removed; `lost` is the inode
-    /// that it named before and no longer does.
-    Entry {
-        parent: InodeNo,
-        name: Vec<u8>,
-        lost: Option<InodeNo>,
-    },
-    /// The inode lost its last name and lives on for those who hold it open;
-    /// a session without a handle proposes Release.
-    Orphan { ino: InodeNo },
-    /// The inode's contents have moved from the record to a backing file.
-    Spilled { ino: InodeNo },
-    /// The inode does not exist any more.
-    Gone { ino: InodeNo },
-    /// Somebody has waited for a lock long enough: he has it, with that fencing
-    /// number, or never will.
-    Waited {
-        session: SessionId,
-        ticket: u64,
-        result: Result<u64, FsError>,
-    },
-    /// A counter did not add up.
-    Miscounted,
-    /// All do again.
-    Recounted,
-    /// Nobody waits for that session any more.
-    Away { session: SessionId },
-    /// The node comes with another data directory from now on.
-    Lost { node: NodeId, store: u64 },
-    /// It is new, or not what it was.
-    Member { node: NodeId, member: Member },
-    /// All members know that version.
-    Level(u16),
-    /// It begins, or has grown to that.
-    Hold(Hold),
-    /// That session holds nothing any more.
-    LetGo(SessionId),
-    /// The session's lease ran out, and its locks are free: the inode, and the
-    /// owner as its mount and number.
-    LocksLost {
-        session: SessionId,
-        locks: Vec<(InodeNo, u64, u64)>,
-    },
-}
-
-/// All that applying one entry means outside the metadata.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Effects {
-    pub data: Vec<DataOp>,
-    pub changes: Vec<Change>,
-}
+pub use effects::{Change, DataOp, Delegation, Effects, Member, Outcome, Reply, Verdict};
+pub use error::OpError;

@@ -15,17 +15,15 @@
 //! The replicated operations: what an entry of the raft log says.  They are
 //! the wire and the log format; variants and fields are only ever appended.
 
-use super::inode_set::Scope;
-use super::lock::Wish;
-use super::member::{Hash, Identity};
+use super::inode_set::InodeSet;
 use super::payload::Payload;
-use super::replace::Step;
 use common::ctl::MemberRole;
 use common::fs::{Cred, Fallocate, InodeNo, KillPriv, NodeId, SessionId, SetAttr, Time, TreeNo};
-use common::lock::LockRange;
+use common::lock::{LockKind, LockRange};
 use common::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// One entry of the log.
@@ -71,11 +69,11 @@ pub enum Op {
         inodes: u64,
     },
     /// No live peer needs the log up to and including this index.
-    Floor {
+    SetCompactionIndex {
         index: u64,
     },
     /// The session holds none of these orphans open any more.
-    Release {
+    ReleaseOrphans {
         inodes: Vec<InodeNo>,
     },
     Create {
@@ -119,12 +117,12 @@ pub enum Op {
     Unlink {
         parent: InodeNo,
         name: Vec<u8>,
-        check: Check,
+        check: PermCheck,
     },
     Rmdir {
         parent: InodeNo,
         name: Vec<u8>,
-        check: Check,
+        check: PermCheck,
     },
     Rename {
         parent: InodeNo,
@@ -132,12 +130,12 @@ pub enum Op {
         new_parent: InodeNo,
         new_name: Vec<u8>,
         how: RenameHow,
-        check: Check,
+        check: PermCheck,
     },
     Setattr {
         ino: InodeNo,
         set: SetAttr,
-        check: Check,
+        check: PermCheck,
     },
     Write {
         ino: InodeNo,
@@ -150,12 +148,12 @@ pub enum Op {
         name: Vec<u8>,
         how: XattrMode,
         cred: Cred,
-        check: Check,
+        check: PermCheck,
     },
     RemoveXattr {
         ino: InodeNo,
         name: Vec<u8>,
-        check: Check,
+        check: PermCheck,
     },
     /// Limits of a directory tree, or of the whole for the root; None stays as
     /// it is, 0 is no limit.
@@ -169,7 +167,7 @@ pub enum Op {
     },
     /// So many more entries of what was there before the quota are to be
     /// counted.
-    Adopt {
+    ScanQuota {
         tree: TreeNo,
         max: u32,
     },
@@ -178,14 +176,14 @@ pub enum Op {
         what: Fallocate,
     },
     /// Inodes that were read, each with its ctime as it was then.
-    Accessed {
+    UpdateAtime {
         inodes: Vec<(InodeNo, Time)>,
     },
     /// Locks bytes for an owner of the session's mount, or queues for them.
     Lock {
         ino: InodeNo,
         mount: u64,
-        wish: Wish,
+        request: LockRequest,
         wait: bool,
     },
     Unlock {
@@ -221,43 +219,43 @@ pub enum Op {
     },
     /// So many more orphans are to be looked at, for those whose holders are
     /// gone.
-    Reap {
+    ReapOrphans {
         max: u32,
     },
     /// The session's node seems to be dead.  The leader's alone.
-    Away {
+    EvictSession {
         session: SessionId,
     },
     /// The counters are wrong.
     Recount,
     /// Others have filled the disk of this voter, or do so no longer.
-    Crowded {
+    DiskPressure {
         node: NodeId,
-        is: bool,
+        active: bool,
     },
     /// The data directory with that store is lost, and its node comes back.
-    Replace {
+    ReplaceStore {
         node: NodeId,
         store: u64,
-        step: Step,
+        step: ReplaceStep,
     },
     /// All members know what came with that version.
-    Level(u16),
+    SetClusterVersion(u16),
     // What follows came with version 12: see member.rs.
     /// Whoever has that token may join until then, by the clock of who has made it.
-    Invite {
-        token: Hash,
+    AddToken {
+        token: TokenHash,
         until: Time,
     },
     Join {
-        token: Hash,
+        token: TokenHash,
         identity: Identity,
         role: MemberRole,
         /// Lower numbers belong, or have belonged, to nodes of dfsd.conf.
-        least: NodeId,
+        min_id: NodeId,
     },
     /// A member as the leader knows it.
-    Introduce {
+    UpdateMember {
         node: NodeId,
         identity: Identity,
     },
@@ -275,31 +273,31 @@ pub enum Op {
     Rejoin {
         node: NodeId,
         store: u64,
-        least: NodeId,
+        min_id: NodeId,
     },
     // What follows came with version 13: see hold.rs.
     /// The session wants a delegation of the entire file system.  Only in logs up to version 15.
-    Hold,
+    AcquireGlobal,
     /// It lets go; or the leader takes away what that one holds.
-    LetGo {
+    ReleaseDelegation {
         session: SessionId,
     },
     /// An operation that was answered already, at that time, since the session holds the
     /// tree by that entry; encoded, or it could have another one in it.  Version 13 made
     /// it.
-    Ahead {
-        hold: u64,
+    Speculative {
+        delegation: u64,
         time: Time,
         op: Vec<u8>,
     },
     /// Since version 14: some of them.  See run.rs.
-    Run {
-        hold: u64,
+    Batch {
+        delegation: u64,
         items: Vec<u8>,
     },
     /// The session wants to hold these as well, as far as they are free, and what it makes.
-    HoldPart {
-        scope: Scope,
+    AcquirePartial {
+        scope: InodeSet,
     },
     /// Since version 16: the count of written blocks up to which the node accepts
     /// overwrites; None for no limit.  See overwrite.rs.
@@ -311,7 +309,7 @@ pub enum Op {
 
 impl Op {
     /// Whether it changes what users see of the tree, or what that may become.
-    pub fn changes_tree(&self) -> bool {
+    pub fn is_mutation(&self) -> bool {
         matches!(
             self,
             Op::Create { .. }
@@ -328,33 +326,33 @@ impl Op {
                 | Op::RemoveXattr { .. }
                 | Op::SetQuota { .. }
                 | Op::DropQuota { .. }
-                | Op::Adopt { .. }
+                | Op::ScanQuota { .. }
                 | Op::Fallocate { .. }
-                | Op::Ahead { .. }
-                | Op::Run { .. }
+                | Op::Speculative { .. }
+                | Op::Batch { .. }
         )
     }
 
     /// Whether others must see it once it is done.
-    pub fn is_seen(&self) -> bool {
+    pub fn is_visible(&self) -> bool {
         !matches!(
             self,
             Op::Nop
                 | Op::Capacity { .. }
-                | Op::Crowded { .. }
+                | Op::DiskPressure { .. }
                 | Op::OverwriteLimit { .. }
-                | Op::Floor { .. }
-                | Op::Accessed { .. }
-                | Op::Release { .. }
-                | Op::Reap { .. }
+                | Op::SetCompactionIndex { .. }
+                | Op::UpdateAtime { .. }
+                | Op::ReleaseOrphans { .. }
+                | Op::ReapOrphans { .. }
                 | Op::Trim
         )
     }
 
     /// What a run has in bytes; others are small.
-    pub fn run_len(&self) -> usize {
+    pub fn batch_len(&self) -> usize {
         match self {
-            Op::Run { items, .. } => items.len(),
+            Op::Batch { items, .. } => items.len(),
             _ => 0,
         }
     }
@@ -363,16 +361,25 @@ impl Op {
     pub fn inodes(&self) -> Vec<InodeNo> {
         match self {
             Op::Nop | Op::OpenSession { .. } | Op::StartSession { .. } => vec![],
-            Op::Capacity { .. } | Op::Crowded { .. } | Op::Floor { .. } => vec![],
+            Op::Capacity { .. } | Op::DiskPressure { .. } | Op::SetCompactionIndex { .. } => vec![],
             Op::OverwriteLimit { .. } => vec![],
-            Op::Replace { .. } | Op::Level(_) | Op::Invite { .. } | Op::Join { .. } => vec![],
-            Op::Introduce { .. } | Op::SetRole { .. } | Op::Recover { .. } => vec![],
-            Op::Rejoin { .. } | Op::Hold | Op::HoldPart { .. } | Op::LetGo { .. } => vec![],
+            Op::ReplaceStore { .. }
+            | Op::SetClusterVersion(_)
+            | Op::AddToken { .. }
+            | Op::Join { .. } => vec![],
+            Op::UpdateMember { .. } | Op::SetRole { .. } | Op::Recover { .. } => vec![],
+            Op::Rejoin { .. }
+            | Op::AcquireGlobal
+            | Op::AcquirePartial { .. }
+            | Op::ReleaseDelegation { .. } => vec![],
             // They are made of others.
-            Op::Ahead { .. } | Op::Run { .. } => vec![],
-            Op::Release { .. } | Op::Reap { .. } | Op::Away { .. } | Op::Recount => vec![],
+            Op::Speculative { .. } | Op::Batch { .. } => vec![],
+            Op::ReleaseOrphans { .. }
+            | Op::ReapOrphans { .. }
+            | Op::EvictSession { .. }
+            | Op::Recount => vec![],
             // Nothing that can be read of an inode.
-            Op::SetQuota { .. } | Op::DropQuota { .. } | Op::Adopt { .. } | Op::Trim => vec![],
+            Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } | Op::Trim => vec![],
             Op::Create { parent, .. }
             | Op::Mknod { parent, .. }
             | Op::Mkdir { parent, .. }
@@ -389,7 +396,7 @@ impl Op {
             | Op::SetXattr { ino, .. }
             | Op::RemoveXattr { ino, .. } => vec![*ino],
             // A time of access is not worth to refuse the rest.
-            Op::Accessed { .. } => Vec::new(),
+            Op::UpdateAtime { .. } => Vec::new(),
             // Locks are nothing of what is shown.
             Op::Lock { .. } | Op::Unlock { .. } | Op::UnlockMount { .. } => vec![],
             Op::CancelLock { .. } | Op::ExpireLocks { .. } | Op::ResetLocks => vec![],
@@ -442,9 +449,40 @@ impl Op {
     }
 }
 
+/// What an owner wants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockRequest {
+    /// Of the mount.
+    pub owner: u64,
+    /// For who asks; decides nothing.
+    pub pid: u32,
+    pub range: LockRange,
+    pub kind: LockKind,
+}
+
+/// Of the secret of a token.
+pub type TokenHash = [u8; 32];
+
+/// Which directory it has, and where others reach it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    pub store: u64,
+    pub key: [u8; 32],
+    pub addr: SocketAddr,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ReplaceStep {
+    Leaving,
+    Joining,
+    Member,
+    /// The leader hears it, so that it is not lost: no step is taken.
+    Alive,
+}
+
 /// Who has judged ownership and the sticky bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Check {
+pub enum PermCheck {
     /// The kernel has, before it asked.
     Kernel,
     /// It has, for this user and by this owner, which may be an old one.

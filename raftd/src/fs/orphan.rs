@@ -19,17 +19,14 @@
 //! go bit by bit, in the order of the inodes, by Reap entries that the leader
 //! puts into the log.  `g` has the first that is not looked at yet.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
-use super::inode::{self, key, number, Contents, Inode};
-use super::space::Freed;
-use super::{session, Change, DataOp};
-use crate::meta::{decode, MetaError, View};
+use super::effects::{Change, DataOp};
+use super::extent::Freed;
+use super::inode::{self, Contents, Inode};
+use super::session;
+use super::txn::Txn;
+use crate::meta::schema::{key, ORPHAN, REAP};
+use crate::meta::{decode, number, MetaError, View};
 use common::fs::{InodeNo, SessionId};
-
-pub(super) const ORPHAN: u8 = b'o';
-const REAP: &[u8] = b"g";
 
 /// Orphans that one Reap looks at, at most: some milliseconds of apply.
 const BATCH_MAX: usize = 500;
@@ -52,13 +49,14 @@ fn orphan(item: Result<(&[u8], &[u8]), MetaError>) -> Result<Orphan, MetaError> 
 }
 
 /// Whether some may have holders that are gone.
-pub fn is_unreaped(v: &View<'_>) -> Result<bool, MetaError> {
+pub fn is_reap_due(v: &View<'_>) -> Result<bool, MetaError> {
     Ok(v.get(REAP)?.is_some())
 }
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     /// Takes in an inode whose last name is gone.
     pub(super) fn orphan(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
+        debug_assert_eq!(inode.nlink, 0, "an orphan has no name");
         let sessions = session::holders(self.tx)?;
         if sessions.is_empty() {
             return self.free(ino, inode);
@@ -97,7 +95,7 @@ impl Apply<'_, '_> {
     }
 
     /// A session is gone, and may have held any of them.
-    pub(super) fn reap_anew(&mut self) -> Result<(), MetaError> {
+    pub(super) fn restart_reaping(&mut self) -> Result<(), MetaError> {
         self.tx.save(REAP, &InodeNo(0), "reap")
     }
 
@@ -136,9 +134,9 @@ impl Apply<'_, '_> {
     fn free(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
         match inode.contents {
             Contents::Backing { blocks, .. } => {
-                let freed = self.cut(ino, 0)?;
+                let freed = self.free_beyond(ino, 0)?;
                 // Of the extents some may be left, but no block counts any more.
-                self.give_back(inode.tree, &Freed { blocks, ..freed })?;
+                self.release_blocks(inode.tree, &Freed { blocks, ..freed })?;
                 self.effects.data.push(DataOp::Remove { ino });
             }
             Contents::Directory { .. } => {
@@ -152,12 +150,12 @@ impl Apply<'_, '_> {
         }
         self.free_xattrs(ino, inode)?;
         self.charge(inode.tree, 0, -1)?;
-        self.free_records(inode.extra());
+        self.free_records(inode.extra_records());
         inode::delete(self.tx, ino)?;
         self.free_locks(ino)?;
         self.tx.delete(&key(ORPHAN, ino.0))?;
-        self.sup.used_inodes = self.less(self.sup.used_inodes, 1);
-        self.effects.changes.push(Change::Gone { ino });
+        self.sup.used_inodes = self.decrement(self.sup.used_inodes, 1);
+        self.effects.changes.push(Change::Deleted { ino });
         Ok(())
     }
 }

@@ -26,41 +26,43 @@
 //! O      Limits
 //! ```
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
-use super::inode::ReadError;
-use super::space;
-use crate::meta::{MetaError, View, Writer};
+use super::capacity;
+use super::error::OpError;
+use super::txn::Txn;
+use crate::meta::schema::OVERWRITE_LIMITS;
+use crate::meta::{MetaError, View, WriteView};
 use common::fs::{FsError, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The cluster version that has `Op::OverwriteLimit`.
 pub const SINCE: u16 = 16;
 
-const LIMITS: &[u8] = b"O";
-
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Limits {
+pub struct OverwriteLimits {
     /// Blocks written while any node had a limit.
     pub written: u64,
     /// The value of `written` up to which each node accepts overwrites, by node ID.
     pub nodes: Vec<(NodeId, u64)>,
 }
 
-impl Limits {
+impl OverwriteLimits {
     pub fn of(&self, node: NodeId) -> Option<u64> {
         let found = self.nodes.iter().find(|(id, _)| *id == node);
         found.map(|(_, limit)| *limit)
     }
 }
 
-pub fn load(v: &View<'_>) -> Result<Limits, MetaError> {
-    Ok(v.load(LIMITS, "overwrite limits")?.unwrap_or_default())
+pub fn load(v: &View<'_>) -> Result<OverwriteLimits, MetaError> {
+    Ok(v.load(OVERWRITE_LIMITS, "overwrite limits")?
+        .unwrap_or_default())
 }
 
 /// Sets or removes the limit of a node.
-pub(super) fn set(tx: &mut Writer<'_>, node: NodeId, limit: Option<u64>) -> Result<(), MetaError> {
+pub(super) fn set(
+    tx: &mut WriteView<'_>,
+    node: NodeId,
+    limit: Option<u64>,
+) -> Result<(), MetaError> {
     let mut limits = load(tx)?;
     if limits.of(node) == limit {
         return Ok(());
@@ -68,18 +70,22 @@ pub(super) fn set(tx: &mut Writer<'_>, node: NodeId, limit: Option<u64>) -> Resu
     limits.nodes.retain(|(id, _)| *id != node);
     limits.nodes.extend(limit.map(|limit| (node, limit)));
     limits.nodes.sort_unstable();
-    tx.save(LIMITS, &limits, "overwrite limits")
+    tx.save(OVERWRITE_LIMITS, &limits, "overwrite limits")
 }
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     /// Checks a write to so many blocks.  Returns the record for `count_write`.
-    pub(super) fn admit_write(&self, blocks: u64, overwrites: bool) -> Result<Limits, ReadError> {
+    pub(super) fn admit_write(
+        &self,
+        blocks: u64,
+        overwrites: bool,
+    ) -> Result<OverwriteLimits, OpError> {
         let mut limits = load(self.tx)?;
         limits.written = limits.written.saturating_add(blocks);
         let is_over = |node| limits.of(node).is_some_and(|limit| limit < limits.written);
         let is_any_over = limits.nodes.iter().any(|(node, _)| is_over(*node));
-        if overwrites && is_any_over && !self.terms.is_answered {
-            let counted = space::counted(self.tx)?;
+        if overwrites && is_any_over && !self.options.is_acknowledged {
+            let counted = capacity::counted(self.tx)?;
             if counted.into_iter().any(|(node, _)| is_over(node)) {
                 return Err(FsError::NoSpace.into());
             }
@@ -87,10 +93,10 @@ impl Apply<'_, '_> {
         Ok(limits)
     }
 
-    pub(super) fn count_write(&mut self, limits: &Limits) -> Result<(), MetaError> {
-        match limits.nodes.is_empty() || self.terms.is_uncounted {
+    pub(super) fn count_write(&mut self, limits: &OverwriteLimits) -> Result<(), MetaError> {
+        match limits.nodes.is_empty() || self.options.is_speculative {
             true => Ok(()),
-            false => self.tx.save(LIMITS, limits, "overwrite limits"),
+            false => self.tx.save(OVERWRITE_LIMITS, limits, "overwrite limits"),
         }
     }
 }

@@ -15,11 +15,10 @@
 //! Paths of inodes, for messages.  Runs in raftd.  Nothing leads from a file to its names,
 //! so directory entries are scanned, a few at a time to let apply go on.
 
-#![forbid(unsafe_code)]
-
-use super::dirent::{listed, BY_COOKIE};
-use super::inode::{self, key, number, Contents};
-use crate::meta::Meta;
+use super::dirent::decode_listed;
+use super::inode::{self, Contents};
+use crate::meta::schema::{key, BY_COOKIE};
+use crate::meta::{number, Meta};
 use common::fs::InodeNo;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,7 +79,7 @@ fn scan(meta: &Meta, prefix: &[u8], wanted: &BTreeSet<InodeNo>, names: &mut Name
             if key >= from.as_slice() {
                 next = Some([key, &[0]].concat());
             }
-            if let (Ok(entry), Ok(parent)) = (listed(value), number(key, 1)) {
+            if let (Ok(entry), Ok(parent)) = (decode_listed(value), number(key, 1)) {
                 if wanted.contains(&entry.ino) {
                     names.insert(entry.ino, (InodeNo(parent), entry.name.to_vec()));
                 }

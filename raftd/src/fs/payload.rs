@@ -15,14 +15,12 @@
 //! The bytes of a WRITE beside its log entry: in memory until the log has
 //! them on disk, afterwards a place in a log segment.  raftd only.
 
-use crate::store::indirect::Piece;
-use crate::store::wal::Segment;
 use crate::util::invalid;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::fmt;
-use std::io;
+use std::any::Any;
 use std::sync::Arc;
+use std::{fmt, io};
 
 /// Length, checksum and whereabouts.  Only length and crc32c are serialized
 /// (u32, u32); the bytes follow by the means of the carrier.
@@ -31,22 +29,23 @@ pub struct Payload {
     pub len: u32,
     /// crc32c, made by the first raftd that saw the bytes.
     pub crc: u32,
-    pub at: At,
+    pub at: Location,
 }
 
 #[derive(Clone, Default)]
-pub enum At {
+pub enum Location {
     /// Decoded, and not yet joined with its bytes; or there are none.
     #[default]
     Nowhere,
     Memory(Bytes),
     /// The reference keeps the segment from being recycled.
-    Log {
-        segment: Arc<Segment>,
-        offset: u64,
-        /// What of it is not there, but in a backing file.
-        piece: Option<Arc<Piece>>,
-    },
+    Log(Arc<dyn Stored>),
+}
+
+/// The place of a payload in the log.
+pub trait Stored: Any + Send + Sync {
+    /// Reads the payload, and verifies that its crc32c is `crc`.
+    fn read(&self, len: u32, crc: u32) -> io::Result<Bytes>;
 }
 
 impl Payload {
@@ -59,7 +58,7 @@ impl Payload {
         Payload {
             len: bytes.len() as u32,
             crc: crc32c::crc32c(&bytes),
-            at: At::Memory(bytes),
+            at: Location::Memory(bytes),
         }
     }
 
@@ -68,33 +67,17 @@ impl Payload {
         if bytes.len() != self.len as usize || crc32c::crc32c(&bytes) != self.crc {
             return Err(invalid("payload: checksum mismatch"));
         }
-        self.at = At::Memory(bytes);
+        self.at = Location::Memory(bytes);
         Ok(())
     }
 
     /// The bytes, read back and verified if they are in the log.
     pub fn bytes(&self) -> io::Result<Bytes> {
         match &self.at {
-            At::Memory(b) => Ok(b.clone()),
-            At::Nowhere if self.len == 0 => Ok(Bytes::new()),
-            At::Nowhere => Err(invalid("payload: bytes missing")),
-            At::Log {
-                segment,
-                offset,
-                piece,
-            } => {
-                let placed = piece.as_ref().map_or(0, |piece| piece.size());
-                let mut buf = vec![0; (self.len as usize).saturating_sub(placed)];
-                segment.read_exact_at(&mut buf, *offset)?;
-                if let Some(piece) = piece {
-                    buf = segment.patiently(|| piece.join(&buf))?;
-                }
-                if crc32c::crc32c(&buf) != self.crc {
-                    segment.note_damage();
-                    return Err(invalid(format!("payload: checksum mismatch in {segment}")));
-                }
-                Ok(Bytes::from(buf))
-            }
+            Location::Memory(b) => Ok(b.clone()),
+            Location::Nowhere if self.len == 0 => Ok(Bytes::new()),
+            Location::Nowhere => Err(invalid("payload: bytes missing")),
+            Location::Log(stored) => stored.read(self.len, self.crc),
         }
     }
 }
@@ -102,9 +85,9 @@ impl Payload {
 impl fmt::Debug for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = match self.at {
-            At::Nowhere => "nowhere",
-            At::Memory(_) => "memory",
-            At::Log { .. } => "log",
+            Location::Nowhere => "nowhere",
+            Location::Memory(_) => "memory",
+            Location::Log(_) => "log",
         };
         write!(f, "Payload({} {:08x} {at})", self.len, self.crc)
     }
@@ -122,7 +105,7 @@ impl<'de> Deserialize<'de> for Payload {
         Ok(Payload {
             len,
             crc,
-            at: At::Nowhere,
+            at: Location::Nowhere,
         })
     }
 }

@@ -27,89 +27,37 @@
 //! is never used again, and an inode with one that has no record belongs to no
 //! tree, like those with number 0.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
 use super::delegation::{RESERVE_BLOCKS, RESERVE_INODES};
-use super::inode::{self, key, key2, number, Contents, Inode, ReadError};
-use super::space::SHORT;
-use super::{dirent, Reply};
-use crate::meta::{decode, MetaError, View, Writer};
+use super::dirent;
+use super::effects::Reply;
+use super::error::OpError;
+use super::inode::{self, Contents, Inode};
+use super::superblock::{self, QuotaLimit};
+use super::txn::Txn;
+use crate::meta::schema::{key, key2, QUOTA, QUOTA_SCAN};
+use crate::meta::{decode, number, MetaError, View, WriteView};
 use common::fs::{Cookie, FsError, InodeNo, Statfs, TreeNo, BLOCK};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
-
-pub(super) const QUOTA: u8 = b'q';
-pub(super) const WALK: u8 = b'a';
 
 /// Entries that one Adopt looks at, at most: some milliseconds of apply.
 const BATCH_MAX: usize = 1000;
 /// So many trees can be asked one by one.
 const QUOTAS_MAX: usize = 4096;
 
-/// Bytes and inodes; 0 is no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Limit {
-    pub bytes: u64,
-    pub inodes: u64,
-}
+/// What statfs tells before any voter has reported.
+const UNKNOWN_BYTES: u64 = 1 << 50;
+const UNKNOWN_INODES: u64 = 1 << 32;
 
 /// The quota of one directory tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
     pub root: InodeNo,
-    pub limit: Limit,
+    pub limit: QuotaLimit,
     pub used_blocks: u64,
     pub used_inodes: u64,
     /// Some of what was there before the quota is not adopted yet.
     pub counting: bool,
-}
-
-impl Limit {
-    /// May that be taken?  Taking nothing always may.
-    fn check(&self, used: (u64, u64), blocks: u64, inodes: u64) -> Result<(), FsError> {
-        let over = |limit: u64, used: u64, more: u64, unit: u64| {
-            let sum = used.saturating_add(more).saturating_mul(unit);
-            limit != 0 && more != 0 && sum > limit
-        };
-        if over(self.bytes, used.0, blocks, BLOCK) || over(self.inodes, used.1, inodes, 1) {
-            return Err(FsError::Quota);
-        }
-        Ok(())
-    }
-
-    fn set(&mut self, bytes: Option<u64>, inodes: Option<u64>) {
-        self.bytes = bytes.unwrap_or(self.bytes);
-        self.inodes = inodes.unwrap_or(self.inodes);
-    }
-
-    /// Bytes that may still be taken.
-    pub(super) fn left(&self, used_blocks: u64) -> u64 {
-        match self.bytes {
-            0 => u64::MAX,
-            bytes => bytes.saturating_sub(used_blocks.saturating_mul(BLOCK)),
-        }
-    }
-
-    /// Whether it leaves little room.
-    pub(super) fn is_short(&self, used_blocks: u64) -> bool {
-        self.left(used_blocks) < SHORT.min((self.bytes / 8).max(SHORT / 64))
-    }
-
-    /// What statfs tells where there is such a limit.
-    pub(super) fn narrow(&self, statfs: &mut Statfs, used_blocks: u64, used_inodes: u64) {
-        if self.bytes != 0 {
-            let used = used_blocks.saturating_mul(BLOCK);
-            statfs.bytes = statfs.bytes.min(self.bytes);
-            let free = self.bytes.saturating_sub(used);
-            statfs.bytes_free = statfs.bytes_free.min(free).min(statfs.bytes);
-        }
-        if self.inodes != 0 {
-            statfs.inodes = statfs.inodes.min(self.inodes);
-            let free = self.inodes.saturating_sub(used_inodes);
-            statfs.inodes_free = statfs.inodes_free.min(free).min(statfs.inodes);
-        }
-    }
 }
 
 /// None if that number is of no tree (any more).
@@ -133,33 +81,68 @@ pub fn list(v: &View<'_>) -> Result<Vec<Quota>, MetaError> {
 }
 
 /// Those of them with little room left.
-pub fn short(v: &View<'_>) -> Result<HashSet<TreeNo>, MetaError> {
-    let mut short = HashSet::new();
+pub fn low_on_space(v: &View<'_>) -> Result<HashSet<TreeNo>, MetaError> {
+    let mut low = HashSet::new();
     for item in v.range(&[], &[QUOTA])? {
         let (key, value) = item?;
         let quota: Quota = decode(value, "quota")?;
-        if quota.limit.is_short(quota.used_blocks) {
-            short.insert(TreeNo(number(key, 1)?));
+        if quota.limit.is_low_on_space(quota.used_blocks) {
+            low.insert(TreeNo(number(key, 1)?));
         }
     }
-    Ok(short)
+    Ok(low)
+}
+
+/// The room of the tree, or less where a limit says so: that of the whole,
+/// and that of the tree in which a directory lies.
+pub fn statfs(v: &View<'_>, dir: InodeNo) -> Result<Statfs, MetaError> {
+    let sup = superblock::load(v)?;
+    let (bytes_free, inodes_free) = match sup.capacity {
+        Some(capacity) => (
+            capacity
+                .bytes
+                .saturating_sub(sup.disk_blocks().saturating_mul(BLOCK)),
+            capacity.inodes.saturating_sub(sup.records()),
+        ),
+        None => (UNKNOWN_BYTES, UNKNOWN_INODES),
+    };
+    let used = sup.charged_blocks().saturating_mul(BLOCK);
+    let mut statfs = Statfs {
+        bytes: used.saturating_add(bytes_free),
+        bytes_free,
+        inodes: sup.used_inodes.saturating_add(inodes_free),
+        inodes_free,
+    };
+    let limit = sup.limit;
+    limit.clamp_statfs(&mut statfs, sup.charged_blocks(), sup.used_inodes);
+    if let Some(inode) = inode::get(v, dir)? {
+        if let Some(quota) = of(v, &inode)? {
+            let limit = quota.limit;
+            limit.clamp_statfs(&mut statfs, quota.used_blocks, quota.used_inodes);
+        }
+    }
+    Ok(statfs)
 }
 
 /// A tree with something left to adopt, or to forget.
 pub fn unfinished(v: &View<'_>) -> Result<Option<TreeNo>, MetaError> {
-    match v.range(&[], &[WALK])?.next() {
+    match v.range(&[], &[QUOTA_SCAN])?.next() {
         Some(item) => Ok(Some(TreeNo(number(item?.0, 1)?))),
         None => Ok(None),
     }
 }
 
-fn put(tx: &mut Writer<'_>, tree: TreeNo, quota: &Quota) -> Result<(), MetaError> {
+fn put(tx: &mut WriteView<'_>, tree: TreeNo, quota: &Quota) -> Result<(), MetaError> {
     tx.save(&key(QUOTA, tree.0), quota, "quota")
 }
 
 /// The directories to walk, and after which cookie; `max` of them.
-fn to_walk(v: &View<'_>, tree: TreeNo, max: usize) -> Result<Vec<(InodeNo, Cookie)>, MetaError> {
-    v.range(&[], &key(WALK, tree.0))?
+fn pending_dirs(
+    v: &View<'_>,
+    tree: TreeNo,
+    max: usize,
+) -> Result<Vec<(InodeNo, Cookie)>, MetaError> {
+    v.range(&[], &key(QUOTA_SCAN, tree.0))?
         .take(max)
         .map(|item| {
             let (key, value) = item?;
@@ -168,7 +151,7 @@ fn to_walk(v: &View<'_>, tree: TreeNo, max: usize) -> Result<Vec<(InodeNo, Cooki
         .collect()
 }
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     /// The number for what is made in this directory.
     pub(super) fn tree_of(&self, inode: &Inode) -> Result<TreeNo, MetaError> {
         Ok(match of(self.tx, inode)? {
@@ -183,17 +166,17 @@ impl Apply<'_, '_> {
         tree: TreeNo,
         blocks: u64,
         inodes: u64,
-    ) -> Result<(), ReadError> {
+    ) -> Result<(), OpError> {
         // Counters can jump, by what was not counted before: no reserve is enough for that.
-        if self.terms.is_answered && self.terms.part.is_some() {
+        if self.options.is_acknowledged && self.options.partial_holder.is_some() {
             return Ok(());
         }
-        let with = |more: u64, reserve| match more > 0 && self.terms.leaves_reserve {
+        let with = |more: u64, reserve| match more > 0 && self.options.keeps_reserve {
             true => more.saturating_add(reserve),
             false => more,
         };
         let (blocks, inodes) = (with(blocks, RESERVE_BLOCKS), with(inodes, RESERVE_INODES));
-        let used = (self.sup.counted_blocks(), self.sup.used_inodes);
+        let used = (self.sup.charged_blocks(), self.sup.used_inodes);
         self.sup.limit.check(used, blocks, inodes)?;
         if let Some(quota) = get(self.tx, tree)? {
             let used = (quota.used_blocks, quota.used_inodes);
@@ -212,7 +195,7 @@ impl Apply<'_, '_> {
         let Some(mut quota) = get(self.tx, tree)? else {
             return Ok(());
         };
-        if (blocks, inodes) == (0, 0) || self.terms.is_uncounted {
+        if (blocks, inodes) == (0, 0) || self.options.is_speculative {
             return Ok(());
         }
         let blocks = quota.used_blocks.checked_add_signed(blocks);
@@ -248,7 +231,7 @@ impl Apply<'_, '_> {
         ino: InodeNo,
         bytes: Option<u64>,
         inodes: Option<u64>,
-    ) -> Result<Reply, ReadError> {
+    ) -> Result<Reply, OpError> {
         let mut inode = self.dir(ino)?;
         if ino == InodeNo::ROOT {
             self.sup.limit.set(bytes, inodes);
@@ -262,13 +245,13 @@ impl Apply<'_, '_> {
             put(self.tx, inode.tree, &quota)?;
             return Ok(Reply::Done);
         }
-        if self.beneath_root(ino)? || self.holds_root(ino)? {
+        if self.is_under_quota(ino)? || self.contains_quota(ino)? {
             return Err(FsError::CrossTree.into());
         }
         if list(self.tx)?.len() >= QUOTAS_MAX {
             return Err(FsError::NoSpace.into());
         }
-        let mut limit = Limit::default();
+        let mut limit = QuotaLimit::default();
         limit.set(bytes, inodes);
         let tree = TreeNo(self.index);
         let quota = Quota {
@@ -284,9 +267,9 @@ impl Apply<'_, '_> {
         Ok(Reply::Done)
     }
 
-    pub(super) fn drop_quota(&mut self, ino: InodeNo) -> Result<Reply, ReadError> {
+    pub(super) fn drop_quota(&mut self, ino: InodeNo) -> Result<Reply, OpError> {
         if ino == InodeNo::ROOT {
-            self.sup.limit = Limit::default();
+            self.sup.limit = QuotaLimit::default();
             return Ok(Reply::Done);
         }
         let inode = self.dir(ino)?;
@@ -307,7 +290,7 @@ impl Apply<'_, '_> {
     }
 
     /// Whether this directory or one above it has a quota.
-    fn beneath_root(&self, dir: InodeNo) -> Result<bool, ReadError> {
+    fn is_under_quota(&self, dir: InodeNo) -> Result<bool, OpError> {
         let mut at = dir;
         for _ in 0..=self.sup.used_inodes {
             let inode = inode::load(self.tx, at)?;
@@ -324,7 +307,7 @@ impl Apply<'_, '_> {
     }
 
     /// Whether this directory or one beneath it has a quota.
-    fn holds_root(&self, dir: InodeNo) -> Result<bool, ReadError> {
+    fn contains_quota(&self, dir: InodeNo) -> Result<bool, OpError> {
         for quota in list(self.tx)? {
             // One whose directory is only held open is beneath nothing.
             let root = inode::get(self.tx, quota.root)?;
@@ -343,7 +326,7 @@ impl Apply<'_, '_> {
         (ino, inode): (InodeNo, &Inode),
         (parent, dir): (InodeNo, &Inode),
         (new_parent, new_dir): (InodeNo, &Inode),
-    ) -> Result<(), ReadError> {
+    ) -> Result<(), OpError> {
         if parent == new_parent {
             return Ok(());
         }
@@ -353,7 +336,7 @@ impl Apply<'_, '_> {
         }
         // Where a walk has not been yet, one quota could get beneath another.
         let early = tree == TreeNo::NONE && inode.is_dir() && unfinished(self.tx)?.is_some();
-        if early && self.beneath_root(new_parent)? && self.holds_root(ino)? {
+        if early && self.is_under_quota(new_parent)? && self.contains_quota(ino)? {
             return Err(FsError::CrossTree.into());
         }
         Ok(())
@@ -383,14 +366,20 @@ impl Apply<'_, '_> {
         self.charge(tree, inode.blocks() as i64, 1)?;
         match inode.contents {
             Contents::Directory { entries, .. } if entries > 0 => {
-                self.walk_on(tree, ino, Cookie(0))
+                self.continue_scan(tree, ino, Cookie(0))
             }
             _ => Ok(()),
         }
     }
 
-    fn walk_on(&mut self, tree: TreeNo, dir: InodeNo, after: Cookie) -> Result<(), MetaError> {
-        self.tx.save(&key2(WALK, tree.0, dir.0), &after, "walk")?;
+    fn continue_scan(
+        &mut self,
+        tree: TreeNo,
+        dir: InodeNo,
+        after: Cookie,
+    ) -> Result<(), MetaError> {
+        self.tx
+            .save(&key2(QUOTA_SCAN, tree.0, dir.0), &after, "walk")?;
         self.set_counting(tree, true)
     }
 
@@ -404,19 +393,19 @@ impl Apply<'_, '_> {
     }
 
     /// Adopts some of what was in the tree before its quota.
-    pub(super) fn adopt_some(&mut self, tree: TreeNo, max: u32) -> Result<(), MetaError> {
+    pub(super) fn scan_quota(&mut self, tree: TreeNo, max: u32) -> Result<(), MetaError> {
         let mut left = (max as usize).min(BATCH_MAX);
         if get(self.tx, tree)?.is_none() {
-            for (dir, _) in to_walk(self.tx, tree, left)? {
-                self.tx.delete(&key2(WALK, tree.0, dir.0))?;
+            for (dir, _) in pending_dirs(self.tx, tree, left)? {
+                self.tx.delete(&key2(QUOTA_SCAN, tree.0, dir.0))?;
             }
             return Ok(());
         }
         while left > 0 {
-            let Some((dir, after)) = to_walk(self.tx, tree, 1)?.pop() else {
+            let Some((dir, after)) = pending_dirs(self.tx, tree, 1)?.pop() else {
                 break;
             };
-            let found = dirent::behind(self.tx, dir, after, left)?;
+            let found = dirent::entries_after(self.tx, dir, after, left)?;
             for (_, ino) in &found {
                 let mut inode = inode::linked(self.tx, *ino)?;
                 if inode.tree != tree {
@@ -425,12 +414,14 @@ impl Apply<'_, '_> {
                 }
             }
             match found.last() {
-                Some((cookie, _)) if found.len() == left => self.walk_on(tree, dir, *cookie)?,
-                _ => self.tx.delete(&key2(WALK, tree.0, dir.0))?,
+                Some((cookie, _)) if found.len() == left => {
+                    self.continue_scan(tree, dir, *cookie)?
+                }
+                _ => self.tx.delete(&key2(QUOTA_SCAN, tree.0, dir.0))?,
             }
             left = left.saturating_sub(1 + found.len());
         }
-        match to_walk(self.tx, tree, 1)?.is_empty() {
+        match pending_dirs(self.tx, tree, 1)?.is_empty() {
             true => self.set_counting(tree, false),
             false => Ok(()),
         }

@@ -20,31 +20,20 @@
 //! counter is 0 then, `m` says that it is wrong, and the leader has all counted
 //! anew.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
-use super::inode::{Contents, Inode, INODE};
-use super::space::EXTENT;
-use super::Change;
+use super::effects::Change;
+use super::inode::{Contents, Inode};
+use super::txn::Txn;
+use crate::meta::schema::{EXTENT, INODE, MISCOUNTED};
 use crate::meta::{decode, MetaError, View};
 use common::fs::TreeNo;
 use std::collections::BTreeMap;
-
-const MISCOUNTED: &[u8] = b"m";
 
 /// Whether a counter is wrong.
 pub fn is_due(v: &View<'_>) -> Result<bool, MetaError> {
     Ok(v.get(MISCOUNTED)?.is_some())
 }
 
-impl Apply<'_, '_> {
-    /// What is left of a counter.
-    pub(super) fn less(&mut self, counter: u64, by: u64) -> u64 {
-        let left = counter.checked_sub(by);
-        self.miscounted |= left.is_none();
-        left.unwrap_or(0)
-    }
-
+impl Txn<'_, '_> {
     /// The entry is done, and has come upon such a counter.
     pub(super) fn note_miscount(&mut self) {
         self.tx.put(MISCOUNTED, vec![1]);
@@ -56,7 +45,7 @@ impl Apply<'_, '_> {
     pub(super) fn recount(&mut self) -> Result<(), MetaError> {
         let mut sup = self.sup;
         (sup.used_inodes, sup.used_blocks, sup.inline_blocks) = (0, 0, 0);
-        (sup.extra, sup.extents) = (0, 0);
+        (sup.extra_records, sup.extents) = (0, 0);
         let mut trees: BTreeMap<TreeNo, (u64, u64)> = BTreeMap::new();
         for item in self.tx.range(&[], &[INODE])? {
             let inode: Inode = decode(item?.1, "inode")?;
@@ -67,7 +56,7 @@ impl Apply<'_, '_> {
             sup.used_inodes += 1;
             sup.used_blocks += backing;
             sup.inline_blocks += inode.blocks() - backing;
-            sup.extra += inode.extra();
+            sup.extra_records += inode.extra_records();
             if inode.tree != TreeNo::NONE {
                 let (blocks, inodes) = trees.entry(inode.tree).or_default();
                 (*blocks, *inodes) = (*blocks + inode.blocks(), *inodes + 1);

@@ -24,85 +24,82 @@
 //! The record stays for ever, so that a directory that was given up is never taken
 //! for the one that has come in its place.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
-use super::inode::{key, number, ReadError};
-use super::Change;
-use crate::meta::{decode, MetaError, View, Writer};
+use super::effects::Change;
+use super::error::OpError;
+use super::op::ReplaceStep;
+use super::txn::Txn;
+use crate::meta::schema::{key, REPLACEMENT};
+use crate::meta::{decode, number, MetaError, View, WriteView};
 use common::fs::{FsError, NodeId};
 use serde::{Deserialize, Serialize};
 
-const LOST: u8 = b'j';
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Step {
-    Leaving,
-    Joining,
-    Member,
-    /// The leader hears it, so that it is not lost: no step is taken.
-    Alive,
-}
-
 /// A data directory that is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lost {
+pub struct Replacement {
     pub node: NodeId,
-    pub step: Step,
+    pub step: ReplaceStep,
 }
 
 /// All that there have been, with the ids of their stores.
-pub fn list(v: &View<'_>) -> Result<Vec<(u64, Lost)>, MetaError> {
+pub fn list(v: &View<'_>) -> Result<Vec<(u64, Replacement)>, MetaError> {
     let lost = |item: Result<(&[u8], &[u8]), MetaError>| {
         let (key, value) = item?;
         Ok((number(key, 1)?, decode(value, "lost directory")?))
     };
-    v.range(&[], &[LOST])?.map(lost).collect()
+    v.range(&[], &[REPLACEMENT])?.map(lost).collect()
 }
 
 /// That directory is never taken for one of its node again.
-pub(super) fn refuse(
-    tx: &mut Writer<'_>,
+pub(super) fn put(
+    tx: &mut WriteView<'_>,
     node: NodeId,
     store: u64,
-    step: Step,
+    step: ReplaceStep,
 ) -> Result<(), MetaError> {
-    tx.save(&key(LOST, store), &Lost { node, step }, "lost directory")
+    tx.save(
+        &key(REPLACEMENT, store),
+        &Replacement { node, step },
+        "lost directory",
+    )
 }
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     /// One step after the other, whoever says it how often.
     pub(super) fn replace_store(
         &mut self,
         node: NodeId,
         store: u64,
-        step: Step,
-    ) -> Result<(), ReadError> {
-        let key = key(LOST, store);
-        let was: Option<Lost> = self.tx.load(&key, "lost directory")?;
+        step: ReplaceStep,
+    ) -> Result<(), OpError> {
+        let key = key(REPLACEMENT, store);
+        let was: Option<Replacement> = self.tx.load(&key, "lost directory")?;
         match (was.map(|lost| lost.step), step) {
-            (Some(Step::Leaving), Step::Alive) => return Ok(self.tx.delete(&key)?),
-            (None, Step::Leaving)
-            | (Some(Step::Leaving), Step::Joining)
-            | (Some(Step::Joining), Step::Member) => {}
+            (Some(ReplaceStep::Leaving), ReplaceStep::Alive) => return Ok(self.tx.delete(&key)?),
+            (None, ReplaceStep::Leaving)
+            | (Some(ReplaceStep::Leaving), ReplaceStep::Joining)
+            | (Some(ReplaceStep::Joining), ReplaceStep::Member) => {}
             (Some(was), _) if was >= step => return Ok(()),
-            (_, Step::Alive) => return Ok(()),
+            (_, ReplaceStep::Alive) => return Ok(()),
             _ => return Err(FsError::Invalid.into()),
         }
-        if step == Step::Leaving {
+        if step == ReplaceStep::Leaving {
             // What came in place of another one is lost itself.
             for (store, lost) in list(self.tx)? {
-                if lost.node == node && lost.step != Step::Member {
-                    refuse(self.tx, node, store, Step::Member)?;
-                    self.effects.changes.push(Change::Lost { node, store });
+                if lost.node == node && lost.step != ReplaceStep::Member {
+                    put(self.tx, node, store, ReplaceStep::Member)?;
+                    self.effects
+                        .changes
+                        .push(Change::StoreRetired { node, store });
                 }
             }
         }
-        refuse(self.tx, node, store, step)?;
-        if step == Step::Joining {
+        put(self.tx, node, store, step)?;
+        if step == ReplaceStep::Joining {
             // What comes may count its runs from less on.
             self.end_sessions(node, false)?;
-            self.effects.changes.push(Change::Lost { node, store });
+            self.effects
+                .changes
+                .push(Change::StoreRetired { node, store });
         }
         Ok(())
     }

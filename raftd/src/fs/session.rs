@@ -15,22 +15,17 @@
 //! Sessions and the exactly-once table: which proposals have been carried
 //! out, and what they were answered.  Runs in raftd, pure.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
-use super::inode::{key, key2, number};
+use super::effects::{Outcome, Verdict};
 use super::op::Origin;
-use super::{evict, Outcome, Verdict};
-use crate::meta::{decode, MetaError, View, Writer};
+use super::txn::Txn;
+use crate::meta::schema::{key, key2, EVICTED, REPLY, SESSION};
+use crate::meta::{decode, number, MetaError, View, WriteView};
 use common::fs::{NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-const SESSION: u8 = b't';
-const REPLY: u8 = b'r';
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Session {
+pub struct SessionRecord {
     pub node: NodeId,
     pub nonce: u64,
     pub lease: Duration,
@@ -42,16 +37,20 @@ pub struct Session {
     pub fenced: bool,
 }
 
-pub fn session(v: &View<'_>, id: SessionId) -> Result<Option<Session>, MetaError> {
+pub fn session(v: &View<'_>, id: SessionId) -> Result<Option<SessionRecord>, MetaError> {
     v.load(&key(SESSION, id.0), "session")
 }
 
-pub(super) fn put(tx: &mut Writer<'_>, id: SessionId, session: &Session) -> Result<(), MetaError> {
+pub(super) fn put(
+    tx: &mut WriteView<'_>,
+    id: SessionId,
+    session: &SessionRecord,
+) -> Result<(), MetaError> {
     tx.save(&key(SESSION, id.0), session, "session")
 }
 
 /// All live sessions, oldest first.
-pub fn sessions(v: &View<'_>) -> Result<Vec<(SessionId, Session)>, MetaError> {
+pub fn sessions(v: &View<'_>) -> Result<Vec<(SessionId, SessionRecord)>, MetaError> {
     v.range(&[], &[SESSION])?
         .map(|item| {
             let (key, value) = item?;
@@ -60,11 +59,22 @@ pub fn sessions(v: &View<'_>) -> Result<Vec<(SessionId, Session)>, MetaError> {
         .collect()
 }
 
+pub fn is_evicted(v: &View<'_>, session: SessionId) -> Result<bool, MetaError> {
+    Ok(v.get(&key(EVICTED, session.0))?.is_some())
+}
+
+/// The nodes of which that is so.
+pub(super) fn evicted_nodes(v: &View<'_>) -> Result<Vec<NodeId>, MetaError> {
+    v.range(&[], &[EVICTED])?
+        .map(|item| decode(item?.1, "away"))
+        .collect()
+}
+
 /// Those that may hold something open.
 pub(super) fn holders(v: &View<'_>) -> Result<Vec<SessionId>, MetaError> {
     let mut holders = Vec::new();
     for (id, session) in sessions(v)? {
-        if !session.fenced || !evict::is_away(v, id)? {
+        if !session.fenced || !is_evicted(v, id)? {
             holders.push(id);
         }
     }
@@ -80,38 +90,39 @@ pub fn find(v: &View<'_>, node: NodeId, nonce: u64) -> Result<Option<SessionId>,
 }
 
 /// Whether a proposal is to be carried out.
-pub(super) enum Admit {
+pub(super) enum Admission {
     /// It is the next of this session.
-    Next(Session),
+    Accept(SessionRecord),
     /// It is not, and this is the verdict.
-    No(Verdict),
+    Reject(Verdict),
 }
 
-pub(super) fn admit(v: &View<'_>, origin: &Origin) -> Result<Admit, MetaError> {
+pub(super) fn admit(v: &View<'_>, origin: &Origin) -> Result<Admission, MetaError> {
     let Some(session) = session(v, origin.session)? else {
-        return Ok(Admit::No(Verdict::Retired));
+        return Ok(Admission::Reject(Verdict::SessionEnded));
     };
     if origin.seq > session.next {
-        return Ok(Admit::No(Verdict::Gap {
+        return Ok(Admission::Reject(Verdict::Gap {
             expected: session.next,
         }));
     }
     if origin.seq < session.next {
         let stored = v.load(&key2(REPLY, origin.session.0, origin.seq), "reply")?;
-        return Ok(Admit::No(Verdict::Duplicate(stored)));
+        return Ok(Admission::Reject(Verdict::Duplicate(stored)));
     }
-    Ok(Admit::Next(session))
+    Ok(Admission::Accept(session))
 }
 
 /// The outcome of the proposal that was admitted, for those who ask again, but of one that
 /// was answered ahead;
 /// what the session has acknowledged is forgotten.
 pub(super) fn record(
-    tx: &mut Writer<'_>,
+    tx: &mut WriteView<'_>,
     origin: &Origin,
-    mut session: Session,
+    mut session: SessionRecord,
     outcome: &Outcome,
 ) -> Result<(), MetaError> {
+    debug_assert_eq!(origin.seq, session.next, "executed twice or out of order");
     let is_known = origin.acked == origin.seq;
     if !is_known {
         tx.save(&key2(REPLY, origin.session.0, origin.seq), outcome, "reply")?;
@@ -127,7 +138,7 @@ pub(super) fn record(
     put(tx, origin.session, &session)
 }
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     /// A raftd has started.  Asked again by the same run, the session that it
     /// has stays.  Nonces of one node grow with its runs.  What the older ones
     /// held goes `at_once`, or bit by bit.
@@ -136,15 +147,15 @@ impl Apply<'_, '_> {
         node: NodeId,
         nonce: u64,
         lease: Duration,
-        at_once: bool,
+        release_now: bool,
     ) -> Result<(), MetaError> {
         let all = sessions(self.tx)?;
         // This run's, or a later one's: what comes now was long under way.
         if all.iter().any(|(_, s)| s.node == node && s.nonce >= nonce) {
             return Ok(());
         }
-        self.end_sessions(node, at_once)?;
-        let session = Session {
+        self.end_sessions(node, release_now)?;
+        let session = SessionRecord {
             node,
             nonce,
             lease,
@@ -155,13 +166,17 @@ impl Apply<'_, '_> {
         put(self.tx, SessionId(self.index), &session)
     }
 
-    pub(super) fn end_sessions(&mut self, node: NodeId, at_once: bool) -> Result<(), MetaError> {
+    pub(super) fn end_sessions(
+        &mut self,
+        node: NodeId,
+        release_now: bool,
+    ) -> Result<(), MetaError> {
         for (id, session) in sessions(self.tx)? {
             if session.node == node {
                 self.retire(id)?;
-                match at_once {
+                match release_now {
                     true => self.release_all(id)?,
-                    false => self.reap_anew()?,
+                    false => self.restart_reaping()?,
                 }
             }
         }
@@ -177,9 +192,9 @@ impl Apply<'_, '_> {
             self.tx.delete(&key)?;
         }
         self.tx.delete(&key(SESSION, id.0))?;
-        self.end_away(id)?;
-        self.let_go(id)?;
-        self.drop_numbers(id)?;
+        self.clear_eviction(id)?;
+        self.end_delegation(id)?;
+        self.drop_ino_range(id)?;
         self.reset_locks(id)
     }
 }

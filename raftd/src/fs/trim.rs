@@ -24,31 +24,28 @@
 //! Logs from before that have entries that freed everything at once.  So apply
 //! does until it comes to the first Trim.
 
-#![forbid(unsafe_code)]
-
-use super::apply::Apply;
-use super::inode::{self, key, number, Contents};
-use super::space::{self, Freed};
-use crate::meta::{MetaError, View};
+use super::extent::{self, Freed};
+use super::inode::{self, Contents};
+use super::txn::Txn;
+use crate::meta::schema::{key, TRIM};
+use crate::meta::{number, MetaError, View};
 use common::fs::{InodeNo, TreeNo, BLOCK};
-
-pub(super) const TRIM: u8 = b'z';
 
 /// Extents that one entry looks at: some milliseconds of apply.
 pub const STEP: usize = 1024;
 
 /// Whether a Trim entry would do anything.
 pub fn is_due(v: &View<'_>) -> Result<bool, MetaError> {
-    Ok(!has_begun(v)? || first(v)?.is_some())
+    Ok(!is_enabled(v)? || first(v)?.is_some())
 }
 
 /// Whether the file has extents that are to go.
-pub fn is_left(v: &View<'_>, ino: InodeNo) -> Result<bool, MetaError> {
+pub fn has_leftover(v: &View<'_>, ino: InodeNo) -> Result<bool, MetaError> {
     Ok(v.get(&key(TRIM, ino.0))?.is_some())
 }
 
 /// Whether a Trim entry has come by.
-pub(super) fn has_begun(v: &View<'_>) -> Result<bool, MetaError> {
+pub(super) fn is_enabled(v: &View<'_>) -> Result<bool, MetaError> {
     Ok(v.get(&[TRIM])?.is_some())
 }
 
@@ -59,17 +56,17 @@ fn first(v: &View<'_>) -> Result<Option<InodeNo>, MetaError> {
     }
 }
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     /// Frees the blocks of a file that lie whole at or beyond this size, or as
     /// many as this entry still may.
-    pub(super) fn cut(&mut self, ino: InodeNo, size: u64) -> Result<Freed, MetaError> {
+    pub(super) fn free_beyond(&mut self, ino: InodeNo, size: u64) -> Result<Freed, MetaError> {
         let beyond = size.div_ceil(BLOCK)..u64::MAX;
-        let most = match has_begun(self.tx)? {
-            true => self.looks,
+        let most = match is_enabled(self.tx)? {
+            true => self.extent_budget,
             false => usize::MAX,
         };
-        let freed = space::free(self.tx, ino, beyond, most)?;
-        self.looks = self.looks.saturating_sub(freed.looked);
+        let freed = extent::free(self.tx, ino, beyond, most)?;
+        self.extent_budget = self.extent_budget.saturating_sub(freed.visited);
         if !freed.all {
             self.tx.put(&key(TRIM, ino.0), vec![1]);
         }
@@ -78,37 +75,37 @@ impl Apply<'_, '_> {
 
     /// Somebody wants what he takes beyond the end of the file: nothing there may
     /// go any more.
-    pub(super) fn keep_beyond(&mut self, ino: InodeNo) -> Result<(), MetaError> {
+    pub(super) fn cancel_trim(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         self.tx.delete(&key(TRIM, ino.0))
     }
 
     /// Goes on where other entries have left off.
     pub(super) fn trim(&mut self) -> Result<(), MetaError> {
-        if !has_begun(self.tx)? {
+        if !is_enabled(self.tx)? {
             self.tx.put(&[TRIM], vec![1]);
         }
-        while let Some(ino) = first(self.tx)?.filter(|_| self.looks > 0) {
+        while let Some(ino) = first(self.tx)?.filter(|_| self.extent_budget > 0) {
             self.tx.delete(&key(TRIM, ino.0))?;
             self.trim_file(ino)?;
-            self.looks = self.looks.saturating_sub(1);
+            self.extent_budget = self.extent_budget.saturating_sub(1);
         }
         Ok(())
     }
 
     fn trim_file(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         let Some(mut inode) = inode::get(self.tx, ino)? else {
-            let freed = self.cut(ino, 0)?;
+            let freed = self.free_beyond(ino, 0)?;
             // The blocks were given back with the inode.
-            return self.give_back(TreeNo::NONE, &Freed { blocks: 0, ..freed });
+            return self.release_blocks(TreeNo::NONE, &Freed { blocks: 0, ..freed });
         };
-        let freed = self.cut(ino, inode.size())?;
+        let freed = self.free_beyond(ino, inode.size())?;
         if let Contents::Backing { blocks, .. } = &mut inode.contents {
             *blocks = self.blocks_left(ino, *blocks, &freed)?;
         }
-        self.give_back(inode.tree, &freed)?;
+        self.release_blocks(inode.tree, &freed)?;
         inode::put(self.tx, ino, &inode)?;
         if freed.all {
-            self.changed(ino, None);
+            self.inode_changed(ino, None);
         }
         Ok(())
     }

@@ -19,14 +19,15 @@
 //! they are part of what an inode costs, as the contents of a small file are;
 //! beyond, it is charged for blocks, which the metadata takes.
 
-#![forbid(unsafe_code)]
-
 use super::acl::Acl;
-use super::apply::{must_own, Apply};
-use super::inode::{self, is_regular, key, Inode, ReadError};
-use super::op::Check;
+use super::effects::Reply;
+use super::error::OpError;
+use super::inode::{self, is_regular, Inode};
+use super::op::PermCheck;
 use super::payload::Payload;
-use super::Reply;
+use super::setattr::must_own;
+use super::txn::Txn;
+use crate::meta::schema::{key, XATTR};
 use crate::meta::{MetaError, View};
 use common::fs::{
     Cred, FsError, InodeNo, KillPriv, TreeNo, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFMT, S_ISGID,
@@ -36,15 +37,14 @@ use common::xattr::{
     XATTR_LIST_MAX, XATTR_SIZE_MAX,
 };
 
-pub(super) const XATTR: u8 = b'x';
-const PERM: u32 = 0o777;
+const RWX: u32 = 0o777;
 
 fn xattr_key(ino: InodeNo, name: &[u8]) -> Vec<u8> {
     [&key(XATTR, ino.0)[..], name].concat()
 }
 
 /// The value, of an inode that a caller names by number.
-pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> Result<Vec<u8>, ReadError> {
+pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> Result<Vec<u8>, OpError> {
     inode::load(v, ino)?;
     namespace(name)?;
     match v.get(&xattr_key(ino, name))? {
@@ -54,7 +54,7 @@ pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> Result<Vec<u8>, ReadError
 }
 
 /// All names, each with a NUL behind it.
-pub fn list(v: &View<'_>, ino: InodeNo) -> Result<Vec<u8>, ReadError> {
+pub fn list(v: &View<'_>, ino: InodeNo) -> Result<Vec<u8>, OpError> {
     inode::load(v, ino)?;
     let mut list = Vec::new();
     for name in names(v, ino)? {
@@ -88,12 +88,12 @@ fn blocks(bytes: u32) -> u64 {
 
 /// What a new inode has from its directory.
 #[derive(Default)]
-pub(super) struct Inherited {
+pub(super) struct InheritedAcls {
     access: Option<Vec<u8>>,
     default: Option<Vec<u8>>,
 }
 
-impl Inherited {
+impl InheritedAcls {
     fn each(&self) -> impl Iterator<Item = (&'static [u8], &Vec<u8>)> {
         let access = self.access.iter().map(|acl| (ACL_ACCESS, acl));
         access.chain(self.default.iter().map(|acl| (ACL_DEFAULT, acl)))
@@ -115,15 +115,15 @@ impl Inode {
     }
 }
 
-impl Apply<'_, '_> {
+impl Txn<'_, '_> {
     pub(super) fn set_xattr(
         &mut self,
         ino: InodeNo,
         name: &[u8],
         how: XattrMode,
-        (cred, check): (Cred, &Check),
+        (cred, check): (Cred, &PermCheck),
         payload: &Payload,
-    ) -> Result<Reply, ReadError> {
+    ) -> Result<Reply, OpError> {
         let mut inode = inode::load(self.tx, ino)?;
         let namespace = namespace(name)?;
         if payload.len as usize > XATTR_SIZE_MAX {
@@ -144,15 +144,15 @@ impl Apply<'_, '_> {
             _ => Some(value.to_vec()),
         };
         self.put_xattr(ino, &mut inode, name, value)?;
-        self.put_changed(ino, inode)
+        self.finish_xattr_change(ino, inode)
     }
 
     pub(super) fn remove_xattr(
         &mut self,
         ino: InodeNo,
         name: &[u8],
-        check: &Check,
-    ) -> Result<Reply, ReadError> {
+        check: &PermCheck,
+    ) -> Result<Reply, OpError> {
         let mut inode = inode::load(self.tx, ino)?;
         let namespace = namespace(name)?;
         check_owner(namespace, &inode, check)?;
@@ -164,13 +164,13 @@ impl Apply<'_, '_> {
             };
         }
         self.put_xattr(ino, &mut inode, name, None)?;
-        self.put_changed(ino, inode)
+        self.finish_xattr_change(ino, inode)
     }
 
-    fn put_changed(&mut self, ino: InodeNo, mut inode: Inode) -> Result<Reply, ReadError> {
+    fn finish_xattr_change(&mut self, ino: InodeNo, mut inode: Inode) -> Result<Reply, OpError> {
         inode.ctime = self.time;
         inode::put(self.tx, ino, &inode)?;
-        self.changed(ino, None);
+        self.inode_changed(ino, None);
         Ok(Reply::Attr(inode.attr(ino)))
     }
 
@@ -182,7 +182,7 @@ impl Apply<'_, '_> {
         inode: &mut Inode,
         name: &[u8],
         value: Option<Vec<u8>>,
-    ) -> Result<(), ReadError> {
+    ) -> Result<(), OpError> {
         let key = xattr_key(ino, name);
         let old = self.tx.get(&key)?.map(|old| cost(name, old));
         let new = value.as_ref().map(|new| cost(name, new));
@@ -204,8 +204,8 @@ impl Apply<'_, '_> {
         let more = after.saturating_sub(before);
         self.check_quota(inode.tree, more, 0)?;
         self.sup.check_records(more)?;
-        self.take_records(inode.tree, after)?;
-        self.give_back_records(inode.tree, before)?;
+        self.charge_records(inode.tree, after)?;
+        self.release_records(inode.tree, before)?;
         inode.xattrs = total;
         match value {
             Some(value) => self.tx.put(&key, value),
@@ -251,9 +251,9 @@ impl Apply<'_, '_> {
             return Ok(());
         }
         match self.put_xattr(ino, inode, CAPABILITY, None) {
-            Err(ReadError::Meta(e)) => Err(e),
+            Err(OpError::Meta(e)) => Err(e),
             // To remove is never refused.
-            Err(ReadError::Fs(_)) => Err(MetaError::Corrupt("xattr")),
+            Err(OpError::Fs(_)) => Err(MetaError::Corrupt("xattr")),
             Ok(()) => Ok(()),
         }
     }
@@ -282,30 +282,30 @@ impl Apply<'_, '_> {
         dir: &Inode,
         mode: &mut u32,
         umask: u32,
-    ) -> Result<Inherited, MetaError> {
+    ) -> Result<InheritedAcls, MetaError> {
         let kind = *mode & S_IFMT;
         if kind == S_IFLNK {
-            return Ok(Inherited::default());
+            return Ok(InheritedAcls::default());
         }
         let default = match dir.xattrs {
             0 => None,
             _ => self.tx.get(&xattr_key(parent, ACL_DEFAULT))?,
         };
         let Some(default) = default else {
-            *mode &= !(umask & PERM);
-            return Ok(Inherited::default());
+            *mode &= !(umask & RWX);
+            return Ok(InheritedAcls::default());
         };
         let mut acl = stored(default)?;
-        *mode = *mode & !PERM | acl.create(*mode);
+        *mode = *mode & !RWX | acl.create(*mode);
         let (_, all) = acl.mode();
-        Ok(Inherited {
+        Ok(InheritedAcls {
             access: (!all).then(|| acl.encode()),
             default: (kind == S_IFDIR).then(|| default.to_vec()),
         })
     }
 
     /// Gives them to the new inode, which has been charged for them.
-    pub(super) fn bequeath(&mut self, ino: InodeNo, acls: &Inherited) {
+    pub(super) fn put_inherited(&mut self, ino: InodeNo, acls: &InheritedAcls) {
         for (name, acl) in acls.each() {
             self.tx.put(&xattr_key(ino, name), acl.clone());
         }
@@ -324,13 +324,13 @@ impl Apply<'_, '_> {
     }
 
     /// Blocks of the metadata, for which somebody is charged.
-    fn take_records(&mut self, tree: TreeNo, blocks: u64) -> Result<(), MetaError> {
+    fn charge_records(&mut self, tree: TreeNo, blocks: u64) -> Result<(), MetaError> {
         self.sup.inline_blocks += blocks;
-        self.sup.extra += blocks;
+        self.sup.extra_records += blocks;
         self.charge(tree, blocks as i64, 0)
     }
 
-    fn give_back_records(&mut self, tree: TreeNo, blocks: u64) -> Result<(), MetaError> {
+    fn release_records(&mut self, tree: TreeNo, blocks: u64) -> Result<(), MetaError> {
         self.free_inline(blocks);
         self.free_records(blocks);
         self.charge(tree, -(blocks as i64), 0)
@@ -350,10 +350,10 @@ fn check_kind(namespace: Namespace, inode: &Inode) -> Result<(), FsError> {
 }
 
 /// The kernel may have let in the owner that was.
-fn check_owner(namespace: Namespace, inode: &Inode, check: &Check) -> Result<(), FsError> {
+fn check_owner(namespace: Namespace, inode: &Inode, check: &PermCheck) -> Result<(), FsError> {
     let is_acl = matches!(namespace, Namespace::AclAccess | Namespace::AclDefault);
     match check {
-        Check::Owner { uid, owner } if is_acl && *owner != inode.uid => must_own(inode, *uid),
+        PermCheck::Owner { uid, owner } if is_acl && *owner != inode.uid => must_own(inode, *uid),
         _ => Ok(()),
     }
 }
@@ -377,7 +377,7 @@ fn stored(value: &[u8]) -> Result<Acl, MetaError> {
 fn access_acl(inode: &mut Inode, value: &[u8], cred: Cred) -> Result<Option<Vec<u8>>, FsError> {
     let acl = acl(value)?;
     let (mode, all) = acl.mode();
-    inode.mode = inode.mode & !PERM | mode;
+    inode.mode = inode.mode & !RWX | mode;
     if cred.uid != 0 && cred.gid != inode.gid && !inode.is_dir() {
         inode.mode &= !S_ISGID;
     }

@@ -21,9 +21,7 @@
 //! record, not the tree.  It tells of errors, not of lies: who can choose what
 //! records say can make two trees that have the same.
 
-#![forbid(unsafe_code)]
-
-use crate::util::{Mutex, MutexGuard};
+use crate::util::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
@@ -32,25 +30,25 @@ const HISTORY: usize = 16384;
 
 /// Of some records, or of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sum(pub u64);
+pub struct DigestSum(pub u64);
 
-impl Sum {
+impl DigestSum {
     /// What a record with these checksums adds.  They must be mixed, or a change of
     /// two records could cancel out; this is the end of SplitMix64, which gives each
     /// number another one.
-    pub fn of(sums: [u8; 8]) -> Sum {
+    pub fn of(sums: [u8; 8]) -> DigestSum {
         let mut z = u64::from_be_bytes(sums).wrapping_add(0x9e37_79b9_7f4a_7c15);
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        Sum(z ^ (z >> 31))
+        DigestSum(z ^ (z >> 31))
     }
 
-    pub fn with(self, more: Sum) -> Sum {
-        Sum(self.0.wrapping_add(more.0))
+    pub fn with(self, more: DigestSum) -> DigestSum {
+        DigestSum(self.0.wrapping_add(more.0))
     }
 
-    pub fn without(self, less: Sum) -> Sum {
-        Sum(self.0.wrapping_sub(less.0))
+    pub fn without(self, less: DigestSum) -> DigestSum {
+        DigestSum(self.0.wrapping_sub(less.0))
     }
 }
 
@@ -58,21 +56,17 @@ impl Sum {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
     pub index: u64,
-    pub sum: Sum,
+    pub sum: DigestSum,
 }
 
 /// The digests of the last entries, without gaps.
 #[derive(Default)]
-pub struct Digests(Mutex<VecDeque<Digest>>);
+pub struct DigestHistory(Mutex<VecDeque<Digest>>);
 
-impl Digests {
-    fn digests(&self) -> MutexGuard<'_, VecDeque<Digest>> {
-        self.0.lock()
-    }
-
+impl DigestHistory {
     /// That entry has been applied; None if it is not known what came of it.
-    pub(crate) fn note(&self, index: u64, sum: Option<Sum>) {
-        let mut digests = self.digests();
+    pub fn record(&self, index: u64, sum: Option<DigestSum>) {
+        let mut digests = self.0.lock();
         let Some(sum) = sum else {
             return digests.clear();
         };
@@ -83,12 +77,12 @@ impl Digests {
     }
 
     pub fn last(&self) -> Option<Digest> {
-        self.digests().back().copied()
+        self.0.lock().back().copied()
     }
 
     /// Whether the tree here was the same as of that entry, if that is known.
-    pub fn agree(&self, other: Digest) -> Option<bool> {
-        let digests = self.digests();
+    pub fn matches(&self, other: Digest) -> Option<bool> {
+        let digests = self.0.lock();
         let first = digests.front()?.index;
         let at = usize::try_from(other.index.checked_sub(first)?).ok()?;
         digests.get(at).map(|own| *own == other)
@@ -101,27 +95,27 @@ mod tests {
 
     #[test]
     fn the_last_are_remembered() {
-        let digests = Digests::default();
+        let digests = DigestHistory::default();
         let digest = |index| Digest {
             index,
-            sum: Sum(index * 7),
+            sum: DigestSum(index * 7),
         };
-        assert_eq!(digests.agree(digest(1)), None);
+        assert_eq!(digests.matches(digest(1)), None);
         for index in 5..=20_000 {
-            digests.note(index, Some(Sum(index * 7)));
+            digests.record(index, Some(DigestSum(index * 7)));
         }
         assert_eq!(digests.last(), Some(digest(20_000)));
         let first = 20_001 - HISTORY as u64;
-        assert_eq!(digests.agree(digest(first - 1)), None);
-        assert_eq!(digests.agree(digest(first)), Some(true));
-        assert_eq!(digests.agree(digest(20_000)), Some(true));
-        assert_eq!(digests.agree(digest(20_001)), None);
+        assert_eq!(digests.matches(digest(first - 1)), None);
+        assert_eq!(digests.matches(digest(first)), Some(true));
+        assert_eq!(digests.matches(digest(20_000)), Some(true));
+        assert_eq!(digests.matches(digest(20_001)), None);
         let other = Digest {
             index: 20_000,
-            sum: Sum(1),
+            sum: DigestSum(1),
         };
-        assert_eq!(digests.agree(other), Some(false));
-        digests.note(20_001, None);
+        assert_eq!(digests.matches(other), Some(false));
+        digests.record(20_001, None);
         assert_eq!(digests.last(), None);
     }
 }

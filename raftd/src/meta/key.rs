@@ -16,8 +16,6 @@
 //! and are compared as three numbers where they stand in the tree, without a call of
 //! memcmp(3) and a look into the heap for each.
 
-#![forbid(unsafe_code)]
-
 use std::cmp::Ordering;
 use std::ops::Deref;
 
@@ -25,11 +23,11 @@ use std::ops::Deref;
 pub(super) struct Key {
     /// The first bytes, and zeros behind the end.
     head: [[u8; 8]; 3],
-    rest: Rest,
+    rest: Tail,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-enum Rest {
+enum Tail {
     /// So many of them are the key.
     Short(usize),
     /// All of it.
@@ -43,16 +41,16 @@ impl Key {
         let len = bytes.len().min(flat.len());
         flat[..len].copy_from_slice(&bytes[..len]);
         let rest = match len == bytes.len() {
-            true => Rest::Short(len),
-            false => Rest::Long(bytes.into()),
+            true => Tail::Short(len),
+            false => Tail::Long(bytes.into()),
         };
         Key { head, rest }
     }
 
     pub fn as_slice(&self) -> &[u8] {
         match &self.rest {
-            Rest::Short(len) => &self.head.as_flattened()[..*len],
-            Rest::Long(bytes) => bytes,
+            Tail::Short(len) => &self.head.as_flattened()[..*len],
+            Tail::Long(bytes) => bytes,
         }
     }
 }

@@ -21,12 +21,12 @@
 //!
 //! The original is only read, so the release that wrote it can open it until that rename.
 
-#![forbid(unsafe_code)]
-
-use super::digest::Sum;
-use super::{format, open_env, part, Meta, MetaError, Records};
-use super::{DIGEST, FORMAT_KEY, HEAD, LAST_APPLIED, MAP_SIZE, RECORDS, WRITE_MAP};
+use super::digest::DigestSum;
+use super::lmdb::{decode_format, open_env, RecordDb, HEAD, WRITE_MAP};
+use super::schema::{DIGEST, FORMAT_KEY, LAST_APPLIED, RECORDS};
+use super::{digest_of, Meta, MetaError, MAP_SIZE};
 use crate::env::file::sync_dir;
+use crate::util::ignore_missing;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, RoTxn};
 use std::fs;
@@ -42,23 +42,16 @@ const BATCH: usize = 4 << 20;
 /// Does nothing if the database has them already, or does not exist.  Durable when it returns.
 pub fn add_checksums(dir: &Path) -> Result<(), MetaError> {
     let copy = dir.join(COPY);
-    remove(&copy)?;
+    ignore_missing(fs::remove_dir_all(&copy))?;
     let replaced = convert(dir, &copy).and_then(|is_converted| match is_converted {
         true => Ok(fs::rename(copy.join(FILE), dir.join(FILE))?),
         false => Ok(()),
     });
     // Also after an error, which may be a full disk.
-    let removed = remove(&copy);
+    let removed = ignore_missing(fs::remove_dir_all(&copy));
     replaced?;
     removed?;
     Ok(sync_dir(dir)?)
-}
-
-fn remove(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
 }
 
 /// Returns whether there was anything to convert.
@@ -72,7 +65,7 @@ fn convert(dir: &Path, copy: &Path) -> Result<bool, MetaError> {
         let db = opener.open_database::<Bytes, Bytes>(txn, None)?;
         Ok::<_, MetaError>(db.map_or(CommitOrAbort::Abort(()), CommitOrAbort::Commit))
     });
-    let old: Records = opened?.commit().ok_or(MetaError::Corrupt("database"))?;
+    let old: RecordDb = opened?.commit().ok_or(MetaError::Corrupt("database"))?;
     let txn = env.read_txn()?;
     let Some(found) = old.get(&txn, FORMAT_KEY)? else {
         // A converted database has only the name of RECORDS here.
@@ -82,7 +75,7 @@ fn convert(dir: &Path, copy: &Path) -> Result<bool, MetaError> {
             false => Err(MetaError::Corrupt("format")),
         };
     };
-    match format(Some(found))? {
+    match decode_format(Some(found))? {
         WITHOUT_CHECKSUMS => {}
         found => return Err(MetaError::Format { found }),
     }
@@ -91,9 +84,9 @@ fn convert(dir: &Path, copy: &Path) -> Result<bool, MetaError> {
     Ok(true)
 }
 
-fn copy_records(old: &Records, txn: &RoTxn<'_>, new: &Meta) -> Result<(), MetaError> {
+fn copy_records(old: &RecordDb, txn: &RoTxn<'_>, new: &Meta) -> Result<(), MetaError> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
-    let (mut sum, mut previous, mut count) = (Sum::default(), None, 0);
+    let (mut sum, mut previous, mut count) = (DigestSum::default(), None, 0);
     for record in old.iter(txn)? {
         let (key, value) = record?;
         // Order and count are the only redundancy that format 1 has.
@@ -104,11 +97,11 @@ fn copy_records(old: &Records, txn: &RoTxn<'_>, new: &Meta) -> Result<(), MetaEr
         if key == FORMAT_KEY {
             continue;
         }
-        sum = sum.with(part(key, Some(value)));
+        sum = sum.with(digest_of(key, Some(value)));
         bytes += key.len() + value.len();
         batch.push((key, value));
         if bytes >= BATCH {
-            new.load(&std::mem::take(&mut batch))?;
+            new.import(&std::mem::take(&mut batch))?;
             bytes = 0;
         }
     }
@@ -119,13 +112,13 @@ fn copy_records(old: &Records, txn: &RoTxn<'_>, new: &Meta) -> Result<(), MetaEr
     let applied = old.get(txn, LAST_APPLIED)?;
     let digest = applied.map(|applied| [&sum.0.to_be_bytes()[..], applied].concat());
     batch.extend(digest.as_deref().map(|digest| (DIGEST, digest)));
-    new.load(&batch)
+    new.import(&batch)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::flush::{durably, fsync};
     use super::*;
-    use crate::meta::flush::{durably, fsync};
     use std::collections::BTreeMap;
     use std::path::PathBuf;
 
@@ -161,7 +154,7 @@ mod tests {
             add_checksums(&dir).unwrap();
             assert!(!dir.join(COPY).exists());
             let meta = Meta::open(&dir, 32 << 20).unwrap();
-            assert!(meta.is_whole().unwrap());
+            assert!(meta.matches_digest().unwrap());
             let view = meta.read();
             let found = view.range(b"", b"").unwrap().map(Result::unwrap);
             let found = found.filter(|(key, _)| ![FORMAT_KEY, DIGEST].contains(key));

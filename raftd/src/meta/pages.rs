@@ -37,9 +37,8 @@
 //!
 //! Pages 0 and 1 describe the last two commits.
 
-#![forbid(unsafe_code)]
-
-use super::{is_key, value, RECORDS};
+use super::record::{is_key_intact, verified_value};
+use super::schema::RECORDS;
 use std::collections::HashSet;
 use std::fs::File;
 use std::io;
@@ -65,39 +64,39 @@ const END: &[u8] = &[0xff];
 
 /// Ranges of keys in which records may be missing, in order.
 #[derive(Clone, Debug, Default)]
-pub struct Lost(pub Vec<Range<Vec<u8>>>);
+pub struct LostKeys(pub Vec<Range<Vec<u8>>>);
 
-impl Lost {
+impl LostKeys {
     pub fn has(&self, key: &[u8]) -> bool {
-        self.first_behind(key).is_some_and(|start| start <= key)
+        self.first_after(key).is_some_and(|start| start <= key)
     }
 
     /// Whether a key from `from` on with that prefix may be missing.
-    pub fn meets(&self, from: &[u8], prefix: &[u8]) -> bool {
-        let start = self.first_behind(from);
+    pub fn intersects(&self, from: &[u8], prefix: &[u8]) -> bool {
+        let start = self.first_after(from);
         start.is_some_and(|start| start <= from || start.starts_with(prefix))
     }
 
     /// The start of the first range that ends behind the key.
-    fn first_behind(&self, key: &[u8]) -> Option<&[u8]> {
+    fn first_after(&self, key: &[u8]) -> Option<&[u8]> {
         let before = self.0.partition_point(|range| range.end.as_slice() <= key);
         self.0.get(before).map(|range| range.start.as_slice())
     }
 }
 
-pub type Each<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
+pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
 
 /// The outcome of a walk over a tree.
 #[derive(Default)]
-pub struct Walked {
-    pub lost: Lost,
+pub struct WalkResult {
+    pub lost: LostKeys,
     reached: HashSet<usize>,
     /// Behind the last key that was read, and whether damage has followed that.
     next: Vec<u8>,
     is_in_gap: bool,
 }
 
-impl Walked {
+impl WalkResult {
     fn end_gap(&mut self, key: &[u8]) {
         if std::mem::take(&mut self.is_in_gap) {
             self.lost.0.push(self.next.clone()..key.to_vec());
@@ -121,18 +120,18 @@ fn int(bytes: &[u8], at: usize, len: usize) -> Option<usize> {
     }
 }
 
-struct Node<'a> {
+struct PageNode<'a> {
     size: usize,
     flags: usize,
     key: &'a [u8],
     rest: &'a [u8],
 }
 
-impl Node<'_> {
-    fn at(page: &[u8], at: usize) -> Option<Node<'_>> {
+impl PageNode<'_> {
+    fn at(page: &[u8], at: usize) -> Option<PageNode<'_>> {
         let key = int(page, at + 6, 2)?;
         let (key, rest) = page.get(at + NODE..)?.split_at_checked(key)?;
-        Some(Node {
+        Some(PageNode {
             size: int(page, at, 4)?,
             flags: int(page, at + 4, 2)?,
             key,
@@ -145,7 +144,7 @@ impl Node<'_> {
     }
 
     /// The room that it takes in a leaf.
-    fn room(&self) -> usize {
+    fn footprint(&self) -> usize {
         let value = if self.flags & OVERFLOW == 0 {
             self.size
         } else {
@@ -155,9 +154,9 @@ impl Node<'_> {
     }
 }
 
-fn nodes(page: &[u8]) -> Vec<Option<Node<'_>>> {
+fn nodes(page: &[u8]) -> Vec<Option<PageNode<'_>>> {
     let end = int(page, W + 4, 2).unwrap_or(0).min(page.len());
-    let node = |slot| Node::at(page, int(page, slot, 2)?);
+    let node = |slot| PageNode::at(page, int(page, slot, 2)?);
     (HEAD..end).step_by(2).map(node).collect()
 }
 
@@ -204,13 +203,13 @@ impl Pages {
     /// The root of the records, if that page lists the named databases.
     fn root_in(&self, number: usize) -> Option<usize> {
         let page = self.page(number)?;
-        let node = Node::at(&page, int(&page, HEAD, 2)?)?;
+        let node = PageNode::at(&page, int(&page, HEAD, 2)?)?;
         let is_it = node.key.starts_with(RECORDS.as_bytes()) && node.size == TREE;
         int(node.rest, TREE - W, W).filter(|_| is_it)
     }
 
     /// The checksums and the value of a record, as stored.
-    fn stored(&self, node: &Node<'_>) -> Option<Vec<u8>> {
+    fn stored(&self, node: &PageNode<'_>) -> Option<Vec<u8>> {
         if node.flags & OVERFLOW == 0 {
             return node.rest.get(..node.size).map(<[u8]>::to_vec);
         }
@@ -219,8 +218,8 @@ impl Pages {
     }
 
     /// Passes on the valid records of the tree with that root, in order.
-    pub fn walk(&self, root: Option<usize>, each: Each<'_>) -> Walked {
-        let mut walked = Walked::default();
+    pub fn walk(&self, root: Option<usize>, each: Visitor<'_>) -> WalkResult {
+        let mut walked = WalkResult::default();
         match root {
             Some(root) => self.descend(root, &[]..END, DEPTH_MAX, &mut walked, each),
             None => walked.is_in_gap = true,
@@ -234,8 +233,8 @@ impl Pages {
         number: usize,
         keys: Range<&[u8]>,
         depth: usize,
-        w: &mut Walked,
-        each: Each<'_>,
+        w: &mut WalkResult,
+        each: Visitor<'_>,
     ) {
         let page = self.page(number);
         let Some(page) = page.filter(|_| depth > 0 && !w.reached.contains(&number)) else {
@@ -258,34 +257,35 @@ impl Pages {
             }
             return;
         }
-        let (mut room, mut is_whole) = (int(&page, W + 6, 2).unwrap_or(0), true);
+        let (mut used, mut is_intact) = (int(&page, W + 6, 2).unwrap_or(0), true);
         for node in &nodes {
             let node = node.as_ref().filter(|node| keys.contains(&node.key));
             let node = node.filter(|node| node.key >= w.next.as_slice());
             let stored = node.and_then(|node| Some((node, self.stored(node)?)));
-            let Some((node, stored)) = stored.filter(|(node, stored)| is_key(node.key, stored))
+            let Some((node, stored)) =
+                stored.filter(|(node, stored)| is_key_intact(node.key, stored))
             else {
-                (w.is_in_gap, is_whole) = (true, false);
+                (w.is_in_gap, is_intact) = (true, false);
                 continue;
             };
-            room = room.saturating_add(node.room());
+            used = used.saturating_add(node.footprint());
             w.end_gap(node.key);
             w.next = [node.key, &[0]].concat();
-            match value(node.key, &stored) {
+            match verified_value(node.key, &stored) {
                 Some(value) => each(node.key, value),
                 None => w.lost.0.push(node.key.to_vec()..w.next.clone()),
             }
         }
         // The nodes fill the page without a hole, unless its count of them is too low.
-        w.is_in_gap |= is_whole && room != self.size;
-        if is_whole {
+        w.is_in_gap |= is_intact && used != self.size;
+        if is_intact {
             w.reached.insert(number);
         }
     }
 
     /// Passes on the records in the lost ranges that leaves outside the tree have.  Such a
     /// leaf is below a damaged branch, or is free and has the records of an earlier time.
-    pub fn strays(&self, walked: &Walked, each: Each<'_>) {
+    pub fn strays(&self, walked: &WalkResult, each: Visitor<'_>) {
         if walked.lost.0.is_empty() {
             return;
         }
@@ -297,7 +297,7 @@ impl Pages {
             let nodes = nodes(&page).into_iter().flatten();
             for node in nodes.filter(|node| walked.lost.has(node.key)) {
                 let stored = self.stored(&node).unwrap_or_default();
-                if let Some(value) = value(node.key, &stored) {
+                if let Some(value) = verified_value(node.key, &stored) {
                     each(node.key, value);
                 }
             }

@@ -57,7 +57,7 @@ impl Fused {
         let Ok(ino) = self.real(ino) else {
             return;
         };
-        let attr = inode::getattr(&mounts.store.meta().read_ahead(), ino);
+        let attr = inode::getattr(&mounts.store.meta().read_speculative(), ino);
         let Some(attr) = attr.ok().filter(|attr| now().sec >= atime_due(attr)) else {
             return;
         };
@@ -93,7 +93,7 @@ impl Mounts {
                     awaited: false,
                 };
                 let done = Box::new(|_, _| {});
-                let op = Op::Accessed { inodes };
+                let op = Op::UpdateAtime { inodes };
                 self.proposer.propose(op, Bytes::new(), how, room, done);
             }
         }

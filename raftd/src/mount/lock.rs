@@ -19,7 +19,7 @@
 use super::Fused;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
-use crate::fs::lock::Wish;
+use crate::fs::op::LockRequest;
 use crate::session::locks::Lost;
 use common::fs::{FsError, InodeNo, ReqId};
 use common::lock::{LockKind, LockRange};
@@ -68,7 +68,7 @@ impl Fused {
                 kind,
                 wait,
             } => {
-                let wish = Wish {
+                let wish = LockRequest {
                     owner,
                     pid,
                     range,
@@ -90,7 +90,7 @@ impl Fused {
         }
     }
 
-    async fn lock(self: &Arc<Self>, id: ReqId, ino: InodeNo, wish: Wish, wait: bool) {
+    async fn lock(self: &Arc<Self>, id: ReqId, ino: InodeNo, wish: LockRequest, wait: bool) {
         let ino = match self.real(ino) {
             Ok(ino) => ino,
             Err(e) => return self.reply(id, 0, Err(e)),
@@ -127,7 +127,7 @@ impl Fused {
         let ino = self.real(ino)?;
         self.mounts.barrier.wait(deadline).await?;
         let pid = 0;
-        let wish = Wish {
+        let wish = LockRequest {
             owner,
             pid,
             range,

@@ -22,9 +22,9 @@
 use super::{Fused, Mounts};
 use crate::env::task::block_in_place;
 use crate::fs::inode::{self, Contents};
-use crate::fs::inode_set::Scope;
+use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, RenameHow};
-use crate::fs::{inode_set, path, Verdict};
+use crate::fs::{footprint, path, Verdict};
 use crate::session::delegation::Place;
 use crate::store::state_machine::Applied;
 use common::fs::{FsError, InodeNo};
@@ -46,7 +46,10 @@ pub(super) struct Losses {
 impl Mounts {
     /// Called for each applied entry, after the proposer has resolved what it could.
     pub fn check_loss(&self, applied: &Applied) {
-        let lost = applied.verdicts.iter().position(|v| *v == Verdict::Lost);
+        let lost = applied
+            .verdicts
+            .iter()
+            .position(|v| *v == Verdict::DelegationLost);
         let Some((origin, at)) = applied.origin.zip(lost) else {
             return;
         };
@@ -71,14 +74,16 @@ impl Mounts {
     /// must not publish an incomplete file or tree.
     fn discard(&self, index: u64) {
         let order = self.proposer.stop_ahead();
-        let failed = self.proposer.take_speculative(&order, |op, lost: &Scope| {
-            self.ahead.touched(op).meets(lost)
-        });
+        let failed = self
+            .proposer
+            .take_speculative(&order, |op, lost: &InodeSet| {
+                self.ahead.touched(op).intersects(lost)
+            });
         for done in failed {
             done(0, Err(FsError::Io));
         }
         self.mark_directories();
-        self.store.meta().came_true(u64::MAX);
+        self.store.meta().drop_speculative(u64::MAX);
         self.invalidate(index);
     }
 
@@ -87,7 +92,7 @@ impl Mounts {
         let parents: Vec<InodeNo> = (self.losses.lock().unlogged.iter())
             .map(|place| place.parent)
             .collect();
-        let (meta, mut dirs) = (self.store.meta().read_ahead(), HashSet::new());
+        let (meta, mut dirs) = (self.store.meta().read_speculative(), HashSet::new());
         for mut dir in parents {
             while dirs.insert(dir) {
                 let inode = inode::get(&meta, dir).ok().flatten();
@@ -137,7 +142,7 @@ impl Mounts {
         let published = match op {
             Op::Link { ino, .. } => [Some(*ino), None],
             Op::Rename { how, .. } => {
-                let named = inode_set::named(&self.store.meta().read_ahead(), op);
+                let named = footprint::named(&self.store.meta().read_speculative(), op);
                 let [source, target] = named.unwrap_or_default().map(|n| n.map(|n| n.ino));
                 [source, target.filter(|_| *how == RenameHow::Exchange)]
             }

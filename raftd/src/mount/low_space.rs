@@ -18,7 +18,7 @@
 
 use super::{fs_error, Fused, Mounts};
 use crate::env::clock::sleep;
-use crate::fs::{inode, quota, space};
+use crate::fs::{inode, quota, superblock};
 use crate::meta::MetaError;
 use common::fs::{InodeNo, TreeNo};
 use common::msg::RaftdToFused;
@@ -76,8 +76,8 @@ impl Mounts {
     fn find_short(&self) -> Result<Short, MetaError> {
         let reader = self.store.meta().read();
         Ok(Short {
-            whole: space::is_short(&reader)?,
-            trees: quota::short(&reader)?,
+            whole: superblock::is_low_on_space(&reader)?,
+            trees: quota::low_on_space(&reader)?,
         })
     }
 

@@ -41,9 +41,8 @@ pub use self::request::fs_error;
 use self::write::TreeChange;
 use crate::env::clock::{sleep, tick, timeout_at, Instant};
 use crate::env::task::{spawn, spawn_thread};
-use crate::fs::inode::ReadError;
 use crate::fs::op::Op;
-use crate::fs::{dirent, inode, Change};
+use crate::fs::{dirent, inode, Change, OpError};
 use crate::peer::handshake::NOBODY;
 use crate::raft::proposer::Attachment;
 use crate::raft::proposer::{How, Proposer};
@@ -306,7 +305,7 @@ impl Mounts {
     }
 
     /// The directory that a mount shows as its root.
-    pub fn root(&self, conf: &Mount) -> Result<InodeNo, ReadError> {
+    pub fn root(&self, conf: &Mount) -> Result<InodeNo, OpError> {
         let table = self.table.read();
         match table.get(&conf.id).and_then(|fused| fused.root()) {
             Some(root) => Ok(root),
@@ -349,7 +348,7 @@ impl Mounts {
         for change in &applied.changes {
             self.locks.changed(change, applied.index);
             match change {
-                Change::Away { session } if self.proposer.session() == Some(*session) => {
+                Change::SessionEvicted { session } if self.proposer.session() == Some(*session) => {
                     log_warnx!("was taken for dead: what is open without a name may be gone");
                     self.away.send_replace(true);
                 }
@@ -363,7 +362,7 @@ impl Mounts {
             match change {
                 // One that has been detached meanwhile lets nothing go.
                 Change::Orphan { ino } if !self.has_open(*ino) => self.let_go(*ino),
-                Change::Gone { ino } => {
+                Change::Deleted { ino } => {
                     self.orphans.lock().released.remove(ino);
                 }
                 _ => {}
@@ -446,7 +445,7 @@ impl Mounts {
                     from: None,
                     awaited: false,
                 };
-                let op = Op::Release { inodes };
+                let op = Op::ReleaseOrphans { inodes };
                 let done = Box::new(|_, _| {});
                 self.proposer.propose(op, Bytes::new(), how, room, done);
             }
@@ -540,7 +539,7 @@ impl Mounts {
                 count: 0,
                 last: 0,
                 resolved: watch::Sender::new(0),
-                attr: inode::getattr(&self.store.meta().read_ahead(), ino).ok(),
+                attr: inode::getattr(&self.store.meta().read_speculative(), ino).ok(),
             }),
         };
         entry.count += 1;
@@ -812,7 +811,7 @@ impl Fused {
     fn show_attr(&self, mut attr: Attr) -> Attr {
         if self.told.lock().add(attr.ino) {
             let meta = self.mounts.store.meta();
-            attr = inode::getattr(&meta.read_ahead(), attr.ino).unwrap_or(attr);
+            attr = inode::getattr(&meta.read_speculative(), attr.ino).unwrap_or(attr);
         }
         attr.ino = self.shown(attr.ino).unwrap_or(attr.ino);
         attr

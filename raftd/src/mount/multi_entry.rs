@@ -17,8 +17,8 @@
 
 use super::Fused;
 use crate::env::clock::{sleep, Instant};
+use crate::fs::extent::{self, SearchResult};
 use crate::fs::op::Op;
-use crate::fs::space::{self, Found};
 use crate::fs::{fallocate, inode, trim, Outcome, Reply};
 use bytes::Bytes;
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, ReqId, BLOCK};
@@ -60,7 +60,7 @@ impl Fused {
     }
 
     fn is_left(&self, ino: InodeNo) -> bool {
-        trim::is_left(&self.mounts.store.meta().read(), ino).unwrap_or(false)
+        trim::has_leftover(&self.mounts.store.meta().read(), ino).unwrap_or(false)
     }
 
     /// Does the rest, and answers.
@@ -122,10 +122,10 @@ impl Fused {
             return Some(what);
         }
         let meta = self.mounts.store.meta().read();
-        let found = space::find_data(&meta, ino, what.offset / BLOCK, trim::STEP);
+        let found = extent::find_data(&meta, ino, what.offset / BLOCK, trim::STEP);
         let offset = match found {
-            Ok(Found::Block(block) | Found::Unto(block)) => block * BLOCK,
-            Ok(Found::Nothing) => return None,
+            Ok(SearchResult::Found(block) | SearchResult::Paused(block)) => block * BLOCK,
+            Ok(SearchResult::NotFound) => return None,
             Err(_) => 0,
         };
         let offset = offset.max(what.offset);

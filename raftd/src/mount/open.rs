@@ -19,9 +19,8 @@ use super::read::lookup;
 use super::request::{fs_error, Answer};
 use super::Fused;
 use crate::env::clock::Instant;
-use crate::fs::inode;
-use crate::fs::inode::Contents;
-use crate::fs::inode_set::Scope;
+use crate::fs::inode::{self, Contents};
+use crate::fs::inode_set::InodeSet;
 use bytes::Bytes;
 use common::checksum::BAD;
 use common::fs::{Attr, FsError, InodeNo, ReqId};
@@ -39,7 +38,7 @@ impl Fused {
         let answer = match op {
             FsOp::Open { ino, held, .. } => return self.open(id, ino, held, deadline).await,
             FsOp::LookupPin { parent, name } => {
-                let passed = self.pass_barrier(&Scope::all(), deadline).await;
+                let passed = self.pass_barrier(&InodeSet::all(), deadline).await;
                 // Before the state is read: it may be newer, never older.
                 let index = self.applied();
                 let found = match passed {
@@ -81,7 +80,7 @@ impl Fused {
         let parent = self.real(parent)?;
         for _ in 0..HOLD_TRIES {
             let meta = self.mounts.store.meta();
-            let ino = lookup(&meta.read_ahead(), parent, name)?.ino;
+            let ino = lookup(&meta.read_speculative(), parent, name)?.ino;
             let others = self.opened(ino);
             match self.getattr_real(ino) {
                 Ok(attr) if attr.nlink > 0 || others => {}
@@ -114,7 +113,7 @@ impl Fused {
     async fn open(self: Arc<Self>, id: ReqId, ino: InodeNo, held: bool, deadline: Instant) {
         let ready = async {
             let ino = self.real(ino)?;
-            self.pass_barrier(&Scope::of([ino]), deadline).await?;
+            self.pass_barrier(&InodeSet::of([ino]), deadline).await?;
             self.mounts.settled(ino, deadline).await?;
             match self.too_old() {
                 true => Err(FsError::NoQuorum),
@@ -128,8 +127,8 @@ impl Fused {
         let _order = self.in_order();
         // Counted before it is looked at: from here on nobody lets it go.
         let others = self.opened(ino);
-        let index = self.seen().index(|| Scope::of([ino]));
-        let found = inode::getattr(&self.mounts.store.meta().read_ahead(), ino);
+        let index = self.seen().index(|| InodeSet::of([ino]));
+        let found = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
         let found = found.map_err(fs_error);
         let attr = match found {
             Ok(attr) if attr.nlink == 0 && !others && !(held && self.keeps(ino)) => {

@@ -19,10 +19,10 @@
 use super::request::{begin, fs_error, Answer};
 use super::Fused;
 use crate::env::clock::{timeout_at, Instant};
-use crate::fs::inode::Contents;
-use crate::fs::inode_set::Scope;
-use crate::fs::space::EXTENT_BYTES;
-use crate::fs::{dirent, inode, space, xattr};
+use crate::fs::extent::EXTENT_BYTES;
+use crate::fs::inode::{self, Contents};
+use crate::fs::inode_set::InodeSet;
+use crate::fs::{dirent, quota, xattr};
 use crate::meta::View;
 use bytes::Bytes;
 use common::checksum::{encode, BAD, UNKNOWN};
@@ -61,7 +61,7 @@ impl Fused {
         }
         let fused = self.clone();
         begin(async move {
-            match fused.pass_barrier(&Scope::all(), deadline).await {
+            match fused.pass_barrier(&InodeSet::all(), deadline).await {
                 Ok(()) => fused.look_here(id, op, deadline),
                 Err(e) => fused.reply(id, 0, Err(e)),
             }
@@ -97,7 +97,7 @@ impl Fused {
             FsOp::Lookup { parent, name } => {
                 let parent = self.real(*parent).ok()?;
                 let meta = self.mounts.store.meta();
-                let found = dirent::lookup(&meta.read_ahead(), parent, name).ok()?;
+                let found = dirent::lookup(&meta.read_speculative(), parent, name).ok()?;
                 found.ino
             }
             _ => return None,
@@ -167,14 +167,14 @@ impl Fused {
     }
 
     /// The inodes of which an answer tells something.
-    fn told_of(&self, op: &FsOp, answer: &Answer) -> Scope {
+    fn told_of(&self, op: &FsOp, answer: &Answer) -> InodeSet {
         let mut scope = match answer {
             Ok(FsRep::Entry { attr, .. }) => self.scope_of([attr.ino]),
             Ok(FsRep::Dirents { entries, .. }) => {
                 let attrs = entries.iter().filter_map(|entry| entry.attr.as_ref());
                 self.scope_of(attrs.map(|attr| attr.ino))
             }
-            _ => Scope::default(),
+            _ => InodeSet::default(),
         };
         scope.add(&self.scope(op));
         scope
@@ -265,7 +265,7 @@ impl Fused {
         })?;
         // The kernel may know of a size that is only foreseen, and would take a short read
         // for the end.  What fits no checksum fused reads through us, and that waits.
-        let foreseen = inode::getattr(&self.mounts.store.meta().read_ahead(), ino);
+        let foreseen = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
         if foreseen.is_ok_and(|attr| attr.size > size) {
             let whole = (size / BLOCK).saturating_sub(block).min(count);
             sums.resize(whole as usize, UNKNOWN);
@@ -347,7 +347,7 @@ impl Fused {
         };
         let parent = self.real(parent)?;
         let attr = {
-            let reader = self.mounts.store.meta().read_ahead();
+            let reader = self.mounts.store.meta().read_speculative();
             lookup(&reader, parent, name)?
         };
         let attr = self.show_attr(attr);
@@ -360,7 +360,7 @@ impl Fused {
     fn walk(&self, dir: InodeNo, names: &[Vec<u8>]) -> Answer {
         let dir = self.real(dir)?;
         let attr = {
-            let reader = self.mounts.store.meta().read_ahead();
+            let reader = self.mounts.store.meta().read_speculative();
             let mut attr = inode::getattr(&reader, dir).map_err(fs_error)?;
             for name in names {
                 if attr.is_symlink() {
@@ -381,13 +381,14 @@ impl Fused {
     }
 
     pub(super) fn getattr_real(&self, ino: InodeNo) -> Result<Attr, FsError> {
-        let attr = inode::getattr(&self.mounts.store.meta().read_ahead(), ino).map_err(fs_error)?;
+        let attr =
+            inode::getattr(&self.mounts.store.meta().read_speculative(), ino).map_err(fs_error)?;
         Ok(self.show_attr(attr))
     }
 
     fn readlink(&self, ino: InodeNo) -> Answer {
         let ino = self.real(ino)?;
-        let target = inode::readlink(&self.mounts.store.meta().read_ahead(), ino);
+        let target = inode::readlink(&self.mounts.store.meta().read_speculative(), ino);
         target.map(FsRep::Target).map_err(fs_error)
     }
 
@@ -395,7 +396,8 @@ impl Fused {
     fn read(&self, ino: InodeNo, offset: u64, size: u32) -> Result<Option<Bytes>, FsError> {
         let ino = self.real(ino)?;
         let size = (size as usize).min(IO_MAX);
-        let inode = inode::load(&self.mounts.store.meta().read_ahead(), ino).map_err(fs_error)?;
+        let inode =
+            inode::load(&self.mounts.store.meta().read_speculative(), ino).map_err(fs_error)?;
         match &inode.contents {
             Contents::Inline(bytes) => {
                 let from = usize::try_from(offset).unwrap_or(usize::MAX);
@@ -456,13 +458,13 @@ impl Fused {
 
     fn getxattr(&self, ino: InodeNo, name: &[u8]) -> Result<Bytes, FsError> {
         let ino = self.real(ino)?;
-        let value = xattr::get(&self.mounts.store.meta().read_ahead(), ino, name);
+        let value = xattr::get(&self.mounts.store.meta().read_speculative(), ino, name);
         value.map(Bytes::from).map_err(fs_error)
     }
 
     fn listxattr(&self, ino: InodeNo) -> Result<Bytes, FsError> {
         let ino = self.real(ino)?;
-        let list = xattr::list(&self.mounts.store.meta().read_ahead(), ino);
+        let list = xattr::list(&self.mounts.store.meta().read_speculative(), ino);
         list.map(Bytes::from).map_err(fs_error)
     }
 
@@ -474,7 +476,7 @@ impl Fused {
         let is_foreseen = self.mounts.ahead.is_on();
         let queued = self.mounts.queued_inodes();
         let (mut entries, last) = {
-            let reader = self.mounts.store.meta().read_ahead();
+            let reader = self.mounts.store.meta().read_speculative();
             let last = dirent::last(&reader, ino).map_err(fs_error)?;
             let listed = dirent::readdir(&reader, ino, after, size, plus);
             (listed.map_err(fs_error)?.0, last)
@@ -491,7 +493,7 @@ impl Fused {
 
     fn statfs(&self) -> Answer {
         let root = self.real(InodeNo::ROOT).unwrap_or(InodeNo::ROOT);
-        let statfs = space::statfs(&self.mounts.store.meta().read_ahead(), root);
+        let statfs = quota::statfs(&self.mounts.store.meta().read_speculative(), root);
         statfs.map(FsRep::Statfs).map_err(fs_error)
     }
 }

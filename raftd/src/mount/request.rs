@@ -22,9 +22,8 @@
 use super::{Dirty, Fused};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::spawn;
-use crate::fs::dirent;
-use crate::fs::inode::ReadError;
-use crate::fs::inode_set::Scope;
+use crate::fs::inode_set::InodeSet;
+use crate::fs::{dirent, OpError};
 use crate::meta::MetaError;
 use bytes::Bytes;
 use common::fatal;
@@ -46,11 +45,11 @@ pub(super) struct How {
 
 /// For who only reads.  A record that its disk has changed harms nobody else;
 /// otherwise a broken store must not answer anything any more.
-pub fn fs_error(e: impl Into<ReadError>) -> FsError {
+pub fn fs_error(e: impl Into<OpError>) -> FsError {
     match e.into() {
-        ReadError::Fs(e) => e,
-        ReadError::Meta(MetaError::Damaged { .. }) => FsError::Io,
-        ReadError::Meta(e) => fatal!(e, "store"),
+        OpError::Fs(e) => e,
+        OpError::Meta(MetaError::Damaged { .. }) => FsError::Io,
+        OpError::Meta(e) => fatal!(e, "store"),
     }
 }
 
@@ -235,7 +234,7 @@ impl Fused {
     /// and each directory that has moved; or not, where what is here is shown.
     pub(super) async fn pass_barrier(
         &self,
-        scope: &Scope,
+        scope: &InodeSet,
         deadline: Instant,
     ) -> Result<(), FsError> {
         if self.conf.dirty {
@@ -253,7 +252,7 @@ impl Fused {
     }
 
     /// The inodes on which the request depends; all, if it comes to others by names.
-    pub(super) fn scope(&self, op: &FsOp) -> Scope {
+    pub(super) fn scope(&self, op: &FsOp) -> InodeSet {
         match op {
             FsOp::Lookup { parent, .. }
             | FsOp::Unlink { parent, .. }
@@ -274,18 +273,18 @@ impl Fused {
             | FsOp::Listxattr { ino }
             | FsOp::Setxattr { ino, .. }
             | FsOp::Removexattr { ino, .. } => self.scope_of([*ino]),
-            _ => Scope::all(),
+            _ => InodeSet::all(),
         }
     }
 
     /// Of inodes as the mount knows them.  Its root, if that is not there, anybody may make.
-    pub(super) fn scope_of(&self, shown: impl IntoIterator<Item = InodeNo>) -> Scope {
+    pub(super) fn scope_of(&self, shown: impl IntoIterator<Item = InodeNo>) -> InodeSet {
         let real = shown.into_iter().map(|ino| match ino {
             InodeNo::ROOT => self.root(),
             ino => Some(ino),
         });
         let real: Option<Vec<InodeNo>> = real.collect();
-        real.map_or_else(Scope::all, Scope::of)
+        real.map_or_else(InodeSet::all, InodeSet::of)
     }
 
     pub(super) fn applied(&self) -> u64 {

@@ -17,8 +17,9 @@
 
 use super::request::fs_error;
 use super::Fused;
-use crate::fs::inode::{self, Contents, ReadError};
-use crate::fs::space::{self, Found};
+use crate::fs::extent::{self, SearchResult};
+use crate::fs::inode::{self, Contents};
+use crate::fs::OpError;
 use common::fs::{FsError, InodeNo, BLOCK};
 use common::msg::FsRep;
 
@@ -46,12 +47,12 @@ impl Fused {
                 return Err(FsError::NoOffset);
             }
             let at = match found {
-                Found::Unto(block) if block.saturating_mul(BLOCK) < size => {
+                SearchResult::Paused(block) if block.saturating_mul(BLOCK) < size => {
                     from = block;
                     continue;
                 }
-                Found::Block(block) => block.saturating_mul(BLOCK).max(offset),
-                Found::Unto(_) | Found::Nothing => u64::MAX,
+                SearchResult::Found(block) => block.saturating_mul(BLOCK).max(offset),
+                SearchResult::Paused(_) | SearchResult::NotFound => u64::MAX,
             };
             return match hole {
                 true => Ok(FsRep::Offset(at.min(size))),
@@ -61,14 +62,14 @@ impl Fused {
         }
     }
 
-    fn search(&self, ino: InodeNo, from: u64, hole: bool) -> Result<(u64, Found), ReadError> {
-        let reader = self.mounts.store.meta().read_ahead();
+    fn search(&self, ino: InodeNo, from: u64, hole: bool) -> Result<(u64, SearchResult), OpError> {
+        let reader = self.mounts.store.meta().read_speculative();
         let (size, has_blocks) = shape(&inode::contents(&reader, ino)?)?;
         let found = match (has_blocks, hole) {
-            (false, true) => Found::Nothing,
-            (false, false) => Found::Block(from),
-            (true, true) => space::find_hole(&reader, ino, from, STEP)?,
-            (true, false) => space::find_data(&reader, ino, from, STEP)?,
+            (false, true) => SearchResult::NotFound,
+            (false, false) => SearchResult::Found(from),
+            (true, true) => extent::find_hole(&reader, ino, from, STEP)?,
+            (true, false) => extent::find_data(&reader, ino, from, STEP)?,
         };
         Ok((size, found))
     }

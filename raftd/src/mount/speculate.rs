@@ -22,11 +22,11 @@ use super::request::How;
 use super::Fused;
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::block_in_place;
-use crate::fs::delegation::{Hold, AHEAD_MAX};
-use crate::fs::inode_set::Scope;
+use crate::fs::delegation::SPECULATIVE_MAX;
+use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Op};
 use crate::fs::payload::Payload;
-use crate::fs::{apply, inode, Change, DataOp, Effects, Outcome, Reply};
+use crate::fs::{apply, inode, Change, DataOp, Delegation, Effects, Outcome, Reply};
 use crate::raft::proposer::{Done, Room};
 use crate::session::delegation::Place;
 use crate::util::MutexGuard;
@@ -72,19 +72,19 @@ struct Predicted {
 /// How far this node is, at one moment.
 pub(super) struct Seen {
     applied: u64,
-    hold: Option<Arc<Hold>>,
+    hold: Option<Arc<Delegation>>,
 }
 
 impl Seen {
     /// Whether no node can have a newer state of these inodes.
-    pub fn is_last(&self, scope: impl FnOnce() -> Scope) -> bool {
-        let covers = |hold: &Arc<Hold>| hold.scope.covers(&scope());
+    pub fn is_last(&self, scope: impl FnOnce() -> InodeSet) -> bool {
+        let covers = |hold: &Arc<Delegation>| hold.scope.covers(&scope());
         self.hold.as_ref().is_some_and(covers)
     }
 
     /// The index as of which a reply about these inodes is true.  Speculative changes come
     /// after the last applied entry, and before any change by another node.
-    pub fn index(&self, scope: impl FnOnce() -> Scope) -> u64 {
+    pub fn index(&self, scope: impl FnOnce() -> InodeSet) -> u64 {
         self.applied + u64::from(self.is_last(scope))
     }
 }
@@ -175,7 +175,7 @@ impl Fused {
             return Some(asked);
         };
         // The delegation and the names may have changed while this waited.
-        let is_safe = |hold: &Arc<Hold>| {
+        let is_safe = |hold: &Arc<Delegation>| {
             hold.scope.covers(&ahead.touched(&asked.op)) && !self.is_for_orphan(&asked.op)
         };
         match ahead.foreseen().filter(is_safe) {
@@ -193,7 +193,7 @@ impl Fused {
 
     /// An orphan can be freed at any time, whether or not it is delegated.
     fn is_for_orphan(&self, op: &Op) -> bool {
-        let meta = self.mounts.store.meta().read_ahead();
+        let meta = self.mounts.store.meta().read_speculative();
         let is_linked = |ino| matches!(inode::get(&meta, ino), Ok(Some(inode)) if inode.nlink > 0);
         op.entry().is_none() && !op.inodes().into_iter().all(is_linked)
     }
@@ -223,13 +223,13 @@ impl Fused {
         let proposer = &self.mounts.proposer;
         if let Some(room) = proposer
             .try_room(bytes)
-            .filter(|_| proposer.queued() < AHEAD_MAX)
+            .filter(|_| proposer.queued() < SPECULATIVE_MAX)
         {
             return Some(room);
         }
         proposer.hurry();
         let room = async {
-            proposer.has_room(AHEAD_MAX / 2).await;
+            proposer.has_room(SPECULATIVE_MAX / 2).await;
             proposer.room(bytes).await
         };
         let until = deadline.min(Instant::now() + self.mounts.ahead.lease.left());
@@ -239,7 +239,7 @@ impl Fused {
     fn answer_ahead(
         self: &Arc<Self>,
         asked: Asked,
-        (hold, place): (&Hold, Place),
+        (hold, place): (&Delegation, Place),
         room: Room,
         order: &mut u64,
     ) -> Option<Asked> {
@@ -291,7 +291,12 @@ impl Fused {
     }
 
     /// Executes the mutation on top of the speculative state, as the one after `order`.
-    fn foresee(&self, asked: &Asked, hold: &Hold, order: &u64) -> (Command, Outcome, Effects) {
+    fn foresee(
+        &self,
+        asked: &Asked,
+        hold: &Delegation,
+        order: &u64,
+    ) -> (Command, Outcome, Effects) {
         let cmd = Command {
             origin: None,
             time: self.mounts.proposer.leaders_time(),
@@ -301,8 +306,8 @@ impl Fused {
                 false => Payload::new(asked.bulk.clone()),
             },
         };
-        let mut tx = self.mounts.store.meta().foresee(order + 1);
-        match apply::foresee(&mut tx, &cmd, hold.session) {
+        let mut tx = self.mounts.store.meta().speculate(order + 1);
+        match apply::speculate(&mut tx, &cmd, hold.session) {
             Ok((outcome, effects)) => (cmd, outcome, effects),
             Err(e) => fatal!(e, "ahead"),
         }

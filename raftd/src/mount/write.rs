@@ -22,7 +22,7 @@ use super::speculate::Asked;
 use super::Fused;
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
-use crate::fs::op::{Check, Op, RenameHow, WriteAt};
+use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
 use crate::fs::{dirent, Outcome, Reply};
 use crate::raft::proposer::{self, Room};
 use crate::session::delegation::Wants;
@@ -60,10 +60,10 @@ pub(super) struct TreeChange {
 }
 
 /// Whether the kernel judges ownership and the sticky bit before it asks.
-fn check(cred: Cred) -> Check {
+fn check(cred: Cred) -> PermCheck {
     match cfg!(target_os = "openbsd") {
-        true => Check::Apply(cred),
-        false => Check::Kernel,
+        true => PermCheck::Apply(cred),
+        false => PermCheck::Kernel,
     }
 }
 
@@ -184,7 +184,8 @@ impl Fused {
             | Op::RemoveXattr { ino, .. } => self.mounts.has_queued(*ino),
             // A file that takes another's place shall not do it empty.
             Op::Rename { parent, name, .. } => {
-                let found = dirent::lookup(&self.mounts.store.meta().read_ahead(), *parent, name);
+                let found =
+                    dirent::lookup(&self.mounts.store.meta().read_speculative(), *parent, name);
                 found.is_ok_and(|attr| self.mounts.has_queued(attr.ino))
             }
             _ => false,
@@ -347,7 +348,7 @@ impl Fused {
 
     pub(super) fn resolved(&self, outcome: Outcome, opens: bool) -> Answer {
         outcome.and_then(|reply| match reply {
-            Reply::Done | Reply::Session | Reply::Locked { .. } | Reply::Waiting { .. } => {
+            Reply::Done | Reply::SessionStarted | Reply::Locked { .. } | Reply::Waiting { .. } => {
                 Ok(FsRep::Done)
             }
             Reply::Attr(attr) => Ok(FsRep::Attr(self.show_attr(attr))),
@@ -375,7 +376,7 @@ impl Fused {
     fn to_log(&self, cred: Cred, op: FsOp) -> Result<Op, FsError> {
         let check = check(cred);
         let judged = |by: Option<u32>| match (check, by) {
-            (Check::Kernel, Some(owner)) => Check::Owner {
+            (PermCheck::Kernel, Some(owner)) => PermCheck::Owner {
                 uid: cred.uid,
                 owner,
             },

@@ -28,8 +28,7 @@ use crate::cluster::membership;
 use crate::cluster::replace;
 use crate::env::clock::{sleep, timeout};
 use crate::env::task::spawn;
-use crate::fs::lock::Wish;
-use crate::fs::op::Op;
+use crate::fs::op::{LockRequest, Op};
 use crate::raft::transfer;
 use crate::repair::verify::Verify;
 use crate::util::Mutex;
@@ -270,7 +269,7 @@ impl Control {
                 Ok(ino) => ino,
                 Err(e) => return drop(tx.send(CtlRep::Result(CtlResult::Lock(e)))),
             };
-            let wish = Wish {
+            let wish = LockRequest {
                 owner: 0,
                 pid,
                 range: LockRange::WHOLE,

@@ -27,11 +27,10 @@ use crate::env::clock::{boottime, sleep, tick, timeout, Instant};
 use crate::env::exit;
 use crate::env::net::TcpListener;
 use crate::env::task::{block_in_place, spawn};
-use crate::fs::inode::ReadError;
-use crate::fs::inode_set::Scope;
-use crate::fs::member::{self, Member, Recovery};
-use crate::fs::replace::Step;
-use crate::fs::{self, dirent, lock, recount, session, space, Change};
+use crate::fs::inode_set::InodeSet;
+use crate::fs::member::{self, ForcedRecovery};
+use crate::fs::op::ReplaceStep;
+use crate::fs::{self, capacity, dirent, lock, recount, session, Change, Member, OpError};
 use crate::meta::MetaError;
 use crate::mount::{fs_error, Dirty, Mounts};
 use crate::peer::handshake::{Identity, NOBODY, VERSIONS};
@@ -151,11 +150,11 @@ fn tell_applied(
         leases.will_answer(index);
         for change in &entry.changes {
             match change {
-                Change::Away { session } => heard.left(*session),
-                Change::LetGo(session) => heard.has_let_go(*session),
-                Change::Lost { node, store } => give_up(peers, *node, *store),
+                Change::SessionEvicted { session } => heard.left(*session),
+                Change::DelegationEnded(session) => heard.has_let_go(*session),
+                Change::StoreRetired { node, store } => give_up(peers, *node, *store),
                 Change::Member { node, member } => learn(peers, *node, member),
-                Change::Level(level) => raise(peers, *level),
+                Change::ClusterVersion(level) => raise(peers, *level),
                 _ => {}
             }
         }
@@ -471,7 +470,7 @@ impl Engine {
 
     /// Whether the cluster goes on without this node's disk, which others have filled.
     pub fn is_crowded(&self) -> bool {
-        space::is_crowded(&self.store.meta().read(), self.peers.me.node).unwrap_or(false)
+        capacity::has_disk_pressure(&self.store.meta().read(), self.peers.me.node).unwrap_or(false)
     }
 
     pub fn set_ailment(&self, why: Option<&'static str>) {
@@ -488,7 +487,8 @@ impl Engine {
             .wait(Instant::now() + SHOW_TIMEOUT)
             .await
             .is_ok();
-        let statfs = space::statfs(&self.store.meta().read(), InodeNo::ROOT).unwrap_or_default();
+        let statfs =
+            crate::fs::quota::statfs(&self.store.meta().read(), InodeNo::ROOT).unwrap_or_default();
         let m = self.metrics();
         let conf = self.conf();
         let (applied, quorum) = (*self.applied.borrow(), *self.quorum.borrow());
@@ -643,7 +643,7 @@ impl Engine {
 
     pub fn show_recoveries(&self) -> Vec<CtlRecovery> {
         let all = member::recoveries(&self.store.meta().read()).unwrap_or_default();
-        let show = |r: Recovery| CtlRecovery {
+        let show = |r: ForcedRecovery| CtlRecovery {
             time: r.time.sec,
             node: r.node,
             index: r.last,
@@ -667,7 +667,7 @@ impl Engine {
 
     /// What is at a path of this system, if that is at or beneath a mount point
     /// of dfsd.conf, or else at that path of the tree.
-    pub fn resolve(&self, path: &Path) -> Result<InodeNo, ReadError> {
+    pub fn resolve(&self, path: &Path) -> Result<InodeNo, OpError> {
         if path.components().any(|c| c == Component::ParentDir) {
             return Err(FsError::Invalid.into());
         }
@@ -724,7 +724,7 @@ impl Engine {
         let deadline = Instant::now() + limit;
         self.proposer.flushed(deadline).await?;
         self.barrier.wait(deadline).await?;
-        self.ahead().others(&Scope::all(), deadline).await?;
+        self.ahead().others(&InodeSet::all(), deadline).await?;
         self.resolve(path).map_err(fs_error)
     }
 
@@ -828,7 +828,9 @@ fn remember(peers: &Peers) {
             exit::restart()
         }
     };
-    let lost = lost.into_iter().filter(|(_, l)| l.step != Step::Leaving);
+    let lost = lost
+        .into_iter()
+        .filter(|(_, l)| l.step != ReplaceStep::Leaving);
     lost.for_each(|(store, l)| give_up(peers, l.node, store));
     for (node, StoreId(lost)) in store.lost().into_iter().flatten() {
         give_up(peers, node, lost);
@@ -903,7 +905,7 @@ fn has_room(me: &Identity) -> bool {
     if me.store.is_witness() {
         return true;
     }
-    match space::reported(&me.store.meta().read(), me.node) {
+    match capacity::reported(&me.store.meta().read(), me.node) {
         Ok(reported) => reported.is_some(),
         Err(e) => fatal!(e, "store"),
     }

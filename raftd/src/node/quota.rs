@@ -16,10 +16,9 @@
 //! fs/quota.rs.
 
 use super::Engine;
-use crate::fs::inode::{self, ReadError};
 use crate::fs::op::Op;
 use crate::fs::quota::{self, Quota};
-use crate::fs::{path, space};
+use crate::fs::{inode, path, superblock, OpError};
 use crate::mount::fs_error;
 use common::ctl::{CtlQuota, CtlResult};
 use common::fs::{FsError, InodeNo, BLOCK};
@@ -29,7 +28,7 @@ use std::time::Duration;
 /// For an operation to be carried out.
 const LIMIT: Duration = Duration::from_secs(10);
 
-fn broken(e: ReadError) -> CtlResult {
+fn broken(e: OpError) -> CtlResult {
     CtlResult::Refused(fs_error(e))
 }
 
@@ -80,7 +79,7 @@ pub async fn show(engine: &Engine, path: Option<&Path>) -> Result<Vec<CtlQuota>,
     Ok(records)
 }
 
-fn found(engine: &Engine, ino: Option<InodeNo>) -> Result<Vec<Quota>, ReadError> {
+fn found(engine: &Engine, ino: Option<InodeNo>) -> Result<Vec<Quota>, OpError> {
     let reader = engine.store.meta().read();
     match ino {
         None => Ok(quota::list(&reader)?),
@@ -91,11 +90,11 @@ fn found(engine: &Engine, ino: Option<InodeNo>) -> Result<Vec<Quota>, ReadError>
     }
 }
 
-fn whole(engine: &Engine) -> Result<CtlQuota, ReadError> {
-    let sup = space::load(&engine.store.meta().read())?;
+fn whole(engine: &Engine) -> Result<CtlQuota, OpError> {
+    let sup = superblock::load(&engine.store.meta().read())?;
     Ok(CtlQuota {
         path: "/".into(),
-        used_bytes: sup.counted_blocks().saturating_mul(BLOCK),
+        used_bytes: sup.charged_blocks().saturating_mul(BLOCK),
         limit_bytes: sup.limit.bytes,
         used_inodes: sup.used_inodes,
         limit_inodes: sup.limit.inodes,

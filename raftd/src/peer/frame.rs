@@ -31,7 +31,7 @@ use super::tls::TlsStream;
 use super::wire::{Body, Entry, PeerMsg, RequestId};
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
-use crate::fs::payload::{At, Payload};
+use crate::fs::payload::{Location, Payload};
 use crate::store::datadir::known_peers::StoreId;
 use crate::util::invalid;
 use bytes::{Buf, Bytes, BytesMut};
@@ -287,7 +287,9 @@ impl FrameWriter {
 /// The bytes of a message's payloads, read back from the log where needed.
 fn load(msg: &mut PeerMsg) -> io::Result<Vec<Bytes>> {
     let payloads = msg.payloads();
-    let from_disk = payloads.iter().any(|p| matches!(p.at, At::Log { .. }));
+    let from_disk = payloads
+        .iter()
+        .any(|p| matches!(p.at, Location::Log { .. }));
     let read = || {
         payloads
             .iter()

@@ -137,7 +137,7 @@ impl Peers {
         };
         let before = std::mem::replace(&mut peer.digest, told);
         for digest in [before, told].into_iter().flatten() {
-            let differs = match digests.agree(digest) {
+            let differs = match digests.matches(digest) {
                 Some(agree) => !agree,
                 None => continue,
             };

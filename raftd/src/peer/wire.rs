@@ -21,11 +21,10 @@
 //! (hello.rs).  So with operations: the leader logs none that a member may not
 //! know.
 
-use crate::fs::inode_set::Scope;
-use crate::fs::member::Identity;
-use crate::fs::op::{Command, Op, Origin};
+use crate::fs::inode_set::InodeSet;
+use crate::fs::op::{Command, Identity, Op, Origin};
 use crate::fs::payload::Payload;
-use crate::meta::digest::{Digest, Sum};
+use crate::meta::digest::{Digest, DigestSum};
 use common::ctl::{CtlSync, MemberRole};
 use common::fs::{FsError, InodeNo, NodeId};
 use serde::{Deserialize, Serialize};
@@ -143,7 +142,7 @@ pub enum PeerMsg {
     ReadLease {
         index: u64,
         id: LeaseId,
-        except: Scope,
+        except: InodeSet,
     },
     EndReadLease(LeaseId),
     ReadLeaseEnded,
@@ -304,10 +303,10 @@ pub struct Span {
 pub struct Summed {
     /// The last entry that is applied there.
     pub applied: u64,
-    pub sum: Sum,
+    pub sum: DigestSum,
     /// There is more from this key on.
     pub next: Option<Vec<u8>>,
-    pub each: Vec<(Vec<u8>, Sum)>,
+    pub each: Vec<(Vec<u8>, DigestSum)>,
 }
 
 /// An operation on its way to the leader, who makes a Command of it.

@@ -232,7 +232,7 @@ impl Proposer {
             false => Payload::new(bytes),
         };
         // The speculative state does not include this operation.
-        let _order = op.changes_tree().then(|| self.stop_ahead());
+        let _order = op.is_mutation().then(|| self.stop_ahead());
         match check(&op) {
             Ok(()) => self.queue(op, payload, how, room, done, None),
             Err(e) => done(0, Err(e)),
@@ -406,7 +406,7 @@ impl Proposer {
             return self.wake.notify_one();
         }
         if let Some(number) = resolved.iter().filter_map(|(p, _)| p.foreseen).max() {
-            self.leases.peers.me.store.meta().came_true(number);
+            self.leases.peers.me.store.meta().drop_speculative(number);
         }
         for (mut pending, outcome) in resolved {
             if let Some(done) = pending.done.take() {

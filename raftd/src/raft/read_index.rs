@@ -27,7 +27,7 @@ use super::leader_lease::{suspended, Leases};
 use super::read_lease::{self, Progress};
 use crate::env::clock::{boottime, sleep, timeout, timeout_at, Instant};
 use crate::env::task::spawn;
-use crate::fs::inode_set::Scope;
+use crate::fs::inode_set::InodeSet;
 use crate::peer::wire::{LeaseId, PeerMsg};
 use common::fs::{FsError, NodeId};
 use common::log_debug;
@@ -80,7 +80,7 @@ impl Barrier {
     }
 
     /// The same as `wait`, without a question while this node has a lease for these.
-    pub async fn pass(&self, scope: &Scope, deadline: Instant) -> Result<(), FsError> {
+    pub async fn pass(&self, scope: &InodeSet, deadline: Instant) -> Result<(), FsError> {
         match self.leases.reading.look(scope) {
             Some(index) => self.applied(index, deadline).await,
             None => self.wait(deadline).await,
@@ -202,7 +202,7 @@ pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> Pee
     }
 }
 
-fn lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, Scope)> {
+fn lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, InodeSet)> {
     // Nobody else is elected before its end.
     let is_safe = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK - read_lease::LENGTH;
     let is_safe = !suspended() && led_at(raft, leases).is_some_and(is_safe);

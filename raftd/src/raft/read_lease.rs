@@ -29,7 +29,7 @@
 
 pub use super::write_set::{Busy, Progress};
 use crate::env::clock::{boottime, sleep_until, timeout_at, Instant};
-use crate::fs::inode_set::Scope;
+use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
 use crate::fs::Change;
 use crate::meta::Meta;
@@ -75,7 +75,7 @@ struct Given {
     node: NodeId,
     id: LeaseId,
     until: Instant,
-    except: Scope,
+    except: InodeSet,
 }
 
 impl Readers {
@@ -87,7 +87,7 @@ impl Readers {
         node: NodeId,
         term: u64,
         log: Progress,
-    ) -> Option<(LeaseId, Scope)> {
+    ) -> Option<(LeaseId, InodeSet)> {
         let now = Instant::now();
         let mut table = self.table.lock();
         let except = table.busy.scope(&meta.read(), log, now);
@@ -120,7 +120,7 @@ impl Readers {
 
     /// Waits until nobody reads anything without asking any more.
     pub async fn end(&self, peers: &Peers) {
-        self.end_for(peers, &[&Op::Hold]).await;
+        self.end_for(peers, &[&Op::AcquireGlobal]).await;
     }
 
     /// Waits until nobody reads without asking what these may change.  From the call on
@@ -185,7 +185,7 @@ pub struct Reading {
 struct Lease {
     id: LeaseId,
     index: u64,
-    except: Scope,
+    except: InodeSet,
     /// By the clock that goes on while the machine is suspended.
     until: Duration,
     /// Those up to this one have ended.
@@ -198,7 +198,7 @@ struct Lease {
 
 impl Reading {
     /// This node looks at these: up to where it must have applied the log, if it knows that.
-    pub fn look(&self, scope: &Scope) -> Option<u64> {
+    pub fn look(&self, scope: &InodeSet) -> Option<u64> {
         let now = boottime().ok()?;
         let mut lease = self.lease.lock();
         let passed = now.saturating_sub(lease.since).as_secs();
@@ -207,7 +207,7 @@ impl Reading {
             (lease.looks, lease.since) = (0, now);
         }
         lease.looks = lease.looks.saturating_add(1);
-        let is_leased = now < lease.until && !lease.except.meets(scope);
+        let is_leased = now < lease.until && !lease.except.intersects(scope);
         if is_leased {
             self.unasked.fetch_add(1, Ordering::Relaxed);
         }
@@ -220,7 +220,7 @@ impl Reading {
     }
 
     /// It has asked for it at that time.
-    pub fn leased(&self, id: LeaseId, index: u64, except: Scope, asked: Duration) {
+    pub fn leased(&self, id: LeaseId, index: u64, except: InodeSet, asked: Duration) {
         let mut lease = self.lease.lock();
         if id > lease.ended {
             (lease.id, lease.index, lease.until) = (id, index, asked + LENGTH);
@@ -246,7 +246,7 @@ mod tests {
     fn what_has_ended_does_not_begin_again() {
         let reading = Reading::default();
         let now = || boottime().unwrap();
-        let [read, busy] = [2, 3].map(|ino| Scope::of([InodeNo(ino)]));
+        let [read, busy] = [2, 3].map(|ino| InodeSet::of([InodeNo(ino)]));
         let id = |term, number| LeaseId { term, number };
         assert_eq!(reading.look(&read), None);
         reading.leased(id(1, 1), 7, busy.clone(), now());

@@ -48,7 +48,7 @@ pub async fn submit(raft: &Raft, leases: &Leases, batch: Vec<Proposal>) -> bool 
         // The others may go on without this node's disk, see health.rs.
         let _ = timeout(RETRY, flushed.changed()).await;
     }
-    if batch.iter().any(|p| p.op.is_seen()) {
+    if batch.iter().any(|p| p.op.is_visible()) {
         let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
         leases.readers.end_for(peers, &ops).await;
         // That may have taken a while.

@@ -25,9 +25,9 @@
 //! forgotten before the later one is.
 
 use crate::env::clock::Instant;
-use crate::fs::inode_set::Scope;
+use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
-use crate::fs::{delegation, inode, Change};
+use crate::fs::{delegation, inode, revoked, Change};
 use crate::meta::{Meta, MetaError, View};
 use std::time::Duration;
 
@@ -44,16 +44,16 @@ pub struct Progress {
 
 pub struct Busy {
     /// Of this period.  All, which costs nothing to keep, until somebody wants a lease.
-    scope: Scope,
+    scope: InodeSet,
     /// What could be made at its beginning: that is busy as soon as anything is.
-    unborn: Scope,
+    unborn: InodeSet,
     /// When something was logged last.
     logged: Option<Instant>,
     before: Option<Period>,
 }
 
 struct Period {
-    scope: Scope,
+    scope: InodeSet,
     logged: Option<Instant>,
     /// None of its entries is behind this one.
     last: u64,
@@ -62,8 +62,8 @@ struct Period {
 impl Default for Busy {
     fn default() -> Busy {
         Busy {
-            scope: Scope::all(),
-            unborn: Scope::all(),
+            scope: InodeSet::all(),
+            unborn: InodeSet::all(),
             logged: None,
             before: None,
         }
@@ -72,7 +72,7 @@ impl Default for Busy {
 
 impl Busy {
     /// All of them.
-    pub fn scope(&mut self, v: &View<'_>, log: Progress, now: Instant) -> Scope {
+    pub fn scope(&mut self, v: &View<'_>, log: Progress, now: Instant) -> InodeSet {
         let mut before = self.before.take().unwrap_or_else(|| self.end_period(v));
         if before.logged.is_none_or(|at| at + CALM <= now) {
             before.last = before.last.min(log.logged);
@@ -86,7 +86,7 @@ impl Busy {
     }
 
     fn end_period(&mut self, v: &View<'_>) -> Period {
-        self.unborn = or_all(delegation::unborn(v));
+        self.unborn = or_all(delegation::unallocated(v));
         Period {
             scope: std::mem::replace(&mut self.scope, or_all(held(v))),
             logged: self.logged,
@@ -95,13 +95,13 @@ impl Busy {
     }
 
     /// These are to be logged; answers what they may change that nobody holds.
-    pub fn logs(&mut self, meta: &Meta, ops: &[&Op], now: Instant) -> Scope {
+    pub fn logs(&mut self, meta: &Meta, ops: &[&Op], now: Instant) -> InodeSet {
         self.logged = Some(now);
         if self.scope.is_all() {
-            return Scope::all();
+            return InodeSet::all();
         }
         let v = meta.read();
-        let mut changed = Scope::default();
+        let mut changed = InodeSet::default();
         for scope in ops.iter().filter_map(|op| may_change(&v, op)) {
             changed.add(&scope);
             changed.add(&self.unborn);
@@ -112,7 +112,7 @@ impl Busy {
 
     /// An entry has made these.
     pub fn applied(&mut self, meta: &Meta, changes: &[Change]) {
-        let gives = |change: &Change| matches!(change, Change::Entry { .. } | Change::Hold(_));
+        let gives = |change: &Change| matches!(change, Change::Entry { .. } | Change::Delegated(_));
         if self.scope.is_all() || !changes.iter().any(gives) {
             return;
         }
@@ -124,47 +124,44 @@ impl Busy {
         self.scope.add(&self.unborn);
         for change in changes {
             match change {
-                Change::Hold(hold) => self.note(&hold.scope),
-                Change::Inode { ino, .. } => self.note(&Scope::of([*ino])),
+                Change::Delegated(hold) => self.note(&hold.scope),
+                Change::Inode { ino, .. } => self.note(&InodeSet::of([*ino])),
                 Change::Entry { lost, .. } if lost.is_some_and(has_moved) => {
-                    self.note(&Scope::all());
+                    self.note(&InodeSet::all());
                 }
                 _ => {}
             }
         }
     }
 
-    fn note(&mut self, scope: &Scope) {
+    fn note(&mut self, scope: &InodeSet) {
         self.scope.add(scope);
         if self.scope.ranges() > RANGES_MAX {
-            self.scope = Scope::all();
+            self.scope = InodeSet::all();
         }
     }
 }
 
-fn or_all(scope: Result<Scope, MetaError>) -> Scope {
-    scope.unwrap_or_else(|_| Scope::all())
+fn or_all(scope: Result<InodeSet, MetaError>) -> InodeSet {
+    scope.unwrap_or_else(|_| InodeSet::all())
 }
 
-fn held(v: &View<'_>) -> Result<Scope, MetaError> {
-    let mut held = Scope::default();
+fn held(v: &View<'_>) -> Result<InodeSet, MetaError> {
+    let mut held = InodeSet::default();
     // The holder of a revoked delegation may still log what it has acknowledged.
-    for hold in delegation::all(v)?
-        .iter()
-        .chain(&delegation::revoked::all(v)?)
-    {
+    for hold in delegation::all(v)?.iter().chain(&revoked::all(v)?) {
         held.add(&hold.scope);
     }
     Ok(held)
 }
 
 /// Beside what is held, and what it makes; None: nothing at all.
-fn may_change(v: &View<'_>, op: &Op) -> Option<Scope> {
+fn may_change(v: &View<'_>, op: &Op) -> Option<InodeSet> {
     match op {
-        Op::Run { .. } | Op::LetGo { .. } => None,
+        Op::Batch { .. } | Op::ReleaseDelegation { .. } => None,
         Op::Lock { .. } | Op::Unlock { .. } | Op::UnlockMount { .. } => None,
-        Op::HoldPart { scope } if scope.ranges() <= RANGES_MAX => Some(scope.clone()),
-        op if op.changes_tree() => Some(or_all(Scope::touched(v, op))),
-        op => op.is_seen().then(Scope::all),
+        Op::AcquirePartial { scope } if scope.ranges() <= RANGES_MAX => Some(scope.clone()),
+        op if op.is_mutation() => Some(or_all(InodeSet::touched(v, op))),
+        op => op.is_visible().then(InodeSet::all),
     }
 }

@@ -30,11 +30,12 @@ use crate::env::clock::{sleep, timeout_at, unix_time, Instant};
 use crate::env::file::is_unreadable;
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
+use crate::fs::extent::{self, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
-use crate::fs::space::{self, EXTENT_BYTES};
-use crate::meta::digest::Sum;
-use crate::meta::{part, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB};
+use crate::fs::superblock;
+use crate::meta::digest::DigestSum;
+use crate::meta::{digest_of, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB_EXPORT};
 use crate::node::Engine;
 use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, PeerMsg};
 use crate::store::damage::At;
@@ -392,7 +393,7 @@ fn put(store: &Store, at: At, found: &Found, blocks: &Blocks) -> io::Result<Mend
 /// comes to everything however often raftd is started.
 pub async fn scrub(engine: Arc<Engine>) {
     replayed(&engine.store).await;
-    let next = space::load(&engine.store.meta().read()).map_or(1, |tree| tree.next_ino.0);
+    let next = superblock::load(&engine.store.meta().read()).map_or(1, |tree| tree.next_ino.0);
     let mut from = Some(InodeNo(random_u64().unwrap_or(0) % next.max(1)));
     let mut made = 0;
     loop {
@@ -458,7 +459,7 @@ async fn look_at_log(engine: &Engine) {
 /// missing; what follows if not is in resync.rs.
 async fn look_at_records(store: &Store) {
     let meta = store.meta();
-    let (mut walk, mut is_lent) = (Walk::default(), meta.lend(SCRUB));
+    let (mut walk, mut is_lent) = (Walk::default(), meta.begin_export(SCRUB_EXPORT));
     while let Ok(true) = is_lent {
         let began = Instant::now();
         is_lent = block_in_place(|| walk.go_on(meta, began));
@@ -468,7 +469,7 @@ async fn look_at_records(store: &Store) {
         sleep(10 * began.elapsed()).await;
     }
     if matches!(is_lent, Ok(true)) && walk.misses_some() {
-        meta.misses_some();
+        meta.report_digest_mismatch();
     }
 }
 
@@ -477,7 +478,7 @@ async fn look_at_records(store: &Store) {
 struct Walk {
     /// Where others begin; empty at the end.
     next: Vec<u8>,
-    sum: Sum,
+    sum: DigestSum,
     /// As it was noted, with the entry of which it is.
     digest: Vec<u8>,
     applied: Vec<u8>,
@@ -487,7 +488,7 @@ impl Walk {
     /// Reads on for a millisecond.  False if somebody else needs the loan.
     fn go_on(&mut self, meta: &Meta, began: Instant) -> Result<bool, MetaError> {
         let from = std::mem::take(&mut self.next);
-        meta.lent(SCRUB, &from, |key, value| {
+        meta.read_export(SCRUB_EXPORT, &from, |key, value| {
             if began.elapsed() > MOMENT && key != from {
                 self.next = key.to_vec();
                 return false;
@@ -497,7 +498,7 @@ impl Walk {
                 LAST_APPLIED => self.applied = value.to_vec(),
                 _ => {}
             }
-            self.sum = self.sum.with(part(key, Some(value)));
+            self.sum = self.sum.with(digest_of(key, Some(value)));
             true
         })
     }
@@ -513,7 +514,7 @@ impl Walk {
 async fn look_at(engine: &Engine, ino: InodeNo) -> usize {
     let (store, mut next, mut made) = (&engine.store, 0, 0);
     loop {
-        let found = space::extents(&store.meta().read(), ino, next, 1);
+        let found = extent::extents(&store.meta().read(), ino, next, 1);
         let Some((extent, _)) = found.ok().and_then(|mut found| found.pop()) else {
             return made;
         };

@@ -38,8 +38,9 @@ use crate::cluster::membership::can_go;
 use crate::cluster::rejoin::rejoin;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
+use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
-use crate::fs::space::{self, Bitmap, BITS, EXTENT_BYTES};
+use crate::fs::superblock;
 use crate::meta::{Meta, MetaError};
 use crate::node::parent::Parent;
 use crate::node::Engine;
@@ -180,7 +181,7 @@ async fn differs(engine: &Engine) {
     let (peers, meta) = (engine.peers(), engine.store.meta());
     loop {
         peers.differs.notified().await;
-        if let Err(e) = block_in_place(|| meta.recount()) {
+        if let Err(e) = block_in_place(|| meta.recompute_digest()) {
             log_warn!(e, "tree");
         }
         // By then all have told their sums again.
@@ -282,7 +283,7 @@ async fn take_metadata(engine: &Engine, turn: usize) -> io::Result<Meta> {
             None => break,
         }
     }
-    match block_in_place(|| new.is_whole()).map_err(other)? {
+    match block_in_place(|| new.matches_digest()).map_err(other)? {
         true => Ok(new),
         false => Err(invalid("metadata were damaged on the way: begins again")),
     }
@@ -293,7 +294,7 @@ fn load(new: &Meta, parts: &[Bytes]) -> io::Result<()> {
     for part in parts {
         records.extend(unpack(part).ok_or_else(|| invalid("no metadata"))?);
     }
-    new.load(&records).map_err(other)
+    new.import(&records).map_err(other)
 }
 
 /// A file of which this node has another version, or none.
@@ -364,7 +365,7 @@ impl Taking {
         if self.engine.store.is_witness() {
             return Ok(self.upto);
         }
-        let tree = space::load(&self.new.read()).map_err(other)?;
+        let tree = superblock::load(&self.new.read()).map_err(other)?;
         let progress = &self.engine.taken;
         let set = |n: &AtomicU64, to| n.store(to, Ordering::Relaxed);
         set(&progress.files, 0);
@@ -446,7 +447,7 @@ impl Taking {
         let (mut asked, mut bytes) = (Vec::new(), 0);
         while bytes < ASK && asked.len() < EXTENTS_MAX {
             let Some(mut file) = self.file()? else { break };
-            let extents = space::extents(&self.new.read(), file.ino, file.extent, 1);
+            let extents = extent::extents(&self.new.read(), file.ino, file.extent, 1);
             let extent = extents.map_err(other)?.pop();
             let extent =
                 extent.filter(|(extent, _)| extent.saturating_mul(EXTENT_BYTES) < file.size);
@@ -603,7 +604,9 @@ impl Taking {
             if are.iter().any(|is| *is != Block::Given) {
                 self.reserve(asked)?;
             }
-            let count = (0..BITS).filter(|block| asked.bitmap.has(*block)).count();
+            let count = (0..EXTENT_BLOCKS)
+                .filter(|block| asked.bitmap.has(*block))
+                .count();
             let progress = &self.engine.taken;
             progress.blocks.fetch_add(count as u64, Ordering::Relaxed);
             self.unsynced_bytes += u64::from(asked.extent.len);
@@ -663,7 +666,7 @@ impl Taking {
             sums.resize(next as usize, UNKNOWN);
             at = next;
         }
-        store.put_sums(&self.new, ino, asked.extent.extent * BITS, &sums)
+        store.put_sums(&self.new, ino, asked.extent.extent * EXTENT_BLOCKS, &sums)
     }
 
     /// No other node has them right.  This one may; otherwise whoever reads them gets an
@@ -691,10 +694,10 @@ impl Taking {
     fn reserve(&self, asked: &Asked) -> io::Result<()> {
         let (data, extent) = (self.engine.store.data(), &asked.extent);
         let mut at = 0;
-        while at < BITS {
+        while at < EXTENT_BLOCKS {
             let is = asked.bitmap.has(at);
-            let end = (at..BITS).find(|block| asked.bitmap.has(*block) != is);
-            let end = end.unwrap_or(BITS);
+            let end = (at..EXTENT_BLOCKS).find(|block| asked.bitmap.has(*block) != is);
+            let end = end.unwrap_or(EXTENT_BLOCKS);
             if is {
                 let (offset, len) = (
                     extent.extent * EXTENT_BYTES + at * BLOCK,

@@ -20,9 +20,9 @@ use crate::env::clock::timeout;
 use crate::env::file::is_unreadable;
 use crate::env::random::random_u64;
 use crate::env::task::{block_in_place, spawn_blocking};
+use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
-use crate::fs::space::EXTENT_BYTES;
 use crate::meta::{Meta, MetaError};
 use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, Records};
 use crate::raft::config::Raft;
@@ -94,7 +94,7 @@ async fn new_loan(raft: &Raft, leases: &Leases, to: NodeId) -> Option<u64> {
     };
     timeout(CHECKPOINT_MAX, made).await.ok()??;
     let number = random_u64().ok()?;
-    match block_in_place(|| store.meta().lend(number)) {
+    match block_in_place(|| store.meta().begin_export(number)) {
         Ok(is_lent) => is_lent.then_some(number),
         Err(e) => {
             log_warn!(e, "resync");
@@ -105,7 +105,7 @@ async fn new_loan(raft: &Raft, leases: &Leases, to: NodeId) -> Option<u64> {
 
 fn pack(meta: &Meta, loan: u64, from: &[u8]) -> Result<Option<Records>, MetaError> {
     let (mut records, mut next) = (Vec::with_capacity(PART), None);
-    let is_lent = meta.lent(loan, from, |key, value| {
+    let is_lent = meta.read_export(loan, from, |key, value| {
         if !records.is_empty() && records.len() + key.len() + value.len() > PART {
             next = Some(key.to_vec());
             return false;
@@ -240,8 +240,8 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("dfsd-lend-{}", std::process::id()));
         std::fs::create_dir(&dir).unwrap();
         let meta = Meta::open(&dir, 1 << 20).unwrap();
-        meta.load(&[(b"a", b"xy"), (b"bc", b"")]).unwrap();
-        assert!(meta.lend(1).unwrap());
+        meta.import(&[(b"a", b"xy"), (b"bc", b"")]).unwrap();
+        assert!(meta.begin_export(1).unwrap());
         let packed = pack(&meta, 1, b"").unwrap().unwrap().records;
         let want = b"\x01\0\0\0\x02\0\0\0axy\x02\0\0\0\0\0\0\0bc";
         assert_eq!(packed.bytes().unwrap()[..], want[..]);

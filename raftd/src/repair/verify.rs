@@ -38,10 +38,11 @@
 use super::blocks;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn_blocking;
-use crate::fs::inode::{self, describe, Contents};
-use crate::fs::space::{extent_at, EXTENT, EXTENT_BYTES};
+use crate::fs::extent::{extent_at, EXTENT_BYTES};
+use crate::fs::inode::{self, Contents};
 use crate::fs::{member, path};
-use crate::meta::digest::Sum;
+use crate::meta::digest::DigestSum;
+use crate::meta::schema::{describe, EXTENT};
 use crate::meta::{self, MetaError};
 use crate::node::Engine;
 use crate::peer::wire::{PeerMsg, Span, Summed};
@@ -89,7 +90,7 @@ const RECHECK: Duration = Duration::from_secs(2);
 /// Bytes of a path that are shown.
 const PATH_MAX: usize = 4096;
 
-type Item = (Vec<u8>, Sum);
+type Item = (Vec<u8>, DigestSum);
 
 /// What there is in a range, in the order of its keys.
 #[derive(Default)]
@@ -101,20 +102,20 @@ struct Part {
 }
 
 impl Part {
-    fn sum(&self) -> Sum {
+    fn sum(&self) -> DigestSum {
         let sums = self.items.iter().map(|(_, sum)| *sum);
-        sums.fold(Sum::default(), Sum::with)
+        sums.fold(DigestSum::default(), DigestSum::with)
     }
 }
 
 /// What cannot be read is like nothing on any other node.
-fn unreadable(node: NodeId) -> Sum {
-    Sum(u64::MAX - node.0)
+fn unreadable(node: NodeId) -> DigestSum {
+    DigestSum(u64::MAX - node.0)
 }
 
 /// The sum that a node gives for a record or extent with a checksum mismatch.
-fn corrupt(node: NodeId) -> Sum {
-    Sum(u64::MAX / 2 - node.0)
+fn corrupt(node: NodeId) -> DigestSum {
+    DigestSum(u64::MAX / 2 - node.0)
 }
 
 /// From that key up to another, so many records or extents at most.
@@ -171,7 +172,7 @@ fn read_records(
             if looked == STEP {
                 return Ok(Some(key.to_vec()));
             }
-            items.push((key.to_vec(), meta::part(key, Some(value))));
+            items.push((key.to_vec(), meta::digest_of(key, Some(value))));
             looked += 1;
         }
     }
@@ -202,7 +203,7 @@ fn read_contents(
         let is_corrupt = blocks::mismatches(store, at, &read) && blocks::is_corrupt(store, at);
         let sum = match read {
             _ if is_corrupt => corrupt(node),
-            Ok(bytes) => meta::part(&key, Some(&bytes)),
+            Ok(bytes) => meta::digest_of(&key, Some(&bytes)),
             Err(e) => {
                 // It may have been removed just now.
                 if e.kind() != io::ErrorKind::NotFound {
@@ -503,7 +504,8 @@ impl Verify {
             let answers = self.ask(&nodes, &span).await;
             let applied = answers.values().map(|summed| summed.applied).max();
             span.after = applied.unwrap_or(0);
-            let sums: BTreeMap<NodeId, Sum> = answers.iter().map(|(n, s)| (*n, s.sum)).collect();
+            let sums: BTreeMap<NodeId, DigestSum> =
+                answers.iter().map(|(n, s)| (*n, s.sum)).collect();
             if is_same(sums.values().copied()) {
                 return;
             }
@@ -564,7 +566,7 @@ pub async fn recheck(engine: Arc<Engine>) {
                 .map(|summed| summed.sum);
             sums.push(sum.filter(|sum| *sum != corrupt(node)));
         }
-        match sums.into_iter().collect::<Option<Vec<Sum>>>() {
+        match sums.into_iter().collect::<Option<Vec<DigestSum>>>() {
             Some(sums) if is_same(sums.iter().copied()) => drop(differences.lock().remove(&key)),
             _ => sleep(RECHECK).await,
         }
@@ -616,14 +618,14 @@ async fn ask(engine: &Engine, node: NodeId, span: Span) -> Option<Summed> {
     }
 }
 
-fn is_same(mut sums: impl Iterator<Item = Sum>) -> bool {
+fn is_same(mut sums: impl Iterator<Item = DigestSum>) -> bool {
     let first = sums.next();
     sums.all(|sum| Some(sum) == first)
 }
 
 /// The keys that not all have, or not with the same sum.
 fn differing(nodes: impl Iterator<Item = Summed>) -> Vec<Vec<u8>> {
-    let mut sums = BTreeMap::<Vec<u8>, Vec<Sum>>::new();
+    let mut sums = BTreeMap::<Vec<u8>, Vec<DigestSum>>::new();
     let mut count = 0;
     for summed in nodes {
         count += 1;
@@ -631,14 +633,14 @@ fn differing(nodes: impl Iterator<Item = Summed>) -> Vec<Vec<u8>> {
             sums.entry(key).or_default().push(sum);
         }
     }
-    let differs = |sums: &[Sum]| sums.len() < count || !is_same(sums.iter().copied());
+    let differs = |sums: &[DigestSum]| sums.len() < count || !is_same(sums.iter().copied());
     let differing = sums.into_iter().filter(|(_, sums)| differs(sums));
     differing.map(|(key, _)| key).collect()
 }
 
 /// Those that have it otherwise than a majority, or all where there is none.
-fn odd(sums: &BTreeMap<NodeId, Sum>) -> Vec<NodeId> {
-    let count = |sum: &Sum| sums.values().filter(|other| *other == sum).count();
+fn odd(sums: &BTreeMap<NodeId, DigestSum>) -> Vec<NodeId> {
+    let count = |sum: &DigestSum| sums.values().filter(|other| *other == sum).count();
     let most = sums.values().find(|sum| 2 * count(sum) > sums.len());
     let odd = sums.iter().filter(|(_, sum)| Some(*sum) != most);
     odd.map(|(node, _)| *node).collect()

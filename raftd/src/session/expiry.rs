@@ -36,11 +36,10 @@
 
 use super::lease::now;
 use crate::env::clock::tick;
-use crate::fs::delegation::{self, Hold};
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
-use crate::fs::session::{self, Session};
-use crate::fs::{evict, lock};
+use crate::fs::session::{self, SessionRecord};
+use crate::fs::{delegation, lock, Delegation};
 use crate::peer::wire::Proposal;
 use crate::peer::{PeerView, Peers};
 use crate::raft::config::Raft;
@@ -144,7 +143,7 @@ impl Table {
 
     /// Whether the node was not heard of for too long, and so loses its locks
     /// now.
-    fn is_silent(&mut self, session: &Session, since: Duration, now: Duration) -> bool {
+    fn is_silent(&mut self, session: &SessionRecord, since: Duration, now: Duration) -> bool {
         let node = session.node;
         let heard = self.nodes.get(&node).copied().unwrap_or_default();
         if now.saturating_sub(heard.max(since))
@@ -162,13 +161,13 @@ impl Table {
 
     /// Whether the node loses that hold now.  Once that is decided it stays so, whoever
     /// speaks.
-    fn loses(&mut self, hold: &Hold, node: NodeId, since: Duration, now: Duration) -> bool {
+    fn loses(&mut self, hold: &Delegation, node: NodeId, since: Duration, now: Duration) -> bool {
         let heard = self.nodes.get(&node).copied().unwrap_or_default();
         let silent = now.saturating_sub(heard.max(since));
         let loses = match self.losing.get(&hold.session) {
             Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
             None if self.wanted.get(&node) > Some(&heard) => silent > HOLD_MAX,
-            None => !hold.is_whole() && silent > PART_MAX,
+            None => !hold.is_global() && silent > PART_MAX,
         };
         if loses {
             self.losing.insert(hold.session, (node, now));
@@ -206,18 +205,21 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, heard: Arc<Heard>) {
         tick(TICK).await;
         for (node, session) in silent(&raft, peers, &heard) {
             // What it has answered under them must not come when others have them.
-            let ops = [Op::LetGo { session }, Op::ExpireLocks { session }];
+            let ops = [
+                Op::ReleaseDelegation { session },
+                Op::ExpireLocks { session },
+            ];
             if take(&raft, &leases, ops).await {
                 log_warnx!("node {node}: not heard of, its locks are taken away");
             }
         }
         for (node, session) in silent_holders(peers, &heard) {
-            if take(&raft, &leases, [Op::LetGo { session }]).await {
+            if take(&raft, &leases, [Op::ReleaseDelegation { session }]).await {
                 log_warnx!("node {node}: unresponsive: revoking its delegation");
             }
         }
         for (node, session) in dead(&raft, peers, &heard, dead_after) {
-            if take(&raft, &leases, [Op::Away { session }]).await {
+            if take(&raft, &leases, [Op::EvictSession { session }]).await {
                 log_warnx!("node {node}: seems to be dead, what it holds open is let go");
             }
         }
@@ -283,7 +285,7 @@ fn silent_holders(peers: &Peers, heard: &Heard) -> Vec<(NodeId, SessionId)> {
 }
 
 /// All sessions, and whether they have locks.
-pub fn sessions(store: &Store) -> Vec<(SessionId, Session, bool)> {
+pub fn sessions(store: &Store) -> Vec<(SessionId, SessionRecord, bool)> {
     let meta = store.meta().read();
     let sessions = session::sessions(&meta).unwrap_or_default().into_iter();
     let has_locks = |id| lock::has_any(&meta, id).unwrap_or(false);
@@ -302,7 +304,7 @@ fn dead(
     let here = {
         let meta = store.meta().read();
         let mut sessions = session::sessions(&meta).unwrap_or_default();
-        sessions.retain(|(id, _)| !evict::is_away(&meta, *id).unwrap_or(true));
+        sessions.retain(|(id, _)| !session::is_evicted(&meta, *id).unwrap_or(true));
         sessions
     };
     let replication = raft.metrics().borrow_watched().replication.clone();
@@ -322,7 +324,7 @@ fn dead(
     let now = now();
     let settled = now.saturating_sub(SETTLED.min(dead_after));
     let mut dead = Vec::new();
-    for (session, Session { node, .. }) in here {
+    for (session, SessionRecord { node, .. }) in here {
         let heard = table.nodes.get(&node).copied().unwrap_or_default();
         let is_dead = node != peers.me.node
             && since < settled
@@ -349,12 +351,12 @@ fn seems_dead(view: &PeerView, has_log: bool, after: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fs::inode_set::Scope;
+    use crate::fs::inode_set::InodeSet;
 
     const S: Duration = Duration::from_secs(1);
 
-    fn session(node: NodeId, lease: Duration) -> Session {
-        Session {
+    fn session(node: NodeId, lease: Duration) -> SessionRecord {
+        SessionRecord {
             node,
             nonce: 1,
             lease,
@@ -382,10 +384,10 @@ mod tests {
     fn who_holds_the_tree_keeps_it_unless_others_want_it() {
         let (heard, node) = (Heard::default(), NodeId(2));
         heard.table.lock().nodes.insert(node, 100 * S);
-        let hold = Hold {
+        let hold = Delegation {
             session: SessionId(7),
             since: 8,
-            scope: Scope::all(),
+            scope: InodeSet::all(),
         };
         let loses = |at| heard.table.lock().loses(&hold, node, S, at * S);
         heard.table.lock().wanted.insert(NodeId(3), 101 * S);
@@ -400,10 +402,10 @@ mod tests {
 
     #[test]
     fn a_part_goes_in_the_end() {
-        let hold = Hold {
+        let hold = Delegation {
             session: SessionId(7),
             since: 8,
-            scope: Scope::default(),
+            scope: InodeSet::default(),
         };
         let mut table = Table::default();
         assert!(!table.loses(&hold, NodeId(2), S, 31 * S));

@@ -30,8 +30,8 @@
 use super::lease::Lease;
 use crate::env::clock::{tick, Instant};
 use crate::env::task::spawn;
-use crate::fs::lock::{self, Owner, Wish};
-use crate::fs::op::Op;
+use crate::fs::lock::{self, LockOwner};
+use crate::fs::op::{LockRequest, Op};
 use crate::fs::{Change, Outcome, Reply};
 use crate::mount::fs_error;
 use crate::raft::proposer::{How, Proposer};
@@ -146,7 +146,7 @@ impl Locks {
         self: &Arc<Self>,
         (mount, req): (u64, ReqId),
         ino: InodeNo,
-        wish: Wish,
+        wish: LockRequest,
         wait: bool,
         done: Done,
     ) {
@@ -179,7 +179,7 @@ impl Locks {
         let op = Op::Lock {
             ino,
             mount,
-            wish,
+            request: wish,
             wait,
         };
         // Under the lock: what is lost or left from now on is behind it.
@@ -206,10 +206,15 @@ impl Locks {
     }
 
     /// What is in the way of such a lock, as of what is applied here.
-    pub fn test(&self, mount: u64, ino: InodeNo, wish: &Wish) -> Result<Option<LockInfo>, FsError> {
+    pub fn test(
+        &self,
+        mount: u64,
+        ino: InodeNo,
+        wish: &LockRequest,
+    ) -> Result<Option<LockInfo>, FsError> {
         // Before its session is open this node has no lock.
         let session = self.proposer.session().unwrap_or(SessionId(0));
-        let owner = Owner {
+        let owner = LockOwner {
             session,
             mount,
             id: wish.owner,
@@ -228,7 +233,7 @@ impl Locks {
     /// Whoever waits with the ticket shall not, on whatever node.
     pub async fn cancel(&self, ticket: u64) -> Result<(), FsError> {
         let all = lock::list(&self.store.meta().read()).map_err(fs_error)?;
-        let waits = |locks: &lock::Locks| locks.waiting.iter().any(|w| w.index == ticket);
+        let waits = |locks: &lock::InodeLocks| locks.waiting.iter().any(|w| w.index == ticket);
         let found = all.into_iter().find(|(_, locks)| waits(locks));
         let (ino, _) = found.ok_or(FsError::NotFound)?;
         self.cancel_at(ino, ticket).await
@@ -280,7 +285,7 @@ impl Locks {
     /// What an entry has done; called in log order, after the answers to it.
     pub fn changed(self: &Arc<Self>, change: &Change, index: u64) {
         match change {
-            Change::Waited {
+            Change::LockWaitEnded {
                 session,
                 ticket,
                 result,

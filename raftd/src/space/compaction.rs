@@ -28,9 +28,10 @@
 
 use crate::env::clock::{sleep, tick, timeout, Instant};
 use crate::env::task::block_in_place;
+use crate::fs::capacity;
 use crate::fs::op::Op;
-use crate::fs::overwrite::{self, Limits};
-use crate::fs::space::{self, Capacity};
+use crate::fs::overwrite::{self, OverwriteLimits};
+use crate::fs::superblock::{self, Capacity};
 use crate::node::Engine;
 use crate::raft::proposer::{How, Proposer};
 use crate::session::expiry;
@@ -107,7 +108,7 @@ pub async fn report_capacity(engine: Arc<Engine>, proposer: Arc<Proposer>) {
             // While apply stands the tree does not hear what it was told.
             let was = told_crowded.unwrap_or_else(|| engine.is_crowded());
             let is = crowd.is_crowded(&room, was);
-            let mut mark = (is != was).then_some(Op::Crowded { node, is });
+            let mut mark = (is != was).then_some(Op::DiskPressure { node, active: is });
             let (mut ops, Capacity { bytes, inodes }) = (Vec::new(), room.holds);
             // Nobody shall go by the little that there is while others have the rest.
             ops.extend(mark.take_if(|_| is));
@@ -170,7 +171,7 @@ struct Room {
     written: u64,
     /// Bytes that may be overwritten; None if that takes no space.
     budget: Option<u64>,
-    limits: Limits,
+    limits: OverwriteLimits,
 }
 
 impl Room {
@@ -200,7 +201,7 @@ impl Crowd {
     /// There is little room, and some comes back with the next checkpoint.  That is
     /// waited for, but not long: others could go on removing.
     fn is_unsure(&mut self, room: &Room, store: &Store) -> bool {
-        if room.ours.is_some() || room.free.bytes >= space::SHORT / 2 {
+        if room.ours.is_some() || room.free.bytes >= superblock::LOW_SPACE / 2 {
             self.unsure = 0;
             return false;
         }
@@ -226,12 +227,12 @@ impl Crowd {
             let (most, least) = (most.max(ours), least.min(room.tree));
             self.had = Some((most, least));
             // Neither is exact.
-            took_more = most - ours > room.tree - least + space::SHORT / 4;
+            took_more = most - ours > room.tree - least + superblock::LOW_SPACE / 4;
         }
         let free = room.free.bytes;
         match was {
-            true => free < space::SHORT || !room.is_whole,
-            false => free < space::SHORT / 2 && took_more,
+            true => free < superblock::LOW_SPACE || !room.is_whole,
+            false => free < superblock::LOW_SPACE / 2 && took_more,
         }
     }
 }
@@ -253,14 +254,14 @@ async fn look(engine: &Engine) -> Option<Room> {
             return None;
         }
     };
-    let map = match store.meta().room() {
+    let map = match store.meta().space() {
         Ok(map) => map,
         Err(e) => {
             log_warn!(e, "metadata");
             return None;
         }
     };
-    let tree = space::load(&store.meta().read()).ok()?;
+    let tree = superblock::load(&store.meta().read()).ok()?;
     let limits = overwrite::load(&store.meta().read()).ok()?;
     let reserve = limits::reserve(engine.conf().reserve, room.all);
     let placed = store.log().placed().bytes();
@@ -274,7 +275,7 @@ async fn look(engine: &Engine) -> Option<Room> {
         inodes: room.inodes.min(metadata / BLOCK),
     };
     // What is gone of the reserve is restored before anything else is taken.
-    let bytes = tree.taken().saturating_mul(BLOCK);
+    let bytes = tree.disk_blocks().saturating_mul(BLOCK);
     let bytes = bytes.saturating_add(room.bytes).saturating_sub(kept);
     let inodes = tree.records().saturating_add(free.inodes);
     let files = tree.used_blocks.saturating_mul(BLOCK);
@@ -332,7 +333,12 @@ pub async fn move_floor(engine: Arc<Engine>, proposer: Arc<Proposer>) {
             log_debug!("floor {floor}");
             proposed = floor;
             // Not later: what it was judged by may have changed.
-            propose(&proposer, Op::Floor { index: floor }, FLOOR_TIMEOUT).await;
+            propose(
+                &proposer,
+                Op::SetCompactionIndex { index: floor },
+                FLOOR_TIMEOUT,
+            )
+            .await;
         }
     }
 }
@@ -346,7 +352,7 @@ pub fn log_limit(engine: &Engine) -> u64 {
     let now = Instant::now();
     let meta = engine.store.meta().read();
     let mut disks = engine.disks.lock();
-    let holds = space::bytes(&meta)
+    let holds = capacity::bytes(&meta)
         .map(|(id, tree)| {
             (
                 id,
@@ -358,7 +364,7 @@ pub fn log_limit(engine: &Engine) -> u64 {
         })
         .filter(|(id, _)| is_up(*id))
         .map(|(_, holds)| holds);
-    let tree = space::load(&meta).map_or(0, |all| all.taken().saturating_mul(BLOCK));
+    let tree = superblock::load(&meta).map_or(0, |all| all.disk_blocks().saturating_mul(BLOCK));
     limits::log_limit(engine.conf().log_limit, holds.min().unwrap_or(log), tree)
 }
 
@@ -574,7 +580,7 @@ mod tests {
                 ours: ours.map(|ours| ours * MIB),
                 written: 0,
                 budget: None,
-                limits: Limits::default(),
+                limits: OverwriteLimits::default(),
             };
             crowd.is_crowded(&room, was)
         };

@@ -87,11 +87,11 @@ fn next(v: &View<'_>, recounts: bool) -> Result<Vec<Op>, MetaError> {
     if trim::is_due(v).unwrap_or(false) {
         ops.extend(repeat_n(Op::Trim, TRIMS));
     }
-    if orphan::is_unreaped(v)? {
-        ops.push(Op::Reap { max: BATCH });
+    if orphan::is_reap_due(v)? {
+        ops.push(Op::ReapOrphans { max: BATCH });
     }
     if let Some(tree) = quota::unfinished(v)? {
-        ops.push(Op::Adopt { tree, max: BATCH });
+        ops.push(Op::ScanQuota { tree, max: BATCH });
     }
     if recounts && recount::is_due(v)? {
         ops.push(Op::Recount);

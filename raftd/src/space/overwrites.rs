@@ -16,7 +16,7 @@
 
 use crate::env::clock::Instant;
 use crate::fs::op::Op;
-use crate::fs::overwrite::{Limits, SINCE};
+use crate::fs::overwrite::{OverwriteLimits, SINCE};
 use crate::node::Engine;
 use common::fs::{NodeId, BLOCK};
 use std::time::Duration;
@@ -44,7 +44,12 @@ pub struct Reporter {
 impl Reporter {
     /// The operations to propose.  `budget` is None if this node overwrites in place, and
     /// was measured together with `limits`.
-    pub fn report(&mut self, engine: &Engine, limits: &Limits, budget: Option<u64>) -> Vec<Op> {
+    pub fn report(
+        &mut self,
+        engine: &Engine,
+        limits: &OverwriteLimits,
+        budget: Option<u64>,
+    ) -> Vec<Op> {
         if engine.store.level() < SINCE {
             return Vec::new();
         }
@@ -64,7 +69,7 @@ impl Reporter {
     fn own(
         &mut self,
         node: NodeId,
-        limits: &Limits,
+        limits: &OverwriteLimits,
         budget: Option<u64>,
         now: Instant,
     ) -> Option<Op> {
@@ -102,7 +107,7 @@ mod tests {
                 blocks.map(|n| n * BLOCK),
                 start + Duration::from_secs(second),
             );
-            match reporter.own(node, &Limits { written, nodes }, budget, now) {
+            match reporter.own(node, &OverwriteLimits { written, nodes }, budget, now) {
                 Some(Op::OverwriteLimit { limit, .. }) => Some(limit),
                 _ => None,
             }

@@ -361,7 +361,7 @@ fn put_dead(meta: &Meta, dead: &[InodeNo]) -> Result<(), MetaError> {
 
 /// What the last checkpoint may have left to unlink.
 pub(super) fn dead(meta: &Meta) -> Result<Vec<InodeNo>, MetaError> {
-    match meta.get_committed(DEAD)? {
+    match meta.get_checkpointed(DEAD)? {
         Some(value) => meta::decode(&value, "dead files"),
         None => Ok(Vec::new()),
     }

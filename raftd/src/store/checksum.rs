@@ -34,10 +34,10 @@ use super::data::Data;
 use super::data_path::sums_of;
 use super::Store;
 use crate::env::file::is_unreadable;
+use crate::fs::extent::{self, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
-use crate::fs::space::{self, BITS, EXTENT_BYTES};
 use crate::fs::DataOp;
-use crate::meta::{Meta, MetaError, View, CONTENT_SUMS};
+use crate::meta::{Meta, MetaError, View, BLOCK_CHECKSUMS};
 use common::checksum::{self, block_checksum, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
 use common::{log_warn, log_warnx};
@@ -48,7 +48,7 @@ pub const IN_RECORD: u64 = 16;
 const SUM: usize = 4;
 
 fn key(ino: InodeNo) -> Vec<u8> {
-    [CONTENT_SUMS, &ino.0.to_be_bytes()].concat()
+    [BLOCK_CHECKSUMS, &ino.0.to_be_bytes()].concat()
 }
 
 /// One that the disk has changed is as good as none: it is made anew.
@@ -125,10 +125,13 @@ impl Store {
         let Some(Contents::Backing { size, .. }) = inode.map(|inode| inode.contents) else {
             return Ok(());
         };
-        let extents = space::extents(&self.meta.read(), ino, 0, usize::MAX);
+        let extents = extent::extents(&self.meta.read(), ino, 0, usize::MAX);
         for (extent, bitmap) in extents.map_err(io::Error::other)? {
-            let first = extent * BITS;
-            let count = size.div_ceil(BLOCK).saturating_sub(first).min(BITS);
+            let first = extent * EXTENT_BLOCKS;
+            let count = size
+                .div_ceil(BLOCK)
+                .saturating_sub(first)
+                .min(EXTENT_BLOCKS);
             let mut sums = self.sums(ino, first, count)?;
             sums.resize(count as usize, UNKNOWN);
             // The checksums may be gone too, and without one the hole would pass for data.

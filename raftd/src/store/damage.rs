@@ -15,7 +15,7 @@
 //! The extents of file data that are corrupt or suspect, and are queued for repair.
 
 use crate::env::clock::Instant;
-use crate::fs::space::EXTENT_BYTES;
+use crate::fs::extent::EXTENT_BYTES;
 use crate::util::Mutex;
 use common::fs::{InodeNo, BLOCK};
 use std::collections::BTreeMap;

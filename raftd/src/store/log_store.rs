@@ -32,7 +32,8 @@ use super::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 use super::wal::{self, payload_offset, Index, Kind, Place, Replayed, Segment, Wal, WalStats};
 use super::wal::{Before, Misfit, Record, SegmentId, WalError, Written};
 use crate::env::task::spawn_blocking;
-use crate::fs::payload::{At, Payload};
+use crate::fs::payload::{Location, Payload};
+use crate::store::logged_payload::LoggedPayload;
 use crate::util::{invalid, Mutex, MutexGuard};
 use bytes::Bytes;
 use common::fs::NodeId;
@@ -718,11 +719,11 @@ fn entry(stretch: &Stretch, place: Place, body: &[u8]) -> io::Result<Entry> {
         if payload.len > 0 {
             let piece = stretch.pieces.get(place.index);
             let placed = piece.as_ref().map_or(0, |piece| piece.size() as u32);
-            payload.at = At::Log {
+            payload.at = Location::Log(Arc::new(LoggedPayload {
                 segment: segment.clone(),
                 offset: payload_offset(place.offset, payload.len.saturating_sub(placed)),
                 piece,
-            };
+            }));
         }
     }
     Ok(entry)

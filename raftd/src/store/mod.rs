@@ -56,6 +56,7 @@ pub mod datadir;
 pub mod indirect;
 pub mod limits;
 pub mod log_store;
+pub mod logged_payload;
 mod open;
 pub mod position;
 pub mod salvage;
@@ -68,9 +69,8 @@ use self::damage::Wrong;
 use crate::env::clock::unix_time;
 use crate::env::exit;
 use crate::env::file::{self, Disk};
-use crate::meta;
-use crate::meta::digest::Digests;
-use crate::meta::{Meta, MetaError};
+use crate::meta::digest::DigestHistory;
+use crate::meta::{self, Meta, MetaError};
 use crate::store::datadir::identity;
 use crate::store::datadir::identity::Owner;
 use crate::store::datadir::key;
@@ -229,7 +229,7 @@ pub struct Store {
     shown: AtomicU64,
     /// That of the tree's counters, for those who cannot wait for apply.
     floor: AtomicU64,
-    digests: Digests,
+    digests: DigestHistory,
     data: Data,
     log: LogStore,
     at: tokio::sync::Mutex<At>,
@@ -302,7 +302,7 @@ impl Store {
             meta,
             shown: AtomicU64::new(0),
             floor: AtomicU64::new(floor),
-            digests: Digests::default(),
+            digests: DigestHistory::default(),
             data,
             log,
             published: watch::Sender::new(position.clone()),
@@ -580,7 +580,7 @@ impl Store {
     }
 
     /// Of the tree as of the last entries.
-    pub fn digests(&self) -> &Digests {
+    pub fn digests(&self) -> &DigestHistory {
         &self.digests
     }
 

@@ -131,8 +131,8 @@ impl Found {
         let meta = self.open_meta(opts.map_size)?;
         // On a store that is not empty it does nothing.
         fs::apply::init(&mut meta.write())?;
-        let floor = fs::space::floor(&meta.read())?;
-        let level = fs::member::level(&meta.read())?;
+        let floor = fs::superblock::compaction_index(&meta.read())?;
+        let level = fs::member::cluster_version(&meta.read())?;
         let position = Position::load(&meta)?;
         let log = self.open_log(opts, &position)?;
         let purged = log.purged().map(|id| id.index);
@@ -155,7 +155,7 @@ impl Found {
         }
         let meta = Meta::open(&self.dir.join("meta"), map_size)?;
         if self.database == Database::Suspect {
-            meta.read_all()?;
+            meta.verify_records()?;
         }
         crash::end(&self.dir, self.database).map_err(at(&self.dir))?;
         Ok(meta)

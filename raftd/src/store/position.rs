@@ -34,10 +34,10 @@ impl Position {
     /// What the last checkpoint committed.
     pub(super) fn load(meta: &meta::Meta) -> Result<Position, MetaError> {
         let mut position = Position::default();
-        if let Some(value) = meta.get_committed(meta::LAST_APPLIED)? {
+        if let Some(value) = meta.get_checkpointed(meta::LAST_APPLIED)? {
             position.last_applied = Some(meta::decode(&value, "last applied")?);
         }
-        if let Some(value) = meta.get_committed(meta::MEMBERSHIP)? {
+        if let Some(value) = meta.get_checkpointed(meta::MEMBERSHIP)? {
             position.membership = meta::decode(&value, "membership")?;
         }
         Ok(position)

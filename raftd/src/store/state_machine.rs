@@ -50,7 +50,7 @@ use crate::fs::inode::inode_key;
 use crate::fs::op::{Command, Op, Origin};
 use crate::fs::payload::Payload;
 use crate::fs::{self, Change, DataOp, Effects, Verdict};
-use crate::meta::{self, MetaError, Writer};
+use crate::meta::{self, MetaError, WriteView};
 use crate::util::invalid;
 use bytes::Bytes;
 use common::fs::{InodeNo, NodeId, Time};
@@ -178,7 +178,8 @@ impl Applier {
             true => block_in_place(|| Handle::current().block_on(self.entry(entry)))?,
             false => self.entry(entry).await?,
         };
-        let delegates = |change: &Change| matches!(change, Change::Hold(_) | Change::LetGo(_));
+        let delegates =
+            |change: &Change| matches!(change, Change::Delegated(_) | Change::DelegationEnded(_));
         if applied.changes.iter().any(delegates) {
             let holds = fs::delegation::with_nodes(&self.store.meta.read()).unwrap_or_default();
             let me = self.store.owner().node;
@@ -233,7 +234,7 @@ impl Applier {
         }
         at.position.last_applied = Some(entry.log_id);
         store.log.placed().set_applied(index);
-        store.digests.note(index, store.meta.read().sum());
+        store.digests.record(index, store.meta.read().digest());
         drop(at);
         store.count(bytes);
         Ok(applied)
@@ -308,8 +309,8 @@ impl Applier {
         // all that a terabyte has.
         let long = match &step.0.op {
             Op::Setattr { set, .. } => set.size.is_some(),
-            Op::Fallocate { .. } | Op::Release { .. } | Op::OpenSession { .. } => true,
-            Op::Trim | Op::Reap { .. } | Op::Recount => true,
+            Op::Fallocate { .. } | Op::ReleaseOrphans { .. } | Op::OpenSession { .. } => true,
+            Op::Trim | Op::ReapOrphans { .. } | Op::Recount => true,
             _ => false,
         };
         match blocking(long, || self.try_metadata(index, step, ends)) {
@@ -345,14 +346,14 @@ impl Applier {
             None => 0,
         };
         let (verdict, effects) = match answered {
-            Some(hold) => fs::apply::confirm(&mut tx, index, cmd, *hold)?,
+            Some(hold) => fs::apply::apply_acknowledged(&mut tx, index, cmd, *hold)?,
             None => fs::apply::apply(&mut tx, index, cmd)?,
         };
         if let Some(log_id) = ends {
             tx.save(meta::LAST_APPLIED, &log_id, "last applied")?;
         }
-        if matches!(cmd.op, Op::Floor { .. }) {
-            let floor = fs::space::floor(&tx)?;
+        if matches!(cmd.op, Op::SetCompactionIndex { .. }) {
+            let floor = fs::superblock::compaction_index(&tx)?;
             self.store.floor.store(floor, Ordering::SeqCst);
         }
         let first = |op: &DataOp| match op {
@@ -490,7 +491,7 @@ struct Record {
 }
 
 impl Record {
-    fn get(tx: &Writer<'_>, ino: InodeNo) -> Result<Record, MetaError> {
+    fn get(tx: &WriteView<'_>, ino: InodeNo) -> Result<Record, MetaError> {
         let value = tx.get(&inode_key(ino))?.map(<[u8]>::to_vec);
         Ok(Record { ino, value })
     }
@@ -505,7 +506,7 @@ impl Record {
         }
     }
 
-    fn put(self, tx: &mut Writer<'_>) -> Result<(), MetaError> {
+    fn put(self, tx: &mut WriteView<'_>) -> Result<(), MetaError> {
         match self.value {
             Some(value) => tx.put(&inode_key(self.ino), value),
             None => tx.delete(&inode_key(self.ino))?,

@@ -20,7 +20,7 @@
 use super::{Attachment, Done, How, Proposer, Room};
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::batch;
-use crate::fs::inode_set::Scope;
+use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Op};
 use crate::fs::payload::Payload;
 use crate::util::MutexGuard;
@@ -64,7 +64,7 @@ impl Proposer {
             .lock()
             .pending
             .iter()
-            .any(|p| p.op.changes_tree())
+            .any(|p| p.op.is_mutation())
     }
 
     /// Waits until no mutation is pending, or until that time.
@@ -85,7 +85,10 @@ impl Proposer {
         done: Done,
     ) {
         let op = match batch::item(&cmd) {
-            Ok(items) => Op::Run { hold, items },
+            Ok(items) => Op::Batch {
+                delegation: hold,
+                items,
+            },
             Err(e) => fatalx!("ahead: {e}"),
         };
         let how = How {
@@ -122,14 +125,14 @@ impl Proposer {
     pub fn take_speculative(
         &self,
         _order: &MutexGuard<'_, u64>,
-        depends: impl Fn(&Op, &Scope) -> bool,
+        depends: impl Fn(&Op, &InodeSet) -> bool,
     ) -> Vec<Done> {
         let mut window = self.window.lock();
-        let (mut lost, mut taken) = (Scope::default(), Vec::new());
+        let (mut lost, mut taken) = (InodeSet::default(), Vec::new());
         for p in &mut window.pending {
             if p.foreseen.take().is_some() {
-                lost.add(&Scope::of(batch::ops(&p.op).iter().flat_map(Op::inodes)));
-            } else if !p.op.changes_tree() || !depends(&p.op, &lost) {
+                lost.add(&InodeSet::of(batch::ops(&p.op).iter().flat_map(Op::inodes)));
+            } else if !p.op.is_mutation() || !depends(&p.op, &lost) {
                 continue;
             }
             (p.op, p.payload, p.room) = (Op::Nop, Payload::none(), None);

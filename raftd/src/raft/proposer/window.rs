@@ -128,7 +128,7 @@ impl Window {
                 }
                 return None;
             }
-            Verdict::Held { .. } => {
+            Verdict::Blocked { .. } => {
                 // What was sent behind it comes upon a gap.
                 (self.held, self.gap) = (true, Some(seq));
                 self.probe = None;
@@ -137,8 +137,8 @@ impl Window {
                 return None;
             }
             // fused/loss.rs replaces it.
-            Verdict::Lost => return None,
-            Verdict::Retired => fatalx!("session retired: another raftd runs as this node"),
+            Verdict::DelegationLost => return None,
+            Verdict::SessionEnded => fatalx!("session retired: another raftd runs as this node"),
         };
         if seq != self.first {
             return None;
@@ -201,9 +201,9 @@ impl Window {
         let (mut bytes, mut last, mut of_run) = (0, None, 0);
         let mut runs: Vec<Vec<&Pending>> = Vec::new();
         for (i, p) in self.pending.iter().enumerate().skip(skip).take(BATCH_OPS) {
-            let len = p.payload.len as usize + p.op.run_len();
+            let len = p.payload.len as usize + p.op.batch_len();
             (bytes, of_run) = (bytes + len, of_run + len);
-            let is_held = self.held && p.op.changes_tree();
+            let is_held = self.held && p.op.is_mutation();
             if is_held || bytes > BATCH_BYTES && last.is_some() {
                 break;
             }
@@ -240,7 +240,9 @@ impl Pending {
     /// Whether both can be in one entry: answered ahead, and for the same fused.
     fn is_like(&self, other: &Pending) -> bool {
         match (&self.op, &other.op) {
-            (Op::Run { hold: a, .. }, Op::Run { hold: b, .. }) => a == b && self.from == other.from,
+            (Op::Batch { delegation: a, .. }, Op::Batch { delegation: b, .. }) => {
+                a == b && self.from == other.from
+            }
             _ => false,
         }
     }
@@ -264,11 +266,11 @@ fn joined(run: &[&Pending]) -> (Op, Payload) {
         return (Op::Nop, Payload::none());
     };
     let mut op = first.op.clone();
-    let Op::Run { items, .. } = &mut op else {
+    let Op::Batch { items, .. } = &mut op else {
         return (op, first.payload.clone());
     };
     for p in others {
-        if let Op::Run { items: more, .. } = &p.op {
+        if let Op::Batch { items: more, .. } = &p.op {
             items.extend_from_slice(more);
         }
     }

@@ -19,7 +19,7 @@
 //! largest number of entries.  Appending to a log, replacing a file, or creating and removing a
 //! lock file is not growth.  An inode that has left the table never enters it again.
 
-use crate::fs::inode_set::Scope;
+use crate::fs::inode_set::InodeSet;
 use common::fs::InodeNo;
 use std::collections::HashMap;
 
@@ -72,7 +72,7 @@ impl Filling {
         self.entries.contains_key(&ino)
     }
 
-    pub fn covers(&self, scope: &Scope) -> bool {
+    pub fn covers(&self, scope: &InodeSet) -> bool {
         scope.inodes().all(|ino| self.has(ino))
     }
 
@@ -194,9 +194,9 @@ mod tests {
     fn only_new_directories_are_filled() {
         let mut filling = tree();
         filling.created(OLD, b"lock", InodeNo(5), false);
-        assert!(filling.covers(&Scope::of([TOP, SUB, FILE])));
+        assert!(filling.covers(&InodeSet::of([TOP, SUB, FILE])));
         assert!(!filling.has(OLD) && !filling.has(InodeNo(5)));
-        assert!(!filling.covers(&Scope::all()) && !filling.is_bulk());
+        assert!(!filling.covers(&InodeSet::all()) && !filling.is_bulk());
         let place = filling.place(FILE).unwrap();
         assert_eq!((place.base, place.parent), (OLD, SUB));
         assert_eq!(place.path, b"/top/sub/file");

@@ -39,10 +39,9 @@ pub use self::recall::Wants;
 use super::expiry::Heard;
 use super::lease::{Lease, HOLD};
 use crate::env::clock::{tick, Instant};
-use crate::fs::delegation::{self, Hold};
-use crate::fs::inode_set::{self, Scope};
+use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, RenameHow};
-use crate::fs::{session, Change, Verdict};
+use crate::fs::{delegation, footprint, session, Change, Delegation, Verdict};
 use crate::peer::Peers;
 use crate::raft::proposer::{Done, How, Proposer, Room};
 use crate::raft::read_index::Barrier;
@@ -90,7 +89,7 @@ pub struct Ahead {
 enum Own {
     Nothing,
     /// With the time of the grant.
-    Holds(Arc<Hold>, Instant),
+    Holds(Arc<Delegation>, Instant),
     /// The log has ended it.  LetGo is still to be proposed, to end the record of that.
     Revoked,
     /// LetGo is proposed, and also ends whatever is granted before it.
@@ -131,7 +130,7 @@ impl Ahead {
     }
 
     /// The delegation, while its lease lasts.
-    pub fn hold(&self) -> Option<Arc<Hold>> {
+    pub fn hold(&self) -> Option<Arc<Delegation>> {
         match &*self.own.lock() {
             Own::Holds(hold, _) if self.lease.holds() => Some(hold.clone()),
             _ => None,
@@ -139,7 +138,7 @@ impl Ahead {
     }
 
     /// The delegation, if the speculative state also includes every pending mutation.
-    pub fn foreseen(&self) -> Option<Arc<Hold>> {
+    pub fn foreseen(&self) -> Option<Arc<Delegation>> {
         let is_on = self.proposer.is_ahead() && self.is_clear();
         is_on.then(|| self.hold())?
     }
@@ -149,7 +148,7 @@ impl Ahead {
     }
 
     /// The delegations of other nodes, as far as this one has applied the log.
-    fn of_others(&self) -> Vec<(NodeId, Hold)> {
+    fn of_others(&self) -> Vec<(NodeId, Delegation)> {
         let mut holds = delegation::with_nodes(&self.store.meta().read()).unwrap_or_default();
         holds.retain(|(node, _)| *node != self.peers.me.node);
         holds
@@ -169,9 +168,9 @@ impl Ahead {
     }
 
     /// The inodes that the operation needs; all of them if a record is damaged.
-    pub fn touched(&self, op: &Op) -> Scope {
-        let touched = Scope::touched(&self.store.meta().read_ahead(), op);
-        touched.unwrap_or_else(|_| Scope::all())
+    pub fn touched(&self, op: &Op) -> InodeSet {
+        let touched = InodeSet::touched(&self.store.meta().read_speculative(), op);
+        touched.unwrap_or_else(|_| InodeSet::all())
     }
 
     /// A mount with `ahead yes` has created this inode as `name` in `parent`.
@@ -197,7 +196,7 @@ impl Ahead {
                 how,
                 ..
             } if !self.filling.lock().is_empty() => {
-                let named = inode_set::named(&self.store.meta().read_ahead(), op);
+                let named = footprint::named(&self.store.meta().read_speculative(), op);
                 let Ok([Some(source), target]) = named else {
                     return;
                 };
@@ -221,7 +220,7 @@ impl Ahead {
     }
 
     /// The place that the operation changes, if all of `touched` is being filled.
-    pub fn place(&self, op: &Op, touched: &Scope) -> Option<Place> {
+    pub fn place(&self, op: &Op, touched: &InodeSet) -> Option<Place> {
         let filling = self.filling.lock();
         match op.entry() {
             _ if !filling.covers(touched) => None,
@@ -242,8 +241,8 @@ impl Ahead {
             return;
         }
         if let Some(room) = self.proposer.try_room(0) {
-            let scope = Scope::of([dir]);
-            self.propose(Op::HoldPart { scope }, room, Box::new(|_, _| {}));
+            let scope = InodeSet::of([dir]);
+            self.propose(Op::AcquirePartial { scope }, room, Box::new(|_, _| {}));
         }
     }
 
@@ -251,7 +250,7 @@ impl Ahead {
         let how = How {
             deadline: Instant::now() + NO_DEADLINE,
             from: None,
-            awaited: matches!(op, Op::LetGo { .. }),
+            awaited: matches!(op, Op::ReleaseDelegation { .. }),
         };
         self.proposer.propose(op, Bytes::new(), how, room, done);
     }
@@ -275,16 +274,16 @@ impl Ahead {
         let own = self.proposer.session();
         for change in &applied.changes {
             match change {
-                Change::Hold(hold) if Some(hold.session) == own => self.granted(hold),
-                Change::LetGo(session) if Some(*session) == own => self.ended(),
-                Change::LetGo(session) => self.other_has_let_go(*session),
+                Change::Delegated(hold) if Some(hold.session) == own => self.granted(hold),
+                Change::DelegationEnded(session) if Some(*session) == own => self.ended(),
+                Change::DelegationEnded(session) => self.other_has_let_go(*session),
                 _ => {}
             }
         }
         let session = applied.origin.map(|origin| origin.session);
         match (session, applied.verdicts.first()) {
-            (_, Some(Verdict::Held { by })) if session == own => self.refused_for(by),
-            (Some(other), Some(Verdict::Held { .. })) => {
+            (_, Some(Verdict::Blocked { by })) if session == own => self.refused_for(by),
+            (Some(other), Some(Verdict::Blocked { .. })) => {
                 self.refused.lock().insert(other, Instant::now());
             }
             (Some(other), Some(Verdict::Done(_))) => drop(self.refused.lock().remove(&other)),
@@ -292,7 +291,7 @@ impl Ahead {
         }
     }
 
-    fn granted(&self, hold: &Hold) {
+    fn granted(&self, hold: &Delegation) {
         let mut own = self.own.lock();
         let since = match *own {
             Own::Nothing => Instant::now(),
@@ -325,7 +324,7 @@ impl Ahead {
         let _order = self.proposer.stop_ahead();
         let own = self.own.clone();
         let done = Box::new(move |_, _| *own.lock() = Own::Nothing);
-        self.propose(Op::LetGo { session }, room, done);
+        self.propose(Op::ReleaseDelegation { session }, room, done);
     }
 
     /// Before a clean stop: commits what was acknowledged, if a quorum answers in time.

@@ -20,9 +20,9 @@
 
 use super::{Ahead, ASK_TIMEOUT};
 use crate::env::clock::{sleep, Instant};
-use crate::fs::delegation::Hold;
-use crate::fs::inode_set::Scope;
+use crate::fs::inode_set::InodeSet;
 use crate::fs::op::Op;
+use crate::fs::Delegation;
 use crate::peer::wire::PeerMsg;
 use crate::util::Mutex;
 use common::fs::{FsError, NodeId, SessionId};
@@ -91,29 +91,29 @@ impl Ahead {
     /// Call after a read barrier.  Waits until this node has applied what other nodes have
     /// acknowledged for these inodes.  A reader of particular inodes ends their delegation; one
     /// that cannot name its inodes does not end all delegations for that.
-    pub async fn others(&self, scope: &Scope, deadline: Instant) -> Result<(), FsError> {
+    pub async fn others(&self, scope: &InodeSet, deadline: Instant) -> Result<(), FsError> {
         let wants = match scope.is_all() {
             true => Wants::Flush,
             false => Wants::Return,
         };
         let mut holds = self.of_others();
-        holds.retain(|(_, hold)| hold.scope.meets(scope));
+        holds.retain(|(_, hold)| hold.scope.intersects(scope));
         self.recall_all(&holds, wants, deadline).await
     }
 
     /// The delegations of other nodes for which the log would refuse this operation.
-    pub fn in_the_way(&self, op: &Op) -> Vec<(NodeId, Hold)> {
+    pub fn in_the_way(&self, op: &Op) -> Vec<(NodeId, Delegation)> {
         let mut holds = self.of_others();
         if !holds.is_empty() {
             let touched = self.touched(op);
-            holds.retain(|(_, hold)| hold.scope.meets(&touched));
+            holds.retain(|(_, hold)| hold.scope.intersects(&touched));
         }
         holds
     }
 
     pub async fn recall_all(
         &self,
-        holds: &[(NodeId, Hold)],
+        holds: &[(NodeId, Delegation)],
         wants: Wants,
         deadline: Instant,
     ) -> Result<(), FsError> {
@@ -125,7 +125,7 @@ impl Ahead {
     async fn recall(
         &self,
         node: NodeId,
-        hold: &Hold,
+        hold: &Delegation,
         mut wants: Wants,
         deadline: Instant,
     ) -> Result<(), FsError> {
@@ -146,13 +146,13 @@ impl Ahead {
         }
     }
 
-    fn lasts(&self, hold: &Hold) -> bool {
+    fn lasts(&self, hold: &Delegation) -> bool {
         let holds = self.of_others();
         holds.iter().any(|(_, now)| now.since == hold.since)
     }
 
     /// Shares one recall among all callers that arrive while another is in flight.
-    async fn ask_together(&self, holder: NodeId, hold: &Hold, wants: Wants) -> Option<u64> {
+    async fn ask_together(&self, holder: NodeId, hold: &Delegation, wants: Wants) -> Option<u64> {
         let Recalls { callers, sent, .. } = &self.recalls;
         let number = callers.fetch_add(1, Ordering::SeqCst) + 1;
         let sent = sent.lock().entry(holder).or_default().clone();
@@ -238,7 +238,7 @@ impl Ahead {
         }
     }
 
-    async fn end(&self, node: NodeId, hold: &Hold) {
+    async fn end(&self, node: NodeId, hold: &Delegation) {
         while self.lasts(hold) {
             let deadline = Instant::now() + ASK_TIMEOUT;
             let _ = self.recall(node, hold, Wants::Return, deadline).await;

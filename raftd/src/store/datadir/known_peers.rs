@@ -33,7 +33,7 @@
 
 use super::key::PublicKey;
 use crate::env::file;
-use crate::fs::member::Identity;
+use crate::fs::op::Identity;
 use crate::util::{Mutex, MutexGuard};
 use common::fs::NodeId;
 use std::collections::{BTreeMap, BTreeSet};

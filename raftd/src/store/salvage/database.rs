@@ -19,11 +19,11 @@
 //! reaches as far from there.  A database is whole if its records add up to its digest.
 
 use super::next;
-use crate::fs::check::{take_stray, Notes, Subject};
-use crate::fs::inode::describe;
-use crate::meta::digest::Sum;
-use crate::meta::pages::{Lost, Pages, Walked};
-use crate::meta::{decode, part, Meta, MetaError, DIGEST, LAST_APPLIED};
+use crate::fs::fsck::{import_stray, Notes, Subject};
+use crate::meta::digest::DigestSum;
+use crate::meta::pages::{LostKeys, Pages, WalkResult};
+use crate::meta::schema::describe;
+use crate::meta::{decode, digest_of, Meta, MetaError, DIGEST, LAST_APPLIED};
 use crate::store::log_store::remains::Remains;
 use crate::store::types::LogId;
 use std::fmt;
@@ -40,7 +40,7 @@ const SHARED: &[u8] = b"\"";
 pub struct Database {
     /// The directory, its file and the root of the records.
     source: Option<(&'static str, Rc<Pages>, Option<usize>)>,
-    walked: Walked,
+    walked: WalkResult,
     /// It has every record of the file system.
     pub is_whole: bool,
     /// The last entry in it, and the last that the log can add.
@@ -94,9 +94,9 @@ impl Database {
         log: &Remains,
     ) -> Option<Self> {
         let (mut sum, mut digest, mut applied, mut has_records) =
-            (Sum::default(), None, None, false);
+            (DigestSum::default(), None, None, false);
         let mut walked = pages.walk(root, &mut |key, value| {
-            sum = sum.with(part(key, Some(value)));
+            sum = sum.with(digest_of(key, Some(value)));
             has_records |= key >= SHARED;
             match key {
                 DIGEST => {
@@ -115,12 +115,12 @@ impl Database {
         let applied = applied.or(digest.map(|(_, of)| of));
         let id = |value: &[u8]| decode::<LogId>(value, "last applied").ok();
         let mut position = applied.as_deref().and_then(id);
-        let is_located = walked.lost.meets(SHARED, b"");
+        let is_located = walked.lost.intersects(SHARED, b"");
         let is_whole = position.is_some() && is_right.unwrap_or(!is_located);
         // Entries can be applied only if it is known where they would miss a record.
         let can_replay = position.is_some() && (is_whole || is_located);
         if is_whole {
-            walked.lost = Lost::default();
+            walked.lost = LostKeys::default();
         } else if position.is_none() {
             pages.strays(&walked, &mut |key, value| {
                 has_records |= key >= SHARED;
@@ -144,7 +144,7 @@ impl Database {
         self.source.is_none()
     }
 
-    pub fn lost(&self) -> &Lost {
+    pub fn lost(&self) -> &LostKeys {
         &self.walked.lost
     }
 
@@ -159,7 +159,7 @@ impl Database {
                 .iter()
                 .map(|(key, value)| (&key[..], &value[..]))
                 .collect();
-            meta.load(&records)
+            meta.import(&records)
         };
         pages.walk(*root, &mut |key, value| {
             if key == DIGEST || done.is_err() {
@@ -180,7 +180,7 @@ impl Database {
             return Ok(());
         };
         let mut done = Ok(());
-        pages.strays(&self.walked, &mut |key, value| match take_stray(
+        pages.strays(&self.walked, &mut |key, value| match import_stray(
             &mut meta.write(),
             self.lost(),
             key,

@@ -20,9 +20,9 @@
 
 use super::Salvage;
 use crate::env::file::is_unreadable;
-use crate::fs::check::{self, Subject};
+use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
+use crate::fs::fsck::{self, Subject};
 use crate::fs::inode::{self, Contents};
-use crate::fs::space::{self, Bitmap, BITS, EXTENT_BYTES};
 use crate::meta::MetaError;
 use crate::store::data_path::sums_of;
 use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
@@ -47,7 +47,7 @@ impl Salvage<'_> {
             }
         }
         let meta = self.meta;
-        check::for_each_inode(meta, |ino, inode| match inode.contents {
+        fsck::for_each_inode(meta, |ino, inode| match inode.contents {
             Contents::Backing { size, .. } if inode.nlink > 0 => self.check(ino, size),
             _ => Ok(()),
         })?;
@@ -80,7 +80,7 @@ impl Salvage<'_> {
             return Ok(());
         }
         self.notes.insert((Subject::Inode(ino), what));
-        check::set_size(&mut self.meta.write(), ino, len, self.time)
+        fsck::set_size(&mut self.meta.write(), ino, len, self.time)
     }
 
     fn check(&mut self, ino: InodeNo, size: u64) -> Result<(), MetaError> {
@@ -90,7 +90,7 @@ impl Salvage<'_> {
         let (file, len) = match self.open(ino) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 self.dead.insert(ino);
-                return check::remove(&mut self.meta.write(), ino);
+                return fsck::remove(&mut self.meta.write(), ino);
             }
             opened => opened?,
         };
@@ -106,12 +106,12 @@ impl Salvage<'_> {
         self.data.shorten(ino, len)?;
         let mut differs = len != size;
         if differs {
-            check::set_size(&mut self.meta.write(), ino, len, self.time)?;
+            fsck::set_size(&mut self.meta.write(), ino, len, self.time)?;
         }
         self.checksums().cut_sums(ino, len)?;
         let mut from = 0;
         loop {
-            let known = space::extents(&self.meta.read(), ino, from, 1)?.pop();
+            let known = extent::extents(&self.meta.read(), ino, from, 1)?.pop();
             let written = next_data(&file, from * EXTENT_BYTES).map(|at| at / EXTENT_BYTES);
             let extent = written
                 .into_iter()
@@ -139,8 +139,8 @@ impl Salvage<'_> {
         bitmap: Bitmap,
         size: u64,
     ) -> Result<bool, MetaError> {
-        let (first, offset) = (extent * BITS, extent * EXTENT_BYTES);
-        let count = (size - offset).div_ceil(BLOCK).min(BITS);
+        let (first, offset) = (extent * EXTENT_BLOCKS, extent * EXTENT_BYTES);
+        let count = (size - offset).div_ceil(BLOCK).min(EXTENT_BLOCKS);
         let mut known = self.checksums().sums(ino, first, count)?;
         known.resize(count as usize, UNKNOWN);
         let (mut sums, mut differs) = (Vec::new(), false);
@@ -155,7 +155,7 @@ impl Salvage<'_> {
             };
             let has_data = block.iter().any(|byte| *byte != 0);
             if has_data && !bitmap.has(n) {
-                check::allocate(&mut self.meta.write(), ino, at..at + 1)?;
+                fsck::allocate(&mut self.meta.write(), ino, at..at + 1)?;
             }
             differs |= ![UNKNOWN, UNVERIFIED, block_checksum(&block)].contains(known);
             sums.push(if has_data || bitmap.has(n) {

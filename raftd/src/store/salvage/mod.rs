@@ -44,7 +44,7 @@ use super::types;
 use super::types::{LogId, StoredMembership, Vote};
 use super::{at, checkpoint, Options, StoreError};
 use crate::env::clock::unix_time;
-use crate::fs::check::{self, Notes, Subject};
+use crate::fs::fsck::{self, Notes, Subject};
 use crate::fs::{self, member, path};
 use crate::meta::{self, Meta, MetaError};
 use common::fs::{InodeNo, NodeId, Time};
@@ -183,7 +183,7 @@ fn build(
     salvage.replay(next(database.position)..next(last))?;
     database.add_strays(&meta, &mut salvage.notes)?;
     let highest = salvage.match_files()?;
-    let unlinked = check::run(&meta, &mut salvage.notes, salvage.time, highest)?;
+    let unlinked = fsck::run(&meta, &mut salvage.notes, salvage.time, highest)?;
     salvage.dead.extend(unlinked);
     salvage.note_lost_entries(next(last));
 
@@ -191,7 +191,7 @@ fn build(
     report += &format!("database: {database}\n");
     report += &describe_log(log_name, &log, next(last));
     report += &salvage.listing();
-    let inodes = fs::space::load(&meta.read())?.used_inodes;
+    let inodes = fs::superblock::load(&meta.read())?.used_inodes;
     let (term, index) = last.map_or((0, 0), |id| (id.leader_id.term, id.index));
     let losses = match salvage.notes.len() {
         0 if salvage.is_complete => "this node has lost nothing".into(),
@@ -224,7 +224,7 @@ fn seal(meta: &Meta, node: NodeId, id: LogId) -> Result<(), MetaError> {
     meta.write()
         .save(meta::MEMBERSHIP, &members, "membership")?;
     meta.write().save(meta::LAST_APPLIED, &id, "last applied")?;
-    meta.recount()?;
+    meta.recompute_digest()?;
     meta.freeze();
     meta.commit_frozen()
 }
@@ -233,7 +233,7 @@ fn seal(meta: &Meta, node: NodeId, id: LogId) -> Result<(), MetaError> {
 fn others(dir: &Path, meta: &Meta, node: NodeId) -> Result<Vec<(NodeId, StoreId)>, StoreError> {
     let mut others = BTreeMap::new();
     for (id, member) in member::list(&meta.read())? {
-        if member.role != member::MemberRole::Removed {
+        if member.role != common::ctl::MemberRole::Removed {
             others.insert(id, StoreId(member.identity.store));
         }
     }

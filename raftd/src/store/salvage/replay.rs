@@ -15,10 +15,9 @@
 //! Applies the entries that a salvage keeps, and lists those that it cannot.  Runs in raftd.
 
 use super::{next, Salvage};
-use crate::fs::check::Subject;
-use crate::fs::inode;
+use crate::fs::fsck::Subject;
 use crate::fs::op::Op;
-use crate::fs::{apply, batch, DataOp};
+use crate::fs::{apply, batch, inode, DataOp};
 use crate::meta::{Meta, MetaError};
 use crate::store::log_store::remains::Remains;
 use crate::store::types::{EntryPayload, LogId};
@@ -47,7 +46,7 @@ fn apply(
             _ => 0,
         };
         let (_, effects) = match delegation {
-            Some(delegation) => apply::confirm(&mut tx, index, &cmd, delegation)?,
+            Some(delegation) => apply::apply_acknowledged(&mut tx, index, &cmd, delegation)?,
             None => apply::apply(&mut tx, index, &cmd)?,
         };
         drop(tx);

@@ -15,11 +15,12 @@
 //! Several sessions hold a part of the tree each: what they foresee comes true, however far
 //! behind they are; quotas stay exact; and nothing changes for which a lease to read is out.
 
-use super::hold::command;
+use super::global_delegation::command;
 use super::*;
-use raftd::fs::apply::{confirm, foresee};
-use raftd::fs::delegation::{is_current, Hold, AHEAD_MAX, RESERVE_INODES, SINCE};
-use raftd::fs::inode_set::Scope;
+use raftd::fs::apply::{apply_acknowledged, speculate};
+use raftd::fs::delegation::{uses_current_rules, RESERVE_INODES, SINCE, SPECULATIVE_MAX};
+use raftd::fs::inode_set::InodeSet;
+use raftd::fs::{superblock, Delegation};
 use raftd::raft::read_lease::{Busy, Progress};
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -52,7 +53,7 @@ fn nodes() -> Vec<Node> {
 fn nodes_of(level: u16) -> Vec<Node> {
     let node = |n: usize| {
         let mut t = Tree::new();
-        t.op(Op::Level(level)).unwrap();
+        t.op(Op::SetClusterVersion(level)).unwrap();
         let sessions = [1, 2, 3].map(|node| t.session(node, 1));
         Node {
             t,
@@ -70,7 +71,7 @@ fn nodes_of(level: u16) -> Vec<Node> {
 }
 
 impl Node {
-    fn hold(&self) -> Option<Hold> {
+    fn hold(&self) -> Option<Delegation> {
         let mut holds = self.t.holds().into_iter();
         holds.find(|hold| hold.session == self.session)
     }
@@ -92,20 +93,20 @@ impl Node {
     /// Speculatively if it can.  Unlike raftd it logs what it has refused, to check the
     /// prediction, where the rules allow that.
     fn change(&mut self, cmd: Command) {
-        let scope = Scope::touched(&self.t.meta.read_ahead(), &cmd.op).unwrap();
+        let scope = InodeSet::touched(&self.t.meta.read_speculative(), &cmd.op).unwrap();
         let Some(hold) = self.hold().filter(|hold| hold.scope.covers(&scope)) else {
             if !scope.is_all() {
-                self.propose(Op::HoldPart { scope });
+                self.propose(Op::AcquirePartial { scope });
             }
             return self.queue(cmd, None);
         };
         self.number += 1;
-        let foreseen = foresee(&mut self.t.meta.foresee(self.number), &cmd, hold.session);
+        let foreseen = speculate(&mut self.t.meta.speculate(self.number), &cmd, hold.session);
         let answered = match foreseen.unwrap().0 {
             Err(FsError::NoSpace | FsError::Quota) => None,
             // No attributes are told of what was there.
             Ok(Reply::Entry { created: false, .. }) => return,
-            Err(_) if is_current(&self.t.meta.read()).unwrap() => return,
+            Err(_) if uses_current_rules(&self.t.meta.read()).unwrap() => return,
             outcome => Some((hold.since, self.number, outcome)),
         };
         self.queue(cmd, answered);
@@ -123,7 +124,8 @@ impl Node {
             None => self.t.apply(cmd),
             Some((since, _, told)) => {
                 self.t.index += 1;
-                let done = confirm(&mut self.t.meta.write(), self.t.index, cmd, *since).unwrap();
+                let done = apply_acknowledged(&mut self.t.meta.write(), self.t.index, cmd, *since)
+                    .unwrap();
                 assert_eq!(done.0, Verdict::Done(told.clone()), "{cmd}");
                 done
             }
@@ -134,11 +136,11 @@ impl Node {
             match verdict {
                 Verdict::Done(_) => self.seq += 1,
                 // It is the last, and given up.
-                Verdict::Held { .. } => self.refused += 1,
+                Verdict::Blocked { .. } => self.refused += 1,
                 other => panic!("{other:?}"),
             }
             if let Some((_, number, told)) = answered {
-                self.t.meta.came_true(*number);
+                self.t.meta.drop_speculative(*number);
                 self.answered += usize::from(told.is_ok());
             }
         }
@@ -154,11 +156,11 @@ impl Node {
         let hold = self.hold();
         if script.rng.below(100) == 0 {
             let session = self.session;
-            return self.propose(Op::LetGo { session });
+            return self.propose(Op::ReleaseDelegation { session });
         }
         loop {
             let (op, payload) = script.op(step);
-            let has = |hold: &Hold| hold.scope.covers(&Scope::of(op.inodes()));
+            let has = |hold: &Delegation| hold.scope.covers(&InodeSet::of(op.inodes()));
             let is_near = hold.as_ref().is_some_and(has) || script.rng.below(40) == 0;
             if is_near && !op.inodes().is_empty() {
                 return self.change(command(op, payload, step));
@@ -184,7 +186,7 @@ fn random_log(seed: u64, level: u16) -> (Vec<Node>, Vec<Entry>) {
             0 => node.send(&mut log),
             1 => {
                 (0..dice.below(60)).for_each(|_| drop(node.apply(&log)));
-                script.look(&node.t.meta.read_ahead());
+                script.look(&node.t.meta.read_speculative());
             }
             _ if node.waits() => node.send(&mut log),
             _ => node.work(script, step),
@@ -201,7 +203,7 @@ fn what_several_foresee_comes_true() {
         for node in &nodes {
             assert!(node.answered > 50, "{}", node.answered);
             assert!(node.refused > 10, "{}", node.refused);
-            let foreseen = dump(&node.t.meta.read_ahead());
+            let foreseen = dump(&node.t.meta.read_speculative());
             assert!(foreseen == dump(&nodes[0].t.meta.read()));
             check_books(&node.t.meta);
         }
@@ -223,7 +225,7 @@ fn a_quota_is_exact_beside_parts() {
     let mut names = 0..;
     let mut new = |dir| create(dir, &names.next().unwrap().to_string());
     // Two answer all that they may, and nobody knows of it.
-    for count in [1, AHEAD_MAX] {
+    for count in [1, SPECULATIVE_MAX] {
         settle(&mut nodes, &mut log);
         for (node, dir) in nodes.iter_mut().zip(&dirs).take(2) {
             (0..count).for_each(|_| node.change(command(new(*dir), Payload::none(), 1)));
@@ -231,7 +233,7 @@ fn a_quota_is_exact_beside_parts() {
     }
     // The third takes all that it gets.
     let mut take_all = |node: &mut Node, log: &mut Vec<Entry>| loop {
-        let used = |node: &Node| space::load(&node.t.meta.read()).unwrap().used_inodes;
+        let used = |node: &Node| superblock::load(&node.t.meta.read()).unwrap().used_inodes;
         let before = used(node);
         node.propose(new(dirs[2]));
         node.send(log);
@@ -244,12 +246,12 @@ fn a_quota_is_exact_beside_parts() {
     assert_eq!(nodes[2].refused, 1, "it is told to wait, not EDQUOT");
     settle(&mut nodes, &mut log);
     for (node, dir) in nodes.iter_mut().zip(&dirs).take(2) {
-        assert_eq!(node.answered, AHEAD_MAX);
+        assert_eq!(node.answered, SPECULATIVE_MAX);
         let session = node.session;
         let more = command(create(*dir, "more"), Payload::none(), 1);
-        let foreseen = foresee(&mut node.t.meta.foresee(9999), &more, session);
+        let foreseen = speculate(&mut node.t.meta.speculate(9999), &more, session);
         assert_eq!(foreseen.unwrap().0, Err(FsError::Quota));
-        node.propose(Op::LetGo { session });
+        node.propose(Op::ReleaseDelegation { session });
     }
     settle(&mut nodes, &mut log);
     assert_eq!(take_all(&mut nodes[2], &mut log), LIMIT);
@@ -265,8 +267,8 @@ fn what_was_told_is_not_refused_for_what_is_counted_late() {
     node.t.op(reserve).unwrap();
     let (ino, bytes, inodes) = (dir, Some(500 << 20), None);
     node.t.op(Op::SetQuota { ino, bytes, inodes }).unwrap();
-    let scope = Scope::of([dir, large, small]);
-    node.propose(Op::HoldPart { scope });
+    let scope = InodeSet::of([dir, large, small]);
+    node.propose(Op::AcquirePartial { scope });
     settle(std::slice::from_mut(&mut node), &mut log);
     for op in [
         rename(dir, "large", dir, "a"),
@@ -285,15 +287,15 @@ fn no_two_wait_for_each_other() {
     let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
     let [of_a, of_b] = ["a", "b"].map(|name| t.make(mkdir(ROOT, name)));
     let is_done = |verdict| matches!(verdict, Verdict::Done(Ok(_)));
-    for (session, scope) in [(&mut a, Scope::of([of_a])), (&mut b, Scope::all())] {
-        t.by(session, Op::HoldPart { scope });
+    for (session, scope) in [(&mut a, InodeSet::of([of_a])), (&mut b, InodeSet::all())] {
+        t.by(session, Op::AcquirePartial { scope });
     }
-    let scopes: Vec<Scope> = t.holds().into_iter().map(|hold| hold.scope).collect();
-    assert_eq!(scopes[1], Scope::of([InodeNo(0), ROOT, of_b]));
+    let scopes: Vec<InodeSet> = t.holds().into_iter().map(|hold| hold.scope).collect();
+    assert_eq!(scopes[1], InodeSet::of([InodeNo(0), ROOT, of_b]));
     assert!(is_done(t.by(&mut a, create(of_a, "own"))));
     assert!(is_done(t.by(&mut b, create(of_b, "own"))));
     let by = vec![b.0];
-    assert_eq!(t.by(&mut a, create(of_b, "x")), Verdict::Held { by });
+    assert_eq!(t.by(&mut a, create(of_b, "x")), Verdict::Blocked { by });
     assert!(is_done(t.by(&mut b, create(of_a, "x"))));
 }
 
@@ -303,14 +305,14 @@ fn no_directory_moves_above_what_another_holds() {
     let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
     let above = t.make(mkdir(ROOT, "above"));
     t.make(create(ROOT, "file"));
-    let scope = Scope::of([t.make(mkdir(above, "below"))]);
-    t.by(&mut a, Op::HoldPart { scope });
+    let scope = InodeSet::of([t.make(mkdir(above, "below"))]);
+    t.by(&mut a, Op::AcquirePartial { scope });
     for op in [
         rename(ROOT, "above", ROOT, "elsewhere"),
         rename_how(ROOT, "file", ROOT, "above", RenameHow::Exchange),
         rmdir(above, "below"),
     ] {
-        assert_eq!(t.by(&mut b, op), Verdict::Held { by: vec![a.0] });
+        assert_eq!(t.by(&mut b, op), Verdict::Blocked { by: vec![a.0] });
     }
     let moved = t.by(&mut b, rename(ROOT, "file", above, "file"));
     assert_eq!(moved, Verdict::Done(Ok(Reply::Done)));
@@ -324,22 +326,26 @@ fn lead(log: &[Entry], seed: u64) -> usize {
         ..nodes().remove(0)
     });
     let (mut busy, mut dice, mut now) = (Busy::default(), Rng(seed), Instant::now());
-    let (mut leases, mut given) = (VecDeque::<Scope>::new(), 0);
+    let (mut leases, mut given) = (VecDeque::<InodeSet>::new(), 0);
     let mut unapplied = VecDeque::new();
     for (logged, entry) in (1..).zip(log) {
         let op = match entry.answered {
-            Some((hold, ..)) => Op::Run {
-                hold,
+            Some((hold, ..)) => Op::Batch {
+                delegation: hold,
                 items: vec![],
             },
             None => entry.cmd.op.clone(),
         };
         let may = busy.logs(&leader.t.meta, &[&op], now);
         leases.retain(|except| except.covers(&may));
-        let touched = Scope::touched(&follower.t.meta.read(), &entry.cmd.op).unwrap();
+        let touched = InodeSet::touched(&follower.t.meta.read(), &entry.cmd.op).unwrap();
         let is_any = |change: &Change| matches!(change, Change::Inode { .. });
         let is_done = follower.apply(log).unwrap().iter().any(is_any);
-        let touched = if is_done { touched } else { Scope::default() };
+        let touched = if is_done {
+            touched
+        } else {
+            InodeSet::default()
+        };
         assert!(leases.iter().all(|except| except.covers(&touched)));
         unapplied.push_back(touched);
         while unapplied.len() as u64 > dice.below(20) {

@@ -16,9 +16,9 @@
 //! sessions wait, and nothing is applied that was acknowledged under one that has ended.
 
 use super::*;
-use raftd::fs::apply::{confirm, foresee};
-use raftd::fs::delegation::{self, Hold};
-use raftd::fs::inode_set::Scope;
+use raftd::fs::apply::{apply_acknowledged, speculate};
+use raftd::fs::inode_set::InodeSet;
+use raftd::fs::{delegation, Delegation};
 
 impl Tree {
     /// The next operation of that session's stream.
@@ -28,22 +28,30 @@ impl Tree {
         verdict
     }
 
-    pub fn confirm(&mut self, s: &mut (SessionId, u64), cmd: Command, since: u64) -> Verdict {
+    pub fn apply_acknowledged(
+        &mut self,
+        s: &mut (SessionId, u64),
+        cmd: Command,
+        since: u64,
+    ) -> Verdict {
         let origin = by(s.0, s.1, s.1.saturating_sub(9), Op::Nop).origin;
         self.index += 1;
         let cmd = Command { origin, ..cmd };
-        let confirmed = confirm(&mut self.meta.write(), self.index, &cmd, since);
+        let confirmed = apply_acknowledged(&mut self.meta.write(), self.index, &cmd, since);
         let verdict = confirmed.unwrap().0;
         s.1 += u64::from(matches!(verdict, Verdict::Done(_)));
         verdict
     }
 
     fn hold(&mut self, s: &mut (SessionId, u64)) -> u64 {
-        assert_eq!(self.by(s, Op::Hold), Verdict::Done(Ok(Reply::Done)));
+        assert_eq!(
+            self.by(s, Op::AcquireGlobal),
+            Verdict::Done(Ok(Reply::Done))
+        );
         self.index
     }
 
-    pub fn holds(&self) -> Vec<Hold> {
+    pub fn holds(&self) -> Vec<Delegation> {
         delegation::all(&self.meta.read()).unwrap()
     }
 }
@@ -66,16 +74,16 @@ fn others_wait_for_who_holds_the_tree() {
     // It is not given to two.
     t.hold(&mut b);
     let session = a.0;
-    let scope = Scope::all();
+    let scope = InodeSet::all();
     t.by(
         &mut b,
-        Op::HoldPart {
-            scope: Scope::of([ROOT]),
+        Op::AcquirePartial {
+            scope: InodeSet::of([ROOT]),
         },
     );
     assert_eq!(
         t.holds(),
-        [Hold {
+        [Delegation {
             session,
             since,
             scope
@@ -84,17 +92,17 @@ fn others_wait_for_who_holds_the_tree() {
 
     assert_eq!(
         t.by(&mut b, create(ROOT, "b")),
-        Verdict::Held { by: vec![session] }
+        Verdict::Blocked { by: vec![session] }
     );
     // What changes nothing goes on, and nobody else can take the tree away.
     assert_eq!(t.by(&mut b, Op::Nop), done);
     let refused = Verdict::Done(Err(FsError::Invalid));
-    assert_eq!(t.by(&mut b, Op::LetGo { session }), refused);
+    assert_eq!(t.by(&mut b, Op::ReleaseDelegation { session }), refused);
     assert!(matches!(
         t.by(&mut a, create(ROOT, "a")),
         Verdict::Done(Ok(_))
     ));
-    assert_eq!(t.by(&mut a, Op::LetGo { session }), done);
+    assert_eq!(t.by(&mut a, Op::ReleaseDelegation { session }), done);
     assert!(matches!(
         t.by(&mut b, create(ROOT, "b")),
         Verdict::Done(Ok(_))
@@ -113,22 +121,28 @@ fn nothing_is_done_when_the_tree_was_lost() {
     let since = t.hold(&mut a);
     let new = |name| command(create(ROOT, name), Payload::none(), 9);
     assert!(matches!(
-        t.confirm(&mut a, new("a"), since),
+        t.apply_acknowledged(&mut a, new("a"), since),
         Verdict::Done(Ok(_))
     ));
     // The leader's.
-    t.op(Op::LetGo { session: a.0 }).unwrap();
+    t.op(Op::ReleaseDelegation { session: a.0 }).unwrap();
     assert!(matches!(
         t.by(&mut b, create(ROOT, "b")),
         Verdict::Done(Ok(_))
     ));
-    assert_eq!(t.confirm(&mut a, new("lost"), since), Verdict::Lost);
+    assert_eq!(
+        t.apply_acknowledged(&mut a, new("lost"), since),
+        Verdict::DelegationLost
+    );
     // Nor what was sent behind it.
     let next = by(a.0, a.1 + 1, 0, create(ROOT, "behind"));
     assert!(matches!(t.apply(&next).0, Verdict::Gap { .. }));
     // Not even if it gets the tree again.
     t.hold(&mut a);
-    assert_eq!(t.confirm(&mut a, new("lost"), since), Verdict::Lost);
+    assert_eq!(
+        t.apply_acknowledged(&mut a, new("lost"), since),
+        Verdict::DelegationLost
+    );
     assert_eq!(names(&t.meta, ROOT), [".", "..", "a", "b"]);
 }
 
@@ -147,10 +161,10 @@ fn what_was_told_is_not_refused_for_room() {
     };
     t.op(none).unwrap();
     let new = command(create(ROOT, "a"), Payload::none(), 9);
-    let refused = foresee(&mut t.meta.foresee(1), &new, a.0).unwrap().0;
+    let refused = speculate(&mut t.meta.speculate(1), &new, a.0).unwrap().0;
     assert_eq!(refused, Err(FsError::NoSpace));
     assert!(matches!(
-        t.confirm(&mut a, new, since),
+        t.apply_acknowledged(&mut a, new, since),
         Verdict::Done(Ok(_))
     ));
     assert_eq!(t.op(create(ROOT, "b")), Err(FsError::NoSpace));

@@ -16,7 +16,7 @@
 //! out, while all else is.
 
 use super::*;
-use raftd::fs::inode::ReadError;
+use raftd::fs::OpError;
 use raftd::meta::MetaError;
 
 /// Changes these bytes wherever the database has them.
@@ -30,9 +30,9 @@ fn rot(dir: &Path, what: &[u8]) {
     fs::write(&path, bytes).unwrap();
 }
 
-fn damaged<T>(result: Result<T, ReadError>) -> String {
+fn damaged<T>(result: Result<T, OpError>) -> String {
     match result {
-        Err(ReadError::Meta(e @ MetaError::Damaged { .. })) => e.to_string(),
+        Err(OpError::Meta(e @ MetaError::Damaged { .. })) => e.to_string(),
         Err(e) => panic!("{e}"),
         Ok(_) => panic!("given out"),
     }
@@ -54,7 +54,7 @@ fn letters(dir: &Path) -> BTreeMap<String, InodeNo> {
     files
 }
 
-fn lookup(node: &Node, name: &str) -> Result<InodeNo, ReadError> {
+fn lookup(node: &Node, name: &str) -> Result<InodeNo, OpError> {
     let found = dirent::lookup(&node.store.meta().read(), ROOT, name.as_bytes());
     found.map(|attr| attr.ino)
 }
@@ -108,7 +108,7 @@ fn a_changed_name_is_neither_there_nor_missing() {
         assert_eq!(lookup(&node, name).unwrap(), *ino);
     }
     match lookup(&node, "b") {
-        Err(ReadError::Fs(FsError::NotFound)) => {}
+        Err(OpError::Fs(FsError::NotFound)) => {}
         other => panic!("{other:?}"),
     }
 }

@@ -20,23 +20,24 @@
 //! its inode is removed.  Sessions and all that they hold are dropped.  All counts are
 //! recomputed.
 
-#![forbid(unsafe_code)]
-
-use super::dirent::{self, listed, name_key, Entry, BY_COOKIE, BY_NAME, FIRST_COOKIE};
-use super::inode::{self, key, key2, kind_bits, number, Contents, Inode, INODE};
+use super::dirent::{self, decode_listed, name_key, NameRecord, FIRST_COOKIE};
+use super::extent::{self, Allocation};
+use super::inode::{self, kind_bits, Contents, Inode};
 use super::op::{Command, Op};
 use super::payload::Payload;
-use super::quota::{Quota, QUOTA, WALK};
-use super::space::{self, Plan, EXTENT};
-use super::xattr::XATTR;
-use crate::meta::pages::Lost;
-use crate::meta::{decode, Meta, MetaError, Writer};
+use super::quota::Quota;
+use super::{apply, superblock};
+use crate::meta::pages::LostKeys;
+use crate::meta::schema::{
+    key, key2, BY_COOKIE, BY_NAME, EXTENT, INODE, QUOTA, QUOTA_SCAN, SUPERBLOCK, XATTR,
+};
+use crate::meta::{decode, number, Meta, MetaError, WriteView};
 use common::fs::{Cookie, InodeNo, Time, TreeNo, BLOCK, S_IFDIR, S_IFREG, S_ISGID, S_ISUID};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// The tags of the records that outlive all sessions.
-const LASTING: &[u8] = b"!sidcexqazjpbR";
+const DURABLE_TAGS: &[u8] = b"!sidcexqazjpbR";
 /// Records that are read at a time, and bytes of changes that are kept in memory.
 const BATCH: usize = 1000;
 const OVERLAY_MAX: usize = 16 << 20;
@@ -86,9 +87,9 @@ pub fn for_each_inode(
 }
 
 /// An inode in place of a lost one, for root alone.
-fn bare(kind: u32, time: Time) -> Inode {
+fn placeholder(kind: u32, time: Time) -> Inode {
     let (mode, contents) = match kind {
-        S_IFDIR => (S_IFDIR | 0o700, Dir::default().contents()),
+        S_IFDIR => (S_IFDIR | 0o700, DirTally::default().contents()),
         _ => (S_IFREG | 0o600, Contents::Backing { size: 0, blocks: 0 }),
     };
     Inode {
@@ -108,31 +109,36 @@ fn bare(kind: u32, time: Time) -> Inode {
 }
 
 /// Gives a file a backing file of that size, and an inode if it has none.
-pub fn set_size(tx: &mut Writer<'_>, ino: InodeNo, size: u64, time: Time) -> Result<(), MetaError> {
-    let mut inode = inode::get(tx, ino)?.unwrap_or(bare(S_IFREG, time));
+pub fn set_size(
+    tx: &mut WriteView<'_>,
+    ino: InodeNo,
+    size: u64,
+    time: Time,
+) -> Result<(), MetaError> {
+    let mut inode = inode::get(tx, ino)?.unwrap_or(placeholder(S_IFREG, time));
     inode.contents = Contents::Backing { size, blocks: 0 };
-    space::free(tx, ino, size.div_ceil(BLOCK)..u64::MAX, usize::MAX)?;
+    extent::free(tx, ino, size.div_ceil(BLOCK)..u64::MAX, usize::MAX)?;
     inode::put(tx, ino, &inode)
 }
 
 /// Notes that these bytes of a file take room.
-pub fn allocate(tx: &mut Writer<'_>, ino: InodeNo, bytes: Range<u64>) -> Result<(), MetaError> {
-    let mut plan = Plan::new(ino);
+pub fn allocate(tx: &mut WriteView<'_>, ino: InodeNo, bytes: Range<u64>) -> Result<(), MetaError> {
+    let mut plan = Allocation::new(ino);
     plan.add(tx, bytes)?;
     plan.save(tx);
     Ok(())
 }
 
 /// Removes an inode.  `run` removes what refers to it.
-pub fn remove(tx: &mut Writer<'_>, ino: InodeNo) -> Result<(), MetaError> {
+pub fn remove(tx: &mut WriteView<'_>, ino: InodeNo) -> Result<(), MetaError> {
     inode::delete(tx, ino)
 }
 
 /// Takes in a record of unknown age in place of a lost one, if it is the newest of its key
 /// so far.  Returns the inode that it is about.
-pub fn take_stray(
-    tx: &mut Writer<'_>,
-    lost: &Lost,
+pub fn import_stray(
+    tx: &mut WriteView<'_>,
+    lost: &LostKeys,
     key: &[u8],
     value: &[u8],
 ) -> Result<Option<InodeNo>, MetaError> {
@@ -152,8 +158,8 @@ pub fn take_stray(
             Ok(Some(ino))
         }
         BY_NAME => {
-            let new: Entry = decode(value, "dirent")?;
-            let old: Option<Entry> = old.map(|old| decode(&old, "dirent")).transpose()?;
+            let new: NameRecord = decode(value, "dirent")?;
+            let old: Option<NameRecord> = old.map(|old| decode(&old, "dirent")).transpose()?;
             // Otherwise the entry's other record says whether it still exists.
             let is_unknown = lost.has(&key2(BY_COOKIE, number(key, 1)?, new.cookie.0));
             let is_newer = old.is_none_or(|old| (old.cookie, old.ino) < (new.cookie, new.ino));
@@ -167,7 +173,7 @@ pub fn take_stray(
             tx.put(key, value.to_vec());
             Ok(Some(InodeNo(number(key, 1)?)))
         }
-        b's' | QUOTA if old.is_none() => {
+        SUPERBLOCK | QUOTA if old.is_none() => {
             tx.put(key, value.to_vec());
             Ok(None)
         }
@@ -177,7 +183,7 @@ pub fn take_stray(
 
 /// What the entries of a directory add up to.
 #[derive(Clone, Default)]
-struct Dir {
+struct DirTally {
     /// Its own entry.
     name: Option<(InodeNo, Vec<u8>, Cookie)>,
     last_cookie: u64,
@@ -187,7 +193,7 @@ struct Dir {
     removed: u64,
 }
 
-impl Dir {
+impl DirTally {
     fn contents(&self) -> Contents {
         Contents::Directory {
             parent: self.name.as_ref().map_or(InodeNo::ROOT, |name| name.0),
@@ -197,11 +203,11 @@ impl Dir {
     }
 }
 
-struct Check<'a> {
+struct Fsck<'a> {
     meta: &'a Meta,
     notes: &'a mut Notes,
     time: Time,
-    dirs: BTreeMap<InodeNo, Dir>,
+    dirs: BTreeMap<InodeNo, DirTally>,
     /// The number of names of each inode that is no directory.
     links: BTreeMap<InodeNo, u32>,
     /// The highest inode number that any record has.
@@ -216,37 +222,39 @@ pub fn run(
     time: Time,
     last: InodeNo,
 ) -> Result<Vec<InodeNo>, MetaError> {
-    for tag in (0..=u8::MAX).filter(|tag| !LASTING.contains(tag)) {
+    for tag in (0..=u8::MAX).filter(|tag| !DURABLE_TAGS.contains(tag)) {
         for_each(meta, &[tag], |key, _| meta.write().delete(key))?;
     }
-    let mut check = Check {
+    let mut fsck = Fsck {
         meta,
         notes,
         time,
-        dirs: [(InodeNo::ROOT, Dir::default())].into(),
+        dirs: [(InodeNo::ROOT, DirTally::default())].into(),
         links: BTreeMap::new(),
         last: last.0,
     };
-    if space::find(&meta.read())?.is_none() {
+    if superblock::find(&meta.read())?.is_none() {
         let what = Subject::Other("the quota of /, if there was one".into());
-        check.notes.insert((what, "lost"));
+        fsck.notes.insert((what, "lost"));
         let mut tx = meta.write();
         let root = inode::get(&tx, InodeNo::ROOT)?;
-        super::apply::init(&mut tx)?;
+        apply::init(&mut tx)?;
         match root {
             Some(root) => inode::put(&mut tx, InodeNo::ROOT, &root)?,
             None => inode::delete(&mut tx, InodeNo::ROOT)?,
         }
     }
-    for_each(meta, &[BY_COOKIE], |key, value| check.listing(key, value))?;
-    for_each(meta, &[BY_NAME], |key, value| check.name(key, value))?;
-    for ino in check.dirs.keys().copied().collect::<Vec<_>>() {
-        check.ensure_dir(&mut meta.write(), ino)?;
-        check.break_loop(ino)?;
+    for_each(meta, &[BY_COOKIE], |key, value| {
+        fsck.check_cookie_record(key, value)
+    })?;
+    for_each(meta, &[BY_NAME], |key, value| fsck.name(key, value))?;
+    for ino in fsck.dirs.keys().copied().collect::<Vec<_>>() {
+        fsck.ensure_dir(&mut meta.write(), ino)?;
+        fsck.break_loop(ino)?;
     }
-    let unlinked = check.adopt_unnamed()?;
-    for_each_inode(meta, |ino, inode| check.count(ino, inode))?;
-    for (tag, at) in [(EXTENT, 1), (XATTR, 1), (WALK, 9)] {
+    let unlinked = fsck.adopt_unnamed()?;
+    for_each_inode(meta, |ino, inode| fsck.count(ino, inode))?;
+    for (tag, at) in [(EXTENT, 1), (XATTR, 1), (QUOTA_SCAN, 9)] {
         for_each(meta, &[tag], |key, _| {
             let mut tx = meta.write();
             match inode::get(&tx, InodeNo(number(key, at)?))? {
@@ -255,26 +263,26 @@ pub fn run(
             }
         })?;
     }
-    for_each(meta, &[QUOTA], |key, value| check.quota(key, value))?;
+    for_each(meta, &[QUOTA], |key, value| fsck.quota(key, value))?;
     let mut tx = meta.write();
-    let mut sup = space::load(&tx)?;
-    (sup.next_ino, sup.room) = (sup.next_ino.max(InodeNo(check.last + 1)), None);
-    space::save(&mut tx, &sup)?;
+    let mut sup = superblock::load(&tx)?;
+    (sup.next_ino, sup.capacity) = (sup.next_ino.max(InodeNo(fsck.last + 1)), None);
+    superblock::save(&mut tx, &sup)?;
     let recount = Command {
         origin: None,
         time,
         op: Op::Recount,
         payload: Payload::none(),
     };
-    super::apply::apply(&mut tx, 0, &recount)?;
+    apply::apply(&mut tx, 0, &recount)?;
     Ok(unlinked)
 }
 
-impl Check<'_> {
+impl Fsck<'_> {
     /// Restores the record by name from that by cookie.
-    fn listing(&mut self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
+    fn check_cookie_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
         let (parent, cookie) = (InodeNo(number(key, 1)?), Cookie(number(key, 9)?));
-        let (entry, mut tx) = (listed(value)?, self.meta.write());
+        let (entry, mut tx) = (decode_listed(value)?, self.meta.write());
         match dirent::find(&tx, parent, entry.name)? {
             Some(found) if (found.cookie, found.ino) == (cookie, entry.ino) => Ok(()),
             Some(_) => tx.delete(key),
@@ -288,10 +296,10 @@ impl Check<'_> {
     /// Counts a directory entry, or removes it.
     fn name(&mut self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
         let (parent, name) = (InodeNo(number(key, 1)?), key.get(9..).unwrap_or_default());
-        let (entry, mut tx): (Entry, _) = (decode(value, "dirent")?, self.meta.write());
+        let (entry, mut tx): (NameRecord, _) = (decode(value, "dirent")?, self.meta.write());
         self.last = self.last.max(entry.ino.0).max(parent.0);
         let by_cookie = key2(BY_COOKIE, parent.0, entry.cookie.0);
-        let other = tx.get(&by_cookie)?.map(listed).transpose()?;
+        let other = tx.get(&by_cookie)?.map(decode_listed).transpose()?;
         if other.as_ref().is_some_and(|other| other.name != name) {
             return tx.delete(key);
         }
@@ -329,13 +337,13 @@ impl Check<'_> {
         }
     }
 
-    fn ensure_dir(&mut self, tx: &mut Writer<'_>, ino: InodeNo) -> Result<(), MetaError> {
+    fn ensure_dir(&mut self, tx: &mut WriteView<'_>, ino: InodeNo) -> Result<(), MetaError> {
         if inode::get(tx, ino)?.is_some_and(|inode| inode.is_dir()) {
             return Ok(());
         }
         self.notes
             .insert((Subject::Inode(ino), "owner, mode and times lost"));
-        inode::put(tx, ino, &bare(S_IFDIR, self.time))
+        inode::put(tx, ino, &placeholder(S_IFDIR, self.time))
     }
 
     /// Removes the name of a directory that is its own ancestor, as records of different
@@ -377,7 +385,7 @@ impl Check<'_> {
         if unnamed.is_empty() {
             return Ok(unlinked);
         }
-        self.last = self.last.max(space::load(&tx)?.next_ino.0) + 1;
+        self.last = self.last.max(superblock::load(&tx)?.next_ino.0) + 1;
         let (home, mut name) = (InodeNo(self.last), b"lost+found".to_vec());
         for n in 1.. {
             if dirent::find(&tx, InodeNo::ROOT, &name)?.is_none() {
@@ -385,7 +393,7 @@ impl Check<'_> {
             }
             name = format!("lost+found.{n}").into_bytes();
         }
-        inode::put(&mut tx, home, &bare(S_IFDIR, self.time))?;
+        inode::put(&mut tx, home, &placeholder(S_IFDIR, self.time))?;
         self.add(&mut tx, InodeNo::ROOT, &name, (home, S_IFDIR, true))?;
         for file in unnamed {
             self.notes.insert((Subject::Inode(file.0), "name lost"));
@@ -396,7 +404,7 @@ impl Check<'_> {
 
     fn add(
         &mut self,
-        tx: &mut Writer<'_>,
+        tx: &mut WriteView<'_>,
         parent: InodeNo,
         name: &[u8],
         (ino, mode, is_dir): (InodeNo, u32, bool),
@@ -412,7 +420,7 @@ impl Check<'_> {
         let (mut new, mut tx) = (old.clone(), self.meta.write());
         new.nlink = self.links.get(&ino).copied().unwrap_or(1);
         match &mut new.contents {
-            Contents::Backing { blocks, .. } => *blocks = space::count(&tx, ino)?,
+            Contents::Backing { blocks, .. } => *blocks = extent::count(&tx, ino)?,
             Contents::Directory { entries, .. } => {
                 let dir = self.dirs.remove(&ino).unwrap_or_default();
                 if dir.entries + dir.removed < *entries {

@@ -30,7 +30,14 @@ fn together(index: u64, seq: u64, ops: &[Command]) -> Entry {
         .iter()
         .flat_map(|cmd| cmd.payload.bytes().unwrap())
         .collect();
-    let mut entry = normal(index, Op::Run { hold: HOLD, items }, &bytes);
+    let mut entry = normal(
+        index,
+        Op::Batch {
+            delegation: HOLD,
+            items,
+        },
+        &bytes,
+    );
     if let EntryPayload::Normal(cmd) = &mut entry.payload {
         let origin = cmd.origin.as_mut().unwrap();
         (origin.seq, origin.acked) = (seq, seq - 1);
@@ -41,7 +48,7 @@ fn together(index: u64, seq: u64, ops: &[Command]) -> Entry {
 fn node(dir: &Path) -> Node {
     let mut node = Node::open(dir);
     node.run(head());
-    node.run(vec![normal(HOLD, Op::Hold, b"")]);
+    node.run(vec![normal(HOLD, Op::AcquireGlobal, b"")]);
     node
 }
 
@@ -50,7 +57,7 @@ fn however_they_are_put_together() {
     let (one, many) = (Dir::new("run-one"), Dir::new("run-many"));
     let ops = random_entries(11, FIRST..FIRST + 600).into_iter();
     let ops = ops.filter_map(|entry| match entry.payload {
-        EntryPayload::Normal(cmd) if cmd.op.changes_tree() => Some(cmd),
+        EntryPayload::Normal(cmd) if cmd.op.is_mutation() => Some(cmd),
         _ => None,
     });
     let ops: Vec<Command> = ops.collect();

@@ -21,45 +21,50 @@
 //!
 //! The record ends when its session returns the delegation, loses its locks, or ends.
 
-#![forbid(unsafe_code)]
-
-use super::{Hold, RANGES_MAX};
-use crate::fs::inode_set::Scope;
-use crate::meta::{MetaError, View, Writer};
+use super::effects::Delegation;
+use super::inode_set::InodeSet;
+use crate::meta::schema::REVOKED;
+use crate::meta::{MetaError, View, WriteView};
 use common::fs::SessionId;
 
-const REVOKED: &[u8] = b"V";
 /// Each change by another session can split a range.  Beyond this the record is dropped.
-const SPLIT_RANGES_MAX: usize = 4 * RANGES_MAX;
+const SPLIT_RANGES_MAX: usize = 512;
 
 /// At most one for each session.
-pub fn all(v: &View<'_>) -> Result<Vec<Hold>, MetaError> {
+pub fn all(v: &View<'_>) -> Result<Vec<Delegation>, MetaError> {
     Ok(v.load(REVOKED, "revoked delegations")?.unwrap_or_default())
 }
 
-pub fn of(v: &View<'_>, session: SessionId) -> Result<Option<Hold>, MetaError> {
-    Ok(all(v)?.into_iter().find(|hold| hold.session == session))
+pub fn of(v: &View<'_>, session: SessionId) -> Result<Option<Delegation>, MetaError> {
+    Ok(all(v)?
+        .into_iter()
+        .find(|delegation| delegation.session == session))
 }
 
-pub fn add(tx: &mut Writer<'_>, hold: Hold) -> Result<(), MetaError> {
-    update(tx, |all| all.push(hold))
+pub fn add(tx: &mut WriteView<'_>, delegation: Delegation) -> Result<(), MetaError> {
+    update(tx, |all| all.push(delegation))
 }
 
-pub fn remove(tx: &mut Writer<'_>, session: SessionId) -> Result<(), MetaError> {
-    update(tx, |all| all.retain(|hold| hold.session != session))
-}
-
-/// Notes that the session `by` has changed these inodes.
-pub fn conflict(tx: &mut Writer<'_>, by: SessionId, inodes: &Scope) -> Result<(), MetaError> {
+pub fn remove(tx: &mut WriteView<'_>, session: SessionId) -> Result<(), MetaError> {
     update(tx, |all| {
-        for hold in all.iter_mut().filter(|hold| hold.session != by) {
-            hold.scope.subtract(inodes);
-        }
-        all.retain(|hold| hold.scope.ranges() <= SPLIT_RANGES_MAX);
+        all.retain(|delegation| delegation.session != session)
     })
 }
 
-fn update(tx: &mut Writer<'_>, change: impl FnOnce(&mut Vec<Hold>)) -> Result<(), MetaError> {
+/// Notes that the session `by` has changed these inodes.
+pub fn conflict(tx: &mut WriteView<'_>, by: SessionId, inodes: &InodeSet) -> Result<(), MetaError> {
+    update(tx, |all| {
+        for delegation in all.iter_mut().filter(|delegation| delegation.session != by) {
+            delegation.scope.subtract(inodes);
+        }
+        all.retain(|delegation| delegation.scope.ranges() <= SPLIT_RANGES_MAX);
+    })
+}
+
+fn update(
+    tx: &mut WriteView<'_>,
+    change: impl FnOnce(&mut Vec<Delegation>),
+) -> Result<(), MetaError> {
     let before = all(tx)?;
     let mut after = before.clone();
     change(&mut after);

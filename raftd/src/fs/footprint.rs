@@ -1,0 +1,83 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The inodes that an operation depends on or changes.
+
+use super::dirent;
+use super::inode_set::InodeSet;
+use super::op::{Op, RenameHow};
+use crate::meta::{MetaError, View};
+use common::fs::InodeNo;
+
+impl InodeSet {
+    /// The inodes that the operation changes in that state, or on which its result depends.
+    /// Moving a directory changes the path of everything beneath it, and a file does not know
+    /// its directory: so that takes the entire file system, as quotas do.
+    pub fn touched(v: &View<'_>, op: &Op) -> Result<InodeSet, MetaError> {
+        let named @ [source, target] = named(v, op)?;
+        let needs_all = match op {
+            Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } => true,
+            Op::Rename { how, .. } => {
+                let moved = [source, target.filter(|_| *how == RenameHow::Exchange)];
+                moved.iter().flatten().any(|entry| entry.is_dir)
+            }
+            _ => false,
+        };
+        Ok(match needs_all {
+            true => InodeSet::all(),
+            false => InodeSet::with_named(op, named),
+        })
+    }
+
+    /// Only the inodes that the operation itself changes in that state.
+    pub fn modified(v: &View<'_>, op: &Op) -> Result<InodeSet, MetaError> {
+        Ok(InodeSet::with_named(op, named(v, op)?))
+    }
+
+    fn with_named(op: &Op, named: [Option<Named>; 2]) -> InodeSet {
+        let named = named.into_iter().flatten().map(|entry| entry.ino);
+        InodeSet::of(op.inodes().into_iter().chain(named))
+    }
+}
+
+/// An inode that an operation finds by name.
+#[derive(Clone, Copy)]
+pub struct Named {
+    pub ino: InodeNo,
+    is_dir: bool,
+}
+
+/// The inode that the operation removes or moves, and the one at the target of a rename.
+pub fn named(v: &View<'_>, op: &Op) -> Result<[Option<Named>; 2], MetaError> {
+    let find = |parent: &InodeNo, name: &[u8]| {
+        let entry = dirent::find(v, *parent, name)?;
+        Ok::<_, MetaError>(entry.map(|entry| Named {
+            ino: entry.ino,
+            is_dir: entry.is_dir(),
+        }))
+    };
+    Ok(match op {
+        Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name, .. } => {
+            [find(parent, name)?, None]
+        }
+        Op::Rename {
+            parent,
+            name,
+            new_parent,
+            new_name,
+            ..
+        } => [find(parent, name)?, find(new_parent, new_name)?],
+        _ => [None, None],
+    })
+}

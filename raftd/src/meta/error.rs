@@ -1,0 +1,127 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The error type of the metadata store, and decoding that reports corruption with it.
+
+use super::schema::{describe, number_at, FORMAT};
+use heed::MdbError;
+use serde::de::DeserializeOwned;
+use serde::Serialize;
+use std::{fmt, io};
+
+/// What went wrong below the file system.  Fatal to raftd when it applies: half
+/// an entry may be left in the overlay.
+#[non_exhaustive]
+#[derive(Debug)]
+pub enum MetaError {
+    Lmdb(heed::Error),
+    /// The map cannot take this checkpoint.
+    Full {
+        map_size: usize,
+    },
+    /// The store is of another version.
+    Format {
+        found: u32,
+    },
+    /// A record cannot be, named by its kind.
+    Corrupt(&'static str),
+    /// The record with this key is not what was written, or LMDB cannot get at
+    /// it.
+    Damaged {
+        key: Vec<u8>,
+        cause: Option<heed::Error>,
+    },
+    Io(io::Error),
+}
+
+impl MetaError {
+    /// Whether the disk has changed the database.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            MetaError::Corrupt(_) | MetaError::Damaged { .. } => true,
+            MetaError::Lmdb(heed::Error::Mdb(e)) => matches!(
+                e,
+                MdbError::Corrupted | MdbError::Invalid | MdbError::PageNotFound
+            ),
+            _ => false,
+        }
+    }
+
+    /// Whether the disk has no room for it.  LMDB says EIO when it could write
+    /// a part; `full` is what the disk says then.
+    pub fn is_full_disk(&self, full: bool) -> bool {
+        let (MetaError::Lmdb(heed::Error::Io(e)) | MetaError::Io(e)) = self else {
+            return false;
+        };
+        match e.raw_os_error() {
+            Some(libc::ENOSPC | libc::EDQUOT) => true,
+            Some(libc::EIO) => full,
+            _ => false,
+        }
+    }
+}
+
+impl fmt::Display for MetaError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            MetaError::Lmdb(e) => write!(f, "metadata: {e}"),
+            MetaError::Full { map_size } => {
+                write!(f, "metadata: map of {} MiB is full", map_size >> 20)
+            }
+            MetaError::Format { found } => {
+                write!(f, "metadata: format {found}, need format {FORMAT}")
+            }
+            MetaError::Corrupt(what) => write!(f, "metadata: corrupt {what}"),
+            MetaError::Damaged { key, cause } => match cause {
+                Some(e) => write!(f, "metadata: {}: {e}", describe(key)),
+                None => write!(f, "metadata: {}: wrong checksum", describe(key)),
+            },
+            MetaError::Io(e) => write!(f, "metadata: {e}"),
+        }
+    }
+}
+
+impl std::error::Error for MetaError {}
+
+impl From<heed::Error> for MetaError {
+    fn from(e: heed::Error) -> MetaError {
+        MetaError::Lmdb(e)
+    }
+}
+
+impl From<io::Error> for MetaError {
+    fn from(e: io::Error) -> MetaError {
+        MetaError::Io(e)
+    }
+}
+
+/// Decodes a whole value; what is left over is corruption as well.
+pub fn decode<T: DeserializeOwned>(value: &[u8], what: &'static str) -> Result<T, MetaError> {
+    match postcard::take_from_bytes(value) {
+        Ok((v, [])) => Ok(v),
+        _ => Err(MetaError::Corrupt(what)),
+    }
+}
+
+pub fn encode<T: Serialize>(value: &T, what: &'static str) -> Result<Vec<u8>, MetaError> {
+    // One allocation, and no larger than what the overlay counts.
+    let size = postcard::experimental::serialized_size(value);
+    let bytes = size.and_then(|size| postcard::to_extend(value, Vec::with_capacity(size)));
+    bytes.map_err(|_| MetaError::Corrupt(what))
+}
+
+/// Decodes the big-endian u64 at offset `at` of a stored key or value.
+pub fn number(key: &[u8], at: usize) -> Result<u64, MetaError> {
+    number_at(key, at).ok_or(MetaError::Corrupt("key"))
+}

@@ -1,0 +1,352 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The LMDB environment: opening it, preallocating its file, and reads that verify
+//! record checksums.
+
+use super::digest::DigestSum;
+use super::error::MetaError;
+use super::flush::{self, durably, Flush};
+use super::lock::off_runtime;
+use super::pages;
+use super::record::{checksums, is_key_intact, stored_digest, verified_value, CHECKSUMS_LEN};
+use super::schema::{BLOCK_CHECKSUMS, FORMAT, FORMAT_KEY, RECORDS};
+use crate::env::file;
+use crate::util::{ignore_missing, Mutex};
+use common::log_warnx;
+use heed::types::Bytes;
+use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, RoTxn, RwTxn, WithoutTls};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Where a map does not show what was written to the file, LMDB must write
+/// through the map too, or it would not read what it wrote.  Elsewhere such a
+/// map is forbidden, since each commit would flush all of it.
+pub(super) const WRITE_MAP: bool = !common::sys::file::MAP_SHOWS_WRITES;
+
+/// What a map may grow to.
+pub const MAP_SIZE: usize = if cfg!(target_pointer_width = "32") {
+    1 << 30
+} else {
+    (64u64 << 30) as usize
+};
+
+/// By how much a map that is written through grows, and what it begins with.
+pub(super) const GROWTH_STEP: usize = 16 << 20;
+
+/// What LMDB begins a file with, and what a map is a multiple of.
+pub(super) const HEAD: usize = 64 << 10;
+
+/// How the path of the map ends: LMDB has one file in its directory.
+pub const MAP_PATH: &str = "/meta/data.mdb";
+
+/// Threads and snapshots that read at the same time.
+const MAX_READERS: u32 = 1024;
+/// LMDB read transactions kept for the next reader.
+const MAX_IDLE: usize = 16;
+/// Idle ones that are begun when there is none.
+const SPARE_READS: usize = 3;
+/// Damaged records that are logged and counted.
+const DAMAGED_MAX: usize = 1000;
+
+pub(super) type RecordDb = Database<'static, Bytes, Bytes>;
+type Neighbor<'t> = Result<Option<(&'t [u8], &'t [u8])>, heed::Error>;
+pub(super) type ReadTxn = RoTxn<'static, WithoutTls>;
+
+pub(super) struct Lmdb {
+    /// Idle read transactions, no older than the last commit but one; they
+    /// are taken and given back under the shared lock.
+    pub idle: Mutex<Vec<ReadTxn>>,
+    pub db: RecordDb,
+    pub env: Env<WithoutTls>,
+    pub flush: Flush,
+    pub path: PathBuf,
+    pub map_size: usize,
+    /// What was found, in words.
+    damaged: Mutex<BTreeSet<String>>,
+    /// LMDB has told an error: its transaction is good for nothing more.
+    broken: AtomicBool,
+    /// In a salvage: the keys whose absence proves nothing.
+    pub lost: pages::LostKeys,
+}
+
+impl Lmdb {
+    /// Opens or creates the database in `dir`.
+    pub fn open(dir: &Path, map_size: usize, write_map: bool) -> Result<Lmdb, MetaError> {
+        let begin = match write_map {
+            true => preallocate(dir, map_size.min(GROWTH_STEP))?,
+            false => map_size,
+        };
+        let env = open_env(dir, begin, write_map)?;
+        let flush = flush::fsync(env.try_clone_inner_file()?);
+        // The last process may have been killed in a commit that is visible now, and not
+        // durable.  The log is about to be purged up to it.
+        durably(&flush, || env.force_sync())?;
+        let txn = env.write_txn()?;
+        let created = durably(&flush, || {
+            env.create_databases_and_commit(txn, |opener, txn| {
+                let db = opener.create_database::<Bytes, Bytes>(txn, Some(RECORDS))?;
+                if db.is_empty(txn)? {
+                    put(&db, txn, FORMAT_KEY, &FORMAT.to_be_bytes())?;
+                }
+                Ok::<_, MetaError>(CommitOrAbort::<_, MetaError>::Commit(db))
+            })
+        });
+        let db = created?.commit().ok_or(MetaError::Corrupt("database"))?;
+        Ok(Lmdb {
+            idle: Mutex::default(),
+            db,
+            env,
+            flush,
+            path: dir.join("data.mdb"),
+            map_size: map_size.max(begin),
+            damaged: Mutex::default(),
+            broken: AtomicBool::new(false),
+            lost: pages::LostKeys::default(),
+        })
+    }
+
+    pub fn compute_digest(&self) -> Result<DigestSum, MetaError> {
+        let txn = self.env.read_txn()?;
+        let mut sum = DigestSum::default();
+        for record in self.db.iter(&txn)? {
+            let (key, stored) = record?;
+            sum = sum.with(stored_digest(key, stored));
+        }
+        Ok(sum)
+    }
+
+    /// Whatever there is as of the last checkpoint: an error, if the disk has changed any
+    /// of it.
+    pub fn verify_records(&self) -> Result<(), MetaError> {
+        let txn = self.env.read_txn()?;
+        for record in self.db.iter(&txn)? {
+            let (key, stored) = record.map_err(|e| self.damaged(FORMAT_KEY, Some(e)))?;
+            if verified_value(key, stored).is_none() && !key.starts_with(BLOCK_CHECKSUMS) {
+                return Err(self.damaged(key, None));
+            }
+        }
+        Ok(())
+    }
+
+    /// What is wrong with the records that were read since the start.
+    pub fn alarm(&self) -> Option<String> {
+        let damaged = self.damaged.lock();
+        let first = damaged.first()?;
+        Some(match damaged.len() {
+            1 => first.clone(),
+            n => format!("{first}, and {} more", n - 1),
+        })
+    }
+
+    /// Logged once for each record, for it may be read again and again.
+    pub fn damaged(&self, key: &[u8], cause: Option<heed::Error>) -> MetaError {
+        if cause.is_some() {
+            self.broken.store(true, Ordering::Relaxed);
+        }
+        let key = key.to_vec();
+        let e = MetaError::Damaged { key, cause };
+        let mut damaged = self.damaged.lock();
+        if damaged.len() < DAMAGED_MAX && damaged.insert(e.to_string()) {
+            log_warnx!("{e}");
+        }
+        e
+    }
+
+    /// The value in LMDB.
+    pub fn find<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> Result<Option<&'t [u8]>, MetaError> {
+        let Some(stored) = self.stored(txn, key)? else {
+            return Ok(None);
+        };
+        match verified_value(key, stored) {
+            // It is made anew; with a wrong key it could not be written over.
+            None if key.starts_with(BLOCK_CHECKSUMS) && is_key_intact(key, stored) => {
+                let (key, cause) = (key.to_vec(), None);
+                Err(MetaError::Damaged { key, cause })
+            }
+            None => Err(self.damaged(key, None)),
+            value => Ok(value),
+        }
+    }
+
+    /// Whether LMDB has the key, with whatever value.
+    pub fn has(&self, txn: &RoTxn<'_>, key: &[u8]) -> Result<bool, MetaError> {
+        match self.stored(txn, key)? {
+            Some(stored) if !is_key_intact(key, stored) => Err(self.damaged(key, None)),
+            stored => Ok(stored.is_some()),
+        }
+    }
+
+    /// The record as it is, or that there is none.
+    pub fn stored<'t>(
+        &self,
+        txn: &'t RoTxn<'_>,
+        key: &[u8],
+    ) -> Result<Option<&'t [u8]>, MetaError> {
+        if self.lost.has(key) {
+            return Err(MetaError::Corrupt("record"));
+        }
+        let before = match self.db.get_lower_than_or_equal_to(txn, key) {
+            Ok(Some((found, stored))) if found == key => return Ok(Some(stored)),
+            found => self.verify_neighbor(key, found)?,
+        };
+        let after = self.verify_neighbor(key, self.db.get_greater_than(txn, key))?;
+        match before.is_some_and(|k| k > key) || after.is_some_and(|k| k < key) {
+            true => Err(self.damaged(key, None)),
+            false => Ok(None),
+        }
+    }
+
+    /// A key beside the one that was looked for, if there is any.
+    pub fn verify_neighbor<'t>(
+        &self,
+        key: &[u8],
+        found: Neighbor<'t>,
+    ) -> Result<Option<&'t [u8]>, MetaError> {
+        match found {
+            Ok(Some((near, stored))) if is_key_intact(near, stored) => Ok(Some(near)),
+            Ok(Some((near, _))) => Err(self.damaged(near, None)),
+            Ok(None) => Ok(None),
+            Err(e) => Err(self.damaged(key, Some(e))),
+        }
+    }
+
+    /// An idle read transaction, or a new one.  The caller holds the lock.
+    pub fn take_read(&self) -> Result<ReadTxn, MetaError> {
+        let idle = self.idle.lock().pop();
+        idle.map_or_else(|| off_runtime(|| self.begin_reads()), Ok)
+    }
+
+    /// Begins a read transaction, and some idle ones.  Beginning one writes to the mapped lock
+    /// file, which blocks while the disk is stalled; using an idle one does not.
+    fn begin_reads(&self) -> Result<ReadTxn, MetaError> {
+        for _ in 0..SPARE_READS {
+            let spare = self.env.clone().static_read_txn()?;
+            self.idle.lock().push(spare);
+        }
+        Ok(self.env.clone().static_read_txn()?)
+    }
+
+    /// Keeps a read transaction for reuse.  The caller still holds the lock, so the
+    /// transaction cannot be stale.
+    pub fn return_read(&self, txn: ReadTxn) {
+        let mut idle = self.idle.lock();
+        if idle.len() < MAX_IDLE && !self.broken.load(Ordering::Relaxed) {
+            idle.push(txn);
+        }
+    }
+}
+
+#[allow(unsafe_code)]
+pub(super) fn open_env(
+    dir: &Path,
+    map_size: usize,
+    write_map: bool,
+) -> Result<Env<WithoutTls>, MetaError> {
+    let mut options = EnvOpenOptions::new().read_txn_without_tls();
+    options
+        .map_size(map_size)
+        .max_readers(MAX_READERS)
+        .max_dbs(1);
+    if write_map {
+        // SAFETY: a writable map needs that nobody else writes to the file or
+        // to stray addresses of the map; the first is the reason for the lock
+        // on the data directory, the second that the rest of raftd is safe.
+        unsafe { options.flags(EnvFlags::WRITE_MAP) };
+    }
+    // SAFETY: the map must not change underneath: the data directory is
+    // raftd's own and locked by it, on a local disk, and LMDB locks as well.
+    Ok(unsafe { options.open(dir) }?)
+}
+
+pub(super) fn decode_format(value: Option<&[u8]>) -> Result<u32, MetaError> {
+    let bytes = value.and_then(|v| v.try_into().ok());
+    bytes
+        .map(u32::from_be_bytes)
+        .ok_or(MetaError::Corrupt("format"))
+}
+
+pub(super) fn put(
+    db: &Database<'_, Bytes, Bytes>,
+    txn: &mut RwTxn<'_>,
+    key: &[u8],
+    value: &[u8],
+) -> Result<(), heed::Error> {
+    db.put_reserved(txn, key, CHECKSUMS_LEN + value.len(), |space| {
+        space.write_all(&checksums(key, value))?;
+        space.write_all(value)
+    })
+}
+
+/// Makes the file of a writable map, at least of that size.  Answers the size
+/// to map: a map grows, wherever an interrupted attempt has left its end, and
+/// never shrinks.
+pub(super) fn preallocate(dir: &Path, map_size: usize) -> Result<usize, MetaError> {
+    let path = dir.join("data.mdb");
+    if path.exists() {
+        return preallocate_to(&path, map_size);
+    }
+    // LMDB must write its first pages itself; an interrupted attempt is made
+    // again from the beginning.
+    let new = dir.join("new");
+    ignore_missing(fs::remove_dir_all(&new))?;
+    fs::create_dir(&new)?;
+    let env = open_env(&new, HEAD, true)?;
+    let flush = flush::fsync(env.try_clone_inner_file()?);
+    durably(&flush, || env.force_sync())?;
+    env.prepare_for_closing().wait();
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .open(new.join("data.mdb"))?;
+    let mut head = Vec::new();
+    io::Read::read_to_end(&mut &file, &mut head)?;
+    file.write_all_at(&head, 0)?;
+    file::inodes::register()?;
+    fill(&file, head.len() as u64, map_size as u64)?;
+    fs::rename(new.join("data.mdb"), &path)?;
+    fs::remove_dir_all(&new)?;
+    file::sync_dir(dir)?;
+    Ok(map_size)
+}
+
+/// Gives all of a writable map real blocks, since a store through a map into
+/// a hole of a full file system is SIGBUS.
+pub(super) fn preallocate_to(path: &Path, map_size: usize) -> Result<usize, MetaError> {
+    let file = file::open_retrying(File::options().write(true), path)?;
+    let len = file.metadata()?.len();
+    let size = map_size.max(len as usize).next_multiple_of(HEAD);
+    if let Err(e) = fill(&file, len, size as u64) {
+        // What the disk still had is for others.  A file that stays longer does
+        // no harm.
+        let _ = file.set_len(len);
+        return Err(e.into());
+    }
+    Ok(size)
+}
+
+fn fill(file: &File, from: u64, to: u64) -> io::Result<()> {
+    let zeros = vec![0; 1 << 20];
+    let mut at = from;
+    while at < to {
+        let n = zeros.len().min((to - at) as usize);
+        file.write_all_at(zeros.get(..n).unwrap_or_default(), at)?;
+        at += n as u64;
+    }
+    file.sync_all()
+}

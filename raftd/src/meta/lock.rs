@@ -1,0 +1,79 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The reader-writer lock that protects the overlays.
+
+use crate::env::task::block_in_place;
+use crate::util::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::hint::spin_loop;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// How often the lock is tried before its thread is given away.
+const SPINS: usize = 100;
+
+/// A reader-writer lock whose readers cannot starve a writer, and whose waiters do not
+/// block the async runtime.
+#[derive(Default)]
+pub(super) struct FairLock<T> {
+    inner: RwLock<T>,
+    /// Held by a writer while it waits for that, and how many do.  The lock alone lets a
+    /// reader that comes back at once in again, each time, before the writer is awake.
+    turnstile: Mutex<()>,
+    writers: AtomicUsize,
+}
+
+impl<T> FairLock<T> {
+    pub fn shared(&self) -> RwLockReadGuard<'_, T> {
+        if self.writers.load(Ordering::Relaxed) > 0 {
+            drop(acquire(
+                || self.turnstile.try_lock(),
+                || self.turnstile.lock(),
+            ));
+        }
+        acquire(|| self.inner.try_read(), || self.inner.read())
+    }
+
+    pub fn exclusive(&self) -> RwLockWriteGuard<'_, T> {
+        let wait = || {
+            self.writers.fetch_add(1, Ordering::Relaxed);
+            let _first = self.turnstile.lock();
+            let inner = self.inner.write();
+            self.writers.fetch_sub(1, Ordering::Relaxed);
+            inner
+        };
+        acquire(|| self.inner.try_write(), wait)
+    }
+}
+
+/// Takes the lock.  It is free after some microseconds mostly, but after an entry
+/// that does much in milliseconds.  A task that has to wait so long leaves its
+/// thread of the runtime to the others, heartbeats among them.
+fn acquire<G>(attempt: impl Fn() -> Option<G>, wait: impl FnOnce() -> G) -> G {
+    for _ in 0..SPINS {
+        match attempt() {
+            Some(guard) => return guard,
+            None => spin_loop(),
+        }
+    }
+    off_runtime(wait)
+}
+
+/// Runs what may block while the runtime's other tasks go on in another thread.
+pub(super) fn off_runtime<T>(wait: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => block_in_place(wait),
+        _ => wait(),
+    }
+}

@@ -1,0 +1,91 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The in-memory layers above LMDB.
+
+use super::digest::DigestSum;
+use super::key::Key;
+use super::schema::is_local;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// What an entry of the overlay costs beside its key and value.
+pub(super) const ENTRY_COST: usize = 64;
+
+/// Changes above LMDB; None is a deleted key.
+#[derive(Default)]
+pub(super) struct Overlay {
+    pub map: BTreeMap<Key, Option<Vec<u8>>>,
+    pub bytes: usize,
+}
+
+impl Overlay {
+    pub fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) {
+        self.bytes += value.as_ref().map_or(0, Vec::len);
+        match self.map.insert(Key::new(key), value) {
+            Some(old) => self.bytes -= old.map_or(0, |old| old.len()),
+            None => self.bytes += key.len() + ENTRY_COST,
+        }
+    }
+
+    pub fn forget(&mut self, key: &[u8]) {
+        if let Some(value) = self.map.remove(&Key::new(key)) {
+            self.bytes -= key.len() + ENTRY_COST + value.map_or(0, |v| v.len());
+        }
+    }
+}
+
+/// What this node's own operations will come to that are not agreed yet (../ahead.rs).
+#[derive(Default)]
+pub(super) struct SpeculativeOverlay {
+    /// Each with the number of the last operation that has changed it.
+    pub map: BTreeMap<Key, (Option<Vec<u8>>, u64)>,
+    /// In the order of the operations.
+    changed: VecDeque<(u64, Key)>,
+}
+
+impl SpeculativeOverlay {
+    pub fn set(&mut self, key: &[u8], value: Option<Vec<u8>>, number: u64) {
+        debug_assert!(!is_local(key), "speculation writes only replicated records");
+        let before = self.map.insert(Key::new(key), (value, number));
+        if before.is_none_or(|(_, by)| by != number) {
+            self.changed.push_back((number, Key::new(key)));
+        }
+    }
+
+    /// All up to that operation is in the layers below.
+    pub fn forget(&mut self, upto: u64) {
+        while self
+            .changed
+            .front()
+            .is_some_and(|(number, _)| *number <= upto)
+        {
+            let Some((number, key)) = self.changed.pop_front() else {
+                return;
+            };
+            if self.map.get(&key).is_some_and(|(_, last)| *last == number) {
+                self.map.remove(&key);
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Layers {
+    pub speculative: SpeculativeOverlay,
+    pub active: Overlay,
+    pub frozen: Option<Arc<Overlay>>,
+    /// Of all records; None when one that was replaced could not be found.
+    pub sum: Option<DigestSum>,
+}

@@ -1,0 +1,401 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Consistent views that merge the overlays with LMDB: point reads, range scans and writes.
+
+use super::digest::DigestSum;
+use super::error::{decode, encode, MetaError};
+use super::key::Key;
+use super::lmdb::{Lmdb, ReadTxn};
+use super::overlay::{Layers, Overlay, SpeculativeOverlay};
+use super::record::{digest_of, is_key_intact, stored_digest, verified_value};
+use super::schema::is_local;
+use crate::util::{RwLockReadGuard, RwLockWriteGuard};
+use heed::types::Bytes;
+use serde::de::DeserializeOwned;
+use serde::Serialize;
+use std::cell::OnceCell;
+use std::collections::btree_map;
+use std::iter::Peekable;
+use std::ops::{Bound, Deref};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+enum Guard<'m> {
+    Shared(RwLockReadGuard<'m, Layers>),
+    Exclusive(RwLockWriteGuard<'m, Layers>),
+}
+
+/// What readers and writers can both do.  Values are borrowed from where they
+/// are, without a copy.
+pub struct View<'m> {
+    lmdb: &'m Lmdb,
+    txn: OnceCell<ReadTxn>,
+    guard: Guard<'m>,
+    /// It sees what is foreseen, and a writer changes it by that operation.
+    speculative_op: Option<u64>,
+}
+
+impl<'m> View<'m> {
+    fn new(lmdb: &'m Lmdb, guard: Guard<'m>, speculative_op: Option<u64>) -> View<'m> {
+        View {
+            lmdb,
+            txn: OnceCell::new(),
+            guard,
+            speculative_op,
+        }
+    }
+
+    pub fn get(&self, key: &[u8]) -> Result<Option<&[u8]>, MetaError> {
+        let (layers, key) = (self.layers(), &Key::new(key));
+        if self.speculative_op.is_some() {
+            if let Some((value, _)) = layers.speculative.map.get(key) {
+                return Ok(value.as_deref());
+            }
+        }
+        if let Some(value) = layers.active.map.get(key) {
+            return Ok(value.as_deref());
+        }
+        if let Some(value) = layers.frozen.as_ref().and_then(|f| f.map.get(key)) {
+            return Ok(value.as_deref());
+        }
+        self.lmdb.find(self.txn()?, key)
+    }
+
+    /// A value decoded; `what` names it if it cannot be.
+    pub fn load<T: DeserializeOwned>(
+        &self,
+        key: &[u8],
+        what: &'static str,
+    ) -> Result<Option<T>, MetaError> {
+        self.get(key)?.map(|v| decode(v, what)).transpose()
+    }
+
+    /// All keys with this prefix from `from` on, in order.
+    pub fn range(&self, from: &[u8], prefix: &[u8]) -> Result<Scan<'_>, MetaError> {
+        let first = from.max(prefix);
+        if self.lmdb.lost.intersects(first, prefix) {
+            return Err(MetaError::Corrupt("record"));
+        }
+        if !first.is_empty() {
+            // What it would begin with could stand there.
+            let before = self.lmdb.db.get_lower_than(self.txn()?, first);
+            self.lmdb.verify_neighbor(first, before)?;
+        }
+        self.scan(from, prefix)
+    }
+
+    /// The same, for who finds out by himself when the first ones are missing.
+    pub fn scan(&self, from: &[u8], prefix: &[u8]) -> Result<Scan<'_>, MetaError> {
+        let from = from.max(prefix);
+        let bounds = (Bound::Included(from), Bound::Unbounded);
+        let layers = self.layers();
+        let txn = self.txn()?;
+        // LMDB knows no empty keys, not even as a bound.
+        let lmdb = if from.is_empty() {
+            self.lmdb.db.range(txn, &(..))
+        } else {
+            self.lmdb.db.range(txn, &bounds)
+        };
+        let lmdb = LmdbScan {
+            lmdb: self.lmdb,
+            from: from.to_vec(),
+            records: lmdb.map_err(|e| self.lmdb.damaged(from, Some(e)))?,
+        };
+        let from = &Key::new(from);
+        let speculative = self.speculative_op.map(|_| &layers.speculative.map);
+        Ok(Scan {
+            lmdb: self.lmdb,
+            speculative: speculative.map(|map| map.range(from..).peekable()),
+            active: layers.active.map.range(from..).peekable(),
+            frozen: layers
+                .frozen
+                .as_ref()
+                .map(|f| f.map.range(from..).peekable()),
+            records: lmdb.peekable(),
+            prefix: prefix.to_vec(),
+        })
+    }
+
+    /// What a record adds to the sum of all that a layer below the active one has;
+    /// None if there is none.
+    fn digest_below(&self, key: &[u8]) -> Result<Option<DigestSum>, MetaError> {
+        let frozen = self.layers().frozen.as_ref();
+        if let Some(value) = frozen.and_then(|f| f.map.get(&Key::new(key))) {
+            return Ok(value.as_deref().map(|value| digest_of(key, Some(value))));
+        }
+        match self.lmdb.stored(self.txn()?, key)? {
+            Some(stored) if !is_key_intact(key, stored) => Err(self.lmdb.damaged(key, None)),
+            stored => Ok(stored.map(|stored| stored_digest(key, stored))),
+        }
+    }
+
+    /// The sum of all records of the tree, as digest.rs has it, if it is known.
+    pub fn digest(&self) -> Option<DigestSum> {
+        self.layers().sum
+    }
+
+    pub(super) fn layers(&self) -> &Layers {
+        match &self.guard {
+            Guard::Shared(layers) => layers,
+            Guard::Exclusive(layers) => layers,
+        }
+    }
+
+    pub(super) fn txn(&self) -> Result<&ReadTxn, MetaError> {
+        if let Some(txn) = self.txn.get() {
+            return Ok(txn);
+        }
+        let txn = self.lmdb.take_read()?;
+        Ok(self.txn.get_or_init(|| txn))
+    }
+}
+
+impl Drop for View<'_> {
+    fn drop(&mut self) {
+        if let Some(txn) = self.txn.take() {
+            self.lmdb.return_read(txn);
+        }
+    }
+}
+
+pub struct ReadView<'m>(View<'m>);
+
+impl<'m> ReadView<'m> {
+    pub(super) fn new(
+        lmdb: &'m Lmdb,
+        layers: RwLockReadGuard<'m, Layers>,
+        is_speculative: bool,
+    ) -> ReadView<'m> {
+        ReadView(View::new(
+            lmdb,
+            Guard::Shared(layers),
+            is_speculative.then_some(0),
+        ))
+    }
+}
+
+impl<'m> Deref for ReadView<'m> {
+    type Target = View<'m>;
+
+    fn deref(&self) -> &View<'m> {
+        &self.0
+    }
+}
+
+pub struct WriteView<'m> {
+    view: View<'m>,
+    /// `Meta::bytes`, updated after each change.
+    bytes: &'m AtomicUsize,
+}
+
+impl<'m> Deref for WriteView<'m> {
+    type Target = View<'m>;
+
+    fn deref(&self) -> &View<'m> {
+        &self.view
+    }
+}
+
+impl<'m> WriteView<'m> {
+    pub(super) fn new(
+        lmdb: &'m Lmdb,
+        bytes: &'m AtomicUsize,
+        layers: RwLockWriteGuard<'m, Layers>,
+        speculative_op: Option<u64>,
+    ) -> WriteView<'m> {
+        let view = View::new(lmdb, Guard::Exclusive(layers), speculative_op);
+        WriteView { view, bytes }
+    }
+
+    pub(super) fn set_digest(&mut self, sum: DigestSum) {
+        if let Guard::Exclusive(layers) = &mut self.view.guard {
+            layers.sum = Some(sum);
+        }
+    }
+
+    pub fn put(&mut self, key: &[u8], value: Vec<u8>) {
+        if let Some((speculative, number)) = self.speculative() {
+            return speculative.set(key, Some(value), number);
+        }
+        let old = match self.layers().active.map.get(&Key::new(key)) {
+            Some(value) => Some(digest_of(key, value.as_deref())),
+            None if is_local(key) => Some(DigestSum::default()),
+            None => self.digest_below(key).map(Option::unwrap_or_default).ok(),
+        };
+        let new = digest_of(key, Some(&value));
+        self.change(old.map(|old| (old, new)), |active| {
+            active.set(key, Some(value));
+        });
+    }
+
+    /// The same for who has just read what is there, so that it need not be found
+    /// again: of many records that would be most of the work.
+    pub fn replace(&mut self, key: &[u8], old: Option<&[u8]>, value: Vec<u8>) {
+        if let Some((speculative, number)) = self.speculative() {
+            return speculative.set(key, Some(value), number);
+        }
+        let sums = (digest_of(key, old), digest_of(key, Some(&value)));
+        self.change(Some(sums), |active| {
+            active.set(key, Some(value));
+        });
+    }
+
+    /// What the layers below never knew leaves no trace in the overlay, so
+    /// that short lives (replies, temporary files) never reach the disk.
+    pub fn delete(&mut self, key: &[u8]) -> Result<(), MetaError> {
+        if let Some((speculative, number)) = self.speculative() {
+            speculative.set(key, None, number);
+            return Ok(());
+        }
+        let below = self.digest_below(key)?;
+        let old = match self.layers().active.map.get(&Key::new(key)) {
+            Some(value) => digest_of(key, value.as_deref()),
+            None => below.unwrap_or_default(),
+        };
+        self.change(Some((old, DigestSum::default())), |active| match below {
+            Some(_) => active.set(key, None),
+            None => active.forget(key),
+        });
+        Ok(())
+    }
+
+    /// Where it writes if that is not agreed yet, and by which operation.
+    fn speculative(&mut self) -> Option<(&mut SpeculativeOverlay, u64)> {
+        match (&mut self.view.guard, self.view.speculative_op) {
+            (Guard::Exclusive(layers), Some(number)) => Some((&mut layers.speculative, number)),
+            _ => None,
+        }
+    }
+
+    /// Encodes and puts.
+    pub fn save<T: Serialize>(
+        &mut self,
+        key: &[u8],
+        value: &T,
+        what: &'static str,
+    ) -> Result<(), MetaError> {
+        self.put(key, encode(value, what)?);
+        Ok(())
+    }
+
+    /// Changes a record, which has added that to the sum, if that is known, and now
+    /// adds this.
+    fn change(&mut self, sums: Option<(DigestSum, DigestSum)>, change: impl FnOnce(&mut Overlay)) {
+        // A Writer is made with the exclusive lock and no other way.
+        if let Guard::Exclusive(layers) = &mut self.view.guard {
+            let all = layers.sum.zip(sums);
+            layers.sum = all.map(|(all, (old, new))| all.without(old).with(new));
+            change(&mut layers.active);
+            let bytes = layers.active.bytes;
+            self.bytes.store(bytes, Ordering::Relaxed);
+        }
+    }
+}
+
+/// A key and the value above all others; None is deleted.
+type Merged<'v> = (&'v [u8], Option<&'v [u8]>);
+
+type Layer<'v, T = Option<Vec<u8>>> = Peekable<btree_map::Range<'v, Key, T>>;
+
+/// Records of LMDB in order, of which only the keys have been looked at.
+struct LmdbScan<'v> {
+    lmdb: &'v Lmdb,
+    from: Vec<u8>,
+    records: heed::RoRange<'v, Bytes, Bytes>,
+}
+
+impl<'v> Iterator for LmdbScan<'v> {
+    type Item = Result<(&'v [u8], &'v [u8]), MetaError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(match self.records.next()? {
+            Ok((key, stored)) if is_key_intact(key, stored) => Ok((key, stored)),
+            Ok((key, _)) => Err(self.lmdb.damaged(key, None)),
+            Err(e) => Err(self.lmdb.damaged(&self.from, Some(e))),
+        })
+    }
+}
+
+/// Keys and values of all layers merged; the upper hides the lower.
+pub struct Scan<'v> {
+    lmdb: &'v Lmdb,
+    speculative: Option<Layer<'v, (Option<Vec<u8>>, u64)>>,
+    active: Layer<'v>,
+    frozen: Option<Layer<'v>>,
+    records: Peekable<LmdbScan<'v>>,
+    prefix: Vec<u8>,
+}
+
+impl<'v> Scan<'v> {
+    /// The lowest key of all layers with its uppermost value; None behind the
+    /// last one.  That LMDB's next is another's must be sure, its value not.
+    fn step(&mut self) -> Result<Option<Merged<'v>>, MetaError> {
+        let lmdb = match self.records.next_if(Result::is_err) {
+            Some(Err(e)) => return Err(e),
+            _ => self.records.peek().and_then(|r| r.as_ref().ok()).copied(),
+        };
+        let active = self.active.peek().map(|(k, _)| k.as_slice());
+        let frozen = self.frozen.as_mut().and_then(Peekable::peek);
+        let frozen = frozen.map(|(k, _)| k.as_slice());
+        let speculative = self.speculative.as_mut().and_then(Peekable::peek);
+        let speculative = speculative.map(|(k, _)| k.as_slice());
+        let layers = [speculative, active, frozen, lmdb.map(|(k, _)| k)];
+        let Some(key) = layers.into_iter().flatten().min() else {
+            return Ok(None);
+        };
+        if !key.starts_with(&self.prefix) {
+            return Ok(None);
+        }
+        let stored = lmdb.filter(|(k, _)| *k == key).map(|(_, stored)| stored);
+        if stored.is_some() {
+            self.records.next();
+        }
+        let mut upper = None;
+        if frozen == Some(key) {
+            upper = self.frozen.as_mut().and_then(Iterator::next);
+        }
+        if active == Some(key) {
+            upper = self.active.next();
+        }
+        let mut upper = upper.map(|(_, value)| value);
+        if speculative == Some(key) {
+            let next = self.speculative.as_mut().and_then(Iterator::next);
+            upper = next.map(|(_, (value, _))| value);
+        }
+        let value = match (upper, stored) {
+            (Some(value), _) => value.as_deref(),
+            (None, Some(stored)) => match verified_value(key, stored) {
+                None => return Err(self.lmdb.damaged(key, None)),
+                value => value,
+            },
+            (None, None) => None,
+        };
+        Ok(Some((key, value)))
+    }
+}
+
+impl<'v> Iterator for Scan<'v> {
+    type Item = Result<(&'v [u8], &'v [u8]), MetaError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            match self.step() {
+                Err(e) => return Some(Err(e)),
+                Ok(None) => return None,
+                Ok(Some((key, Some(value)))) => return Some(Ok((key, value))),
+                Ok(Some((_, None))) => {}
+            }
+        }
+    }
+}
