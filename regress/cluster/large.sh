@@ -46,6 +46,8 @@ costs() {
 	for n in $NODE_LIST; do
 		tail -c $((MIB << 20)) "$(mnt "$n")/large" | cmp - "$CLUSTER/data" ||
 		    fail "$command: node $n"
+		# A stop would discard a segment that is being filled with zeros.
+		must_within "$LIMIT" written "$n"
 	done
 	ctl stop 1 2 3 && ctl start 1 2 3 && ctl wait 1 2 3 || fail "not current"
 	for n in $NODE_LIST; do

@@ -458,8 +458,11 @@ impl Pool {
         let mut spares = self.spares.lock();
         let id = SegmentId(spares.next);
         let free = spares.free.pop_front();
-        let many = spares.ready.len() >= self.wanted + SPARES_OVER;
+        let ready = spares.ready.len();
         drop(spares);
+        // A file that is removed must be written with zeros again for the next burst.
+        let many = ready >= SPARES + SPARES_OVER
+            || ready >= self.wanted + SPARES_OVER && !self.has_leisure_room();
         if let Some(old) = free {
             self.files.forget(old);
         }
@@ -625,6 +628,25 @@ mod tests {
         assert!(matches!(pool.open(new).unwrap(), Found::Segment(_)));
         let inode = |spare: &Spare| spare.file.metadata().unwrap().ino();
         assert_ne!(inode(&in_use), inode(&next));
+        fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn a_disk_with_free_space_keeps_the_segments_of_a_burst() {
+        let dir = std::env::temp_dir().join(format!("dfsd-burst-{}", std::process::id()));
+        let mut pool = Pool::new(&dir, 1 << 16).unwrap();
+        Arc::get_mut(&mut pool).unwrap().wanted = SPARES_MIN;
+        pool.start(SegmentId(1), []);
+        let burst: Vec<_> = (0..20).map(|_| pool.take_any().unwrap()).collect();
+        for spare in burst {
+            pool.give_back(spare.segment.id());
+            pool.prepare().unwrap();
+        }
+        let wanted = match pool.has_leisure_room() {
+            true => SPARES,
+            false => SPARES_MIN,
+        };
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), wanted + SPARES_OVER);
         fs::remove_dir_all(dir).unwrap();
     }
 
