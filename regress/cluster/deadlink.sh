@@ -13,9 +13,9 @@
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-# deadlink.sh: a node closes connections that have died without a word, and writes again
-# after a cut and after its address has changed, as a follower and as the leader.  With
-# PEERS=old its peers run the programs in OLD.  CUT is the least length of a cut in seconds.
+# deadlink.sh: a node closes dead connections, and writes again after a cut, after its address
+# has changed, and after its connections have failed in one direction only.  With PEERS=old
+# its peers run the programs in OLD.  CUT is the least length of a cut in seconds.
 
 # shellcheck source=regress/lib.sh
 . "$(dirname "$0")/../lib.sh"
@@ -40,6 +40,18 @@ all_write() {
 }
 has_hung_up() { [ -z "$(ctl exec 3 ss -Htn state established dport = :7400)" ]; }
 is_after() { [ "$(now_ms)" -ge "$1" ]; }
+
+# The last release does not detect this fault.
+if [ "${PEERS:-new}" = new ]; then
+	ctl far 1 1 2 3 || fail "far"
+	all_write "relayed"
+	ctl mute || fail "mute"
+	# No retry: the connections must be replaced before a write times out.
+	for n in 3 1 2; do
+		put "$CLUSTER/data" "$(mnt "$n")/muted.$n" || fail "node $n: requests stay lost"
+	done
+	ctl heal || fail "heal"
+fi
 
 addr=$(ctl addr 3)
 for lead in 1 3; do

@@ -16,11 +16,13 @@
 """relay.py PORT MS [K]: makes ways longer, and bad.  What iptables redirects to that port
 goes on to where it was meant for, and takes so many milliseconds for there and
 back again, as does the connecting itself.  One in K pieces has a byte changed, comes twice, or
-never, or ends the connection.  One that ctl(8) starts in the network
+never, or ends the connection.  After SIGUSR1 the connections of that moment deliver nothing
+more to the side that accepted them.  One that ctl(8) starts in the network
 of each node is all that a wide area network has to be here."""
 
 import asyncio
 import random
+import signal
 import socket
 import struct
 import sys
@@ -31,6 +33,8 @@ ONE_IN = int(sys.argv[3]) if len(sys.argv) > 3 else 0
 SO_ORIGINAL_DST = 80
 # What comes from here is not redirected again.
 MARK = 1
+# The outgoing connections, and those of them that are muted.
+OUTGOING, MUTED = set(), set()
 
 
 def damaged(data):
@@ -64,6 +68,8 @@ async def carry(reader, writer, begins):
         try:
             if not data:
                 break
+            if writer in MUTED:
+                continue
             writer.write(data)
             await writer.drain()
         except OSError:
@@ -87,11 +93,14 @@ async def accepted(reader, writer):
     except OSError:
         writer.transport.abort()
         return
+    OUTGOING.add(there)
     await asyncio.gather(carry(reader, there, begins), carry(back, writer, 0))
+    OUTGOING.discard(there)
 
 
 async def main():
     server = await asyncio.start_server(accepted, "0.0.0.0", PORT)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, MUTED.update, OUTGOING)
     print("ready", flush=True)
     await server.serve_forever()
 

@@ -61,8 +61,8 @@ const PING_EVERY: Duration = Duration::from_millis(500);
 /// Without keep-alives a ping also follows each so many bytes, since the socket can
 /// take many seconds' worth at once.
 const PING_BYTES: u64 = 256 << 10;
-/// The peer closes a connection on which nothing arrives for minutes.
-const IDLE_PING: Duration = Duration::from_secs(30);
+/// An idle link pings this often, or the peer would close the connection (server.rs).
+const IDLE_PING: Duration = Duration::from_secs(2);
 /// Unanswered requests are looked through when there are so many.
 const WAITING_MAX: usize = 1024;
 /// Requests that wait for the connection to take them.
@@ -240,6 +240,10 @@ async fn carry(
             };
             if met.is_lost(store) {
                 return Err(lost());
+            }
+            if sends_keep_alives.load(Ordering::Relaxed) {
+                // Any request keeps the connection open.
+                pinged_at = Instant::now();
             }
             id = id.next();
             if let Some(answer) = request.answer {

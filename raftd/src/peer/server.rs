@@ -36,8 +36,12 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
-/// A connection on which nothing arrives for this long is closed.  A live peer pings more often.
-const IDLE_MAX: Duration = Duration::from_secs(120);
+/// A connection on which nothing arrives for this long is closed; a live peer pings more often
+/// (link.rs).  Otherwise the keep-alives would hide from the peer that its requests are lost.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+/// The limit for a peer older than PINGS_SINCE, which can leave a connection idle.
+const IDLE_MAX_UNPINGED: Duration = Duration::from_secs(120);
+const PINGS_SINCE: u16 = 16;
 /// Time limit for writing a reply.  Several large replies can be queued for a slow link.
 pub const REPLY_MAX: Duration = Duration::from_secs(60);
 /// Interval of the keep-alives from which the peer learns that the connection works (link.rs).
@@ -134,6 +138,10 @@ async fn serve_peer(conn: Conn, peers: Arc<Peers>, handler: impl Handler) -> io:
         peer: conn.peer,
         store: conn.store,
         reader: conn.reader,
+        idle_max: match conn.version >= PINGS_SINCE {
+            true => IDLE_MAX,
+            false => IDLE_MAX_UNPINGED,
+        },
         writer: writer.clone(),
         deferred: JoinSet::new(),
     };
@@ -170,6 +178,7 @@ pub struct Accepted {
     /// The peer's data directory, as named in the handshake.
     store: StoreId,
     reader: FrameReader,
+    idle_max: Duration,
     pub writer: ReplyWriter,
     /// The tasks of `reply_later`, which end with the connection.
     deferred: JoinSet<()>,
@@ -192,7 +201,7 @@ impl Accepted {
             if self.reader.is_in_frame() {
                 on_partial();
             }
-            if !timeout(IDLE_MAX, self.reader.receive()).await?? {
+            if !timeout(self.idle_max, self.reader.receive()).await?? {
                 return Ok(None);
             }
         }
