@@ -21,13 +21,11 @@
 use common::msg::{RaftdToParent, PARENT_FRAME_MAX};
 use common::{fatal, fatalx, log_info, proc, sys};
 use raftd::cluster::discovery::Discovery;
-use raftd::cluster::expelled;
 use raftd::env::file::inodes;
 use raftd::node::control::Control;
 use raftd::node::parent::{self, Channel, Parent, Startup};
-use raftd::node::Engine;
+use raftd::node::Node;
 use raftd::peer::handshake::{Identity, NOBODY};
-use raftd::repair::resync;
 use raftd::store::checkpoint::Checkpoint;
 use raftd::store::datadir::crash;
 use raftd::store::{self, Options, Store};
@@ -235,19 +233,18 @@ async fn run(channel: Channel, startup: Startup, store: Arc<Store>, part: usize,
         Ok(me) => me,
         Err(e) => fatal!(e, "key"),
     };
-    let engine = Engine::start(conf, me, nonce).await;
-    let discovery = Discovery::start(&engine, sources);
-    let clients = Control::new(engine.clone(), parent.clone(), discovery, part);
-    if !engine.store.is_expelled() {
-        engine.clone().serve_peers(listener, part);
+    let node = Node::start(conf, me, nonce).await;
+    let discovery = Discovery::start(&node.consensus.peers, node.conf(), sources);
+    let clients = Control::new(node.clone(), parent.clone(), discovery, part);
+    if !node.consensus.store.is_expelled() {
+        node.clone().serve_peers(listener, part);
     }
-    tokio::spawn(clients.clone().serve(control_listener(control)));
-    tokio::spawn(resync::watch(engine.clone(), parent.clone()));
-    tokio::spawn(expelled::watch(engine.clone(), parent.clone()));
+    tokio::spawn(clients.serve(control_listener(control)));
+    node.watch_for_restart(&parent);
     proc::child_ready(debug);
     parent.send(&RaftdToParent::Ready);
-    parent.serve(&engine, &clients, sockets).await;
-    engine.shutdown(checkpoint).await;
+    parent.serve(&node, sockets).await;
+    node.shutdown(checkpoint).await;
 }
 
 fn control_listener(control: OwnedFd) -> UnixListener {

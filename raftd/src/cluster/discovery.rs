@@ -38,11 +38,10 @@ use crate::env::clock::{sleep, sleep_until, timeout_at, Instant};
 use crate::env::net::UdpSocket;
 use crate::env::random::random_u64;
 use crate::env::task::spawn;
-use crate::node::Engine;
 use crate::peer::Peers;
 use crate::store::datadir::key;
 use bytes::Buf;
-use common::conf::{Source, DEFAULTS};
+use common::conf::{Conf, Source, DEFAULTS};
 use common::ctl::CtlSource;
 use common::fs::NodeId;
 use common::log::reason;
@@ -92,8 +91,7 @@ struct Answer {
 
 impl Discovery {
     /// `ways` are to the sources, in the order of dfsd.conf.
-    pub fn start(engine: &Engine, ways: Vec<OwnedFd>) -> Arc<Discovery> {
-        let (conf, peers) = (engine.conf(), engine.peers());
+    pub fn start(peers: &Arc<Peers>, conf: Conf, ways: Vec<OwnedFd>) -> Arc<Discovery> {
         let begin = |(source, way)| {
             let asked = Arc::new(Asked {
                 source,

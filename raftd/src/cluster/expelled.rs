@@ -22,11 +22,8 @@
 use super::membership;
 use crate::env::clock::tick;
 use crate::env::task::block_in_place;
-use crate::node::parent::Parent;
-use crate::node::Engine;
-use common::msg::RaftdToParent;
+use crate::raft::Consensus;
 use common::{fatal, log_warnx};
-use std::sync::Arc;
 use std::time::Duration;
 
 const LOOK: Duration = Duration::from_millis(200);
@@ -34,17 +31,18 @@ const LOOK: Duration = Duration::from_millis(200);
 pub const ALARM: &str = "removed from the cluster: not serving, see dfsd(8)";
 
 /// The task, which ends when this node has been expelled.
-pub async fn watch(engine: Arc<Engine>, parent: Arc<Parent>) {
-    let (store, peers) = (&engine.store, engine.peers());
+pub async fn watch(consensus: &Consensus) {
+    let (store, peers) = (&consensus.store, &consensus.peers);
     if store.is_expelled() {
-        return log_warnx!("{ALARM}");
+        log_warnx!("{ALARM}");
+        return std::future::pending().await;
     }
     let by = loop {
         tick(LOOK).await;
         let mut nodes = peers.nodes().into_keys();
         // A node that has left on request is stopped by that request.
         match nodes.find(|node| peers.expels(*node) && peers.knows(*node)) {
-            Some(node) if !membership::has_left(&engine) => break node,
+            Some(node) if !membership::has_left(consensus) => break node,
             _ => {}
         }
     };
@@ -52,5 +50,4 @@ pub async fn watch(engine: Arc<Engine>, parent: Arc<Parent>) {
     if let Err(e) = block_in_place(|| store.expel()) {
         fatal!(e, "expelled");
     }
-    parent.send(&RaftdToParent::Restart);
 }

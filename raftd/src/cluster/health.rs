@@ -22,17 +22,16 @@
 //! has to lead all the same, and so where nobody leads: this one may have what
 //! the others lack.
 
-use super::membership::can_go;
-use crate::env::clock::{tick, Instant};
+use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::block_in_place;
-use crate::node::{Engine, CROWDED, NO_ROOM, ODD, WITNESS};
+use crate::fs::capacity;
 use crate::peer::frame;
-use crate::peer::wire::PeerMsg;
 use crate::raft::config::HEARTBEAT;
+use crate::raft::{vote_guard, Consensus};
+use crate::util::Mutex;
 use common::fs::NodeId;
 use common::{log_info, log_warn, log_warnx};
 use openraft::async_runtime::watch::WatchReceiver;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,10 +49,26 @@ const BULK: u64 = 256 << 10;
 const AGAIN: Duration = Duration::from_secs(2);
 /// All others have heard by then that this node is sick.
 const KNOWN_AFTER: Duration = Duration::from_secs(3);
-/// An odd one has summed up its records by then.
-const TELL_AFTER: Duration = Duration::from_secs(8);
-/// If that did not help, the next time will not soon.
-const TELL_AGAIN: Duration = Duration::from_secs(3600);
+
+/// A new node checks this often whether it has met all its peers, and logs the missing ones
+/// after `UNMET_AFTER`.
+const UNMET_POLL: Duration = Duration::from_millis(50);
+const UNMET_AFTER: Duration = Duration::from_secs(3);
+
+pub const NO_ROOM: &str = "log: no room for a segment";
+const CROWDED: &str = "disk: others have filled it; the tree may outgrow it";
+const ODD: &str = "tree: not the same as the others'";
+const WITNESS: &str = "a witness, which has no contents";
+
+/// The fault, if any, that keeps this node from leading.
+#[derive(Default)]
+pub struct Health(Mutex<Option<&'static str>>);
+
+impl Health {
+    pub fn alarm(&self) -> Option<&'static str> {
+        *self.0.lock()
+    }
+}
 
 /// How the log keeps up with what the others have committed.
 #[derive(Default)]
@@ -105,8 +120,33 @@ impl Distance {
     }
 }
 
+/// Runs for leader once all peers were met, and while it is fit to.
+pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
+    if consensus.store.is_resyncing() {
+        return;
+    }
+    let mut told = Vec::new();
+    loop {
+        let unmet = vote_guard::unmet(&consensus.raft, &consensus.peers);
+        if unmet.is_empty() {
+            break;
+        }
+        if told != unmet && started.elapsed() > UNMET_AFTER {
+            let nodes: Vec<String> = unmet.iter().map(NodeId::to_string).collect();
+            log_info!("no vote before node {} was met", nodes.join(", "));
+            told = unmet;
+        }
+        sleep(UNMET_POLL).await;
+    }
+    while vote_guard::is_unsure(&consensus.raft, &consensus.peers) {
+        sleep(UNMET_POLL).await;
+    }
+    consensus.raft.runtime_config().elect(true);
+    watch(&consensus, &health).await;
+}
+
 /// The task, which looks for ever.
-pub async fn watch(engine: Arc<Engine>) {
+async fn watch(consensus: &Consensus, health: &Health) {
     let mut late = Late::default();
     let mut sick = None;
     let mut told = Vec::new();
@@ -116,57 +156,66 @@ pub async fn watch(engine: Arc<Engine>) {
     let mut distance = Distance::new(frame::traffic(), led);
     loop {
         let now = Instant::now();
-        let is_odd = engine.peers().is_odd();
-        let (flushed, committed) = engine.progress();
-        let is_old = engine.peers().is_old_copy();
+        let is_odd = consensus.peers.is_odd();
+        let committed = consensus.metrics().local_committed.map_or(0, |id| id.index);
+        let flushed = *consensus.store.log().flushed().borrow();
+        let is_old = consensus.peers.is_old_copy();
         let why = match late.is_late(flushed, committed, now) {
             _ if is_old => Some("an old copy of the data directory"),
             true => Some("log: the disk is far behind the others'"),
-            false if engine.is_out_of_room() => Some(NO_ROOM),
+            false if consensus.store.log().stats().standing => Some(NO_ROOM),
             // Who leads must have applied what there was before, or nobody reads.
-            false if engine.store.alarm().is_some() => Some("the disk refuses what was agreed on"),
+            false if consensus.store.alarm().is_some() => {
+                Some("the disk refuses what was agreed on")
+            }
             false if is_odd => Some(ODD),
-            false if engine.store.is_witness() => Some(WITNESS),
-            false => engine.is_crowded().then_some(CROWDED),
+            false if consensus.store.is_witness() => Some(WITNESS),
+            false => is_crowded(consensus).then_some(CROWDED),
         };
-        engine.set_ailment(why.filter(|why| *why != WITNESS));
-        let is_far = distance.is_far(engine.peers().is_far(), frame::traffic(), now);
+        *health.0.lock() = why.filter(|why| *why != WITNESS);
+        let is_far = distance.is_far(consensus.peers.is_far(), frame::traffic(), now);
         let why = why.or(is_far.then_some("far from the others"));
         if why.is_some() {
             sick = Some(now);
         }
         let is_sick = sick.is_some_and(|at| now.duration_since(at) < WELL_AFTER);
-        engine.peers().say_sick(is_sick);
-        if engine.raft().is_leader() {
+        consensus.peers.say_sick(is_sick);
+        if consensus.raft.is_leader() {
             led = now;
         }
         // Not by `current_leader`, which names a dead leader until the next election.
-        let has_leader = engine.leases.silent_for().min(now - led) < LEADERLESS;
+        let has_leader = consensus.leases.silent_for().min(now - led) < LEADERLESS;
         // Whoever has what this one has forgotten must lead, and be it later.
-        let steps_back = is_old || is_sick && has_leader && engine.peers().is_any_well();
+        let steps_back = is_old || is_sick && has_leader && consensus.peers.is_any_well();
         if steps_back == told.is_empty() {
-            engine.raft().runtime_config().elect(!steps_back);
+            consensus.raft.runtime_config().elect(!steps_back);
         }
         tell(&mut told, steps_back, why);
         let again = tried.is_none_or(|at| now.duration_since(at) >= AGAIN);
-        let has_handed_over = engine.leases.has_handed_over(engine.metrics().current_term);
-        if (steps_back || has_handed_over) && again && engine.raft().is_leader() {
+        let has_handed_over = consensus
+            .leases
+            .has_handed_over(consensus.metrics().current_term);
+        if (steps_back || has_handed_over) && again && consensus.raft.is_leader() {
             tried = Some(now);
-            engine.hand_over().await;
+            consensus.hand_over().await;
         }
         odd = odd.filter(|_| is_odd).or(is_odd.then_some(now));
         is_counted &= is_odd;
         let is_known = odd.is_some_and(|since| now.duration_since(since) >= KNOWN_AFTER);
-        if is_known && !is_counted && !engine.raft().is_leader() {
+        if is_known && !is_counted && !consensus.raft.is_leader() {
             // From then on its sum is that of what it has, and right when that is.
             // That can take a while in which it applies nothing.
-            if let Err(e) = block_in_place(|| engine.store.meta().recompute_digest()) {
+            if let Err(e) = block_in_place(|| consensus.store.meta().recompute_digest()) {
                 log_warn!(e, "tree");
             }
             is_counted = true;
         }
         tick(LOOK).await;
     }
+}
+
+fn is_crowded(consensus: &Consensus) -> bool {
+    capacity::has_disk_pressure(&consensus.store.meta().read(), consensus.id()).unwrap_or(false)
 }
 
 /// Logs why this node steps back, each reason once, for the first need not be the one
@@ -187,49 +236,17 @@ fn tell(told: &mut Vec<&'static str>, steps_back: bool, why: Option<&'static str
 /// The task that sends the heartbeats of a leader, and lets openraft's clock stand as long
 /// as there is one: that wakes a node 50 times a second.  Without heartbeats it goes on
 /// before the shortest time is over after which somebody stands for election.
-pub async fn beat(engine: Arc<Engine>) {
-    let raft = engine.raft();
+pub async fn beat(consensus: Consensus) {
+    let raft = &consensus.raft;
     loop {
         tick(HEARTBEAT).await;
         let leads = raft.is_leader();
         let members = raft.metrics().borrow_watched().membership_config.clone();
-        engine.leases.check_quorum(members.get_joint_config());
-        let is_led = leads || engine.leases.silent_for() < 2 * HEARTBEAT;
+        consensus.leases.check_quorum(members.get_joint_config());
+        let is_led = leads || consensus.leases.silent_for() < 2 * HEARTBEAT;
         raft.runtime_config().tick(!is_led);
         if leads && raft.trigger().heartbeat().await.is_err() {
             return;
-        }
-    }
-}
-
-/// The task by which a leader tells a member that has another tree than the majority to
-/// take theirs: one at a time, for some error could make all differ.
-pub async fn watch_trees(engine: Arc<Engine>) {
-    let mut odd: Option<(NodeId, Instant)> = None;
-    let mut told: HashMap<NodeId, Instant> = HashMap::new();
-    loop {
-        tick(LOOK).await;
-        let peers = engine.peers();
-        let is_sure = engine.raft().is_leader() && !peers.is_odd();
-        let mut differing = peers.differing().into_iter().filter(|_| is_sure);
-        let now = Instant::now();
-        odd = differing.find(|node| can_go(&engine, *node)).map(|node| {
-            let since = odd.filter(|(known, _)| *known == node);
-            since.unwrap_or((node, now))
-        });
-        let Some((node, since)) = odd else { continue };
-        let is_new = told
-            .get(&node)
-            .is_none_or(|at| now.duration_since(*at) >= TELL_AGAIN);
-        if !is_new || now.duration_since(since) < TELL_AFTER {
-            continue;
-        }
-        let vote = engine.metrics().vote.into();
-        if let Ok(link) = peers.control(node) {
-            if link.tell(PeerMsg::Differs(vote)).await.is_ok() {
-                log_warnx!("node {node}: is to take the tree of others");
-                told.insert(node, now);
-            }
         }
     }
 }

@@ -29,21 +29,22 @@
 //! token, in hexadecimal: Token in postcard, and its CRC-32C, 4 bytes, little-endian
 //! ```
 
-use super::membership;
+use super::admin;
+use super::membership::{self, own_addr};
 use crate::env::clock::{now, timeout};
 use crate::env::net::TcpStream;
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
 use crate::fs::member;
 use crate::fs::op::{Identity, Op, TokenHash};
-use crate::mount::fs_error;
-use crate::node::Engine;
 use crate::peer::frame::Conn;
 use crate::peer::handshake::{self, NOBODY};
 use crate::peer::wire::{Denied, JoinReq, Joined, PeerMsg, RequestId};
+use crate::raft::Consensus;
 use crate::store::datadir::key::PublicKey;
+use crate::store::read_error::fs_error;
 use crate::util::invalid;
-use common::conf::{is_cluster_name, parse_hex};
+use common::conf::{is_cluster_name, parse_hex, Conf};
 use common::ctl::MemberRole;
 use common::fs::{FsError, NodeId, Time};
 use common::log::reason;
@@ -97,26 +98,21 @@ fn fingerprint(key: &PublicKey) -> [u8; 16] {
     hash.first_chunk().copied().unwrap_or_default()
 }
 
-/// Where others reach this node, if anything says so.
-pub fn own_addr(engine: &Engine) -> Option<SocketAddr> {
-    let (me, conf) = (&engine.peers().me, engine.conf());
-    let known = me.store.met().addresses();
-    let known = known.into_iter().find(|(node, _)| *node == me.node);
-    let said = conf.peer(me.node).map(|peer| peer.addr);
-    let listens = Some(conf.listen).filter(|addr| !addr.ip().is_unspecified());
-    said.or(known.map(|(_, addr)| addr)).or(listens)
-}
-
 /// Makes a cluster of this node alone, from the next start on.
-pub fn init(engine: &Engine, cluster: &str, addr: Option<IpAddr>) -> Result<(), String> {
-    let me = &engine.peers().me;
+pub fn init(
+    consensus: &Consensus,
+    conf: &Conf,
+    cluster: &str,
+    addr: Option<IpAddr>,
+) -> Result<(), String> {
+    let me = &consensus.peers.me;
     if me.node != NOBODY {
         return Err(format!("this node is in cluster {} already", me.cluster));
     }
     if !is_cluster_name(cluster) {
         return Err(format!("{cluster}: not the name of a cluster"));
     }
-    let conf = engine.conf();
+
     if !conf.cluster.is_empty() && conf.cluster != cluster {
         return Err(format!("dfsd.conf has cluster {}", conf.cluster));
     }
@@ -139,18 +135,22 @@ pub fn init(engine: &Engine, cluster: &str, addr: Option<IpAddr>) -> Result<(), 
 }
 
 /// Lets another node join once, in place of that one if it is down.
-pub async fn invite(engine: &Engine, lost: Option<NodeId>) -> Result<String, String> {
-    if engine.conf().peers.len() == 1 {
+pub async fn invite(
+    consensus: &Consensus,
+    conf: &Conf,
+    lost: Option<NodeId>,
+) -> Result<String, String> {
+    if conf.peers.len() == 1 {
         // With an empty directory it would begin another cluster of that name.
         return Err("remove cluster, node and peer from dfsd.conf first, and restart".into());
     }
-    if engine.peers().me.node == NOBODY {
+    if consensus.id() == NOBODY {
         return Err("this node is in no cluster".into());
     }
-    let me = &engine.peers().me;
-    let addr = own_addr(engine).ok_or("no address of this node")?;
+    let me = &consensus.peers.me;
+    let addr = own_addr(consensus, conf).ok_or("no address of this node")?;
     if let Some(node) = lost.filter(|node| !me.store.met().is_gone(*node)) {
-        membership::remove(engine, node).await?;
+        admin::remove(consensus, node).await?;
     }
     let halves = [random_u64(), random_u64()];
     let [Ok(one), Ok(other)] = halves else {
@@ -167,7 +167,7 @@ pub async fn invite(engine: &Engine, lost: Option<NodeId>) -> Result<String, Str
             ..now
         },
     };
-    let invited = engine.proposer.carry_out(op, LIMIT).await;
+    let invited = consensus.commit(op, LIMIT).await;
     invited.map_err(|e| e.to_string())?;
     let token = Token {
         secret,
@@ -180,7 +180,8 @@ pub async fn invite(engine: &Engine, lost: Option<NodeId>) -> Result<String, Str
 
 /// Serves a new node that has connected from there.
 pub async fn admit(
-    engine: &Engine,
+    consensus: &Consensus,
+    conf: &Conf,
     conn: Conn,
     from: IpAddr,
     proof: [u8; 32],
@@ -203,7 +204,7 @@ pub async fn admit(
         key: key.0,
         addr: SocketAddr::new(wish.addr.unwrap_or(from), wish.port),
     };
-    let joined = add_member(engine, &secret, identity, wish.role).await;
+    let joined = add_member(consensus, conf, &secret, identity, wish.role).await;
     if let Ok(joined) = &joined {
         log_info!("node {} at {} joins", joined.node, identity.addr);
     }
@@ -211,7 +212,8 @@ pub async fn admit(
 }
 
 async fn add_member(
-    engine: &Engine,
+    consensus: &Consensus,
+    conf: &Conf,
     secret: &[u8],
     identity: Identity,
     role: MemberRole,
@@ -226,12 +228,12 @@ async fn add_member(
     }
     let token = sha256(secret);
     // Strangers cost no entry of the log.
-    let known = member::check_token(&engine.store.meta().read(), &token, &identity, now());
+    let known = member::check_token(&consensus.store.meta().read(), &token, &identity, now());
     known.map_err(fs_error)?;
-    let members = member::list(&engine.store.meta().read()).unwrap_or_default();
+    let members = member::list(&consensus.store.meta().read()).unwrap_or_default();
     // One that asks again is counted already.
     let is_known = members.iter().any(|(_, m)| m.identity.key == identity.key);
-    if role != MemberRole::Learner && !is_known && !membership::has_room(engine) {
+    if role != MemberRole::Learner && !is_known && !membership::has_room(consensus) {
         return Err(Denied::Full);
     }
     // It would fill, and never vote.
@@ -243,23 +245,23 @@ async fn add_member(
         token,
         identity,
         role,
-        min_id: least(engine),
+        min_id: least(consensus, conf),
     };
-    engine.proposer.carry_out(op, LIMIT).await?;
-    Ok(joined(engine, |other| other.key == identity.key)?)
+    consensus.commit(op, LIMIT).await?;
+    Ok(joined(consensus, |other| other.key == identity.key)?)
 }
 
 /// Lower numbers belong, or have belonged, to nodes of dfsd.conf.
-pub fn least(engine: &Engine) -> NodeId {
-    let (members, conf) = (engine.metrics().membership_config, engine.conf());
+pub fn least(consensus: &Consensus, conf: &Conf) -> NodeId {
+    let members = consensus.metrics().membership_config;
     let ids = members.nodes().map(|(id, _)| *id);
     let last = ids.chain(conf.peers.iter().map(|peer| peer.id)).max();
     NodeId(last.map_or(1, |last| last.0 + 1))
 }
 
 /// What a new member is told: the last one that is it.
-pub fn joined(engine: &Engine, is_it: impl Fn(&Identity) -> bool) -> Result<Joined, FsError> {
-    let members = member::list(&engine.store.meta().read()).map_err(|_| FsError::Io)?;
+pub fn joined(consensus: &Consensus, is_it: impl Fn(&Identity) -> bool) -> Result<Joined, FsError> {
+    let members = member::list(&consensus.store.meta().read()).map_err(|_| FsError::Io)?;
     let own = members.iter().rev().find(|(_, m)| is_it(&m.identity));
     let (node, own) = own.ok_or(FsError::Io)?;
     let there = members
@@ -273,15 +275,20 @@ pub fn joined(engine: &Engine, is_it: impl Fn(&Identity) -> bool) -> Result<Join
 }
 
 /// Becomes a member of the cluster that the token tells, from the next start on.
-pub async fn join(engine: &Engine, token: &str, role: MemberRole) -> Result<(), String> {
-    let me = &engine.peers().me;
+pub async fn join(
+    consensus: &Consensus,
+    conf: &Conf,
+    token: &str,
+    role: MemberRole,
+) -> Result<(), String> {
+    let me = &consensus.peers.me;
     if me.node != NOBODY {
         return Err(format!("this node is in cluster {} already", me.cluster));
     }
     let token = Token::parse(token).ok_or("not a token, or not all of it")?;
-    let conf = engine.conf();
+
     if !conf.cluster.is_empty() && conf.cluster != token.cluster {
-        let (cluster, conf) = (token.cluster, conf.cluster);
+        let (cluster, conf) = (token.cluster, &conf.cluster);
         return Err(format!(
             "that is of cluster {cluster}, dfsd.conf has {conf}"
         ));
@@ -290,9 +297,9 @@ pub async fn join(engine: &Engine, token: &str, role: MemberRole) -> Result<(), 
         return Err("that cluster talks IPv6: add \"listen on ::\" to dfsd.conf".into());
     }
     if role == MemberRole::Witness {
-        check_witness(engine)?;
+        check_witness(consensus, conf)?;
     }
-    let joined = ask(engine, &token, role).await.map_err(|e| {
+    let joined = ask(consensus, conf, &token, role).await.map_err(|e| {
         let (addr, why) = (token.addr, reason(&e));
         format!("{addr}: {why}")
     })?;
@@ -310,12 +317,11 @@ pub async fn join(engine: &Engine, token: &str, role: MemberRole) -> Result<(), 
 }
 
 /// It keeps the log like all others, whatever the size of its disk.
-fn check_witness(engine: &Engine) -> Result<(), String> {
-    let conf = engine.conf();
+fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     if !conf.mounts.is_empty() {
         return Err("a witness has no contents to mount: remove it from dfsd.conf".into());
     }
-    let room = engine.store.data().room().map_err(|e| reason(&e))?;
+    let room = consensus.store.data().room().map_err(|e| reason(&e))?;
     let need = match conf.log_limit {
         0 => WITNESS_ROOM,
         limit => limit,
@@ -330,14 +336,15 @@ fn check_witness(engine: &Engine) -> Result<(), String> {
 }
 
 async fn ask(
-    engine: &Engine,
+    consensus: &Consensus,
+    conf: &Conf,
     token: &Token,
     role: MemberRole,
 ) -> io::Result<Result<Joined, Denied>> {
     let is_it = |key: &PublicKey| fingerprint(key) == token.fingerprint;
-    let me = &engine.peers().me;
+    let me = &consensus.peers.me;
     let mut conn = handshake::join(me, &token.cluster, token.addr, is_it, &token.secret).await?;
-    let listen = engine.conf().listen;
+    let listen = conf.listen;
     let wish = JoinReq {
         addr: Some(listen.ip()).filter(|ip| !ip.is_unspecified()),
         port: listen.port(),

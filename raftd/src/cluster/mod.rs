@@ -14,10 +14,13 @@
 
 //! Cluster membership.
 
+pub mod admin;
 pub mod discovery;
 pub mod expelled;
 pub mod health;
 pub mod join;
 pub mod membership;
+pub mod reconcile;
+pub mod recover;
 pub mod rejoin;
 pub mod replace;

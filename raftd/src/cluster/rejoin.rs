@@ -25,8 +25,9 @@ use super::membership::LIMIT;
 use crate::env::clock::sleep;
 use crate::env::task::block_in_place;
 use crate::fs::op::Op;
-use crate::node::Engine;
 use crate::peer::wire::{Joined, PeerMsg};
+use crate::raft::Consensus;
+use common::conf::Conf;
 use common::fs::{FsError, NodeId};
 use common::{log_debug, log_warn, log_warnx};
 use std::io;
@@ -35,16 +36,16 @@ use std::time::Duration;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Until others have taken this node in; the next start goes on from there.
-pub async fn rejoin(engine: &Engine, store: u64) {
+pub async fn rejoin(consensus: &Consensus, store: u64) {
     log_warnx!("log or metadata are lost: joins anew under another number");
     loop {
-        for node in engine.peers().nodes().into_keys() {
-            let Ok(link) = engine.peers().control(node) else {
+        for node in consensus.peers.nodes().into_keys() {
+            let Ok(link) = consensus.peers.control(node) else {
                 continue;
             };
             match link.call(PeerMsg::Rejoin(store), 2 * LIMIT).await {
                 Ok(PeerMsg::JoinRep(Ok(joined))) => {
-                    match block_in_place(|| take(engine, &joined)) {
+                    match block_in_place(|| take(consensus, &joined)) {
                         Ok(()) => return,
                         Err(e) => log_warn!(e, "join"),
                     }
@@ -58,8 +59,8 @@ pub async fn rejoin(engine: &Engine, store: u64) {
     }
 }
 
-fn take(engine: &Engine, joined: &Joined) -> io::Result<()> {
-    let store = &engine.store;
+fn take(consensus: &Consensus, joined: &Joined) -> io::Result<()> {
+    let store = &consensus.store;
     for (node, identity) in &joined.members {
         store.met().introduce(*node, identity)?;
     }
@@ -67,13 +68,18 @@ fn take(engine: &Engine, joined: &Joined) -> io::Result<()> {
 }
 
 /// On behalf of that member, whose next store this is.
-pub async fn readmit(engine: &Engine, node: NodeId, store: u64) -> Result<Joined, FsError> {
-    let least = join::least(engine);
+pub async fn readmit(
+    consensus: &Consensus,
+    conf: &Conf,
+    node: NodeId,
+    store: u64,
+) -> Result<Joined, FsError> {
+    let least = join::least(consensus, conf);
     let op = Op::Rejoin {
         node,
         store,
         min_id: least,
     };
-    engine.proposer.carry_out(op, LIMIT).await?;
-    join::joined(engine, |identity| identity.store == store)
+    consensus.commit(op, LIMIT).await?;
+    join::joined(consensus, |identity| identity.store == store)
 }

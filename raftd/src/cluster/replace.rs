@@ -24,13 +24,14 @@
 //!
 //! The leader takes the steps, as members.rs has it.
 
-use super::membership::{self, change, LIMIT};
+use super::membership::{self, change, is_member, is_voter, propose, LIMIT};
 use crate::env::clock::{sleep, Instant};
 use crate::fs::member;
 use crate::fs::op::{Op, ReplaceStep};
 use crate::fs::replace::{self, Replacement};
-use crate::node::Engine;
+use crate::raft::Consensus;
 use crate::store::types::PeerNode;
+use common::conf::Conf;
 use common::ctl::{CtlResult, MemberRole};
 use common::fs::{FsError, NodeId};
 use common::log_info;
@@ -40,15 +41,15 @@ use std::time::Duration;
 const LOOK: Duration = Duration::from_millis(200);
 
 /// Those that have not come back.
-pub fn unfinished(engine: &Engine) -> Vec<(u64, Replacement)> {
-    let mut lost = replace::list(&engine.store.meta().read()).unwrap_or_default();
+pub fn unfinished(consensus: &Consensus) -> Vec<(u64, Replacement)> {
+    let mut lost = replace::list(&consensus.store.meta().read()).unwrap_or_default();
     lost.retain(|(_, lost)| lost.step != ReplaceStep::Member);
     lost
 }
 
 /// Those that have lost their logs, and the stores that they had.
-pub fn forgotten(engine: &Engine) -> Vec<(NodeId, u64)> {
-    let (peers, met) = (engine.peers(), engine.store.met());
+pub fn forgotten(consensus: &Consensus) -> Vec<(NodeId, u64)> {
+    let (peers, met) = (&consensus.peers, consensus.store.met());
     let mut forgot = met.forgot();
     // What is there as well is no copy of a disk, but the node.
     forgot.retain(|node| peers.view(*node).is_some_and(|view| !view.up));
@@ -57,47 +58,43 @@ pub fn forgotten(engine: &Engine) -> Vec<(NodeId, u64)> {
 }
 
 /// Begins with such a node.
-pub async fn take_back(engine: &Engine, node: NodeId, store: u64) -> Result<(), String> {
+pub async fn take_back(consensus: &Consensus, node: NodeId, store: u64) -> Result<(), String> {
     let step = ReplaceStep::Leaving;
-    let op = Op::ReplaceStore { node, store, step };
-    let done = engine.proposer.carry_out(op, LIMIT).await;
-    done.map(drop).map_err(|e| e.to_string())
+    propose(consensus, Op::ReplaceStore { node, store, step }).await
 }
 
 /// Takes the next step.
 pub async fn advance(
-    engine: &Engine,
+    consensus: &Consensus,
     store: u64,
     Replacement { node, step }: Replacement,
 ) -> Result<(), String> {
-    let m = engine.metrics();
-    let config = &m.membership_config;
-    let is_voter = config.voter_ids().any(|id| id == node);
-    let is_member = config.nodes().any(|(id, _)| *id == node);
-    let is_up = engine.peers().view(node).is_some_and(|view| view.up);
-    let member = member::get(&engine.store.meta().read(), node);
+    let m = consensus.metrics();
+    let (is_voter, is_member) = (is_voter(&m, node), is_member(&m, node));
+    let is_up = consensus.peers.view(node).is_some_and(|view| view.up);
+    let member = member::get(&consensus.store.meta().read(), node);
     let is_learner = matches!(member, Ok(Some(m)) if m.role == MemberRole::Learner);
     let next = match step {
         ReplaceStep::Leaving if is_up && is_voter => ReplaceStep::Alive,
         ReplaceStep::Leaving if is_voter => {
-            return change(engine, ChangeMembers::RemoveVoters([node].into()), false).await;
+            return change(consensus, ChangeMembers::RemoveVoters([node].into()), false).await;
         }
         ReplaceStep::Leaving if is_member => {
-            return change(engine, ChangeMembers::RemoveNodes([node].into()), false).await;
+            return change(consensus, ChangeMembers::RemoveNodes([node].into()), false).await;
         }
-        ReplaceStep::Leaving if membership::has_locks(engine, node) => {
+        ReplaceStep::Leaving if membership::has_locks(consensus, node) => {
             return Err(format!("node {node} may still count on its locks"));
         }
         ReplaceStep::Leaving => ReplaceStep::Joining,
         ReplaceStep::Joining if is_voter => ReplaceStep::Member,
         ReplaceStep::Joining if !is_member => {
-            let added = engine.raft().add_learner(node, PeerNode, false).await;
+            let added = consensus.raft.add_learner(node, PeerNode, false).await;
             return added.map(drop).map_err(|e| e.to_string());
         }
-        ReplaceStep::Joining if !membership::is_nearly_current(engine, node) => return Ok(()),
+        ReplaceStep::Joining if !membership::is_nearly_current(consensus, node) => return Ok(()),
         ReplaceStep::Joining if is_learner => ReplaceStep::Member,
         ReplaceStep::Joining => {
-            return change(engine, ChangeMembers::AddVoterIds([node].into()), false).await;
+            return change(consensus, ChangeMembers::AddVoterIds([node].into()), false).await;
         }
         ReplaceStep::Member | ReplaceStep::Alive => return Ok(()),
     };
@@ -106,8 +103,7 @@ pub async fn advance(
         store,
         step: next,
     };
-    let done = engine.proposer.carry_out(op, LIMIT).await;
-    done.map_err(|e| e.to_string())?;
+    propose(consensus, op).await?;
     match next {
         ReplaceStep::Member => log_info!("node {node}: votes again"),
         ReplaceStep::Alive => log_info!("node {node}: is up, and not replaced"),
@@ -118,24 +114,25 @@ pub async fn advance(
 
 /// On behalf of an administrator who says that the data of that node are lost: until
 /// it can come back.
-pub async fn replace(engine: &Engine, node: NodeId) -> CtlResult {
+pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlResult {
     let until = Instant::now() + LIMIT;
-    if let Err(e) = engine.barrier.wait(until).await {
+    if let Err(e) = consensus.barrier.wait(until).await {
         return CtlResult::Refused(e);
     }
-    let peers = engine.peers();
+    let peers = &consensus.peers;
     if peers.view(node).is_none() {
         return CtlResult::NoSuchNode;
     }
     if node == peers.me.node || peers.answers(node).await {
         return CtlResult::NodeIsUp;
     }
-    if engine.conf().peer(node).is_none() {
+    if conf.peer(node).is_none() {
         return CtlResult::NotInConf;
     }
-    let members = engine.metrics().membership_config;
-    let is_member = members.nodes().any(|(id, _)| *id == node);
-    let is_begun = unfinished(engine).iter().any(|(_, lost)| lost.node == node);
+    let is_member = is_member(&consensus.metrics(), node);
+    let is_begun = unfinished(consensus)
+        .iter()
+        .any(|(_, lost)| lost.node == node);
     let store = match peers.me.store.met().store_of(node) {
         Some(store) if is_member || is_begun => store.0,
         // It can join: that is when nobody knows its directory any more.
@@ -144,7 +141,7 @@ pub async fn replace(engine: &Engine, node: NodeId) -> CtlResult {
         _ => return CtlResult::NoSuchNode,
     };
     let step = || {
-        let lost = replace::list(&engine.store.meta().read()).unwrap_or_default();
+        let lost = replace::list(&consensus.store.meta().read()).unwrap_or_default();
         let found = lost.into_iter().find(|(lost, _)| *lost == store);
         found.map(|(_, lost)| lost.step)
     };
@@ -154,7 +151,7 @@ pub async fn replace(engine: &Engine, node: NodeId) -> CtlResult {
             store,
             step: ReplaceStep::Leaving,
         };
-        if let Err(e) = engine.proposer.carry_out(op, LIMIT).await {
+        if let Err(e) = consensus.commit(op, LIMIT).await {
             return CtlResult::Refused(e);
         }
     }

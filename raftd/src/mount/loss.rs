@@ -21,10 +21,11 @@
 
 use super::{Fused, Mounts};
 use crate::env::task::block_in_place;
+use crate::fs::footprint;
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, RenameHow};
-use crate::fs::{footprint, path, Verdict};
+use crate::fs::{path, Verdict};
 use crate::session::delegation::Place;
 use crate::store::state_machine::Applied;
 use common::fs::{FsError, InodeNo};

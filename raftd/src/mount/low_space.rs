@@ -16,10 +16,11 @@
 //! that write(2) itself tells of the error: many programs do not ask close(2).
 //! Elsewhere it is answered when it is queued.  raftd only.
 
-use super::{fs_error, Fused, Mounts};
+use super::{Fused, Mounts};
 use crate::env::clock::sleep;
 use crate::fs::{inode, quota, superblock};
 use crate::meta::MetaError;
+use crate::store::read_error::fs_error;
 use common::fs::{InodeNo, TreeNo};
 use common::msg::RaftdToFused;
 use std::collections::HashSet;
@@ -27,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often is looked whether something was applied.  Who writes more than
-/// space::SHORT within that time hears of the error from fsync(2) or close(2).
+/// superblock::LOW_SPACE within that time hears of the error from fsync(2) or close(2).
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default, PartialEq, Eq)]

@@ -16,11 +16,12 @@
 //! raftd only.
 
 use super::read::lookup;
-use super::request::{fs_error, Answer};
+use super::request::Answer;
 use super::Fused;
 use crate::env::clock::Instant;
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
+use crate::store::read_error::fs_error;
 use bytes::Bytes;
 use common::checksum::BAD;
 use common::fs::{Attr, FsError, InodeNo, ReqId};

@@ -16,7 +16,7 @@
 //! what the mount itself has changed is applied, or behind a barrier.  raftd
 //! only.
 
-use super::request::{begin, fs_error, Answer};
+use super::request::{begin, Answer};
 use super::Fused;
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::extent::EXTENT_BYTES;
@@ -24,6 +24,7 @@ use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::{dirent, quota, xattr};
 use crate::meta::View;
+use crate::store::read_error::fs_error;
 use bytes::Bytes;
 use common::checksum::{encode, BAD, UNKNOWN};
 use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, BLOCK, IO_MAX};

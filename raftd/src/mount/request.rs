@@ -22,11 +22,9 @@
 use super::{Dirty, Fused};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::spawn;
+use crate::fs::dirent;
 use crate::fs::inode_set::InodeSet;
-use crate::fs::{dirent, OpError};
-use crate::meta::MetaError;
 use bytes::Bytes;
-use common::fatal;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
 use common::msg::{ChannelKind, FsOp, FsRep};
 use futures_util::FutureExt;
@@ -41,16 +39,6 @@ pub(super) type Answer = Result<FsRep, FsError>;
 pub(super) struct How {
     pub(super) deadline: Instant,
     pub(super) lane: ChannelKind,
-}
-
-/// For who only reads.  A record that its disk has changed harms nobody else;
-/// otherwise a broken store must not answer anything any more.
-pub fn fs_error(e: impl Into<OpError>) -> FsError {
-    match e.into() {
-        OpError::Fs(e) => e,
-        OpError::Meta(MetaError::Damaged { .. }) => FsError::Io,
-        OpError::Meta(e) => fatal!(e, "store"),
-    }
 }
 
 /// Does on this thread what need not wait, and the rest in a task.

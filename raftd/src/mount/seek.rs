@@ -15,11 +15,11 @@
 //! Where the holes of a file are, from the blocks that the log has given it.
 //! raftd only.
 
-use super::request::fs_error;
 use super::Fused;
 use crate::fs::extent::{self, SearchResult};
 use crate::fs::inode::{self, Contents};
 use crate::fs::OpError;
+use crate::store::read_error::fs_error;
 use common::fs::{FsError, InodeNo, BLOCK};
 use common::msg::FsRep;
 

@@ -18,31 +18,27 @@
 //! keep others out: whoever makes raftd wait is closed soon, and where there
 //! are too many the newest takes the place of the oldest, root only of root.
 
-use super::parent::Parent;
-use super::quota;
+use super::parent::{Parent, ACTION_MAX};
 use super::socket::{read_ready, readiness, write_ready};
-use super::{Engine, SHOW_TIMEOUT};
+use super::status::SHOW_TIMEOUT;
+use super::{quota, Node};
 use crate::cluster::discovery::Discovery;
-use crate::cluster::join;
-use crate::cluster::membership;
-use crate::cluster::replace;
+use crate::cluster::{admin, join, recover, replace};
 use crate::env::clock::{sleep, timeout};
 use crate::env::task::spawn;
 use crate::fs::op::{LockRequest, Op};
 use crate::raft::transfer;
 use crate::repair::verify::Verify;
-use crate::util::Mutex;
 use common::ctl::{CtlPath, CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
 use common::fs::{FsError, ReqId};
 use common::imsg::{ImsgError, Imsgbuf, ReadStatus};
 use common::lock::{LockKind, LockRange};
 use common::msg::RaftdToParent;
 use common::{log_debug, log_warn, sys};
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::iter::once;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
@@ -51,17 +47,13 @@ use tokio::task::JoinSet;
 
 /// A client that takes longer to ask, or to read an answer, is closed.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// The parent answers an action at the latest when a start has timed out.
-const ACTION_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub struct Control {
-    engine: Arc<Engine>,
+    local: Arc<Node>,
     parent: Arc<Parent>,
     discovery: Arc<Discovery>,
-    /// Clients that wait for the parent.
-    waiting: Arc<Mutex<HashMap<u32, oneshot::Sender<CtlResult>>>>,
-    next: Arc<AtomicU32>,
+
     /// So many of root are served, as many of all others, and as many that hold
     /// a lock or wait for one.
     clients: usize,
@@ -73,17 +65,16 @@ pub struct Control {
 
 impl Control {
     pub fn new(
-        engine: Arc<Engine>,
+        local: Arc<Node>,
         parent: Arc<Parent>,
         discovery: Arc<Discovery>,
         clients: usize,
     ) -> Control {
         Control {
-            engine,
+            local,
             parent,
             discovery,
-            waiting: Arc::default(),
-            next: Arc::new(AtomicU32::new(1)),
+
             clients,
             lock_slots: Arc::new(Semaphore::new(clients)),
             verifying: Arc::new(Semaphore::new(1)),
@@ -165,20 +156,20 @@ impl Control {
     }
 
     async fn show(&self, req: CtlReq) -> Result<Vec<CtlRep>, CtlResult> {
-        let engine = &self.engine;
-        let peers = || engine.show_peers().into_iter().map(CtlRep::Peer);
-        let mounts = || engine.show_mounts().into_iter().map(CtlRep::Mount);
+        let local = &self.local;
+        let peers = || local.show_peers().into_iter().map(CtlRep::Peer);
+        let mounts = || local.show_mounts().into_iter().map(CtlRep::Mount);
         Ok(match req {
             CtlReq::ShowSummary => {
-                let summary = CtlRep::Summary(engine.show_summary().await);
+                let summary = CtlRep::Summary(local.show_summary().await);
                 once(summary).chain(peers()).chain(mounts()).collect()
             }
             CtlReq::ShowPeers => peers().collect(),
             CtlReq::ShowMounts => mounts().collect(),
-            CtlReq::ShowLog => vec![CtlRep::Log(engine.show_log())],
-            CtlReq::ShowLocks => engine.show_locks().into_iter().map(CtlRep::Lock).collect(),
+            CtlReq::ShowLog => vec![CtlRep::Log(local.show_log())],
+            CtlReq::ShowLocks => local.show_locks().into_iter().map(CtlRep::Lock).collect(),
             CtlReq::ShowSync => {
-                let syncs = engine.show_syncs().await.into_iter();
+                let syncs = local.show_syncs().await.into_iter();
                 syncs.map(CtlRep::Sync).collect()
             }
             CtlReq::ShowDiscovery => {
@@ -186,11 +177,11 @@ impl Control {
                 known.map(CtlRep::Source).collect()
             }
             CtlReq::ShowRecoveries => {
-                let recoveries = engine.show_recoveries().into_iter();
+                let recoveries = local.show_recoveries().into_iter();
                 recoveries.map(CtlRep::Recovery).collect()
             }
             CtlReq::ShowQuota(path) => {
-                let quotas = quota::show(engine, path.as_deref()).await?;
+                let quotas = quota::show(local, path.as_deref()).await?;
                 quotas.into_iter().map(CtlRep::Quota).collect()
             }
             _ => return Err(CtlResult::Failed),
@@ -198,48 +189,49 @@ impl Control {
     }
 
     async fn carry_out(&self, req: CtlReq) -> Vec<CtlRep> {
-        let engine = &self.engine;
+        let (local, conf) = (&self.local, &self.local.conf());
+        let consensus = &local.consensus;
         let result = match req {
             CtlReq::CancelLock(ticket) => {
-                match timeout(ACTION_MAX, engine.locks().cancel(ticket)).await {
+                match timeout(ACTION_MAX, local.mounts.locks.cancel(ticket)).await {
                     Ok(Ok(())) => CtlResult::Ok,
                     Ok(Err(FsError::NotFound)) => CtlResult::NoSuchWaiter,
                     _ => CtlResult::Failed,
                 }
             }
-            CtlReq::CreateToken(lost) => match join::invite(engine, lost).await {
+            CtlReq::CreateToken(lost) => match join::invite(consensus, conf, lost).await {
                 Ok(token) => return vec![CtlRep::Token(token)],
                 Err(e) => return vec![CtlRep::Error(e)],
             },
-            CtlReq::Leave => match membership::leave(engine).await {
-                Ok(()) => self.ask_parent(CtlReq::Stop).await,
+            CtlReq::Leave => match admin::leave(consensus, local.ahead()).await {
+                Ok(()) => self.parent.ask(CtlReq::Stop).await,
                 Err(e) => return vec![CtlRep::Error(e)],
             },
-            CtlReq::Remove(node) => return done(membership::remove(engine, node).await),
+            CtlReq::Remove(node) => return done(admin::remove(consensus, node).await),
             CtlReq::SetVoter { node, votes } => {
-                return done(membership::set_votes(engine, node, votes).await)
+                return done(admin::set_votes(consensus, node, votes).await)
             }
             CtlReq::SetAddress { node, addr } => {
-                return done(membership::set_address(engine, node, addr).await)
+                return done(admin::set_address(consensus, node, addr).await)
             }
-            CtlReq::Transfer(to) => match transfer::transfer(&engine.consensus, to).await {
+            CtlReq::Transfer(to) => match transfer::transfer(&local.consensus, to).await {
                 true => CtlResult::Ok,
                 false => CtlResult::NoEligibleLeader,
             },
-            CtlReq::Replace(node) => replace::replace(engine, node).await,
+            CtlReq::Replace(node) => replace::replace(consensus, conf, node).await,
             CtlReq::SetQuota {
                 path,
                 bytes,
                 inodes,
             } => {
                 let set = |ino| Op::SetQuota { ino, bytes, inodes };
-                quota::change(engine, &path, set).await
+                quota::change(local, &path, set).await
             }
             CtlReq::DropQuota(path) => {
                 let drop = |ino| Op::DropQuota { ino };
-                quota::change(engine, &path, drop).await
+                quota::change(local, &path, drop).await
             }
-            req => self.ask_parent(req).await,
+            req => self.parent.ask(req).await,
         };
         vec![CtlRep::Result(result)]
     }
@@ -257,7 +249,7 @@ impl Control {
             let full = CtlResult::Lock(FsError::NoLocks);
             return client.send(vec![CtlRep::Result(full)]).await;
         };
-        let locks = self.engine.locks().clone();
+        let locks = self.local.mounts.locks.clone();
         let (tx, mut events) = mpsc::unbounded_channel();
         let lost = tx.clone();
         let locker = locks.join(Box::new(move |_, _| {
@@ -265,7 +257,7 @@ impl Control {
             false
         }));
         let asked = async {
-            let ino = match self.engine.find(&path, SHOW_TIMEOUT).await {
+            let ino = match self.local.find(&path, SHOW_TIMEOUT).await {
                 Ok(ino) => ino,
                 Err(e) => return drop(tx.send(CtlRep::Result(CtlResult::Lock(e)))),
             };
@@ -285,7 +277,7 @@ impl Control {
             locks.lock((locker, ReqId(0)), ino, wish, wait, done).await;
         };
         asked.await;
-        let served = client.serve_events(&self.engine, &mut events).await;
+        let served = client.serve_events(&self.local, &mut events).await;
         locks.leave(locker);
         served
     }
@@ -295,11 +287,13 @@ impl Control {
         let Ok(one) = self.restarting.try_acquire() else {
             return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
         };
-        let engine = &self.engine;
+        let (consensus, conf) = (&self.local.consensus, &self.local.conf());
         let begun = match req {
-            CtlReq::Init { cluster, addr } => join::init(engine, &cluster, addr),
-            CtlReq::Join { token, role } => join::join(engine, &token, role).await,
-            CtlReq::Recover(cluster) => membership::recover(engine, &cluster).await,
+            CtlReq::Init { cluster, addr } => join::init(consensus, conf, &cluster, addr),
+            CtlReq::Join { token, role } => join::join(consensus, conf, &token, role).await,
+            CtlReq::Recover(cluster) => {
+                recover::recover(consensus, self.local.started, &cluster).await
+            }
             _ => return Ok(()),
         };
         let is_begun = begun.is_ok();
@@ -318,7 +312,8 @@ impl Control {
         };
         let (tx, mut found) = mpsc::channel(16);
         let mut work = JoinSet::new();
-        work.spawn(Verify::new(self.engine.clone(), tx).run());
+        let (consensus, differences) = (&self.local.consensus, &self.local.differences);
+        work.spawn(Verify::new(consensus.clone(), differences.clone(), tx).run());
         loop {
             let rep = tokio::select! {
                 rep = found.recv() => rep,
@@ -328,35 +323,6 @@ impl Control {
                 Some(rep) => client.send(vec![rep]).await?,
                 None => return client.send(vec![CtlRep::End]).await,
             }
-        }
-    }
-
-    /// Has the parent do it, and waits for what it says.
-    async fn ask_parent(&self, req: CtlReq) -> CtlResult {
-        let client = self.next.fetch_add(1, Ordering::Relaxed);
-        let msg = match req {
-            CtlReq::LogVerbose(verbose) => RaftdToParent::CtlLogVerbose { client, verbose },
-            CtlReq::Reload => RaftdToParent::CtlReload { client },
-            CtlReq::Stop => RaftdToParent::CtlStop { client },
-            CtlReq::Mount(mount) => RaftdToParent::CtlMount { client, mount },
-            CtlReq::Umount(mount) => RaftdToParent::CtlUmount { client, mount },
-            _ => return CtlResult::Failed,
-        };
-        let (tx, rx) = oneshot::channel();
-        self.waiting.lock().insert(client, tx);
-        self.parent.send(&msg);
-        let result = match timeout(ACTION_MAX, rx).await {
-            Ok(Ok(result)) => result,
-            _ => CtlResult::Failed,
-        };
-        self.waiting.lock().remove(&client);
-        result
-    }
-
-    /// The parent's answer to an action; the client may have gone.
-    pub fn result(&self, client: u32, result: CtlResult) {
-        if let Some(tx) = self.waiting.lock().remove(&client) {
-            let _ = tx.send(result);
         }
     }
 }
@@ -436,7 +402,7 @@ impl Client {
     /// Passes on what happens until the client goes or has an error.
     async fn serve_events(
         &mut self,
-        engine: &Engine,
+        local: &Node,
         events: &mut mpsc::UnboundedReceiver<CtlRep>,
     ) -> Result<(), ImsgError> {
         loop {
@@ -450,7 +416,7 @@ impl Client {
             let over = !matches!(rep, CtlRep::Locked(_));
             if !over {
                 // The command shall see what was done under the lock before.
-                engine.fence().await;
+                local.mounts.fence().await;
             }
             self.send(vec![rep]).await?;
             if over {

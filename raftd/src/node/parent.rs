@@ -15,22 +15,28 @@
 //! Messages from the parent.  raftd only.  Whatever is wrong with one is
 //! fatal: it is a bug, or an attack.
 
-use super::control::Control;
 use super::socket::{read_ready, readiness};
-use super::Engine;
+use super::Node;
+use crate::env::clock::timeout;
 use crate::env::exit;
-use crate::mount::Pair;
 use crate::util::Mutex;
 use common::conf::{Conf, Mount, MountId, Peer, Secret};
+use common::ctl::{CtlReq, CtlResult};
 use common::imsg::{Imsg, ImsgError, Imsgbuf, ReadStatus};
 use common::log::log_setverbose;
-use common::msg::{ParentToRaftd, RaftdToParent};
+use common::msg::{ChannelKind, ParentToRaftd, RaftdToParent};
 use common::{fatal, fatalx, log_warn};
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::UnixStream;
+use tokio::sync::oneshot;
+
+/// The parent answers an action at the latest when a start has timed out.
+pub const ACTION_MAX: Duration = Duration::from_secs(60);
 
 pub type Channel = Imsgbuf<RaftdToParent, ParentToRaftd>;
 
@@ -139,6 +145,9 @@ pub fn startup(channel: &mut Channel) -> Startup {
 pub struct Parent {
     channel: Mutex<Channel>,
     socket: UnixStream,
+    /// Control clients that wait for a result, by request number.
+    waiting: Mutex<HashMap<u32, oneshot::Sender<CtlResult>>>,
+    next: AtomicU32,
 }
 
 impl Parent {
@@ -148,6 +157,8 @@ impl Parent {
         Ok(Arc::new(Parent {
             channel: Mutex::new(channel),
             socket,
+            waiting: Mutex::default(),
+            next: AtomicU32::new(1),
         }))
     }
 
@@ -163,19 +174,36 @@ impl Parent {
         }
     }
 
+    /// Has the parent do it, and waits for what it says.
+    pub async fn ask(&self, req: CtlReq) -> CtlResult {
+        let client = self.next.fetch_add(1, Ordering::Relaxed);
+        let msg = match req {
+            CtlReq::LogVerbose(verbose) => RaftdToParent::CtlLogVerbose { client, verbose },
+            CtlReq::Reload => RaftdToParent::CtlReload { client },
+            CtlReq::Stop => RaftdToParent::CtlStop { client },
+            CtlReq::Mount(mount) => RaftdToParent::CtlMount { client, mount },
+            CtlReq::Umount(mount) => RaftdToParent::CtlUmount { client, mount },
+            _ => return CtlResult::Failed,
+        };
+        let (tx, rx) = oneshot::channel();
+        self.waiting.lock().insert(client, tx);
+        self.send(&msg);
+        let result = match timeout(ACTION_MAX, rx).await {
+            Ok(Ok(result)) => result,
+            _ => CtlResult::Failed,
+        };
+        self.waiting.lock().remove(&client);
+        result
+    }
+
     /// Serves the parent until it closes its end, which means: stop.
-    pub async fn serve(
-        &self,
-        engine: &Arc<Engine>,
-        control: &Control,
-        early: Vec<Imsg<ParentToRaftd>>,
-    ) {
+    pub async fn serve(&self, node: &Arc<Node>, early: Vec<Imsg<ParentToRaftd>>) {
         let mut from = Dispatch {
             reconf: Reconf::default(),
             pairs: HashMap::new(),
         };
         for imsg in early {
-            from.dispatch_parent(imsg, engine, control, self);
+            from.dispatch_parent(imsg, node, self);
         }
         loop {
             match read_ready(&self.socket, || self.channel.lock().read()).await {
@@ -186,7 +214,7 @@ impl Parent {
             loop {
                 let imsg = self.channel.lock().get();
                 match imsg {
-                    Ok(Some(imsg)) => from.dispatch_parent(imsg, engine, control, self),
+                    Ok(Some(imsg)) => from.dispatch_parent(imsg, node, self),
                     Ok(None) => break,
                     Err(e) => broken(e),
                 }
@@ -205,8 +233,8 @@ impl Dispatch {
     fn dispatch_parent(
         &mut self,
         mut imsg: Imsg<ParentToRaftd>,
-        engine: &Arc<Engine>,
-        control: &Control,
+        node: &Arc<Node>,
+
         parent: &Parent,
     ) {
         match imsg.msg {
@@ -215,11 +243,16 @@ impl Dispatch {
                 let pair = self.pairs.entry(mount).or_default();
                 if let Some((control, bulk)) = pair.add(channel, fd) {
                     self.pairs.remove(&mount);
-                    engine.attach(mount, control, bulk);
+                    node.attach(mount, control, bulk);
                 }
             }
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(verbose),
-            ParentToRaftd::CtlResult { client, result } => control.result(client, result),
+            ParentToRaftd::CtlResult { client, result } => {
+                // The client may have gone.
+                if let Some(tx) = parent.waiting.lock().remove(&client) {
+                    let _ = tx.send(result);
+                }
+            }
             ParentToRaftd::Secret(_)
             | ParentToRaftd::Listener
             | ParentToRaftd::ControlFd
@@ -227,9 +260,33 @@ impl Dispatch {
             | ParentToRaftd::Startup => unexpected(&imsg.msg),
             piece => {
                 if let Some(conf) = self.reconf.add(piece) {
-                    engine.reconf(conf);
+                    node.reconf(conf);
                     parent.send(&RaftdToParent::ReconfDone);
                 }
+            }
+        }
+    }
+}
+
+/// Which of the two sockets of a fused has come so far.
+#[derive(Default)]
+struct Pair {
+    control: Option<OwnedFd>,
+    bulk: Option<OwnedFd>,
+}
+
+impl Pair {
+    /// Both, control first, once they are there.
+    fn add(&mut self, lane: ChannelKind, fd: OwnedFd) -> Option<(OwnedFd, OwnedFd)> {
+        match lane {
+            ChannelKind::Control => self.control = Some(fd),
+            ChannelKind::Bulk => self.bulk = Some(fd),
+        }
+        match (self.control.take(), self.bulk.take()) {
+            (Some(control), Some(bulk)) => Some((control, bulk)),
+            (control, bulk) => {
+                *self = Pair { control, bulk };
+                None
             }
         }
     }

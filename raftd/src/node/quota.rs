@@ -15,11 +15,11 @@
 //! Quotas as dfsctl sets and shows them.  raftd only; the rules are in
 //! fs/quota.rs.
 
-use super::Engine;
+use super::Node;
 use crate::fs::op::Op;
 use crate::fs::quota::{self, Quota};
 use crate::fs::{inode, path, superblock, OpError};
-use crate::mount::fs_error;
+use crate::store::read_error::fs_error;
 use common::ctl::{CtlQuota, CtlResult};
 use common::fs::{FsError, InodeNo, BLOCK};
 use std::path::Path;
@@ -33,21 +33,21 @@ fn broken(e: OpError) -> CtlResult {
 }
 
 /// What the path means, with all that was done before the call.
-async fn resolve(engine: &Engine, path: &Path) -> Result<InodeNo, CtlResult> {
-    let found = engine.find(path, LIMIT).await;
+async fn resolve(node: &Node, path: &Path) -> Result<InodeNo, CtlResult> {
+    let found = node.find(path, LIMIT).await;
     found.map_err(CtlResult::Refused)
 }
 
 /// Sets or takes away the quota of what is at the path.
-pub async fn change(engine: &Engine, path: &Path, op: impl FnOnce(InodeNo) -> Op) -> CtlResult {
-    let ino = match resolve(engine, path).await {
+pub async fn change(node: &Node, path: &Path, op: impl FnOnce(InodeNo) -> Op) -> CtlResult {
+    let ino = match resolve(node, path).await {
         Ok(ino) => ino,
         Err(result) => return result,
     };
     let op = op(ino);
     let drops = matches!(op, Op::DropQuota { .. });
-    match engine.proposer.carry_out(op, LIMIT).await {
-        Ok(_) => CtlResult::Ok,
+    match node.consensus.commit(op, LIMIT).await {
+        Ok(()) => CtlResult::Ok,
         Err(FsError::CrossTree) => CtlResult::NestedQuota,
         Err(FsError::NotFound) if drops => CtlResult::NoQuota,
         Err(e) => CtlResult::Refused(e),
@@ -56,16 +56,16 @@ pub async fn change(engine: &Engine, path: &Path, op: impl FnOnce(InodeNo) -> Op
 
 /// The quota of the tree that the path lies in, or without one all of them,
 /// that of the whole first.
-pub async fn show(engine: &Engine, path: Option<&Path>) -> Result<Vec<CtlQuota>, CtlResult> {
-    let ino = resolve(engine, path.unwrap_or(Path::new("/"))).await?;
-    let quotas = found(engine, path.map(|_| ino)).map_err(broken)?;
+pub async fn show(node: &Node, path: Option<&Path>) -> Result<Vec<CtlQuota>, CtlResult> {
+    let ino = resolve(node, path.unwrap_or(Path::new("/"))).await?;
+    let quotas = found(node, path.map(|_| ino)).map_err(broken)?;
     let mut records = Vec::new();
     if quotas.is_empty() || path.is_none() {
-        records.push(whole(engine).map_err(broken)?);
+        records.push(whole(node).map_err(broken)?);
     }
     for quota in quotas {
         // A directory that was removed meanwhile has no name.
-        if let Some(path) = path::of_directory(engine.store.meta(), quota.root) {
+        if let Some(path) = path::of_directory(node.consensus.store.meta(), quota.root) {
             records.push(CtlQuota {
                 path: String::from_utf8_lossy(&path).into_owned(),
                 used_bytes: quota.used_blocks.saturating_mul(BLOCK),
@@ -79,8 +79,8 @@ pub async fn show(engine: &Engine, path: Option<&Path>) -> Result<Vec<CtlQuota>,
     Ok(records)
 }
 
-fn found(engine: &Engine, ino: Option<InodeNo>) -> Result<Vec<Quota>, OpError> {
-    let reader = engine.store.meta().read();
+fn found(node: &Node, ino: Option<InodeNo>) -> Result<Vec<Quota>, OpError> {
+    let reader = node.consensus.store.meta().read();
     match ino {
         None => Ok(quota::list(&reader)?),
         Some(ino) => {
@@ -90,8 +90,8 @@ fn found(engine: &Engine, ino: Option<InodeNo>) -> Result<Vec<Quota>, OpError> {
     }
 }
 
-fn whole(engine: &Engine) -> Result<CtlQuota, OpError> {
-    let sup = superblock::load(&engine.store.meta().read())?;
+fn whole(node: &Node) -> Result<CtlQuota, OpError> {
+    let sup = superblock::load(&node.consensus.store.meta().read())?;
     Ok(CtlQuota {
         path: "/".into(),
         used_bytes: sup.charged_blocks().saturating_mul(BLOCK),

@@ -14,7 +14,7 @@
 
 //! Routes each request of a peer to the service that answers it.
 
-use super::Engine;
+use super::Node;
 use crate::cluster::{join, membership, rejoin};
 use crate::peer::frame::Conn;
 use crate::peer::server::{Accepted, Handler};
@@ -32,7 +32,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-impl Handler for Arc<Engine> {
+impl Handler for Arc<Node> {
     async fn serve_joining(
         self,
         conn: Conn,
@@ -40,13 +40,13 @@ impl Handler for Arc<Engine> {
         secret: [u8; 32],
         key: PublicKey,
     ) -> io::Result<()> {
-        join::admit(&self, conn, from, secret, key).await
+        join::admit(&self.consensus, &self.conf(), conn, from, secret, key).await
     }
 
     async fn serve_peer(self, conn: Accepted) -> io::Result<()> {
         let mut inbound = Inbound::new(self.consensus.clone(), conn);
         while let Some((id, msg)) = inbound.read().await? {
-            match must_refuse(&self.store, &msg) {
+            match must_refuse(&self.consensus.store, &msg) {
                 true => inbound.conn.reply(id, PeerMsg::Refused).await?,
                 false => route(&self, &mut inbound, id, msg).await?,
             }
@@ -73,13 +73,13 @@ fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
 
 /// Serves one request.  An error closes the connection.
 async fn route(
-    engine: &Arc<Engine>,
+    node: &Arc<Node>,
     inbound: &mut Inbound,
     id: RequestId,
     msg: PeerMsg,
 ) -> io::Result<()> {
-    let (peers, peer) = (engine.peers(), inbound.conn.peer);
-    let may_renew = |peer| engine.heard.from(peer);
+    let (peers, peer) = (&node.consensus.peers, inbound.conn.peer);
+    let may_renew = |peer| node.heard.from(peer);
     let reply = match msg {
         PeerMsg::Append(rpc) => return inbound.append(id, rpc).await,
         PeerMsg::AppendOwn(rpc, own) => return inbound.append_own(id, rpc, &own).await,
@@ -108,14 +108,14 @@ async fn route(
         PeerMsg::Ping => PeerMsg::Pong(peers.own_status()),
         PeerMsg::Recall => PeerMsg::Recalled {
             had: peers.recall(peer),
-            agreed: engine.store.known(),
+            agreed: node.consensus.store.known(),
         },
         PeerMsg::EndReadLease(lease) => {
-            engine.leases.reading.end(lease);
+            node.consensus.leases.reading.end(lease);
             PeerMsg::ReadLeaseEnded
         }
-        PeerMsg::Members => PeerMsg::MembersRep(membership::there(engine)),
-        PeerMsg::HowFar => PeerMsg::HowFarRep(engine.show_sync()),
+        PeerMsg::Members => PeerMsg::MembersRep(membership::there(&node.consensus)),
+        PeerMsg::HowFar => PeerMsg::HowFarRep(node.show_sync()),
         PeerMsg::Borrow { .. }
         | PeerMsg::Fetch(_)
         | PeerMsg::Flush { .. }
@@ -124,7 +124,7 @@ async fn route(
         | PeerMsg::Rejoin(_)
         | PeerMsg::SumUp(_)
         | PeerMsg::Turn(_) => {
-            let answer = answer_slow(engine.clone(), peer, msg);
+            let answer = answer_slow(node.clone(), peer, msg);
             return inbound.conn.reply_later(id, answer).await;
         }
         PeerMsg::AppendRep(_)
@@ -152,12 +152,12 @@ async fn route(
 }
 
 /// Answers what takes a while, and needs nothing of the connection.
-async fn answer_slow(engine: Arc<Engine>, peer: NodeId, msg: PeerMsg) -> Option<PeerMsg> {
-    let (raft, peers, ahead) = (engine.raft(), engine.peers(), engine.ahead());
-    let store = peers.me.store.clone();
+async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<PeerMsg> {
+    let (consensus, ahead) = (&node.consensus, node.ahead());
+    let (peers, store) = (&consensus.peers, consensus.store.clone());
     match msg {
         PeerMsg::Borrow { loan, from } => {
-            let part = source::lend(raft, &engine.leases, peer, loan, from).await;
+            let part = source::lend(consensus, peer, loan, from).await;
             part.map(PeerMsg::BorrowRep)
         }
         PeerMsg::Fetch(fetch) => source::give(store, fetch).await.map(PeerMsg::FetchRep),
@@ -173,12 +173,12 @@ async fn answer_slow(engine: Arc<Engine>, peer: NodeId, msg: PeerMsg) -> Option<
             flushed.map(PeerMsg::Flushed)
         }
         PeerMsg::HandOver(to) => {
-            transfer::hand_over(&engine.consensus, To::Well(to)).await;
+            transfer::hand_over(consensus, To::Well(to)).await;
             Some(PeerMsg::HandOverRep)
         }
         PeerMsg::Hears(node) => Some(PeerMsg::HearsRep(peers.reaches(node).await)),
         PeerMsg::Rejoin(store) => {
-            let joined = rejoin::readmit(&engine, peer, store).await;
+            let joined = rejoin::readmit(consensus, &node.conf(), peer, store).await;
             Some(PeerMsg::JoinRep(joined.map_err(Denied::from)))
         }
         PeerMsg::SumUp(span) => {
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
     use crate::fs::op::{Command, Op, Origin};
     use crate::fs::payload::Payload;
-    use crate::peer::handshake::tests::{me, run, Dir, Node};
+    use crate::peer::handshake::tests::{self, me, run, Dir};
     use crate::peer::handshake::{connect, Identity};
     use crate::peer::wire::{Append, Body, Candidate, Entry, JoinReq, LogId, Vote};
     use common::conf::{Conf, Peer, DEFAULTS};
@@ -234,14 +234,14 @@ mod tests {
     }
 
     /// Node 1 of three, which takes 16 connections.
-    async fn start() -> (Arc<Engine>, SocketAddr, Dir) {
+    async fn start() -> (Arc<Node>, SocketAddr, Dir) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("bind");
         listener.set_nonblocking(true).expect("nonblocking");
         let addr = listener.local_addr().expect("addr");
-        let Node { identity, dir } = me(1);
-        let engine = Engine::start(conf(addr), identity, 1).await;
-        engine.clone().serve_peers(listener.into(), 16);
-        (engine, addr, dir)
+        let tests::Node { identity, dir } = me(1);
+        let node = Node::start(conf(addr), identity, 1).await;
+        node.clone().serve_peers(listener.into(), 16);
+        (node, addr, dir)
     }
 
     async fn say(to: &mut Conn, bytes: &[u8]) {
@@ -339,7 +339,7 @@ mod tests {
     #[test]
     fn a_mad_peer_harms_nobody() {
         run(async {
-            let (engine, addr, dir) = start().await;
+            let (node, addr, dir) = start().await;
             let mad = me(2);
 
             let mut said = vec![
@@ -367,7 +367,7 @@ mod tests {
                 say(&mut conn, &frame(head.len() as u32, 0, &head)).await;
             }
             assert!(answers(&mad.identity, addr).await);
-            drop((engine, dir));
+            drop((node, dir));
         });
     }
 
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn what_is_not_kept_is_refused() {
         run(async {
-            let (engine, addr, dir) = start().await;
+            let (node, addr, dir) = start().await;
             let conn = connect(&me(2).identity, NodeId(1), addr, LIMIT).await;
             let mut conn = conn.expect("connect");
             let origin = Origin {
@@ -416,7 +416,7 @@ mod tests {
                 let answer = timeout(LIMIT, answer(&mut conn)).await.expect("in time");
                 assert!(matches!(answer, Ok(Some((_, PeerMsg::Refused)))), "{own}");
             }
-            drop((engine, dir));
+            drop((node, dir));
         });
     }
 
@@ -424,7 +424,7 @@ mod tests {
     #[test]
     fn the_silent_make_room() {
         run(async {
-            let (engine, addr, dir) = start().await;
+            let (node, addr, dir) = start().await;
             let other = me(2);
             assert!(answers(&other.identity, addr).await);
             let mut silent = Vec::new();
@@ -432,7 +432,7 @@ mod tests {
                 silent.push(TcpStream::connect(addr).await.expect("connect"));
             }
             assert!(answers(&other.identity, addr).await);
-            drop((engine, dir, silent));
+            drop((node, dir, silent));
         });
     }
 
@@ -440,7 +440,7 @@ mod tests {
     #[test]
     fn strangers_make_room_for_their_own() {
         run(async {
-            let (engine, addr, dir) = start().await;
+            let (node, addr, dir) = start().await;
             let peer = TcpStream::connect(addr).await.expect("connect");
             let mut strangers = Vec::new();
             for _ in 0..20 {
@@ -455,7 +455,7 @@ mod tests {
             assert!(ended.expect("a stranger stays").is_err());
             let said = peer.try_read(&mut [0]).expect_err("hung up");
             assert_eq!(said.kind(), io::ErrorKind::WouldBlock);
-            drop((engine, dir));
+            drop((node, dir));
         });
     }
 }

@@ -89,6 +89,11 @@ impl Consensus {
         self.proposer.propose(op, Bytes::new(), how, room, done);
     }
 
+    /// Transfers leadership to any suitable voter, if this node is the leader.
+    pub async fn hand_over(&self) {
+        transfer::hand_over(self, transfer::To::Anybody).await;
+    }
+
     /// Read barrier: waits until this node has applied every entry committed before the call.
     pub async fn sync(&self, timeout: Duration) -> Result<(), FsError> {
         self.barrier.wait(Instant::now() + timeout).await

@@ -14,7 +14,12 @@
 
 //! Resync, scrub and repair.
 
+mod applied;
 pub mod blocks;
+pub mod divergence;
+mod fetch;
 pub mod resync;
+pub mod resync_data;
+pub mod scrub;
 pub mod source;
 pub mod verify;

@@ -33,132 +33,51 @@
 //! the log brings the rest to that.  It is kept for this node within its limit
 //! (log_space.rs); when that was not enough, all begins anew, with less to fetch.
 
-use super::source::{self, unpack, ASK, EXTENTS_MAX};
+use super::divergence::differs;
+use super::fetch::{ask, RETRY};
+use super::resync_data::{Progress, Taking, LOAD};
+use super::source::unpack;
 use crate::cluster::membership::can_go;
 use crate::cluster::rejoin::rejoin;
-use crate::env::clock::{sleep, Instant};
+use crate::env::clock::sleep;
 use crate::env::task::block_in_place;
-use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
-use crate::fs::inode::{self, Contents};
-use crate::fs::superblock;
-use crate::meta::{Meta, MetaError};
-use crate::node::parent::Parent;
-use crate::node::Engine;
-use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, PeerMsg};
-use crate::store::checksum::IN_RECORD;
-use crate::store::position;
+use crate::meta::Meta;
+use crate::peer::wire::PeerMsg;
+use crate::raft::Consensus;
 use crate::util::invalid;
 use bytes::Bytes;
-use common::checksum::{self, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
-use common::ctl::CtlSync;
-use common::fs::{InodeNo, NodeId, BLOCK};
-use common::msg::RaftdToParent;
-use common::{fatal, log_info, log_warn, log_warnx};
-use futures_util::stream::FuturesOrdered;
-use futures_util::StreamExt;
-use std::collections::VecDeque;
-use std::fmt;
+use common::{log_info, log_warn, log_warnx};
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Arc;
 use std::time::Duration;
 
-/// Metadata that are on the disk in one step.
-const LOAD: usize = 16 << 20;
-/// Questions for contents that are under way.  More would take too long on a narrow link.
-const UNDER_WAY: usize = 8;
-/// Inodes that are looked at at a time.
-const INODES: usize = 256;
-/// After so much the disk has all of it, and sooner when others write: their flushes wait
-/// for whatever the disk is given at once.
-const SYNC_BYTES: u64 = 256 << 20;
-const SYNC_BYTES_BUSY: u64 = 16 << 20;
-const SYNC_FILES: u64 = 4096;
-
-/// How often is looked whether others write, which is more than so many entries.
-const LOOK: Duration = Duration::from_secs(2);
-const FEW: u64 = 20;
-/// Then it pauses for so long after each millisecond that it has worked.  Where all nodes
-/// share two processors and a disk writers keep five sixths of their rate with that.
-const PAUSE: Duration = Duration::from_millis(9);
-
-const ANSWER_MAX: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_secs(1);
-const HEARD_AFTER: Duration = Duration::from_secs(3);
 const TRIES: u32 = 5;
 /// Before all begins anew, which costs the others something.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-fn other(e: MetaError) -> io::Error {
-    io::Error::other(e)
-}
-
-/// How much has come, for people.
-#[derive(Default)]
-pub struct Progress {
-    files: AtomicU64,
-    all_files: AtomicU64,
-    blocks: AtomicU64,
-    all_blocks: AtomicU64,
-}
-
-impl Progress {
-    pub fn show(&self, node: NodeId, seconds: u64) -> CtlSync {
-        let at = |n: &AtomicU64| n.load(Ordering::Relaxed);
-        CtlSync {
-            node,
-            files: at(&self.files),
-            all_files: at(&self.all_files),
-            bytes: at(&self.blocks).saturating_mul(BLOCK),
-            all_bytes: at(&self.all_blocks).saturating_mul(BLOCK),
-            seconds,
-        }
-    }
-}
-
-impl fmt::Display for Progress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = |n: &AtomicU64| n.load(Ordering::Relaxed);
-        let mib = |blocks: &AtomicU64| at(blocks).saturating_mul(BLOCK) >> 20;
-        match at(&self.all_files) {
-            0 => f.write_str("tree: taken from other nodes: names"),
-            all => write!(
-                f,
-                "tree: taken from other nodes: {} of {all} files, {} of {} MB",
-                at(&self.files),
-                mib(&self.blocks),
-                mib(&self.all_blocks)
-            ),
-        }
-    }
-}
-
 /// The task: waits until this node is left behind, or does what follows from that.
-pub async fn watch(engine: Arc<Engine>, parent: Arc<Parent>) {
-    match engine.store.is_resyncing() {
-        true => match engine.store.forgotten() {
-            Some(store) => rejoin(&engine, store.0).await,
-            None => take_tree(&engine).await,
+pub async fn watch(consensus: &Consensus, progress: &Progress) {
+    match consensus.store.is_resyncing() {
+        true => match consensus.store.forgotten() {
+            Some(store) => rejoin(consensus, store.0).await,
+            None => take_tree(consensus, progress).await,
         },
         false => {
             let why = tokio::select! {
-                () = left_behind(&engine) => "no log has all that this node lacks",
-                () = damage(&engine) => "the disk has changed the database",
-                () = differs(&engine) => "the tree of this node is another one",
+                () = left_behind(consensus) => "no log has all that this node lacks",
+                () = damage(consensus) => "the disk has changed the database",
+                () = differs(consensus) => "the tree of this node is another one",
             };
             log_warnx!("{why}: takes the tree of others");
-            until_done(|| engine.store.begin_resync()).await;
-            engine.abandon_pending();
+            until_done(|| consensus.store.begin_resync()).await;
         }
     }
-    parent.send(&RaftdToParent::Restart);
 }
 
 /// Until no log has what this node lacks, and somebody has the tree: if not, what is here
 /// may be the last one.
-async fn left_behind(engine: &Engine) {
-    let peers = engine.peers();
+async fn left_behind(consensus: &Consensus) {
+    let peers = &consensus.peers;
     peers.left_behind.notified().await;
     while peers.sources().is_empty() {
         sleep(RETRY).await;
@@ -166,29 +85,13 @@ async fn left_behind(engine: &Engine) {
 }
 
 /// Until a record is wrong, and others can go on meanwhile.
-async fn damage(engine: &Engine) {
-    let me = engine.peers().me.node;
-    while engine.store.meta().alarm().is_none() || !can_go(engine, me) {
-        if can_go(engine, me) {
-            block_in_place(|| engine.store.forget_damaged_log());
+async fn damage(consensus: &Consensus) {
+    let me = consensus.id();
+    while consensus.store.meta().alarm().is_none() || !can_go(consensus, me) {
+        if can_go(consensus, me) {
+            block_in_place(|| consensus.store.forget_damaged_log());
         }
         sleep(RETRY).await;
-    }
-}
-
-/// Until the leader has told so, and it is still true when all records are summed up.
-async fn differs(engine: &Engine) {
-    let (peers, meta) = (engine.peers(), engine.store.meta());
-    loop {
-        peers.differs.notified().await;
-        if let Err(e) = block_in_place(|| meta.recompute_digest()) {
-            log_warn!(e, "tree");
-        }
-        // By then all have told their sums again.
-        sleep(HEARD_AFTER).await;
-        if peers.is_odd() && can_go(engine, peers.me.node) {
-            return;
-        }
     }
 }
 
@@ -200,12 +103,12 @@ async fn until_done(mut what: impl FnMut() -> io::Result<()>) {
 }
 
 /// However often something comes between.
-async fn take_tree(engine: &Arc<Engine>) {
+async fn take_tree(consensus: &Consensus, progress: &Progress) {
     let mut told = String::new();
     let (mut turn, mut pause) = (0, PAUSE_MIN / 2);
     let upto = loop {
-        let taken = match take_metadata(engine, turn).await {
-            Ok(new) => Taking::new(engine.clone(), new).run().await,
+        let taken = match take_metadata(consensus, turn).await {
+            Ok(new) => Taking::new(consensus, progress, new).run().await,
             Err(e) => Err(e),
         };
         let e = match taken {
@@ -213,7 +116,7 @@ async fn take_tree(engine: &Arc<Engine>) {
             Err(e) => e,
         };
         // The others shall keep all the log again, and know it before it goes on.
-        engine.peers().takes(0);
+        consensus.peers.takes(0);
         turn += 1;
         pause = PAUSE_MAX.min(2 * pause);
         let why = e.to_string();
@@ -223,21 +126,14 @@ async fn take_tree(engine: &Arc<Engine>) {
         }
         sleep(pause).await;
     };
-    until_done(|| engine.store.end_resync(upto)).await;
+    until_done(|| consensus.store.end_resync(upto)).await;
     log_info!("has taken the tree of others");
 }
 
-/// Asks a node for what may take a while.
-pub async fn ask(engine: &Engine, node: NodeId, msg: PeerMsg) -> io::Result<PeerMsg> {
-    let link = engine.peers().entries(node)?;
-    let answer = link.call(msg, ANSWER_MAX).await;
-    answer.map_err(|e| io::Error::new(e.kind(), format!("node {node}: {e}")))
-}
-
 /// First from the leader, who keeps the log, and another time from another.
-async fn take_metadata(engine: &Engine, turn: usize) -> io::Result<Meta> {
-    let mut sources = engine.peers().sources();
-    let leader = engine.metrics().current_leader;
+async fn take_metadata(consensus: &Consensus, turn: usize) -> io::Result<Meta> {
+    let mut sources = consensus.peers.sources();
+    let leader = consensus.metrics().current_leader;
     sources.sort_by_key(|node| Some(*node) != leader);
     let Some(node) = sources.get(turn % sources.len().max(1)).copied() else {
         return Err(io::Error::new(
@@ -245,7 +141,7 @@ async fn take_metadata(engine: &Engine, turn: usize) -> io::Result<Meta> {
             "no other node has it",
         ));
     };
-    let new = block_in_place(|| engine.store.new_meta()).map_err(other)?;
+    let new = block_in_place(|| consensus.store.new_meta()).map_err(io::Error::other)?;
     let (mut loan, mut from, mut tries) = (None, Vec::new(), 0);
     let (mut parts, mut bytes) = (Vec::<Bytes>::new(), 0);
     loop {
@@ -253,7 +149,7 @@ async fn take_metadata(engine: &Engine, turn: usize) -> io::Result<Meta> {
             loan,
             from: from.clone(),
         };
-        let part = match ask(engine, node, msg).await {
+        let part = match ask(consensus, node, msg).await {
             Ok(PeerMsg::BorrowRep(part)) => part,
             Ok(_) => {
                 return Err(io::Error::other(format!(
@@ -283,7 +179,7 @@ async fn take_metadata(engine: &Engine, turn: usize) -> io::Result<Meta> {
             None => break,
         }
     }
-    match block_in_place(|| new.matches_digest()).map_err(other)? {
+    match block_in_place(|| new.matches_digest()).map_err(io::Error::other)? {
         true => Ok(new),
         false => Err(invalid("metadata were damaged on the way: begins again")),
     }
@@ -294,458 +190,5 @@ fn load(new: &Meta, parts: &[Bytes]) -> io::Result<()> {
     for part in parts {
         records.extend(unpack(part).ok_or_else(|| invalid("no metadata"))?);
     }
-    new.import(&records).map_err(other)
-}
-
-/// A file of which this node has another version, or none.
-struct File {
-    ino: InodeNo,
-    size: u64,
-    blocks: u64,
-    /// There are contents here that may be right.
-    is_here: bool,
-    /// The next extent, and up to which byte all is asked for or a hole.
-    extent: u64,
-    done: u64,
-}
-
-/// An extent that is asked for, and which of its blocks the log has given to it.
-struct Asked {
-    extent: Extent,
-    /// The checksums of the blocks that are here, as store/sums.rs has them.
-    own: Vec<u32>,
-    is_here: bool,
-    blocks: u64,
-    bitmap: Bitmap,
-}
-
-struct Taking {
-    engine: Arc<Engine>,
-    new: Meta,
-    /// The metadata are as of that entry, the contents as of others, up to this one.
-    at: u64,
-    upto: u64,
-    /// Where the search for files goes on.
-    next: Option<InodeNo>,
-    files: VecDeque<File>,
-    unsynced_bytes: u64,
-    unsynced_files: u64,
-    asked: usize,
-    /// The last entry of the others some time ago, and whether they write.
-    others: (u64, Instant),
-    is_busy: bool,
-}
-
-impl Taking {
-    fn new(engine: Arc<Engine>, new: Meta) -> Taking {
-        Taking {
-            engine,
-            new,
-            at: 0,
-            upto: 0,
-            next: Some(InodeNo(0)),
-            files: VecDeque::new(),
-            unsynced_bytes: 0,
-            unsynced_files: 0,
-            asked: 0,
-            others: (0, Instant::now()),
-            is_busy: true,
-        }
-    }
-
-    /// Answers the last entry of which there may be something in the files.
-    async fn run(mut self) -> io::Result<u64> {
-        self.at = position::last_applied(&self.new.read()).map_err(other)?;
-        // One that lags behind may have less than this node had.
-        if Some(self.at) < self.engine.store.checkpointed().index() {
-            return Err(io::Error::other("another node has an older tree"));
-        }
-        self.engine.peers().takes(self.at);
-        self.upto = self.at;
-        if self.engine.store.is_witness() {
-            return Ok(self.upto);
-        }
-        let tree = superblock::load(&self.new.read()).map_err(other)?;
-        let progress = &self.engine.taken;
-        let set = |n: &AtomicU64, to| n.store(to, Ordering::Relaxed);
-        set(&progress.files, 0);
-        set(&progress.blocks, 0);
-        set(&progress.all_files, tree.used_inodes);
-        set(&progress.all_blocks, tree.used_blocks);
-        block_in_place(|| self.make_room())?;
-        let mut under_way = FuturesOrdered::new();
-        loop {
-            while under_way.len() < UNDER_WAY {
-                let asked = block_in_place(|| self.ask())?;
-                if asked.is_empty() {
-                    break;
-                }
-                let fetch = Fetch {
-                    after: self.at,
-                    extents: asked.iter().map(|asked| asked.extent.clone()).collect(),
-                };
-                self.asked += 1;
-                let (engine, turn) = (self.engine.clone(), self.asked);
-                under_way.push_back(async move { (asked, get(&engine, turn, fetch).await) });
-            }
-            match under_way.next().await {
-                Some((asked, blocks)) => {
-                    let began = Instant::now();
-                    block_in_place(|| self.take(&asked, &blocks))?;
-                    if self.is_busy() {
-                        sleep(PAUSE * began.elapsed().as_millis() as u32).await;
-                    }
-                }
-                None => break,
-            }
-            if self.engine.peers().floor() > self.at {
-                return Err(io::Error::other("the log behind it is gone by now"));
-            }
-        }
-        block_in_place(|| {
-            self.sync();
-            self.commit_sums()
-        })?;
-        Ok(self.upto)
-    }
-
-    /// Whether others write, and have disks and links to share.
-    fn is_busy(&mut self) -> bool {
-        let (before, since) = self.others;
-        if since.elapsed() > LOOK {
-            let last = self.engine.peers().last_index();
-            self.is_busy = last > before + FEW;
-            self.others = (last, Instant::now());
-        }
-        self.is_busy
-    }
-
-    /// What is not there any more gives back its room first.
-    fn make_room(&mut self) -> io::Result<()> {
-        let engine = self.engine.clone();
-        let data = engine.store.data();
-        for dir in 0..=u8::MAX {
-            for ino in data.inodes(dir)? {
-                let ino = ino?;
-                let inode = inode::get(&self.new.read(), ino).map_err(other)?;
-                match inode.map(|inode| inode.contents) {
-                    Some(Contents::Backing { size, .. }) => data.shorten(ino, size)?,
-                    _ => data.remove(ino),
-                }
-                self.unsynced_files += 1;
-                if self.unsynced_files >= SYNC_FILES {
-                    self.sync();
-                }
-            }
-        }
-        self.sync();
-        Ok(())
-    }
-
-    /// The next extents to ask for; none when all is asked for.
-    fn ask(&mut self) -> io::Result<Vec<Asked>> {
-        let (mut asked, mut bytes) = (Vec::new(), 0);
-        while bytes < ASK && asked.len() < EXTENTS_MAX {
-            let Some(mut file) = self.file()? else { break };
-            let extents = extent::extents(&self.new.read(), file.ino, file.extent, 1);
-            let extent = extents.map_err(other)?.pop();
-            let extent =
-                extent.filter(|(extent, _)| extent.saturating_mul(EXTENT_BYTES) < file.size);
-            let Some((extent, bitmap)) = extent else {
-                self.clear(&file, file.size)?;
-                self.engine.taken.files.fetch_add(1, Ordering::Relaxed);
-                continue;
-            };
-            let offset = extent * EXTENT_BYTES;
-            let len = (file.size - offset).min(EXTENT_BYTES);
-            if bytes + len > ASK {
-                self.files.push_front(file);
-                break;
-            }
-            self.clear(&file, offset)?;
-            let (sums, own) = match file.is_here {
-                true => self.sums(file.ino, offset, len),
-                false => Default::default(),
-            };
-            asked.push(Asked {
-                extent: Extent {
-                    ino: file.ino,
-                    extent,
-                    len: len as u32,
-                    sums,
-                },
-                own,
-                is_here: file.is_here,
-                blocks: file.blocks,
-                bitmap,
-            });
-            bytes += len;
-            (file.extent, file.done) = (extent + 1, offset + len);
-            self.files.push_front(file);
-        }
-        Ok(asked)
-    }
-
-    /// The file that is next, of its size by now.
-    fn file(&mut self) -> io::Result<Option<File>> {
-        while self.files.is_empty() {
-            let Some(from) = self.next else {
-                return Ok(None);
-            };
-            self.look(from).map_err(other)?;
-        }
-        let file = self.files.pop_front();
-        if let Some(file) = file.as_ref().filter(|file| file.extent == 0) {
-            let data = self.engine.store.data();
-            data.truncate(file.ino, file.size)?;
-            data.forget_sums(file.ino)?;
-            self.unsynced_files += 1;
-        }
-        Ok(file)
-    }
-
-    /// Finds some files that differ.
-    fn look(&mut self, from: InodeNo) -> Result<(), MetaError> {
-        let inodes = inode::list(&self.new.read(), from, INODES)?;
-        self.next = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
-        let old = self.engine.store.meta().read();
-        let (mut files, mut blocks_same, mut same) = (0, 0, Vec::new());
-        for (ino, inode) in inodes {
-            let Contents::Backing { size, blocks } = inode.contents else {
-                files += 1;
-                continue;
-            };
-            // One that cannot be read says nothing of the contents.
-            let was = inode::get(&old, ino).ok().flatten();
-            let is_same = was.is_some_and(|was| {
-                was.data_version == inode.data_version && was.contents == inode.contents
-            });
-            if is_same && self.engine.store.data().has(ino) {
-                files += 1;
-                blocks_same += blocks;
-                same.push(ino);
-                continue;
-            }
-            self.files.push_back(File {
-                ino,
-                size,
-                blocks,
-                is_here: self.engine.store.data().has(ino),
-                extent: 0,
-                done: 0,
-            });
-        }
-        drop(old);
-        let progress = &self.engine.taken;
-        progress.files.fetch_add(files, Ordering::Relaxed);
-        progress.blocks.fetch_add(blocks_same, Ordering::Relaxed);
-        self.keep_sums(&same).map_err(MetaError::Io)
-    }
-
-    /// What does not change must be as right as before.
-    fn keep_sums(&self, same: &[InodeNo]) -> io::Result<()> {
-        let store = &self.engine.store;
-        for ino in same {
-            let sums = store.sums(*ino, 0, IN_RECORD)?;
-            if !sums.is_empty() {
-                store.put_sums(&self.new, *ino, 0, &sums)?;
-            }
-        }
-        match self.new.overlay_bytes() > LOAD {
-            true => self.commit_sums(),
-            false => Ok(()),
-        }
-    }
-
-    fn commit_sums(&self) -> io::Result<()> {
-        match self.new.overlay_bytes() > 0 && self.new.freeze() {
-            true => self.new.commit_frozen().map_err(other),
-            false => Ok(()),
-        }
-    }
-
-    /// From the disk: memory may have what never got there.
-    fn sums(&self, ino: InodeNo, offset: u64, len: u64) -> (Vec<BlockSum>, Vec<u32>) {
-        let data = self.engine.store.data();
-        match data.read_disk(ino, offset, len as usize) {
-            Ok(bytes) => {
-                let blocks = bytes.chunks(BLOCK as usize);
-                blocks
-                    .map(|block| (source::sum(block), checksum::block_checksum(block)))
-                    .unzip()
-            }
-            Err(e) => {
-                log_warn!(e, "inode {ino}");
-                Default::default()
-            }
-        }
-    }
-
-    /// From what is done up to there the file has a hole.
-    fn clear(&self, file: &File, upto: u64) -> io::Result<()> {
-        match file.is_here && upto > file.done {
-            true => {
-                let data = self.engine.store.data();
-                data.zero(file.ino, file.done, upto - file.done)
-            }
-            false => Ok(()),
-        }
-    }
-
-    /// Puts what has come into the files.
-    fn take(&mut self, asked: &[Asked], blocks: &Blocks) -> io::Result<()> {
-        let mut bytes = blocks.bytes.bytes()?;
-        if asked.len() != blocks.are.len() {
-            return Err(invalid("contents of other files"));
-        }
-        self.upto = self.upto.max(blocks.upto);
-        for (asked, are) in asked.iter().zip(&blocks.are) {
-            self.take_extent(asked, are, &mut bytes)?;
-            if are.iter().any(|is| *is != Block::Given) {
-                self.reserve(asked)?;
-            }
-            let count = (0..EXTENT_BLOCKS)
-                .filter(|block| asked.bitmap.has(*block))
-                .count();
-            let progress = &self.engine.taken;
-            progress.blocks.fetch_add(count as u64, Ordering::Relaxed);
-            self.unsynced_bytes += u64::from(asked.extent.len);
-        }
-        if !bytes.is_empty() {
-            return Err(invalid("contents are longer"));
-        }
-        let is_much = match self.is_busy {
-            true => self.unsynced_bytes >= SYNC_BYTES_BUSY,
-            false => self.unsynced_bytes >= SYNC_BYTES,
-        };
-        if is_much || self.unsynced_files >= SYNC_FILES {
-            self.sync();
-        }
-        match self.new.overlay_bytes() > LOAD {
-            true => self.commit_sums(),
-            false => Ok(()),
-        }
-    }
-
-    /// With the checksums: who reads before the scrub comes there has nothing else.
-    fn take_extent(&self, asked: &Asked, are: &[Block], bytes: &mut Bytes) -> io::Result<()> {
-        let (store, ino) = (&self.engine.store, asked.extent.ino);
-        let (data, mut sums) = (store.data(), Vec::with_capacity(are.len()));
-        let len = u64::from(asked.extent.len);
-        if are.len() as u64 != len.div_ceil(BLOCK) {
-            return Err(invalid("contents are shorter"));
-        }
-        let mut at = 0;
-        while let Some(is) = are.get(at as usize) {
-            let rest = are.iter().skip(at as usize);
-            let next = at + rest.take_while(|other| *other == is).count() as u64;
-            let offset = asked.extent.extent * EXTENT_BYTES + at * BLOCK;
-            let run = (next * BLOCK).min(len) - at * BLOCK;
-            match is {
-                Block::Same => {
-                    sums.extend(asked.own.get(at as usize..next as usize).unwrap_or(&[]))
-                }
-                Block::Wrong(known) => {
-                    sums.extend(self.take_wrong(ino, offset / BLOCK, next - at, *known));
-                }
-                Block::Zeros => {
-                    if asked.is_here {
-                        data.zero(ino, offset, run)?;
-                    }
-                    sums.resize(next as usize, checksum::block_checksum(&[]));
-                }
-                Block::Given if run > bytes.len() as u64 => {
-                    return Err(invalid("contents are shorter"))
-                }
-                Block::Given => {
-                    let given = bytes.split_to(run as usize);
-                    data.write(ino, offset, &given)?;
-                    sums.extend(given.chunks(BLOCK as usize).map(checksum::block_checksum));
-                }
-            }
-            sums.resize(next as usize, UNKNOWN);
-            at = next;
-        }
-        store.put_sums(&self.new, ino, asked.extent.extent * EXTENT_BLOCKS, &sums)
-    }
-
-    /// No other node has them right.  This one may; otherwise whoever reads them gets an
-    /// error, until somebody has.
-    fn take_wrong(&self, ino: InodeNo, from: u64, count: u64, known: u32) -> Vec<u32> {
-        let data = self.engine.store.data();
-        let sum = |block| {
-            let own = data.read(ino, block * BLOCK, BLOCK as usize);
-            let is_right = known > BAD && own.is_ok_and(|own| verify_blocks(&own, &[known]));
-            if is_right {
-                known
-            } else {
-                BAD
-            }
-        };
-        let sums: Vec<u32> = (from..from + count).map(sum).collect();
-        let lost = sums.iter().filter(|sum| **sum == BAD).count();
-        if lost > 0 {
-            log_warnx!("inode {ino}: {lost} blocks from {from} on are wrong on all nodes");
-        }
-        sums
-    }
-
-    /// The room that the log has given to the file is there, whatever it has in it.
-    fn reserve(&self, asked: &Asked) -> io::Result<()> {
-        let (data, extent) = (self.engine.store.data(), &asked.extent);
-        let mut at = 0;
-        while at < EXTENT_BLOCKS {
-            let is = asked.bitmap.has(at);
-            let end = (at..EXTENT_BLOCKS).find(|block| asked.bitmap.has(*block) != is);
-            let end = end.unwrap_or(EXTENT_BLOCKS);
-            if is {
-                let (offset, len) = (
-                    extent.extent * EXTENT_BYTES + at * BLOCK,
-                    (end - at) * BLOCK,
-                );
-                data.reserve(extent.ino, offset, len, asked.blocks)?;
-            }
-            at = end;
-        }
-        Ok(())
-    }
-
-    fn sync(&mut self) {
-        let data = self.engine.store.data();
-        let dirty = data.take_dirty();
-        if let Err(e) = data.sync(&dirty) {
-            fatal!(e, "resync");
-        }
-        let left = data.unlink(&dirty.dead);
-        data.bury(left);
-        (self.unsynced_bytes, self.unsynced_files) = (0, 0);
-    }
-}
-
-/// Contents from whoever can give them, for as long as nobody can.
-async fn get(engine: &Engine, mut turn: usize, fetch: Fetch) -> Blocks {
-    let mut tried = 0;
-    loop {
-        let sources = engine.peers().sources();
-        if let Some(node) = sources.get(turn % sources.len().max(1)) {
-            if let Ok(PeerMsg::FetchRep(blocks)) =
-                ask(engine, *node, PeerMsg::Fetch(fetch.clone())).await
-            {
-                // Another one may have it right.
-                // After a crash it soon verifies the blocks that it cannot vouch for yet.
-                let mut are = blocks.are.iter().flatten();
-                tried += usize::from(!are.any(|is| *is == Block::Wrong(UNVERIFIED)));
-                let is_right = blocks
-                    .are
-                    .iter()
-                    .flatten()
-                    .all(|is| !matches!(is, Block::Wrong(_)));
-                if is_right || tried >= 2 * sources.len() {
-                    return blocks;
-                }
-            }
-        }
-        turn += 1;
-        sleep(RETRY).await;
-    }
+    new.import(&records).map_err(io::Error::other)
 }

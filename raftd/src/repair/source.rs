@@ -15,7 +15,7 @@
 //! The tree of this node for one that takes it (resync.rs): all metadata as of a
 //! checkpoint, and contents as they are by now.  raftd only.
 
-use super::verify;
+use super::applied::{applied, has_applied};
 use crate::env::clock::timeout;
 use crate::env::file::is_unreadable;
 use crate::env::random::random_u64;
@@ -25,9 +25,7 @@ use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
 use crate::meta::{Meta, MetaError};
 use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, Records};
-use crate::raft::config::Raft;
-use crate::raft::leader_lease::Leases;
-use crate::raft::read_index;
+use crate::raft::{read_index, Consensus};
 use crate::store::Store;
 use bytes::Buf;
 use common::checksum::{verify_blocks, BAD, UNKNOWN, UNVERIFIED};
@@ -54,17 +52,16 @@ pub fn sum(block: &[u8]) -> BlockSum {
 /// The metadata from that key on, of the loan with that number, or of a new one.
 /// None: not now.
 pub async fn lend(
-    raft: &Raft,
-    leases: &Leases,
+    consensus: &Consensus,
     to: NodeId,
     loan: Option<u64>,
     from: Vec<u8>,
 ) -> Option<Records> {
     let loan = match loan {
         Some(loan) => loan,
-        None => new_loan(raft, leases, to).await?,
+        None => new_loan(consensus, to).await?,
     };
-    let store = leases.peers.me.store.clone();
+    let store = consensus.store.clone();
     let read = spawn_blocking(move || pack(store.meta(), loan, &from));
     match read.await.ok()? {
         Ok(records) => records,
@@ -78,9 +75,14 @@ pub async fn lend(
 /// The log must not be freed behind the checkpoint.  From now on the leader lets
 /// nobody free more of it, and what it has said before was applied by then: so the
 /// checkpoint has to be as of now.
-async fn new_loan(raft: &Raft, leases: &Leases, to: NodeId) -> Option<u64> {
-    let peers = &leases.peers;
-    let store = &peers.me.store;
+async fn new_loan(consensus: &Consensus, to: NodeId) -> Option<u64> {
+    let Consensus {
+        raft,
+        leases,
+        peers,
+        store,
+        ..
+    } = consensus;
     peers.lends(to);
     let index = read_index::read_index(raft, leases).await.unwrap_or(0);
     let index = index.max(store.agreed());
@@ -140,7 +142,7 @@ pub fn unpack(mut bytes: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
 pub async fn give(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
     let lens = fetch.extents.iter().map(|extent| u64::from(extent.len));
     let is_too_much = lens.sum::<u64>() > ASK || fetch.extents.len() > EXTENTS_MAX;
-    if is_too_much || !verify::has_applied(&store, fetch.after).await {
+    if is_too_much || !has_applied(&store, fetch.after).await {
         return None;
     }
     let read = spawn_blocking(move || {
@@ -150,7 +152,7 @@ pub async fn give(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
         }
         io::Result::Ok(Blocks {
             // The next one may be on its way.
-            upto: verify::applied(&store) + 1,
+            upto: applied(&store) + 1,
             are,
             bytes: Payload::new(bytes.into()),
         })

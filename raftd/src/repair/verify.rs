@@ -35,6 +35,7 @@
 //! answers with a sum reserved for that.  It starts the repair only when it is asked for
 //! the sum of each key, or the damage would be gone before it could be named.
 
+use super::applied::{applied, has_applied};
 use super::blocks;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn_blocking;
@@ -44,10 +45,10 @@ use crate::fs::{member, path};
 use crate::meta::digest::DigestSum;
 use crate::meta::schema::{describe, EXTENT};
 use crate::meta::{self, MetaError};
-use crate::node::Engine;
 use crate::peer::wire::{PeerMsg, Span, Summed};
+use crate::raft::Consensus;
 use crate::store::Store;
-use crate::util::{Mutex, MutexGuard};
+use crate::util::Mutex;
 use common::ctl::{CtlDifference, CtlRep, CtlVerified, MemberRole};
 use common::fs::{InodeNo, NodeId};
 use common::{log_warn, log_warnx};
@@ -74,11 +75,8 @@ const EXTENTS: usize = 16;
 /// A peer may have more than this node in the same range.
 const MORE: usize = 4;
 
-/// For a peer to apply what this node has, to read, and to be there again.
-const APPLY_MAX: Duration = Duration::from_secs(10);
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 const AWAY_MAX: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(10);
 /// So often must each node say the same again, of so many times that all are asked.
 const STEADY: usize = 3;
 const ROUNDS: usize = 30;
@@ -267,24 +265,6 @@ fn extents(
     Ok(found)
 }
 
-/// All entries up to there are applied.
-pub fn applied(store: &Store) -> u64 {
-    let last = store.digests().last().map_or(0, |digest| digest.index);
-    last.max(store.checkpointed().index().unwrap_or(0))
-}
-
-/// Waits for that; false if it does not come.
-pub async fn has_applied(store: &Store, index: u64) -> bool {
-    let began = Instant::now();
-    while applied(store) < index {
-        if began.elapsed() > APPLY_MAX {
-            return false;
-        }
-        sleep(POLL).await;
-    }
-    true
-}
-
 /// Does what another node asks.  None: this one cannot.
 pub async fn sum_up(store: Arc<Store>, node: NodeId, span: Span) -> Option<Summed> {
     if span.from.len().max(span.to.len()) > KEY_MAX {
@@ -323,7 +303,8 @@ struct Difference {
 
 /// The work, and who is told of it.
 pub struct Verify {
-    engine: Arc<Engine>,
+    consensus: Consensus,
+    differences: Arc<Differences>,
     /// All that are compared, this node among them.
     nodes: BTreeSet<NodeId>,
     done: CtlVerified,
@@ -333,18 +314,19 @@ pub struct Verify {
 }
 
 impl Verify {
-    pub fn new(engine: Arc<Engine>, client: Sender<CtlRep>) -> Verify {
+    pub fn new(
+        consensus: Consensus,
+        differences: Arc<Differences>,
+        client: Sender<CtlRep>,
+    ) -> Verify {
         Verify {
-            nodes: data_nodes(&engine),
-            engine,
+            nodes: data_nodes(&consensus),
+            consensus,
+            differences,
             done: CtlVerified::default(),
             client,
             told: BTreeMap::new(),
         }
-    }
-
-    fn this(&self) -> NodeId {
-        self.engine.peers().me.node
     }
 
     /// To the end, or until the client has gone.
@@ -360,7 +342,7 @@ impl Verify {
                 }
                 Err(e) => {
                     log_warn!(e, "verify");
-                    self.lose(self.this());
+                    self.lose(self.consensus.id());
                     break;
                 }
             }
@@ -376,7 +358,7 @@ impl Verify {
 
     /// Sends each difference with a path of its file.  One scan finds all paths.
     async fn tell_differences(&self) {
-        let store = self.engine.store.clone();
+        let store = self.consensus.store.clone();
         let inodes = self.told.values().filter_map(|told| inode_of(&told.key));
         let inodes = inodes.collect();
         let paths = spawn_blocking(move || path::of(store.meta(), &inodes));
@@ -402,11 +384,11 @@ impl Verify {
         for node in &nodes {
             log_warnx!("verify: node {node}: {}", name(&key));
         }
-        let mut open = self.engine.differences.lock();
+        let mut open = self.differences.keys.lock();
         if open.len() < DIFFERENCES_MAX {
             open.insert(key.clone());
         }
-        self.engine.differences.added.notify_one();
+        self.differences.added.notify_one();
         self.told.insert(file_of(&key), Difference { key, nodes });
     }
 
@@ -429,7 +411,7 @@ impl Verify {
     /// One part of this node's, with that of the others.  Answers where the next
     /// begins.
     async fn compare(&mut self, from: Vec<u8>) -> Result<Option<Vec<u8>>, MetaError> {
-        let (store, node) = (self.engine.store.clone(), self.this());
+        let (store, node) = (self.consensus.store.clone(), self.consensus.id());
         let part = {
             let from = from.clone();
             let read = move || read(&store, node, &from, END, 1);
@@ -437,7 +419,7 @@ impl Verify {
             read.unwrap_or_else(|e| Err(MetaError::Io(io::Error::other(e))))?
         };
         let span = Span {
-            after: applied(&self.engine.store),
+            after: applied(&self.consensus.store),
             from,
             to: part.next.clone().unwrap_or_else(|| END.to_vec()),
             each: false,
@@ -479,8 +461,8 @@ impl Verify {
     async fn ask(&mut self, nodes: &BTreeSet<NodeId>, span: &Span) -> BTreeMap<NodeId, Summed> {
         let mut asked = JoinSet::new();
         for node in nodes.iter().copied() {
-            let (engine, span) = (self.engine.clone(), span.clone());
-            asked.spawn(async move { (node, ask(&engine, node, span).await) });
+            let (consensus, span) = (self.consensus.clone(), span.clone());
+            asked.spawn(async move { (node, ask(&consensus, node, span).await) });
         }
         let mut answers = BTreeMap::new();
         for (node, answer) in asked.join_all().await {
@@ -521,10 +503,10 @@ impl Verify {
 }
 
 /// The members that keep file data.
-fn data_nodes(engine: &Engine) -> BTreeSet<NodeId> {
-    let config = engine.metrics().membership_config;
+fn data_nodes(consensus: &Consensus) -> BTreeSet<NodeId> {
+    let config = consensus.metrics().membership_config;
     let mut members: BTreeSet<NodeId> = config.nodes().map(|(id, _)| *id).collect();
-    for (node, member) in member::list(&engine.store.meta().read()).unwrap_or_default() {
+    for (node, member) in member::list(&consensus.store.meta().read()).unwrap_or_default() {
         if member.role == MemberRole::Witness {
             members.remove(&node);
         }
@@ -540,34 +522,31 @@ pub struct Differences {
 }
 
 impl Differences {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<Vec<u8>>> {
-        self.keys.lock()
-    }
-
     pub fn alarm(&self) -> Option<String> {
-        let first = name(self.lock().first()?);
+        let first = name(self.keys.lock().first()?);
         Some(format!("verify: {first}: not repaired yet"))
     }
 }
 
 /// The task that clears the alarm.  It checks one key until all nodes agree on it, so
 /// that damage beyond repair costs little.
-pub async fn recheck(engine: Arc<Engine>) {
-    let differences = &engine.differences;
+pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
     loop {
-        let Some(key) = differences.lock().first().cloned() else {
+        let Some(key) = differences.keys.lock().first().cloned() else {
             differences.added.notified().await;
             continue;
         };
         let mut sums = Vec::new();
-        for node in data_nodes(&engine) {
-            let sum = ask(&engine, node, span_of(&key))
+        for node in data_nodes(&consensus) {
+            let sum = ask(&consensus, node, span_of(&key))
                 .await
                 .map(|summed| summed.sum);
             sums.push(sum.filter(|sum| *sum != corrupt(node)));
         }
         match sums.into_iter().collect::<Option<Vec<DigestSum>>>() {
-            Some(sums) if is_same(sums.iter().copied()) => drop(differences.lock().remove(&key)),
+            Some(sums) if is_same(sums.iter().copied()) => {
+                differences.keys.lock().remove(&key);
+            }
             _ => sleep(RECHECK).await,
         }
     }
@@ -596,10 +575,10 @@ fn inode_of(key: &[u8]) -> Option<InodeNo> {
     (*tag != b'q').then_some(InodeNo(u64::from_be_bytes(*rest.first_chunk()?)))
 }
 
-async fn ask(engine: &Engine, node: NodeId, span: Span) -> Option<Summed> {
-    let peers = engine.peers();
+async fn ask(consensus: &Consensus, node: NodeId, span: Span) -> Option<Summed> {
+    let peers = &consensus.peers;
     if node == peers.me.node {
-        return sum_up(engine.store.clone(), node, span).await;
+        return sum_up(consensus.store.clone(), node, span).await;
     }
     let link = peers.control(node).ok()?;
     let began = Instant::now();

@@ -16,6 +16,7 @@
 
 pub mod delegation;
 pub mod expiry;
+pub mod keepalive;
 pub mod lease;
 pub mod locks;
 pub mod staleness;

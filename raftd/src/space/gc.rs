@@ -21,8 +21,9 @@ use crate::env::task::block_in_place;
 use crate::fs::op::Op;
 use crate::fs::{orphan, quota, recount, trim};
 use crate::meta::{MetaError, View};
-use crate::mount::fs_error;
-use crate::node::Engine;
+use crate::raft::Consensus;
+use crate::store::read_error::fs_error;
+use crate::store::Store;
 use common::log_debug;
 use futures_util::future::join_all;
 use std::iter::repeat_n;
@@ -40,18 +41,19 @@ const TRIMS: usize = 8;
 const LIMIT: Duration = Duration::from_secs(10);
 /// All wait while the counters are made anew, so not again and again.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(600);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task, which runs for ever.
-pub async fn run(engine: Arc<Engine>) {
+pub async fn run(consensus: Consensus) {
     let mut recounted: Option<Instant> = None;
     // As of which entry there was nothing to do.
     let mut done_with = None;
     loop {
         let recounts = recounted.is_none_or(|at| at.elapsed() > RECOUNT_INTERVAL);
-        let now = (engine.store.agreed(), recounts);
-        let leads = engine.raft().is_leader();
+        let now = (consensus.store.agreed(), recounts);
+        let leads = consensus.raft.is_leader();
         let next = match leads && done_with != Some(now) {
-            true => block_in_place(|| next(&engine.store.meta().read(), recounts)),
+            true => block_in_place(|| next(&consensus.store.meta().read(), recounts)),
             false => Ok(Vec::new()),
         };
         let done = match next {
@@ -63,9 +65,7 @@ pub async fn run(engine: Arc<Engine>) {
                 if ops.contains(&Op::Recount) {
                     recounted = Some(Instant::now());
                 }
-                let bits = ops
-                    .into_iter()
-                    .map(|op| engine.proposer.carry_out(op, LIMIT));
+                let bits = ops.into_iter().map(|op| consensus.commit(op, LIMIT));
                 let failed = join_all(bits).await.into_iter().find_map(Result::err);
                 failed.map_or(Ok(true), Err)
             }
@@ -97,4 +97,14 @@ fn next(v: &View<'_>, recounts: bool) -> Result<Vec<Op>, MetaError> {
         ops.push(Op::Recount);
     }
     Ok(ops)
+}
+
+/// Frees what the log has left in and beside backing files.
+pub async fn sweep(store: Arc<Store>) {
+    loop {
+        tick(SWEEP_INTERVAL).await;
+        if !store.log().placed().is_empty() {
+            block_in_place(|| store.sweep());
+        }
+    }
 }

@@ -14,6 +14,7 @@
 
 //! Disk space: log compaction and garbage collection.
 
+pub mod capacity;
 pub mod compaction;
 pub mod gc;
-pub mod overwrites;
+mod overwrites;

@@ -17,7 +17,7 @@
 use crate::env::clock::Instant;
 use crate::fs::op::Op;
 use crate::fs::overwrite::{OverwriteLimits, SINCE};
-use crate::node::Engine;
+use crate::raft::Consensus;
 use common::fs::{NodeId, BLOCK};
 use std::time::Duration;
 
@@ -46,14 +46,14 @@ impl Reporter {
     /// was measured together with `limits`.
     pub fn report(
         &mut self,
-        engine: &Engine,
+        consensus: &Consensus,
         limits: &OverwriteLimits,
         budget: Option<u64>,
     ) -> Vec<Op> {
-        if engine.store.level() < SINCE {
+        if consensus.store.level() < SINCE {
             return Vec::new();
         }
-        let peers = engine.peers();
+        let peers = &consensus.peers;
         let own = self.own(peers.me.node, limits, budget, Instant::now());
         // A node that is down cannot raise its limit, and must not block the live nodes.
         let is_down = |node: &NodeId| {
@@ -61,7 +61,7 @@ impl Reporter {
             view.is_some_and(|view| !view.up && view.since > DOWN_AFTER)
         };
         let nodes = limits.nodes.iter().map(|(node, _)| *node);
-        let down = nodes.filter(|node| is_down(node) && engine.raft().is_leader());
+        let down = nodes.filter(|node| is_down(node) && consensus.raft.is_leader());
         let removals = down.map(|node| Op::OverwriteLimit { node, limit: None });
         own.into_iter().chain(removals).collect()
     }

@@ -59,6 +59,7 @@ pub mod log_store;
 pub mod logged_payload;
 mod open;
 pub mod position;
+pub mod read_error;
 pub mod salvage;
 pub mod state_machine;
 mod sweep;

@@ -1,0 +1,144 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsctl leave, remove, promote, demote and address.
+
+use super::membership::{
+    can_go, find, has_left, has_room, is_voter, next_level, propose, until, wanted, LIMIT,
+};
+use crate::fs::op::{Identity, Op};
+use crate::peer::wire::PeerMsg;
+use crate::raft::Consensus;
+use crate::session::delegation::Ahead;
+use common::ctl::MemberRole;
+use common::fs::NodeId;
+use std::net::SocketAddr;
+
+pub(super) async fn is_current(consensus: &Consensus) -> Result<(), String> {
+    let current = consensus.sync(LIMIT).await;
+    current.map_err(|e| e.to_string())
+}
+
+/// This node wants to be no member any more; it can stop when this returns.
+pub async fn leave(consensus: &Consensus, ahead: &Ahead) -> Result<(), String> {
+    let node = consensus.id();
+    if has_left(consensus) {
+        return Ok(());
+    }
+    is_current(consensus).await?;
+    find(consensus, node)?;
+    check_rest(consensus, node)?;
+    // What has been answered would be lost behind that.
+    ahead.stop().await;
+    let role = MemberRole::Leaving;
+    propose(consensus, Op::SetRole { node, role }).await?;
+    until(|| has_left(consensus)).await
+}
+
+pub(super) fn check_rest(consensus: &Consensus, without: NodeId) -> Result<(), String> {
+    let members = consensus.metrics().membership_config;
+    if members.voter_ids().all(|id| id == without) {
+        return Err("nobody else votes".into());
+    }
+    match can_go(consensus, without) {
+        true => Ok(()),
+        false => Err("the others would have no majority, or nobody with contents".into()),
+    }
+}
+
+/// Whether another member reaches the node that this one does not.
+pub(super) async fn is_heard_by(consensus: &Consensus, other: NodeId, node: NodeId) -> bool {
+    let peers = &consensus.peers;
+    let is_up = other != node && peers.view(other).is_some_and(|view| view.up);
+    match peers.control(other) {
+        Ok(link) if is_up => {
+            let answer = link.call(PeerMsg::Hears(node), LIMIT / 2).await;
+            matches!(answer, Ok(PeerMsg::HearsRep(true)))
+        }
+        _ => false,
+    }
+}
+
+/// A node that is down shall be no member any more.
+pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
+    is_current(consensus).await?;
+    // One that was late for a ping is not down.
+    if node == consensus.id() || consensus.peers.answers(node).await {
+        return Err("it is up: type dfsctl leave there".into());
+    }
+    let members = consensus.metrics().membership_config;
+    if !members.nodes().any(|(id, _)| *id == node) {
+        find(consensus, node)?;
+    }
+    for (other, _) in members.nodes() {
+        if is_heard_by(consensus, *other, node).await {
+            return Err(format!(
+                "node {other} hears it: type dfsctl leave there, or stop it"
+            ));
+        }
+    }
+    check_rest(consensus, node)?;
+    if let Some(level) = next_level(consensus, Some(node)) {
+        // Nobody waits for it to be upgraded.
+        propose(consensus, Op::SetClusterVersion(level)).await?;
+        until(|| find(consensus, node).is_ok()).await?;
+    }
+    let member = find(consensus, node)?;
+    let role = MemberRole::Leaving;
+    for (next, other) in wanted(consensus) {
+        // Under another number it is awaited, and as dead.
+        let is_it = other.identity.key == member.identity.key && next != node;
+        let is_there = !matches!(other.role, MemberRole::Leaving | MemberRole::Removed);
+        if is_it && is_there && !consensus.peers.answers(next).await {
+            propose(consensus, Op::SetRole { node: next, role }).await?;
+        }
+    }
+    propose(consensus, Op::SetRole { node, role }).await?;
+    until(|| find(consensus, node).is_err()).await
+}
+
+/// Whether it shall vote.
+pub async fn set_votes(consensus: &Consensus, node: NodeId, votes: bool) -> Result<(), String> {
+    is_current(consensus).await?;
+    let member = find(consensus, node)?;
+    let role = match (member.role, votes) {
+        (MemberRole::Voter | MemberRole::Learner, true) => MemberRole::Voter,
+        (MemberRole::Voter | MemberRole::Learner, false) => MemberRole::Learner,
+        (MemberRole::Witness, true) => return Ok(()),
+        (MemberRole::Witness, false) => return Err("a witness is there to vote".into()),
+        (MemberRole::Leaving | MemberRole::Removed, _) => return Err("it leaves".into()),
+    };
+    if !votes {
+        check_rest(consensus, node)?;
+    } else if member.role == MemberRole::Learner && !has_room(consensus) {
+        return Err("seven nodes vote already".into());
+    }
+    propose(consensus, Op::SetRole { node, role }).await?;
+    until(|| is_voter(&consensus.metrics(), node) == votes).await
+}
+
+/// The others reach it there from now on.
+pub async fn set_address(
+    consensus: &Consensus,
+    node: NodeId,
+    addr: SocketAddr,
+) -> Result<(), String> {
+    is_current(consensus).await?;
+    let member = find(consensus, node)?;
+    let identity = Identity {
+        addr,
+        ..member.identity
+    };
+    propose(consensus, Op::UpdateMember { node, identity }).await
+}

@@ -1,0 +1,345 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Makes the Raft membership follow the member table.
+
+use super::membership::{
+    can_go, change, has_locks, is_member, is_nearly_current, is_voter, next_level, own_addr,
+    propose, wanted, LIMIT, LOOK,
+};
+use super::replace;
+use crate::env::clock::{tick, timeout, Instant};
+use crate::env::task::block_in_place;
+use crate::fs::op::{Identity, Op, ReplaceStep};
+use crate::fs::Member;
+use crate::peer::wire::PeerMsg;
+use crate::raft::Consensus;
+use crate::store::datadir::known_peers::StoreId;
+use crate::store::types::{PeerNode, TypeConfig};
+use common::conf::{Conf, VOTERS_MAX};
+use common::ctl::MemberRole;
+use common::fs::NodeId;
+use common::{log_debug, log_info, log_warn};
+use openraft::{ChangeMembers, RaftMetrics};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// An election is over by then.
+pub(super) const LEADERLESS: Duration = Duration::from_secs(3);
+
+/// The task, which runs for ever.
+pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
+    let (mut told, mut led) = (String::new(), Instant::now());
+    loop {
+        tick(LOOK).await;
+        keep_links(&consensus);
+        let own = own_addr(&consensus, &conf.borrow());
+        // The last one that it has heard of may be anywhere.
+        let leader = consensus.metrics().current_leader;
+        if leader.is_some_and(|leader| consensus.is_up(leader)) {
+            led = Instant::now();
+        } else if led.elapsed() > LEADERLESS {
+            ask_for_members(&consensus).await;
+            led = Instant::now();
+        }
+        if !consensus.raft.is_leader() {
+            if let Err(e) = vouch(&consensus, own).await {
+                log_debug!("members: {e}");
+            }
+            continue;
+        }
+        if !is_due(&consensus, own) {
+            continue;
+        }
+        // A new leader may not have applied what it knows of the members.
+        if consensus.sync(LIMIT).await.is_err() {
+            continue;
+        }
+        let why = match timeout(LIMIT, step(&consensus, own)).await {
+            Ok(Ok(())) => String::new(),
+            Ok(Err(e)) => e,
+            Err(_) => "not in time".into(),
+        };
+        if why != told && !why.is_empty() {
+            log_debug!("members: {why}");
+        }
+        told = why;
+    }
+}
+
+/// Who leads may have come while this node was away, and is a stranger to it; or it is at
+/// another address, which some other member knows.
+pub(super) async fn ask_for_members(consensus: &Consensus) {
+    let (peers, met) = (&consensus.peers, consensus.store.met());
+    for node in peers.nodes().into_keys() {
+        let Ok(link) = peers.control(node) else {
+            continue;
+        };
+        if let Ok(PeerMsg::MembersRep(there)) = link.call(PeerMsg::Members, LIMIT / 5).await {
+            for (node, identity) in there {
+                if let Err(e) = block_in_place(|| met.introduce(node, &identity)) {
+                    log_debug!("peers: {e}");
+                }
+                peers.meet(node, identity.addr);
+                if peers.missing().contains(&node) {
+                    peers.find(node, identity.addr).await;
+                }
+            }
+        }
+    }
+}
+
+/// A node of dfsd.conf that has lost its directory comes with the secret of the cluster.
+/// A leader that came by a token has none, and takes another member's word for it.
+pub(super) async fn vouch(consensus: &Consensus, own: Option<SocketAddr>) -> Result<(), String> {
+    let returned = || {
+        let mut returned = unlisted(consensus, own, &wanted(consensus));
+        let lost = replace::unfinished(consensus);
+        let is_awaited = |node| {
+            let mut lost = lost.iter().map(|(_, lost)| lost);
+            lost.any(|lost| lost.node == node && lost.step == ReplaceStep::Joining)
+        };
+        returned.retain(|(node, _)| is_awaited(*node));
+        returned
+    };
+    if replace::unfinished(consensus).is_empty() || returned().is_empty() {
+        return Ok(());
+    }
+    let current = consensus.sync(LIMIT / 5).await;
+    current.map_err(|e| e.to_string())?;
+    for (node, identity) in returned() {
+        propose(consensus, Op::UpdateMember { node, identity }).await?;
+    }
+    Ok(())
+}
+
+/// Whether there may be anything to do.
+pub(super) fn is_due(consensus: &Consensus, own: Option<SocketAddr>) -> bool {
+    let wanted = wanted(consensus);
+    let m = consensus.metrics();
+    let is_so = |(node, member): &(NodeId, Member)| {
+        let is_member = is_member(&m, *node);
+        let is_voter = is_voter(&m, *node);
+        match member.role {
+            MemberRole::Removed => !is_member,
+            MemberRole::Leaving => false,
+            MemberRole::Learner => is_member && !is_voter,
+            MemberRole::Voter | MemberRole::Witness => is_voter,
+        }
+    };
+    m.membership_config.get_joint_config().len() > 1
+        || consensus.store.lost().is_some()
+        || !replace::unfinished(consensus).is_empty()
+        || !replace::forgotten(consensus).is_empty()
+        || next_level(consensus, None).is_some()
+        || !unlisted(consensus, own, &wanted).is_empty()
+        || !wanted.iter().all(is_so)
+}
+
+/// All that can be done now, one after the other.
+pub(super) async fn step(consensus: &Consensus, own: Option<SocketAddr>) -> Result<(), String> {
+    if consensus
+        .metrics()
+        .membership_config
+        .get_joint_config()
+        .len()
+        > 1
+    {
+        // A leader was lost in the middle of a change.
+        return change(consensus, ChangeMembers::AddVoterIds([].into()), true).await;
+    }
+    if let Some(level) = next_level(consensus, None) {
+        propose(consensus, Op::SetClusterVersion(level)).await?;
+        log_info!("all members know version {level}");
+    }
+    if let Some(lost) = consensus.store.lost() {
+        return note_recovery(consensus, &lost).await;
+    }
+    for (node, store) in replace::forgotten(consensus) {
+        replace::take_back(consensus, node, store).await?;
+    }
+    let replaced = replace::unfinished(consensus);
+    // One that has to wait holds up no other.
+    let mut done = Ok(());
+    for (store, lost) in &replaced {
+        done = replace::advance(consensus, *store, *lost).await.and(done);
+    }
+    for (node, identity) in unlisted(consensus, own, &wanted(consensus)) {
+        done = propose(consensus, Op::UpdateMember { node, identity })
+            .await
+            .and(done);
+    }
+    let wanted = wanted(consensus);
+    for (node, member) in &wanted {
+        let (node, member) = (*node, *member);
+        let is_replaced = replaced.iter().any(|(_, lost)| lost.node == node);
+        // One that has forgotten may not have heard its new number yet.
+        let is_awaited = member.role == MemberRole::Leaving
+            && wanted.iter().any(|(next, other)| {
+                let is_it = other.identity.key == member.identity.key && *next != node;
+                let is_up = consensus.peers.view(*next).is_some_and(|view| view.up);
+                is_it && !is_up && !matches!(other.role, MemberRole::Leaving | MemberRole::Removed)
+            });
+        if !is_awaited && (!is_replaced || member.role == MemberRole::Leaving) {
+            done = follow(consensus, node, member.role).await.and(done);
+        }
+    }
+    done
+}
+
+/// The tree shall know for ever that this node has gone on alone.
+pub(super) async fn note_recovery(
+    consensus: &Consensus,
+    lost: &[(NodeId, StoreId)],
+) -> Result<(), String> {
+    let members = consensus.metrics().membership_config;
+    let op = Op::Recover {
+        node: consensus.id(),
+        last: members.log_id().map_or(0, |id| id.index),
+        lost: lost.iter().map(|(node, store)| (*node, store.0)).collect(),
+    };
+    propose(consensus, op).await?;
+    // Until the disk has that, only this file tells who is refused.
+    let (store, mut checkpoints) = (&consensus.store, consensus.store.checkpoints());
+    let applied = store.shown();
+    while checkpoints.borrow_and_update().index() < Some(applied) {
+        store.hurry_checkpoint();
+        checkpoints.changed().await.map_err(|e| e.to_string())?;
+    }
+    let ended = block_in_place(|| consensus.store.end_recovery());
+    ended.map_err(|e| e.to_string())
+}
+
+/// Has a member be what the tree says, or a step nearer to it.
+pub(super) async fn follow(
+    consensus: &Consensus,
+    node: NodeId,
+    role: MemberRole,
+) -> Result<(), String> {
+    let m = consensus.metrics();
+    let members = &m.membership_config;
+    let is_voter = is_voter(&m, node);
+    let is_member = is_member(&m, node);
+    match role {
+        MemberRole::Leaving | MemberRole::Removed | MemberRole::Learner if is_voter => {
+            if !can_go(consensus, node) {
+                return Err(format!("node {node} stays: the others cannot go on alone"));
+            }
+            if node == consensus.id() {
+                consensus.hand_over().await;
+                return Ok(());
+            }
+            change(consensus, ChangeMembers::RemoveVoters([node].into()), true).await?;
+            log_info!("node {node}: votes no more");
+        }
+        MemberRole::Leaving | MemberRole::Removed
+            if is_member && !has_heard(consensus, &m, node) => {}
+        MemberRole::Leaving | MemberRole::Removed if is_member => {
+            change(consensus, ChangeMembers::RemoveNodes([node].into()), false).await?;
+        }
+        MemberRole::Leaving if has_locks(consensus, node) => {
+            return Err(format!("node {node} may still count on its locks"));
+        }
+        MemberRole::Leaving => {
+            let role = MemberRole::Removed;
+            propose(consensus, Op::SetRole { node, role }).await?;
+            log_info!("node {node}: has left");
+        }
+        MemberRole::Removed => {}
+        MemberRole::Voter | MemberRole::Witness | MemberRole::Learner if !is_member => {
+            let added = consensus.raft.add_learner(node, PeerNode, false).await;
+            added.map_err(|e| e.to_string())?;
+        }
+        MemberRole::Voter | MemberRole::Witness if !is_voter => {
+            let is_room = members.voter_ids().count() < VOTERS_MAX;
+            if is_room && is_nearly_current(consensus, node) {
+                change(consensus, ChangeMembers::AddVoterIds([node].into()), false).await?;
+                log_info!("node {node}: votes");
+            }
+        }
+        MemberRole::Voter | MemberRole::Witness | MemberRole::Learner => {}
+    }
+    Ok(())
+}
+
+/// Whether a node knows that it votes no more, and that this is agreed; or is down.
+pub(super) fn has_heard(consensus: &Consensus, m: &RaftMetrics<TypeConfig>, node: NodeId) -> bool {
+    let is_up = consensus.peers.view(node).is_some_and(|view| view.up);
+    let changed = m.membership_config.log_id().map_or(0, |id| id.index);
+    !is_up || consensus.peers.applied(node) >= changed
+}
+
+/// Members of which the tree does not know enough, and what this node knows of them.
+pub(super) fn unlisted(
+    consensus: &Consensus,
+    own: Option<SocketAddr>,
+    wanted: &[(NodeId, Member)],
+) -> Vec<(NodeId, Identity)> {
+    let (peers, met) = (&consensus.peers, consensus.store.met());
+    let members = consensus.metrics().membership_config;
+    let nodes = peers.nodes();
+    let known = |node: NodeId| {
+        let is_me = node == peers.me.node;
+        let known = wanted.iter().find(|(id, _)| *id == node);
+        if known.is_some_and(|(_, m)| matches!(m.role, MemberRole::Leaving | MemberRole::Removed)) {
+            return None;
+        }
+        let known = known.map(|(_, member)| member.identity);
+        if known.is_none() && !members.voter_ids().any(|id| id == node) {
+            return None;
+        }
+        let addr = match is_me {
+            true => own?,
+            false => nodes.get(&node)?.0,
+        };
+        let identity = Identity {
+            store: if is_me {
+                consensus.store.id()
+            } else {
+                met.store_of(node)?
+            }
+            .0,
+            key: if is_me {
+                peers.me.key
+            } else {
+                met.key_of(node)?
+            }
+            .0,
+            addr: match known {
+                Some(known) => peers.has_moved(node).unwrap_or(known.addr),
+                None => addr,
+            },
+        };
+        (known != Some(identity)).then_some((node, identity))
+    };
+    members.nodes().filter_map(|(id, _)| known(*id)).collect()
+}
+
+/// Opens and closes peer connections to match the Raft membership, and records the voters.
+pub(super) fn keep_links(consensus: &Consensus) {
+    let (peers, met) = (&consensus.peers, consensus.store.met());
+    let config = consensus.metrics().membership_config;
+    let members = config.nodes().map(|(id, _)| *id).collect();
+    let mut voters: BTreeSet<NodeId> = config.voter_ids().collect();
+    peers.keep_links(&members, &voters);
+    voters.retain(|id| !peers.view(*id).is_some_and(|p| p.is_witness));
+    // A node that has only just joined knows no voters yet.
+    if !voters.is_empty() && !met.has_voters(&voters) {
+        if let Err(e) = block_in_place(|| met.set_voters(&voters)) {
+            log_warn!(e, "peers");
+        }
+    }
+}

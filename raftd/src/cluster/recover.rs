@@ -1,0 +1,111 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! dfsctl recover.
+
+use super::membership::{until, LIMIT};
+use crate::env::clock::{sleep, Instant};
+use crate::env::task::block_in_place;
+use crate::peer::handshake::NOBODY;
+use crate::peer::wire::{Candidate, LogId, PeerMsg, Vote};
+use crate::peer::PeerView;
+use crate::raft::Consensus;
+use common::fs::NodeId;
+use std::time::Duration;
+
+/// After its start a node has heard by then who is there, or refuses it.
+pub(super) const HEARS_AFTER: Duration = Duration::from_secs(4);
+
+/// A majority is lost for good: from the next start on this node is all members.
+pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> Result<(), String> {
+    let (me, peers) = (&consensus.peers.me, &consensus.peers);
+    if me.node == NOBODY || cluster != me.cluster {
+        return Err("not the name of this cluster".into());
+    }
+    if consensus.store.is_witness() {
+        return Err("a witness has no contents: recover on another node".into());
+    }
+    let store = &consensus.store;
+    if !store.is_resyncing() && store.taken_upto() > 0 {
+        // A checkpoint will say that it has all.
+        store.hurry_checkpoint();
+        let _ = until(|| store.taken_upto() == 0).await;
+    }
+    if store.is_resyncing() || store.taken_upto() > 0 {
+        return Err("this node does not have all of the tree: see \"Salvage\" in dfsd(8)".into());
+    }
+    let m = consensus.metrics();
+    let members = &m.membership_config;
+    if members.voter_ids().all(|id| id == me.node) {
+        return Err("nobody is missing".into());
+    }
+    // By then it has tried to reach them.
+    sleep(HEARS_AFTER.saturating_sub(started.elapsed())).await;
+    // Who has forgotten or takes the tree of others is there, and of no help.
+    let is_up = |id: &NodeId| {
+        let is_whole = |p: PeerView| p.up && p.resync.is_none();
+        *id == me.node || peers.view(*id).is_some_and(is_whole)
+    };
+    let expels = |id: &&NodeId| **id != me.node && peers.expels(**id);
+    if let Some((node, _)) = members.nodes().find(|(id, _)| expels(id)) {
+        return Err(format!("node {node} is up: this one is no member any more"));
+    }
+    let voters: Vec<NodeId> = members.voter_ids().collect();
+    if 2 * voters.iter().filter(|id| is_up(id)).count() > voters.len() {
+        return Err("a majority is there: use dfsctl remove, or stop it first".into());
+    }
+    let all: Vec<NodeId> = members.nodes().map(|(id, _)| *id).collect();
+    check_last(consensus, &all).await?;
+    let mut lost = consensus.store.met().all();
+    lost.retain(|(node, _)| *node != me.node);
+    let begun = block_in_place(|| consensus.store.go_alone(&lost));
+    begun.map_err(|e| e.to_string())
+}
+
+/// Refuses if another node that is up has entries that this one lacks, or later ones in
+/// their place: the question is that of a candidate, which changes nothing.
+pub(super) async fn check_last(consensus: &Consensus, nodes: &[NodeId]) -> Result<(), String> {
+    let (m, peers) = (consensus.metrics(), &consensus.peers);
+    let own = consensus.store.log().last().map(LogId::from);
+    let vote = Vote {
+        term: m.current_term + 1,
+        node: peers.me.node,
+        committed: false,
+    };
+    let ask = Candidate {
+        vote,
+        last: own,
+        transfer: false,
+    };
+    let order = |id: Option<LogId>| id.map(|id| (id.term, id.index));
+    for node in nodes.iter().filter(|id| **id != peers.me.node) {
+        let is_whole = |p: PeerView| p.up && !p.is_witness && p.resync.is_none();
+        if !peers.view(*node).is_some_and(is_whole) {
+            continue;
+        }
+        let link = peers.control(*node).map_err(|e| e.to_string())?;
+        match link.call(PeerMsg::PreVote(ask), LIMIT / 5).await {
+            Ok(PeerMsg::VoteRep(voted)) if order(voted.last) > order(own) => {
+                return Err(format!("node {node} has more than this one: recover there"));
+            }
+            Ok(PeerMsg::VoteRep(_)) => {}
+            _ => {
+                return Err(format!(
+                    "node {node} is up, and may have more than this one"
+                ))
+            }
+        }
+    }
+    Ok(())
+}

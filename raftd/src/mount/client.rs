@@ -1,0 +1,231 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The connection to one fused.
+
+use super::{channel, Fused};
+use crate::env::task::spawn_thread;
+use crate::fs::{dirent, inode};
+use crate::store::read_error::fs_error;
+use bytes::Bytes;
+use common::fs::{Attr, FsError, InodeNo, ReqId};
+use common::imsg::{Imsg, ImsgError};
+use common::log_warnx;
+use common::msg::{ChannelKind, FsRep, FusedToRaftd, RaftdToFused};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+impl Fused {
+    /// A lane is read by a thread of its own: what is answered from memory
+    /// then costs no more than two switches between the processes, a fifth of
+    /// what it takes through the runtime's poller.
+    pub(super) fn start(
+        self: Arc<Self>,
+        lane: ChannelKind,
+        mut reader: channel::Reader,
+    ) -> io::Result<()> {
+        let runtime = Handle::current();
+        spawn_thread(&format!("{lane:?}"), move || {
+            let _inside = runtime.enter();
+            if let Err(e) = self.serve(lane, &mut reader) {
+                log_warnx!("mount {}: {e}", self.conf.point.display());
+            }
+            self.mounts.detach(&self);
+        })?;
+        Ok(())
+    }
+
+    /// Serves one lane until the other end is gone.
+    pub(super) fn serve(
+        self: &Arc<Self>,
+        lane: ChannelKind,
+        reader: &mut channel::Reader,
+    ) -> Result<(), ImsgError> {
+        while let Some(imsg) = reader.recv_blocking()? {
+            self.dispatch(imsg, lane);
+        }
+        Ok(())
+    }
+
+    pub(super) fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, lane: ChannelKind) {
+        match imsg.msg {
+            FusedToRaftd::Req { id, cred, op } => {
+                let bulk = Bytes::from(imsg.frame).slice(imsg.bulk_at..);
+                self.request(id, cred, op, bulk, lane);
+            }
+            FusedToRaftd::ReqByPath { id, cred, op, seen } => {
+                let bulk = Bytes::from(imsg.frame).slice(imsg.bulk_at..);
+                self.request_by_path(id, cred, (op, seen), bulk, lane);
+            }
+            // Nothing is revoked: raftd starts anew when it takes another tree.
+            FusedToRaftd::RevokeAck { ino } => {
+                log_warnx!("dispatch_fused: unexpected IMSG_FS_REVOKE_ACK for {ino}");
+            }
+            FusedToRaftd::LockLostAck { ino, owner } => self.lock_lost_ack(ino, owner),
+            FusedToRaftd::Fenced { number } => {
+                self.fenced.send_if_modified(|last| {
+                    let later = number > *last;
+                    *last = number.max(*last);
+                    later
+                });
+            }
+            FusedToRaftd::CancelLock { id, ino } => self.cancel_lock(id, ino),
+        }
+    }
+
+    pub(super) fn shutdown(&self) {
+        self.control.shutdown();
+        self.bulk.shutdown();
+    }
+
+    pub(super) fn push(&self, msg: &RaftdToFused) {
+        self.control.send(msg, None, Bytes::new());
+    }
+
+    pub(super) fn has_open(&self, ino: InodeNo) -> bool {
+        self.open.lock().contains_key(&ino)
+    }
+
+    /// Whether fused reads backing files itself: not where raftd is to judge
+    /// every read.
+    pub(super) fn reads_itself(&self) -> bool {
+        !self.conf.strict && self.conf.maxage.is_none()
+    }
+
+    /// The number by which the mount knows the inode: its root is always 1.
+    /// None for an inode that it cannot see.
+    pub(super) fn shown(&self, ino: InodeNo) -> Option<InodeNo> {
+        match self.root() {
+            Some(root) if ino == root => Some(InodeNo::ROOT),
+            _ => (ino != InodeNo::ROOT).then_some(ino),
+        }
+    }
+
+    pub(super) fn root(&self) -> Option<InodeNo> {
+        let root = self.root.load(Ordering::SeqCst);
+        (root != 0).then_some(InodeNo(root))
+    }
+
+    /// The directory at the path of the subtree: as with other mounts that one
+    /// stays when it is renamed, but when it is removed it is looked for again.
+    pub(super) fn find_root(&self) -> Result<InodeNo, FsError> {
+        let meta = self.mounts.store.meta();
+        let path = self.conf.subtree.as_os_str().as_bytes();
+        let found = dirent::walk(&meta.read(), InodeNo::ROOT, path);
+        let root = found.map_err(fs_error)?;
+        self.told.lock().add(root);
+        let was = self.root.swap(root.0, Ordering::SeqCst);
+        // It may have been removed in between, and nobody told.
+        let attr = inode::getattr(&meta.read(), root);
+        if attr.map_or(true, |attr| attr.nlink == 0) {
+            self.root.store(0, Ordering::SeqCst);
+            return Err(FsError::NotFound);
+        }
+        // Others may have found it at the same time.
+        if was != root.0 {
+            let index = *self.mounts.applied.borrow();
+            self.push(&RaftdToFused::InvalAll { index });
+        }
+        Ok(root)
+    }
+
+    /// The other way round.
+    pub(super) fn real(&self, ino: InodeNo) -> Result<InodeNo, FsError> {
+        if ino != InodeNo::ROOT {
+            // What this kernel was never told of it cannot mean, not even to
+            // reach beyond its subtree.
+            return match self.told.lock().has(ino) {
+                true => Ok(ino),
+                false => Err(FsError::Stale),
+            };
+        }
+        self.root().map_or_else(|| self.find_root(), Ok)
+    }
+
+    /// The attributes of an inode as the mount may cache them.  For an inode
+    /// that its kernel hears of for the first time they are read again: a
+    /// change before it counted as told was not pushed.
+    pub(super) fn show_attr(&self, mut attr: Attr) -> Attr {
+        if self.told.lock().add(attr.ino) {
+            let meta = self.mounts.store.meta();
+            attr = inode::getattr(&meta.read_speculative(), attr.ino).unwrap_or(attr);
+        }
+        attr.ino = self.shown(attr.ino).unwrap_or(attr.ino);
+        attr
+    }
+
+    pub(super) fn reply(&self, id: ReqId, index: u64, result: Result<FsRep, FsError>) {
+        self.reply_with(id, index, result, None, Bytes::new());
+    }
+
+    /// To a request that the kernel has been told to be done.
+    pub(super) fn reply_soon(&self, id: ReqId, index: u64, result: Result<FsRep, FsError>) {
+        self.control.send_soon(&RaftdToFused::Rep {
+            id,
+            index,
+            result,
+            dirs: Vec::new(),
+        });
+    }
+
+    pub(super) fn reply_with(
+        &self,
+        id: ReqId,
+        index: u64,
+        result: Result<FsRep, FsError>,
+        fd: Option<OwnedFd>,
+        bulk: Bytes,
+    ) {
+        let lane = match &result {
+            Ok(FsRep::Data { .. }) => &self.bulk,
+            _ => &self.control,
+        };
+        let rep = RaftdToFused::Rep {
+            id,
+            index,
+            result,
+            dirs: Vec::new(),
+        };
+        lane.send(&rep, fd, bulk);
+    }
+
+    /// To a change of names in these directories: its kernel will want to know what it
+    /// has made of them.
+    pub(super) fn reply_change(
+        &self,
+        id: ReqId,
+        index: u64,
+        result: Result<FsRep, FsError>,
+        dirs: &[InodeNo],
+    ) {
+        let dirs = match &result {
+            Ok(_) if !self.conf.strict => {
+                let attrs = dirs.iter().map(|dir| self.getattr_real(*dir));
+                attrs.filter_map(Result::ok).collect()
+            }
+            _ => Vec::new(),
+        };
+        let rep = RaftdToFused::Rep {
+            id,
+            index,
+            result,
+            dirs,
+        };
+        self.control.send(&rep, None, Bytes::new());
+    }
+}

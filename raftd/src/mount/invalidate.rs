@@ -1,0 +1,206 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Cache invalidation and fences.
+
+use super::{Dirty, Fused, Mounts};
+use crate::env::clock::{tick, timeout_at, Instant};
+use crate::fs::{inode, Change};
+use crate::peer::handshake::NOBODY;
+use crate::raft::proposer::Attachment;
+use crate::store::state_machine::Applied;
+use bytes::Bytes;
+use common::conf::MountId;
+use common::fs::InodeNo;
+use common::msg::RaftdToFused;
+use common::{log_info, log_warnx};
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often is looked whether what mounts show is too old.
+const AGE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A kernel drops what is old within so long, or hangs.
+const FENCE_MAX: Duration = Duration::from_secs(5);
+
+impl Mounts {
+    /// Pushes what an entry changed; called in log order, before the answer
+    /// to whoever asked for it.  `from` is the fused that did.
+    pub fn changed(&self, applied: &Applied, from: Option<Attachment>) {
+        if applied.changes.is_empty() {
+            return;
+        }
+        let all = self.all();
+        for change in &applied.changes {
+            self.locks.changed(change, applied.index);
+            match change {
+                Change::SessionEvicted { session } if self.proposer.session() == Some(*session) => {
+                    log_warnx!("was taken for dead: what is open without a name may be gone");
+                    self.away.send_replace(true);
+                }
+                Change::Miscounted => log_warnx!("a counter was wrong: all are counted anew"),
+                Change::Recounted => log_info!("counted anew"),
+                _ => {}
+            }
+            for fused in &all {
+                fused.change(change, applied.index, from == Some(fused.attachment));
+            }
+            match change {
+                // One that has been detached meanwhile lets nothing go.
+                Change::Orphan { ino } if !self.has_open(*ino) => self.let_go(*ino),
+                Change::Deleted { ino } => {
+                    self.orphans.lock().released.remove(ino);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Waits until no kernel of this node shows anything older than what is
+    /// applied now; for a mount that hangs not for ever.
+    pub async fn fence(&self) {
+        let number = self.fences.fetch_add(1, Ordering::Relaxed) + 1;
+        let until = Instant::now() + FENCE_MAX;
+        let all = self.all();
+        for fused in &all {
+            fused.push(&RaftdToFused::Fence { number });
+        }
+        for fused in &all {
+            let mut fenced = fused.fenced.subscribe();
+            let passed = fenced.wait_for(|last| *last >= number);
+            let in_time = timeout_at(until, passed).await;
+            if in_time.is_err() && !self.is_gone(fused) {
+                log_warnx!("mount {}: may show what is old", fused.conf.point.display());
+            }
+        }
+    }
+
+    /// Tells every fused when the quorum is lost or found.
+    pub(super) async fn watch_quorum(self: Arc<Self>) {
+        let mut quorum = self.quorum.clone();
+        while quorum.changed().await.is_ok() {
+            let now = *quorum.borrow_and_update();
+            match now {
+                true => log_info!("quorum"),
+                // Expected until dfsctl init or join.
+                false if self.store.owner().node == NOBODY => {}
+                false => log_warnx!("no quorum"),
+            }
+            for fused in self.all() {
+                if fused.conf.dirty && !now {
+                    fused.log_age();
+                }
+                fused.push(&RaftdToFused::Quorum(now));
+            }
+        }
+    }
+
+    /// Takes from the kernels what mounts with `maxage` have shown, once it is
+    /// too old.
+    pub(super) async fn watch_age(self: Arc<Self>) {
+        let mut was_old: HashSet<MountId> = HashSet::new();
+        loop {
+            tick(AGE_INTERVAL).await;
+            for fused in self.all() {
+                let old = !self.dirty.age.is_within(fused.conf.maxage);
+                let known = match old {
+                    true => !was_old.insert(fused.conf.id),
+                    false => !was_old.remove(&fused.conf.id),
+                };
+                if old && fused.conf.dirty && !known {
+                    fused.log_age();
+                    // What is on its way as of now is too old as well.
+                    let index = *self.applied.borrow() + 1;
+                    fused.push(&RaftdToFused::InvalAll { index });
+                }
+            }
+        }
+    }
+}
+
+impl Fused {
+    /// What a mount that goes on without a quorum shows.
+    pub(super) fn log_age(&self) {
+        let point = self.conf.point.display();
+        let Dirty { age, .. } = &self.mounts.dirty;
+        let shows = match age.is_within(self.conf.maxage) {
+            true => "shows what this node has",
+            false => "shows nothing",
+        };
+        match age.get() {
+            Some(age) => log_warnx!("mount {point}: {shows}, {} s old", age.as_secs()),
+            None => log_warnx!("mount {point}: {shows}, of before its start"),
+        }
+    }
+
+    pub(super) fn change(&self, change: &Change, index: u64, own: bool) {
+        let told = |ino: InodeNo| self.shown(ino).filter(|_| self.told.lock().has(ino));
+        match change {
+            Change::Inode { ino, data } if !own => {
+                if let Some(ino) = told(*ino) {
+                    let data = *data;
+                    self.push(&RaftdToFused::InvalInode { ino, data, index });
+                }
+            }
+            Change::Owner { ino } if !own => {
+                if let Some(ino) = told(*ino) {
+                    self.push(&RaftdToFused::InvalOwner { ino });
+                }
+            }
+            Change::Entry { parent, name, lost } if !own => {
+                if let Some(parent) = told(*parent) {
+                    let lost = lost.and_then(|ino| self.shown(ino));
+                    if lost.is_some() {
+                        self.moved.fetch_add(1, Ordering::SeqCst);
+                    }
+                    let name = name.clone();
+                    self.push(&RaftdToFused::InvalEntry {
+                        parent,
+                        name,
+                        lost,
+                        index,
+                    });
+                }
+            }
+            Change::Spilled { ino } => self.spilled(*ino),
+            Change::Orphan { ino } if self.root() == Some(*ino) => {
+                self.root.store(0, Ordering::SeqCst);
+                self.push(&RaftdToFused::InvalAll { index });
+            }
+            Change::Orphan { ino } => {
+                let attr = inode::getattr(&self.mounts.store.meta().read(), *ino);
+                let is_dir = attr.is_ok_and(|attr| attr.is_dir());
+                if let Some(shown) = told(*ino).filter(|_| is_dir) {
+                    self.opened(*ino);
+                    self.push(&RaftdToFused::Orphan { ino: shown });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Offers the new backing file to a mount that has the inode open.
+    pub(super) fn spilled(&self, ino: InodeNo) {
+        let open = self.reads_itself() && self.has_open(ino);
+        let Some(shown) = self.shown(ino).filter(|_| open) else {
+            return;
+        };
+        if let Ok(fd) = self.mounts.store.data().open_read(ino) {
+            let msg = RaftdToFused::Backing { ino: shown };
+            self.control.send(&msg, Some(fd), Bytes::new());
+        }
+    }
+}

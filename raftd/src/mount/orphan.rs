@@ -1,0 +1,145 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Releases unlinked files.
+
+use super::Mounts;
+use crate::env::clock::{sleep, timeout_at, Instant};
+use crate::fs::inode;
+use crate::fs::op::Op;
+use crate::raft::proposer::How;
+use bytes::Bytes;
+use common::fs::{FsError, InodeNo};
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Orphans that nobody here holds are let go in batches, of some milliseconds of
+/// apply.
+const RELEASE_DELAY: Duration = Duration::from_millis(100);
+
+const RELEASE_MAX: usize = 500;
+
+/// They are let go once; until that is in the log it is tried.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(365 * 86400);
+
+/// Orphans that nobody here holds open.
+#[derive(Default)]
+pub(super) struct Orphans {
+    /// The log is to be told.
+    left: HashSet<InodeNo>,
+    /// It has been told, and they may be gone any time: nobody opens them again.
+    pub released: HashSet<InodeNo>,
+}
+
+impl Mounts {
+    pub(super) fn has_open(&self, ino: InodeNo) -> bool {
+        self.all().iter().any(|fused| fused.has_open(ino))
+    }
+
+    /// Nobody here holds the orphan: the log must know.
+    pub(super) fn let_go(&self, ino: InodeNo) {
+        let mut orphans = self.orphans.lock();
+        if !orphans.released.contains(&ino) && orphans.left.insert(ino) {
+            self.orphaned.notify_one();
+        }
+    }
+
+    /// The other way round; false if it is too late for that, or if nobody has
+    /// held it until now.
+    pub(super) fn keep(&self, ino: InodeNo, held: bool) -> bool {
+        let mut orphans = self.orphans.lock();
+        !orphans.released.contains(&ino) && (orphans.left.remove(&ino) || held)
+    }
+
+    /// A mount has closed its last handle of the inode.
+    pub(super) fn closed(&self, ino: InodeNo) {
+        if self.has_open(ino) {
+            return;
+        }
+        let nlink = inode::getattr(&self.store.meta().read(), ino).map(|a| a.nlink);
+        if nlink.is_ok_and(|n| n == 0) {
+            self.let_go(ino);
+        }
+    }
+
+    /// Some of those left, which are released with that.
+    pub(super) fn release_some(&self) -> Vec<InodeNo> {
+        let mut orphans = self.orphans.lock();
+        let some = orphans.left.extract_if(|_| true).take(RELEASE_MAX);
+        // Opened meanwhile: its close lets it go.
+        let some: Vec<InodeNo> = some.filter(|ino| !self.has_open(*ino)).collect();
+        orphans.released.extend(&some);
+        some
+    }
+
+    /// The task that proposes the release of orphans.
+    pub(super) async fn release_orphans(self: Arc<Self>) {
+        loop {
+            self.orphaned.notified().await;
+            sleep(RELEASE_DELAY).await;
+            while !self.orphans.lock().left.is_empty() {
+                let room = self.proposer.room(0).await;
+                let inodes = self.release_some();
+                if inodes.is_empty() {
+                    continue;
+                }
+                let how = How {
+                    deadline: Instant::now() + RELEASE_TIMEOUT,
+                    from: None,
+                    awaited: false,
+                };
+                let op = Op::ReleaseOrphans { inodes };
+                let done = Box::new(|_, _| {});
+                self.proposer.propose(op, Bytes::new(), how, room, done);
+            }
+        }
+    }
+
+    /// The task that shows the others, whenever they have taken this node for
+    /// dead, that it is not.
+    pub(super) async fn come_back(self: Arc<Self>) {
+        let mut away = self.away.subscribe();
+        while away.wait_for(|&away| away).await.is_ok() {
+            let room = self.proposer.room(0).await;
+            let how = How {
+                deadline: Instant::now() + RELEASE_TIMEOUT,
+                from: None,
+                awaited: true,
+            };
+            let (mounts, back) = (self.clone(), Arc::new(Notify::new()));
+            let told = back.clone();
+            // In the order of the log: it may be away once more behind that.
+            let done = Box::new(move |_, _| {
+                mounts.away.send_replace(false);
+                told.notify_one();
+            });
+            self.proposer
+                .propose(Op::Nop, Bytes::new(), how, room, done);
+            back.notified().await;
+        }
+    }
+
+    /// Until the others count with this node: what they remove before that would
+    /// be gone, though it is open here.
+    pub(super) async fn counts(&self, deadline: Instant) -> Result<(), FsError> {
+        if !*self.away.borrow() {
+            return Ok(());
+        }
+        let mut away = self.away.subscribe();
+        let back = timeout_at(deadline, away.wait_for(|&away| !away)).await;
+        back.map(drop).map_err(|_| FsError::TimedOut)
+    }
+}

@@ -1,0 +1,95 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Mutations that are accepted and not yet applied.
+
+use super::Mounts;
+use crate::env::clock::{timeout_at, Instant};
+use crate::fs::inode;
+use common::fs::{Attr, FsError, InodeNo};
+use std::collections::hash_map::Entry;
+use std::collections::HashSet;
+use tokio::sync::watch;
+
+/// Mutations of an inode that are accepted and not yet applied.
+pub(super) struct Queued {
+    count: u32,
+    /// Ticket of the last of them, see Mounts::settled.
+    last: u64,
+    /// Moves as they are resolved.
+    resolved: watch::Sender<u64>,
+    /// The attributes as they will be.
+    attr: Option<Attr>,
+}
+
+impl Mounts {
+    /// Notes a mutation that is accepted, and what it makes of the
+    /// attributes; returns them.
+    pub(super) fn queue(&self, ino: InodeNo, change: impl FnOnce(&mut Attr)) -> Option<Attr> {
+        let mut queued = self.queued.lock();
+        let entry = match queued.entry(ino) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(Queued {
+                count: 0,
+                last: 0,
+                resolved: watch::Sender::new(0),
+                attr: inode::getattr(&self.store.meta().read_speculative(), ino).ok(),
+            }),
+        };
+        entry.count += 1;
+        entry.last += 1;
+        if let Some(attr) = &mut entry.attr {
+            change(attr);
+        }
+        entry.attr.clone()
+    }
+
+    /// One of the inode's queued mutations is resolved; they are in order.
+    pub(super) fn unqueue(&self, ino: InodeNo) {
+        let mut queued = self.queued.lock();
+        if let Some(entry) = queued.get_mut(&ino) {
+            entry.count -= 1;
+            let left = u64::from(entry.count);
+            entry.resolved.send_replace(entry.last - left);
+            if entry.count == 0 {
+                queued.remove(&ino);
+            }
+        }
+    }
+
+    pub(super) fn queued_inodes(&self) -> HashSet<InodeNo> {
+        self.queued.lock().keys().copied().collect()
+    }
+
+    pub(super) fn has_queued(&self, ino: InodeNo) -> bool {
+        self.queued.lock().contains_key(&ino)
+    }
+
+    /// Waits until all that is queued for the inode now is resolved.
+    pub(super) async fn settled(&self, ino: InodeNo, deadline: Instant) -> Result<(), FsError> {
+        let wait = self
+            .queued
+            .lock()
+            .get(&ino)
+            .map(|q| (q.resolved.subscribe(), q.last));
+        let Some((mut resolved, last)) = wait else {
+            return Ok(());
+        };
+        self.proposer.hurry();
+        let wait = resolved.wait_for(|&r| r >= last);
+        let waited = timeout_at(deadline, wait).await;
+        // The sender is gone when the last one is resolved.
+        waited.map(drop).map_err(|_| FsError::TimedOut)
+    }
+}

@@ -1,0 +1,149 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Hands each applied entry to the services.
+
+use crate::env::exit;
+use crate::env::task::block_in_place;
+use crate::fs::op::ReplaceStep;
+use crate::fs::{self, member, Change, Member};
+use crate::meta::MetaError;
+use crate::mount::Mounts;
+use crate::peer::Peers;
+use crate::raft::leader_lease::Leases;
+use crate::raft::proposer::Proposer;
+use crate::session::delegation::Ahead;
+use crate::session::expiry::Heard;
+use crate::store::datadir::known_peers::StoreId;
+use crate::store::state_machine::{Applied, Sink};
+use common::ctl::MemberRole;
+use common::fs::NodeId;
+use common::{fatal, log_warn};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::watch;
+
+/// Those who learn of every applied entry.
+pub(super) struct Wiring {
+    pub proposer: Arc<Proposer>,
+    pub ahead: Arc<Ahead>,
+    pub mounts: Arc<Mounts>,
+}
+
+/// Callers may have been answered by `known` before the start.
+pub(super) fn tell_applied(
+    wiring: Arc<OnceLock<Wiring>>,
+    leases: Arc<Leases>,
+    heard: Arc<Heard>,
+    known: u64,
+    applied: watch::Sender<u64>,
+) -> Sink {
+    Box::new(move |entry: Applied| {
+        let (index, peers) = (entry.index, &leases.peers);
+        leases.will_answer(index);
+        for change in &entry.changes {
+            match change {
+                Change::SessionEvicted { session } => heard.left(*session),
+                Change::DelegationEnded(session) => heard.has_let_go(*session),
+                Change::StoreRetired { node, store } => give_up(peers, *node, *store),
+                Change::Member { node, member } => learn(peers, *node, member),
+                Change::ClusterVersion(level) => raise(peers, *level),
+                _ => {}
+            }
+        }
+        leases
+            .readers
+            .applied(peers.me.store.meta(), &entry.changes);
+        // Nobody waits for what is replayed, nor has seen what was before.
+        if let Some(to) = wiring.get().filter(|_| index > known) {
+            let from = to.proposer.source(&entry);
+            to.mounts.changed(&entry, from);
+            to.proposer.applied(&entry);
+            to.ahead.applied(&entry);
+            to.mounts.check_loss(&entry);
+        }
+        applied.send_replace(index);
+    })
+}
+
+/// Before a checkpoint can have that entry, or a crash would make this node the only
+/// one that knows the old directory.  It is rare enough to wait for the disk.
+fn give_up(peers: &Peers, node: NodeId, store: u64) {
+    let met = peers.me.store.met();
+    // The next start does it again.
+    if let Err(e) = block_in_place(|| met.give_up(node, StoreId(store))) {
+        log_warn!(e, "peers");
+    }
+    peers.forget(node);
+}
+
+/// What the tree had of the members at the last checkpoint, and what this node alone
+/// knows: with whom it does not go on.
+pub(super) fn remember(peers: &Peers) {
+    let store = &peers.me.store;
+    let read = || {
+        let meta = store.meta().read();
+        Ok::<_, MetaError>((fs::replace::list(&meta)?, member::list(&meta)?))
+    };
+    let (lost, members) = match read() {
+        Ok(found) => found,
+        Err(e) if store.is_resyncing() || !store.can_forget() => {
+            log_warn!(e, "members");
+            Default::default()
+        }
+        Err(e) => {
+            log_warn!(e, "members");
+            if let Err(e) = store.begin_resync() {
+                fatal!(e, "resync");
+            }
+            exit::restart()
+        }
+    };
+    let lost = lost
+        .into_iter()
+        .filter(|(_, l)| l.step != ReplaceStep::Leaving);
+    lost.for_each(|(store, l)| give_up(peers, l.node, store));
+    for (node, StoreId(lost)) in store.lost().into_iter().flatten() {
+        give_up(peers, node, lost);
+        peers.me.store.met().bury(node);
+    }
+    for (node, member) in &members {
+        learn(peers, *node, member);
+    }
+    raise(peers, store.level());
+}
+
+/// Before a checkpoint can have that entry; the next start does it again.
+fn learn(peers: &Peers, node: NodeId, member: &Member) {
+    let met = peers.me.store.met();
+    if member.role == MemberRole::Removed {
+        met.bury(node);
+        return peers.remove(node);
+    }
+    if let Err(e) = block_in_place(|| met.introduce(node, &member.identity)) {
+        log_warn!(e, "peers");
+    }
+    peers.learn(
+        node,
+        member.identity.addr,
+        member.role == MemberRole::Witness,
+    );
+}
+
+/// An older release would not know what the log has from now on.  The next start does it
+/// again.
+fn raise(peers: &Peers, level: u16) {
+    if let Err(e) = block_in_place(|| peers.me.store.set_level(level)) {
+        log_warn!(e, "identity");
+    }
+}

@@ -1,0 +1,331 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Starts and stops the services.
+
+use super::applied::{remember, tell_applied, Wiring};
+use super::parent::Parent;
+use super::Node;
+use crate::cluster::{expelled, health, reconcile};
+use crate::env::clock::{sleep, timeout, Instant};
+use crate::env::net::TcpListener;
+use crate::env::task::{block_in_place, spawn};
+use crate::mount::{Dirty, Mounts};
+use crate::peer::handshake::{Identity, NOBODY};
+use crate::peer::{server, Peers};
+use crate::raft::config::{self, Raft};
+use crate::raft::leader_lease::Leases;
+use crate::raft::network::NetworkFactory;
+use crate::raft::proposer::Proposer;
+use crate::raft::read_index::Barrier;
+use crate::raft::Consensus;
+use crate::repair::resync_data::Progress;
+use crate::repair::{blocks, divergence, resync, scrub, verify};
+use crate::session::delegation::Ahead;
+use crate::session::expiry::{self, Heard};
+use crate::session::keepalive::probe;
+use crate::session::lease::Lease;
+use crate::session::locks::Locks;
+use crate::session::staleness::{self, Age};
+use crate::space::compaction::{self, LogLimit};
+use crate::space::{capacity, gc};
+use crate::store::checkpoint::Checkpoint;
+use crate::store::log_store::LogStore;
+use crate::store::state_machine::StateMachine;
+use crate::store::{types, Store};
+use common::conf::Conf;
+use common::fs::NodeId;
+use common::msg::RaftdToParent;
+use common::{fatal, log_info, log_warn};
+use openraft::async_runtime::watch::WatchReceiver;
+use std::collections::BTreeSet;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// For a leader that stops to see another one take over.
+const HANDOVER: Duration = Duration::from_secs(2);
+
+impl Node {
+    /// Starts openraft and every task but those that need a descriptor of the
+    /// parent.
+    pub async fn start(conf: Conf, me: Identity, nonce: u64) -> Arc<Node> {
+        let store = me.store.clone();
+        let is_resyncing = store.is_resyncing();
+        let peers = Peers::new(me, &conf.peers);
+        let (leases, heard) = (Leases::new(peers.clone()), Arc::new(Heard::default()));
+        let wiring: Arc<OnceLock<Wiring>> = Arc::default();
+        let at = store.checkpointed().index().unwrap_or(0);
+        let known = store.log().recovered().committed.map_or(0, |id| id.index);
+        leases.will_answer(known);
+        let (applied_tx, applied) = watch::channel(at);
+        let sink = tell_applied(
+            wiring.clone(),
+            leases.clone(),
+            heard.clone(),
+            known,
+            applied_tx,
+        );
+        remember(&peers);
+        let state_machine = StateMachine::new(store.clone(), sink);
+        let replay = state_machine.replay();
+        let raft = start_raft(&conf, &store, state_machine, &leases).await;
+        let replayed = store.clone();
+        spawn(async move {
+            if let Err(e) = replay.await {
+                block_in_place(|| replayed.forget_damaged_log());
+                fatal!(e, "replay");
+            }
+        });
+        let proposer = Proposer::new(raft.clone(), leases.clone(), nonce, conf.lock_lease);
+        let barrier = Barrier::start(raft.clone(), leases.clone(), applied.clone());
+        let (quorum_tx, quorum) = watch::channel(true);
+        let (recovered_tx, recovered) = watch::channel(false);
+        let lease = Arc::new(Lease::new(conf.lock_lease));
+        let ahead = Ahead::new(
+            barrier.clone(),
+            peers.clone(),
+            proposer.clone(),
+            heard.clone(),
+        );
+        let locks = Locks::new(store.clone(), proposer.clone(), lease.clone());
+        let age = Arc::new(Age::default());
+        let unsure = match staleness::unsure(store.log()).await {
+            Ok(unsure) => unsure,
+            Err(e) => fatal!(e, "log"),
+        };
+        let mounts = Mounts::new(
+            locks.clone(),
+            barrier.clone(),
+            ahead.clone(),
+            Dirty {
+                age: age.clone(),
+                known: match is_resyncing {
+                    true => u64::MAX,
+                    false => known.max(store.taken_upto()),
+                },
+                unsure,
+            },
+            recovered,
+            quorum.clone(),
+            applied.clone(),
+        );
+        let wired = wiring.set(Wiring {
+            proposer: proposer.clone(),
+            ahead: ahead.clone(),
+            mounts: mounts.clone(),
+        });
+        debug_assert!(wired.is_ok());
+        let (members, voters) = members(&raft).await;
+        peers.keep_links(&members, &voters);
+        for peer in conf.peers.iter().filter(|p| p.id != conf.node) {
+            if !members.is_empty() && !members.contains(&peer.id) {
+                peers.not_member(peer.id);
+            }
+        }
+        // What it proposed would never be seen to be done.
+        if !is_resyncing {
+            spawn(proposer.clone().run());
+        }
+        spawn(probe(
+            barrier.clone(),
+            peers.clone(),
+            proposer.clone(),
+            age.clone(),
+            (lease, ahead.clone()),
+            quorum_tx,
+            recovered_tx,
+        ));
+        spawn(ahead.clone().run());
+        spawn(ahead.watch());
+        spawn(locks.watch());
+        spawn(expiry::expire(raft.clone(), leases.clone(), heard.clone()));
+        mounts.start();
+        let conf = watch::Sender::new(conf);
+        let node = Arc::new(Node {
+            log_limit: Arc::new(LogLimit::new(conf.subscribe())),
+            conf,
+            consensus: Consensus {
+                raft,
+                store,
+                peers,
+                leases,
+                proposer,
+                barrier,
+            },
+            heard,
+            mounts,
+            age,
+            applied,
+            quorum,
+            started: Instant::now(),
+            health: Arc::default(),
+            stopping: AtomicBool::new(false),
+            taken: Progress::default(),
+            differences: Arc::default(),
+        });
+        node.consensus.peers.say_sick(is_resyncing);
+        node.start_tasks(is_resyncing);
+        node
+    }
+
+    fn start_tasks(self: &Arc<Self>, is_resyncing: bool) {
+        let (consensus, conf) = (|| self.consensus.clone(), || self.conf.subscribe());
+        spawn(capacity::report_capacity(consensus(), conf()));
+        spawn(compaction::move_floor(consensus(), self.log_limit.clone()));
+        spawn(compaction::purge(consensus()));
+        spawn(gc::sweep(consensus().store));
+        spawn(gc::run(consensus()));
+        spawn(reconcile::run(consensus(), conf()));
+        spawn(divergence::watch_trees(consensus()));
+        spawn(health::beat(consensus()));
+        if !is_resyncing {
+            spawn(blocks::run(consensus()));
+            spawn(scrub::scrub(consensus().store, conf()));
+            spawn(verify::recheck(consensus(), self.differences.clone()));
+        }
+        spawn(self.clone().watch_leader());
+    }
+
+    /// Opens the peer port at once.  The task serves it, and runs for leader, one lease
+    /// after the start: a voter that has restarted does not know whom it promised to follow.
+    pub fn serve_peers(self: Arc<Self>, listener: OwnedFd, connections: usize) {
+        let listener = std::net::TcpListener::from(listener);
+        let listening =
+            common::sys::socket::listen(&listener).and_then(|()| TcpListener::from_std(listener));
+        let listener = listening.unwrap_or_else(|e| fatal!(e, "listen"));
+        spawn(async move {
+            sleep(config::LEASE.saturating_sub(self.started.elapsed())).await;
+            let health = self.health.clone();
+            spawn(health::run(self.consensus.clone(), health, self.started));
+            server::serve(listener, self.consensus.peers.clone(), connections, self).await;
+        });
+    }
+
+    /// Starts the tasks that ask the parent to restart raftd: before and after a resync, and
+    /// when the cluster has removed this node.
+    pub fn watch_for_restart(self: &Arc<Self>, parent: &Arc<Parent>) {
+        let (node, to) = (self.clone(), parent.clone());
+        spawn(async move {
+            resync::watch(&node.consensus, &node.taken).await;
+            node.mounts.abandon();
+            to.send(&RaftdToParent::Restart);
+        });
+        let (consensus, to) = (self.consensus.clone(), parent.clone());
+        spawn(async move {
+            expelled::watch(&consensus).await;
+            to.send(&RaftdToParent::Restart);
+        });
+    }
+
+    /// Logs who leads, whenever that changes.
+    async fn watch_leader(self: Arc<Self>) {
+        let mut metrics = self.consensus.raft.server_metrics();
+        let mut known = None;
+        loop {
+            let (leader, term) = {
+                let m = metrics.borrow_watched();
+                (m.current_leader, m.vote.leader_id.term)
+            };
+            if leader.is_some() && known != Some((leader, term)) {
+                known = Some((leader, term));
+                match leader {
+                    Some(id) if id == self.consensus.id() => log_info!("leader, term {term}"),
+                    Some(id) => log_info!("follower of {id}, term {term}"),
+                    None => {}
+                }
+            }
+            if metrics.changed().await.is_err() {
+                if self.stopping.load(Ordering::Relaxed) {
+                    return;
+                }
+                block_in_place(|| self.consensus.store.forget_damaged_log());
+                fatal_core(&self.consensus.raft);
+            }
+        }
+    }
+
+    /// Hands leadership over and stops openraft; what is applied then is what
+    /// the last checkpoint holds.
+    pub async fn shutdown(&self, checkpoint: Checkpoint) {
+        self.ahead().stop().await;
+        self.mounts.abandon();
+        self.consensus.hand_over().await;
+        self.stopping.store(true, Ordering::Relaxed);
+        let _ = timeout(HANDOVER, self.consensus.raft.shutdown()).await;
+        block_in_place(|| checkpoint.shutdown());
+    }
+}
+
+async fn start_raft(
+    conf: &Conf,
+    store: &Arc<Store>,
+    state_machine: StateMachine,
+    leases: &Arc<Leases>,
+) -> Raft {
+    let config = match config::checked(config::config(&conf.cluster)) {
+        Ok(config) => config,
+        Err(e) => fatal!(e, "raft"),
+    };
+    let network = NetworkFactory {
+        leases: leases.clone(),
+    };
+    let log: LogStore = store.log().clone();
+    let raft = match Raft::new(conf.node, config, network, log, state_machine).await {
+        Ok(raft) => raft,
+        Err(e) => fatal!(e, "raft"),
+    };
+    raft.runtime_config().elect(false);
+    // Every node of a cluster that dfsd.conf has begins with the same first entry, so
+    // that it does not matter which of them is first, nor that all are.  Who has come
+    // by a token takes the tree, and what is behind it from the leader.
+    match raft.is_initialized().await {
+        Ok(true) => {}
+        Ok(false) if conf.node == NOBODY || store.is_resyncing() => {}
+        Ok(false) => {
+            let founders = conf.peers.iter().map(|peer| peer.id);
+            let members = types::members(founders.chain([conf.node]));
+            if let Err(e) = raft.initialize(members).await {
+                log_warn!(e, "raft: initialize");
+            }
+        }
+        Err(e) => fatal!(e, "raft"),
+    }
+    raft
+}
+
+/// The nodes of the cluster, and those of them that vote.
+async fn members(raft: &Raft) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
+    let members = raft.with_raft_state(|state| {
+        let members = state.membership_state.effective();
+        let nodes = members.nodes().map(|(id, _)| *id).collect();
+        (nodes, members.voter_ids().collect())
+    });
+    match members.await {
+        Ok(members) => members,
+        Err(e) => fatal!(e, "raft"),
+    }
+}
+
+/// openraft stopped by itself, which it does when the store has failed.
+fn fatal_core(raft: &Raft) -> ! {
+    let m = raft.metrics();
+    let state = m.borrow_watched().running_state.clone();
+    match state {
+        Err(e) => fatal!(e, "raft"),
+        Ok(()) => fatal!("stopped", "raft"),
+    }
+}

@@ -1,0 +1,309 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The records of dfsctl show.
+
+use super::Node;
+use crate::cluster::{expelled, health, membership};
+use crate::env::clock::Instant;
+use crate::fs::member::{self, ForcedRecovery};
+use crate::fs::{lock, quota, recount, session};
+use crate::peer::handshake::{NOBODY, VERSIONS};
+use crate::peer::wire::PeerMsg;
+use crate::store::log_store::LogStore;
+use crate::store::types::TypeConfig;
+use common::ctl::{
+    CtlLock, CtlLog, CtlMount, CtlPeer, CtlRecovery, CtlSummary, CtlSync, MemberRole, PeerState,
+    Role,
+};
+use common::fs::{InodeNo, NodeId};
+use futures_util::future::join_all;
+use openraft::{RaftMetrics, ServerState};
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+pub const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
+
+const ROT: &str = "log: the disk has changed it";
+
+const MISCOUNTED: &str = "metadata: counters are wrong";
+
+impl Node {
+    pub async fn show_summary(&self) -> CtlSummary {
+        let reached = self
+            .consensus
+            .barrier
+            .wait(Instant::now() + SHOW_TIMEOUT)
+            .await
+            .is_ok();
+        let statfs =
+            quota::statfs(&self.consensus.store.meta().read(), InodeNo::ROOT).unwrap_or_default();
+        let m = self.consensus.metrics();
+        let conf = self.conf();
+        let (applied, quorum) = (*self.applied.borrow(), *self.quorum.borrow());
+        CtlSummary {
+            cluster: conf.cluster,
+            node: conf.node,
+            role: role(m.state),
+            leader: m.current_leader,
+            term: m.current_term,
+            applied,
+            committed: m.local_committed.map_or(0, |id| id.index),
+            // As the mounts have it: who is told of a quorum can write.
+            quorum,
+            current: reached,
+            age: self.age.get().map(|age| age.as_secs()),
+            alarm: self.alarm(),
+            version: self.consensus.store.level(),
+            newest_version: *VERSIONS.end(),
+            bytes: statfs.bytes,
+            bytes_free: statfs.bytes_free,
+            inodes: statfs.inodes,
+            inodes_free: statfs.inodes_free,
+        }
+    }
+
+    /// Why nothing is applied here, if that is this node's disk, or what it has
+    /// not kept.
+    fn alarm(&self) -> Option<String> {
+        if self.consensus.id() == NOBODY {
+            return Some("in no cluster: use dfsctl init or dfsctl join".into());
+        }
+        if membership::has_left(&self.consensus) {
+            return Some("has left the cluster: begin with an empty data directory".into());
+        }
+        if self.consensus.store.is_expelled() {
+            return Some(expelled::ALARM.into());
+        }
+        if self.consensus.store.is_resyncing() {
+            return Some(self.taken.to_string());
+        }
+        let is_stalled = self.consensus.store.log().stats().standing;
+        let log = is_stalled
+            .then_some(health::NO_ROOM)
+            .or(self.health.alarm());
+        let log = log.map(str::to_string);
+        let miscounted = recount::is_due(&self.consensus.store.meta().read()).unwrap_or(false);
+        let miscounted = miscounted.then(|| MISCOUNTED.to_string());
+        let rot = self
+            .consensus
+            .store
+            .log()
+            .is_damaged()
+            .then(|| ROT.to_string());
+        let meta = self.consensus.store.meta().alarm().or(rot);
+        let wrong = match self.consensus.store.wrong.count() {
+            0 => None,
+            n => Some(format!("contents: {n} megabytes wrong, not repaired yet")),
+        };
+        let alarm = self
+            .consensus
+            .store
+            .alarm()
+            .or(meta)
+            .or(log)
+            .or(miscounted)
+            .or(wrong);
+        let alarm = alarm.or_else(|| self.differing());
+        let alarm = alarm.or_else(|| self.mounts.loss_alarm());
+        alarm.or_else(|| self.differences.alarm())
+    }
+
+    fn differing(&self) -> Option<String> {
+        let nodes = self.consensus.peers.differing();
+        let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+        (!nodes.is_empty())
+            .then(|| format!("tree: not the same as that of node {}", nodes.join(", ")))
+    }
+
+    /// All members, and who else is in dfsd.conf.
+    pub fn show_peers(&self) -> Vec<CtlPeer> {
+        let m = self.consensus.metrics();
+        let wanted = member::list(&self.consensus.store.meta().read()).unwrap_or_default();
+        let nodes = self.consensus.peers.nodes().into_iter();
+        let nodes = nodes.map(|(id, (addr, descr))| {
+            let member = wanted.iter().find(|(node, _)| *node == id);
+            self.show_peer(&m, member.map(|(_, member)| member.role), id, addr, descr)
+        });
+        nodes.collect()
+    }
+
+    fn show_peer(
+        &self,
+        m: &RaftMetrics<TypeConfig>,
+        member: Option<MemberRole>,
+        id: NodeId,
+        addr: SocketAddr,
+        descr: Option<String>,
+    ) -> CtlPeer {
+        let (is_this, view) = (id == self.consensus.id(), self.consensus.peers.view(id));
+        let last = m.last_log_index.unwrap_or(0);
+        let is_member = m.membership_config.nodes().any(|(node, _)| *node == id);
+        let is_voter = m.membership_config.voter_ids().any(|node| node == id);
+        let matched = match &view {
+            _ if is_this => Some(last),
+            _ if !is_member => None,
+            Some(view) => Some(matched(m, id, view.last_index)),
+            None => None,
+        };
+        CtlPeer {
+            id,
+            addr: addr.to_string(),
+            descr,
+            role: match m.current_leader {
+                _ if is_this => role(m.state),
+                _ if !is_member => Role::Unknown,
+                _ if !is_voter => Role::Learner,
+                Some(leader) if leader == id => Role::Leader,
+                Some(_) => Role::Follower,
+                None => Role::Unknown,
+            },
+            matched,
+            lag: matched.map(|matched| last.saturating_sub(matched)),
+            round_trip: view
+                .as_ref()
+                .and_then(|view| view.round_trip)
+                .map(|took| took.as_micros() as u64),
+            since: match &view {
+                Some(view) if !is_this => view.since.as_secs(),
+                _ => self.started.elapsed().as_secs(),
+            },
+            state: match &view {
+                _ if is_this => PeerState::ThisNode,
+                _ if member == Some(MemberRole::Leaving) => PeerState::Leaving,
+                _ if is_member && !is_voter && member != Some(MemberRole::Learner) => {
+                    PeerState::Joining
+                }
+                _ if !is_member => PeerState::NotMember,
+                Some(view) if view.needs_resync || view.resync.is_some() => PeerState::NeedsResync,
+                Some(view) if view.up => PeerState::Up,
+                _ => PeerState::Down,
+            },
+            member,
+        }
+    }
+
+    /// How far this node has come with the tree of others, if it takes it.
+    pub fn show_sync(&self) -> Option<CtlSync> {
+        let is_resyncing = self.consensus.store.is_resyncing();
+        let seconds = self.started.elapsed().as_secs();
+        is_resyncing.then(|| self.taken.show(self.consensus.id(), seconds))
+    }
+
+    /// The same of all members that say so.
+    pub async fn show_syncs(&self) -> Vec<CtlSync> {
+        let peers = self.consensus.peers.nodes().into_keys();
+        let asked = peers.map(|id| async move {
+            let link = self.consensus.peers.control(id).ok()?;
+            match link.call(PeerMsg::HowFar, SHOW_TIMEOUT).await {
+                Ok(PeerMsg::HowFarRep(taken)) => taken,
+                _ => None,
+            }
+        });
+        let others = join_all(asked).await.into_iter().flatten();
+        others.chain(self.show_sync()).collect()
+    }
+
+    pub fn show_recoveries(&self) -> Vec<CtlRecovery> {
+        let all = member::recoveries(&self.consensus.store.meta().read()).unwrap_or_default();
+        let show = |r: ForcedRecovery| CtlRecovery {
+            time: r.time.sec,
+            node: r.node,
+            index: r.last,
+            lost: r.lost,
+        };
+        all.into_iter().map(show).collect()
+    }
+
+    pub fn show_mounts(&self) -> Vec<CtlMount> {
+        self.mounts.show(&self.conf().mounts)
+    }
+
+    /// All locks of all nodes, as of what is applied here.
+    pub fn show_locks(&self) -> Vec<CtlLock> {
+        let meta = self.consensus.store.meta().read();
+        let sessions = session::sessions(&meta).unwrap_or_default();
+        let node = |id| sessions.iter().find(|(s, _)| *s == id).map(|(_, s)| s.node);
+        let show = |ino: InodeNo, lock: &lock::Lock, held: bool| CtlLock {
+            id: lock.index,
+            ino,
+            node: node(lock.owner.session).unwrap_or_default(),
+            pid: lock.pid,
+            range: lock.range,
+            kind: lock.kind,
+            held,
+        };
+        let all = lock::list(&meta).unwrap_or_default().into_iter();
+        let shown = all.flat_map(|(ino, locks)| {
+            let held = locks.held.iter().map(|lock| show(ino, lock, true));
+            let waiting = locks.waiting.iter().map(|lock| show(ino, lock, false));
+            held.chain(waiting).collect::<Vec<_>>()
+        });
+        shown.collect()
+    }
+
+    pub fn show_log(&self) -> CtlLog {
+        let m = self.consensus.metrics();
+        let log: &LogStore = self.consensus.store.log();
+        let stats = log.stats();
+        // Not both at once: who has the order may wait for apply, and apply for the other.
+        let ahead = *self.consensus.proposer.order();
+        let applied = *self.applied.borrow();
+        CtlLog {
+            first: log.first_index(),
+            last: m.last_log_index.unwrap_or(0),
+            flushed: *log.flushed().borrow(),
+            committed: m.local_committed.map_or(0, |id| id.index),
+            applied,
+            checkpoint: self.consensus.store.checkpointed().index().unwrap_or(0),
+            floor: self.consensus.store.floor(),
+            segments: stats.segments,
+            spare: stats.spare,
+            bytes: log.bytes(),
+            limit: self.log_limit.get(&self.consensus),
+            groups: stats.groups,
+            flushes: stats.flushes,
+            written: stats.written,
+            checkpoints: self.consensus.store.checkpoint_count(),
+            ahead,
+            recalls: self.ahead().recalls(),
+            unasked: self
+                .consensus
+                .leases
+                .reading
+                .unasked
+                .load(Ordering::Relaxed),
+        }
+    }
+}
+
+fn role(state: ServerState) -> Role {
+    match state {
+        ServerState::Leader => Role::Leader,
+        ServerState::Follower => Role::Follower,
+        ServerState::Candidate => Role::Candidate,
+        ServerState::Learner => Role::Learner,
+        ServerState::Shutdown => Role::Unknown,
+    }
+}
+
+/// The last index that the leader knows to be in a peer's log, or else the one that the peer
+/// has reported.
+fn matched(m: &RaftMetrics<TypeConfig>, id: NodeId, reported: u64) -> u64 {
+    match m.replication.as_ref().and_then(|all| all.get(&id)) {
+        Some(matched) => matched.map_or(0, |id| id.index),
+        None => reported,
+    }
+}

@@ -1,0 +1,56 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! How far this node has applied the log.
+
+use crate::env::clock::{sleep, Instant};
+use crate::store::Store;
+use std::time::Duration;
+
+/// For a peer to apply what this node has, to read, and to be there again.
+pub(super) const APPLY_MAX: Duration = Duration::from_secs(10);
+
+pub(super) const POLL: Duration = Duration::from_millis(10);
+
+/// All entries up to there are applied.
+pub fn applied(store: &Store) -> u64 {
+    let last = store.digests().last().map_or(0, |digest| digest.index);
+    last.max(store.checkpointed().index().unwrap_or(0))
+}
+
+/// Waits for that; false if it does not come.
+pub async fn has_applied(store: &Store, index: u64) -> bool {
+    let began = Instant::now();
+    while applied(store) < index {
+        if began.elapsed() > APPLY_MAX {
+            return false;
+        }
+        sleep(POLL).await;
+    }
+    true
+}
+
+/// After a crash files are as later entries have left them, until these are applied.
+pub(super) async fn replayed(store: &Store) {
+    let known = store.log().recovered().committed.map_or(0, |id| id.index);
+    while !has_applied(store, known).await {}
+}
+
+/// Whether files may be newer than their checksums.  Before a crash, apply may have gone
+/// beyond the commit index that the log has recorded.
+pub(super) fn is_replaying(store: &Store) -> bool {
+    let last = [store.log().recovered().last, store.log().last()];
+    let tail = last.map(|id| id.map_or(0, |id| id.index)).into_iter().min();
+    applied(store) < tail.unwrap_or(0).max(store.taken_upto())
+}

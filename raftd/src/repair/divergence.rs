@@ -1,0 +1,84 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Reacts to a mismatch of state digests.
+
+use crate::cluster::membership::can_go;
+use crate::env::clock::{sleep, tick, Instant};
+use crate::env::task::block_in_place;
+use crate::peer::wire::PeerMsg;
+use crate::raft::Consensus;
+use common::fs::NodeId;
+use common::{log_warn, log_warnx};
+use std::collections::HashMap;
+use std::time::Duration;
+
+const LOOK: Duration = Duration::from_millis(200);
+/// An odd one has summed up its records by then.
+const TELL_AFTER: Duration = Duration::from_secs(8);
+
+/// If that did not help, the next time will not soon.
+const TELL_AGAIN: Duration = Duration::from_secs(3600);
+
+/// The task by which a leader tells a member that has another tree than the majority to
+/// take theirs: one at a time, for some error could make all differ.
+pub async fn watch_trees(consensus: Consensus) {
+    let mut odd: Option<(NodeId, Instant)> = None;
+    let mut told: HashMap<NodeId, Instant> = HashMap::new();
+    loop {
+        tick(LOOK).await;
+        let peers = &consensus.peers;
+        let is_sure = consensus.raft.is_leader() && !peers.is_odd();
+        let mut differing = peers.differing().into_iter().filter(|_| is_sure);
+        let now = Instant::now();
+        odd = differing
+            .find(|node| can_go(&consensus, *node))
+            .map(|node| {
+                let since = odd.filter(|(known, _)| *known == node);
+                since.unwrap_or((node, now))
+            });
+        let Some((node, since)) = odd else { continue };
+        let is_new = told
+            .get(&node)
+            .is_none_or(|at| now.duration_since(*at) >= TELL_AGAIN);
+        if !is_new || now.duration_since(since) < TELL_AFTER {
+            continue;
+        }
+        let vote = consensus.metrics().vote.into();
+        if let Ok(link) = peers.control(node) {
+            if link.tell(PeerMsg::Differs(vote)).await.is_ok() {
+                log_warnx!("node {node}: is to take the tree of others");
+                told.insert(node, now);
+            }
+        }
+    }
+}
+
+pub(super) const HEARD_AFTER: Duration = Duration::from_secs(3);
+
+/// Until the leader has told so, and it is still true when all records are summed up.
+pub(super) async fn differs(consensus: &Consensus) {
+    let (peers, meta) = (&consensus.peers, consensus.store.meta());
+    loop {
+        peers.differs.notified().await;
+        if let Err(e) = block_in_place(|| meta.recompute_digest()) {
+            log_warn!(e, "tree");
+        }
+        // By then all have told their sums again.
+        sleep(HEARD_AFTER).await;
+        if peers.is_odd() && can_go(consensus, peers.me.node) {
+            return;
+        }
+    }
+}

@@ -1,0 +1,62 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Requests to a node that serves a snapshot or blocks.
+
+use crate::env::clock::sleep;
+use crate::peer::wire::{Block, Blocks, Fetch, PeerMsg};
+use crate::raft::Consensus;
+use common::checksum::UNVERIFIED;
+use common::fs::NodeId;
+use std::io;
+use std::time::Duration;
+
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
+
+pub(super) const RETRY: Duration = Duration::from_secs(1);
+
+/// Asks a node for what may take a while.
+pub async fn ask(consensus: &Consensus, node: NodeId, msg: PeerMsg) -> io::Result<PeerMsg> {
+    let link = consensus.peers.entries(node)?;
+    let answer = link.call(msg, ANSWER_MAX).await;
+    answer.map_err(|e| io::Error::new(e.kind(), format!("node {node}: {e}")))
+}
+
+/// Contents from whoever can give them, for as long as nobody can.
+pub(super) async fn get(consensus: &Consensus, mut turn: usize, fetch: Fetch) -> Blocks {
+    let mut tried = 0;
+    loop {
+        let sources = consensus.peers.sources();
+        if let Some(node) = sources.get(turn % sources.len().max(1)) {
+            if let Ok(PeerMsg::FetchRep(blocks)) =
+                ask(consensus, *node, PeerMsg::Fetch(fetch.clone())).await
+            {
+                // Another one may have it right.
+                // After a crash it soon verifies the blocks that it cannot vouch for yet.
+                let mut are = blocks.are.iter().flatten();
+                tried += usize::from(!are.any(|is| *is == Block::Wrong(UNVERIFIED)));
+                let is_right = blocks
+                    .are
+                    .iter()
+                    .flatten()
+                    .all(|is| !matches!(is, Block::Wrong(_)));
+                if is_right || tried >= 2 * sources.len() {
+                    return blocks;
+                }
+            }
+        }
+        turn += 1;
+        sleep(RETRY).await;
+    }
+}

@@ -1,0 +1,532 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The second phase of a resync: file data.
+
+use super::fetch::get;
+use super::source::{self, ASK, EXTENTS_MAX};
+use crate::env::clock::{sleep, Instant};
+use crate::env::task::block_in_place;
+use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
+use crate::fs::inode::{self, Contents};
+use crate::fs::superblock;
+use crate::meta::{Meta, MetaError};
+use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch};
+use crate::raft::Consensus;
+use crate::store::checksum::IN_RECORD;
+use crate::store::position;
+use crate::util::invalid;
+use bytes::Bytes;
+use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN};
+use common::ctl::CtlSync;
+use common::fs::{InodeNo, NodeId, BLOCK};
+use common::{fatal, log_warn, log_warnx};
+use futures_util::stream::FuturesOrdered;
+use futures_util::StreamExt;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use std::{fmt, io};
+
+/// Metadata that are on the disk in one step.
+pub(super) const LOAD: usize = 16 << 20;
+
+/// Questions for contents that are under way.  More would take too long on a narrow link.
+const UNDER_WAY: usize = 8;
+
+/// Inodes that are looked at at a time.
+const INODES: usize = 256;
+
+/// After so much the disk has all of it, and sooner when others write: their flushes wait
+/// for whatever the disk is given at once.
+const SYNC_BYTES: u64 = 256 << 20;
+
+const SYNC_BYTES_BUSY: u64 = 16 << 20;
+
+const SYNC_FILES: u64 = 4096;
+
+/// How often is looked whether others write, which is more than so many entries.
+const LOOK: Duration = Duration::from_secs(2);
+
+const FEW: u64 = 20;
+
+/// Then it pauses for so long after each millisecond that it has worked.  Where all nodes
+/// share two processors and a disk writers keep five sixths of their rate with that.
+const PAUSE: Duration = Duration::from_millis(9);
+
+/// How much has come, for people.
+#[derive(Default)]
+pub struct Progress {
+    files: AtomicU64,
+    all_files: AtomicU64,
+    blocks: AtomicU64,
+    all_blocks: AtomicU64,
+}
+
+impl Progress {
+    pub fn show(&self, node: NodeId, seconds: u64) -> CtlSync {
+        let at = |n: &AtomicU64| n.load(Ordering::Relaxed);
+        CtlSync {
+            node,
+            files: at(&self.files),
+            all_files: at(&self.all_files),
+            bytes: at(&self.blocks).saturating_mul(BLOCK),
+            all_bytes: at(&self.all_blocks).saturating_mul(BLOCK),
+            seconds,
+        }
+    }
+}
+
+impl fmt::Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let at = |n: &AtomicU64| n.load(Ordering::Relaxed);
+        let mib = |blocks: &AtomicU64| at(blocks).saturating_mul(BLOCK) >> 20;
+        match at(&self.all_files) {
+            0 => f.write_str("tree: taken from other nodes: names"),
+            all => write!(
+                f,
+                "tree: taken from other nodes: {} of {all} files, {} of {} MB",
+                at(&self.files),
+                mib(&self.blocks),
+                mib(&self.all_blocks)
+            ),
+        }
+    }
+}
+
+/// A file of which this node has another version, or none.
+struct File {
+    ino: InodeNo,
+    size: u64,
+    blocks: u64,
+    /// There are contents here that may be right.
+    is_here: bool,
+    /// The next extent, and up to which byte all is asked for or a hole.
+    extent: u64,
+    done: u64,
+}
+
+/// An extent that is asked for, and which of its blocks the log has given to it.
+struct Asked {
+    extent: Extent,
+    /// The checksums of the blocks that are here, as store/sums.rs has them.
+    own: Vec<u32>,
+    is_here: bool,
+    blocks: u64,
+    bitmap: Bitmap,
+}
+
+pub(super) struct Taking<'a> {
+    consensus: &'a Consensus,
+    progress: &'a Progress,
+    new: Meta,
+    /// The metadata are as of that entry, the contents as of others, up to this one.
+    at: u64,
+    upto: u64,
+    /// Where the search for files goes on.
+    next: Option<InodeNo>,
+    files: VecDeque<File>,
+    unsynced_bytes: u64,
+    unsynced_files: u64,
+    asked: usize,
+    /// The last entry of the others some time ago, and whether they write.
+    others: (u64, Instant),
+    is_busy: bool,
+}
+
+impl<'a> Taking<'a> {
+    pub fn new(consensus: &'a Consensus, progress: &'a Progress, new: Meta) -> Taking<'a> {
+        Taking {
+            consensus,
+            progress,
+            new,
+            at: 0,
+            upto: 0,
+            next: Some(InodeNo(0)),
+            files: VecDeque::new(),
+            unsynced_bytes: 0,
+            unsynced_files: 0,
+            asked: 0,
+            others: (0, Instant::now()),
+            is_busy: true,
+        }
+    }
+
+    /// Answers the last entry of which there may be something in the files.
+    pub async fn run(mut self) -> io::Result<u64> {
+        self.at = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
+        // One that lags behind may have less than this node had.
+        if Some(self.at) < self.consensus.store.checkpointed().index() {
+            return Err(io::Error::other("another node has an older tree"));
+        }
+        self.consensus.peers.takes(self.at);
+        self.upto = self.at;
+        if self.consensus.store.is_witness() {
+            return Ok(self.upto);
+        }
+        let tree = superblock::load(&self.new.read()).map_err(io::Error::other)?;
+        let progress = self.progress;
+        let set = |n: &AtomicU64, to| n.store(to, Ordering::Relaxed);
+        set(&progress.files, 0);
+        set(&progress.blocks, 0);
+        set(&progress.all_files, tree.used_inodes);
+        set(&progress.all_blocks, tree.used_blocks);
+        block_in_place(|| self.make_room())?;
+        let mut under_way = FuturesOrdered::new();
+        loop {
+            while under_way.len() < UNDER_WAY {
+                let asked = block_in_place(|| self.ask())?;
+                if asked.is_empty() {
+                    break;
+                }
+                let fetch = Fetch {
+                    after: self.at,
+                    extents: asked.iter().map(|asked| asked.extent.clone()).collect(),
+                };
+                self.asked += 1;
+                let (consensus, turn) = (self.consensus, self.asked);
+                under_way.push_back(async move { (asked, get(consensus, turn, fetch).await) });
+            }
+            match under_way.next().await {
+                Some((asked, blocks)) => {
+                    let began = Instant::now();
+                    block_in_place(|| self.take(&asked, &blocks))?;
+                    if self.is_busy() {
+                        sleep(PAUSE * began.elapsed().as_millis() as u32).await;
+                    }
+                }
+                None => break,
+            }
+            if self.consensus.peers.floor() > self.at {
+                return Err(io::Error::other("the log behind it is gone by now"));
+            }
+        }
+        block_in_place(|| {
+            self.sync();
+            self.commit_sums()
+        })?;
+        Ok(self.upto)
+    }
+
+    /// Whether others write, and have disks and links to share.
+    fn is_busy(&mut self) -> bool {
+        let (before, since) = self.others;
+        if since.elapsed() > LOOK {
+            let last = self.consensus.peers.last_index();
+            self.is_busy = last > before + FEW;
+            self.others = (last, Instant::now());
+        }
+        self.is_busy
+    }
+
+    /// What is not there any more gives back its room first.
+    fn make_room(&mut self) -> io::Result<()> {
+        let data = self.consensus.store.data();
+        for dir in 0..=u8::MAX {
+            for ino in data.inodes(dir)? {
+                let ino = ino?;
+                let inode = inode::get(&self.new.read(), ino).map_err(io::Error::other)?;
+                match inode.map(|inode| inode.contents) {
+                    Some(Contents::Backing { size, .. }) => data.shorten(ino, size)?,
+                    _ => data.remove(ino),
+                }
+                self.unsynced_files += 1;
+                if self.unsynced_files >= SYNC_FILES {
+                    self.sync();
+                }
+            }
+        }
+        self.sync();
+        Ok(())
+    }
+
+    /// The next extents to ask for; none when all is asked for.
+    fn ask(&mut self) -> io::Result<Vec<Asked>> {
+        let (mut asked, mut bytes) = (Vec::new(), 0);
+        while bytes < ASK && asked.len() < EXTENTS_MAX {
+            let Some(mut file) = self.file()? else { break };
+            let extents = extent::extents(&self.new.read(), file.ino, file.extent, 1);
+            let extent = extents.map_err(io::Error::other)?.pop();
+            let extent =
+                extent.filter(|(extent, _)| extent.saturating_mul(EXTENT_BYTES) < file.size);
+            let Some((extent, bitmap)) = extent else {
+                self.clear(&file, file.size)?;
+                self.progress.files.fetch_add(1, Ordering::Relaxed);
+                continue;
+            };
+            let offset = extent * EXTENT_BYTES;
+            let len = (file.size - offset).min(EXTENT_BYTES);
+            if bytes + len > ASK {
+                self.files.push_front(file);
+                break;
+            }
+            self.clear(&file, offset)?;
+            let (sums, own) = match file.is_here {
+                true => self.sums(file.ino, offset, len),
+                false => Default::default(),
+            };
+            asked.push(Asked {
+                extent: Extent {
+                    ino: file.ino,
+                    extent,
+                    len: len as u32,
+                    sums,
+                },
+                own,
+                is_here: file.is_here,
+                blocks: file.blocks,
+                bitmap,
+            });
+            bytes += len;
+            (file.extent, file.done) = (extent + 1, offset + len);
+            self.files.push_front(file);
+        }
+        Ok(asked)
+    }
+
+    /// The file that is next, of its size by now.
+    fn file(&mut self) -> io::Result<Option<File>> {
+        while self.files.is_empty() {
+            let Some(from) = self.next else {
+                return Ok(None);
+            };
+            self.look(from).map_err(io::Error::other)?;
+        }
+        let file = self.files.pop_front();
+        if let Some(file) = file.as_ref().filter(|file| file.extent == 0) {
+            let data = self.consensus.store.data();
+            data.truncate(file.ino, file.size)?;
+            data.forget_sums(file.ino)?;
+            self.unsynced_files += 1;
+        }
+        Ok(file)
+    }
+
+    /// Finds some files that differ.
+    fn look(&mut self, from: InodeNo) -> Result<(), MetaError> {
+        let inodes = inode::list(&self.new.read(), from, INODES)?;
+        self.next = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
+        let old = self.consensus.store.meta().read();
+        let (mut files, mut blocks_same, mut same) = (0, 0, Vec::new());
+        for (ino, inode) in inodes {
+            let Contents::Backing { size, blocks } = inode.contents else {
+                files += 1;
+                continue;
+            };
+            // One that cannot be read says nothing of the contents.
+            let was = inode::get(&old, ino).ok().flatten();
+            let is_same = was.is_some_and(|was| {
+                was.data_version == inode.data_version && was.contents == inode.contents
+            });
+            if is_same && self.consensus.store.data().has(ino) {
+                files += 1;
+                blocks_same += blocks;
+                same.push(ino);
+                continue;
+            }
+            self.files.push_back(File {
+                ino,
+                size,
+                blocks,
+                is_here: self.consensus.store.data().has(ino),
+                extent: 0,
+                done: 0,
+            });
+        }
+        drop(old);
+        let progress = self.progress;
+        progress.files.fetch_add(files, Ordering::Relaxed);
+        progress.blocks.fetch_add(blocks_same, Ordering::Relaxed);
+        self.keep_sums(&same).map_err(MetaError::Io)
+    }
+
+    /// What does not change must be as right as before.
+    fn keep_sums(&self, same: &[InodeNo]) -> io::Result<()> {
+        let store = &self.consensus.store;
+        for ino in same {
+            let sums = store.sums(*ino, 0, IN_RECORD)?;
+            if !sums.is_empty() {
+                store.put_sums(&self.new, *ino, 0, &sums)?;
+            }
+        }
+        match self.new.overlay_bytes() > LOAD {
+            true => self.commit_sums(),
+            false => Ok(()),
+        }
+    }
+
+    fn commit_sums(&self) -> io::Result<()> {
+        match self.new.overlay_bytes() > 0 && self.new.freeze() {
+            true => self.new.commit_frozen().map_err(io::Error::other),
+            false => Ok(()),
+        }
+    }
+
+    /// From the disk: memory may have what never got there.
+    fn sums(&self, ino: InodeNo, offset: u64, len: u64) -> (Vec<BlockSum>, Vec<u32>) {
+        let data = self.consensus.store.data();
+        match data.read_disk(ino, offset, len as usize) {
+            Ok(bytes) => {
+                let blocks = bytes.chunks(BLOCK as usize);
+                blocks
+                    .map(|block| (source::sum(block), block_checksum(block)))
+                    .unzip()
+            }
+            Err(e) => {
+                log_warn!(e, "inode {ino}");
+                Default::default()
+            }
+        }
+    }
+
+    /// From what is done up to there the file has a hole.
+    fn clear(&self, file: &File, upto: u64) -> io::Result<()> {
+        match file.is_here && upto > file.done {
+            true => {
+                let data = self.consensus.store.data();
+                data.zero(file.ino, file.done, upto - file.done)
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// Puts what has come into the files.
+    fn take(&mut self, asked: &[Asked], blocks: &Blocks) -> io::Result<()> {
+        let mut bytes = blocks.bytes.bytes()?;
+        if asked.len() != blocks.are.len() {
+            return Err(invalid("contents of other files"));
+        }
+        self.upto = self.upto.max(blocks.upto);
+        for (asked, are) in asked.iter().zip(&blocks.are) {
+            self.take_extent(asked, are, &mut bytes)?;
+            if are.iter().any(|is| *is != Block::Given) {
+                self.reserve(asked)?;
+            }
+            let count = (0..EXTENT_BLOCKS)
+                .filter(|block| asked.bitmap.has(*block))
+                .count();
+            let progress = self.progress;
+            progress.blocks.fetch_add(count as u64, Ordering::Relaxed);
+            self.unsynced_bytes += u64::from(asked.extent.len);
+        }
+        if !bytes.is_empty() {
+            return Err(invalid("contents are longer"));
+        }
+        let is_much = match self.is_busy {
+            true => self.unsynced_bytes >= SYNC_BYTES_BUSY,
+            false => self.unsynced_bytes >= SYNC_BYTES,
+        };
+        if is_much || self.unsynced_files >= SYNC_FILES {
+            self.sync();
+        }
+        match self.new.overlay_bytes() > LOAD {
+            true => self.commit_sums(),
+            false => Ok(()),
+        }
+    }
+
+    /// With the checksums: who reads before the scrub comes there has nothing else.
+    fn take_extent(&self, asked: &Asked, are: &[Block], bytes: &mut Bytes) -> io::Result<()> {
+        let (store, ino) = (&self.consensus.store, asked.extent.ino);
+        let (data, mut sums) = (store.data(), Vec::with_capacity(are.len()));
+        let len = u64::from(asked.extent.len);
+        if are.len() as u64 != len.div_ceil(BLOCK) {
+            return Err(invalid("contents are shorter"));
+        }
+        let mut at = 0;
+        while let Some(is) = are.get(at as usize) {
+            let rest = are.iter().skip(at as usize);
+            let next = at + rest.take_while(|other| *other == is).count() as u64;
+            let offset = asked.extent.extent * EXTENT_BYTES + at * BLOCK;
+            let run = (next * BLOCK).min(len) - at * BLOCK;
+            match is {
+                Block::Same => {
+                    sums.extend(asked.own.get(at as usize..next as usize).unwrap_or(&[]))
+                }
+                Block::Wrong(known) => {
+                    sums.extend(self.take_wrong(ino, offset / BLOCK, next - at, *known));
+                }
+                Block::Zeros => {
+                    if asked.is_here {
+                        data.zero(ino, offset, run)?;
+                    }
+                    sums.resize(next as usize, block_checksum(&[]));
+                }
+                Block::Given if run > bytes.len() as u64 => {
+                    return Err(invalid("contents are shorter"))
+                }
+                Block::Given => {
+                    let given = bytes.split_to(run as usize);
+                    data.write(ino, offset, &given)?;
+                    sums.extend(given.chunks(BLOCK as usize).map(block_checksum));
+                }
+            }
+            sums.resize(next as usize, UNKNOWN);
+            at = next;
+        }
+        store.put_sums(&self.new, ino, asked.extent.extent * EXTENT_BLOCKS, &sums)
+    }
+
+    /// No other node has them right.  This one may; otherwise whoever reads them gets an
+    /// error, until somebody has.
+    fn take_wrong(&self, ino: InodeNo, from: u64, count: u64, known: u32) -> Vec<u32> {
+        let data = self.consensus.store.data();
+        let sum = |block| {
+            let own = data.read(ino, block * BLOCK, BLOCK as usize);
+            let is_right = known > BAD && own.is_ok_and(|own| verify_blocks(&own, &[known]));
+            if is_right {
+                known
+            } else {
+                BAD
+            }
+        };
+        let sums: Vec<u32> = (from..from + count).map(sum).collect();
+        let lost = sums.iter().filter(|sum| **sum == BAD).count();
+        if lost > 0 {
+            log_warnx!("inode {ino}: {lost} blocks from {from} on are wrong on all nodes");
+        }
+        sums
+    }
+
+    /// The room that the log has given to the file is there, whatever it has in it.
+    fn reserve(&self, asked: &Asked) -> io::Result<()> {
+        let (data, extent) = (self.consensus.store.data(), &asked.extent);
+        let mut at = 0;
+        while at < EXTENT_BLOCKS {
+            let is = asked.bitmap.has(at);
+            let end = (at..EXTENT_BLOCKS).find(|block| asked.bitmap.has(*block) != is);
+            let end = end.unwrap_or(EXTENT_BLOCKS);
+            if is {
+                let (offset, len) = (
+                    extent.extent * EXTENT_BYTES + at * BLOCK,
+                    (end - at) * BLOCK,
+                );
+                data.reserve(extent.ino, offset, len, asked.blocks)?;
+            }
+            at = end;
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) {
+        let data = self.consensus.store.data();
+        let dirty = data.take_dirty();
+        if let Err(e) = data.sync(&dirty) {
+            fatal!(e, "resync");
+        }
+        let left = data.unlink(&dirty.dead);
+        data.bury(left);
+        (self.unsynced_bytes, self.unsynced_files) = (0, 0);
+    }
+}

@@ -1,0 +1,273 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Background scrub.
+
+use super::applied::replayed;
+use super::blocks::{len, SOON};
+use crate::env::clock::{sleep, unix_time, Instant};
+use crate::env::random::random_u64;
+use crate::env::task::block_in_place;
+use crate::fs::extent::{self, EXTENT_BYTES};
+use crate::fs::inode::{self, Contents};
+use crate::fs::superblock;
+use crate::meta::digest::DigestSum;
+use crate::meta::{digest_of, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB_EXPORT};
+use crate::store::wal::{Checked, SegmentId};
+use crate::store::Store;
+use common::checksum::{block_checksum, verify_blocks, UNKNOWN};
+use common::conf::Conf;
+use common::fs::{InodeNo, BLOCK};
+use common::log_warn;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const RETRY: Duration = Duration::from_secs(1);
+
+const IDLE: Duration = Duration::from_secs(10);
+
+/// Inodes that are looked at at a time.
+const INODES: usize = 64;
+
+const MOMENT: Duration = Duration::from_millis(1);
+
+/// What those of one extent take, about.
+const SUMS_COST: usize = 256;
+
+/// New checksums that are not on the disk yet.
+const NEW_MAX: usize = 4 << 20;
+
+/// The task that looks at what nobody reads, for ever.  It begins anywhere, so that it
+/// comes to everything however often raftd is started.
+pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
+    let (store, conf) = (&*store, &conf);
+    replayed(store).await;
+    let next = superblock::load(&store.meta().read()).map_or(1, |tree| tree.next_ino.0);
+    let mut from = Some(InodeNo(random_u64().unwrap_or(0) % next.max(1)));
+    let mut made = 0;
+    loop {
+        its_time(conf).await;
+        if made > NEW_MAX {
+            // No entry may come that brings them to the disk.
+            store.hurry_checkpoint();
+            made = 0;
+        }
+        // Most of them may be small, and nothing to look at.
+        sleep(SOON).await;
+        let Some(first) = from.filter(|_| !store.is_witness()) else {
+            from = Some(InodeNo(0));
+            look_at_records(store).await;
+            look_at_log(store, conf).await;
+            sleep(IDLE).await;
+            continue;
+        };
+        let listed = block_in_place(|| inode::list(&store.meta().read(), first, INODES));
+        let Ok(inodes) = listed else {
+            // Damaged records are another matter.
+            from = Some(InodeNo(first.0 + INODES as u64));
+            sleep(RETRY).await;
+            continue;
+        };
+        from = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
+        for (ino, inode) in inodes {
+            if matches!(inode.contents, Contents::Backing { .. }) {
+                made += look_at(store, conf, ino).await;
+            }
+        }
+    }
+}
+
+/// What others may need when they come back, and this node when it starts.  If it is
+/// wrong, what follows is in resync.rs as well.
+async fn look_at_log(store: &Store, conf: &watch::Receiver<Conf>) {
+    let (mut after, mut at) = (SegmentId::default(), SegmentId::default());
+    let mut from = Checked::default();
+    while let Some((segment, last)) = store.log().next_segment(after) {
+        let (id, began) = (segment.id(), Instant::now());
+        if std::mem::replace(&mut at, id) != id {
+            from = Checked::default();
+        }
+        let next = match block_in_place(|| segment.check(from, last)) {
+            Ok(next) => next,
+            Err(e) => return log_warn!(e, "log"),
+        };
+        // The last entries can have been dropped meanwhile.
+        let looked = next.map_or(last, |next| next.at).saturating_sub(from.at);
+        match next {
+            Some(next) => from = next,
+            None => after = id,
+        }
+        // As long as somebody has it, it is not used again.
+        drop(segment);
+        leave_time(conf, looked, began).await;
+    }
+}
+
+/// To read a record is to see whether it is right, and the sum of all whether any is
+/// missing; what follows if not is in resync.rs.
+async fn look_at_records(store: &Store) {
+    let meta = store.meta();
+    let (mut walk, mut is_lent) = (Walk::default(), meta.begin_export(SCRUB_EXPORT));
+    while let Ok(true) = is_lent {
+        let began = Instant::now();
+        is_lent = block_in_place(|| walk.go_on(meta, began));
+        if walk.next.is_empty() {
+            break;
+        }
+        sleep(10 * began.elapsed()).await;
+    }
+    if matches!(is_lent, Ok(true)) && walk.misses_some() {
+        meta.report_digest_mismatch();
+    }
+}
+
+/// What was seen of the records as of a checkpoint.
+#[derive(Default)]
+struct Walk {
+    /// Where others begin; empty at the end.
+    next: Vec<u8>,
+    sum: DigestSum,
+    /// As it was noted, with the entry of which it is.
+    digest: Vec<u8>,
+    applied: Vec<u8>,
+}
+
+impl Walk {
+    /// Reads on for a millisecond.  False if somebody else needs the loan.
+    fn go_on(&mut self, meta: &Meta, began: Instant) -> Result<bool, MetaError> {
+        let from = std::mem::take(&mut self.next);
+        meta.read_export(SCRUB_EXPORT, &from, |key, value| {
+            if began.elapsed() > MOMENT && key != from {
+                self.next = key.to_vec();
+                return false;
+            }
+            match key {
+                DIGEST => self.digest = value.to_vec(),
+                LAST_APPLIED => self.applied = value.to_vec(),
+                _ => {}
+            }
+            self.sum = self.sum.with(digest_of(key, Some(value)));
+            true
+        })
+    }
+
+    fn misses_some(&self) -> bool {
+        let noted = self.digest.split_first_chunk();
+        let noted = noted.filter(|(_, applied)| *applied == self.applied);
+        noted.is_some_and(|(sum, _)| u64::from_be_bytes(*sum) != self.sum.0)
+    }
+}
+
+/// Answers how much of checksums is new.
+async fn look_at(store: &Store, conf: &watch::Receiver<Conf>, ino: InodeNo) -> usize {
+    let (mut next, mut made) = (0, 0);
+    loop {
+        let found = extent::extents(&store.meta().read(), ino, next, 1);
+        let Some((extent, _)) = found.ok().and_then(|mut found| found.pop()) else {
+            return made;
+        };
+        next = extent + 1;
+        let began = Instant::now();
+        // Removed or changed meanwhile; the next time comes.
+        let (looked, new) = look(store, ino, extent).await.unwrap_or_default();
+        made += new;
+        leave_time(conf, looked, began).await;
+    }
+}
+
+/// After so many bytes: the disk is for others at least as long.
+async fn leave_time(conf: &watch::Receiver<Conf>, looked: u64, began: Instant) {
+    let took = began.elapsed();
+    let pause = looked as f64 / its_time(conf).await as f64;
+    sleep(Duration::from_secs_f64(pause).max(2 * took) - took).await;
+}
+
+/// Until dfsd.conf lets it look; answers how many bytes a second.
+async fn its_time(conf: &watch::Receiver<Conf>) -> u64 {
+    loop {
+        let conf = conf.borrow().clone();
+        let now = unix_time();
+        if conf.scrub_rate > 0 && is_within(conf.scrub_hours, now.as_secs() / 3600 % 24) {
+            return conf.scrub_rate;
+        }
+        sleep(IDLE).await;
+    }
+}
+
+/// Whether the hour is one of those; the first may be later than the last, over midnight.
+fn is_within(hours: Option<(u64, u64)>, hour: u64) -> bool {
+    hours.is_none_or(|(begin, end)| match begin <= end {
+        true => (begin..end).contains(&hour),
+        false => hour >= begin || hour < end,
+    })
+}
+
+/// Answers how much was read, and what new checksums take.
+async fn look(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usize)> {
+    let (at, len) = ((ino, extent), len(store, ino, extent)?);
+    if len == 0 {
+        return Ok((0, 0));
+    }
+    store.wrong.look(at);
+    let (first, count) = (
+        extent * EXTENT_BYTES / BLOCK,
+        u64::from(len).div_ceil(BLOCK),
+    );
+    let read = block_in_place(|| {
+        let known = store.sums(ino, first, count)?;
+        let bytes = store
+            .data()
+            .read_disk(ino, extent * EXTENT_BYTES, len as usize);
+        Ok::<_, io::Error>((known, bytes))
+    });
+    let between = store.between_entries().await;
+    let is_still = store.wrong.end_look() && between.is_some();
+    let (mut known, bytes) = read?;
+    if !is_still {
+        return Ok((u64::from(len), 0));
+    }
+    let Some(bytes) = bytes.ok().filter(|bytes| verify_blocks(bytes, &known)) else {
+        store.wrong.report(at);
+        return Ok((u64::from(len), 0));
+    };
+    known.resize(count as usize, UNKNOWN);
+    let mut is_new = false;
+    for (block, known) in bytes.chunks(BLOCK as usize).zip(&mut known) {
+        if *known == UNKNOWN && block.iter().any(|byte| *byte != 0) {
+            (*known, is_new) = (block_checksum(block), true);
+        }
+    }
+    if !is_new {
+        return Ok((u64::from(len), 0));
+    }
+    block_in_place(|| store.set_sums(ino, first, &known))?;
+    Ok((u64::from(len), SUMS_COST))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_within;
+
+    #[test]
+    fn hours_may_go_over_midnight() {
+        let within = |hours| (0..24).filter(|hour| is_within(hours, *hour)).count();
+        assert_eq!(within(None), 24);
+        assert_eq!(within(Some((1, 5))), 4);
+        assert_eq!(within(Some((22, 4))), 6);
+        assert!(is_within(Some((22, 4)), 23) && is_within(Some((22, 4)), 3));
+        assert!(!is_within(Some((22, 4)), 4) && !is_within(Some((1, 5)), 0));
+    }
+}
