@@ -24,8 +24,8 @@ use openraft::storage::{IOFlushed, LeaderBoundedStreamError, RaftLogReader, Raft
 use openraft::type_config::TypeConfigExt;
 use raftd::fs::op::{Command, Op};
 use raftd::fs::payload::{Location, Payload};
+use raftd::store::log_store::payload::LoggedPayload;
 use raftd::store::log_store::{LogStore, Options};
-use raftd::store::logged_payload::LoggedPayload;
 use raftd::store::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 use raftd::store::wal::{
     self, Index, Kind, Misfit, Record, Replayed, SegmentId, Wal, WalError, Written,

@@ -56,7 +56,6 @@ pub mod datadir;
 pub mod indirect;
 pub mod limits;
 pub mod log_store;
-pub mod logged_payload;
 mod open;
 pub mod position;
 pub mod read_error;

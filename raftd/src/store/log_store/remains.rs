@@ -16,7 +16,8 @@
 //! them.  Runs in raftd.  Purged entries count as long as their segment exists: a database
 //! that is older than the log may need them.
 
-use super::{decode, encode, payload, LogStore, Options};
+use super::codec::{decode, encode, payload};
+use super::{LogStore, Options};
 use crate::env::file::sync_dir;
 use crate::store::indirect::{Piece, Placed, MARK};
 use crate::store::types::{Entry, EntryPayload, LogId, Vote};

@@ -14,9 +14,9 @@
 
 //! Reads the payload of a log entry back from the WAL.
 
-use super::indirect::Piece;
-use super::wal::Segment;
 use crate::fs::payload::Stored;
+use crate::store::indirect::Piece;
+use crate::store::wal::Segment;
 use bytes::Bytes;
 use std::io;
 use std::sync::Arc;

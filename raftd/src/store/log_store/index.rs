@@ -1,0 +1,383 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The in-memory index of the log: where entries are on disk, and a cache of the newest.
+
+use super::codec::{decode, payload};
+use crate::store::indirect::{Piece, Pieces};
+use crate::store::types::{Entry, LogId, TypeConfig, Vote};
+use crate::store::wal::{Before, Kind, Misfit, Place, Replayed, Segment, Written};
+use openraft::alias::LeaderIdOf;
+use serde::de::DeserializeOwned;
+use std::collections::VecDeque;
+use std::fmt::Debug;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Of so much log one place is known; what is wanted of it is found from there.
+pub(super) const SPARSE: u64 = 64 << 10;
+
+/// What the log held at start.
+#[derive(Clone, Debug, Default)]
+pub struct Recovered {
+    pub first: Option<u64>,
+    /// Up to here the cluster must have committed before reads are right.
+    pub last: Option<LogId>,
+    pub vote: Option<Vote>,
+    pub committed: Option<LogId>,
+}
+
+/// Entries that follow each other in one segment, with none between them that
+/// was truncated: a walk from any of them finds the next.
+pub(super) struct Run {
+    pub segment: Arc<Segment>,
+    first: u64,
+    /// One beyond the last.
+    end: u64,
+    /// The first one and some others: how many are before it, and the offset of
+    /// its record; segments are shorter than 4 GiB.
+    pub known: Vec<(u32, u32)>,
+}
+
+impl Run {
+    fn new(segment: &Arc<Segment>, first: u64) -> Run {
+        Run {
+            segment: segment.clone(),
+            first,
+            end: first,
+            known: Vec::new(),
+        }
+    }
+
+    pub fn push(&mut self, offset: u64) {
+        let last = self.known.last().map(|(_, at)| u64::from(*at));
+        if last.is_none_or(|last| offset - last >= SPARSE) {
+            let before = (self.end - self.first) as u32;
+            self.known.push((before, offset as u32));
+        }
+        self.end += 1;
+    }
+
+    pub fn truncate(&mut self, from: u64) {
+        self.end = self.end.min(from);
+        let left = self.end.saturating_sub(self.first);
+        self.known.retain(|(before, _)| u64::from(*before) < left);
+    }
+
+    /// What is there of a range.
+    fn stretch(&self, range: &Range<u64>, pieces: &Pieces) -> Option<Stretch> {
+        let range = range.start.max(self.first)..range.end.min(self.end);
+        if range.is_empty() {
+            return None;
+        }
+        let before = range.start - self.first;
+        let after = |(at, _): &(u32, u32)| u64::from(*at) <= before;
+        let at = self.known.partition_point(after).checked_sub(1)?;
+        let (before, offset) = *self.known.get(at)?;
+        Some(Stretch {
+            segment: self.segment.clone(),
+            from: Place {
+                index: self.first + u64::from(before),
+                offset: u64::from(offset),
+            },
+            pieces: pieces.of(&range),
+            range,
+        })
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Recent {
+    pub entry: Entry,
+    /// Of the append that brought it: an index can come again.
+    pub tag: u64,
+    pub cost: usize,
+}
+
+/// Entries to read from disk.
+pub(super) struct Stretch {
+    pub segment: Arc<Segment>,
+    /// Of one that is not behind the first of them.
+    pub from: Place,
+    pub range: Range<u64>,
+    pub pieces: Pieces,
+}
+
+#[derive(Default)]
+pub(super) struct Table {
+    first: u64,
+    /// The next one to come.
+    pub next: u64,
+    /// Each with the first entry that is its.
+    pub leaders: VecDeque<(u64, LeaderIdOf<TypeConfig>)>,
+    /// Where those are that were written.
+    pub runs: VecDeque<Run>,
+    pub pieces: Pieces,
+    /// What is written next does not follow the last run.
+    broken: bool,
+    /// The last entries.
+    pub recent: VecDeque<Recent>,
+    pub recent_cost: usize,
+    pub purged: Option<LogId>,
+    pub vote: Option<Vote>,
+    pub committed: Option<LogId>,
+    /// Highest index on disk.
+    pub flushed: Option<u64>,
+    pub tag: u64,
+}
+
+impl Table {
+    fn is_empty(&self) -> bool {
+        self.first == self.next
+    }
+
+    pub fn first_index(&self) -> u64 {
+        match (&self.purged, self.is_empty()) {
+            (Some(purged), true) => purged.index + 1,
+            _ => self.first,
+        }
+    }
+
+    pub fn log_id(&self, index: u64) -> Option<LogId> {
+        let later = self.leaders.partition_point(|(first, _)| *first <= index);
+        let (_, leader) = self.leaders.get(later.checked_sub(1)?)?;
+        (self.first..self.next).contains(&index).then_some(LogId {
+            leader_id: *leader,
+            index,
+        })
+    }
+
+    /// The run of that entry, or the next there is, and those after it.
+    fn runs_from(&self, index: u64) -> impl Iterator<Item = &Run> {
+        let before = self.runs.partition_point(|run| run.end <= index);
+        self.runs.range(before..)
+    }
+
+    /// That entry, if the first one is of an earlier segment than the next.
+    pub fn worth_freeing(&self, upto: u64) -> Option<LogId> {
+        let segment = |index| {
+            let run = self.runs_from(index).next()?;
+            (run.first <= index).then(|| run.segment.id())
+        };
+        let first = segment(self.first)?;
+        match segment(upto + 1) {
+            Some(next) if next == first => None,
+            _ => self.log_id(upto),
+        }
+    }
+
+    pub fn last(&self) -> Option<LogId> {
+        match self.next.checked_sub(1) {
+            Some(last) if !self.is_empty() => self.log_id(last),
+            _ => self.purged,
+        }
+    }
+
+    /// Whether an entry of that index can come next.
+    pub fn continues(&self, index: u64) -> bool {
+        match (&self.purged, self.is_empty()) {
+            (_, false) => index == self.next,
+            (Some(purged), true) => index == purged.index + 1,
+            (None, true) => true,
+        }
+    }
+
+    pub fn push(&mut self, id: LogId) {
+        if self.is_empty() {
+            self.first = id.index;
+            self.leaders.clear();
+        }
+        if self.leaders.back().map(|(_, leader)| *leader) != Some(id.leader_id) {
+            self.leaders.push_back((id.index, id.leader_id));
+        }
+        self.next = id.index + 1;
+    }
+
+    /// The first entry that is in memory.
+    fn recent_first(&self) -> u64 {
+        self.next - self.recent.len() as u64
+    }
+
+    /// An entry has been written, unless it was truncated or purged since.
+    pub fn written(&mut self, written: &Written) {
+        let at = written.index.checked_sub(self.recent_first());
+        let recent = at.and_then(|at| self.recent.get(at as usize));
+        match recent.is_some_and(|recent| recent.tag == written.tag) {
+            true => self.place(
+                written.index,
+                &written.segment,
+                written.offset,
+                written.piece.as_ref(),
+            ),
+            false => self.broken = true,
+        }
+    }
+
+    fn place(
+        &mut self,
+        index: u64,
+        segment: &Arc<Segment>,
+        offset: u64,
+        piece: Option<&Arc<Piece>>,
+    ) {
+        self.pieces.push(piece);
+        let follows = |run: &&mut Run| run.end == index && run.segment.id() == segment.id();
+        match self.runs.back_mut().filter(follows) {
+            Some(run) if !self.broken => run.push(offset),
+            _ => {
+                let mut run = Run::new(segment, index);
+                run.push(offset);
+                self.runs.push_back(run);
+            }
+        }
+        self.broken = false;
+        self.flushed = Some(index);
+    }
+
+    /// Drops entries from memory, oldest first, if the disk has them.
+    pub fn evict(&mut self, cache_bytes: usize) {
+        while self.recent_cost > cache_bytes && self.flushed >= Some(self.recent_first()) {
+            self.forget_first();
+        }
+    }
+
+    fn forget_first(&mut self) {
+        let recent = self.recent.pop_front();
+        self.recent_cost -= recent.map_or(0, |recent| recent.cost);
+    }
+
+    /// Removes the entries from that index on.
+    pub fn truncate(&mut self, from: u64) {
+        while self.recent_first() < self.next && self.next > from {
+            let recent = self.recent.pop_back();
+            self.recent_cost -= recent.map_or(0, |recent| recent.cost);
+            self.next -= 1;
+        }
+        self.next = self.next.min(from.max(self.first));
+        while self.leaders.back().is_some_and(|(first, _)| *first >= from) {
+            self.leaders.pop_back();
+        }
+        while self.runs.back().is_some_and(|run| run.first >= from) {
+            self.runs.pop_back();
+        }
+        if let Some(run) = self.runs.back_mut() {
+            run.truncate(from);
+        }
+        self.pieces.truncate(from);
+        self.broken = true;
+        let purged = self.purged.map(|id| id.index);
+        let last = from.checked_sub(1);
+        self.flushed = self.flushed.min(last).max(purged);
+    }
+
+    /// Removes the entries up to that one; it need not be there.
+    pub fn purge(&mut self, id: LogId) {
+        let first = self.first.max(id.index + 1);
+        while !self.recent.is_empty() && self.recent_first() < first {
+            self.forget_first();
+        }
+        self.first = first;
+        self.next = self.next.max(first);
+        while self.leaders.get(1).is_some_and(|(next, _)| *next <= first) {
+            self.leaders.pop_front();
+        }
+        // Their segments are wanted for what comes.
+        while self.runs.front().is_some_and(|run| run.end <= first) {
+            self.runs.pop_front();
+        }
+        self.pieces.purge(id.index);
+        self.purged = Some(id);
+        self.flushed = self.flushed.max(Some(id.index));
+    }
+
+    /// The entries of a range: those to be read, and those at hand that follow
+    /// them, of which there are up to so many bytes, or one.
+    pub fn take(&self, range: Range<u64>, budget: usize) -> (Vec<Stretch>, Vec<Entry>) {
+        let range = range.start.max(self.first)..range.end.min(self.next);
+        let recent = self.recent_first();
+        let on_disk = range.start..range.end.min(recent);
+        // A batch need not go on in the next segment.
+        let most = if budget == usize::MAX { budget } else { 1 };
+        let runs = self.runs_from(on_disk.start).take(most);
+        let stretches = runs
+            .take_while(|run| run.first < on_disk.end)
+            .filter_map(|run| run.stretch(&on_disk, &self.pieces))
+            .collect();
+        let (mut entries, mut cost) = (Vec::new(), 0);
+        for index in range.start.max(recent)..range.end {
+            let Some(recent) = self.recent.get((index - recent) as usize) else {
+                break;
+            };
+            cost += recent.cost;
+            if cost > budget && !entries.is_empty() {
+                break;
+            }
+            entries.push(recent.entry.clone());
+        }
+        (stretches, entries)
+    }
+
+    /// Takes in a record found at start.
+    pub fn replay(&mut self, record: &Replayed<'_>) -> Result<(), Misfit> {
+        match record.kind {
+            Kind::Entry => self.replay_entry(record)?,
+            Kind::Vote => self.vote = Some(known(record.body)?),
+            Kind::Committed => self.committed = known(record.body)?,
+            Kind::Truncate => self.truncate(record.index),
+            Kind::Purge => self.purge(known(record.body)?),
+            Kind::Base | Kind::Mark | Kind::Payload | Kind::Placed => {
+                return Err(Misfit::Misplaced)
+            }
+        }
+        Ok(())
+    }
+
+    fn replay_entry(&mut self, record: &Replayed<'_>) -> Result<(), Misfit> {
+        let entry: Entry = known(record.body)?;
+        let payload = payload(&entry).map_or((0, 0), |p| (p.len, p.crc));
+        let (is_its, piece) = match &record.payload {
+            None => (payload == (0, 0), None),
+            Some(Before::Bytes { len, crc }) => (payload == (*len, *crc), None),
+            Some(Before::Placed { len, piece }) => (payload.0 == *len, Some(piece)),
+        };
+        if entry.log_id.index != record.index || !is_its {
+            return Err(Misfit::Misplaced);
+        }
+        self.push(entry.log_id);
+        self.place(record.index, record.segment, record.offset, piece);
+        Ok(())
+    }
+
+    /// A commit index may have been saved that is beyond the entries which
+    /// were.
+    pub fn recovered(&mut self) -> Recovered {
+        let last = self.last();
+        self.committed = match self.committed {
+            Some(id) if Some(id) <= self.purged => self.purged,
+            Some(id) if Some(id.index) > last.map(|last| last.index) => last,
+            Some(id) => self.log_id(id.index).filter(|there| *there == id),
+            None => None,
+        };
+        Recovered {
+            first: (!self.is_empty()).then_some(self.first),
+            last,
+            vote: self.vote,
+            committed: self.committed,
+        }
+    }
+}
+
+fn known<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Misfit> {
+    decode(bytes).ok_or(Misfit::Unknown)
+}

@@ -1,0 +1,428 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! openraft's log storage on the write-ahead log.  Runs in raftd.  Knows
+//! where some of the entries are, from which the others are found, and keeps the
+//! most recent ones in memory; an entry that is in memory only is never dropped,
+//! and a payload is never held twice.  Nothing here waits for the disk but
+//! `save_vote` and reading what the memory does not hold.
+//!
+//! ```text
+//!  purged | first ................................ flushed ..... next
+//!         |  runs: segment, and an offset for each 64 KiB
+//!         |                   recent: decoded, payload in memory ....
+//! ```
+
+mod codec;
+mod index;
+pub mod payload;
+mod reader;
+pub(super) mod remains;
+
+pub use index::Recovered;
+pub use reader::LogReader;
+
+use super::indirect::Placed;
+use super::types::{self, Entry, EntryPayload, LogId, TypeConfig, Vote};
+use super::wal::{
+    self, Index, Kind, Misfit, Record, Replayed, Segment, SegmentId, Wal, WalError, WalStats,
+    Written,
+};
+use crate::util::{invalid, Mutex, MutexGuard};
+use codec::{cost, encode, record};
+use common::fs::NodeId;
+use index::{Recent, Table};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{Membership, OptionalSend};
+use std::fmt::Debug;
+use std::path::Path;
+use std::sync::{mpsc, Arc};
+use std::{io, vec};
+use tokio::sync::{oneshot, watch};
+
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub wal: wal::Options,
+    /// Recent entries are kept decoded up to this many bytes.
+    pub cache_bytes: usize,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            wal: wal::Options::default(),
+            cache_bytes: 8 << 20,
+        }
+    }
+}
+
+/// The log of this node; its clones are the same log.
+#[derive(Clone)]
+pub struct LogStore {
+    shared: Arc<Shared>,
+    wal: Arc<Wal>,
+    recovered: Arc<Recovered>,
+}
+
+struct Shared {
+    table: Mutex<Table>,
+    flushed: watch::Sender<u64>,
+    cache_bytes: usize,
+}
+
+impl LogStore {
+    /// Opens the log in that directory, and makes it if there is none.
+    pub fn open(dir: &Path) -> io::Result<LogStore> {
+        Ok(LogStore::open_with(dir, &Options::default())?)
+    }
+
+    pub fn open_with(dir: &Path, opts: &Options) -> Result<LogStore, WalError> {
+        let shared = Arc::new(Shared {
+            table: Mutex::default(),
+            flushed: watch::Sender::new(0),
+            cache_bytes: opts.cache_bytes,
+        });
+        let wal = Wal::open(dir, &opts.wal, shared.clone())?;
+        let recovered = shared.lock().recovered();
+        shared.publish(&shared.lock());
+        Ok(LogStore {
+            shared,
+            wal: Arc::new(wal),
+            recovered: Arc::new(recovered),
+        })
+    }
+
+    /// Goes on from that entry, if this log does not have it: what is there in its place or
+    /// behind is no part of the log which has.
+    pub fn follow(&self, applied: LogId) -> io::Result<()> {
+        let has = |table: &Table| {
+            table.purged >= Some(applied) || table.log_id(applied.index) == Some(applied)
+        };
+        if has(&self.shared.lock()) {
+            return Ok(());
+        }
+        self.shared.truncate(&self.wal, applied.index)?;
+        self.shared.purge(&self.wal, applied)
+    }
+
+    /// From the next start on this node is all members, by an entry behind all that
+    /// there is, which counts as agreed then.
+    pub fn go_alone(&self, node: NodeId) -> io::Result<()> {
+        let (last, vote) = {
+            let table = self.shared.lock();
+            (table.last(), table.vote)
+        };
+        let terms = [
+            last.map(|id| id.leader_id.term),
+            vote.map(|v| v.leader_id.term),
+        ];
+        let term = terms.into_iter().flatten().max().unwrap_or(0) + 1;
+        let vote = Vote::new(term, node);
+        let members = Membership::new(vec![[node].into()], types::members([node]));
+        let entry = Entry {
+            log_id: LogId {
+                leader_id: vote.leader_id,
+                index: last.map_or(0, |id| id.index + 1),
+            },
+            payload: EntryPayload::Membership(members.map_err(io::Error::other)?),
+        };
+        let (sender, receiver) = mpsc::channel();
+        let record = Record::new(Kind::Vote, 0, encode(&vote)?);
+        self.wal.push(vec![record])?;
+        self.wal.set_committed(encode(&Some(entry.log_id))?);
+        let done = Box::new(move |result| {
+            let _ = sender.send(result);
+        });
+        self.shared.append(&self.wal, vec![entry], done)?;
+        receiver.recv().map_err(io::Error::other)?
+    }
+
+    pub fn recovered(&self) -> &Recovered {
+        &self.recovered
+    }
+
+    /// The vote that is on the disk.
+    pub fn vote(&self) -> Option<Vote> {
+        self.shared.lock().vote
+    }
+
+    /// The highest index that is on this node's disk; 0 before the first.
+    pub fn flushed(&self) -> watch::Receiver<u64> {
+        self.shared.flushed.subscribe()
+    }
+
+    /// What has been appended and is not on disk.
+    pub fn queued_bytes(&self) -> usize {
+        self.wal.queued_bytes()
+    }
+
+    /// Longest body of an entry together with its payload.
+    pub fn entry_max(&self) -> usize {
+        self.wal.entry_max()
+    }
+
+    /// Room on disk that the log takes.
+    pub fn bytes(&self) -> u64 {
+        self.wal.bytes()
+    }
+
+    pub fn placed(&self) -> &Arc<Placed> {
+        self.wal.placed()
+    }
+
+    pub fn stats(&self) -> WalStats {
+        self.wal.stats()
+    }
+
+    /// Whether the disk has changed some of it, as far as anybody has read.
+    pub fn is_damaged(&self) -> bool {
+        self.wal.is_damaged()
+    }
+
+    /// Frees the log up to there without openraft, which comes to know later
+    /// that it need not keep it; nothing, if that is less than a segment, for
+    /// there is not room for many records that say so.
+    pub fn release(&self, upto: u64) -> io::Result<()> {
+        let id = self.shared.lock().worth_freeing(upto);
+        match id {
+            Some(id) => self.shared.purge(&self.wal, id),
+            None => Ok(()),
+        }
+    }
+
+    /// The last entry that is there.
+    pub fn last(&self) -> Option<LogId> {
+        self.shared.lock().last()
+    }
+
+    /// The first segment behind that one with entries that are on the disk, and where one
+    /// of the last of them begins.  It is not used again before it is dropped.
+    pub fn next_segment(&self, after: SegmentId) -> Option<(Arc<Segment>, u64)> {
+        let table = self.shared.lock();
+        let mut runs = table.runs.iter().filter(|run| !run.known.is_empty());
+        let segment = runs.clone().find(|run| run.segment.id() > after)?;
+        let segment = segment.segment.clone();
+        let (_, last) = runs
+            .rfind(|run| run.segment.id() == segment.id())?
+            .known
+            .last()?;
+        Some((segment, u64::from(*last)))
+    }
+
+    /// The entry before the first that can be there.
+    pub fn purged(&self) -> Option<LogId> {
+        self.shared.lock().purged
+    }
+
+    /// The oldest index that is there, or the next one to come.
+    pub fn first_index(&self) -> u64 {
+        self.shared.lock().first_index()
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock()
+    }
+
+    /// Tells what is on disk, while the table can not change.
+    fn publish(&self, table: &Table) {
+        let now = table.flushed.unwrap_or(0);
+        self.flushed
+            .send_if_modified(|flushed| std::mem::replace(flushed, now) != now);
+    }
+
+    fn append(&self, wal: &Wal, entries: Vec<Entry>, done: wal::Done) -> io::Result<()> {
+        let mut records = Vec::with_capacity(entries.len());
+        for entry in &entries {
+            records.push(record(entry)?);
+        }
+        let Some(last) = records.last_mut() else {
+            done(Ok(()));
+            return Ok(());
+        };
+        last.done = Some(done);
+        let mut table = self.lock();
+        table.tag += 1;
+        let tag = table.tag;
+        for (entry, record) in entries.into_iter().zip(&mut records) {
+            if !table.continues(record.index) {
+                return Err(invalid(format!(
+                    "append: hole before entry {}",
+                    record.index
+                )));
+            }
+            record.tag = tag;
+            let cost = cost(record.body.len(), record.payload.len());
+            table.push(entry.log_id);
+            table.recent_cost += cost;
+            table.recent.push_back(Recent { entry, tag, cost });
+        }
+        // Under the lock, so that the log has the order of the table.
+        wal.push(records)
+    }
+
+    fn truncate(&self, wal: &Wal, from: u64) -> io::Result<()> {
+        let mut table = self.lock();
+        if from >= table.next {
+            return Ok(());
+        }
+        table.truncate(from);
+        self.publish(&table);
+        wal.push(vec![Record::new(Kind::Truncate, from, Vec::new())])
+    }
+
+    fn purge(&self, wal: &Wal, id: LogId) -> io::Result<()> {
+        let mut table = self.lock();
+        if table.purged >= Some(id) {
+            return Ok(());
+        }
+        table.purge(id);
+        self.publish(&table);
+        wal.push(vec![Record::new(Kind::Purge, id.index, encode(&id)?)])
+    }
+}
+
+impl Index for Shared {
+    fn recovered(&self, record: &Replayed<'_>) -> Result<(), Misfit> {
+        self.lock().replay(record)
+    }
+
+    fn flushed(&self, entries: &[Written]) {
+        let mut table = self.lock();
+        for written in entries {
+            table.written(written);
+        }
+        table.evict(self.cache_bytes);
+        self.publish(&table);
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for LogStore {
+    type LogReader = LogReader;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
+        let table = self.shared.lock();
+        Ok(LogState {
+            last_purged_log_id: table.purged,
+            last_log_id: table.last(),
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> LogReader {
+        LogReader {
+            shared: self.shared.clone(),
+        }
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let (sender, receiver) = oneshot::channel();
+        let mut record = Record::new(Kind::Vote, 0, encode(vote)?);
+        record.done = Some(Box::new(move |result| {
+            let _ = sender.send(result);
+        }));
+        self.wal.push(vec![record])?;
+        receiver.await.map_err(io::Error::other)??;
+        self.shared.lock().vote = Some(*vote);
+        Ok(())
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.shared.lock().committed = committed;
+        self.wal.set_committed(encode(&committed)?);
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        Ok(self.shared.lock().committed)
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let done = Box::new(move |result| callback.io_completed(result));
+        self.shared
+            .append(&self.wal, entries.into_iter().collect(), done)
+    }
+
+    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
+        let from = last_log_id.map_or(0, |id| id.index + 1);
+        self.shared.truncate(&self.wal, from)
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        self.shared.purge(&self.wal, log_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::index::SPARSE;
+    use super::*;
+    use openraft::storage::RaftLogStorageExt;
+    use openraft::RaftLogReader;
+    use std::fs;
+
+    const ENTRIES: u64 = 60_000;
+
+    /// What is known of a log that is all on disk goes by its bytes.
+    fn is_sparse(log: &LogStore) {
+        let table = log.shared.lock();
+        assert!(table.recent.is_empty());
+        assert_eq!(table.leaders.len(), 1);
+        let known: usize = table.runs.iter().map(|run| run.known.len()).sum();
+        let most = log.bytes() / SPARSE;
+        assert!(known as u64 <= most, "{known} places, {most} expected");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_long_log_is_small_in_memory() {
+        let dir = std::env::temp_dir().join(format!("dfsd-sparse-{}", std::process::id()));
+        let _ = fs::remove_dir_all(&dir);
+        fs::create_dir(&dir).unwrap();
+        let opts = Options {
+            wal: wal::Options {
+                segment_size: 1 << 20,
+                ..wal::Options::default()
+            },
+            cache_bytes: 0,
+        };
+        let mut log = LogStore::open_with(&dir, &opts).unwrap();
+        let entry = |index| Entry {
+            log_id: LogId {
+                leader_id: Vote::new(1, NodeId(1)).leader_id,
+                index,
+            },
+            payload: EntryPayload::Blank,
+        };
+        for from in (0..ENTRIES).step_by(1000) {
+            let entries = (from..from + 1000).map(entry);
+            log.blocking_append(entries).await.unwrap();
+        }
+        is_sparse(&log);
+        drop(log);
+        let mut log = LogStore::open_with(&dir, &opts).unwrap();
+        is_sparse(&log);
+        let mut reader = log.get_log_reader().await;
+        for from in (0..ENTRIES - 3).step_by(997) {
+            let found = reader.try_get_log_entries(from..from + 3).await.unwrap();
+            let found: Vec<u64> = found.iter().map(|entry| entry.log_id.index).collect();
+            assert_eq!(found, [from, from + 1, from + 2]);
+        }
+        drop((log, reader));
+        fs::remove_dir_all(dir).unwrap();
+    }
+}

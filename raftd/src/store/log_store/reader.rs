@@ -1,0 +1,228 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! openraft's log reader: serves entries from the cache, and older ones from the WAL.
+
+use super::codec::{cost, decode, payload};
+use super::index::Stretch;
+use super::payload::LoggedPayload;
+use super::Shared;
+use crate::env::task::spawn_blocking;
+use crate::fs::payload::Location;
+use crate::store::types::{Entry, EntryPayload, TypeConfig, Vote};
+use crate::store::wal::{payload_offset, Place};
+use crate::util::invalid;
+use futures_util::{stream, Stream};
+use openraft::alias::LeaderIdOf;
+use openraft::errors::LeaderChanged;
+use openraft::storage::LeaderBoundedStreamError;
+use openraft::{OptionalSend, RaftLogReader};
+use std::fmt::Debug;
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::Arc;
+use std::{io, vec};
+
+/// What one batch of entries may hold, of payloads and the rest.
+const BATCH: usize = 1 << 20;
+
+#[derive(Clone)]
+pub struct LogReader {
+    pub(super) shared: Arc<Shared>,
+}
+
+impl Shared {
+    async fn read(&self, range: Range<u64>, budget: usize) -> io::Result<Vec<Entry>> {
+        let (stretches, recent) = self.lock().take(range, budget);
+        if stretches.is_empty() {
+            return Ok(recent);
+        }
+        let read = move || read(&stretches, budget);
+        let mut entries = spawn_blocking(read).await??;
+        // Unless the budget was too small for them.
+        let next = entries.last().map(|entry| entry.log_id.index + 1);
+        if recent.first().map(|entry| entry.log_id.index) == next {
+            entries.extend(recent);
+        }
+        Ok(entries)
+    }
+}
+
+/// The entries from disk, up to so many bytes, or one.
+fn read(stretches: &[Stretch], budget: usize) -> io::Result<Vec<Entry>> {
+    let (mut entries, mut taken) = (Vec::new(), 0);
+    for stretch in stretches {
+        let (segment, range) = (&stretch.segment, stretch.range.clone());
+        let mut full = false;
+        segment.entries(stretch.from, range, |place, body| {
+            let entry = entry(stretch, place, body)?;
+            taken += cost(body.len(), payload(&entry).map_or(0, |p| p.len as usize));
+            full = taken > budget && !entries.is_empty();
+            if !full {
+                entries.push(entry);
+            }
+            Ok(!full)
+        })?;
+        if full {
+            break;
+        }
+    }
+    Ok(entries)
+}
+
+fn entry(stretch: &Stretch, place: Place, body: &[u8]) -> io::Result<Entry> {
+    let segment = &stretch.segment;
+    let mut entry: Entry = decode(body)
+        .ok_or_else(|| invalid(format!("{segment}: entry {} is damaged", place.index)))?;
+    if let EntryPayload::Normal(command) = &mut entry.payload {
+        let payload = &mut command.payload;
+        if payload.len > 0 {
+            let piece = stretch.pieces.get(place.index);
+            let placed = piece.as_ref().map_or(0, |piece| piece.size() as u32);
+            payload.at = Location::Log(Arc::new(LoggedPayload {
+                segment: segment.clone(),
+                offset: payload_offset(place.offset, payload.len.saturating_sub(placed)),
+                piece,
+            }));
+        }
+    }
+    Ok(entry)
+}
+
+fn bounds<R: RangeBounds<u64>>(range: &R) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(start) => start.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(end) => end.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end.max(start)
+}
+
+/// A walk over a range of entries, batch by batch.
+struct Walk {
+    shared: Arc<Shared>,
+    range: Range<u64>,
+    begun: bool,
+    batch: vec::IntoIter<Entry>,
+    /// Only as long as this leader's vote is the saved one.
+    leader: Option<LeaderIdOf<TypeConfig>>,
+}
+
+impl Walk {
+    fn new(shared: &Arc<Shared>, range: Range<u64>) -> Walk {
+        Walk {
+            shared: shared.clone(),
+            range,
+            begun: false,
+            batch: Vec::new().into_iter(),
+            leader: None,
+        }
+    }
+
+    fn check_leader(&self) -> Result<(), LeaderBoundedStreamError<TypeConfig>> {
+        let Some(leader) = self.leader else {
+            return Ok(());
+        };
+        match self.shared.lock().vote {
+            Some(vote) if vote.leader_id == leader && vote.committed => Ok(()),
+            vote => Err(LeaderChanged::new(leader, vote).into()),
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<Entry>, LeaderBoundedStreamError<TypeConfig>> {
+        if self.batch.len() == 0 && !self.range.is_empty() {
+            self.check_leader()?;
+            let batch = self.shared.read(self.range.clone(), BATCH).await?;
+            self.batch = batch.into_iter();
+        }
+        self.check_leader()?;
+        let Some(entry) = self.batch.next() else {
+            return Ok(None);
+        };
+        let index = entry.log_id.index;
+        // What was purged may be missing at the beginning, and only there.
+        if self.begun && index != self.range.start {
+            let text = format!("entry {} is missing", self.range.start);
+            return Err(invalid(text).into());
+        }
+        self.begun = true;
+        self.range.start = index + 1;
+        Ok(Some(entry))
+    }
+}
+
+fn io_error(err: LeaderBoundedStreamError<TypeConfig>) -> io::Error {
+    match err {
+        LeaderBoundedStreamError::IoError(err) => err,
+        other => io::Error::other(other),
+    }
+}
+
+impl RaftLogReader<TypeConfig> for LogReader {
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        self.shared.read(bounds(&range), usize::MAX).await
+    }
+
+    /// Empty if the first of them has been freed: these are for a peer, and a
+    /// hole before them would not be seen there.  openraft sends a heartbeat
+    /// instead.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let mut entries = self.shared.read(start..end, BATCH).await?;
+        if entries.first().map(|entry| entry.log_id.index) != Some(start) {
+            entries.clear();
+        }
+        Ok(entries)
+    }
+
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let walk = Walk::new(&self.shared, bounds(&range));
+        stream::try_unfold(walk, |mut walk| async move {
+            let entry = walk.next().await.map_err(io_error)?;
+            Ok(entry.map(|entry| (entry, walk)))
+        })
+    }
+
+    async fn leader_bounded_stream<RB>(
+        &mut self,
+        leader: LeaderIdOf<TypeConfig>,
+        range: RB,
+    ) -> impl Stream<Item = Result<Entry, LeaderBoundedStreamError<TypeConfig>>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let mut walk = Walk::new(&self.shared, bounds(&range));
+        walk.leader = Some(leader);
+        stream::try_unfold(walk, |mut walk| async move {
+            let entry = walk.next().await?;
+            Ok(entry.map(|entry| (entry, walk)))
+        })
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.shared.lock().vote)
+    }
+}
