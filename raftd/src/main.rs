@@ -88,7 +88,7 @@ fn main() {
         fatal!(e, "signal");
     }
     let store = open_store(&startup, 2 * part);
-    let owner = store.owner().clone();
+    let owner = store.identity().clone();
     startup.conf.node = owner.node;
     if owner.node != NOBODY {
         startup.conf.cluster = owner.cluster;
@@ -185,18 +185,18 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
         Err(e) if e.is_damage() => fatalx!("{data}: {e}: see \"Salvage\" in dfsd(8)"),
         Err(e) => fatalx!("{data}: {e}"),
     };
-    let owner = store.owner();
+    let owner = store.identity();
     if owner.node != NOBODY && !conf.cluster.is_empty() && owner.cluster != conf.cluster {
         fatalx!("{data}: belongs to cluster \"{}\"", owner.cluster);
     }
     let others = || {
         store
-            .met()
+            .known_peers()
             .all()
             .into_iter()
             .filter(|(node, _)| *node != owner.node)
     };
-    if conf.peers.is_empty() && store.met().addresses().is_empty() && others().count() > 0 {
+    if conf.peers.is_empty() && store.known_peers().addresses().is_empty() && others().count() > 0 {
         fatalx!(
             "{}: peers are needed until all nodes have this version",
             conf.data.display()
@@ -217,7 +217,7 @@ async fn run(channel: Channel, startup: Startup, store: Arc<Store>, part: usize,
         sources,
         sockets,
     } = startup;
-    let nonce = match store.next_run() {
+    let nonce = match store.next_incarnation() {
         Ok(run) => run,
         Err(e) => fatal!(e, "runs"),
     };

@@ -21,8 +21,8 @@ use raftd::fs::op::Identity;
 use raftd::meta::{self, Meta};
 use raftd::store::datadir::crash;
 use raftd::store::datadir::key::{self, PublicKey};
-use raftd::store::datadir::known_peers::{Met, StoreId};
-use raftd::store::indirect::Piece;
+use raftd::store::datadir::known_peers::{KnownPeers, StoreId};
+use raftd::store::indirect::IndirectRange;
 use raftd::store::{log_store, Options, Store, StoreError};
 use std::fs;
 use std::path::Path;
@@ -56,7 +56,7 @@ fn identity(samples: &mut Samples) {
     let dir = Dir::new("golden");
     let store = store(&dir.0);
     for (name, is_witness) in [("identity", false), ("identity of a witness", true)] {
-        store.give_to("test", NodeId(3), is_witness).unwrap();
+        store.set_cluster("test", NodeId(3), is_witness).unwrap();
         check_text(samples, name, &dir.0.join("identity"));
     }
     drop(store);
@@ -67,8 +67,8 @@ fn peers(samples: &mut Samples) {
     let dir = Dir::new("golden");
     let path = dir.0.join("peers");
     fs::write(&path, "1 00000000000000a1\n").unwrap();
-    let met = Met::open(&dir.0).unwrap();
-    met.meet(NodeId(2), StoreId(0xa2), PublicKey([2; 32]))
+    let met = KnownPeers::open(&dir.0).unwrap();
+    met.verify_or_pin(NodeId(2), StoreId(0xa2), PublicKey([2; 32]))
         .unwrap();
     for (node, addr) in [(3, "192.0.2.3:7400"), (4, "[2001:db8::4]:7401")] {
         let identity = Identity {
@@ -76,11 +76,11 @@ fn peers(samples: &mut Samples) {
             key: [node as u8; 32],
             addr: addr.parse().unwrap(),
         };
-        met.introduce(NodeId(node), &identity).unwrap();
+        met.pin_member(NodeId(node), &identity).unwrap();
     }
     met.set_voters(&[NodeId(4)].into()).unwrap();
     check_text(samples, "peers", &path);
-    let read = Met::open(&dir.0).unwrap();
+    let read = KnownPeers::open(&dir.0).unwrap();
     assert_eq!((read.all(), read.addresses()), (met.all(), met.addresses()));
     assert!(read.has_voters(&[NodeId(4)].into()));
 }
@@ -91,11 +91,11 @@ fn markers(samples: &mut Samples) {
     let path = |name: &str| dir.0.join(name);
     let store = store(&dir.0);
     fs::write(path("runs"), "99999999999\n").unwrap();
-    store.next_run().unwrap();
+    store.next_incarnation().unwrap();
     check_text(samples, "runs", &path("runs"));
 
     let lost = vec![(NodeId(1), StoreId(0xa1)), (NodeId(3), StoreId(0xa3))];
-    store.go_alone(&lost).unwrap();
+    store.force_single_node(&lost).unwrap();
     check_text(samples, "recover", &path("recover"));
     store.end_recovery().unwrap();
 
@@ -105,7 +105,7 @@ fn markers(samples: &mut Samples) {
     check_text(samples, "resync whole", &path("resync"));
     drop(store);
     let store = open(&dir.0, 2).unwrap();
-    assert_eq!(store.taken_upto(), 77);
+    assert_eq!(store.resync_upto(), 77);
     check_text(samples, "resync upto", &path("resync"));
     drop(store);
 
@@ -113,13 +113,16 @@ fn markers(samples: &mut Samples) {
     let store = open(&dir.0, 2).unwrap();
     assert_eq!(store.id(), StoreId(0xb2));
 
-    store.never_again().unwrap();
+    store.mark_as_clone().unwrap();
     check_text(samples, "copy", &path("copy"));
     drop(store);
-    assert!(matches!(open(&dir.0, 2), Err(StoreError::Copy(_))));
+    assert!(matches!(open(&dir.0, 2), Err(StoreError::Cloned(_))));
 
     fs::write(path("fault"), "").unwrap();
-    assert_eq!(crash::found(&dir.0).unwrap(), crash::Database::Suspect);
+    assert_eq!(
+        crash::found(&dir.0).unwrap(),
+        crash::DatabaseHealth::Suspect
+    );
     check_text(samples, "reading", &path("reading"));
 }
 
@@ -143,7 +146,7 @@ fn log(samples: &mut Samples) {
     let words = [0x11u64, 0x22, 0x3000].map(u64::to_le_bytes).concat();
     let lengths = [4096u32, 2].map(u32::to_le_bytes).concat();
     let body = [&words, &lengths, &b"abxyz"[..]].concat();
-    let (piece, len) = Piece::decode(store.log().placed(), 5, &body).unwrap();
+    let (piece, len) = IndirectRange::decode(store.log().indirect(), 5, &body).unwrap();
     assert_eq!((piece.size(), len), (4096, 4101));
     let payload = [&b"ab"[..], &[0; 4096], b"xyz"].concat();
     samples.check_bytes("indirect append", &piece.encode(&payload));
@@ -153,7 +156,7 @@ fn block_checksums(samples: &mut Samples) {
     let dir = Dir::new("golden");
     let (store, ino) = (store(&dir.0), InodeNo(0x1abc));
     let sums = [b"a", b"b", b"c"].map(|block| common::checksum::block_checksum(block));
-    store.set_sums(ino, 15, &sums).unwrap();
+    store.set_checksums(ino, 15, &sums).unwrap();
     let view = store.meta().read();
     let mut records = view.range(b"", meta::BLOCK_CHECKSUMS).unwrap();
     let (key, value) = records.next().unwrap().unwrap();

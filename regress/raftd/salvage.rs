@@ -17,7 +17,7 @@
 //!
 //! SEEDS=number: how often the database is damaged at random (20).
 
-use super::forgot::kill_at_each_step;
+use super::quarantine::kill_at_each_step;
 use super::*;
 use raftd::fs::superblock;
 use raftd::store::salvage;
@@ -130,7 +130,7 @@ fn files(node: &Node) -> Files {
             let bytes = match load(entry.ino).contents {
                 Contents::Inline(bytes) => bytes,
                 Contents::Backing { size, .. } => {
-                    let read = node.store.read_right(entry.ino, 0, size as usize);
+                    let read = node.store.read_verified(entry.ino, 0, size as usize);
                     read.unwrap().expect("checksums")
                 }
                 _ => {
@@ -465,7 +465,7 @@ fn a_rebuild_of_the_log_that_is_killed() {
     let scratch = Scratch::new();
     let (want, checkpoint) = history(&scratch.node(), 2, 2);
     damage_entry(&scratch.node(), checkpoint);
-    kill_at_each_step("forgot::start", &scratch.node(), |dir| {
+    kill_at_each_step("quarantine::start", &scratch.node(), |dir| {
         assert!(started(dir) == want)
     });
 }

@@ -56,12 +56,12 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 mod batch;
+mod checksum;
 mod dir;
-mod forgot;
+mod indirect;
 mod meta_damage;
-mod placed;
+mod quarantine;
 mod salvage;
-mod sums;
 
 const ROOT: InodeNo = InodeNo::ROOT;
 const SUPER: Cred = Cred { uid: 0, gid: 0 };
@@ -1195,8 +1195,8 @@ fn replay_needs_no_room_for_what_is_there() {
     assert_eq!(node.store.alarm(), None);
     assert!(node.read(ino) == [1; IO_MAX]);
     // A full disk is no reason to count a run twice.
-    let run = node.store.next_run().unwrap();
-    assert_eq!(node.store.next_run().unwrap(), run + 1);
+    let run = node.store.next_incarnation().unwrap();
+    assert_eq!(node.store.next_incarnation().unwrap(), run + 1);
 }
 
 /// What the owner of the Raft does after a checkpoint, as checkpoint.rs says.

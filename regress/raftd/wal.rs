@@ -28,7 +28,8 @@ use raftd::store::log_store::payload::LoggedPayload;
 use raftd::store::log_store::{LogStore, Options};
 use raftd::store::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 use raftd::store::wal::{
-    self, Index, Kind, Misfit, Record, Replayed, SegmentId, Wal, WalError, Written,
+    self, Kind, Record, ReplayError, ReplayedRecord, SegmentId, Wal, WalError, WalIndex,
+    WrittenEntry,
 };
 use std::collections::BTreeMap;
 use std::fs;
@@ -197,12 +198,12 @@ fn open(dir: &Dir) -> LogStore {
 /// For tests of the log alone.
 struct Nobody;
 
-impl Index for Nobody {
-    fn recovered(&self, _: &Replayed<'_>) -> Result<(), Misfit> {
+impl WalIndex for Nobody {
+    fn recovered(&self, _: &ReplayedRecord<'_>) -> Result<(), ReplayError> {
         Ok(())
     }
 
-    fn flushed(&self, _: &[Written]) {}
+    fn flushed(&self, _: &[WrittenEntry]) {}
 }
 
 #[test]
@@ -777,7 +778,7 @@ fn a_full_disk() {
     let done: Vec<_> = (0..40)
         .map(|index| start_append(&mut log, vec![entry(1, index, 20_000)]))
         .collect();
-    wait_until("the log stands still", || log.stats().standing);
+    wait_until("the log stands still", || log.stats().stalled);
     assert_eq!(log.stats().spare, 1);
     // What waits can be read, and can not count as flushed.
     assert_eq!(check_all(&mut log).len(), 40);
@@ -793,7 +794,7 @@ fn a_full_disk() {
     let done: Vec<_> = (flushed + 1..40)
         .map(|index| start_append(&mut log, vec![entry(1, index, 20_000)]))
         .collect();
-    wait_until("the disk is still full", || log.stats().standing);
+    wait_until("the disk is still full", || log.stats().stalled);
     // Room that others give back.
     let remount = std::process::Command::new("mount")
         .args(["-o", "remount,size=4096k"])
@@ -804,7 +805,7 @@ fn a_full_disk() {
         block(done).unwrap();
     }
     assert_eq!(*log.flushed().borrow(), 39);
-    assert!(!log.stats().no_room && !log.stats().standing);
+    assert!(!log.stats().no_space && !log.stats().stalled);
     drop(log);
     let mut log = LogStore::open_with(&wal, &opts).unwrap();
     assert_eq!(check_all(&mut log).len(), 40);
@@ -821,7 +822,7 @@ fn a_log_that_fills_its_disk_can_be_purged() {
     let done: Vec<_> = (0..40)
         .map(|index| start_append(&mut log, vec![entry(1, index, 20_000)]))
         .collect();
-    wait_until("the log stands still", || log.stats().standing);
+    wait_until("the log stands still", || log.stats().stalled);
     // The raft engine waits for that: it says that the entries before are on
     // disk as well.
     let (voted, wait) = mpsc::channel();
@@ -870,9 +871,9 @@ fn fill(log: &mut LogStore) -> u64 {
     for index in 0.. {
         drop(start_append(log, vec![entry(1, index, 500)]));
         wait_until("flushed", || {
-            *log.flushed().borrow() >= index || log.stats().standing
+            *log.flushed().borrow() >= index || log.stats().stalled
         });
-        if log.stats().standing {
+        if log.stats().stalled {
             break;
         }
     }
@@ -931,7 +932,7 @@ fn there_is_room_for_the_purge_that_helps() {
     wait_until("the votes wait", || {
         let one_more = wait.recv_timeout(Duration::from_millis(100));
         more += u32::from(one_more.is_ok());
-        one_more.is_err() && log.stats().standing && log.queued_bytes() > 0
+        one_more.is_err() && log.stats().stalled && log.queued_bytes() > 0
     });
     assert!(more > 0);
     let first_of_second = segments(&mut log).iter().position(|id| *id > 1).unwrap();
@@ -957,10 +958,10 @@ fn a_tail_on_a_full_disk() {
     let mut log = LogStore::open_with(&wal, &small()).unwrap();
     // How many there is room for.
     let mut most = 0;
-    while !log.stats().standing {
+    while !log.stats().stalled {
         drop(start_append(&mut log, small_entry(most + 1)));
         wait_until("flushed", || {
-            *log.flushed().borrow() > most || log.stats().standing
+            *log.flushed().borrow() > most || log.stats().stalled
         });
         most += 1;
     }
@@ -979,7 +980,7 @@ fn a_tail_on_a_full_disk() {
         assert_eq!(check_all(&mut log).len() as u64, index - 1);
         wait_until("no segment is left", || {
             let stats = log.stats();
-            stats.no_room && stats.spare == 0
+            stats.no_space && stats.spare == 0
         });
         append(&mut log, small_entry(index));
     }
@@ -1070,7 +1071,7 @@ fn child_on_a_full_disk(dir: &Path) {
         }
         while *flushed.borrow() + 1 < next {
             let upto = flushed.borrow().saturating_sub(1 + next % 5);
-            if log.stats().standing && upto >= log.first_index() {
+            if log.stats().stalled && upto >= log.first_index() {
                 writeln!(out, "purged {upto}").unwrap();
                 block(log.purge(log_id(1, upto))).unwrap();
             }

@@ -286,7 +286,7 @@ fn who(peers: &Peers, datagram: &[u8]) -> Option<(NodeId, SocketAddr, bool, u64)
     let (mut claim, signature) = datagram.split_at_checked(CLAIM_LEN)?;
     let signed = claim;
     let (magic, node) = (claim.get_u64(), NodeId(claim.get_u64_le()));
-    let key = peers.me.store.met().key_of(node)?;
+    let key = peers.me.store.known_peers().key_of(node)?;
     let is_other = magic == u64::from_be_bytes(*MAGIC) && peers.knows(node);
     let is_it = is_other && key.has_signed(signed, signature);
     is_it.then(|| {

@@ -163,7 +163,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
         let why = match late.is_late(flushed, committed, now) {
             _ if is_old => Some("an old copy of the data directory"),
             true => Some("log: the disk is far behind the others'"),
-            false if consensus.store.log().stats().standing => Some(NO_ROOM),
+            false if consensus.store.log().stats().stalled => Some(NO_ROOM),
             // Who leads must have applied what there was before, or nobody reads.
             false if consensus.store.alarm().is_some() => {
                 Some("the disk refuses what was agreed on")

@@ -128,8 +128,8 @@ pub fn init(
     };
     let node = NodeId(1);
     let made = block_in_place(|| {
-        me.store.met().introduce(node, &identity)?;
-        me.store.give_to(cluster, node, false)
+        me.store.known_peers().pin_member(node, &identity)?;
+        me.store.set_cluster(cluster, node, false)
     });
     made.map_err(|e| reason(&e))
 }
@@ -149,7 +149,7 @@ pub async fn invite(
     }
     let me = &consensus.peers.me;
     let addr = own_addr(consensus, conf).ok_or("no address of this node")?;
-    if let Some(node) = lost.filter(|node| !me.store.met().is_gone(*node)) {
+    if let Some(node) = lost.filter(|node| !me.store.known_peers().is_removed(*node)) {
         admin::remove(consensus, node).await?;
     }
     let halves = [random_u64(), random_u64()];
@@ -306,12 +306,13 @@ pub async fn join(
     let joined = joined.map_err(|e| e.to_string())?;
     let done = block_in_place(|| {
         for (node, identity) in &joined.members {
-            me.store.met().introduce(*node, identity)?;
+            me.store.known_peers().pin_member(*node, identity)?;
         }
         // In this order: a node of that cluster with an empty log would make its own.
         me.store.begin_resync()?;
         let is_witness = joined.role == MemberRole::Witness;
-        me.store.give_to(&token.cluster, joined.node, is_witness)
+        me.store
+            .set_cluster(&token.cluster, joined.node, is_witness)
     });
     done.map_err(|e| reason(&e))
 }
@@ -321,7 +322,11 @@ fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     if !conf.mounts.is_empty() {
         return Err("a witness has no contents to mount: remove it from dfsd.conf".into());
     }
-    let room = consensus.store.data().room().map_err(|e| reason(&e))?;
+    let room = consensus
+        .store
+        .data()
+        .free_space()
+        .map_err(|e| reason(&e))?;
     let need = match conf.log_limit {
         0 => WITNESS_ROOM,
         limit => limit,

@@ -141,7 +141,7 @@ pub(super) fn next_level(consensus: &Consensus, without: Option<NodeId>) -> Opti
     };
     let all: Option<Vec<u16>> = members.nodes().map(|(id, _)| speaks(*id)).collect();
     let least = all?.into_iter().min()?.min(*VERSIONS.end());
-    (least > consensus.store.level()).then_some(least)
+    (least > consensus.store.cluster_version()).then_some(least)
 }
 
 /// The member, or why there is none.
@@ -179,7 +179,7 @@ pub fn has_left(consensus: &Consensus) -> bool {
 /// Where others reach this node, if anything says so.
 pub fn own_addr(consensus: &Consensus, conf: &Conf) -> Option<SocketAddr> {
     let me = &consensus.peers.me;
-    let known = me.store.met().addresses();
+    let known = me.store.known_peers().addresses();
     let known = known.into_iter().find(|(node, _)| *node == me.node);
     let said = conf.peer(me.node).map(|peer| peer.addr);
     let listens = Some(conf.listen).filter(|addr| !addr.ip().is_unspecified());

@@ -83,14 +83,14 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
 /// Who leads may have come while this node was away, and is a stranger to it; or it is at
 /// another address, which some other member knows.
 pub(super) async fn ask_for_members(consensus: &Consensus) {
-    let (peers, met) = (&consensus.peers, consensus.store.met());
+    let (peers, met) = (&consensus.peers, consensus.store.known_peers());
     for node in peers.nodes().into_keys() {
         let Ok(link) = peers.control(node) else {
             continue;
         };
         if let Ok(PeerMsg::MembersRep(there)) = link.call(PeerMsg::Members, LIMIT / 5).await {
             for (node, identity) in there {
-                if let Err(e) = block_in_place(|| met.introduce(node, &identity)) {
+                if let Err(e) = block_in_place(|| met.pin_member(node, &identity)) {
                     log_debug!("peers: {e}");
                 }
                 peers.meet(node, identity.addr);
@@ -141,7 +141,7 @@ pub(super) fn is_due(consensus: &Consensus, own: Option<SocketAddr>) -> bool {
         }
     };
     m.membership_config.get_joint_config().len() > 1
-        || consensus.store.lost().is_some()
+        || consensus.store.lost_peers().is_some()
         || !replace::unfinished(consensus).is_empty()
         || !replace::forgotten(consensus).is_empty()
         || next_level(consensus, None).is_some()
@@ -165,7 +165,7 @@ pub(super) async fn step(consensus: &Consensus, own: Option<SocketAddr>) -> Resu
         propose(consensus, Op::SetClusterVersion(level)).await?;
         log_info!("all members know version {level}");
     }
-    if let Some(lost) = consensus.store.lost() {
+    if let Some(lost) = consensus.store.lost_peers() {
         return note_recovery(consensus, &lost).await;
     }
     for (node, store) in replace::forgotten(consensus) {
@@ -214,9 +214,9 @@ pub(super) async fn note_recovery(
     propose(consensus, op).await?;
     // Until the disk has that, only this file tells who is refused.
     let (store, mut checkpoints) = (&consensus.store, consensus.store.checkpoints());
-    let applied = store.shown();
+    let applied = store.visible_index();
     while checkpoints.borrow_and_update().index() < Some(applied) {
-        store.hurry_checkpoint();
+        store.trigger_checkpoint();
         checkpoints.changed().await.map_err(|e| e.to_string())?;
     }
     let ended = block_in_place(|| consensus.store.end_recovery());
@@ -288,7 +288,7 @@ pub(super) fn unlisted(
     own: Option<SocketAddr>,
     wanted: &[(NodeId, Member)],
 ) -> Vec<(NodeId, Identity)> {
-    let (peers, met) = (&consensus.peers, consensus.store.met());
+    let (peers, met) = (&consensus.peers, consensus.store.known_peers());
     let members = consensus.metrics().membership_config;
     let nodes = peers.nodes();
     let known = |node: NodeId| {
@@ -330,7 +330,7 @@ pub(super) fn unlisted(
 
 /// Opens and closes peer connections to match the Raft membership, and records the voters.
 pub(super) fn keep_links(consensus: &Consensus) {
-    let (peers, met) = (&consensus.peers, consensus.store.met());
+    let (peers, met) = (&consensus.peers, consensus.store.known_peers());
     let config = consensus.metrics().membership_config;
     let members = config.nodes().map(|(id, _)| *id).collect();
     let mut voters: BTreeSet<NodeId> = config.voter_ids().collect();

@@ -37,12 +37,12 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
         return Err("a witness has no contents: recover on another node".into());
     }
     let store = &consensus.store;
-    if !store.is_resyncing() && store.taken_upto() > 0 {
+    if !store.is_resyncing() && store.resync_upto() > 0 {
         // A checkpoint will say that it has all.
-        store.hurry_checkpoint();
-        let _ = until(|| store.taken_upto() == 0).await;
+        store.trigger_checkpoint();
+        let _ = until(|| store.resync_upto() == 0).await;
     }
-    if store.is_resyncing() || store.taken_upto() > 0 {
+    if store.is_resyncing() || store.resync_upto() > 0 {
         return Err("this node does not have all of the tree: see \"Salvage\" in dfsd(8)".into());
     }
     let m = consensus.metrics();
@@ -67,9 +67,9 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     }
     let all: Vec<NodeId> = members.nodes().map(|(id, _)| *id).collect();
     check_last(consensus, &all).await?;
-    let mut lost = consensus.store.met().all();
+    let mut lost = consensus.store.known_peers().all();
     lost.retain(|(node, _)| *node != me.node);
-    let begun = block_in_place(|| consensus.store.go_alone(&lost));
+    let begun = block_in_place(|| consensus.store.force_single_node(&lost));
     begun.map_err(|e| e.to_string())
 }
 

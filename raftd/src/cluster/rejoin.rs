@@ -62,9 +62,9 @@ pub async fn rejoin(consensus: &Consensus, store: u64) {
 fn take(consensus: &Consensus, joined: &Joined) -> io::Result<()> {
     let store = &consensus.store;
     for (node, identity) in &joined.members {
-        store.met().introduce(*node, identity)?;
+        store.known_peers().pin_member(*node, identity)?;
     }
-    store.become_new(joined.node)
+    store.set_node_id(joined.node)
 }
 
 /// On behalf of that member, whose next store this is.

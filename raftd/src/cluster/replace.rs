@@ -49,8 +49,8 @@ pub fn unfinished(consensus: &Consensus) -> Vec<(u64, Replacement)> {
 
 /// Those that have lost their logs, and the stores that they had.
 pub fn forgotten(consensus: &Consensus) -> Vec<(NodeId, u64)> {
-    let (peers, met) = (&consensus.peers, consensus.store.met());
-    let mut forgot = met.forgot();
+    let (peers, met) = (&consensus.peers, consensus.store.known_peers());
+    let mut forgot = met.awaiting_rejoin();
     // What is there as well is no copy of a disk, but the node.
     forgot.retain(|node| peers.view(*node).is_some_and(|view| !view.up));
     let store = |node| Some((node, met.store_of(node)?.0));
@@ -133,7 +133,7 @@ pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlRes
     let is_begun = unfinished(consensus)
         .iter()
         .any(|(_, lost)| lost.node == node);
-    let store = match peers.me.store.met().store_of(node) {
+    let store = match peers.me.store.known_peers().store_of(node) {
         Some(store) if is_member || is_begun => store.0,
         // It can join: that is when nobody knows its directory any more.
         None if is_begun => return CtlResult::Ok,

@@ -35,10 +35,10 @@ use std::time::Duration;
 pub const ZERO_STEP: usize = 64 << 10;
 
 /// For how long a file is tried to open when there are too many.
-const PATIENCE: Duration = Duration::from_secs(60);
-const RETRY: Duration = Duration::from_millis(20);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+const OPEN_RETRY: Duration = Duration::from_millis(20);
 /// For how long the disk is asked for what it cannot read.
-const READ_PATIENCE: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_RETRY: Duration = Duration::from_secs(1);
 
 /// Bytes of a file system: what is free for us, and all.
@@ -66,7 +66,7 @@ impl Disk {
 }
 
 /// Bytes that the files of a directory take.
-pub fn taken(dir: &Path) -> io::Result<u64> {
+pub fn allocated_bytes(dir: &Path) -> io::Result<u64> {
     let mut blocks = 0;
     for entry in read_dir(dir)? {
         // One may just have gone.
@@ -81,16 +81,16 @@ pub fn open_retrying(options: &OpenOptions, path: &Path) -> io::Result<File> {
     let mut since = None;
     loop {
         let e = match options.open(path) {
-            Err(e) if is_too_many(&e) => e,
+            Err(e) if is_file_table_full(&e) => e,
             opened => return opened,
         };
         if since.is_none() {
             log_warn!(e, "{}", path.display());
         }
-        if since.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
+        if since.get_or_insert_with(Instant::now).elapsed() > OPEN_TIMEOUT {
             return Err(e);
         }
-        sleep_blocking(RETRY);
+        sleep_blocking(OPEN_RETRY);
     }
 }
 
@@ -145,7 +145,7 @@ pub fn read_retrying<T>(
     what: impl fmt::Display,
     mut read: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let end = Instant::now() + READ_PATIENCE;
+    let end = Instant::now() + READ_TIMEOUT;
     loop {
         let err = match read() {
             Err(err) => err,
@@ -168,7 +168,7 @@ pub fn read_retrying<T>(
 
 /// As many bytes, or less at the end of the file, from the disk itself where the system
 /// can, and not from memory.
-pub fn read_disk(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+pub fn read_direct(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     const ALIGN: usize = BLOCK as usize;
     let mut options = OpenOptions::new();
     let direct = options.read(true).custom_flags(O_DIRECT);
@@ -193,7 +193,7 @@ pub fn read_disk(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
 pub fn replace(dir: &Path, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
     // Two threads can find the same damage, and would have one file for what is new.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _alone = ONE_AT_A_TIME.lock();
+    let _guard = ONE_AT_A_TIME.lock();
     let new = dir.join(format!("{name}.new"));
     // After a power cut in rename(2) on FFS this is a second name of the current file.
     ignore_missing(remove_file(&new))?;
@@ -236,7 +236,7 @@ pub fn read_optional(path: &Path) -> io::Result<Option<String>> {
     }
 }
 
-fn is_too_many(e: &io::Error) -> bool {
+fn is_file_table_full(e: &io::Error) -> bool {
     let errno = e.raw_os_error().map(Errno::from_raw);
     matches!(errno, Some(Errno::EMFILE | Errno::ENFILE))
 }

@@ -96,7 +96,7 @@ impl Mounts {
             match now {
                 true => log_info!("quorum"),
                 // Expected until dfsctl init or join.
-                false if self.store.owner().node == NOBODY => {}
+                false if self.store.identity().node == NOBODY => {}
                 false => log_warnx!("no quorum"),
             }
             for fused in self.all() {

@@ -192,7 +192,7 @@ impl Fused {
                 let _ = fused.mounts.settled(ino, deadline).await;
             }
             let (index, read) = loop {
-                let mended = store.wrong.mended.notified();
+                let mended = store.damage.repaired.notified();
                 let between = store.between_entries().await;
                 let index = fused.applied();
                 match fused.contents(&op) {
@@ -230,7 +230,7 @@ impl Fused {
         if let Ok(ino) = self.real(ino) {
             let last = offset.saturating_add(size.max(1) - 1);
             for extent in offset / EXTENT_BYTES..=last / EXTENT_BYTES {
-                self.mounts.store.wrong.report((ino, extent));
+                self.mounts.store.damage.report((ino, extent));
             }
         }
     }
@@ -260,10 +260,14 @@ impl Fused {
         let ino = self.real(ino)?;
         let size = self.applied_file(ino)?.map_or(0, |(size, _)| size);
         let count = count.min(2 * CHECKSUM_WINDOW);
-        let mut sums = self.mounts.store.sums(ino, block, count).map_err(|e| {
-            common::log_warn!(e, "inode {ino}: checksums");
-            FsError::Io
-        })?;
+        let mut sums = self
+            .mounts
+            .store
+            .checksums(ino, block, count)
+            .map_err(|e| {
+                common::log_warn!(e, "inode {ino}: checksums");
+                FsError::Io
+            })?;
         // The kernel may know of a size that is only foreseen, and would take a short read
         // for the end.  What fits no checksum fused reads through us, and that waits.
         let foreseen = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
@@ -321,7 +325,7 @@ impl Fused {
     /// The last entry that the state may show; of which the mounts perhaps have
     /// not been told yet.
     fn untold(&self) -> u64 {
-        let seen = self.mounts.store.shown();
+        let seen = self.mounts.store.visible_index();
         // Of an entry that waits for the disk they are told when it is over: that may
         // take days.  Till then a directory that it has removed may still have its name.
         match self.mounts.store.alarm() {
@@ -429,13 +433,13 @@ impl Fused {
             _ => self
                 .mounts
                 .store
-                .read_right(ino, offset, len)
+                .read_verified(ino, offset, len)
                 .map_err(|e| {
                     common::log_warn!(e, "inode {ino}: read");
                     FsError::Io
                 })?,
         };
-        let is_still = !self.mounts.store.log().placed().is_marked(ino)
+        let is_still = !self.mounts.store.log().indirect().is_marked(ino)
             || self.applied_file(ino)? == Some(file);
         Ok(read.filter(|_| is_still).map(Bytes::from))
     }

@@ -485,7 +485,9 @@ impl Fused {
             } => Op::Write {
                 ino: self.real(ino)?,
                 at: match append {
-                    true if self.mounts.store.level() >= indirect::SINCE => WriteAt::EndAt(offset),
+                    true if self.mounts.store.cluster_version() >= indirect::SINCE => {
+                        WriteAt::EndAt(offset)
+                    }
                     true => WriteAt::End,
                     false => WriteAt::Offset(offset),
                 },

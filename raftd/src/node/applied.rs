@@ -79,9 +79,9 @@ pub(super) fn tell_applied(
 /// Before a checkpoint can have that entry, or a crash would make this node the only
 /// one that knows the old directory.  It is rare enough to wait for the disk.
 fn give_up(peers: &Peers, node: NodeId, store: u64) {
-    let met = peers.me.store.met();
+    let met = peers.me.store.known_peers();
     // The next start does it again.
-    if let Err(e) = block_in_place(|| met.give_up(node, StoreId(store))) {
+    if let Err(e) = block_in_place(|| met.retire_store(node, StoreId(store))) {
         log_warn!(e, "peers");
     }
     peers.forget(node);
@@ -97,7 +97,7 @@ pub(super) fn remember(peers: &Peers) {
     };
     let (lost, members) = match read() {
         Ok(found) => found,
-        Err(e) if store.is_resyncing() || !store.can_forget() => {
+        Err(e) if store.is_resyncing() || !store.can_rejoin() => {
             log_warn!(e, "members");
             Default::default()
         }
@@ -113,24 +113,24 @@ pub(super) fn remember(peers: &Peers) {
         .into_iter()
         .filter(|(_, l)| l.step != ReplaceStep::Leaving);
     lost.for_each(|(store, l)| give_up(peers, l.node, store));
-    for (node, StoreId(lost)) in store.lost().into_iter().flatten() {
+    for (node, StoreId(lost)) in store.lost_peers().into_iter().flatten() {
         give_up(peers, node, lost);
-        peers.me.store.met().bury(node);
+        peers.me.store.known_peers().mark_removed(node);
     }
     for (node, member) in &members {
         learn(peers, *node, member);
     }
-    raise(peers, store.level());
+    raise(peers, store.cluster_version());
 }
 
 /// Before a checkpoint can have that entry; the next start does it again.
 fn learn(peers: &Peers, node: NodeId, member: &Member) {
-    let met = peers.me.store.met();
+    let met = peers.me.store.known_peers();
     if member.role == MemberRole::Removed {
-        met.bury(node);
+        met.mark_removed(node);
         return peers.remove(node);
     }
-    if let Err(e) = block_in_place(|| met.introduce(node, &member.identity)) {
+    if let Err(e) = block_in_place(|| met.pin_member(node, &member.identity)) {
         log_warn!(e, "peers");
     }
     peers.learn(
@@ -143,7 +143,7 @@ fn learn(peers: &Peers, node: NodeId, member: &Member) {
 /// An older release would not know what the log has from now on.  The next start does it
 /// again.
 fn raise(peers: &Peers, level: u16) {
-    if let Err(e) = block_in_place(|| peers.me.store.set_level(level)) {
+    if let Err(e) = block_in_place(|| peers.me.store.set_cluster_version(level)) {
         log_warn!(e, "identity");
     }
 }

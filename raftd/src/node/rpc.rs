@@ -60,7 +60,7 @@ impl Handler for Arc<Node> {
 fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
     match msg {
         PeerMsg::Ping | PeerMsg::Recall => false,
-        _ if store.forgotten().is_some() => true,
+        _ if store.rejoin_id().is_some() => true,
         PeerMsg::SumUp(_) | PeerMsg::Fetch(_) => store.is_resyncing() || store.is_witness(),
         // During a resync the node votes and takes heartbeats, but its log will be replaced.
         PeerMsg::Append(_)
@@ -108,7 +108,7 @@ async fn route(
         PeerMsg::Ping => PeerMsg::Pong(peers.own_status()),
         PeerMsg::Recall => PeerMsg::Recalled {
             had: peers.recall(peer),
-            agreed: node.consensus.store.known(),
+            agreed: node.consensus.store.known_committed(),
         },
         PeerMsg::EndReadLease(lease) => {
             node.consensus.leases.reading.end(lease);

@@ -86,7 +86,7 @@ impl Node {
         let replayed = store.clone();
         spawn(async move {
             if let Err(e) = replay.await {
-                block_in_place(|| replayed.forget_damaged_log());
+                block_in_place(|| replayed.quarantine_wal());
                 fatal!(e, "replay");
             }
         });
@@ -115,7 +115,7 @@ impl Node {
                 age: age.clone(),
                 known: match is_resyncing {
                     true => u64::MAX,
-                    false => known.max(store.taken_upto()),
+                    false => known.max(store.resync_upto()),
                 },
                 unsure,
             },
@@ -252,7 +252,7 @@ impl Node {
                 if self.stopping.load(Ordering::Relaxed) {
                     return;
                 }
-                block_in_place(|| self.consensus.store.forget_damaged_log());
+                block_in_place(|| self.consensus.store.quarantine_wal());
                 fatal_core(&self.consensus.raft);
             }
         }

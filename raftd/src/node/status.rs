@@ -66,7 +66,7 @@ impl Node {
             current: reached,
             age: self.age.get().map(|age| age.as_secs()),
             alarm: self.alarm(),
-            version: self.consensus.store.level(),
+            version: self.consensus.store.cluster_version(),
             newest_version: *VERSIONS.end(),
             bytes: statfs.bytes,
             bytes_free: statfs.bytes_free,
@@ -90,7 +90,7 @@ impl Node {
         if self.consensus.store.is_resyncing() {
             return Some(self.taken.to_string());
         }
-        let is_stalled = self.consensus.store.log().stats().standing;
+        let is_stalled = self.consensus.store.log().stats().stalled;
         let log = is_stalled
             .then_some(health::NO_ROOM)
             .or(self.health.alarm());
@@ -104,7 +104,7 @@ impl Node {
             .is_damaged()
             .then(|| ROT.to_string());
         let meta = self.consensus.store.meta().alarm().or(rot);
-        let wrong = match self.consensus.store.wrong.count() {
+        let wrong = match self.consensus.store.damage.count() {
             0 => None,
             n => Some(format!("contents: {n} megabytes wrong, not repaired yet")),
         };
@@ -268,7 +268,7 @@ impl Node {
             committed: m.local_committed.map_or(0, |id| id.index),
             applied,
             checkpoint: self.consensus.store.checkpointed().index().unwrap_or(0),
-            floor: self.consensus.store.floor(),
+            floor: self.consensus.store.compaction_index(),
             segments: stats.segments,
             spare: stats.spare,
             bytes: log.bytes(),

@@ -168,7 +168,7 @@ impl Peers {
         if id == self.me.node {
             return Standing::Stranger;
         }
-        if self.me.store.met().is_gone(id) {
+        if self.me.store.known_peers().is_removed(id) {
             return Standing::Gone;
         }
         let known = self

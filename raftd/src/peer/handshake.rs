@@ -56,7 +56,7 @@ use crate::env::net::TcpStream;
 use crate::env::task::block_in_place;
 use crate::fs::member;
 use crate::store::datadir::key::{self, PublicKey};
-use crate::store::datadir::known_peers::{Meeting, StoreId};
+use crate::store::datadir::known_peers::{PinResult, StoreId};
 use crate::store::Store;
 use crate::util::invalid;
 use bytes::Buf;
@@ -170,7 +170,7 @@ impl Identity {
         buf[24..32].copy_from_slice(&to.0.to_le_bytes());
         buf[32..32 + len].copy_from_slice(&name[..len]);
         buf[96..104].copy_from_slice(&self.store.id().0.to_le_bytes());
-        let known = self.store.met().store_of(to).map_or(0, |id| id.0);
+        let known = self.store.known_peers().store_of(to).map_or(0, |id| id.0);
         let known = no.unwrap_or(known);
         buf[104..112].copy_from_slice(&known.to_le_bytes());
         if let Some(key) = self.hmac_key() {
@@ -182,13 +182,13 @@ impl Identity {
     }
 
     fn lowest(&self) -> u16 {
-        self.store.level().max(*VERSIONS.start())
+        self.store.cluster_version().max(*VERSIONS.start())
     }
 
     /// What the other one has acknowledged since this one does not have, and never must
     /// it take its place.
     fn end_as_copy(&self) -> ! {
-        match block_in_place(|| self.store.never_again()) {
+        match block_in_place(|| self.store.mark_as_clone()) {
             Ok(()) => fatalx!("this is the copy of a node that runs: empty it, and join anew"),
             Err(e) => fatal!(e, "this is the copy of a node that runs"),
         }
@@ -247,7 +247,7 @@ impl Identity {
     /// they met.  To be asked of peers only: it remembers whom it has not met
     /// before.
     fn meet(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
-        let met = self.store.met();
+        let met = self.store.known_peers();
         if hello.store.0 == 0 {
             return Err(invalid("hello: no store"));
         }
@@ -277,17 +277,17 @@ impl Identity {
             ours if ours == self.store.id().0 => {}
             _ => return Err(invalid("it knows another data directory of this node")),
         }
-        let meet = || met.meet(hello.from, hello.store, key);
+        let meet = || met.verify_or_pin(hello.from, hello.store, key);
         let meeting = match known {
             true => meet(),
             false => block_in_place(meet),
         };
         match meeting? {
-            Meeting::First | Meeting::Again => Ok(()),
-            Meeting::AnotherStore => Err(invalid("it has another data directory than before")),
-            Meeting::Forgot => Err(invalid("it has lost its log: it is to be taken in again")),
-            Meeting::AnotherKey => Err(invalid("it has another key than before")),
-            Meeting::GivenUp => Err(invalid("its data directory was given up")),
+            PinResult::Pinned | PinResult::Matches => Ok(()),
+            PinResult::StoreMismatch => Err(invalid("it has another data directory than before")),
+            PinResult::LostState => Err(invalid("it has lost its log: it is to be taken in again")),
+            PinResult::KeyMismatch => Err(invalid("it has another key than before")),
+            PinResult::Retired => Err(invalid("its data directory was given up")),
         }
     }
 }
@@ -450,7 +450,11 @@ pub(crate) mod tests {
         }
 
         fn has_met(&self, node: u64) -> bool {
-            self.identity.store.met().store_of(NodeId(node)).is_some()
+            self.identity
+                .store
+                .known_peers()
+                .store_of(NodeId(node))
+                .is_some()
         }
     }
 
@@ -611,7 +615,7 @@ pub(crate) mod tests {
                 );
                 assert_eq!(greet(&b, NodeId(1), &a).await.0.is_ok(), is_accepted);
                 assert_eq!(greet(&a, NodeId(2), &b).await.1.is_ok(), is_accepted);
-                let pinned = b.identity.store.met().key_of(NodeId(1));
+                let pinned = b.identity.store.known_peers().key_of(NodeId(1));
                 assert_eq!(pinned, is_accepted.then_some(a.identity.key));
                 let impostor = migrated(1, store, None);
                 assert!(greet(&impostor, NodeId(2), &b).await.1.is_err());

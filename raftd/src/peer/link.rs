@@ -37,7 +37,7 @@ use super::Peers;
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::random::random_u64;
 use crate::env::task::spawn;
-use crate::store::datadir::known_peers::Met;
+use crate::store::datadir::known_peers::KnownPeers;
 use crate::util::Mutex;
 use common::fs::NodeId;
 use common::log_debug;
@@ -178,7 +178,13 @@ async fn keep(
                 pause = RETRY_MIN;
                 told.clear();
                 state.send_modify(|state| state.down = None);
-                let Err(e) = carry(&mut conn, &mut requests, &state, peers.me.store.met()).await;
+                let Err(e) = carry(
+                    &mut conn,
+                    &mut requests,
+                    &state,
+                    peers.me.store.known_peers(),
+                )
+                .await;
                 conn.abort();
                 e
             }
@@ -212,7 +218,7 @@ async fn carry(
     conn: &mut Conn,
     requests: &mut mpsc::Receiver<Request>,
     state: &watch::Sender<State>,
-    met: &Met,
+    met: &KnownPeers,
 ) -> io::Result<Infallible> {
     let (reader, writer, store) = (&mut conn.reader, &mut conn.writer, conn.store);
     let waiting = Mutex::<Waiting>::default();
@@ -238,7 +244,7 @@ async fn carry(
                     Request { msg, answer }
                 }
             };
-            if met.is_lost(store) {
+            if met.is_retired(store) {
                 return Err(lost());
             }
             if sends_keep_alives.load(Ordering::Relaxed) {

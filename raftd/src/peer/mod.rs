@@ -159,7 +159,7 @@ impl Peers {
             started: Instant::now(),
         };
         peers.reconf(nodes);
-        for (node, addr) in peers.me.store.met().addresses() {
+        for (node, addr) in peers.me.store.known_peers().addresses() {
             peers.learn(node, addr, false);
         }
         Arc::new(peers)
@@ -217,7 +217,7 @@ impl Peers {
 
     pub fn knows(&self, id: NodeId) -> bool {
         id != self.me.node
-            && !self.me.store.met().is_gone(id)
+            && !self.me.store.known_peers().is_removed(id)
             && self.table.lock().contains_key(&id)
     }
 
@@ -275,7 +275,7 @@ impl Peers {
     /// What that node has applied at least, this one or a peer.
     pub fn applied(&self, id: NodeId) -> u64 {
         match id == self.me.node {
-            true => self.me.store.agreed(),
+            true => self.me.store.committed(),
             false => self.table.lock().get(&id).map_or(0, |p| p.applied),
         }
     }

@@ -69,8 +69,8 @@ impl Peers {
         let store = &self.me.store;
         Pong {
             last_index: self.own_last_index(),
-            applied: store.agreed(),
-            floor: store.floor(),
+            applied: store.committed(),
+            floor: store.compaction_index(),
             sick: self.is_sick(),
             reach: self.reach(),
             digest: store.digests().last(),

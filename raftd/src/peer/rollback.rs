@@ -99,7 +99,7 @@ impl Peers {
     /// what this node cannot prove to have.
     pub fn counts(&self, id: NodeId, last: u64) -> bool {
         let had = self.recall(id);
-        last >= had || self.me.store.agreed() >= had
+        last >= had || self.me.store.committed() >= had
     }
 }
 

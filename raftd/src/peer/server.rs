@@ -193,7 +193,7 @@ impl Accepted {
     ) -> io::Result<Option<(RequestId, PeerMsg)>> {
         loop {
             if let Some(frame) = self.reader.parse()? {
-                if self.peers.me.store.met().is_lost(self.store) {
+                if self.peers.me.store.known_peers().is_retired(self.store) {
                     return Err(invalid("its data directory was given up"));
                 }
                 return Ok(Some(frame));

@@ -54,7 +54,7 @@ pub async fn answer(
                 continue;
             }
             // A log without room will not flush at all, and must not count for a quorum.
-            if !log.stats().standing {
+            if !log.stats().stalled {
                 return Some(Appended::UpTo(None));
             }
             if wait == FLUSH_WAIT {

@@ -305,7 +305,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
 
     /// Which of them the peer has proposed, and so has the bytes of.
     fn own(&self, req: &Append) -> BTreeSet<u32> {
-        if self.net.leases.peers.me.store.level() < OWN_SINCE {
+        if self.net.leases.peers.me.store.cluster_version() < OWN_SINCE {
             return BTreeSet::new();
         }
         let is_own = |entry: &Entry| match &entry.payload {

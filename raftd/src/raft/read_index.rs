@@ -171,7 +171,7 @@ async fn question(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     }
     let leader = leases.peers.control(leader)?;
     let wants_lease =
-        leases.reading.looks_much() && leases.peers.me.store.level() >= read_lease::SINCE;
+        leases.reading.looks_much() && leases.peers.me.store.cluster_version() >= read_lease::SINCE;
     let question = match wants_lease {
         true => PeerMsg::ReadMuch,
         false => PeerMsg::ReadIndex,

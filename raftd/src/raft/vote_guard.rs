@@ -34,7 +34,7 @@ pub fn may_vote(raft: &Raft, peers: &Peers, last: u64) -> bool {
 pub fn unmet(raft: &Raft, peers: &Peers) -> Vec<NodeId> {
     let m = raft.metrics();
     let m = m.borrow_watched();
-    let met = peers.me.store.met();
+    let met = peers.me.store.known_peers();
     if met.is_replaced(peers.me.node) {
         return Vec::new();
     }

@@ -52,5 +52,5 @@ pub(super) async fn replayed(store: &Store) {
 pub(super) fn is_replaying(store: &Store) -> bool {
     let last = [store.log().recovered().last, store.log().last()];
     let tail = last.map(|id| id.map_or(0, |id| id.index)).into_iter().min();
-    applied(store) < tail.unwrap_or(0).max(store.taken_upto())
+    applied(store) < tail.unwrap_or(0).max(store.resync_upto())
 }

@@ -34,7 +34,7 @@ use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
 use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, PeerMsg};
 use crate::raft::Consensus;
-use crate::store::damage::At;
+use crate::store::damage::ExtentId;
 use crate::store::Store;
 use crate::util::invalid;
 use common::checksum::{block_checksum, verify_blocks, UNKNOWN, UNVERIFIED};
@@ -49,19 +49,19 @@ pub(super) const SOON: Duration = Duration::from_millis(20);
 const DOUBT_MAX: Duration = Duration::from_secs(10);
 
 /// Whether these bytes of an extent have a checksum mismatch.  Unverified blocks have none.
-pub fn mismatches(store: &Store, (ino, extent): At, bytes: &io::Result<Vec<u8>>) -> bool {
+pub fn mismatches(store: &Store, (ino, extent): ExtentId, bytes: &io::Result<Vec<u8>>) -> bool {
     let bytes = match bytes {
         Ok(bytes) => bytes,
         Err(e) => return is_unreadable(e) || e.kind() == io::ErrorKind::NotFound,
     };
     let count = (bytes.len() as u64).div_ceil(BLOCK);
-    let known = store.sums(ino, extent * EXTENT_BYTES / BLOCK, count);
+    let known = store.checksums(ino, extent * EXTENT_BYTES / BLOCK, count);
     let mut blocks = bytes.chunks(BLOCK as usize).zip(known.unwrap_or_default());
     blocks.any(|(block, known)| known != UNVERIFIED && !verify_blocks(block, &[known]))
 }
 
 /// Whether an extent is corrupt on the disk.  Pauses apply, so that no write is half done.
-pub fn is_corrupt(store: &Store, at: At) -> bool {
+pub fn is_corrupt(store: &Store, at: ExtentId) -> bool {
     let (ino, extent) = at;
     let between = store.between_entries_blocking();
     if between.is_none() || store.is_witness() || store.is_resyncing() || is_replaying(store) {
@@ -71,7 +71,7 @@ pub fn is_corrupt(store: &Store, at: At) -> bool {
         let read = || {
             store
                 .data()
-                .read_disk(ino, extent * EXTENT_BYTES, len as usize)
+                .read_direct(ino, extent * EXTENT_BYTES, len as usize)
         };
         len > 0 && mismatches(store, at, &read())
     })
@@ -80,26 +80,26 @@ pub fn is_corrupt(store: &Store, at: At) -> bool {
 /// The task that repairs, for ever.
 pub async fn run(consensus: Consensus) {
     replayed(&consensus.store).await;
-    let wrong = &consensus.store.wrong;
+    let wrong = &consensus.store.damage;
     let mut last = None;
     loop {
         let at = match wrong.next(last) {
             Ok(at) => at,
             Err(Some(due)) => {
-                let _ = timeout_at(due, wrong.found.notified()).await;
+                let _ = timeout_at(due, wrong.reported.notified()).await;
                 continue;
             }
             Err(None) => {
-                wrong.found.notified().await;
+                wrong.reported.notified().await;
                 continue;
             }
         };
         last = Some(at);
         let (ino, extent) = at;
         match repair(&consensus, at).await {
-            Ok(Mended::Was) => wrong.end(at),
+            Ok(Mended::Was) => wrong.resolve(at),
             Ok(Mended::Is) => {
-                wrong.end(at);
+                wrong.resolve(at);
                 log_info!("inode {ino}: megabyte {extent} is right again");
             }
             Ok(Mended::Not) => sleep(SOON).await,
@@ -151,10 +151,10 @@ impl Found {
     }
 }
 
-fn find(store: &Store, (ino, extent): At) -> io::Result<Found> {
+fn find(store: &Store, (ino, extent): ExtentId) -> io::Result<Found> {
     let len = len(store, ino, extent)?;
     let blocks = u64::from(len).div_ceil(BLOCK);
-    let mut known = store.sums(ino, extent * EXTENT_BYTES / BLOCK, blocks)?;
+    let mut known = store.checksums(ino, extent * EXTENT_BYTES / BLOCK, blocks)?;
     known.resize(blocks as usize, UNKNOWN);
     let (mut sums, mut wrong) = (Vec::with_capacity(known.len()), Vec::new());
     for (n, known) in known.iter().enumerate() {
@@ -162,7 +162,7 @@ fn find(store: &Store, (ino, extent): At) -> io::Result<Found> {
         let (at, size) = (extent * EXTENT_BYTES + begin, BLOCK as usize);
         // Memory may have something else, and that is what others read.
         let (disk, memory) = (
-            store.data().read_disk(ino, at, size),
+            store.data().read_direct(ino, at, size),
             store.data().read(ino, at, size),
         );
         let rest = (u64::from(len) - begin).min(BLOCK) as usize;
@@ -208,12 +208,12 @@ pub(super) fn len(store: &Store, ino: InodeNo, extent: u64) -> io::Result<u32> {
     Ok(size.saturating_sub(extent * EXTENT_BYTES).min(EXTENT_BYTES) as u32)
 }
 
-async fn repair(consensus: &Consensus, at: At) -> io::Result<Mended> {
+async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<Mended> {
     let (store, (ino, extent)) = (&consensus.store, at);
     let after = match store.between_entries().await {
         Some(_between) => {
             block_in_place(|| store.recreate_missing(ino))?;
-            store.wrong.watch(at);
+            store.damage.watch(at);
             applied(store)
         }
         None => return Ok(Mended::Not),
@@ -226,14 +226,14 @@ async fn repair(consensus: &Consensus, at: At) -> io::Result<Mended> {
     if !found.is_unsure() && !is_replaying(store) {
         // A block that apply wrote while it was being read only seemed corrupt.
         let between = store.between_entries().await;
-        let written = store.wrong.written(at);
+        let written = store.damage.written(at);
         let is_corrupt = |n: &usize| !written.has(*n) && found.known.get(*n) != Some(&UNVERIFIED);
-        if between.is_some() && found.wrong.iter().any(is_corrupt) && store.wrong.confirm(at) {
+        if between.is_some() && found.wrong.iter().any(is_corrupt) && store.damage.confirm(at) {
             log_warnx!("inode {ino}: wrong checksum in megabyte {extent}");
         }
     }
     let is_alone = consensus.metrics().membership_config.nodes().count() < 2;
-    if is_alone || store.wrong.age(at) > DOUBT_MAX {
+    if is_alone || store.damage.age(at) > DOUBT_MAX {
         let Some(_between) = store.between_entries().await else {
             return Ok(Mended::Not);
         };
@@ -275,7 +275,7 @@ async fn repair(consensus: &Consensus, at: At) -> io::Result<Mended> {
     Err(last)
 }
 
-fn put(store: &Store, at: At, found: &Found, blocks: &Blocks) -> io::Result<Mended> {
+fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Result<Mended> {
     let (ino, extent) = at;
     if len(store, ino, extent)? != found.len {
         return Ok(Mended::Not);
@@ -285,7 +285,7 @@ fn put(store: &Store, at: At, found: &Found, blocks: &Blocks) -> io::Result<Mend
     if are.len() != found.known.len() {
         return Err(invalid("contents are shorter"));
     }
-    let (data, written) = (store.data(), store.wrong.written(at));
+    let (data, written) = (store.data(), store.damage.written(at));
     let (mut is_mended, mut is_whole, mut failed) = (false, true, None);
     for (n, (is, known)) in are.iter().zip(&found.known).enumerate() {
         let begin = n as u64 * BLOCK;
@@ -307,7 +307,7 @@ fn put(store: &Store, at: At, found: &Found, blocks: &Blocks) -> io::Result<Mend
             extent * EXTENT_BYTES / BLOCK + n as u64,
         );
         let own = || {
-            data.read_disk(ino, at, size)
+            data.read_direct(ino, at, size)
                 .map(|own| block_checksum(&own))
         };
         let is_own = match is {
@@ -326,24 +326,24 @@ fn put(store: &Store, at: At, found: &Found, blocks: &Blocks) -> io::Result<Mend
             Block::Zeros | Block::Given => false,
         };
         if is_own {
-            store.set_sums(ino, number, &[own()?])?;
+            store.set_checksums(ino, number, &[own()?])?;
             is_mended |= *known != UNVERIFIED;
             continue;
         }
         let mut block = given.to_vec();
         block.resize(size, 0);
-        match data.mend(ino, at, &block) {
+        match data.repair(ino, at, &block) {
             // A part of a block cannot be written where the rest cannot be read.
             Err(e) if is_unreadable(&e) => {
-                data.blank(ino, at)?;
-                data.mend(ino, at, &block)?;
+                data.zero_block(ino, at)?;
+                data.repair(ino, at, &block)?;
             }
             written => written?,
         }
         if size < BLOCK as usize {
             data.shorten(ino, at + size as u64)?;
         }
-        store.set_sums(ino, number, &[block_checksum(&given)])?;
+        store.set_checksums(ino, number, &[block_checksum(&given)])?;
         is_mended = true;
     }
     if let Some(why) = failed {

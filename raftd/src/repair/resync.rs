@@ -58,7 +58,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The task: waits until this node is left behind, or does what follows from that.
 pub async fn watch(consensus: &Consensus, progress: &Progress) {
     match consensus.store.is_resyncing() {
-        true => match consensus.store.forgotten() {
+        true => match consensus.store.rejoin_id() {
             Some(store) => rejoin(consensus, store.0).await,
             None => take_tree(consensus, progress).await,
         },
@@ -89,7 +89,7 @@ async fn damage(consensus: &Consensus) {
     let me = consensus.id();
     while consensus.store.meta().alarm().is_none() || !can_go(consensus, me) {
         if can_go(consensus, me) {
-            block_in_place(|| consensus.store.forget_damaged_log());
+            block_in_place(|| consensus.store.quarantine_wal());
         }
         sleep(RETRY).await;
     }

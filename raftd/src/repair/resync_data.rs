@@ -307,7 +307,7 @@ impl<'a> Taking<'a> {
         if let Some(file) = file.as_ref().filter(|file| file.extent == 0) {
             let data = self.consensus.store.data();
             data.truncate(file.ino, file.size)?;
-            data.forget_sums(file.ino)?;
+            data.clear_checksums(file.ino)?;
             self.unsynced_files += 1;
         }
         Ok(file)
@@ -329,7 +329,7 @@ impl<'a> Taking<'a> {
             let is_same = was.is_some_and(|was| {
                 was.data_version == inode.data_version && was.contents == inode.contents
             });
-            if is_same && self.consensus.store.data().has(ino) {
+            if is_same && self.consensus.store.data().exists(ino) {
                 files += 1;
                 blocks_same += blocks;
                 same.push(ino);
@@ -339,7 +339,7 @@ impl<'a> Taking<'a> {
                 ino,
                 size,
                 blocks,
-                is_here: self.consensus.store.data().has(ino),
+                is_here: self.consensus.store.data().exists(ino),
                 extent: 0,
                 done: 0,
             });
@@ -355,9 +355,9 @@ impl<'a> Taking<'a> {
     fn keep_sums(&self, same: &[InodeNo]) -> io::Result<()> {
         let store = &self.consensus.store;
         for ino in same {
-            let sums = store.sums(*ino, 0, IN_RECORD)?;
+            let sums = store.checksums(*ino, 0, IN_RECORD)?;
             if !sums.is_empty() {
-                store.put_sums(&self.new, *ino, 0, &sums)?;
+                store.put_checksums(&self.new, *ino, 0, &sums)?;
             }
         }
         match self.new.overlay_bytes() > LOAD {
@@ -376,7 +376,7 @@ impl<'a> Taking<'a> {
     /// From the disk: memory may have what never got there.
     fn sums(&self, ino: InodeNo, offset: u64, len: u64) -> (Vec<BlockSum>, Vec<u32>) {
         let data = self.consensus.store.data();
-        match data.read_disk(ino, offset, len as usize) {
+        match data.read_direct(ino, offset, len as usize) {
             Ok(bytes) => {
                 let blocks = bytes.chunks(BLOCK as usize);
                 blocks
@@ -475,7 +475,7 @@ impl<'a> Taking<'a> {
             sums.resize(next as usize, UNKNOWN);
             at = next;
         }
-        store.put_sums(&self.new, ino, asked.extent.extent * EXTENT_BLOCKS, &sums)
+        store.put_checksums(&self.new, ino, asked.extent.extent * EXTENT_BLOCKS, &sums)
     }
 
     /// No other node has them right.  This one may; otherwise whoever reads them gets an
@@ -526,7 +526,7 @@ impl<'a> Taking<'a> {
             fatal!(e, "resync");
         }
         let left = data.unlink(&dirty.dead);
-        data.bury(left);
+        data.queue_unlink(left);
         (self.unsynced_bytes, self.unsynced_files) = (0, 0);
     }
 }

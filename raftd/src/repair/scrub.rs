@@ -24,7 +24,7 @@ use crate::fs::inode::{self, Contents};
 use crate::fs::superblock;
 use crate::meta::digest::DigestSum;
 use crate::meta::{digest_of, Meta, MetaError, DIGEST, LAST_APPLIED, SCRUB_EXPORT};
-use crate::store::wal::{Checked, SegmentId};
+use crate::store::wal::{ScrubPos, SegmentId};
 use crate::store::Store;
 use common::checksum::{block_checksum, verify_blocks, UNKNOWN};
 use common::conf::Conf;
@@ -62,7 +62,7 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
         its_time(conf).await;
         if made > NEW_MAX {
             // No entry may come that brings them to the disk.
-            store.hurry_checkpoint();
+            store.trigger_checkpoint();
             made = 0;
         }
         // Most of them may be small, and nothing to look at.
@@ -94,11 +94,11 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
 /// wrong, what follows is in resync.rs as well.
 async fn look_at_log(store: &Store, conf: &watch::Receiver<Conf>) {
     let (mut after, mut at) = (SegmentId::default(), SegmentId::default());
-    let mut from = Checked::default();
+    let mut from = ScrubPos::default();
     while let Some((segment, last)) = store.log().next_segment(after) {
         let (id, began) = (segment.id(), Instant::now());
         if std::mem::replace(&mut at, id) != id {
-            from = Checked::default();
+            from = ScrubPos::default();
         }
         let next = match block_in_place(|| segment.check(from, last)) {
             Ok(next) => next,
@@ -221,26 +221,26 @@ async fn look(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usiz
     if len == 0 {
         return Ok((0, 0));
     }
-    store.wrong.look(at);
+    store.damage.begin_scrub(at);
     let (first, count) = (
         extent * EXTENT_BYTES / BLOCK,
         u64::from(len).div_ceil(BLOCK),
     );
     let read = block_in_place(|| {
-        let known = store.sums(ino, first, count)?;
+        let known = store.checksums(ino, first, count)?;
         let bytes = store
             .data()
-            .read_disk(ino, extent * EXTENT_BYTES, len as usize);
+            .read_direct(ino, extent * EXTENT_BYTES, len as usize);
         Ok::<_, io::Error>((known, bytes))
     });
     let between = store.between_entries().await;
-    let is_still = store.wrong.end_look() && between.is_some();
+    let is_still = store.damage.end_scrub() && between.is_some();
     let (mut known, bytes) = read?;
     if !is_still {
         return Ok((u64::from(len), 0));
     }
     let Some(bytes) = bytes.ok().filter(|bytes| verify_blocks(bytes, &known)) else {
-        store.wrong.report(at);
+        store.damage.report(at);
         return Ok((u64::from(len), 0));
     };
     known.resize(count as usize, UNKNOWN);
@@ -253,7 +253,7 @@ async fn look(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usiz
     if !is_new {
         return Ok((u64::from(len), 0));
     }
-    block_in_place(|| store.set_sums(ino, first, &known))?;
+    block_in_place(|| store.set_checksums(ino, first, &known))?;
     Ok((u64::from(len), SUMS_COST))
 }
 

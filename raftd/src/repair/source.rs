@@ -85,11 +85,11 @@ async fn new_loan(consensus: &Consensus, to: NodeId) -> Option<u64> {
     } = consensus;
     peers.lends(to);
     let index = read_index::read_index(raft, leases).await.unwrap_or(0);
-    let index = index.max(store.agreed());
+    let index = index.max(store.committed());
     let mut checkpoints = store.checkpoints();
     let made = async {
         while checkpoints.borrow_and_update().index().unwrap_or(0) < index {
-            store.hurry_checkpoint();
+            store.trigger_checkpoint();
             checkpoints.changed().await.ok()?;
         }
         Some(())
@@ -189,7 +189,7 @@ fn read(store: &Store, extent: &Extent, bytes: &mut Vec<u8>) -> io::Result<Vec<B
             let (blocks, known): (Vec<_>, Vec<_>) = blocks.unzip();
             Ok((blocks.concat(), known))
         }
-        found => Ok::<_, io::Error>((found?, store.sums(ino, offset / BLOCK, count as u64)?)),
+        found => Ok::<_, io::Error>((found?, store.checksums(ino, offset / BLOCK, count as u64)?)),
     };
     let (mut found, mut known) = read()?;
     if !verify_blocks(&found, &known) {
@@ -225,7 +225,7 @@ fn read(store: &Store, extent: &Extent, bytes: &mut Vec<u8>) -> io::Result<Vec<B
         });
     }
     if are.iter().any(|is| matches!(is, Block::Wrong(_))) {
-        store.wrong.report((ino, extent.extent));
+        store.damage.report((ino, extent.extent));
     }
     Ok(are)
 }

@@ -196,7 +196,7 @@ fn read_contents(
         let Extent { ino, offset, len } = extent;
         let (at, read) = (
             (ino, offset / EXTENT_BYTES),
-            store.data().read_disk(ino, offset, len),
+            store.data().read_direct(ino, offset, len),
         );
         let is_corrupt = blocks::mismatches(store, at, &read) && blocks::is_corrupt(store, at);
         let sum = match read {
@@ -277,7 +277,7 @@ pub async fn sum_up(store: Arc<Store>, node: NodeId, span: Span) -> Option<Summe
         let part = read(&store, node, &span.from, &span.to, MORE)?;
         for (key, sum) in part.items.iter().filter(|_| span.each) {
             if *sum == corrupt(node) && key.first() == Some(&CONTENTS) {
-                store.wrong.report(extent_at(key)?);
+                store.damage.report(extent_at(key)?);
             }
         }
         Ok::<_, MetaError>(Summed {

@@ -179,7 +179,7 @@ impl Crowd {
         }
         self.unsure = self.unsure.saturating_add(1);
         if self.unsure == 1 {
-            store.hurry_checkpoint();
+            store.trigger_checkpoint();
         }
         self.unsure <= UNSURE_LOOKS
     }
@@ -214,11 +214,17 @@ async fn look(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Roo
     let is_cow = store.data().is_cow();
     if is_cow {
         // Before apply is paused.  An error comes again below.
-        let _ = block_in_place(|| store.data().exact_room());
+        let _ = block_in_place(|| store.data().exact_free_space());
     }
     // What an entry takes is charged before the disk has it.
     let between = store.between_entries().await;
-    let measured = || io::Result::Ok((store.taken()?, store.data().room()?, store.taken()?));
+    let measured = || {
+        io::Result::Ok((
+            store.log_and_meta_bytes()?,
+            store.data().free_space()?,
+            store.log_and_meta_bytes()?,
+        ))
+    };
     let (taken, room, still) = match measured() {
         Ok(measured) => measured,
         Err(e) => {
@@ -236,8 +242,8 @@ async fn look(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Roo
     let tree = superblock::load(&store.meta().read()).ok()?;
     let limits = overwrite::load(&store.meta().read()).ok()?;
     let reserve = limits::reserve(conf.borrow().reserve, room.all);
-    let placed = store.log().placed().bytes();
-    let kept = reserve.saturating_add(room.short + placed);
+    let placed = store.log().indirect().bytes();
+    let kept = reserve.saturating_add(room.reserve_deficit + placed);
     // A disk that is full of contents still has room for names: half of the
     // reserve is theirs.
     let grows = map.growth.min(room.bytes.saturating_sub(reserve / 2));
@@ -258,7 +264,7 @@ async fn look(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Roo
         reserve,
         is_whole: between.is_some(),
         tree: files,
-        ours: (taken == still && store.data().is_settled()).then_some(ours),
+        ours: (taken == still && store.data().is_reclaimed()).then_some(ours),
         written: store.data().written(),
         budget: is_cow.then(|| overwrites::budget(room.bytes.saturating_sub(placed), reserve)),
         limits,

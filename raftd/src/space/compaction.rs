@@ -58,7 +58,7 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn move_floor(consensus: Consensus, log_limit: Arc<LogLimit>) {
     let logged = || {
         let stats = consensus.store.log().stats();
-        stats.written + stats.placed
+        stats.written + stats.indirect
     };
     let mut written = logged();
     let mut proposed = 0;
@@ -70,7 +70,7 @@ pub async fn move_floor(consensus: Consensus, log_limit: Arc<LogLimit>) {
         let Some(floor) = floor(&consensus, limit, &mut behind) else {
             continue;
         };
-        let now = consensus.store.floor().max(proposed);
+        let now = consensus.store.compaction_index().max(proposed);
         let bytes = logged();
         let enough = floor >= now.saturating_add(FLOOR_ENTRIES)
             || (floor > now && bytes.saturating_sub(written) >= FLOOR_BYTES);
@@ -219,7 +219,7 @@ fn floor(consensus: &Consensus, limit: u64, behind: &mut HashMap<NodeId, Behind>
 /// no disk has room for an entry.
 fn known_floor(consensus: &Consensus) -> u64 {
     let (peers, m) = (&consensus.peers, consensus.metrics());
-    let agreed = consensus.store.floor();
+    let agreed = consensus.store.compaction_index();
     // Those that learn as well.
     let members = m.membership_config.nodes();
     let everywhere = members.map(|(id, _)| peers.applied(*id)).min().unwrap_or(0);
@@ -243,9 +243,9 @@ pub async fn purge(consensus: Consensus) {
         let checkpoint = checkpoints.borrow_and_update().index().unwrap_or(0);
         let upto = checkpoint.min(known_floor(&consensus));
         let log = consensus.store.log();
-        if log.stats().standing {
+        if log.stats().stalled {
             // Apply waits for the log, and openraft for apply.
-            consensus.store.hurry_checkpoint();
+            consensus.store.trigger_checkpoint();
             if let Err(e) = log.release(upto) {
                 log_warn!(e, "log");
             }
@@ -275,7 +275,7 @@ async fn noticed(consensus: &Consensus, upto: u64) -> bool {
         return false;
     }
     let end = Instant::now() + NOTICE_TIMEOUT;
-    while Instant::now() < end && !consensus.store.log().stats().standing {
+    while Instant::now() < end && !consensus.store.log().stats().stalled {
         if has(metrics.borrow_watched().snapshot) {
             return true;
         }

@@ -50,7 +50,7 @@ pub async fn run(consensus: Consensus) {
     let mut done_with = None;
     loop {
         let recounts = recounted.is_none_or(|at| at.elapsed() > RECOUNT_INTERVAL);
-        let now = (consensus.store.agreed(), recounts);
+        let now = (consensus.store.committed(), recounts);
         let leads = consensus.raft.is_leader();
         let next = match leads && done_with != Some(now) {
             true => block_in_place(|| next(&consensus.store.meta().read(), recounts)),
@@ -103,7 +103,7 @@ fn next(v: &View<'_>, recounts: bool) -> Result<Vec<Op>, MetaError> {
 pub async fn sweep(store: Arc<Store>) {
     loop {
         tick(SWEEP_INTERVAL).await;
-        if !store.log().placed().is_empty() {
+        if !store.log().indirect().is_empty() {
             block_in_place(|| store.sweep());
         }
     }

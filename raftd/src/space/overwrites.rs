@@ -50,7 +50,7 @@ impl Reporter {
         limits: &OverwriteLimits,
         budget: Option<u64>,
     ) -> Vec<Op> {
-        if consensus.store.level() < SINCE {
+        if consensus.store.cluster_version() < SINCE {
             return Vec::new();
         }
         let peers = &consensus.peers;

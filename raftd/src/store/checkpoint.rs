@@ -88,10 +88,10 @@ const LOG_BYTES: u64 = 256 << 20;
 const LOG_ENTRIES: u64 = 500_000;
 /// What the log has placed in backing files.  That is on the disk already, and has to be
 /// copied if it is changed before the log is freed.
-const PLACED_BYTES: u64 = 32 << 20;
+const INDIRECT_BYTES: u64 = 32 << 20;
 /// For so long a dead file waits for that, and is looked at so often.
 const PURGE_MAX: Duration = Duration::from_secs(2);
-const PURGE_LOOK: Duration = Duration::from_millis(20);
+const PURGE_POLL: Duration = Duration::from_millis(20);
 /// Memory of the overlay; while it is committed there is another one, and LMDB
 /// has its changed pages in memory.
 const OVERLAY_BYTES: usize = 8 << 20;
@@ -105,23 +105,23 @@ const DEAD: &[u8] = b"!dead";
 
 /// What is asked of the thread.
 #[derive(Default)]
-pub(super) struct Asked {
-    state: Mutex<State>,
+pub(super) struct Trigger {
+    state: Mutex<TriggerState>,
     wake: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct TriggerState {
     entries: u64,
     bytes: u64,
-    placed: u64,
+    indirect: u64,
     due: bool,
     running: bool,
     stop: bool,
     waiting: Vec<oneshot::Sender<bool>>,
 }
 
-impl Asked {
+impl Trigger {
     /// One more entry has been applied.
     pub(super) fn count(&self, bytes: u64, overlay: usize) {
         let mut state = self.state.lock();
@@ -129,7 +129,7 @@ impl Asked {
         state.bytes += bytes;
         let due = state.entries >= LOG_ENTRIES
             || state.bytes >= LOG_BYTES
-            || state.placed >= PLACED_BYTES
+            || state.indirect >= INDIRECT_BYTES
             || overlay >= OVERLAY_BYTES;
         if due && !state.due {
             state.due = true;
@@ -138,18 +138,18 @@ impl Asked {
     }
 
     /// Apply has found so much of the next one in its place.
-    pub(super) fn count_placed(&self, bytes: u64) {
-        self.state.lock().placed += bytes;
+    pub(super) fn count_indirect(&self, bytes: u64) {
+        self.state.lock().indirect += bytes;
     }
 
     /// One is due, however little there is for it.
-    pub(super) fn hurry(&self) {
+    pub(super) fn set_due(&self) {
         self.state.lock().due = true;
         self.wake.notify_one();
     }
 
     /// Somebody wants one and waits; false if nobody makes any.
-    fn ask(&self, done: oneshot::Sender<bool>) -> bool {
+    fn add_waiter(&self, done: oneshot::Sender<bool>) -> bool {
         let mut state = self.state.lock();
         if state.running {
             state.waiting.push(done);
@@ -166,11 +166,11 @@ impl Asked {
     }
 
     /// Between two entries: what comes now is for the next checkpoint.
-    fn restart(&self) {
+    fn reset(&self) {
         let mut state = self.state.lock();
         state.entries = 0;
         state.bytes = 0;
-        state.placed = 0;
+        state.indirect = 0;
         state.due = false;
     }
 
@@ -215,7 +215,7 @@ pub struct Checkpoint {
 impl Checkpoint {
     pub fn start(store: Arc<Store>) -> io::Result<Checkpoint> {
         {
-            let mut state = store.asked.state.lock();
+            let mut state = store.trigger.state.lock();
             state.running = true;
             state.stop = false;
         }
@@ -231,7 +231,7 @@ impl Checkpoint {
     /// the thread has ended.
     pub async fn request(&self) -> bool {
         let (done, wait) = oneshot::channel();
-        if !self.store.asked.ask(done) {
+        if !self.store.trigger.add_waiter(done) {
             return false;
         }
         wait.await.unwrap_or(false)
@@ -239,21 +239,21 @@ impl Checkpoint {
 
     /// The last one, after openraft has stopped.  Blocks until it is made.
     pub fn shutdown(self) {
-        self.store.asked.state.lock().stop = true;
-        self.store.asked.wake.notify_one();
+        self.store.trigger.state.lock().stop = true;
+        self.store.trigger.wake.notify_one();
         let _ = self.thread.join();
     }
 }
 
 fn run(store: &Store) {
     loop {
-        let (waiting, stop) = store.asked.wait();
+        let (waiting, stop) = store.trigger.wait();
         let made = checkpoint(store);
         for done in waiting {
             let _ = done.send(made);
         }
         if stop {
-            store.asked.end();
+            store.trigger.end();
             return;
         }
     }
@@ -261,17 +261,17 @@ fn run(store: &Store) {
 
 fn checkpoint(store: &Store) -> bool {
     let began = Instant::now();
-    let at = store.at.blocking_lock();
+    let at = store.cursor.blocking_lock();
     if at.unfinished {
-        store.asked.postpone();
+        store.trigger.postpone();
         return false;
     }
     let position = at.position.clone();
     // Checksums of contents are made without an entry.
     let is_same = position.last_applied == store.checkpointed().last_applied;
     if is_same && store.meta.overlay_bytes() == 0 {
-        store.end_taking(&position);
-        store.asked.restart();
+        store.finish_resync_at(&position);
+        store.trigger.reset();
         return true;
     }
     let dirty = store.data.take_dirty();
@@ -279,7 +279,7 @@ fn checkpoint(store: &Store) -> bool {
     if !store.meta.freeze() {
         fatalx!("checkpoint: the last one is not committed");
     }
-    store.asked.restart();
+    store.trigger.reset();
     drop(at);
 
     store.syncing.store(true, Ordering::Relaxed);
@@ -290,7 +290,7 @@ fn checkpoint(store: &Store) -> bool {
     if !commit(store, &dirty.dead) {
         return false;
     }
-    let is_needed = |ino: &InodeNo| store.log.placed().has_pieces(*ino);
+    let is_needed = |ino: &InodeNo| store.log.indirect().has_ranges(*ino);
     let (needed, dead): (Vec<_>, Vec<_>) = dirty.dead.into_iter().partition(is_needed);
     let mut left = store.data.unlink(&dead);
     log_debug!(
@@ -300,11 +300,11 @@ fn checkpoint(store: &Store) -> bool {
     );
     store.publish(position);
     let end = Instant::now() + PURGE_MAX;
-    while needed.iter().any(is_needed) && Instant::now() < end && !store.asked.state.lock().stop {
-        sleep_blocking(PURGE_LOOK);
+    while needed.iter().any(is_needed) && Instant::now() < end && !store.trigger.state.lock().stop {
+        sleep_blocking(PURGE_POLL);
     }
     left.extend(store.data.unlink(&needed));
-    store.data.bury(left);
+    store.data.queue_unlink(left);
     // The overlay was large and in small pieces, and is gone now; and LMDB has
     // looked at pages that nobody will want for a while.
     common::sys::malloc::trim();
@@ -315,32 +315,37 @@ fn checkpoint(store: &Store) -> bool {
 /// Step 3.  A full disk is waited for; false if that is at the end, when the
 /// log has all of it.
 fn commit(store: &Store, dead: &[InodeNo]) -> bool {
-    let mut told = false;
+    let mut is_logged = false;
     loop {
-        let full = || store.data.exact_room().is_ok_and(|room| room.bytes == 0);
+        let full = || {
+            store
+                .data
+                .exact_free_space()
+                .is_ok_and(|room| room.bytes == 0)
+        };
         match store.meta.commit_frozen() {
             Ok(()) => break,
             Err(e) if e.is_full_disk(full()) => {
                 let e = reason(&e);
-                store.data.squeeze();
-                store.data.empty(dead);
-                if !std::mem::replace(&mut told, true) {
+                store.data.truncate_dead();
+                store.data.truncate_all(dead);
+                if !std::mem::replace(&mut is_logged, true) {
                     log_warnx!("checkpoint: {e}");
                 }
                 store.set_alarm(Some(format!("checkpoint: {e}")));
-                if store.asked.pause() {
+                if store.trigger.pause() {
                     return false;
                 }
             }
             // What the disk has changed others have as it was.
-            Err(e) if e.is_damage() && store.can_forget() => {
+            Err(e) if e.is_damage() && store.can_rejoin() => {
                 log_warn!(e, "checkpoint");
                 store.restart_to_resync()
             }
             Err(e) => fatal!(e, "checkpoint"),
         }
     }
-    if told {
+    if is_logged {
         store.set_alarm(None);
         log_info!("checkpoint goes on");
     }
@@ -360,7 +365,7 @@ fn put_dead(meta: &Meta, dead: &[InodeNo]) -> Result<(), MetaError> {
 }
 
 /// What the last checkpoint may have left to unlink.
-pub(super) fn dead(meta: &Meta) -> Result<Vec<InodeNo>, MetaError> {
+pub(super) fn load_dead(meta: &Meta) -> Result<Vec<InodeNo>, MetaError> {
     match meta.get_checkpointed(DEAD)? {
         Some(value) => meta::decode(&value, "dead files"),
         None => Ok(Vec::new()),

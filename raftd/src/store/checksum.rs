@@ -31,7 +31,7 @@
 //! node has the same there, or for some time none can tell.
 
 use super::data::Data;
-use super::data_path::sums_of;
+use super::data_path::checksum_file;
 use super::Store;
 use crate::env::file::is_unreadable;
 use crate::fs::extent::{self, EXTENT_BLOCKS, EXTENT_BYTES};
@@ -45,7 +45,7 @@ use std::io;
 
 /// Blocks whose checksums are in the record.
 pub const IN_RECORD: u64 = 16;
-const SUM: usize = 4;
+const SUM_LEN: usize = 4;
 
 fn key(ino: InodeNo) -> Vec<u8> {
     [BLOCK_CHECKSUMS, &ino.0.to_be_bytes()].concat()
@@ -59,7 +59,7 @@ fn record<'v>(v: &'v View<'_>, ino: InodeNo) -> io::Result<Option<&'v [u8]>> {
     }
 }
 
-fn number(bytes: &[u8]) -> u32 {
+fn decode_sum(bytes: &[u8]) -> u32 {
     bytes.try_into().map_or(UNKNOWN, u32::from_be_bytes)
 }
 
@@ -70,35 +70,46 @@ pub(super) struct Edges {
     from: u64,
     to: u64,
     /// BAD or UNVERIFIED.
-    wrong: [Option<(u64, u32)>; 2],
+    markers: [Option<(u64, u32)>; 2],
     /// That one is BAD was not known.
-    is_news: bool,
+    is_new_damage: bool,
 }
 
 impl Store {
-    fn checksums(&self) -> Checksums<'_> {
+    fn checksum_table(&self) -> ChecksumTable<'_> {
         let (meta, data) = (&self.meta, &self.data);
-        Checksums { meta, data }
+        ChecksumTable { meta, data }
     }
 
     /// Of so many blocks from that one on; fewer where the rest are not known.
-    pub fn sums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
-        self.checksums().sums(ino, from, count)
+    pub fn checksums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
+        self.checksum_table().checksums(ino, from, count)
     }
 
-    pub fn set_sums(&self, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
-        self.put_sums(&self.meta, ino, from, sums)
+    pub fn set_checksums(&self, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
+        self.put_checksums(&self.meta, ino, from, sums)
     }
 
     /// The same with the records in another database than that in use.
-    pub fn put_sums(&self, meta: &Meta, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
+    pub fn put_checksums(
+        &self,
+        meta: &Meta,
+        ino: InodeNo,
+        from: u64,
+        sums: &[u32],
+    ) -> io::Result<()> {
         let data = &self.data;
-        Checksums { meta, data }.put_sums(ino, from, sums)
+        ChecksumTable { meta, data }.put_checksums(ino, from, sums)
     }
 
     /// What there is of a file from there on, which begins with a block, unless it is
     /// not what was written, as far as that can be told.
-    pub fn read_right(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Option<Vec<u8>>> {
+    pub fn read_verified(
+        &self,
+        ino: InodeNo,
+        offset: u64,
+        len: usize,
+    ) -> io::Result<Option<Vec<u8>>> {
         let lead = offset % BLOCK;
         let whole = (lead as usize + len).next_multiple_of(BLOCK as usize);
         let first = offset / BLOCK;
@@ -106,7 +117,7 @@ impl Store {
             Err(e) if is_unreadable(&e) || e.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
-        let known = self.sums(ino, first, (whole as u64) / BLOCK)?;
+        let known = self.checksums(ino, first, (whole as u64) / BLOCK)?;
         if !checksum::verify_blocks(&bytes, &known) {
             return Ok(None);
         }
@@ -132,7 +143,7 @@ impl Store {
                 .div_ceil(BLOCK)
                 .saturating_sub(first)
                 .min(EXTENT_BLOCKS);
-            let mut sums = self.sums(ino, first, count)?;
+            let mut sums = self.checksums(ino, first, count)?;
             sums.resize(count as usize, UNKNOWN);
             // The checksums may be gone too, and without one the hole would pass for data.
             for (block, sum) in (0..).zip(&mut sums) {
@@ -140,13 +151,13 @@ impl Store {
                     *sum = BAD;
                 }
             }
-            self.set_sums(ino, first, &sums)?;
-            self.wrong.report((ino, extent));
+            self.set_checksums(ino, first, &sums)?;
+            self.damage.report((ino, extent));
         }
         // After a power cut the hole must not exist without these marks.
-        self.data.sync_sums(ino)?;
+        self.data.sync_checksums(ino)?;
         self.data.truncate(ino, size)?;
-        self.hurry_checkpoint();
+        self.trigger_checkpoint();
         log_warnx!("inode {ino}: backing file is missing");
         Ok(())
     }
@@ -155,7 +166,7 @@ impl Store {
     pub(super) fn edges(&self, op: &DataOp, len: u64, is_replay: bool) -> Option<Edges> {
         // Every backing file begins with a spill, also in a replay.
         let needs_file = !matches!(op, DataOp::Spill { .. } | DataOp::Remove { .. });
-        if needs_file && !self.data.has(op.ino()) {
+        if needs_file && !self.data.exists(op.ino()) {
             if let Err(e) = self.recreate_missing(op.ino()) {
                 log_warn!(e, "inode {}", op.ino());
             }
@@ -175,30 +186,33 @@ impl Store {
         let has_rest = || !self.data.read(ino, to, 1).is_ok_and(|rest| rest.is_empty());
         let first = is_part(from).then_some(from / BLOCK);
         let last = Some(to / BLOCK).filter(|last| Some(*last) != first);
-        let mark = |block: u64| Some((block, self.mark(ino, block, is_replay)?));
-        let last = last.filter(|_| is_part(to)).and_then(mark);
-        let wrong = [first.and_then(mark), last.filter(|_| has_rest())];
-        let is_new = |(block, mark): (u64, u32)| {
-            mark == BAD && self.sums(ino, block, 1).is_ok_and(|sums| sums != [BAD])
+        let marker = |block: u64| Some((block, self.damage_marker(ino, block, is_replay)?));
+        let last = last.filter(|_| is_part(to)).and_then(marker);
+        let markers = [first.and_then(marker), last.filter(|_| has_rest())];
+        let is_new = |(block, marker): (u64, u32)| {
+            marker == BAD
+                && self
+                    .checksums(ino, block, 1)
+                    .is_ok_and(|sums| sums != [BAD])
         };
-        let is_news = wrong.into_iter().flatten().any(is_new);
+        let is_new_damage = markers.into_iter().flatten().any(is_new);
         Some(Edges {
             from,
             to,
-            wrong,
-            is_news,
+            markers,
+            is_new_damage,
         })
     }
 
     /// What has to stand in place of the checksum of a block that is changed in part, if
     /// it is not what was written.  One that the disk cannot read it cannot write in part
     /// either: it becomes zeros.
-    fn mark(&self, ino: InodeNo, block: u64, is_replay: bool) -> Option<u32> {
-        let known = self.sums(ino, block, 1).unwrap_or_default();
-        let is_right = match self.data.read(ino, block * BLOCK, BLOCK as usize) {
+    fn damage_marker(&self, ino: InodeNo, block: u64, is_replay: bool) -> Option<u32> {
+        let known = self.checksums(ino, block, 1).unwrap_or_default();
+        let is_intact = match self.data.read(ino, block * BLOCK, BLOCK as usize) {
             Ok(bytes) => checksum::verify_blocks(&bytes, &known),
             Err(e) if is_unreadable(&e) => {
-                if let Err(e) = self.data.blank(ino, block * BLOCK) {
+                if let Err(e) = self.data.zero_block(ino, block * BLOCK) {
                     log_warn!(e, "inode {ino}");
                 }
                 return Some(BAD);
@@ -207,7 +221,7 @@ impl Store {
             Err(_) => !matches!(known[..], [BAD | UNVERIFIED]),
         };
         match known.first() {
-            _ if is_right => None,
+            _ if is_intact => None,
             Some(known @ (&BAD | &UNVERIFIED)) => Some(*known),
             _ if is_replay => Some(UNVERIFIED),
             _ => Some(BAD),
@@ -215,33 +229,39 @@ impl Store {
     }
 
     /// To be called after it.
-    pub(super) fn sum_up(&self, op: &DataOp, edges: Edges, bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn update_checksums(
+        &self,
+        op: &DataOp,
+        edges: Edges,
+        bytes: &[u8],
+    ) -> io::Result<()> {
         let Edges {
             from,
             to,
-            wrong,
-            is_news,
+            markers,
+            is_new_damage,
         } = edges;
         let ino = match op {
             DataOp::Write { ino, offset } => {
-                self.sum_bytes(*ino, *offset, bytes)?;
+                self.checksum_write(*ino, *offset, bytes)?;
                 *ino
             }
             DataOp::Spill { ino, contents } => {
-                self.checksums().cut_sums(*ino, contents.len() as u64)?;
-                self.sum_bytes(*ino, 0, contents)?;
+                self.checksum_table()
+                    .truncate_checksums(*ino, contents.len() as u64)?;
+                self.checksum_write(*ino, 0, contents)?;
                 *ino
             }
             DataOp::Truncate { ino, size } => {
-                self.checksums().cut_sums(*ino, *size)?;
-                self.sum_edge(*ino, *size)?;
+                self.checksum_table().truncate_checksums(*ino, *size)?;
+                self.checksum_edge(*ino, *size)?;
                 *ino
             }
             DataOp::Zero { ino, .. } => {
-                self.checksums()
-                    .forget_sums(*ino, from.div_ceil(BLOCK), to / BLOCK)?;
-                self.sum_edge(*ino, from)?;
-                self.sum_edge(*ino, to)?;
+                self.checksum_table()
+                    .clear_checksums(*ino, from.div_ceil(BLOCK), to / BLOCK)?;
+                self.checksum_edge(*ino, from)?;
+                self.checksum_edge(*ino, to)?;
                 *ino
             }
             DataOp::Remove { ino } => {
@@ -251,20 +271,20 @@ impl Store {
             }
             DataOp::Reserve { .. } => return Ok(()),
         };
-        self.wrong.touch(ino, from, to);
-        for (block, mark) in wrong.into_iter().flatten() {
-            self.set_sums(ino, block, &[mark])?;
-            self.wrong.report((ino, block * BLOCK / EXTENT_BYTES));
+        self.damage.touch(ino, from, to);
+        for (block, marker) in markers.into_iter().flatten() {
+            self.set_checksums(ino, block, &[marker])?;
+            self.damage.report((ino, block * BLOCK / EXTENT_BYTES));
         }
-        if is_news {
+        if is_new_damage {
             // A replay knows it only from there.
-            self.hurry_checkpoint();
+            self.trigger_checkpoint();
         }
         Ok(())
     }
 
     /// These bytes have been written there.
-    fn sum_bytes(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn checksum_write(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
         let blocks = offset / BLOCK..end.div_ceil(BLOCK);
         let mut sums = Vec::with_capacity((blocks.end - blocks.start) as usize);
@@ -279,44 +299,45 @@ impl Store {
                 None => block_checksum(&self.data.read(ino, at, BLOCK as usize)?),
             });
         }
-        self.set_sums(ino, blocks.start, &sums)
+        self.set_checksums(ino, blocks.start, &sums)
     }
 
     /// The block of that byte has been changed from there on, or up to there.
-    fn sum_edge(&self, ino: InodeNo, at: u64) -> io::Result<()> {
+    fn checksum_edge(&self, ino: InodeNo, at: u64) -> io::Result<()> {
         let block = at / BLOCK;
-        let is_known = || Ok::<_, io::Error>(self.sums(ino, block, 1)?.first() > Some(&UNKNOWN));
+        let is_known =
+            || Ok::<_, io::Error>(self.checksums(ino, block, 1)?.first() > Some(&UNKNOWN));
         if at.is_multiple_of(BLOCK) || !is_known()? {
             return Ok(());
         }
         let bytes = self.data.read(ino, block * BLOCK, BLOCK as usize)?;
-        self.set_sums(ino, block, &[block_checksum(&bytes)])
+        self.set_checksums(ino, block, &[block_checksum(&bytes)])
     }
 }
 
 /// The checksums in a database and beside the backing files.
-pub(super) struct Checksums<'a> {
+pub(super) struct ChecksumTable<'a> {
     pub meta: &'a Meta,
     pub data: &'a Data,
 }
 
-impl Checksums<'_> {
+impl ChecksumTable<'_> {
     /// Of so many blocks from that one on; fewer where the rest are not known.
-    pub fn sums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
+    pub fn checksums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
         let mut found = Vec::new();
         if from < IN_RECORD {
             let meta = self.meta.read();
             let record = record(&meta, ino)?.unwrap_or_default();
-            let record = record.chunks(SUM).map(number);
+            let record = record.chunks(SUM_LEN).map(decode_sum);
             found.extend(record.skip(from as usize).take(count as usize));
         }
         let (first, end) = (from.max(IN_RECORD), from.saturating_add(count));
-        if first < end && self.has_more_sums(ino) {
+        if first < end && self.has_checksum_file(ino) {
             found.resize((first - from) as usize, UNKNOWN);
-            let at = (first - IN_RECORD).saturating_mul(SUM as u64);
-            let len = (end - first) as usize * SUM;
-            match self.data.read(sums_of(ino), at, len) {
-                Ok(bytes) => found.extend(bytes.chunks(SUM).map(number)),
+            let at = (first - IN_RECORD).saturating_mul(SUM_LEN as u64);
+            let len = (end - first) as usize * SUM_LEN;
+            match self.data.read(checksum_file(ino), at, len) {
+                Ok(bytes) => found.extend(bytes.chunks(SUM_LEN).map(decode_sum)),
                 // Lost checksums are recomputed.
                 Err(e) if is_unreadable(&e) => {}
                 Err(e) => return Err(e),
@@ -325,33 +346,33 @@ impl Checksums<'_> {
         Ok(found)
     }
 
-    fn has_more_sums(&self, ino: InodeNo) -> bool {
-        self.data.has(sums_of(ino))
+    fn has_checksum_file(&self, ino: InodeNo) -> bool {
+        self.data.exists(checksum_file(ino))
     }
 
-    pub fn put_sums(&self, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
+    pub fn put_checksums(&self, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
         let in_record = IN_RECORD.saturating_sub(from).min(sums.len() as u64) as usize;
         let (first, rest) = sums.split_at(in_record);
         if !first.is_empty() {
             let mut meta = self.meta.write();
             let mut value = record(&meta, ino)?.unwrap_or_default().to_vec();
-            let at = from as usize * SUM;
-            let end = at + first.len() * SUM;
+            let at = from as usize * SUM_LEN;
+            let end = at + first.len() * SUM_LEN;
             value.resize(value.len().max(end), 0);
             let into = value.get_mut(at..end).unwrap_or_default();
-            for (into, sum) in into.chunks_mut(SUM).zip(first) {
+            for (into, sum) in into.chunks_mut(SUM_LEN).zip(first) {
                 into.copy_from_slice(&sum.to_be_bytes());
             }
             meta.put(&key(ino), value);
         }
         if !rest.is_empty() {
-            let at = (from.max(IN_RECORD) - IN_RECORD) * SUM as u64;
+            let at = (from.max(IN_RECORD) - IN_RECORD) * SUM_LEN as u64;
             let bytes: Vec<u8> = rest.iter().flat_map(|sum| sum.to_be_bytes()).collect();
-            let into = sums_of(ino);
+            let into = checksum_file(ino);
             match self.data.write(into, at, &bytes) {
                 Err(e) if is_unreadable(&e) => {
                     for block in at / BLOCK..(at + bytes.len() as u64).div_ceil(BLOCK) {
-                        self.data.blank(into, block * BLOCK)?;
+                        self.data.zero_block(into, block * BLOCK)?;
                     }
                     self.data.write(into, at, &bytes)?;
                 }
@@ -362,18 +383,20 @@ impl Checksums<'_> {
     }
 
     /// The file has that size.
-    pub fn cut_sums(&self, ino: InodeNo, size: u64) -> io::Result<()> {
+    pub fn truncate_checksums(&self, ino: InodeNo, size: u64) -> io::Result<()> {
         let blocks = size.div_ceil(BLOCK);
-        self.forget_sums(ino, blocks, u64::MAX)?;
-        if self.has_more_sums(ino) {
-            let len = blocks.saturating_sub(IN_RECORD) * SUM as u64;
-            self.over_bad(ino, [len, len], || self.data.truncate(sums_of(ino), len))?;
+        self.clear_checksums(ino, blocks, u64::MAX)?;
+        if self.has_checksum_file(ino) {
+            let len = blocks.saturating_sub(IN_RECORD) * SUM_LEN as u64;
+            self.retry_unreadable(ino, [len, len], || {
+                self.data.truncate(checksum_file(ino), len)
+            })?;
         }
         Ok(())
     }
 
     /// Of blocks that have become holes.
-    pub fn forget_sums(&self, ino: InodeNo, from: u64, to: u64) -> io::Result<()> {
+    pub fn clear_checksums(&self, ino: InodeNo, from: u64, to: u64) -> io::Result<()> {
         if from >= to {
             return Ok(());
         }
@@ -381,17 +404,20 @@ impl Checksums<'_> {
             let mut meta = self.meta.write();
             let value = record(&meta, ino)?.map(<[u8]>::to_vec);
             if let Some(mut value) = value {
-                let end = (to.min(IN_RECORD) as usize * SUM).min(value.len());
-                let start = (from as usize * SUM).min(end);
+                let end = (to.min(IN_RECORD) as usize * SUM_LEN).min(value.len());
+                let start = (from as usize * SUM_LEN).min(end);
                 value.get_mut(start..end).unwrap_or_default().fill(0);
                 meta.put(&key(ino), value);
             }
         }
-        if to > IN_RECORD && to < u64::MAX && self.has_more_sums(ino) {
+        if to > IN_RECORD && to < u64::MAX && self.has_checksum_file(ino) {
             let from = from.max(IN_RECORD) - IN_RECORD;
-            let (at, len) = (from * SUM as u64, (to - IN_RECORD - from) * SUM as u64);
-            self.over_bad(ino, [at, at + len], || {
-                self.data.zero(sums_of(ino), at, len)
+            let (at, len) = (
+                from * SUM_LEN as u64,
+                (to - IN_RECORD - from) * SUM_LEN as u64,
+            );
+            self.retry_unreadable(ino, [at, at + len], || {
+                self.data.zero(checksum_file(ino), at, len)
             })?;
         }
         Ok(())
@@ -399,7 +425,7 @@ impl Checksums<'_> {
 
     /// Changes a file of checksums, also where the disk cannot read the blocks in which
     /// that begins and ends: then these are zeros, which say nothing.
-    fn over_bad(
+    fn retry_unreadable(
         &self,
         ino: InodeNo,
         edges: [u64; 2],
@@ -408,7 +434,8 @@ impl Checksums<'_> {
         match change() {
             Err(e) if is_unreadable(&e) => {
                 for at in edges {
-                    self.data.blank(sums_of(ino), at / BLOCK * BLOCK)?;
+                    self.data
+                        .zero_block(checksum_file(ino), at / BLOCK * BLOCK)?;
                 }
                 change()
             }

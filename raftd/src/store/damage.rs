@@ -28,13 +28,13 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// An extent of a file.
-pub type At = (InodeNo, u64);
+pub type ExtentId = (InodeNo, u64);
 
 /// Those of an extent that have been written, a bit each.
 #[derive(Clone, Copy, Default)]
-pub struct Written([u64; 4]);
+pub struct WrittenBlocks([u64; 4]);
 
-impl Written {
+impl WrittenBlocks {
     pub fn has(&self, block: usize) -> bool {
         self.0
             .get(block / 64)
@@ -51,9 +51,9 @@ impl Written {
 }
 
 #[derive(Clone, Copy)]
-struct Extent {
+struct SuspectExtent {
     /// Since somebody repairs it.
-    written: Written,
+    written: WrittenBlocks,
     /// Repair has read it and found a checksum mismatch.
     is_corrupt: bool,
     since: Instant,
@@ -62,11 +62,11 @@ struct Extent {
     due: Instant,
 }
 
-impl Extent {
-    fn new() -> Extent {
+impl SuspectExtent {
+    fn new() -> SuspectExtent {
         let now = Instant::now();
-        Extent {
-            written: Written::default(),
+        SuspectExtent {
+            written: WrittenBlocks::default(),
             is_corrupt: false,
             since: now,
             reported: now,
@@ -77,27 +77,27 @@ impl Extent {
 
 /// Extents that are wrong, or may be, and who waits for them.
 #[derive(Default)]
-pub struct Wrong {
-    extents: Mutex<BTreeMap<At, Extent>>,
+pub struct DamageMap {
+    extents: Mutex<BTreeMap<ExtentId, SuspectExtent>>,
     /// One that is looked at, and whether something was written there since.
-    looked: Mutex<Option<(At, bool)>>,
-    pub found: Notify,
+    scrubbed: Mutex<Option<(ExtentId, bool)>>,
+    pub reported: Notify,
     /// Some are right again.
-    pub mended: Notify,
+    pub repaired: Notify,
 }
 
-impl Wrong {
+impl DamageMap {
     /// Queues an extent for repair, which decides whether it is corrupt.
-    pub fn report(&self, at: At) {
+    pub fn report(&self, at: ExtentId) {
         let mut extents = self.extents.lock();
-        let extent = extents.entry(at).or_insert_with(Extent::new);
+        let extent = extents.entry(at).or_insert_with(SuspectExtent::new);
         extent.reported = Instant::now();
         extent.due = extent.due.min(extent.reported + RETRY_MIN);
-        self.found.notify_one();
+        self.reported.notify_one();
     }
 
     /// The next extent that is due, round robin.  Otherwise when the first one will be.
-    pub fn next(&self, after: Option<At>) -> Result<At, Option<Instant>> {
+    pub fn next(&self, after: Option<ExtentId>) -> Result<ExtentId, Option<Instant>> {
         let (extents, now) = (self.extents.lock(), Instant::now());
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut all = extents
@@ -110,7 +110,7 @@ impl Wrong {
     }
 
     /// Repair has failed.  The longer nobody has asked for the extent, the later it retries.
-    pub fn postpone(&self, at: At) {
+    pub fn postpone(&self, at: ExtentId) {
         if let Some(extent) = self.extents.lock().get_mut(&at) {
             let pause = (extent.reported.elapsed() / 16).clamp(RETRY_MIN, RETRY_MAX);
             extent.due = Instant::now() + pause;
@@ -118,7 +118,7 @@ impl Wrong {
     }
 
     /// Marks a reported extent as corrupt.  Returns true the first time.
-    pub fn confirm(&self, at: At) -> bool {
+    pub fn confirm(&self, at: ExtentId) -> bool {
         let mut extents = self.extents.lock();
         let extent = extents.get_mut(&at);
         extent.is_some_and(|extent| !std::mem::replace(&mut extent.is_corrupt, true))
@@ -131,45 +131,45 @@ impl Wrong {
     }
 
     /// What is written there from now on is to be noticed.
-    pub fn watch(&self, at: At) {
+    pub fn watch(&self, at: ExtentId) {
         let mut extents = self.extents.lock();
-        extents.entry(at).or_insert_with(Extent::new).written = Written::default();
+        extents.entry(at).or_insert_with(SuspectExtent::new).written = WrittenBlocks::default();
     }
 
-    pub fn written(&self, at: At) -> Written {
+    pub fn written(&self, at: ExtentId) -> WrittenBlocks {
         let extents = self.extents.lock();
         let extent = extents.get(&at);
-        extent.map_or_else(Written::default, |extent| extent.written)
+        extent.map_or_else(WrittenBlocks::default, |extent| extent.written)
     }
 
     /// For how long it has been so.
-    pub fn age(&self, at: At) -> Duration {
+    pub fn age(&self, at: ExtentId) -> Duration {
         let extents = self.extents.lock();
         let extent = extents.get(&at);
         extent.map_or(Duration::ZERO, |extent| extent.since.elapsed())
     }
 
-    pub fn end(&self, at: At) {
+    pub fn resolve(&self, at: ExtentId) {
         self.extents.lock().remove(&at);
-        self.mended.notify_waiters();
+        self.repaired.notify_waiters();
     }
 
     /// The same of one that nothing is known against, one at a time.
-    pub fn look(&self, at: At) {
-        *self.looked.lock() = Some((at, false));
+    pub fn begin_scrub(&self, at: ExtentId) {
+        *self.scrubbed.lock() = Some((at, false));
     }
 
     /// Whether nothing was written there.
-    pub fn end_look(&self) -> bool {
-        let looked = self.looked.lock().take();
-        looked.is_some_and(|(_, is_written)| !is_written)
+    pub fn end_scrub(&self) -> bool {
+        let scrubbed = self.scrubbed.lock().take();
+        scrubbed.is_some_and(|(_, is_written)| !is_written)
     }
 
     /// All from that byte on, up to another one.
     pub(super) fn touch(&self, ino: InodeNo, from: u64, to: u64) {
         let touched = (ino, from / EXTENT_BYTES)..=(ino, to / EXTENT_BYTES);
         if let Some((_, is)) = self
-            .looked
+            .scrubbed
             .lock()
             .as_mut()
             .filter(|(at, _)| touched.contains(at))

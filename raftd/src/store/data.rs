@@ -38,8 +38,8 @@
 mod ffs;
 
 use super::cow;
-use super::data_path::{backing_path, dir_of, sums_of};
-use super::indirect::{Placed, Turn};
+use super::data_path::{backing_path, checksum_file, dir_of};
+use super::indirect::{FileGuard, IndirectWrites};
 use super::limits::apply_reserve;
 use crate::env::file::{self, open_retrying, read_full, sync_dir, write_zeros};
 use crate::fs::DataOp;
@@ -50,18 +50,17 @@ use common::sys::fskind::FsKind;
 use common::{log_warn, log_warnx};
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File, OpenOptions};
-use std::io;
-use std::mem;
 use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::{io, mem};
 
 /// The disk is asked for its room after so many bytes, a file counting as
 /// one block more.
-const ASK_ROOM: u64 = 1 << 20;
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// XFS reserves up to the size of a growing file behind its end.  With fewer free bytes than
 /// this that is prevented, because the cluster counts on the space.
 const XFS_LOW: u64 = 1 << 30;
@@ -84,30 +83,30 @@ pub struct Dirty {
 
 /// What the disk can still take, the reserve left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct FreeSpace {
     pub bytes: u64,
     /// What is missing of the reserve.
-    pub short: u64,
+    pub reserve_deficit: u64,
     pub inodes: u64,
     /// Of the whole file system, in use or not.
     pub all: u64,
 }
 
-struct Open {
+struct OpenFile {
     file: Arc<File>,
     used: u64,
 }
 
 #[derive(Default)]
-struct Files {
-    open: HashMap<InodeNo, Open>,
+struct FileTable {
+    open: HashMap<InodeNo, OpenFile>,
     /// Counts uses, to find the file that was not used for longest.
     uses: u64,
     dirty: Dirty,
     /// A checkpoint is about to unlink files.
-    dying: bool,
+    is_unlinking: bool,
     /// Bytes written since the disk was asked for its room.
-    unasked: u64,
+    unchecked: u64,
 }
 
 pub struct Data {
@@ -126,8 +125,8 @@ pub struct Data {
     open_max: usize,
     /// Writes stop before the disk is full.
     keep_reserve: AtomicBool,
-    files: Mutex<Files>,
-    placed: Arc<Placed>,
+    files: Mutex<FileTable>,
+    indirect: Arc<IndirectWrites>,
 }
 
 impl Data {
@@ -139,7 +138,7 @@ impl Data {
         sync_dir(dir)
     }
 
-    pub fn open(dir: &Path, open_max: usize, placed: Arc<Placed>) -> io::Result<Data> {
+    pub fn open(dir: &Path, open_max: usize, indirect: Arc<IndirectWrites>) -> io::Result<Data> {
         let root = File::open(dir)?;
         Ok(Data {
             dir: dir.to_owned(),
@@ -151,7 +150,7 @@ impl Data {
             open_max,
             keep_reserve: AtomicBool::new(true),
             files: Mutex::default(),
-            placed,
+            indirect,
         })
     }
 
@@ -178,32 +177,32 @@ impl Data {
 
     /// As many bytes, from the disk itself where the system can, and not from memory;
     /// zeros where the file has none.
-    pub fn read_disk(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        let mut bytes = file::read_disk(&self.path(ino), offset, len)?;
+    pub fn read_direct(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = file::read_direct(&self.path(ino), offset, len)?;
         bytes.resize(len, 0);
         Ok(bytes)
     }
 
     /// Does that to a file whose inode had that size before the entry.  Answers how many
     /// of the bytes the log had placed there.
-    pub fn apply(&self, op: &DataOp, was: u64, bytes: &[u8]) -> io::Result<u64> {
+    pub fn apply(&self, op: &DataOp, old_size: u64, bytes: &[u8]) -> io::Result<u64> {
         match *op {
             DataOp::Write { ino, offset } => {
-                self.ask_room(bytes.len() as u64)?;
-                let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
-                turn.grow(&file, was, offset..offset + bytes.len() as u64)?;
+                self.account_write(bytes.len() as u64)?;
+                let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+                guard.grow(&file, old_size, offset..offset + bytes.len() as u64)?;
                 let len = bytes.len() as u64;
-                if offset + len > was && self.allocates.load(Ordering::Relaxed) {
+                if offset + len > old_size && self.allocates.load(Ordering::Relaxed) {
                     // The write reports what is wrong.
                     let _ = preallocate(&*file, offset, len);
                 }
                 let range = offset..offset + len;
-                return self.change(ino, &file, range, || turn.write(&file, offset, bytes));
+                return self.change(ino, &file, range, || guard.write(&file, offset, bytes));
             }
             DataOp::Truncate { ino, size } => {
-                let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
-                turn.grow(&file, was, size..size)?;
-                self.change(ino, &file, size..size, || turn.truncate(&file, size))?;
+                let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+                guard.grow(&file, old_size, size..size)?;
+                self.change(ino, &file, size..size, || guard.truncate(&file, size))?;
             }
             DataOp::Spill { ino, ref contents } => self.spill(ino, contents)?,
             DataOp::Zero { ino, offset, len } => self.zero(ino, offset, len)?,
@@ -215,7 +214,9 @@ impl Data {
             } => {
                 // Not only with the Truncate behind this: a cut would take the room away.
                 let (file, end) = (self.writable(ino)?, offset + len);
-                self.placed.turn(ino).grow(&file, was, end..end)?;
+                self.indirect
+                    .lock_file(ino)
+                    .grow(&file, old_size, end..end)?;
                 self.reserve(ino, offset, len, blocks)?;
             }
             DataOp::Remove { ino } => self.remove(ino),
@@ -226,26 +227,26 @@ impl Data {
     /// Writes in place.  A hole is left before `offset` if the file is
     /// shorter.
     pub fn write(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.ask_room(bytes.len() as u64)?;
-        let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
+        self.account_write(bytes.len() as u64)?;
+        let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
         let range = offset..offset + bytes.len() as u64;
         self.change(ino, &file, range, || {
-            turn.write(&file, offset, bytes).map(drop)
+            guard.write(&file, offset, bytes).map(drop)
         })
     }
 
     /// The same with what should have been there all along.
-    pub fn mend(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.ask_room(bytes.len() as u64)?;
-        let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
+    pub fn repair(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.account_write(bytes.len() as u64)?;
+        let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
         let range = offset..offset + bytes.len() as u64;
-        self.change(ino, &file, range, || turn.mend(&file, offset, bytes))
+        self.change(ino, &file, range, || guard.repair(&file, offset, bytes))
     }
 
     /// Writes zeros over the whole block there, which can be done where the disk cannot
     /// read it.  The size stays.
-    pub fn blank(&self, ino: InodeNo, offset: u64) -> io::Result<()> {
-        let (_turn, file) = (self.placed.turn(ino), self.writable(ino)?);
+    pub fn zero_block(&self, ino: InodeNo, offset: u64) -> io::Result<()> {
+        let (_guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
         let size = file.metadata()?.len();
         file.write_all_at(&[0; BLOCK as usize], offset)?;
         match offset + BLOCK > size {
@@ -256,8 +257,8 @@ impl Data {
 
     /// Gives the file this size; what is new is a hole.
     pub fn truncate(&self, ino: InodeNo, size: u64) -> io::Result<()> {
-        let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
-        self.change(ino, &file, size..size, || turn.truncate(&file, size))
+        let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+        self.change(ino, &file, size..size, || guard.truncate(&file, size))
     }
 
     /// The same, if the file is longer.
@@ -270,8 +271,8 @@ impl Data {
 
     /// Makes these bytes zeros, as far as the file has them.
     pub fn zero(&self, ino: InodeNo, offset: u64, len: u64) -> io::Result<()> {
-        let (turn, file) = (self.placed.turn(ino), self.writable(ino)?);
-        turn.vacate(&file, offset..offset.saturating_add(len))?;
+        let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+        guard.save_ranges(&file, offset..offset.saturating_add(len))?;
         match punch(&*file, offset, len) {
             Some(result) => result,
             None => write_zeros(&file, offset, len),
@@ -288,7 +289,7 @@ impl Data {
         // In a replay it may all be there, and no room for it once more.
         let has = file.metadata()?.blocks().saturating_mul(512);
         let missing = blocks.saturating_mul(BLOCK).saturating_sub(has);
-        if missing > 0 && self.room()?.bytes < missing {
+        if missing > 0 && self.free_space()?.bytes < missing {
             log_warnx!("inode {ino}: no room to reserve {missing} bytes");
             return Ok(());
         }
@@ -303,16 +304,20 @@ impl Data {
 
     /// Makes these bytes all that the file contains.
     pub fn spill(&self, ino: InodeNo, contents: &[u8]) -> io::Result<()> {
-        self.ask_room(contents.len() as u64)?;
-        let (turn, file) = (self.placed.turn(ino), self.writable_new(ino)?);
+        self.account_write(contents.len() as u64)?;
+        let (guard, file) = (self.indirect.lock_file(ino), self.writable_new(ino)?);
         if !ORDERS_ALLOCATION {
-            self.files.lock().dirty.spilled.extend([ino, sums_of(ino)]);
+            self.files
+                .lock()
+                .dirty
+                .spilled
+                .extend([ino, checksum_file(ino)]);
         }
-        turn.write(&file, 0, contents)?;
+        guard.write(&file, 0, contents)?;
         // Mostly it is new, and ext4 would bring one that is cut to nothing to the disk
         // when it is closed.
         match file.metadata()?.len() > contents.len() as u64 {
-            true => turn.truncate(&file, contents.len() as u64),
+            true => guard.truncate(&file, contents.len() as u64),
             false => Ok(()),
         }
     }
@@ -320,7 +325,7 @@ impl Data {
     /// The inode is gone.  The file stays until a checkpoint has committed
     /// that, so that each checkpoint finds the files of its inodes.
     pub fn remove(&self, ino: InodeNo) {
-        let sums = Some(sums_of(ino)).filter(|sums| self.has(*sums));
+        let sums = Some(checksum_file(ino)).filter(|sums| self.exists(*sums));
         let mut files = self.files.lock();
         for ino in [Some(ino), sums].into_iter().flatten() {
             files.open.remove(&ino);
@@ -330,44 +335,44 @@ impl Data {
     }
 
     /// Its contents change, and not by the log.
-    pub fn forget_sums(&self, ino: InodeNo) -> io::Result<()> {
-        match self.has(sums_of(ino)) {
-            true => self.truncate(sums_of(ino), 0),
+    pub fn clear_checksums(&self, ino: InodeNo) -> io::Result<()> {
+        match self.exists(checksum_file(ino)) {
+            true => self.truncate(checksum_file(ino), 0),
             false => Ok(()),
         }
     }
 
     /// Frees what removed files occupy before their time, when the disk is
     /// full.  Only a replay could miss the bytes, and it ends with the removal.
-    pub fn squeeze(&self) {
+    pub fn truncate_dead(&self) {
         let dead = self.files.lock().dirty.dead.clone();
-        self.empty(&dead);
+        self.truncate_all(&dead);
     }
 
     /// The same with those that a checkpoint is about to unlink.
-    pub fn empty(&self, dead: &[InodeNo]) {
+    pub fn truncate_all(&self, dead: &[InodeNo]) {
         for ino in dead {
-            let turn = self.placed.turn(*ino);
-            let _ = self.open_write(*ino, false).and_then(|f| turn.cut(&f, 0));
+            let guard = self.indirect.lock_file(*ino);
+            let _ = self.open_write(*ino, false).and_then(|f| guard.cut(&f, 0));
         }
     }
 
     /// Takes away what is behind that size.  Answers the file, to be synced.
-    pub(super) fn trim(&self, turn: &Turn<'_>, ino: InodeNo, size: u64) -> io::Result<File> {
+    pub(super) fn trim(&self, guard: &FileGuard<'_>, ino: InodeNo, size: u64) -> io::Result<File> {
         let file = self.open_write(ino, false)?;
         if file.metadata()?.len() > size {
-            turn.cut(&file, size)?;
+            guard.cut(&file, size)?;
         }
         Ok(file)
     }
 
     /// Unlinks a file that no inode has, unless the next checkpoint will.  Answers its
     /// directory then, to be synced.
-    pub(super) fn discard(&self, turn: &Turn<'_>, ino: InodeNo) -> io::Result<Option<File>> {
+    pub(super) fn discard(&self, guard: &FileGuard<'_>, ino: InodeNo) -> io::Result<Option<File>> {
         if self.files.lock().dirty.dead.contains(&ino) {
             return Ok(None);
         }
-        match turn.unlink() {
+        match guard.unlink() {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
             _ => File::open(self.dir.join(format!("{:02x}", dir_of(ino)))).map(Some),
         }
@@ -377,19 +382,19 @@ impl Data {
     /// entries, together with the freeze of the metadata.
     pub fn take_dirty(&self) -> Dirty {
         let mut files = self.files.lock();
-        files.dying |= !files.dirty.dead.is_empty();
+        files.is_unlinking |= !files.dirty.dead.is_empty();
         mem::take(&mut files.dirty)
     }
 
     /// Whether the disk has all room back that the tree has given back.
-    pub fn is_settled(&self) -> bool {
+    pub fn is_reclaimed(&self) -> bool {
         let files = self.files.lock();
-        !files.dying && files.dirty.dead.is_empty()
+        !files.is_unlinking && files.dirty.dead.is_empty()
     }
 
     /// Whether a checkpoint that is under way has files to unlink.
-    pub(super) fn has_dying(&self) -> bool {
-        self.files.lock().dying
+    pub(super) fn is_unlinking(&self) -> bool {
+        self.files.lock().is_unlinking
     }
 
     /// Brings files and directories to the disk.  They may be written to
@@ -402,7 +407,7 @@ impl Data {
             // It takes other files along, but their bytes have to go to the
             // disk anyway, while a flush for each would hold up the log.
             if let Some(result) = syncfs(&self.root) {
-                result.map_err(|e| named(e, &self.dir))?;
+                result.map_err(|e| with_path(e, &self.dir))?;
                 self.counted.fetch_max(written, Ordering::Relaxed);
                 if self.kind.syncfs_reports_errors() {
                     return Ok(());
@@ -421,20 +426,20 @@ impl Data {
                 None => self.open_write(*ino, false).and_then(|f| f.sync_data()),
             };
             // A file that has disappeared is repaired when it is next used.
-            ignore_missing(synced).map_err(|e| named(e, &self.path(*ino)))?;
+            ignore_missing(synced).map_err(|e| with_path(e, &self.path(*ino)))?;
         }
         for dir in &dirty.dirs {
             let dir = self.dir.join(format!("{dir:02x}"));
-            ignore_missing(sync_dir(&dir)).map_err(|e| named(e, &dir))?;
+            ignore_missing(sync_dir(&dir)).map_err(|e| with_path(e, &dir))?;
         }
         Ok(())
     }
 
     /// Makes the checksum file of `ino` durable, if it has one.
-    pub(super) fn sync_sums(&self, ino: InodeNo) -> io::Result<()> {
+    pub(super) fn sync_checksums(&self, ino: InodeNo) -> io::Result<()> {
         self.sync(&Dirty {
-            files: [sums_of(ino)].into(),
-            dirs: [dir_of(sums_of(ino))].into(),
+            files: [checksum_file(ino)].into(),
+            dirs: [dir_of(checksum_file(ino))].into(),
             ..Dirty::default()
         })
     }
@@ -444,7 +449,7 @@ impl Data {
     pub fn unlink(&self, dead: &[InodeNo]) -> Vec<InodeNo> {
         let mut left = Vec::new();
         for ino in dead {
-            match self.placed.turn(*ino).unlink() {
+            match self.indirect.lock_file(*ino).unlink() {
                 // The entry must not come back: the next checkpoint forgets it.
                 Ok(()) => {
                     self.files.lock().dirty.dirs.insert(dir_of(*ino));
@@ -460,13 +465,13 @@ impl Data {
     }
 
     /// Files whose removal is committed, found or left after a checkpoint.
-    pub fn bury(&self, dead: Vec<InodeNo>) {
+    pub fn queue_unlink(&self, dead: Vec<InodeNo>) {
         let mut files = self.files.lock();
-        files.dying = false;
+        files.is_unlinking = false;
         files.dirty.dead.extend(dead);
     }
 
-    pub fn has(&self, ino: InodeNo) -> bool {
+    pub fn exists(&self, ino: InodeNo) -> bool {
         self.files.lock().open.contains_key(&ino) || self.path(ino).exists()
     }
 
@@ -477,7 +482,7 @@ impl Data {
         if is_missing {
             let mut files = self.files.lock();
             files.open.remove(&ino);
-            files.open.remove(&sums_of(ino));
+            files.open.remove(&checksum_file(ino));
         }
         is_missing
     }
@@ -506,16 +511,16 @@ impl Data {
 
     /// Like `room`, but exact on a nearly full copy-on-write file system too.  It may wait
     /// for the disk.
-    pub fn exact_room(&self) -> io::Result<Room> {
+    pub fn exact_free_space(&self) -> io::Result<FreeSpace> {
         let written = self.written();
         if self.is_cow() && cow::commit_if_low(&self.dir) {
             self.counted.fetch_max(written, Ordering::Relaxed);
         }
-        self.room()
+        self.free_space()
     }
 
     /// On a copy-on-write file system, assumes that all recent writes take new space.
-    pub fn room(&self) -> io::Result<Room> {
+    pub fn free_space(&self) -> io::Result<FreeSpace> {
         let st = nix::sys::statvfs::fstatvfs(&self.root)?;
         // The widths of these differ between systems.
         #[allow(clippy::unnecessary_cast)]
@@ -533,9 +538,9 @@ impl Data {
             free = free.saturating_sub(self.written().saturating_sub(counted));
         }
         let reserve = apply_reserve(all);
-        Ok(Room {
+        Ok(FreeSpace {
             bytes: free.saturating_sub(reserve),
-            short: reserve.saturating_sub(free),
+            reserve_deficit: reserve.saturating_sub(free),
             // Some file systems make inodes as they go, and say 0.
             inodes: if files == 0 { 1 << 32 } else { files_free },
             all,
@@ -548,7 +553,7 @@ impl Data {
     }
 
     /// To be called before so many bytes are written.
-    fn ask_room(&self, len: u64) -> io::Result<()> {
+    fn account_write(&self, len: u64) -> io::Result<()> {
         self.check_reserve(len)?;
         self.written.fetch_add(len, Ordering::Relaxed);
         Ok(())
@@ -560,21 +565,21 @@ impl Data {
         }
         {
             let mut files = self.files.lock();
-            files.unasked += len;
-            if files.unasked < ASK_ROOM {
+            files.unchecked += len;
+            if files.unchecked < SPACE_CHECK_BYTES {
                 return Ok(());
             }
         }
-        let free = self.room()?.bytes;
+        let free = self.free_space()?.bytes;
         let allocates = self.kind == FsKind::Xfs && free < XFS_LOW;
         if !self.allocates.swap(allocates, Ordering::Relaxed) && allocates {
             // XFS frees what it has reserved when the file is closed.
             self.files.lock().open.clear();
         }
-        if free < len && self.exact_room()?.bytes < len {
+        if free < len && self.exact_free_space()?.bytes < len {
             return Err(reserve_reached());
         }
-        self.files.lock().unasked = 0;
+        self.files.lock().unchecked = 0;
         Ok(())
     }
 
@@ -627,13 +632,13 @@ impl Data {
         let file = match found {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 files.dirty.dirs.insert(dir_of(ino));
-                files.unasked += BLOCK;
+                files.unchecked += BLOCK;
                 self.open_write(ino, true)?
             }
             other => other?,
         };
         let file = Arc::new(file);
-        let open = Open {
+        let open = OpenFile {
             file: file.clone(),
             used: files.uses,
         };
@@ -641,7 +646,7 @@ impl Data {
         Ok(file)
     }
 
-    fn cached(&self, files: &mut Files, ino: InodeNo) -> Option<Arc<File>> {
+    fn cached(&self, files: &mut FileTable, ino: InodeNo) -> Option<Arc<File>> {
         files.uses += 1;
         let used = files.uses;
         let open = files.open.get_mut(&ino)?;
@@ -673,7 +678,7 @@ fn reserve_reached() -> io::Error {
     )
 }
 
-fn named(e: io::Error, path: &Path) -> io::Error {
+fn with_path(e: io::Error, path: &Path) -> io::Error {
     io::Error::new(e.kind(), format!("{}: {e}", path.display()))
 }
 
@@ -690,7 +695,7 @@ mod tests {
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir(&dir).unwrap();
         Data::create(&dir).unwrap();
-        let data = Data::open(&dir, OPEN_MAX, Placed::new(&dir, &dir)).unwrap();
+        let data = Data::open(&dir, OPEN_MAX, IndirectWrites::new(&dir, &dir)).unwrap();
         (dir, data)
     }
 
@@ -733,7 +738,7 @@ mod tests {
 
         data.remove(ino);
         assert!(dir.join("ab/1ab").exists());
-        data.squeeze();
+        data.truncate_dead();
         assert_eq!(fs::metadata(dir.join("ab/1ab")).unwrap().len(), 0);
         let dirty = data.take_dirty();
         assert!(data.unlink(&dirty.dead).is_empty());

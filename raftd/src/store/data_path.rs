@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 const SUMS: u64 = 1 << 63;
 
 /// The file that has the checksums of that one; it is written and synced like it.
-pub(super) fn sums_of(ino: InodeNo) -> InodeNo {
+pub(super) fn checksum_file(ino: InodeNo) -> InodeNo {
     InodeNo(ino.0 | SUMS)
 }
 

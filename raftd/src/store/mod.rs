@@ -65,41 +65,36 @@ mod sweep;
 pub mod types;
 pub mod wal;
 
-use self::damage::Wrong;
 use crate::env::clock::unix_time;
 use crate::env::exit;
 use crate::env::file::{self, Disk};
 use crate::meta::digest::DigestHistory;
 use crate::meta::{self, Meta, MetaError};
-use crate::store::datadir::identity;
-use crate::store::datadir::identity::Owner;
-use crate::store::datadir::key;
-use crate::store::datadir::known_peers::{Met, StoreId};
-use crate::store::datadir::quarantine;
-use crate::store::datadir::recover;
-use crate::store::datadir::resync;
-use crate::store::datadir::resync::Resync;
 use crate::util::Mutex;
-use checkpoint::Asked;
+use checkpoint::Trigger;
 use common::conf::Conf;
 use common::fs::NodeId;
 use common::{fatal, log_warn, log_warnx};
+use damage::DamageMap;
 use data::Data;
+use datadir::identity::{self, StoreIdentity};
+use datadir::known_peers::{KnownPeers, StoreId};
+use datadir::resync::{self, Resync};
+use datadir::{key, quarantine, recover};
 use limits::TooSmall;
 use log_store::LogStore;
 use nix::fcntl::Flock;
-use open::{Found, Opened};
-use position::{At, Position};
-use std::fmt;
+use open::{Markers, OpenedStore};
+use position::{ApplyCursor, Position};
 use std::fs::File;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::{fmt, io};
 use tokio::sync::watch;
 use wal::WalError;
 
 const RUNS: &str = "runs";
-const COPY: &str = "copy";
+const CLONE_MARKER: &str = "copy";
 
 /// Why a data directory cannot be used.
 #[non_exhaustive]
@@ -114,7 +109,7 @@ pub enum StoreError {
     Format(PathBuf, u32),
     Cluster(PathBuf, String),
     Node(PathBuf, NodeId),
-    Copy(PathBuf),
+    Cloned(PathBuf),
     /// What this node has promised and acknowledged was in it.
     LogGone(PathBuf),
     Meta(MetaError),
@@ -134,7 +129,7 @@ impl fmt::Display for StoreError {
                     dir.display()
                 )
             }
-            StoreError::Copy(dir) => {
+            StoreError::Cloned(dir) => {
                 write!(
                     f,
                     "{}: the copy of a node that runs: empty it, and join anew",
@@ -161,7 +156,7 @@ impl fmt::Display for StoreError {
 impl StoreError {
     /// Whether the log or the database is damaged.
     pub fn is_damage(&self) -> bool {
-        !open::damaged(self).is_empty()
+        !open::damaged_parts(self).is_empty()
     }
 }
 
@@ -220,31 +215,31 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> StoreError + '_ {
 
 pub struct Store {
     dir: PathBuf,
-    owner: Owner,
+    owner: StoreIdentity,
     /// That of the tree, as fs/member.rs has it.
-    level: AtomicU16,
-    met: Met,
+    cluster_version: AtomicU16,
+    known_peers: KnownPeers,
     meta: Meta,
     /// The last entry of which the metadata show anything; moved before they do.
-    shown: AtomicU64,
+    visible_index: AtomicU64,
     /// That of the tree's counters, for those who cannot wait for apply.
-    floor: AtomicU64,
+    compaction_index: AtomicU64,
     digests: DigestHistory,
     data: Data,
     log: LogStore,
-    at: tokio::sync::Mutex<At>,
-    asked: Asked,
+    cursor: tokio::sync::Mutex<ApplyCursor>,
+    trigger: Trigger,
     published: watch::Sender<Position>,
     checkpoints: AtomicU64,
     /// A checkpoint is bringing files to the disk.
     syncing: AtomicBool,
     resync: Mutex<Option<Resync>>,
     /// What is wrong in files.
-    pub wrong: Wrong,
+    pub damage: DamageMap,
     /// This node has lost its log, and will have a store with this id.
-    forgotten: Option<StoreId>,
+    rejoin_id: Option<StoreId>,
     /// Without these this node goes on alone, and the tree has not heard of it.
-    lost: Mutex<Option<Vec<(NodeId, StoreId)>>>,
+    lost_peers: Mutex<Option<Vec<(NodeId, StoreId)>>>,
     is_expelled: bool,
     map_size: usize,
     alarm: Mutex<Option<String>>,
@@ -262,61 +257,61 @@ impl Store {
         opts: &Options,
     ) -> Result<Store, StoreError> {
         let (lock, owner) = identity::claim(dir, cluster, node)?;
-        if dir.join(COPY).exists() {
-            return Err(StoreError::Copy(dir.to_owned()));
+        if dir.join(CLONE_MARKER).exists() {
+            return Err(StoreError::Cloned(dir.to_owned()));
         }
         cow::disable(dir);
-        let mut found = Found::of(dir, owner)?;
-        let Opened {
+        let mut found = Markers::of(dir, owner)?;
+        let OpenedStore {
             log,
             meta,
-            floor,
-            level,
+            compaction_index,
+            cluster_version,
             position,
         } = found.open(opts)?;
-        found.go_on(!cluster.is_empty())?;
+        found.finish(!cluster.is_empty())?;
         let data = dir.join("data");
-        let data = Data::open(&data, opts.open_files, log.placed().clone()).map_err(at(&data))?;
+        let data = Data::open(&data, opts.open_files, log.indirect().clone()).map_err(at(&data))?;
         // One that takes the tree of others leaves no piece for later.
         if found.resync != Some(Resync::Begun) {
-            log.placed().set_applied(position.index().unwrap_or(0));
+            log.indirect().set_applied(position.index().unwrap_or(0));
         }
-        match checkpoint::dead(&meta) {
-            Ok(dead) => data.bury(dead),
+        match checkpoint::load_dead(&meta) {
+            Ok(dead) => data.queue_unlink(dead),
             // Their room is found again when the tree is taken.
             Err(e) => log_warn!(e, "dead files"),
         }
-        let Found {
+        let Markers {
             owner,
-            met,
+            known_peers,
             resync,
-            lost,
-            forgotten,
+            lost_peers,
+            rejoin_id,
             ..
         } = found;
         Ok(Store {
             dir: dir.to_owned(),
             owner,
-            level: AtomicU16::new(level),
-            met,
+            cluster_version: AtomicU16::new(cluster_version),
+            known_peers,
             meta,
-            shown: AtomicU64::new(0),
-            floor: AtomicU64::new(floor),
+            visible_index: AtomicU64::new(0),
+            compaction_index: AtomicU64::new(compaction_index),
             digests: DigestHistory::default(),
             data,
             log,
             published: watch::Sender::new(position.clone()),
-            at: tokio::sync::Mutex::new(At {
+            cursor: tokio::sync::Mutex::new(ApplyCursor {
                 position,
                 unfinished: false,
             }),
-            asked: Asked::default(),
+            trigger: Trigger::default(),
             checkpoints: AtomicU64::new(0),
             syncing: AtomicBool::new(false),
             resync: Mutex::new(resync),
-            wrong: Wrong::default(),
-            forgotten,
-            lost: Mutex::new(lost),
+            damage: DamageMap::default(),
+            rejoin_id,
+            lost_peers: Mutex::new(lost_peers),
             is_expelled: recover::is_expelled(dir).map_err(at(dir))?,
             map_size: opts.map_size,
             alarm: Mutex::default(),
@@ -325,13 +320,13 @@ impl Store {
     }
 
     /// Nobody shall use this directory any more.  Durably.
-    pub fn never_again(&self) -> io::Result<()> {
-        file::replace(&self.dir, COPY, 0o644, b"")
+    pub fn mark_as_clone(&self) -> io::Result<()> {
+        file::replace(&self.dir, CLONE_MARKER, 0o644, b"")
     }
 
     /// A number for this run of raftd, higher than those before, durably: the log tells a
     /// session from an older one of this node by that.
-    pub fn next_run(&self) -> io::Result<u64> {
+    pub fn next_incarnation(&self) -> io::Result<u64> {
         let last: u64 = match file::read_optional(&self.dir.join(RUNS))? {
             Some(text) => text.trim().parse().map_err(io::Error::other)?,
             None => 0,
@@ -354,7 +349,7 @@ impl Store {
         self.owner.store
     }
 
-    pub fn owner(&self) -> &Owner {
+    pub fn identity(&self) -> &StoreIdentity {
         &self.owner
     }
 
@@ -364,20 +359,20 @@ impl Store {
     }
 
     /// It has forgotten what it was told: others must not count on it.
-    pub fn forgotten(&self) -> Option<StoreId> {
-        self.forgotten
+    pub fn rejoin_id(&self) -> Option<StoreId> {
+        self.rejoin_id
     }
 
     /// Whether others could take this node in without all that it has.
-    pub fn can_forget(&self) -> bool {
+    pub fn can_rejoin(&self) -> bool {
         let node = self.owner.node;
-        node != NodeId(0) && self.lost().is_none() && self.met.has_voter_beside(node)
+        node != NodeId(0) && self.lost_peers().is_none() && self.known_peers.has_other_voter(node)
     }
 
     /// raftd starts anew without a log that is damaged.  Returns if nobody would take
     /// this node in again.
-    pub fn forget_damaged_log(&self) {
-        if !self.log.is_damaged() || !self.can_forget() {
+    pub fn quarantine_wal(&self) {
+        if !self.log.is_damaged() || !self.can_rejoin() {
             return;
         }
         log_warnx!("the disk has changed the log");
@@ -388,9 +383,9 @@ impl Store {
     }
 
     /// From the next start on it is another member, with an empty log.
-    pub fn become_new(&self, node: NodeId) -> io::Result<()> {
-        let store = self.forgotten.unwrap_or(self.owner.store);
-        let owner = Owner {
+    pub fn set_node_id(&self, node: NodeId) -> io::Result<()> {
+        let store = self.rejoin_id.unwrap_or(self.owner.store);
+        let owner = StoreIdentity {
             node,
             store,
             ..self.owner.clone()
@@ -399,8 +394,8 @@ impl Store {
     }
 
     /// From the next start on it is in that cluster.  Durable when this returns.
-    pub fn give_to(&self, cluster: &str, node: NodeId, is_witness: bool) -> io::Result<()> {
-        let owner = Owner {
+    pub fn set_cluster(&self, cluster: &str, node: NodeId, is_witness: bool) -> io::Result<()> {
+        let owner = StoreIdentity {
             node,
             cluster: cluster.to_owned(),
             is_witness,
@@ -410,20 +405,21 @@ impl Store {
     }
 
     /// The version that all members know.
-    pub fn level(&self) -> u16 {
-        self.level.load(Ordering::Relaxed)
+    pub fn cluster_version(&self) -> u16 {
+        self.cluster_version.load(Ordering::Relaxed)
     }
 
     /// All members know this one: from now on an older release would not know what is
     /// in the directory.
-    pub fn set_level(&self, level: u16) -> io::Result<()> {
-        self.level.store(level, Ordering::Relaxed);
+    pub fn set_cluster_version(&self, cluster_version: u16) -> io::Result<()> {
+        self.cluster_version
+            .store(cluster_version, Ordering::Relaxed);
         let (format, owner) = (identity::FORMAT, self.owner.clone());
-        if level >= identity::FORMAT_SINCE && owner.format != format {
-            Owner { format, ..owner }.save(&self.dir)?;
+        if cluster_version >= identity::FORMAT_SINCE && owner.format != format {
+            StoreIdentity { format, ..owner }.save(&self.dir)?;
         }
-        if level >= indirect::SINCE && !self.is_witness() && !self.is_resyncing() {
-            self.log.placed().allow();
+        if cluster_version >= indirect::SINCE && !self.is_witness() && !self.is_resyncing() {
+            self.log.indirect().allow();
         }
         Ok(())
     }
@@ -434,8 +430,8 @@ impl Store {
     }
 
     /// The peers that this node has met.
-    pub fn met(&self) -> &Met {
-        &self.met
+    pub fn known_peers(&self) -> &KnownPeers {
+        &self.known_peers
     }
 
     pub fn meta(&self) -> &Meta {
@@ -453,14 +449,14 @@ impl Store {
     /// Keeps apply between two entries, where metadata and disk agree; None
     /// while it stands in the middle of one.
     pub async fn between_entries(&self) -> Option<impl Drop + '_> {
-        let at = self.at.lock().await;
-        (!at.unfinished).then_some(at)
+        let cursor = self.cursor.lock().await;
+        (!cursor.unfinished).then_some(cursor)
     }
 
     /// The same where a thread may block.
     pub fn between_entries_blocking(&self) -> Option<impl Drop + '_> {
-        let at = self.at.blocking_lock();
-        (!at.unfinished).then_some(at)
+        let cursor = self.cursor.blocking_lock();
+        (!cursor.unfinished).then_some(cursor)
     }
 
     /// Since the start: the tree is being taken from other nodes, neither shown nor
@@ -470,7 +466,7 @@ impl Store {
     }
 
     /// What was taken from others may have contents as of that entry.
-    pub fn taken_upto(&self) -> u64 {
+    pub fn resync_upto(&self) -> u64 {
         match *self.resync.lock() {
             Some(Resync::Upto(upto)) => upto,
             _ => 0,
@@ -503,19 +499,19 @@ impl Store {
     }
 
     /// From the next start on this node goes on without these.  Durable when this returns.
-    pub fn go_alone(&self, lost: &[(NodeId, StoreId)]) -> io::Result<()> {
-        recover::save(&self.dir, lost)
+    pub fn force_single_node(&self, lost_peers: &[(NodeId, StoreId)]) -> io::Result<()> {
+        recover::save(&self.dir, lost_peers)
     }
 
     /// Those without which it does, until the tree has heard of it.
-    pub fn lost(&self) -> Option<Vec<(NodeId, StoreId)>> {
-        let lost = self.lost.lock();
-        lost.clone()
+    pub fn lost_peers(&self) -> Option<Vec<(NodeId, StoreId)>> {
+        let lost_peers = self.lost_peers.lock();
+        lost_peers.clone()
     }
 
     pub fn end_recovery(&self) -> io::Result<()> {
         recover::end(&self.dir)?;
-        *self.lost.lock() = None;
+        *self.lost_peers.lock() = None;
         Ok(())
     }
 
@@ -530,8 +526,8 @@ impl Store {
     }
 
     /// Has one made soon, without waiting for it.
-    pub fn hurry_checkpoint(&self) {
-        self.asked.hurry();
+    pub fn trigger_checkpoint(&self) {
+        self.trigger.set_due();
     }
 
     /// Checkpoints made since the start.
@@ -540,8 +536,8 @@ impl Store {
     }
 
     /// Bytes of the disk that log and metadata take.
-    pub fn taken(&self) -> io::Result<u64> {
-        let parts = ["wal", "meta"].map(|part| file::taken(&self.dir.join(part)));
+    pub fn log_and_meta_bytes(&self) -> io::Result<u64> {
+        let parts = ["wal", "meta"].map(|part| file::allocated_bytes(&self.dir.join(part)));
         parts.into_iter().sum()
     }
 
@@ -550,8 +546,8 @@ impl Store {
     }
 
     /// What was taken from others is as of that checkpoint, or of one before it.
-    fn end_taking(&self, position: &Position) {
-        let upto = self.taken_upto();
+    fn finish_resync_at(&self, position: &Position) {
+        let upto = self.resync_upto();
         if upto > 0 && position.index() >= Some(upto) {
             match resync::end(&self.dir) {
                 Ok(()) => *self.resync.lock() = None,
@@ -562,21 +558,21 @@ impl Store {
     }
 
     fn publish(&self, position: Position) {
-        self.end_taking(&position);
+        self.finish_resync_at(&position);
         self.checkpoints.fetch_add(1, Ordering::Relaxed);
         self.published.send_replace(position);
     }
 
     /// The last entry of which a reader of the metadata may have seen anything,
     /// when they have been read.
-    pub fn shown(&self) -> u64 {
-        self.shown.load(Ordering::SeqCst)
+    pub fn visible_index(&self) -> u64 {
+        self.visible_index.load(Ordering::SeqCst)
     }
 
     /// No live peer needs the log up to and including this index, as the log
     /// says.
-    pub fn floor(&self) -> u64 {
-        self.floor.load(Ordering::SeqCst)
+    pub fn compaction_index(&self) -> u64 {
+        self.compaction_index.load(Ordering::SeqCst)
     }
 
     /// Of the tree as of the last entries.
@@ -586,14 +582,15 @@ impl Store {
 
     /// Every entry up to there is agreed, and in this node's log or tree on its
     /// disk: apply waits for that before it begins.
-    pub fn agreed(&self) -> u64 {
-        self.shown().max(self.checkpointed().index().unwrap_or(0))
+    pub fn committed(&self) -> u64 {
+        self.visible_index()
+            .max(self.checkpointed().index().unwrap_or(0))
     }
 
     /// The same, or what was known before the start, which may not be applied anew yet.
-    pub fn known(&self) -> u64 {
+    pub fn known_committed(&self) -> u64 {
         let recovered = self.log.recovered().committed;
-        self.agreed().max(recovered.map_or(0, |id| id.index))
+        self.committed().max(recovered.map_or(0, |id| id.index))
     }
 
     /// Why apply stands still, if this node's disk makes it.  Damaged records
@@ -608,7 +605,7 @@ impl Store {
     }
 
     /// An entry that took so much of the log has been applied.
-    fn count(&self, bytes: u64) {
-        self.asked.count(bytes, self.meta.overlay_bytes());
+    fn count_applied(&self, bytes: u64) {
+        self.trigger.count(bytes, self.meta.overlay_bytes());
     }
 }

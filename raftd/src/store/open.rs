@@ -23,9 +23,9 @@
 //! has met no voter, or one that has forgotten, until it has the tree of others.
 
 use super::data::Data;
-use super::datadir::crash::{self, Database};
-use super::datadir::identity::Owner;
-use super::datadir::known_peers::{Met, StoreId};
+use super::datadir::crash::{self, DatabaseHealth};
+use super::datadir::identity::StoreIdentity;
+use super::datadir::known_peers::{KnownPeers, StoreId};
 use super::datadir::resync::{self, Resync};
 use super::datadir::{quarantine, recover};
 use super::log_store::LogStore;
@@ -38,31 +38,31 @@ use common::log_warnx;
 use std::path::{Path, PathBuf};
 
 /// What files in the directory say, before log and database are opened.
-pub(super) struct Found {
+pub(super) struct Markers {
     dir: PathBuf,
-    pub owner: Owner,
-    pub met: Met,
+    pub owner: StoreIdentity,
+    pub known_peers: KnownPeers,
     pub resync: Option<Resync>,
     /// Without these this node goes on alone.
-    pub lost: Option<Vec<(NodeId, StoreId)>>,
+    pub lost_peers: Option<Vec<(NodeId, StoreId)>>,
     /// The id that its store will have, since it has forgotten.
-    pub forgotten: Option<StoreId>,
+    pub rejoin_id: Option<StoreId>,
     /// It has forgotten, and said nothing since.
-    is_new: bool,
-    database: Database,
+    lost_state: bool,
+    database: DatabaseHealth,
 }
 
 /// The log and the database, and what the latter says first.
-pub(super) struct Opened {
+pub(super) struct OpenedStore {
     pub log: LogStore,
     pub meta: Meta,
-    pub floor: u64,
-    pub level: u16,
+    pub compaction_index: u64,
+    pub cluster_version: u16,
     pub position: Position,
 }
 
-impl Found {
-    pub fn of(dir: &Path, owner: Owner) -> Result<Found, StoreError> {
+impl Markers {
+    pub fn of(dir: &Path, owner: StoreIdentity) -> Result<Markers, StoreError> {
         salvage::finish(dir).map_err(at(dir))?;
         Data::create(&dir.join("data")).map_err(at(dir))?;
         let resync = match owner.node {
@@ -71,21 +71,21 @@ impl Found {
             _ => Resync::of(dir),
         };
         let resync = resync.map_err(at(dir))?;
-        let mut forgotten = quarantine::load(dir).map_err(at(&dir.join("forgot")))?;
-        if forgotten.is_some() {
+        let mut rejoin_id = quarantine::load(dir).map_err(at(&dir.join("forgot")))?;
+        if rejoin_id.is_some() {
             quarantine::make(dir).map_err(at(dir))?;
         }
-        let has_tree = matches!(resync, None | Some(Resync::Upto(_)));
-        if forgotten == Some(owner.store) && has_tree {
+        let has_state = matches!(resync, None | Some(Resync::Upto(_)));
+        if rejoin_id == Some(owner.store) && has_state {
             // What it had may be the last that there is, until it has the tree of others.
             quarantine::end(dir).map_err(at(dir))?;
-            forgotten = None;
+            rejoin_id = None;
         }
-        Ok(Found {
-            is_new: forgotten.is_some(),
-            forgotten: forgotten.filter(|store| *store != owner.store),
-            met: Met::open(dir).map_err(at(&dir.join("peers")))?,
-            lost: recover::load(dir).map_err(at(&dir.join("recover")))?,
+        Ok(Markers {
+            lost_state: rejoin_id.is_some(),
+            rejoin_id: rejoin_id.filter(|store| *store != owner.store),
+            known_peers: KnownPeers::open(dir).map_err(at(&dir.join("peers")))?,
+            lost_peers: recover::load(dir).map_err(at(&dir.join("recover")))?,
             database: crash::found(dir).map_err(at(dir))?,
             dir: dir.to_owned(),
             owner,
@@ -94,45 +94,46 @@ impl Found {
     }
 
     /// Whether there are others that can take it in again, or already give it their tree.
-    fn may_forget(&self) -> bool {
+    fn may_rejoin(&self) -> bool {
         let node = self.owner.node;
-        let has_help = self.met.has_voter_beside(node) || self.resync == Some(Resync::Begun);
-        node != NodeId(0) && self.lost.is_none() && has_help
+        let has_source =
+            self.known_peers.has_other_voter(node) || self.resync == Some(Resync::Begun);
+        node != NodeId(0) && self.lost_peers.is_none() && has_source
     }
 
-    pub fn open(&mut self, opts: &Options) -> Result<Opened, StoreError> {
+    pub fn open(&mut self, opts: &Options) -> Result<OpenedStore, StoreError> {
         match self.try_open(opts) {
-            Err(e) if self.may_forget() && !damaged(&e).is_empty() => {
-                self.forget(&e)?;
+            Err(e) if self.may_rejoin() && !damaged_parts(&e).is_empty() => {
+                self.quarantine(&e)?;
                 self.try_open(opts)
             }
             opened => opened,
         }
     }
 
-    fn forget(&mut self, why: &StoreError) -> Result<(), StoreError> {
+    fn quarantine(&mut self, why: &StoreError) -> Result<(), StoreError> {
         log_warnx!("{why}");
         let store = quarantine::begin(&self.dir).map_err(at(&self.dir))?;
         Resync::Begun.mark(&self.dir).map_err(at(&self.dir))?;
-        for part in damaged(why) {
+        for part in damaged_parts(why) {
             quarantine::set_aside(&self.dir, part).map_err(at(&self.dir))?;
             if *part == "meta" {
-                crash::end(&self.dir, Database::Broken).map_err(at(&self.dir))?;
-                self.database = Database::Good;
+                crash::end(&self.dir, DatabaseHealth::Broken).map_err(at(&self.dir))?;
+                self.database = DatabaseHealth::Good;
             }
         }
-        self.forgotten = Some(store).filter(|store| *store != self.owner.store);
-        self.is_new = true;
+        self.rejoin_id = Some(store).filter(|store| *store != self.owner.store);
+        self.lost_state = true;
         self.resync = Some(Resync::Begun);
         Ok(())
     }
 
-    fn try_open(&self, opts: &Options) -> Result<Opened, StoreError> {
+    fn try_open(&self, opts: &Options) -> Result<OpenedStore, StoreError> {
         let meta = self.open_meta(opts.map_size)?;
         // On a store that is not empty it does nothing.
         fs::apply::init(&mut meta.write())?;
-        let floor = fs::superblock::compaction_index(&meta.read())?;
-        let level = fs::member::cluster_version(&meta.read())?;
+        let compaction_index = fs::superblock::compaction_index(&meta.read())?;
+        let cluster_version = fs::member::cluster_version(&meta.read())?;
         let position = Position::load(&meta)?;
         let log = self.open_log(opts, &position)?;
         let purged = log.purged().map(|id| id.index);
@@ -140,21 +141,21 @@ impl Found {
             // The log only goes when a checkpoint has it.
             return Err(MetaError::Corrupt("database: older than the log").into());
         }
-        Ok(Opened {
+        Ok(OpenedStore {
             log,
             meta,
-            floor,
-            level,
+            compaction_index,
+            cluster_version,
             position,
         })
     }
 
     fn open_meta(&self, map_size: usize) -> Result<Meta, StoreError> {
-        if self.database == Database::Broken {
+        if self.database == DatabaseHealth::Broken {
             return Err(MetaError::Corrupt("database").into());
         }
         let meta = Meta::open(&self.dir.join("meta"), map_size)?;
-        if self.database == Database::Suspect {
+        if self.database == DatabaseHealth::Suspect {
             meta.verify_records()?;
         }
         crash::end(&self.dir, self.database).map_err(at(&self.dir))?;
@@ -167,7 +168,7 @@ impl Found {
         opts.wal.data = self.dir.join("data");
         let open = || LogStore::open_with(&wal, &opts).map_err(StoreError::Log);
         let mut log = match open() {
-            Err(e) if e.is_damage() && !self.may_forget() && self.resync != Some(Resync::Begun) => {
+            Err(e) if e.is_damage() && !self.may_rejoin() && self.resync != Some(Resync::Begun) => {
                 log_warnx!("{e}");
                 let node = self.owner.node;
                 match salvage::rebuild_log(&self.dir, node, position, &opts).map_err(at(&wal))? {
@@ -177,22 +178,22 @@ impl Found {
             }
             opened => opened?,
         };
-        if self.lost.is_some() {
-            log.go_alone(self.owner.node).map_err(at(&wal))?;
+        if self.lost_peers.is_some() {
+            log.force_single_node(self.owner.node).map_err(at(&wal))?;
             drop(log);
             log = open()?;
         }
         let is_empty = log.recovered().vote.is_none() && log.recovered().last.is_none();
-        let taken = match self.resync {
+        let snapshot = match self.resync {
             Some(Resync::Whole(_)) => position.last_applied,
             _ => None,
         };
-        let has_tree = position.last_applied.is_some() && taken.is_none();
-        let has_voted = has_tree || self.met.has_voter_beside(self.owner.node);
-        if is_empty && has_voted && !self.is_new {
+        let has_state = position.last_applied.is_some() && snapshot.is_none();
+        let has_voted = has_state || self.known_peers.has_other_voter(self.owner.node);
+        if is_empty && has_voted && !self.lost_state {
             return Err(StoreError::LogGone(wal));
         }
-        let Some(applied) = taken else {
+        let Some(applied) = snapshot else {
             return Ok(log);
         };
         // What this node alone had is no part of that.
@@ -203,27 +204,27 @@ impl Found {
 
     /// When log and database are open: notes from where this node goes on.  One that others
     /// know by dfsd.conf has its number for ever.
-    pub fn go_on(&mut self, is_of_conf: bool) -> Result<(), StoreError> {
+    pub fn finish(&mut self, is_static: bool) -> Result<(), StoreError> {
         let dir = &self.dir;
         if let Some(Resync::Whole(upto)) = self.resync {
             // From now on the log must be there.
             let upto = Resync::Upto(upto);
             upto.mark(dir).map_err(at(dir))?;
             self.resync = Some(upto);
-            if self.is_new && self.forgotten.is_none() {
+            if self.lost_state && self.rejoin_id.is_none() {
                 quarantine::end(dir).map_err(at(dir))?;
             }
         }
-        if let Some(store) = self.forgotten {
+        if let Some(store) = self.rejoin_id {
             // If it was interrupted before.
             Resync::Begun.mark(dir).map_err(at(dir))?;
             self.resync = Some(Resync::Begun);
-            if is_of_conf {
+            if is_static {
                 // It comes like one whose disk was replaced, and the others see that.
                 log_warnx!("log or metadata are lost: waits to be taken in again");
                 self.owner.store = store;
                 self.owner.save(dir).map_err(at(dir))?;
-                self.forgotten = None;
+                self.rejoin_id = None;
             }
         }
         Ok(())
@@ -231,7 +232,7 @@ impl Found {
 }
 
 /// Which parts are of no use then.
-pub(super) fn damaged(e: &StoreError) -> &'static [&'static str] {
+pub(super) fn damaged_parts(e: &StoreError) -> &'static [&'static str] {
     match e {
         StoreError::Meta(e) if e.is_damage() => &["wal", "meta"],
         StoreError::Log(e) if e.is_damage() => &["wal"],

@@ -62,7 +62,7 @@ impl Position {
 
 /// Where apply is; locked from the beginning of an entry to its end.
 #[derive(Default)]
-pub(super) struct At {
+pub(super) struct ApplyCursor {
     pub position: Position,
     /// In the middle of the next entry, waiting for the disk.
     pub unfinished: bool,

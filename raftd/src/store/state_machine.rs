@@ -40,7 +40,7 @@
 //! need this node's vote.
 
 use super::checksum::Edges;
-use super::position::{At, Position};
+use super::position::{ApplyCursor, Position};
 use super::types::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
 use super::Store;
 use crate::env::clock::{sleep, Instant};
@@ -101,18 +101,18 @@ pub struct StateMachine {
     applier: Arc<tokio::sync::Mutex<Applier>>,
     /// What was known to be committed at the start, and what openraft believes
     /// that it has seen applied of that.
-    known: Option<u64>,
-    believed: Position,
+    recovered_commit: Option<u64>,
+    reported: Position,
 }
 
 impl StateMachine {
     pub fn new(store: Arc<Store>, sink: Sink) -> StateMachine {
         let recovered = store.log.recovered();
-        let known = recovered.committed.map(|id| id.index);
+        let recovered_commit = recovered.committed.map(|id| id.index);
         let applier = Applier {
             flushed: store.log.flushed(),
             store: store.clone(),
-            replay: known,
+            replay: recovered_commit,
             tail: recovered.last.map(|id| id.index),
             sink,
             slow: false,
@@ -120,8 +120,8 @@ impl StateMachine {
         };
         StateMachine {
             applier: Arc::new(tokio::sync::Mutex::new(applier)),
-            known,
-            believed: store.checkpointed(),
+            recovered_commit,
+            reported: store.checkpointed(),
             store,
         }
     }
@@ -161,28 +161,28 @@ impl Applier {
         let Some(upto) = self.replay else {
             return Ok(());
         };
-        let from = self.store.at.lock().await.position.next_index();
+        let from = self.store.cursor.lock().await.position.next_index();
         let mut reader = self.store.log.clone().get_log_reader().await;
         let entries = reader.entries_stream(from..=upto).await;
         let mut entries = std::pin::pin!(entries);
         while let Some(entry) = entries.try_next().await? {
-            self.next(entry).await?;
+            self.apply_next(entry).await?;
         }
         self.replay = None;
         Ok(())
     }
 
-    async fn next(&mut self, entry: Entry) -> io::Result<()> {
-        self.flushed(entry.log_id.index).await?;
+    async fn apply_next(&mut self, entry: Entry) -> io::Result<()> {
+        self.wait_flushed(entry.log_id.index).await?;
         let applied = match self.has_delegation {
-            true => block_in_place(|| Handle::current().block_on(self.entry(entry)))?,
-            false => self.entry(entry).await?,
+            true => block_in_place(|| Handle::current().block_on(self.apply_entry(entry)))?,
+            false => self.apply_entry(entry).await?,
         };
         let delegates =
             |change: &Change| matches!(change, Change::Delegated(_) | Change::DelegationEnded(_));
         if applied.changes.iter().any(delegates) {
             let holds = fs::delegation::with_nodes(&self.store.meta.read()).unwrap_or_default();
-            let me = self.store.owner().node;
+            let me = self.store.identity().node;
             self.has_delegation = holds.iter().any(|(node, _)| *node == me);
         }
         (self.sink)(applied);
@@ -190,7 +190,7 @@ impl Applier {
     }
 
     /// Step 1.
-    async fn flushed(&mut self, index: u64) -> io::Result<()> {
+    async fn wait_flushed(&mut self, index: u64) -> io::Result<()> {
         if *self.flushed.borrow() >= index {
             return Ok(());
         }
@@ -200,12 +200,12 @@ impl Applier {
         }
     }
 
-    async fn entry(&mut self, entry: Entry) -> io::Result<Applied> {
+    async fn apply_entry(&mut self, entry: Entry) -> io::Result<Applied> {
         let store = self.store.clone();
-        let mut at = store.at.lock().await;
+        let mut cursor = store.cursor.lock().await;
         let index = entry.log_id.index;
-        if index != at.position.next_index() {
-            let text = format!("apply: entry {index} after {:?}", at.position.index());
+        if index != cursor.position.next_index() {
+            let text = format!("apply: entry {index} after {:?}", cursor.position.index());
             return Err(invalid(text));
         }
         // What was in the log at the start may have had its room before.
@@ -220,59 +220,62 @@ impl Applier {
         };
         let mut bytes = ENTRY_COST;
         match entry.payload {
-            EntryPayload::Blank => self.keep(entry.log_id, None),
+            EntryPayload::Blank => self.save_position(entry.log_id, None),
             EntryPayload::Membership(membership) => {
-                at.position.membership = StoredMembership::new(Some(entry.log_id), membership);
-                self.keep(entry.log_id, Some(&at.position.membership));
+                cursor.position.membership = StoredMembership::new(Some(entry.log_id), membership);
+                self.save_position(entry.log_id, Some(&cursor.position.membership));
             }
             EntryPayload::Normal(cmd) => {
                 bytes += u64::from(cmd.payload.len);
-                at = self
-                    .carry_out(at, &store, entry.log_id, cmd, &mut applied)
+                cursor = self
+                    .apply_command(cursor, &store, entry.log_id, cmd, &mut applied)
                     .await;
             }
         }
-        at.position.last_applied = Some(entry.log_id);
-        store.log.placed().set_applied(index);
+        cursor.position.last_applied = Some(entry.log_id);
+        store.log.indirect().set_applied(index);
         store.digests.record(index, store.meta.read().digest());
-        drop(at);
-        store.count(bytes);
+        drop(cursor);
+        store.count_applied(bytes);
         Ok(applied)
     }
 
     /// Steps 2 and 3, for each of its operations.
-    async fn carry_out<'s>(
+    async fn apply_command<'s>(
         &mut self,
-        mut at: MutexGuard<'s, At>,
+        mut cursor: MutexGuard<'s, ApplyCursor>,
         store: &'s Store,
         log_id: LogId,
         cmd: Command,
         applied: &mut Applied,
-    ) -> MutexGuard<'s, At> {
+    ) -> MutexGuard<'s, ApplyCursor> {
         let index = log_id.index;
         (applied.time, applied.origin) = (cmd.time, cmd.origin);
-        let is_alone = at.position.membership.voter_ids().count() < 2;
+        let is_only_voter = cursor.position.membership.voter_ids().count() < 2;
         let steps = match blocking(self.slow, || cmd.steps()) {
             Ok(steps) => steps,
             Err(e) => self.lost_payload(index, e),
         };
         if steps.is_empty() {
-            self.keep(log_id, None);
+            self.save_position(log_id, None);
         }
         let last = steps.len().saturating_sub(1);
         for (i, step) in steps.into_iter().enumerate() {
             let ends = (i == last).then_some(log_id);
-            let (verdict, effects, hidden) = self.metadata(index, &step, ends, is_alone);
+            let (verdict, effects, deferred) =
+                self.apply_metadata(index, &step, ends, is_only_voter);
             // Only a file whose record is held back grows.
-            let was = hidden.as_ref().map_or(u64::MAX, |hidden| hidden.was);
+            let old_size = deferred
+                .as_ref()
+                .map_or(u64::MAX, |deferred| deferred.old_size);
             let (cmd, _) = step;
             if !effects.data.is_empty() && !store.is_witness() {
-                at = self
-                    .contents(at, store, &effects.data, was, &cmd.payload)
+                cursor = self
+                    .apply_data(cursor, store, &effects.data, old_size, &cmd.payload)
                     .await;
             }
-            if let Some(hidden) = hidden {
-                hidden.record.show(store, index);
+            if let Some(deferred) = deferred {
+                deferred.record.publish(store, index);
             }
             if let (Op::StartSession { node, nonce, .. }, Verdict::Done(Ok(_))) = (cmd.op, &verdict)
             {
@@ -281,11 +284,11 @@ impl Applier {
             applied.verdicts.push(verdict);
             applied.changes.extend(effects.changes);
         }
-        at
+        cursor
     }
 
     /// An entry of openraft's own changes nothing but where we are.
-    fn keep(&self, log_id: LogId, membership: Option<&StoredMembership>) {
+    fn save_position(&self, log_id: LogId, membership: Option<&StoredMembership>) {
         let mut tx = self.store.meta.write();
         let kept = match membership {
             Some(membership) => tx.save(meta::MEMBERSHIP, membership, "membership"),
@@ -298,27 +301,27 @@ impl Applier {
 
     /// Step 2: answers also the record that is to be put when the bytes are
     /// there.
-    fn metadata(
+    fn apply_metadata(
         &self,
         index: u64,
         step: &Step,
         ends: Option<LogId>,
-        is_alone: bool,
-    ) -> (Verdict, Effects, Option<Hidden>) {
+        is_only_voter: bool,
+    ) -> (Verdict, Effects, Option<DeferredInode>) {
         // Many extents, or what a session has held; before the first Trim entry
         // all that a terabyte has.
-        let long = match &step.0.op {
+        let is_long = match &step.0.op {
             Op::Setattr { set, .. } => set.size.is_some(),
             Op::Fallocate { .. } | Op::ReleaseOrphans { .. } | Op::OpenSession { .. } => true,
             Op::Trim | Op::ReapOrphans { .. } | Op::Recount => true,
             _ => false,
         };
-        match blocking(long, || self.try_metadata(index, step, ends)) {
+        match blocking(is_long, || self.try_apply_metadata(index, step, ends)) {
             Ok(done) => done,
             // Half an entry may be in the overlay; only a new start gets rid of it.
             // A record that cannot be was made so on all nodes: their tree is no help.
             Err(e @ (MetaError::Damaged { .. } | MetaError::Lmdb(_)))
-                if e.is_damage() && !is_alone =>
+                if e.is_damage() && !is_only_voter =>
             {
                 log_warn!(e, "apply {index}");
                 self.store.restart_to_resync()
@@ -327,12 +330,12 @@ impl Applier {
         }
     }
 
-    fn try_metadata(
+    fn try_apply_metadata(
         &self,
         index: u64,
-        (cmd, answered): &Step,
+        (cmd, delegation): &Step,
         ends: Option<LogId>,
-    ) -> Result<(Verdict, Effects, Option<Hidden>), MetaError> {
+    ) -> Result<(Verdict, Effects, Option<DeferredInode>), MetaError> {
         let mut tx = self.store.meta.write();
         let ino = match &cmd.op {
             Op::Write { ino, .. } | Op::Setattr { ino, .. } | Op::Fallocate { ino, .. } => {
@@ -340,12 +343,12 @@ impl Applier {
             }
             _ => None,
         };
-        let before = ino.map(|ino| Record::get(&tx, ino)).transpose()?;
+        let before = ino.map(|ino| InodeRecord::get(&tx, ino)).transpose()?;
         let size = match ino {
             Some(ino) => fs::inode::get(&tx, ino)?.map_or(0, |i| i.size()),
             None => 0,
         };
-        let (verdict, effects) = match answered {
+        let (verdict, effects) = match delegation {
             Some(hold) => fs::apply::apply_acknowledged(&mut tx, index, cmd, *hold)?,
             None => fs::apply::apply(&mut tx, index, cmd)?,
         };
@@ -354,62 +357,65 @@ impl Applier {
         }
         if matches!(cmd.op, Op::SetCompactionIndex { .. }) {
             let floor = fs::superblock::compaction_index(&tx)?;
-            self.store.floor.store(floor, Ordering::SeqCst);
+            self.store.compaction_index.store(floor, Ordering::SeqCst);
         }
         let first = |op: &DataOp| match op {
             DataOp::Write { .. } | DataOp::Spill { .. } | DataOp::Zero { .. } => true,
             DataOp::Truncate { size: to, .. } => *to > size,
             DataOp::Remove { .. } | DataOp::Reserve { .. } => false,
         };
-        let hidden = match before {
+        let deferred = match before {
             Some(before) if effects.data.iter().any(first) => {
-                let record = Record::get(&tx, before.ino)?;
+                let record = InodeRecord::get(&tx, before.ino)?;
                 before.put(&mut tx)?;
-                Some(Hidden { record, was: size })
+                Some(DeferredInode {
+                    record,
+                    old_size: size,
+                })
             }
             _ => None,
         };
-        if hidden.is_none() {
-            self.store.shown.store(index, Ordering::SeqCst);
+        if deferred.is_none() {
+            self.store.visible_index.store(index, Ordering::SeqCst);
         }
-        Ok((verdict, effects, hidden))
+        Ok((verdict, effects, deferred))
     }
 
     /// Step 3.  While the disk refuses, the entry is unfinished, and whoever
     /// wants the state between two entries is told so.
-    async fn contents<'s>(
+    async fn apply_data<'s>(
         &mut self,
-        mut at: MutexGuard<'s, At>,
+        mut cursor: MutexGuard<'s, ApplyCursor>,
         store: &'s Store,
         ops: &[DataOp],
-        was: u64,
+        old_size: u64,
         payload: &Payload,
-    ) -> MutexGuard<'s, At> {
-        let index = at.position.next_index();
-        let bytes = self.bytes(index, ops, payload);
+    ) -> MutexGuard<'s, ApplyCursor> {
+        let index = cursor.position.next_index();
+        let bytes = self.payload_bytes(index, ops, payload);
         let is_replay = Some(index) <= self.tail;
         for op in ops {
             // Before the first attempt, which may get half-way.
             let edges = blocking(self.slow, || store.edges(op, bytes.len() as u64, is_replay));
-            while let Err((ino, e)) = self.data_op(op, was, &bytes, edges) {
-                self.refused(index, ino, e);
-                at.unfinished = true;
-                drop(at);
+            while let Err((ino, e)) = self.data_op(op, old_size, &bytes, edges) {
+                self.report_stall(index, ino, e);
+                cursor.unfinished = true;
+                drop(cursor);
                 sleep(RETRY).await;
-                at = store.at.lock().await;
+                cursor = store.cursor.lock().await;
             }
         }
-        if at.unfinished {
-            at.unfinished = false;
+        if cursor.unfinished {
+            cursor.unfinished = false;
             store.set_alarm(None);
             // Who has read half of it can look again.
-            store.wrong.mended.notify_waiters();
+            store.damage.repaired.notify_waiters();
             log_info!("apply goes on at entry {index}");
         }
-        at
+        cursor
     }
 
-    fn bytes(&self, index: u64, ops: &[DataOp], payload: &Payload) -> Bytes {
+    fn payload_bytes(&self, index: u64, ops: &[DataOp], payload: &Payload) -> Bytes {
         if !ops.iter().any(|op| matches!(op, DataOp::Write { .. })) {
             return Bytes::new();
         }
@@ -422,32 +428,32 @@ impl Applier {
 
     /// The entry is committed, and this node has lost its bytes.
     fn lost_payload(&self, index: u64, e: io::Error) -> ! {
-        self.store.forget_damaged_log();
+        self.store.quarantine_wal();
         fatal!(e, "apply {index}")
     }
 
     fn data_op(
         &mut self,
         op: &DataOp,
-        was: u64,
+        old_size: u64,
         bytes: &Bytes,
         edges: Option<Edges>,
     ) -> Result<(), (InodeNo, io::Error)> {
         let store = &self.store;
         let began = Instant::now();
         // To free, take or copy many blocks takes a while.
-        let long = matches!(
+        let is_long = matches!(
             op,
             DataOp::Zero { .. } | DataOp::Reserve { .. } | DataOp::Truncate { .. }
-        ) || store.log.placed().is_marked(op.ino());
-        let heavy = self.slow || long || bytes.len() > HEAVY || store.is_syncing();
+        ) || store.log.indirect().is_marked(op.ino());
+        let heavy = self.slow || is_long || bytes.len() > HEAVY || store.is_syncing();
         let result = blocking(heavy, || {
-            match store.data.apply(op, was, bytes)? {
+            match store.data.apply(op, old_size, bytes)? {
                 0 => {}
-                found => store.asked.count_placed(found),
+                found => store.trigger.count_indirect(found),
             }
             match edges {
-                Some(edges) => store.sum_up(op, edges, bytes),
+                Some(edges) => store.update_checksums(op, edges, bytes),
                 None => Ok(()),
             }
         });
@@ -457,8 +463,8 @@ impl Applier {
 
     /// The cluster has agreed on the operation, and this node's disk cannot
     /// follow.  It falls behind until the disk can; it never answers this.
-    fn refused(&self, index: u64, ino: InodeNo, e: io::Error) {
-        block_in_place(|| self.store.data.squeeze());
+    fn report_stall(&self, index: u64, ino: InodeNo, e: io::Error) {
+        block_in_place(|| self.store.data.truncate_dead());
         if self.store.alarm().is_none() {
             log_warn!(e, "apply stopped at entry {index}, inode {ino}");
         }
@@ -479,28 +485,28 @@ fn blocking<T>(heavy: bool, f: impl FnOnce() -> T) -> T {
 }
 
 /// What an inode is when its bytes are there, and the size that it has until then.
-struct Hidden {
-    record: Record,
-    was: u64,
+struct DeferredInode {
+    record: InodeRecord,
+    old_size: u64,
 }
 
 /// The record of an inode as it is stored, or that there is none.
-struct Record {
+struct InodeRecord {
     ino: InodeNo,
     value: Option<Vec<u8>>,
 }
 
-impl Record {
-    fn get(tx: &WriteView<'_>, ino: InodeNo) -> Result<Record, MetaError> {
+impl InodeRecord {
+    fn get(tx: &WriteView<'_>, ino: InodeNo) -> Result<InodeRecord, MetaError> {
         let value = tx.get(&inode_key(ino))?.map(<[u8]>::to_vec);
-        Ok(Record { ino, value })
+        Ok(InodeRecord { ino, value })
     }
 
     /// The bytes are there.
-    fn show(self, store: &Store, index: u64) {
+    fn publish(self, store: &Store, index: u64) {
         let ino = self.ino;
         let mut tx = store.meta.write();
-        store.shown.store(index, Ordering::SeqCst);
+        store.visible_index.store(index, Ordering::SeqCst);
         if let Err(e) = self.put(&mut tx) {
             fatal!(e, "apply to inode {ino}");
         }
@@ -551,9 +557,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let applied = self.store.at.lock().await.position.clone();
-        let position = match self.believed.last_applied > applied.last_applied {
-            true => self.believed.clone(),
+        let applied = self.store.cursor.lock().await.position.clone();
+        let position = match self.reported.last_applied > applied.last_applied {
+            true => self.reported.clone(),
             false => applied,
         };
         Ok((position.last_applied, position.membership))
@@ -564,13 +570,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            if Some(entry.log_id.index) <= self.known || self.store.is_resyncing() {
-                self.believed.follow(entry);
+            if Some(entry.log_id.index) <= self.recovered_commit || self.store.is_resyncing() {
+                self.reported.follow(entry);
                 continue;
             }
             let mut applier = self.applier.lock().await;
             applier.replay().await?;
-            applier.next(entry).await?;
+            applier.apply_next(entry).await?;
             drop(applier);
             if let Some(responder) = responder {
                 responder.send(());

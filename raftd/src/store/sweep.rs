@@ -25,15 +25,15 @@ use std::io;
 impl Store {
     /// Blocks for the disk, and for the end of an entry.
     pub fn sweep(&self) {
-        let placed = self.log.placed();
-        if let Err(e) = placed.remove_copies() {
+        let indirect = self.log.indirect();
+        if let Err(e) = indirect.remove_copies() {
             log_warn!(e, "log");
         }
         // Until then files are as later entries, or other nodes, have left them.
-        if self.is_resyncing() || self.agreed() < self.known() {
+        if self.is_resyncing() || self.committed() < self.known_committed() {
             return;
         }
-        for ino in placed.idle() {
+        for ino in indirect.idle() {
             if let Err(e) = self.sweep_file(ino) {
                 log_debug!("inode {ino}: sweep: {e}");
             }
@@ -45,21 +45,21 @@ impl Store {
             return Ok(());
         };
         let inode = inode::get(&self.meta.read(), ino).map_err(io::Error::other)?;
-        let turn = self.log.placed().turn(ino);
-        if !turn.begin_sweep() {
+        let guard = self.log.indirect().lock_file(ino);
+        if !guard.begin_sweep() {
             return Ok(());
         }
         let changed = match inode.map(|inode| inode.contents) {
-            Some(Contents::Backing { size, .. }) => Some(self.data.trim(&turn, ino, size)?),
+            Some(Contents::Backing { size, .. }) => Some(self.data.trim(&guard, ino, size)?),
             // Its removal may not be committed yet.
-            _ if self.data.has_dying() => return Ok(()),
-            _ => self.data.discard(&turn, ino)?,
+            _ if self.data.is_unlinking() => return Ok(()),
+            _ => self.data.discard(&guard, ino)?,
         };
-        drop((turn, between));
+        drop((guard, between));
         // Also what apply has cleared: without the mark a replay would not.
         if let Some(Err(e)) = changed.map(|changed| changed.sync_all()) {
             fatal!(e, "inode {ino}");
         }
-        self.log.placed().turn(ino).end_sweep()
+        self.log.indirect().lock_file(ino).end_sweep()
     }
 }

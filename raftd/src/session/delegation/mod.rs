@@ -262,7 +262,7 @@ impl Ahead {
         let is_fenced = !matches!(record, Some(Ok(Some(record))) if !record.fenced);
         let mut refused = self.refused.lock();
         refused.retain(|_, at| at.elapsed() < REFUSED_MAX);
-        self.store.level() >= delegation::SINCE
+        self.store.cluster_version() >= delegation::SINCE
             && self.lease.holds()
             && !is_fenced
             && refused.is_empty()

@@ -44,7 +44,7 @@ const SPACE_MIN: u64 = 1 << 20;
 const SPACE_WAIT_SECONDS: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Database {
+pub enum DatabaseHealth {
     /// As far as anybody knows.
     Good,
     Suspect,
@@ -52,14 +52,14 @@ pub enum Database {
 }
 
 /// What the last runs have come to.
-pub fn found(dir: &Path) -> io::Result<Database> {
+pub fn found(dir: &Path) -> io::Result<DatabaseHealth> {
     wait_for_space(dir)?;
     match (dir.join(FAULT).exists(), dir.join(READING).exists()) {
-        (false, false) => Ok(Database::Good),
+        (false, false) => Ok(DatabaseHealth::Good),
         (true, true) => {
             // Nobody may be able to help; then the next start looks again.
             remove_file(dir.join(FAULT))?;
-            Ok(Database::Broken)
+            Ok(DatabaseHealth::Broken)
         }
         (is_new, _) => {
             if is_new {
@@ -67,7 +67,7 @@ pub fn found(dir: &Path) -> io::Result<Database> {
                 file::sync_dir(dir)?;
             }
             log_warnx!("raftd has died by a signal: reads all of the database");
-            Ok(Database::Suspect)
+            Ok(DatabaseHealth::Suspect)
         }
     }
 }
@@ -93,14 +93,14 @@ pub fn watch(dir: &Path) -> io::Result<()> {
 }
 
 /// The database was read, or is a new one.
-pub fn end(dir: &Path, found: Database) -> io::Result<()> {
-    if found == Database::Good {
+pub fn end(dir: &Path, found: DatabaseHealth) -> io::Result<()> {
+    if found == DatabaseHealth::Good {
         return Ok(());
     }
     for name in [FAULT, READING] {
         ignore_missing(remove_file(dir.join(name)))?;
     }
-    if found == Database::Suspect {
+    if found == DatabaseHealth::Suspect {
         fault::die()?;
     }
     file::sync_dir(dir)

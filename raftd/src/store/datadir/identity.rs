@@ -64,15 +64,15 @@ pub(crate) const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";
 const LOCK: &str = "lock";
 /// A raftd whose parent was killed ends by itself, and the next may be there before.
-const ENDS_IN: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(20);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCK_POLL: Duration = Duration::from_millis(20);
 const PARTS: [&str; 4] = ["wal", "meta", "data", "tmp"];
 /// Longest identity file that is looked at.
 const IDENTITY_MAX: u64 = 4096;
 
 /// What the file says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Owner {
+pub struct StoreIdentity {
     pub format: u32,
     /// 0 as long as it is in no cluster.
     pub node: NodeId,
@@ -82,9 +82,9 @@ pub struct Owner {
     pub is_witness: bool,
 }
 
-impl fmt::Display for Owner {
+impl fmt::Display for StoreIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Owner {
+        let StoreIdentity {
             format,
             node,
             store,
@@ -100,8 +100,8 @@ impl fmt::Display for Owner {
     }
 }
 
-impl Owner {
-    fn parse(text: &str) -> Option<Owner> {
+impl StoreIdentity {
+    fn parse(text: &str) -> Option<StoreIdentity> {
         let mut lines = text.lines();
         if lines.next() != Some(TITLE) {
             return None;
@@ -116,7 +116,7 @@ impl Owner {
             Some("witness") => true,
             Some(_) => return None,
         };
-        Some(Owner {
+        Some(StoreIdentity {
             format,
             node,
             store,
@@ -137,7 +137,7 @@ pub(crate) fn claim(
     dir: &Path,
     cluster: &str,
     node: NodeId,
-) -> Result<(Flock<File>, Owner), StoreError> {
+) -> Result<(Flock<File>, StoreIdentity), StoreError> {
     // Nothing is put into a directory of others, not even a lock.
     names(dir)?;
     let lock = lock(dir)?;
@@ -172,7 +172,7 @@ fn lock(dir: &Path) -> Result<Flock<File>, StoreError> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(false);
     let mut file = options.open(&path).map_err(at(&path))?;
-    let end = Instant::now() + ENDS_IN;
+    let end = Instant::now() + LOCK_TIMEOUT;
     loop {
         file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => return Ok(lock),
@@ -180,13 +180,13 @@ fn lock(dir: &Path) -> Result<Flock<File>, StoreError> {
             Err((_, Errno::EWOULDBLOCK)) => return Err(StoreError::InUse(dir.to_owned())),
             Err((_, e)) => return Err(StoreError::Io(path, e.into())),
         };
-        sleep_blocking(LOOK);
+        sleep_blocking(LOCK_POLL);
     }
 }
 
 /// Makes the directory, and removes what an attempt before has left.
 fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
-    let owner = Owner {
+    let owner = StoreIdentity {
         // The others may still have the last release.
         format: LAST_FORMAT,
         node,
@@ -215,7 +215,7 @@ fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     file::sync_dir(dir).map_err(at(dir))
 }
 
-fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<Owner, StoreError> {
+fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, StoreError> {
     let path = &dir.join(IDENTITY);
     let mut text = String::new();
     let file = File::open(path).map_err(at(path))?;
@@ -224,11 +224,11 @@ fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<Owner, StoreError> {
         _ => {}
     }
     let damaged = || StoreError::Damaged(path.to_owned());
-    let found = Owner::parse(&text).ok_or_else(damaged)?;
+    let found = StoreIdentity::parse(&text).ok_or_else(damaged)?;
     if !(OLDEST_FORMAT..=FORMAT).contains(&found.format) {
         return Err(StoreError::Format(dir.to_owned(), found.format));
     }
-    let mut owner = Owner {
+    let mut owner = StoreIdentity {
         format: found.format.max(LAST_FORMAT),
         ..found.clone()
     };
@@ -254,8 +254,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_it_says() {
-        let owner = Owner {
+    fn text_round_trip() {
+        let owner = StoreIdentity {
             format: 10,
             node: NodeId(4),
             store: StoreId(0xab),
@@ -265,21 +265,21 @@ mod tests {
         let text = owner.to_string();
         let want = "dfsd data directory\nformat 10\nnode 4\nstore 00000000000000ab\ncluster prod\n";
         assert_eq!(text, want);
-        assert_eq!(Owner::parse(&text), Some(owner.clone()));
-        let nobody = Owner {
+        assert_eq!(StoreIdentity::parse(&text), Some(owner.clone()));
+        let nobody = StoreIdentity {
             node: NodeId(0),
             cluster: String::new(),
             ..owner.clone()
         };
-        assert_eq!(Owner::parse(&nobody.to_string()), Some(nobody));
+        assert_eq!(StoreIdentity::parse(&nobody.to_string()), Some(nobody));
         let is_witness = true;
-        let witness = Owner {
+        let witness = StoreIdentity {
             is_witness,
             ..owner
         };
-        assert_eq!(Owner::parse(&witness.to_string()), Some(witness));
+        assert_eq!(StoreIdentity::parse(&witness.to_string()), Some(witness));
         for bad in [text.replace("node", "Node"), text + "more\n", String::new()] {
-            assert_eq!(Owner::parse(&bad), None, "{bad}");
+            assert_eq!(StoreIdentity::parse(&bad), None, "{bad}");
         }
     }
 }

@@ -23,10 +23,9 @@
 use crate::env::file;
 use ring::rand::SystemRandom;
 use ring::signature::{Ed25519KeyPair, KeyPair, UnparsedPublicKey, ED25519};
-use std::fmt;
 use std::fs::read;
-use std::io;
 use std::path::Path;
+use std::{fmt, io};
 
 const NAME: &str = "key";
 

@@ -34,13 +34,12 @@
 use super::key::PublicKey;
 use crate::env::file;
 use crate::fs::op::Identity;
-use crate::util::{Mutex, MutexGuard};
+use crate::util::Mutex;
 use common::fs::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 const NAME: &str = "peers";
 
@@ -64,52 +63,52 @@ impl StoreId {
 
 /// What a meeting comes to.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Meeting {
-    First,
-    Again,
+pub enum PinResult {
+    Pinned,
+    Matches,
     /// It had another store when it was met first.
-    AnotherStore,
+    StoreMismatch,
     /// The same, but it still has its key: it has lost its log (forgot.rs).
-    Forgot,
+    LostState,
     /// The same store and not its key.
-    AnotherKey,
+    KeyMismatch,
     /// The store is one that was lost.
-    GivenUp,
+    Retired,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Peer {
+struct KnownPeer {
     store: StoreId,
     key: Option<PublicKey>,
     addr: Option<SocketAddr>,
     is_voter: bool,
 }
 
-pub struct Met {
+pub struct KnownPeers {
     dir: PathBuf,
-    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    peers: Mutex<BTreeMap<NodeId, KnownPeer>>,
     /// Those that were given up, as the tree has it (fs/replace.rs).
-    lost: Mutex<Vec<(NodeId, StoreId)>>,
+    retired: Mutex<Vec<(NodeId, StoreId)>>,
     /// Nodes that can come back with no directory at all (fs/member.rs).
-    gone: Mutex<BTreeSet<NodeId>>,
+    removed: Mutex<BTreeSet<NodeId>>,
     /// Nodes that have come without their logs, and not with them since.
-    forgot: Mutex<BTreeSet<NodeId>>,
+    awaiting_rejoin: Mutex<BTreeSet<NodeId>>,
 }
 
-impl Met {
-    pub fn open(dir: &Path) -> io::Result<Met> {
+impl KnownPeers {
+    pub fn open(dir: &Path) -> io::Result<KnownPeers> {
         let mut peers = BTreeMap::new();
         let text = file::read_optional(&dir.join(NAME))?.unwrap_or_default();
         for line in text.lines() {
             let (node, peer) = parse(line).ok_or(io::ErrorKind::InvalidData)?;
             peers.insert(node, peer);
         }
-        Ok(Met {
+        Ok(KnownPeers {
             dir: dir.to_owned(),
             peers: Mutex::new(peers),
-            lost: Mutex::default(),
-            gone: Mutex::default(),
-            forgot: Mutex::default(),
+            retired: Mutex::default(),
+            removed: Mutex::default(),
+            awaiting_rejoin: Mutex::default(),
         })
     }
 
@@ -132,14 +131,14 @@ impl Met {
 
     /// That directory is lost: its node will come with another one, which counts as
     /// met for the first time then.  Durably.
-    pub fn give_up(&self, node: NodeId, store: StoreId) -> io::Result<()> {
+    pub fn retire_store(&self, node: NodeId, store: StoreId) -> io::Result<()> {
         {
-            let mut lost = self.lost();
-            if !lost.contains(&(node, store)) {
-                lost.push((node, store));
+            let mut retired = self.retired.lock();
+            if !retired.contains(&(node, store)) {
+                retired.push((node, store));
             }
         }
-        self.forgot.lock().remove(&node);
+        self.awaiting_rejoin.lock().remove(&node);
         let mut peers = self.peers.lock();
         if peers.get(&node).is_some_and(|peer| peer.store == store) {
             peers.remove(&node);
@@ -148,31 +147,33 @@ impl Met {
         Ok(())
     }
 
-    fn lost(&self) -> MutexGuard<'_, Vec<(NodeId, StoreId)>> {
-        self.lost.lock()
-    }
-
     /// It is no member any more, and its number is nobody's.
-    pub fn bury(&self, node: NodeId) {
-        self.gone.lock().insert(node);
+    pub fn mark_removed(&self, node: NodeId) {
+        self.removed.lock().insert(node);
     }
 
-    pub fn is_gone(&self, node: NodeId) -> bool {
-        self.gone.lock().contains(&node)
+    pub fn is_removed(&self, node: NodeId) -> bool {
+        self.removed.lock().contains(&node)
     }
 
     /// Who waits to be taken in again under its number.
-    pub fn forgot(&self) -> Vec<NodeId> {
-        self.forgot.lock().iter().copied().collect()
+    pub fn awaiting_rejoin(&self) -> Vec<NodeId> {
+        self.awaiting_rejoin.lock().iter().copied().collect()
     }
 
-    pub fn is_lost(&self, store: StoreId) -> bool {
-        self.lost().iter().any(|(_, lost)| *lost == store)
+    pub fn is_retired(&self, store: StoreId) -> bool {
+        self.retired
+            .lock()
+            .iter()
+            .any(|(_, retired)| *retired == store)
     }
 
     /// Whether the node has another data directory than at first, and all know.
     pub fn is_replaced(&self, node: NodeId) -> bool {
-        self.lost().iter().any(|(lost, _)| *lost == node)
+        self.retired
+            .lock()
+            .iter()
+            .any(|(retired, _)| *retired == node)
     }
 
     /// Where the members are that the tree knows.
@@ -183,7 +184,7 @@ impl Met {
     }
 
     /// Whether another node can take in one that has lost all.
-    pub fn has_voter_beside(&self, node: NodeId) -> bool {
+    pub fn has_other_voter(&self, node: NodeId) -> bool {
         let peers = self.peers.lock();
         let mut others = peers.iter().filter(|(other, _)| **other != node);
         others.any(|(_, peer)| peer.is_voter && peer.addr.is_some())
@@ -191,7 +192,7 @@ impl Met {
 
     /// Whether it is noted that these vote, and no others.
     pub fn has_voters(&self, voters: &BTreeSet<NodeId>) -> bool {
-        let is_so = |(node, peer): (&NodeId, &Peer)| peer.is_voter == voters.contains(node);
+        let is_so = |(node, peer): (&NodeId, &KnownPeer)| peer.is_voter == voters.contains(node);
         self.peers.lock().iter().all(is_so)
     }
 
@@ -208,13 +209,13 @@ impl Met {
     }
 
     /// As the tree has it, which knows whom the members have met.  Durably.
-    pub fn introduce(&self, node: NodeId, identity: &Identity) -> io::Result<()> {
+    pub fn pin_member(&self, node: NodeId, identity: &Identity) -> io::Result<()> {
         let store = StoreId(identity.store);
-        if self.is_lost(store) {
+        if self.is_retired(store) {
             return Ok(());
         }
         let mut peers = self.peers.lock();
-        let peer = Peer {
+        let peer = KnownPeer {
             store,
             key: Some(PublicKey(identity.key)),
             addr: Some(identity.addr),
@@ -226,35 +227,40 @@ impl Met {
         let mut all = peers.clone();
         all.insert(node, peer);
         self.save(&all)?;
-        self.forgot.lock().remove(&node);
+        self.awaiting_rejoin.lock().remove(&node);
         *peers = all;
         Ok(())
     }
 
     /// Durably; may wait for the disk while the key is not known.
-    pub fn meet(&self, node: NodeId, store: StoreId, key: PublicKey) -> io::Result<Meeting> {
+    pub fn verify_or_pin(
+        &self,
+        node: NodeId,
+        store: StoreId,
+        key: PublicKey,
+    ) -> io::Result<PinResult> {
         let mut peers = self.peers.lock();
-        if self.is_lost(store) || self.is_gone(node) {
-            return Ok(Meeting::GivenUp);
+        if self.is_retired(store) || self.is_removed(node) {
+            return Ok(PinResult::Retired);
         }
         let known = peers.get(&node);
         let addr = known.and_then(|peer| peer.addr);
         let is_voter = known.is_some_and(|peer| peer.is_voter);
         if known.is_none_or(|peer| peer.store == store) {
-            self.forgot.lock().remove(&node);
+            self.awaiting_rejoin.lock().remove(&node);
         }
         match known {
             Some(known) if known.store != store && known.key == Some(key) => {
-                self.forgot.lock().insert(node);
-                return Ok(Meeting::Forgot);
+                self.awaiting_rejoin.lock().insert(node);
+                return Ok(PinResult::LostState);
             }
-            Some(known) if known.store != store => return Ok(Meeting::AnotherStore),
-            Some(Peer { key: Some(of), .. }) if *of == key => return Ok(Meeting::Again),
-            Some(Peer { key: Some(_), .. }) => return Ok(Meeting::AnotherKey),
-            Some(Peer { key: None, .. }) | None => {}
+            Some(known) if known.store != store => return Ok(PinResult::StoreMismatch),
+            Some(KnownPeer { key: Some(of), .. }) if *of == key => return Ok(PinResult::Matches),
+            Some(KnownPeer { key: Some(_), .. }) => return Ok(PinResult::KeyMismatch),
+            Some(KnownPeer { key: None, .. }) | None => {}
         }
         let mut all = peers.clone();
-        let peer = Peer {
+        let peer = KnownPeer {
             store,
             key: Some(key),
             addr,
@@ -263,13 +269,13 @@ impl Met {
         all.insert(node, peer);
         self.save(&all)?;
         *peers = all;
-        Ok(Meeting::First)
+        Ok(PinResult::Pinned)
     }
 
-    fn save(&self, peers: &BTreeMap<NodeId, Peer>) -> io::Result<()> {
+    fn save(&self, peers: &BTreeMap<NodeId, KnownPeer>) -> io::Result<()> {
         let mut text = String::new();
         for (node, peer) in peers {
-            let Peer {
+            let KnownPeer {
                 store,
                 key,
                 addr,
@@ -291,13 +297,13 @@ impl Met {
     }
 }
 
-fn parse(line: &str) -> Option<(NodeId, Peer)> {
+fn parse(line: &str) -> Option<(NodeId, KnownPeer)> {
     let mut words = line.split(' ');
     let node = NodeId(words.next()?.parse().ok()?);
     let store = StoreId::parse(words.next()?)?;
     let key = words.next().map(PublicKey::parse);
     let addr = words.next().map(|addr| addr.parse().ok());
-    let peer = Peer {
+    let peer = KnownPeer {
         store,
         // Either there is none, or it is one.
         key: key.map_or(Some(None), |key| key.map(Some))?,
@@ -317,55 +323,85 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn a_peer_is_met_once() {
+    fn a_peer_is_pinned_once() {
         let dir = std::env::temp_dir().join(format!("dfsd-met-{}", std::process::id()));
         fs::create_dir(&dir).unwrap();
-        let met = Met::open(&dir).unwrap();
+        let pins = KnownPeers::open(&dir).unwrap();
         let (a, b) = (StoreId(0xab), StoreId(0xcd));
         let (k, l) = (PublicKey([1; 32]), PublicKey([0xfe; 32]));
-        assert_eq!(met.store_of(NodeId(2)), None);
-        assert_eq!(met.meet(NodeId(2), a, k).unwrap(), Meeting::First);
-        assert_eq!(met.meet(NodeId(3), b, l).unwrap(), Meeting::First);
-        let met = Met::open(&dir).unwrap();
-        assert_eq!(met.meet(NodeId(2), a, k).unwrap(), Meeting::Again);
-        assert_eq!(met.meet(NodeId(2), b, l).unwrap(), Meeting::AnotherStore);
-        assert_eq!(met.forgot(), []);
-        assert_eq!(met.meet(NodeId(2), b, k).unwrap(), Meeting::Forgot);
-        assert_eq!(met.forgot(), [NodeId(2)]);
-        assert_eq!(met.meet(NodeId(2), a, l).unwrap(), Meeting::AnotherKey);
-        assert_eq!(met.meet(NodeId(2), a, k).unwrap(), Meeting::Again);
-        assert_eq!(met.forgot(), []);
-        assert_eq!(met.store_of(NodeId(2)), Some(a));
-        assert_eq!(met.key_of(NodeId(3)), Some(l));
+        assert_eq!(pins.store_of(NodeId(2)), None);
+        assert_eq!(
+            pins.verify_or_pin(NodeId(2), a, k).unwrap(),
+            PinResult::Pinned
+        );
+        assert_eq!(
+            pins.verify_or_pin(NodeId(3), b, l).unwrap(),
+            PinResult::Pinned
+        );
+        let pins = KnownPeers::open(&dir).unwrap();
+        assert_eq!(
+            pins.verify_or_pin(NodeId(2), a, k).unwrap(),
+            PinResult::Matches
+        );
+        assert_eq!(
+            pins.verify_or_pin(NodeId(2), b, l).unwrap(),
+            PinResult::StoreMismatch
+        );
+        assert_eq!(pins.awaiting_rejoin(), []);
+        assert_eq!(
+            pins.verify_or_pin(NodeId(2), b, k).unwrap(),
+            PinResult::LostState
+        );
+        assert_eq!(pins.awaiting_rejoin(), [NodeId(2)]);
+        assert_eq!(
+            pins.verify_or_pin(NodeId(2), a, l).unwrap(),
+            PinResult::KeyMismatch
+        );
+        assert_eq!(
+            pins.verify_or_pin(NodeId(2), a, k).unwrap(),
+            PinResult::Matches
+        );
+        assert_eq!(pins.awaiting_rejoin(), []);
+        assert_eq!(pins.store_of(NodeId(2)), Some(a));
+        assert_eq!(pins.key_of(NodeId(3)), Some(l));
         for _ in 0..2 {
-            met.give_up(NodeId(2), a).unwrap();
-            assert_eq!(met.meet(NodeId(2), a, k).unwrap(), Meeting::GivenUp);
+            pins.retire_store(NodeId(2), a).unwrap();
+            assert_eq!(
+                pins.verify_or_pin(NodeId(2), a, k).unwrap(),
+                PinResult::Retired
+            );
         }
-        assert_eq!(met.meet(NodeId(2), b, l).unwrap(), Meeting::First);
-        met.give_up(NodeId(2), a).unwrap();
-        let met = Met::open(&dir).unwrap();
-        assert_eq!(met.meet(NodeId(2), b, l).unwrap(), Meeting::Again);
+        assert_eq!(
+            pins.verify_or_pin(NodeId(2), b, l).unwrap(),
+            PinResult::Pinned
+        );
+        pins.retire_store(NodeId(2), a).unwrap();
+        let pins = KnownPeers::open(&dir).unwrap();
+        assert_eq!(
+            pins.verify_or_pin(NodeId(2), b, l).unwrap(),
+            PinResult::Matches
+        );
         let identity = Identity {
             store: 7,
             key: [9; 32],
             addr: "[2001:db8::1]:7400".parse().unwrap(),
         };
-        met.introduce(NodeId(4), &identity).unwrap();
-        assert!(!met.has_voter_beside(NodeId(3)));
-        met.set_voters(&[NodeId(4)].into()).unwrap();
-        let lost = Identity {
+        pins.pin_member(NodeId(4), &identity).unwrap();
+        assert!(!pins.has_other_voter(NodeId(3)));
+        pins.set_voters(&[NodeId(4)].into()).unwrap();
+        let retired = Identity {
             store: a.0,
             ..identity
         };
-        met.give_up(NodeId(5), a).unwrap();
-        met.introduce(NodeId(5), &lost).unwrap();
-        let met = Met::open(&dir).unwrap();
-        assert_eq!(met.addresses(), [(NodeId(4), identity.addr)]);
-        assert!(met.has_voter_beside(NodeId(3)) && !met.has_voter_beside(NodeId(4)));
+        pins.retire_store(NodeId(5), a).unwrap();
+        pins.pin_member(NodeId(5), &retired).unwrap();
+        let pins = KnownPeers::open(&dir).unwrap();
+        assert_eq!(pins.addresses(), [(NodeId(4), identity.addr)]);
+        assert!(pins.has_other_voter(NodeId(3)) && !pins.has_other_voter(NodeId(4)));
         let key = PublicKey(identity.key);
         assert_eq!(
-            met.meet(NodeId(4), StoreId(7), key).unwrap(),
-            Meeting::Again
+            pins.verify_or_pin(NodeId(4), StoreId(7), key).unwrap(),
+            PinResult::Matches
         );
         for bad in [
             "2",
@@ -376,28 +412,28 @@ mod tests {
             "2 00000000000000ab 192.0.2.1:7400",
         ] {
             fs::write(dir.join("peers"), bad).unwrap();
-            assert!(Met::open(&dir).is_err(), "{bad}");
+            assert!(KnownPeers::open(&dir).is_err(), "{bad}");
         }
         fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
-    fn a_key_is_added_to_the_store_that_was_met() {
+    fn a_key_is_added_to_a_pinned_store() {
         let dir = std::env::temp_dir().join(format!("dfsd-keys-{}", std::process::id()));
         fs::create_dir(&dir).unwrap();
         fs::write(dir.join("peers"), "2 00000000000000ab\n").unwrap();
-        let met = Met::open(&dir).unwrap();
+        let pins = KnownPeers::open(&dir).unwrap();
         let (k, l) = (PublicKey([1; 32]), PublicKey([2; 32]));
-        assert_eq!(met.key_of(NodeId(2)), None);
-        let other = met.meet(NodeId(2), StoreId(0xcd), k).unwrap();
-        assert_eq!(other, Meeting::AnotherStore);
+        assert_eq!(pins.key_of(NodeId(2)), None);
+        let other = pins.verify_or_pin(NodeId(2), StoreId(0xcd), k).unwrap();
+        assert_eq!(other, PinResult::StoreMismatch);
         assert_eq!(
-            met.meet(NodeId(2), StoreId(0xab), k).unwrap(),
-            Meeting::First
+            pins.verify_or_pin(NodeId(2), StoreId(0xab), k).unwrap(),
+            PinResult::Pinned
         );
         assert_eq!(
-            met.meet(NodeId(2), StoreId(0xab), l).unwrap(),
-            Meeting::AnotherKey
+            pins.verify_or_pin(NodeId(2), StoreId(0xab), l).unwrap(),
+            PinResult::KeyMismatch
         );
         fs::remove_dir_all(dir).unwrap();
     }

@@ -32,10 +32,9 @@
 
 use crate::env::file::{self, sync_dir};
 use crate::util::ignore_missing;
-use std::fmt;
 use std::fs::{self, create_dir, remove_dir_all, remove_file, rename};
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 const MARK: &str = "resync";
 const META: &str = "meta";
@@ -125,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn several_begin_it_at_once() {
+    fn concurrent_marks_do_not_collide() {
         let dir = std::env::temp_dir().join(format!("dfsd-begun-{}", std::process::id()));
         fs::create_dir(&dir).unwrap();
         std::thread::scope(|scope| {
@@ -138,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn wherever_it_was_interrupted() {
+    fn an_interrupted_install_is_completed() {
         let dir = std::env::temp_dir().join(format!("dfsd-resync-{}", std::process::id()));
         fs::create_dir(&dir).unwrap();
         assert_eq!(Resync::of(&dir).unwrap(), None);

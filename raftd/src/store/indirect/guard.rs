@@ -16,8 +16,8 @@
 //! ../placed.rs.  Runs in raftd.  Apply, the log, checkpoints and repairs take turns at each
 //! file.  With one that is not marked all of this is the plain system call.
 
-use super::range::{Copy, Piece, COPY_MAX};
-use super::{Placed, BYTES_MAX, GAP_MAX, PATIENCE};
+use super::range::{IndirectRange, SavedCopy, COPY_MAX};
+use super::{IndirectWrites, BYTES_MAX, GAP_MAX, LOCK_TIMEOUT};
 use crate::env::file::write_zeros;
 use crate::util::ignore_missing;
 use common::fs::{InodeNo, BLOCK};
@@ -34,79 +34,79 @@ const COPY_AHEAD: u64 = 2 << 20;
 const COMPARE: usize = 64 << 10;
 
 /// Nobody else changes the file until this is dropped.
-pub struct Turn<'a> {
-    placed: &'a Placed,
+pub struct FileGuard<'a> {
+    indirect: &'a IndirectWrites,
     ino: InodeNo,
     is_marked: bool,
 }
 
-impl Placed {
-    pub(in crate::store) fn turn(&self, ino: InodeNo) -> Turn<'_> {
+impl IndirectWrites {
+    pub(in crate::store) fn lock_file(&self, ino: InodeNo) -> FileGuard<'_> {
         loop {
-            if let Some(turn) = self.turn_soon(ino) {
-                return turn;
+            if let Some(guard) = self.try_lock_file(ino) {
+                return guard;
             }
         }
     }
 
     /// None if somebody else has it for long.
-    pub(super) fn turn_soon(&self, ino: InodeNo) -> Option<Turn<'_>> {
+    pub(super) fn try_lock_file(&self, ino: InodeNo) -> Option<FileGuard<'_>> {
         let mut state = self.state.lock();
-        if state.busy.contains(&ino) {
+        if state.locked.contains(&ino) {
             state.waiting += 1;
-            let over = &self.turn_over;
-            let woken = over.wait_timeout_while(state, PATIENCE, |s| s.busy.contains(&ino));
+            let over = &self.unlocked;
+            let woken = over.wait_timeout_while(state, LOCK_TIMEOUT, |s| s.locked.contains(&ino));
             state = woken.0;
             state.waiting -= 1;
-            if state.busy.contains(&ino) {
+            if state.locked.contains(&ino) {
                 return None;
             }
         }
-        state.busy.push(ino);
-        Some(Turn {
-            placed: self,
+        state.locked.push(ino);
+        Some(FileGuard {
+            indirect: self,
             ino,
             is_marked: state.marked.contains_key(&ino),
         })
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for FileGuard<'_> {
     fn drop(&mut self) {
-        let mut state = self.placed.state.lock();
-        state.busy.retain(|ino| *ino != self.ino);
+        let mut state = self.indirect.state.lock();
+        state.locked.retain(|ino| *ino != self.ino);
         if state.waiting > 0 {
-            self.placed.turn_over.notify_all();
+            self.indirect.unlocked.notify_all();
         }
     }
 }
 
-impl Turn<'_> {
+impl FileGuard<'_> {
     /// Those that are in place there, by their offsets.
-    fn pieces(&self, within: Range<u64>) -> Vec<Arc<Piece>> {
-        let mut pieces = Vec::new();
+    fn ranges(&self, within: Range<u64>) -> Vec<Arc<IndirectRange>> {
+        let mut ranges = Vec::new();
         if self.is_marked {
-            if let Some(marked) = self.placed.state.lock().marked.get(&self.ino) {
-                pieces.extend(marked.pieces(within));
+            if let Some(marked) = self.indirect.state.lock().marked.get(&self.ino) {
+                ranges.extend(marked.ranges(within));
             }
         }
-        pieces.sort_by_key(|piece| piece.at.start);
-        pieces
+        ranges.sort_by_key(|range| range.at.start);
+        ranges
     }
 
     /// Whether apply is not done with its entry.
-    fn is_early(&self, piece: &Piece) -> bool {
-        piece.index > self.placed.applied.load(Ordering::Relaxed)
+    fn is_unapplied(&self, range: &IndirectRange) -> bool {
+        range.index > self.indirect.applied.load(Ordering::Relaxed)
     }
 
-    fn copy(&self, file: &File, pieces: &[Arc<Piece>]) -> io::Result<()> {
-        let mut some = pieces.chunks(COPY_MAX);
-        some.try_for_each(|some| Copy::make(self.placed, file, some))
+    fn copy(&self, file: &File, ranges: &[Arc<IndirectRange>]) -> io::Result<()> {
+        let mut some = ranges.chunks(COPY_MAX);
+        some.try_for_each(|some| SavedCopy::make(self.indirect, file, some))
     }
 
     /// From now on anything may be done with these bytes.
-    pub fn vacate(&self, file: &File, bytes: Range<u64>) -> io::Result<()> {
-        self.copy(file, &self.pieces(bytes))
+    pub fn save_ranges(&self, file: &File, bytes: Range<u64>) -> io::Result<()> {
+        self.copy(file, &self.ranges(bytes))
     }
 
     /// Writes what no piece has there already; answers how much they had.
@@ -117,16 +117,16 @@ impl Turn<'_> {
             bytes.get(at).unwrap_or_default()
         };
         let (mut there, mut other) = (Vec::new(), Vec::new());
-        for piece in self.pieces(offset..end) {
-            let both = piece.at.start.max(offset)..piece.at.end.min(end);
-            match has(file, both.start, part(both.clone())) {
+        for range in self.ranges(offset..end) {
+            let both = range.at.start.max(offset)..range.at.end.min(end);
+            match file_contains(file, both.start, part(both.clone())) {
                 true => there.push(both),
-                false => other.push(piece),
+                false => other.push(range),
             }
         }
         if !other.is_empty() {
-            let next = self.pieces(end..offset + COPY_AHEAD).into_iter();
-            other.extend(next.filter(|piece| piece.at.start >= end && !self.is_early(piece)));
+            let next = self.ranges(end..offset + COPY_AHEAD).into_iter();
+            other.extend(next.filter(|range| range.at.start >= end && !self.is_unapplied(range)));
             self.copy(file, &other)?;
         }
         let (mut at, mut found) = (offset, 0);
@@ -140,10 +140,10 @@ impl Turn<'_> {
 
     /// Puts back what the tree has there.  A piece that apply has left in place had the
     /// same, and is mended with it.
-    pub fn mend(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut pieces = self.pieces(offset..offset + bytes.len() as u64);
-        pieces.retain(|piece| self.is_early(piece));
-        self.copy(file, &pieces)?;
+    pub fn repair(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut ranges = self.ranges(offset..offset + bytes.len() as u64);
+        ranges.retain(|range| self.is_unapplied(range));
+        self.copy(file, &ranges)?;
         file.write_all_at(bytes, offset)
     }
 
@@ -167,7 +167,7 @@ impl Turn<'_> {
         if bytes.is_empty() {
             return Ok(());
         }
-        self.vacate(file, bytes.clone())?;
+        self.save_ranges(file, bytes.clone())?;
         write_zeros(file, bytes.start, bytes.end - bytes.start)
     }
 
@@ -175,9 +175,9 @@ impl Turn<'_> {
     /// but not by much: the tree has that room back.
     pub fn truncate(&self, file: &File, size: u64) -> io::Result<()> {
         let whole = size.next_multiple_of(BLOCK);
-        let behind = self.pieces(whole..u64::MAX).into_iter();
-        let early = behind.filter(|piece| piece.at.start >= whole && self.is_early(piece));
-        let ends = early.map(|piece| piece.at.end);
+        let behind = self.ranges(whole..u64::MAX).into_iter();
+        let early = behind.filter(|range| range.at.start >= whole && self.is_unapplied(range));
+        let ends = early.map(|range| range.at.end);
         match ends.filter(|end| end - whole <= BYTES_MAX).max() {
             None => self.cut(file, size),
             Some(end) => {
@@ -190,46 +190,46 @@ impl Turn<'_> {
     /// The file has that length then.  From its end on, so that it gives the room which the
     /// copies take.
     pub fn cut(&self, file: &File, len: u64) -> io::Result<()> {
-        for some in self.pieces(len..u64::MAX).rchunks(COPY_MAX) {
+        for some in self.ranges(len..u64::MAX).rchunks(COPY_MAX) {
             self.copy(file, some)?;
-            file.set_len(some.first().map_or(len, |piece| piece.at.start.max(len)))?;
+            file.set_len(some.first().map_or(len, |range| range.at.start.max(len)))?;
         }
         file.set_len(len)
     }
 
     pub fn unlink(&self) -> io::Result<()> {
-        let path = self.placed.path(self.ino);
-        if self.placed.has_pieces(self.ino) {
+        let path = self.indirect.path(self.ino);
+        if self.indirect.has_ranges(self.ino) {
             self.cut(&File::options().read(true).write(true).open(&path)?, 0)?;
         }
-        if let Some(marked) = self.placed.state.lock().marked.get_mut(&self.ino) {
-            marked.is_named = false;
+        if let Some(marked) = self.indirect.state.lock().marked.get_mut(&self.ino) {
+            marked.is_durable = false;
         }
         fs::remove_file(path)
     }
 
     /// False if the log needs the file.
     pub fn begin_sweep(&self) -> bool {
-        let mut state = self.placed.state.lock();
+        let mut state = self.indirect.state.lock();
         let idle = state.marked.get_mut(&self.ino).filter(|m| m.is_idle());
-        idle.map(|marked| marked.pieces.clear()).is_some()
+        idle.map(|marked| marked.ranges.clear()).is_some()
     }
 
     /// The file on the disk was as long as its inode says, then.  It loses its mark, unless
     /// more has been placed since.
     pub fn end_sweep(&self) -> io::Result<()> {
-        let mut state = self.placed.state.lock();
-        if (state.marked.get(&self.ino)).is_some_and(|marked| !marked.pieces.is_empty()) {
+        let mut state = self.indirect.state.lock();
+        if (state.marked.get(&self.ino)).is_some_and(|marked| !marked.ranges.is_empty()) {
             return Ok(());
         }
         state.marked.remove(&self.ino);
         drop(state);
-        ignore_missing(fs::remove_file(self.placed.mark_path(self.ino)))
+        ignore_missing(fs::remove_file(self.indirect.mark_path(self.ino)))
     }
 }
 
 /// Byte by byte: blocks that end in their own crc32c all have the same.
-fn has(file: &File, offset: u64, bytes: &[u8]) -> bool {
+fn file_contains(file: &File, offset: u64, bytes: &[u8]) -> bool {
     let mut buf = vec![0; bytes.len().min(COMPARE)];
     let mut parts = bytes.chunks(COMPARE).zip((offset..).step_by(COMPARE));
     parts.all(|(part, at)| {

@@ -38,11 +38,11 @@
 mod guard;
 mod range;
 
-pub(super) use self::guard::Turn;
-pub use self::range::Piece;
-pub(super) use self::range::Pieces;
+pub(super) use self::guard::FileGuard;
+pub use self::range::IndirectRange;
+pub(super) use self::range::IndirectRanges;
 
-use self::range::Copy;
+use self::range::SavedCopy;
 use super::data_path::backing_path;
 use crate::env::file::{inodes, sync_dir, Disk};
 use crate::util::{Condvar, Mutex};
@@ -68,11 +68,11 @@ const GROUP_MIN: u64 = 960 << 10;
 /// All pieces together.  So much apply may have to copy before it can cut a file.
 const BYTES_MAX: u64 = 256 << 20;
 /// With less on the disk there might be no room for that.
-const ROOM_MIN: u64 = 4 * BYTES_MAX;
+const FREE_MIN: u64 = 4 * BYTES_MAX;
 /// No piece is further behind the end of its file.
 const GAP_MAX: u64 = 64 << 20;
 /// The log waits no longer for a file that is being changed.
-const PATIENCE: Duration = Duration::from_millis(200);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 pub(super) const MARK: &str = "file.";
 
 /// The payload of an entry, and where in its file it is expected.
@@ -91,7 +91,7 @@ impl Append<'_> {
 }
 
 /// The pieces of one log.
-pub struct Placed {
+pub struct IndirectWrites {
     wal: PathBuf,
     data: PathBuf,
     is_allowed: AtomicBool,
@@ -99,61 +99,61 @@ pub struct Placed {
     applied: AtomicU64,
     /// Of all pieces, those that are copied as well.
     bytes: AtomicU64,
-    state: Mutex<State>,
-    turn_over: Condvar,
+    state: Mutex<IndirectState>,
+    unlocked: Condvar,
 }
 
 #[derive(Default)]
-struct State {
-    marked: BTreeMap<InodeNo, Marked>,
-    copies: Vec<(PathBuf, Weak<Copy>)>,
+struct IndirectState {
+    marked: BTreeMap<InodeNo, MarkedFile>,
+    copies: Vec<(PathBuf, Weak<SavedCopy>)>,
     /// The files of which somebody has the turn, and how many wait for one.
-    busy: Vec<InodeNo>,
+    locked: Vec<InodeNo>,
     waiting: usize,
 }
 
 #[derive(Default)]
-struct Marked {
+struct MarkedFile {
     /// Empty only while nothing was placed since the start, or the last sweep.
-    pieces: Vec<(Range<u64>, Weak<Piece>)>,
+    ranges: Vec<(Range<u64>, Weak<IndirectRange>)>,
     /// Its name and its mark are known to be on the disk.
-    is_named: bool,
+    is_durable: bool,
 }
 
-impl Marked {
+impl MarkedFile {
     /// Those of which the file has the only bytes, some of them in that range.
-    fn pieces(&self, within: Range<u64>) -> impl Iterator<Item = Arc<Piece>> + '_ {
-        let all = self.pieces.iter();
+    fn ranges(&self, within: Range<u64>) -> impl Iterator<Item = Arc<IndirectRange>> + '_ {
+        let all = self.ranges.iter();
         all.filter(move |(at, _)| at.start.max(within.start) < at.end.min(within.end))
-            .filter_map(|(_, piece)| piece.upgrade())
-            .filter(|piece| !piece.is_copied())
+            .filter_map(|(_, range)| range.upgrade())
+            .filter(|range| !range.is_copied())
     }
 
     fn is_idle(&self) -> bool {
-        self.pieces(0..u64::MAX).next().is_none()
+        self.ranges(0..u64::MAX).next().is_none()
     }
 }
 
-impl Placed {
+impl IndirectWrites {
     /// Of the log in one directory, with backing files in the other.  Nothing is placed
     /// until that is allowed.
-    pub(super) fn new(wal: &Path, data: &Path) -> Arc<Placed> {
-        Arc::new(Placed {
+    pub(super) fn new(wal: &Path, data: &Path) -> Arc<IndirectWrites> {
+        Arc::new(IndirectWrites {
             wal: wal.to_owned(),
             data: data.to_owned(),
             is_allowed: AtomicBool::new(false),
             applied: AtomicU64::new(u64::MAX),
             bytes: AtomicU64::new(0),
             state: Mutex::default(),
-            turn_over: Condvar::new(),
+            unlocked: Condvar::new(),
         })
     }
 
     /// Recovery has found all pieces: finds their copies, and the marks.
     pub(super) fn recovered(&self) -> io::Result<()> {
         let mut state = self.state.lock();
-        let pieces = state.marked.values().flat_map(|m| m.pieces(0..u64::MAX));
-        let pieces = pieces.map(|piece| (piece.id, piece)).collect();
+        let ranges = state.marked.values().flat_map(|m| m.ranges(0..u64::MAX));
+        let ranges = ranges.map(|range| (range.id, range)).collect();
         let mut marks = Vec::new();
         for entry in fs::read_dir(&self.wal)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
@@ -161,7 +161,7 @@ impl Placed {
                 marks.extend(u64::from_str_radix(ino, 16).map(InodeNo));
             } else if name.starts_with(range::COPY) {
                 let path = self.wal.join(name);
-                let copy = Copy::recover(&path, &pieces)?;
+                let copy = SavedCopy::recover(&path, &ranges)?;
                 state.copies.push((path, copy));
             }
         }
@@ -187,19 +187,19 @@ impl Placed {
 
     /// Brings those to the disk that can be placed; answers a piece or none for each, or for
     /// the first of them.  An error is that of a sync, after which the process must end.
-    pub(super) fn place(
+    pub(super) fn write_appends(
         self: &Arc<Self>,
         ino: InodeNo,
         appends: &[Append<'_>],
-    ) -> io::Result<Vec<Option<Arc<Piece>>>> {
+    ) -> io::Result<Vec<Option<Arc<IndirectRange>>>> {
         let bytes: u64 = appends.iter().map(|a| a.bytes.len() as u64).sum();
-        let is_worth = bytes >= GROUP_MIN
+        let is_worthwhile = bytes >= GROUP_MIN
             && self.is_allowed.load(Ordering::Relaxed)
             && self.bytes() + bytes <= BYTES_MAX
             && !self.is_rewritten(ino)
             && !self.fitting(ino, appends).is_empty()
-            && Disk::of(&self.data).is_ok_and(|disk| disk.free >= ROOM_MIN);
-        let Some(turn) = is_worth.then(|| self.turn_soon(ino)).flatten() else {
+            && Disk::of(&self.data).is_ok_and(|disk| disk.free >= FREE_MIN);
+        let Some(guard) = is_worthwhile.then(|| self.try_lock_file(ino)).flatten() else {
             return Ok(Vec::new());
         };
         let refused = |e: io::Error| {
@@ -211,14 +211,14 @@ impl Placed {
             Err(e) => return refused(e),
         };
         dirs.iter().try_for_each(File::sync_all)?;
-        self.state.lock().marked.entry(ino).or_default().is_named = true;
+        self.state.lock().marked.entry(ino).or_default().is_durable = true;
         // Once more: only now nobody else changes the file.
         let fitting = appends.iter().zip(self.fitting(ino, appends));
-        let pieces = fitting.map(|(append, fits)| fits.then(|| self.write(ino, &file, append)));
-        let pieces: io::Result<_> = pieces.map(Option::transpose).collect();
-        drop(turn);
+        let ranges = fitting.map(|(append, fits)| fits.then(|| self.write(ino, &file, append)));
+        let ranges: io::Result<_> = ranges.map(Option::transpose).collect();
+        drop(guard);
         file.sync_data()?;
-        pieces.or_else(refused)
+        ranges.or_else(refused)
     }
 
     /// The room that copies can come to take.
@@ -260,18 +260,18 @@ impl Placed {
     /// The backing file, and the directories to be synced before anything is put there.
     fn mark(&self, ino: InodeNo) -> io::Result<(File, Vec<File>)> {
         let (path, mut dirs) = (self.path(ino), Vec::new());
-        let is_named = self.state.lock().marked.entry(ino).or_default().is_named;
-        if !is_named {
+        let is_durable = self.state.lock().marked.entry(ino).or_default().is_durable;
+        if !is_durable {
             File::create(self.mark_path(ino))?;
             dirs.push(File::open(&self.wal)?);
             dirs.push(File::open(path.parent().unwrap_or(&path))?);
         }
         let file = OpenOptions::new()
             .write(true)
-            .create(!is_named)
+            .create(!is_durable)
             .open(path)?;
-        if !is_named {
-            inodes::register_within(PATIENCE)?;
+        if !is_durable {
+            inodes::register_within(LOCK_TIMEOUT)?;
         }
         Ok((file, dirs))
     }
@@ -281,23 +281,23 @@ impl Placed {
         ino: InodeNo,
         file: &File,
         append: &Append<'_>,
-    ) -> io::Result<Arc<Piece>> {
-        let piece = Piece::new(self, ino, append)?;
-        let (_, bytes, _) = piece.split(append.bytes);
-        file.write_all_at(bytes, piece.at.start)?;
-        Ok(piece)
+    ) -> io::Result<Arc<IndirectRange>> {
+        let range = IndirectRange::new(self, ino, append)?;
+        let (_, bytes, _) = range.split(append.bytes);
+        file.write_all_at(bytes, range.at.start)?;
+        Ok(range)
     }
 
     /// Rule 3 is for that one, until it is dropped.
-    fn keep(&self, piece: Piece) -> Arc<Piece> {
-        self.bytes.fetch_add(piece.size() as u64, Ordering::Relaxed);
-        let (piece, mut state) = (Arc::new(piece), self.state.lock());
-        let pieces = &mut state.marked.entry(piece.ino).or_default().pieces;
-        if pieces.len() == pieces.capacity() {
-            pieces.retain(|(_, piece)| piece.strong_count() > 0);
+    fn register(&self, range: IndirectRange) -> Arc<IndirectRange> {
+        self.bytes.fetch_add(range.size() as u64, Ordering::Relaxed);
+        let (range, mut state) = (Arc::new(range), self.state.lock());
+        let ranges = &mut state.marked.entry(range.ino).or_default().ranges;
+        if ranges.len() == ranges.capacity() {
+            ranges.retain(|(_, range)| range.strong_count() > 0);
         }
-        pieces.push((piece.at.clone(), Arc::downgrade(&piece)));
-        piece
+        ranges.push((range.at.clone(), Arc::downgrade(&range)));
+        range
     }
 
     /// Whether that file may be longer than its inode says.
@@ -306,7 +306,7 @@ impl Placed {
     }
 
     /// Whether the log needs that file.
-    pub(super) fn has_pieces(&self, ino: InodeNo) -> bool {
+    pub(super) fn has_ranges(&self, ino: InodeNo) -> bool {
         self.state
             .lock()
             .marked

@@ -32,7 +32,7 @@
 //!
 //! A copy has `.new` behind its name until it is on the disk.
 
-use super::{Append, Placed};
+use super::{Append, IndirectWrites};
 use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir};
 use crate::env::random::random_u64;
 use crate::util::{invalid, ByteReader};
@@ -50,8 +50,8 @@ pub(super) const COPY: &str = "copy.";
 pub(super) const COPY_MAX: usize = 16;
 const NEW: &str = "new";
 
-pub struct Piece {
-    placed: Arc<Placed>,
+pub struct IndirectRange {
+    indirect: Arc<IndirectWrites>,
     pub(super) id: u64,
     /// Of its entry.
     pub(super) index: u64,
@@ -60,19 +60,19 @@ pub struct Piece {
     /// Bytes of the payload before it.
     head: usize,
     /// With the offset there.  From then on the backing file may have anything.
-    copy: OnceLock<(Arc<Copy>, u64)>,
+    copy: OnceLock<(Arc<SavedCopy>, u64)>,
 }
 
-impl Piece {
+impl IndirectRange {
     pub(super) fn new(
-        placed: &Arc<Placed>,
+        indirect: &Arc<IndirectWrites>,
         ino: InodeNo,
         append: &Append<'_>,
-    ) -> io::Result<Arc<Piece>> {
+    ) -> io::Result<Arc<IndirectRange>> {
         let at = append.blocks();
-        Ok(placed.keep(Piece {
+        Ok(indirect.register(IndirectRange {
             id: random_u64()?,
-            placed: placed.clone(),
+            indirect: indirect.clone(),
             index: append.index,
             ino,
             head: (at.start - append.offset) as usize,
@@ -90,15 +90,19 @@ impl Piece {
     }
 
     /// The piece of a record, and the length of all of its payload.
-    pub fn decode(placed: &Arc<Placed>, index: u64, body: &[u8]) -> Option<(Arc<Piece>, u32)> {
+    pub fn decode(
+        indirect: &Arc<IndirectWrites>,
+        index: u64,
+        body: &[u8],
+    ) -> Option<(Arc<IndirectRange>, u32)> {
         let mut take = ByteReader(body);
         let (id, ino, start) = (take.u64()?, InodeNo(take.u64()?), take.u64()?);
         let (len, head) = (take.u32()?, take.u32()? as usize);
         let at = start..start.checked_add(u64::from(len))?;
         let all = len.checked_add(take.0.len() as u32)?;
         take.bytes(head)?;
-        let piece = placed.keep(Piece {
-            placed: placed.clone(),
+        let range = indirect.register(IndirectRange {
+            indirect: indirect.clone(),
             id,
             index,
             ino,
@@ -106,7 +110,7 @@ impl Piece {
             head,
             copy: OnceLock::new(),
         });
-        Some((piece, all))
+        Some((range, all))
     }
 
     /// In bytes.
@@ -134,7 +138,7 @@ impl Piece {
         let own = payload.get_mut(head.len()..).unwrap_or_default();
         let in_place = match self.is_copied() {
             true => Ok(()),
-            false => read(&self.placed.path(self.ino), own, self.at.start),
+            false => read(&self.indirect.path(self.ino), own, self.at.start),
         };
         // It may have been copied meanwhile, and written over.
         match self.copy.get() {
@@ -146,47 +150,47 @@ impl Piece {
     }
 }
 
-impl Drop for Piece {
+impl Drop for IndirectRange {
     fn drop(&mut self) {
         let size = self.size() as u64;
-        self.placed.bytes.fetch_sub(size, Ordering::Relaxed);
+        self.indirect.bytes.fetch_sub(size, Ordering::Relaxed);
     }
 }
 
 /// Those of a log, in the order of their entries.
 #[derive(Default)]
-pub struct Pieces(VecDeque<Arc<Piece>>);
+pub struct IndirectRanges(VecDeque<Arc<IndirectRange>>);
 
-impl Pieces {
-    pub fn push(&mut self, piece: Option<&Arc<Piece>>) {
-        self.0.extend(piece.cloned());
+impl IndirectRanges {
+    pub fn push(&mut self, range: Option<&Arc<IndirectRange>>) {
+        self.0.extend(range.cloned());
     }
 
     fn before(&self, index: u64) -> usize {
-        self.0.partition_point(|piece| piece.index < index)
+        self.0.partition_point(|range| range.index < index)
     }
 
-    pub fn get(&self, index: u64) -> Option<Arc<Piece>> {
+    pub fn get(&self, index: u64) -> Option<Arc<IndirectRange>> {
         let next = self.0.get(self.before(index));
-        next.filter(|piece| piece.index == index).cloned()
+        next.filter(|range| range.index == index).cloned()
     }
 
-    pub fn of(&self, entries: &Range<u64>) -> Pieces {
+    pub fn of(&self, entries: &Range<u64>) -> IndirectRanges {
         let from = self.0.range(self.before(entries.start)..);
-        Pieces(
-            from.take_while(|piece| piece.index < entries.end)
+        IndirectRanges(
+            from.take_while(|range| range.index < entries.end)
                 .cloned()
                 .collect(),
         )
     }
 
     /// Takes out those from that entry on.
-    pub fn truncate(&mut self, first: u64) -> Vec<Arc<Piece>> {
+    pub fn truncate(&mut self, first: u64) -> Vec<Arc<IndirectRange>> {
         self.0.drain(self.before(first)..).collect()
     }
 
     /// Takes out those up to that entry.
-    pub fn purge(&mut self, last: u64) -> Vec<Arc<Piece>> {
+    pub fn purge(&mut self, last: u64) -> Vec<Arc<IndirectRange>> {
         self.0
             .drain(..self.before(last.saturating_add(1)))
             .collect()
@@ -207,74 +211,81 @@ fn read(path: &Path, buf: &mut [u8], offset: u64) -> io::Result<()> {
 
 /// Zeros where the disk has lost them: whoever needs them finds that by their checksum,
 /// and mostly nobody does.
-fn salvage(file: &File, piece: &Piece) -> io::Result<Vec<u8>> {
-    let (mut bytes, what) = (vec![0; piece.size()], format!("inode {}", piece.ino));
-    match read_retrying(what, || read_full(file, &mut bytes, piece.at.start, 1)) {
+fn read_or_zeros(file: &File, range: &IndirectRange) -> io::Result<Vec<u8>> {
+    let (mut bytes, what) = (vec![0; range.size()], format!("inode {}", range.ino));
+    match read_retrying(what, || read_full(file, &mut bytes, range.at.start, 1)) {
         Err(e) if e.kind() != io::ErrorKind::InvalidData => Err(e),
         _ => Ok(bytes),
     }
 }
 
 /// Its file is there as long as a piece has it.
-pub(super) struct Copy {
+pub(super) struct SavedCopy {
     path: PathBuf,
     /// From which file, if it was made since the start.
     pub of: Option<InodeNo>,
 }
 
-impl Copy {
+impl SavedCopy {
     /// Of up to COPY_MAX pieces of that backing file.  Durable when this returns.
-    pub fn make(placed: &Placed, from: &File, pieces: &[Arc<Piece>]) -> io::Result<()> {
+    pub fn make(
+        indirect: &IndirectWrites,
+        from: &File,
+        ranges: &[Arc<IndirectRange>],
+    ) -> io::Result<()> {
         let name = format!("{COPY}{:016x}", random_u64()?);
-        let (new, path) = (format!("{name}.{NEW}"), placed.wal.join(name));
-        let new = placed.wal.join(new);
-        let mut table = (pieces.len() as u64).to_le_bytes().to_vec();
-        let (mut at, mut offsets) = (8 + 16 * pieces.len() as u64, Vec::new());
-        for piece in pieces {
-            table.extend([piece.id, at].map(u64::to_le_bytes).concat());
+        let (new, path) = (format!("{name}.{NEW}"), indirect.wal.join(name));
+        let new = indirect.wal.join(new);
+        let mut table = (ranges.len() as u64).to_le_bytes().to_vec();
+        let (mut at, mut offsets) = (8 + 16 * ranges.len() as u64, Vec::new());
+        for range in ranges {
+            table.extend([range.id, at].map(u64::to_le_bytes).concat());
             offsets.push(at);
-            at += piece.size() as u64;
+            at += range.size() as u64;
         }
         let write = || {
             let mut file = open_retrying(OpenOptions::new().write(true).create_new(true), &new)?;
             file.write_all(&table)?;
-            for piece in pieces {
-                file.write_all(&salvage(from, piece)?)?;
+            for range in ranges {
+                file.write_all(&read_or_zeros(from, range)?)?;
             }
             inodes::register()?;
             file.sync_all()?;
             fs::rename(&new, &path)
         };
         write().inspect_err(|_| drop(fs::remove_file(&new)))?;
-        let copy = Arc::new(Copy {
+        let copy = Arc::new(SavedCopy {
             path: path.clone(),
-            of: pieces.first().map(|piece| piece.ino),
+            of: ranges.first().map(|range| range.ino),
         });
-        placed
+        indirect
             .state
             .lock()
             .copies
             .push((path, Arc::downgrade(&copy)));
-        sync_dir(&placed.wal)?;
-        for (piece, at) in pieces.iter().zip(offsets) {
-            piece.copy.get_or_init(|| (copy.clone(), at));
+        sync_dir(&indirect.wal)?;
+        for (range, at) in ranges.iter().zip(offsets) {
+            range.copy.get_or_init(|| (copy.clone(), at));
         }
         Ok(())
     }
 
     /// Gives one that was found at the start to those of these, by their ids, that it has.
-    pub fn recover(path: &Path, pieces: &HashMap<u64, Arc<Piece>>) -> io::Result<Weak<Copy>> {
+    pub fn recover(
+        path: &Path,
+        ranges: &HashMap<u64, Arc<IndirectRange>>,
+    ) -> io::Result<Weak<SavedCopy>> {
         if path.extension().is_some_and(|last| last == NEW) {
             return Ok(Weak::new());
         }
         let (file, mut table) = (File::open(path)?, [0; 8 + 16 * COPY_MAX]);
         read_retrying(path.display(), || read_full(&file, &mut table, 0, 1))?;
         let (mut take, path) = (ByteReader(&table), path.to_owned());
-        let copy = Arc::new(Copy { path, of: None });
+        let copy = Arc::new(SavedCopy { path, of: None });
         let count = take.u64().unwrap_or(0);
         for (id, at) in (0..count).map_while(|_| take.u64().zip(take.u64())) {
-            if let Some(piece) = pieces.get(&id) {
-                piece.copy.get_or_init(|| (copy.clone(), at));
+            if let Some(range) = ranges.get(&id) {
+                range.copy.get_or_init(|| (copy.clone(), at));
             }
         }
         Ok(Arc::downgrade(&copy))

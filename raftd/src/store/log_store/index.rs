@@ -15,9 +15,11 @@
 //! The in-memory index of the log: where entries are on disk, and a cache of the newest.
 
 use super::codec::{decode, payload};
-use crate::store::indirect::{Piece, Pieces};
+use crate::store::indirect::{IndirectRange, IndirectRanges};
 use crate::store::types::{Entry, LogId, TypeConfig, Vote};
-use crate::store::wal::{Before, Kind, Misfit, Place, Replayed, Segment, Written};
+use crate::store::wal::{
+    EntryPos, Kind, ReplayError, ReplayedPayload, ReplayedRecord, Segment, WrittenEntry,
+};
 use openraft::alias::LeaderIdOf;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
@@ -40,31 +42,31 @@ pub struct Recovered {
 
 /// Entries that follow each other in one segment, with none between them that
 /// was truncated: a walk from any of them finds the next.
-pub(super) struct Run {
+pub(super) struct EntryRange {
     pub segment: Arc<Segment>,
     first: u64,
     /// One beyond the last.
     end: u64,
     /// The first one and some others: how many are before it, and the offset of
     /// its record; segments are shorter than 4 GiB.
-    pub known: Vec<(u32, u32)>,
+    pub samples: Vec<(u32, u32)>,
 }
 
-impl Run {
-    fn new(segment: &Arc<Segment>, first: u64) -> Run {
-        Run {
+impl EntryRange {
+    fn new(segment: &Arc<Segment>, first: u64) -> EntryRange {
+        EntryRange {
             segment: segment.clone(),
             first,
             end: first,
-            known: Vec::new(),
+            samples: Vec::new(),
         }
     }
 
     pub fn push(&mut self, offset: u64) {
-        let last = self.known.last().map(|(_, at)| u64::from(*at));
+        let last = self.samples.last().map(|(_, at)| u64::from(*at));
         if last.is_none_or(|last| offset - last >= SPARSE) {
             let before = (self.end - self.first) as u32;
-            self.known.push((before, offset as u32));
+            self.samples.push((before, offset as u32));
         }
         self.end += 1;
     }
@@ -72,33 +74,33 @@ impl Run {
     pub fn truncate(&mut self, from: u64) {
         self.end = self.end.min(from);
         let left = self.end.saturating_sub(self.first);
-        self.known.retain(|(before, _)| u64::from(*before) < left);
+        self.samples.retain(|(before, _)| u64::from(*before) < left);
     }
 
     /// What is there of a range.
-    fn stretch(&self, range: &Range<u64>, pieces: &Pieces) -> Option<Stretch> {
+    fn disk_read(&self, range: &Range<u64>, indirect_ranges: &IndirectRanges) -> Option<DiskRead> {
         let range = range.start.max(self.first)..range.end.min(self.end);
         if range.is_empty() {
             return None;
         }
         let before = range.start - self.first;
         let after = |(at, _): &(u32, u32)| u64::from(*at) <= before;
-        let at = self.known.partition_point(after).checked_sub(1)?;
-        let (before, offset) = *self.known.get(at)?;
-        Some(Stretch {
+        let at = self.samples.partition_point(after).checked_sub(1)?;
+        let (before, offset) = *self.samples.get(at)?;
+        Some(DiskRead {
             segment: self.segment.clone(),
-            from: Place {
+            from: EntryPos {
                 index: self.first + u64::from(before),
                 offset: u64::from(offset),
             },
-            pieces: pieces.of(&range),
+            indirect_ranges: indirect_ranges.of(&range),
             range,
         })
     }
 }
 
 #[derive(Clone)]
-pub(super) struct Recent {
+pub(super) struct CachedEntry {
     pub entry: Entry,
     /// Of the append that brought it: an index can come again.
     pub tag: u64,
@@ -106,28 +108,28 @@ pub(super) struct Recent {
 }
 
 /// Entries to read from disk.
-pub(super) struct Stretch {
+pub(super) struct DiskRead {
     pub segment: Arc<Segment>,
     /// Of one that is not behind the first of them.
-    pub from: Place,
+    pub from: EntryPos,
     pub range: Range<u64>,
-    pub pieces: Pieces,
+    pub indirect_ranges: IndirectRanges,
 }
 
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct LogIndex {
     first: u64,
     /// The next one to come.
     pub next: u64,
     /// Each with the first entry that is its.
     pub leaders: VecDeque<(u64, LeaderIdOf<TypeConfig>)>,
     /// Where those are that were written.
-    pub runs: VecDeque<Run>,
-    pub pieces: Pieces,
+    pub ranges: VecDeque<EntryRange>,
+    pub indirect_ranges: IndirectRanges,
     /// What is written next does not follow the last run.
-    broken: bool,
+    starts_range: bool,
     /// The last entries.
-    pub recent: VecDeque<Recent>,
+    pub recent: VecDeque<CachedEntry>,
     pub recent_cost: usize,
     pub purged: Option<LogId>,
     pub vote: Option<Vote>,
@@ -137,7 +139,7 @@ pub(super) struct Table {
     pub tag: u64,
 }
 
-impl Table {
+impl LogIndex {
     fn is_empty(&self) -> bool {
         self.first == self.next
     }
@@ -159,16 +161,16 @@ impl Table {
     }
 
     /// The run of that entry, or the next there is, and those after it.
-    fn runs_from(&self, index: u64) -> impl Iterator<Item = &Run> {
-        let before = self.runs.partition_point(|run| run.end <= index);
-        self.runs.range(before..)
+    fn ranges_from(&self, index: u64) -> impl Iterator<Item = &EntryRange> {
+        let before = self.ranges.partition_point(|span| span.end <= index);
+        self.ranges.range(before..)
     }
 
     /// That entry, if the first one is of an earlier segment than the next.
     pub fn worth_freeing(&self, upto: u64) -> Option<LogId> {
         let segment = |index| {
-            let run = self.runs_from(index).next()?;
-            (run.first <= index).then(|| run.segment.id())
+            let span = self.ranges_from(index).next()?;
+            (span.first <= index).then(|| span.segment.id())
         };
         let first = segment(self.first)?;
         match segment(upto + 1) {
@@ -210,7 +212,7 @@ impl Table {
     }
 
     /// An entry has been written, unless it was truncated or purged since.
-    pub fn written(&mut self, written: &Written) {
+    pub fn written(&mut self, written: &WrittenEntry) {
         let at = written.index.checked_sub(self.recent_first());
         let recent = at.and_then(|at| self.recent.get(at as usize));
         match recent.is_some_and(|recent| recent.tag == written.tag) {
@@ -218,9 +220,9 @@ impl Table {
                 written.index,
                 &written.segment,
                 written.offset,
-                written.piece.as_ref(),
+                written.indirect_range.as_ref(),
             ),
-            false => self.broken = true,
+            false => self.starts_range = true,
         }
     }
 
@@ -229,30 +231,31 @@ impl Table {
         index: u64,
         segment: &Arc<Segment>,
         offset: u64,
-        piece: Option<&Arc<Piece>>,
+        indirect_range: Option<&Arc<IndirectRange>>,
     ) {
-        self.pieces.push(piece);
-        let follows = |run: &&mut Run| run.end == index && run.segment.id() == segment.id();
-        match self.runs.back_mut().filter(follows) {
-            Some(run) if !self.broken => run.push(offset),
+        self.indirect_ranges.push(indirect_range);
+        let follows =
+            |span: &&mut EntryRange| span.end == index && span.segment.id() == segment.id();
+        match self.ranges.back_mut().filter(follows) {
+            Some(span) if !self.starts_range => span.push(offset),
             _ => {
-                let mut run = Run::new(segment, index);
-                run.push(offset);
-                self.runs.push_back(run);
+                let mut span = EntryRange::new(segment, index);
+                span.push(offset);
+                self.ranges.push_back(span);
             }
         }
-        self.broken = false;
+        self.starts_range = false;
         self.flushed = Some(index);
     }
 
     /// Drops entries from memory, oldest first, if the disk has them.
     pub fn evict(&mut self, cache_bytes: usize) {
         while self.recent_cost > cache_bytes && self.flushed >= Some(self.recent_first()) {
-            self.forget_first();
+            self.evict_first();
         }
     }
 
-    fn forget_first(&mut self) {
+    fn evict_first(&mut self) {
         let recent = self.recent.pop_front();
         self.recent_cost -= recent.map_or(0, |recent| recent.cost);
     }
@@ -268,14 +271,14 @@ impl Table {
         while self.leaders.back().is_some_and(|(first, _)| *first >= from) {
             self.leaders.pop_back();
         }
-        while self.runs.back().is_some_and(|run| run.first >= from) {
-            self.runs.pop_back();
+        while self.ranges.back().is_some_and(|span| span.first >= from) {
+            self.ranges.pop_back();
         }
-        if let Some(run) = self.runs.back_mut() {
-            run.truncate(from);
+        if let Some(span) = self.ranges.back_mut() {
+            span.truncate(from);
         }
-        self.pieces.truncate(from);
-        self.broken = true;
+        self.indirect_ranges.truncate(from);
+        self.starts_range = true;
         let purged = self.purged.map(|id| id.index);
         let last = from.checked_sub(1);
         self.flushed = self.flushed.min(last).max(purged);
@@ -285,7 +288,7 @@ impl Table {
     pub fn purge(&mut self, id: LogId) {
         let first = self.first.max(id.index + 1);
         while !self.recent.is_empty() && self.recent_first() < first {
-            self.forget_first();
+            self.evict_first();
         }
         self.first = first;
         self.next = self.next.max(first);
@@ -293,26 +296,26 @@ impl Table {
             self.leaders.pop_front();
         }
         // Their segments are wanted for what comes.
-        while self.runs.front().is_some_and(|run| run.end <= first) {
-            self.runs.pop_front();
+        while self.ranges.front().is_some_and(|span| span.end <= first) {
+            self.ranges.pop_front();
         }
-        self.pieces.purge(id.index);
+        self.indirect_ranges.purge(id.index);
         self.purged = Some(id);
         self.flushed = self.flushed.max(Some(id.index));
     }
 
     /// The entries of a range: those to be read, and those at hand that follow
     /// them, of which there are up to so many bytes, or one.
-    pub fn take(&self, range: Range<u64>, budget: usize) -> (Vec<Stretch>, Vec<Entry>) {
+    pub fn take(&self, range: Range<u64>, budget: usize) -> (Vec<DiskRead>, Vec<Entry>) {
         let range = range.start.max(self.first)..range.end.min(self.next);
         let recent = self.recent_first();
         let on_disk = range.start..range.end.min(recent);
         // A batch need not go on in the next segment.
         let most = if budget == usize::MAX { budget } else { 1 };
-        let runs = self.runs_from(on_disk.start).take(most);
-        let stretches = runs
-            .take_while(|run| run.first < on_disk.end)
-            .filter_map(|run| run.stretch(&on_disk, &self.pieces))
+        let ranges = self.ranges_from(on_disk.start).take(most);
+        let disk_reads = ranges
+            .take_while(|span| span.first < on_disk.end)
+            .filter_map(|span| span.disk_read(&on_disk, &self.indirect_ranges))
             .collect();
         let (mut entries, mut cost) = (Vec::new(), 0);
         for index in range.start.max(recent)..range.end {
@@ -325,37 +328,40 @@ impl Table {
             }
             entries.push(recent.entry.clone());
         }
-        (stretches, entries)
+        (disk_reads, entries)
     }
 
     /// Takes in a record found at start.
-    pub fn replay(&mut self, record: &Replayed<'_>) -> Result<(), Misfit> {
+    pub fn replay(&mut self, record: &ReplayedRecord<'_>) -> Result<(), ReplayError> {
         match record.kind {
             Kind::Entry => self.replay_entry(record)?,
-            Kind::Vote => self.vote = Some(known(record.body)?),
-            Kind::Committed => self.committed = known(record.body)?,
+            Kind::Vote => self.vote = Some(decode_replayed(record.body)?),
+            Kind::Committed => self.committed = decode_replayed(record.body)?,
             Kind::Truncate => self.truncate(record.index),
-            Kind::Purge => self.purge(known(record.body)?),
-            Kind::Base | Kind::Mark | Kind::Payload | Kind::Placed => {
-                return Err(Misfit::Misplaced)
+            Kind::Purge => self.purge(decode_replayed(record.body)?),
+            Kind::Base | Kind::Mark | Kind::Payload | Kind::Indirect => {
+                return Err(ReplayError::Misplaced)
             }
         }
         Ok(())
     }
 
-    fn replay_entry(&mut self, record: &Replayed<'_>) -> Result<(), Misfit> {
-        let entry: Entry = known(record.body)?;
+    fn replay_entry(&mut self, record: &ReplayedRecord<'_>) -> Result<(), ReplayError> {
+        let entry: Entry = decode_replayed(record.body)?;
         let payload = payload(&entry).map_or((0, 0), |p| (p.len, p.crc));
-        let (is_its, piece) = match &record.payload {
+        let (is_match, indirect_range) = match &record.payload {
             None => (payload == (0, 0), None),
-            Some(Before::Bytes { len, crc }) => (payload == (*len, *crc), None),
-            Some(Before::Placed { len, piece }) => (payload.0 == *len, Some(piece)),
+            Some(ReplayedPayload::Bytes { len, crc }) => (payload == (*len, *crc), None),
+            Some(ReplayedPayload::Indirect {
+                len,
+                indirect_range,
+            }) => (payload.0 == *len, Some(indirect_range)),
         };
-        if entry.log_id.index != record.index || !is_its {
-            return Err(Misfit::Misplaced);
+        if entry.log_id.index != record.index || !is_match {
+            return Err(ReplayError::Misplaced);
         }
         self.push(entry.log_id);
-        self.place(record.index, record.segment, record.offset, piece);
+        self.place(record.index, record.segment, record.offset, indirect_range);
         Ok(())
     }
 
@@ -378,6 +384,6 @@ impl Table {
     }
 }
 
-fn known<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Misfit> {
-    decode(bytes).ok_or(Misfit::Unknown)
+fn decode_replayed<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ReplayError> {
+    decode(bytes).ok_or(ReplayError::Unknown)
 }

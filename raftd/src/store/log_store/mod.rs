@@ -33,16 +33,16 @@ pub(super) mod remains;
 pub use index::Recovered;
 pub use reader::LogReader;
 
-use super::indirect::Placed;
+use super::indirect::IndirectWrites;
 use super::types::{self, Entry, EntryPayload, LogId, TypeConfig, Vote};
 use super::wal::{
-    self, Index, Kind, Misfit, Record, Replayed, Segment, SegmentId, Wal, WalError, WalStats,
-    Written,
+    self, Kind, Record, ReplayError, ReplayedRecord, Segment, SegmentId, Wal, WalError, WalIndex,
+    WalStats, WrittenEntry,
 };
 use crate::util::{invalid, Mutex, MutexGuard};
 use codec::{cost, encode, record};
 use common::fs::NodeId;
-use index::{Recent, Table};
+use index::{CachedEntry, LogIndex};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{Membership, OptionalSend};
 use std::fmt::Debug;
@@ -70,13 +70,13 @@ impl Default for Options {
 /// The log of this node; its clones are the same log.
 #[derive(Clone)]
 pub struct LogStore {
-    shared: Arc<Shared>,
+    shared: Arc<LogShared>,
     wal: Arc<Wal>,
     recovered: Arc<Recovered>,
 }
 
-struct Shared {
-    table: Mutex<Table>,
+struct LogShared {
+    table: Mutex<LogIndex>,
     flushed: watch::Sender<u64>,
     cache_bytes: usize,
 }
@@ -88,7 +88,7 @@ impl LogStore {
     }
 
     pub fn open_with(dir: &Path, opts: &Options) -> Result<LogStore, WalError> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LogShared {
             table: Mutex::default(),
             flushed: watch::Sender::new(0),
             cache_bytes: opts.cache_bytes,
@@ -106,7 +106,7 @@ impl LogStore {
     /// Goes on from that entry, if this log does not have it: what is there in its place or
     /// behind is no part of the log which has.
     pub fn follow(&self, applied: LogId) -> io::Result<()> {
-        let has = |table: &Table| {
+        let has = |table: &LogIndex| {
             table.purged >= Some(applied) || table.log_id(applied.index) == Some(applied)
         };
         if has(&self.shared.lock()) {
@@ -118,7 +118,7 @@ impl LogStore {
 
     /// From the next start on this node is all members, by an entry behind all that
     /// there is, which counts as agreed then.
-    pub fn go_alone(&self, node: NodeId) -> io::Result<()> {
+    pub fn force_single_node(&self, node: NodeId) -> io::Result<()> {
         let (last, vote) = {
             let table = self.shared.lock();
             (table.last(), table.vote)
@@ -177,8 +177,8 @@ impl LogStore {
         self.wal.bytes()
     }
 
-    pub fn placed(&self) -> &Arc<Placed> {
-        self.wal.placed()
+    pub fn indirect(&self) -> &Arc<IndirectWrites> {
+        self.wal.indirect()
     }
 
     pub fn stats(&self) -> WalStats {
@@ -210,12 +210,12 @@ impl LogStore {
     /// of the last of them begins.  It is not used again before it is dropped.
     pub fn next_segment(&self, after: SegmentId) -> Option<(Arc<Segment>, u64)> {
         let table = self.shared.lock();
-        let mut runs = table.runs.iter().filter(|run| !run.known.is_empty());
-        let segment = runs.clone().find(|run| run.segment.id() > after)?;
+        let mut ranges = table.ranges.iter().filter(|span| !span.samples.is_empty());
+        let segment = ranges.clone().find(|span| span.segment.id() > after)?;
         let segment = segment.segment.clone();
-        let (_, last) = runs
-            .rfind(|run| run.segment.id() == segment.id())?
-            .known
+        let (_, last) = ranges
+            .rfind(|span| span.segment.id() == segment.id())?
+            .samples
             .last()?;
         Some((segment, u64::from(*last)))
     }
@@ -231,19 +231,19 @@ impl LogStore {
     }
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Table> {
+impl LogShared {
+    fn lock(&self) -> MutexGuard<'_, LogIndex> {
         self.table.lock()
     }
 
     /// Tells what is on disk, while the table can not change.
-    fn publish(&self, table: &Table) {
+    fn publish(&self, table: &LogIndex) {
         let now = table.flushed.unwrap_or(0);
         self.flushed
             .send_if_modified(|flushed| std::mem::replace(flushed, now) != now);
     }
 
-    fn append(&self, wal: &Wal, entries: Vec<Entry>, done: wal::Done) -> io::Result<()> {
+    fn append(&self, wal: &Wal, entries: Vec<Entry>, done: wal::FlushCallback) -> io::Result<()> {
         let mut records = Vec::with_capacity(entries.len());
         for entry in &entries {
             records.push(record(entry)?);
@@ -267,7 +267,7 @@ impl Shared {
             let cost = cost(record.body.len(), record.payload.len());
             table.push(entry.log_id);
             table.recent_cost += cost;
-            table.recent.push_back(Recent { entry, tag, cost });
+            table.recent.push_back(CachedEntry { entry, tag, cost });
         }
         // Under the lock, so that the log has the order of the table.
         wal.push(records)
@@ -294,12 +294,12 @@ impl Shared {
     }
 }
 
-impl Index for Shared {
-    fn recovered(&self, record: &Replayed<'_>) -> Result<(), Misfit> {
+impl WalIndex for LogShared {
+    fn recovered(&self, record: &ReplayedRecord<'_>) -> Result<(), ReplayError> {
         self.lock().replay(record)
     }
 
-    fn flushed(&self, entries: &[Written]) {
+    fn flushed(&self, entries: &[WrittenEntry]) {
         let mut table = self.lock();
         for written in entries {
             table.written(written);
@@ -383,9 +383,9 @@ mod tests {
         let table = log.shared.lock();
         assert!(table.recent.is_empty());
         assert_eq!(table.leaders.len(), 1);
-        let known: usize = table.runs.iter().map(|run| run.known.len()).sum();
+        let samples: usize = table.ranges.iter().map(|span| span.samples.len()).sum();
         let most = log.bytes() / SPARSE;
-        assert!(known as u64 <= most, "{known} places, {most} expected");
+        assert!(samples as u64 <= most, "{samples} places, {most} expected");
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,7 +15,7 @@
 //! Reads the payload of a log entry back from the WAL.
 
 use crate::fs::payload::Stored;
-use crate::store::indirect::Piece;
+use crate::store::indirect::IndirectRange;
 use crate::store::wal::Segment;
 use bytes::Bytes;
 use std::io;
@@ -27,17 +27,20 @@ pub struct LoggedPayload {
     pub segment: Arc<Segment>,
     pub offset: u64,
     /// The part that an indirect write has put into the backing file instead.
-    pub piece: Option<Arc<Piece>>,
+    pub indirect_range: Option<Arc<IndirectRange>>,
 }
 
 impl Stored for LoggedPayload {
     fn read(&self, len: u32, crc: u32) -> io::Result<Bytes> {
         let segment = &self.segment;
-        let indirect = self.piece.as_ref().map_or(0, |piece| piece.size());
+        let indirect = self
+            .indirect_range
+            .as_ref()
+            .map_or(0, |indirect_range| indirect_range.size());
         let mut buf = vec![0; (len as usize).saturating_sub(indirect)];
         segment.read_exact_at(&mut buf, self.offset)?;
-        if let Some(piece) = &self.piece {
-            buf = segment.patiently(|| piece.join(&buf))?;
+        if let Some(indirect_range) = &self.indirect_range {
+            buf = segment.read_retrying(|| indirect_range.join(&buf))?;
         }
         if crc32c::crc32c(&buf) != crc {
             segment.note_damage();

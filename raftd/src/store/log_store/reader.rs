@@ -15,13 +15,13 @@
 //! openraft's log reader: serves entries from the cache, and older ones from the WAL.
 
 use super::codec::{cost, decode, payload};
-use super::index::Stretch;
+use super::index::DiskRead;
 use super::payload::LoggedPayload;
-use super::Shared;
+use super::LogShared;
 use crate::env::task::spawn_blocking;
 use crate::fs::payload::Location;
 use crate::store::types::{Entry, EntryPayload, TypeConfig, Vote};
-use crate::store::wal::{payload_offset, Place};
+use crate::store::wal::{payload_offset, EntryPos};
 use crate::util::invalid;
 use futures_util::{stream, Stream};
 use openraft::alias::LeaderIdOf;
@@ -38,16 +38,16 @@ const BATCH: usize = 1 << 20;
 
 #[derive(Clone)]
 pub struct LogReader {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<LogShared>,
 }
 
-impl Shared {
+impl LogShared {
     async fn read(&self, range: Range<u64>, budget: usize) -> io::Result<Vec<Entry>> {
-        let (stretches, recent) = self.lock().take(range, budget);
-        if stretches.is_empty() {
+        let (disk_reads, recent) = self.lock().take(range, budget);
+        if disk_reads.is_empty() {
             return Ok(recent);
         }
-        let read = move || read(&stretches, budget);
+        let read = move || read(&disk_reads, budget);
         let mut entries = spawn_blocking(read).await??;
         // Unless the budget was too small for them.
         let next = entries.last().map(|entry| entry.log_id.index + 1);
@@ -59,13 +59,13 @@ impl Shared {
 }
 
 /// The entries from disk, up to so many bytes, or one.
-fn read(stretches: &[Stretch], budget: usize) -> io::Result<Vec<Entry>> {
+fn read(disk_reads: &[DiskRead], budget: usize) -> io::Result<Vec<Entry>> {
     let (mut entries, mut taken) = (Vec::new(), 0);
-    for stretch in stretches {
-        let (segment, range) = (&stretch.segment, stretch.range.clone());
+    for disk_read in disk_reads {
+        let (segment, range) = (&disk_read.segment, disk_read.range.clone());
         let mut full = false;
-        segment.entries(stretch.from, range, |place, body| {
-            let entry = entry(stretch, place, body)?;
+        segment.entries(disk_read.from, range, |place, body| {
+            let entry = entry(disk_read, place, body)?;
             taken += cost(body.len(), payload(&entry).map_or(0, |p| p.len as usize));
             full = taken > budget && !entries.is_empty();
             if !full {
@@ -80,19 +80,21 @@ fn read(stretches: &[Stretch], budget: usize) -> io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-fn entry(stretch: &Stretch, place: Place, body: &[u8]) -> io::Result<Entry> {
-    let segment = &stretch.segment;
+fn entry(disk_read: &DiskRead, place: EntryPos, body: &[u8]) -> io::Result<Entry> {
+    let segment = &disk_read.segment;
     let mut entry: Entry = decode(body)
         .ok_or_else(|| invalid(format!("{segment}: entry {} is damaged", place.index)))?;
     if let EntryPayload::Normal(command) = &mut entry.payload {
         let payload = &mut command.payload;
         if payload.len > 0 {
-            let piece = stretch.pieces.get(place.index);
-            let placed = piece.as_ref().map_or(0, |piece| piece.size() as u32);
+            let indirect_range = disk_read.indirect_ranges.get(place.index);
+            let indirect = indirect_range
+                .as_ref()
+                .map_or(0, |indirect_range| indirect_range.size() as u32);
             payload.at = Location::Log(Arc::new(LoggedPayload {
                 segment: segment.clone(),
-                offset: payload_offset(place.offset, payload.len.saturating_sub(placed)),
-                piece,
+                offset: payload_offset(place.offset, payload.len.saturating_sub(indirect)),
+                indirect_range,
             }));
         }
     }
@@ -114,8 +116,8 @@ fn bounds<R: RangeBounds<u64>>(range: &R) -> Range<u64> {
 }
 
 /// A walk over a range of entries, batch by batch.
-struct Walk {
-    shared: Arc<Shared>,
+struct EntryStream {
+    shared: Arc<LogShared>,
     range: Range<u64>,
     begun: bool,
     batch: vec::IntoIter<Entry>,
@@ -123,9 +125,9 @@ struct Walk {
     leader: Option<LeaderIdOf<TypeConfig>>,
 }
 
-impl Walk {
-    fn new(shared: &Arc<Shared>, range: Range<u64>) -> Walk {
-        Walk {
+impl EntryStream {
+    fn new(shared: &Arc<LogShared>, range: Range<u64>) -> EntryStream {
+        EntryStream {
             shared: shared.clone(),
             range,
             begun: false,
@@ -199,7 +201,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let walk = Walk::new(&self.shared, bounds(&range));
+        let walk = EntryStream::new(&self.shared, bounds(&range));
         stream::try_unfold(walk, |mut walk| async move {
             let entry = walk.next().await.map_err(io_error)?;
             Ok(entry.map(|entry| (entry, walk)))
@@ -214,7 +216,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let mut walk = Walk::new(&self.shared, bounds(&range));
+        let mut walk = EntryStream::new(&self.shared, bounds(&range));
         walk.leader = Some(leader);
         stream::try_unfold(walk, |mut walk| async move {
             let entry = walk.next().await?;

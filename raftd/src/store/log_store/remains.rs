@@ -19,7 +19,7 @@
 use super::codec::{decode, encode, payload};
 use super::{LogStore, Options};
 use crate::env::file::sync_dir;
-use crate::store::indirect::{Piece, Placed, MARK};
+use crate::store::indirect::{IndirectRange, IndirectWrites, MARK};
 use crate::store::types::{Entry, EntryPayload, LogId, Vote};
 use crate::store::wal::scan::{body_offset, scan, Item};
 use crate::store::wal::{Kind, Record, SegmentId};
@@ -36,17 +36,17 @@ use std::time::Duration;
 const QUEUE_MAX: usize = 16 << 20;
 
 /// Where the payload of an entry is.
-struct Stored {
+struct PayloadPos {
     segment: SegmentId,
     offset: u64,
     len: usize,
-    piece: Option<Arc<Piece>>,
+    indirect_range: Option<Arc<IndirectRange>>,
 }
 
-pub struct Remains {
+pub struct DamagedLog {
     dir: PathBuf,
-    pub placed: Arc<Placed>,
-    entries: BTreeMap<u64, (Entry, Option<Stored>)>,
+    pub indirect: Arc<IndirectWrites>,
+    entries: BTreeMap<u64, (Entry, Option<PayloadPos>)>,
     /// Entries below this index are not kept.
     from: u64,
     /// One beyond the last entry, whether it is readable or not.
@@ -62,13 +62,13 @@ pub struct Remains {
     unused: Vec<SegmentId>,
 }
 
-impl Remains {
+impl DamagedLog {
     /// Reads the log in `dir`, which may be missing, from the entry `from` on.  `data` has
     /// the backing files.
-    pub fn read(dir: &Path, data: &Path, from: u64) -> io::Result<Remains> {
-        let mut log = Remains {
+    pub fn read(dir: &Path, data: &Path, from: u64) -> io::Result<DamagedLog> {
+        let mut log = DamagedLog {
             dir: dir.to_owned(),
-            placed: Placed::new(dir, data),
+            indirect: IndirectWrites::new(dir, data),
             entries: BTreeMap::new(),
             from,
             next: 0,
@@ -83,7 +83,7 @@ impl Remains {
             log.unused = scan(dir, |segment, at, item| {
                 stored = log.take(segment, at, item, stored.take());
             })?;
-            log.placed.recovered()?;
+            log.indirect.recovered()?;
         }
         log.is_open_ended |= log.end() == 0;
         Ok(log)
@@ -95,8 +95,8 @@ impl Remains {
         segment: SegmentId,
         at: u64,
         item: Item<'_>,
-        stored: Option<Stored>,
-    ) -> Option<Stored> {
+        stored: Option<PayloadPos>,
+    ) -> Option<PayloadPos> {
         let Item::Record { kind, index, body } = item else {
             self.damage.push((segment, at));
             match item {
@@ -114,23 +114,23 @@ impl Remains {
             return None;
         };
         let (offset, len) = (body_offset(at), body.len());
-        let mut here = Stored {
+        let mut here = PayloadPos {
             segment,
             offset,
             len,
-            piece: None,
+            indirect_range: None,
         };
         let mut commit = |id: Option<LogId>| {
             self.committed = self.committed.max(id.map_or(0, |id| id.index + 1));
         };
         match kind {
             Kind::Payload => return Some(here),
-            Kind::Placed => {
-                let (piece, len) = Piece::decode(&self.placed, index, body)?;
+            Kind::Indirect => {
+                let (indirect_range, len) = IndirectRange::decode(&self.indirect, index, body)?;
                 // What the piece does not have of the payload ends the record.
-                here.len = len as usize - piece.size();
+                here.len = len as usize - indirect_range.size();
                 here.offset += (body.len() - here.len) as u64;
-                here.piece = Some(piece);
+                here.indirect_range = Some(indirect_range);
                 return Some(here);
             }
             Kind::Entry => self.push(index, decode(body), stored),
@@ -152,7 +152,7 @@ impl Remains {
     }
 
     /// An entry replaces all from its index on, also if the truncate record is lost.
-    fn push(&mut self, index: u64, entry: Option<Entry>, stored: Option<Stored>) {
+    fn push(&mut self, index: u64, entry: Option<Entry>, stored: Option<PayloadPos>) {
         if index < self.next {
             self.truncate(index);
         }
@@ -196,8 +196,8 @@ impl Remains {
         let mut bytes = vec![0; stored.len];
         let segment = File::open(self.dir.join(stored.segment.to_string()))?;
         segment.read_exact_at(&mut bytes, stored.offset)?;
-        if let Some(piece) = &stored.piece {
-            bytes = piece.join(&bytes)?;
+        if let Some(indirect_range) = &stored.indirect_range {
+            bytes = indirect_range.join(&bytes)?;
         }
         if let EntryPayload::Normal(cmd) = &mut entry.payload {
             cmd.payload.join(bytes.into())?;
@@ -247,7 +247,7 @@ impl Remains {
             loop {
                 match receiver.recv_timeout(Duration::from_secs(1)) {
                     Ok(result) => return result,
-                    Err(_) if log.stats().standing => return Err(io::ErrorKind::StorageFull.into()),
+                    Err(_) if log.stats().stalled => return Err(io::ErrorKind::StorageFull.into()),
                     Err(mpsc::RecvTimeoutError::Timeout) => {}
                     Err(e) => return Err(io::Error::other(e)),
                 }

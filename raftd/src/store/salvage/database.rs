@@ -24,12 +24,11 @@ use crate::meta::digest::DigestSum;
 use crate::meta::pages::{LostKeys, Pages, WalkResult};
 use crate::meta::schema::describe;
 use crate::meta::{decode, digest_of, Meta, MetaError, DIGEST, LAST_APPLIED};
-use crate::store::log_store::remains::Remains;
+use crate::store::log_store::remains::DamagedLog;
 use crate::store::types::LogId;
-use std::fmt;
-use std::io;
 use std::path::Path;
 use std::rc::Rc;
+use std::{fmt, io};
 
 /// Bytes of records that are committed at a time.
 const LOAD: usize = 16 << 20;
@@ -49,7 +48,7 @@ pub struct Database {
 }
 
 impl Database {
-    pub fn choose(dir: &Path, log: &Remains) -> io::Result<Database> {
+    pub fn choose(dir: &Path, log: &DamagedLog) -> io::Result<Database> {
         let mut best = Database {
             is_whole: true,
             reach: log.reach(None),
@@ -91,7 +90,7 @@ impl Database {
         name: &'static str,
         pages: Rc<Pages>,
         root: Option<usize>,
-        log: &Remains,
+        log: &DamagedLog,
     ) -> Option<Self> {
         let (mut sum, mut digest, mut applied, mut has_records) =
             (DigestSum::default(), None, None, false);

@@ -24,7 +24,7 @@ use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::fsck::{self, Subject};
 use crate::fs::inode::{self, Contents};
 use crate::meta::MetaError;
-use crate::store::data_path::sums_of;
+use crate::store::data_path::checksum_file;
 use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
 use common::sys::file::next_data;
@@ -40,7 +40,7 @@ impl Salvage<'_> {
         for dir in 0..=u8::MAX {
             for ino in self.data.inodes(dir)? {
                 let ino = ino?;
-                if self.data.has(ino) {
+                if self.data.exists(ino) {
                     highest = highest.max(ino);
                     self.adopt(ino)?;
                 }
@@ -62,7 +62,7 @@ impl Salvage<'_> {
 
     /// Whether what a file has beyond its size is known to be of no committed write.
     fn has_surplus(&self, ino: InodeNo) -> bool {
-        self.is_complete && self.log.placed.is_marked(ino)
+        self.is_complete && self.log.indirect.is_marked(ino)
     }
 
     /// Takes in a backing file that the metadata do not know.
@@ -84,7 +84,7 @@ impl Salvage<'_> {
     }
 
     fn check(&mut self, ino: InodeNo, size: u64) -> Result<(), MetaError> {
-        if !self.is_real && self.spilled.contains(&ino) {
+        if !self.may_write && self.spilled.contains(&ino) {
             return Ok(());
         }
         let (file, len) = match self.open(ino) {
@@ -95,7 +95,7 @@ impl Salvage<'_> {
             opened => opened?,
         };
         self.dead.remove(&ino);
-        if !self.is_real {
+        if !self.may_write {
             return Ok(());
         }
         let len = if self.has_surplus(ino) {
@@ -108,7 +108,7 @@ impl Salvage<'_> {
         if differs {
             fsck::set_size(&mut self.meta.write(), ino, len, self.time)?;
         }
-        self.checksums().cut_sums(ino, len)?;
+        self.checksum_table().truncate_checksums(ino, len)?;
         let mut from = 0;
         loop {
             let known = extent::extents(&self.meta.read(), ino, from, 1)?.pop();
@@ -141,7 +141,7 @@ impl Salvage<'_> {
     ) -> Result<bool, MetaError> {
         let (first, offset) = (extent * EXTENT_BLOCKS, extent * EXTENT_BYTES);
         let count = (size - offset).div_ceil(BLOCK).min(EXTENT_BLOCKS);
-        let mut known = self.checksums().sums(ino, first, count)?;
+        let mut known = self.checksum_table().checksums(ino, first, count)?;
         known.resize(count as usize, UNKNOWN);
         let (mut sums, mut differs) = (Vec::new(), false);
         for (n, known) in (0..).zip(&known) {
@@ -149,7 +149,7 @@ impl Salvage<'_> {
             let block = match self.data.read(ino, at, BLOCK as usize) {
                 Err(e) if is_unreadable(&e) => {
                     differs = true;
-                    self.data.blank(ino, at).map(|()| Vec::new())?
+                    self.data.zero_block(ino, at).map(|()| Vec::new())?
                 }
                 block => block?,
             };
@@ -165,7 +165,7 @@ impl Salvage<'_> {
             });
         }
         if sums != known {
-            self.checksums().put_sums(ino, first, &sums)?;
+            self.checksum_table().put_checksums(ino, first, &sums)?;
         }
         Ok(differs)
     }
@@ -176,7 +176,7 @@ impl Salvage<'_> {
         let dead: Vec<_> = self
             .dead
             .iter()
-            .flat_map(|ino| [*ino, sums_of(*ino)])
+            .flat_map(|ino| [*ino, checksum_file(*ino)])
             .collect();
         self.data.unlink(&dead);
         self.data.sync(&self.data.take_dirty())

@@ -28,7 +28,7 @@
 
 use super::next;
 use crate::env::file::{self, sync_dir};
-use crate::store::log_store::{remains::Remains, Options};
+use crate::store::log_store::{remains::DamagedLog, Options};
 use crate::store::position::Position;
 use crate::store::types::{EntryPayload, Vote};
 use crate::util::ignore_missing;
@@ -175,7 +175,7 @@ pub fn finish(dir: &Path) -> io::Result<()> {
 /// vote was for this node, which votes again in a later term.  Returns whether it did.
 pub fn rebuild_log(dir: &Path, node: NodeId, at: &Position, opts: &Options) -> io::Result<bool> {
     let from = at.index().unwrap_or(0);
-    let log = Remains::read(&dir.join("wal"), &dir.join("data"), from)?;
+    let log = DamagedLog::read(&dir.join("wal"), &dir.join("data"), from)?;
     let last = log.reach(at.last_applied);
     let changes = log.from(from).filter_map(|entry| match &entry.payload {
         EntryPayload::Membership(members) => Some(members),

@@ -34,14 +34,13 @@ mod replay;
 
 pub(super) use install::{finish, rebuild_log};
 
-use super::checksum::Checksums;
+use super::checksum::ChecksumTable;
 use super::data::Data;
-use super::datadir::identity::{self, Owner};
-use super::datadir::known_peers::{Met, StoreId};
+use super::datadir::identity::{self, StoreIdentity};
+use super::datadir::known_peers::{KnownPeers, StoreId};
 use super::datadir::{quarantine, recover};
-use super::log_store::remains::Remains;
-use super::types;
-use super::types::{LogId, StoredMembership, Vote};
+use super::log_store::remains::DamagedLog;
+use super::types::{self, LogId, StoredMembership, Vote};
 use super::{at, checkpoint, Options, StoreError};
 use crate::env::clock::unix_time;
 use crate::fs::fsck::{self, Notes, Subject};
@@ -72,9 +71,9 @@ fn refused(dir: &Path, why: &str) -> StoreError {
 struct Salvage<'a> {
     meta: &'a Meta,
     data: &'a Data,
-    log: &'a Remains,
+    log: &'a DamagedLog,
     /// Backing files may be changed.
-    is_real: bool,
+    may_write: bool,
     /// Nothing is lost: the database was whole, and all of the log is applied.
     is_complete: bool,
     time: Time,
@@ -85,8 +84,8 @@ struct Salvage<'a> {
 }
 
 impl Salvage<'_> {
-    fn checksums(&self) -> Checksums<'_> {
-        Checksums {
+    fn checksum_table(&self) -> ChecksumTable<'_> {
+        ChecksumTable {
             meta: self.meta,
             data: self.data,
         }
@@ -128,23 +127,23 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &Options) -> Result<String, 
 
 fn build(
     dir: &Path,
-    owner: &Owner,
+    owner: &StoreIdentity,
     stage: &Stage<'_>,
-    is_real: bool,
+    may_write: bool,
     opts: &Options,
 ) -> Result<String, StoreError> {
     let files = dir.join("data");
     Data::create(&files).map_err(at(&files))?;
-    let read = |name| Remains::read(&dir.join(name), &files, 0).map_err(at(dir));
+    let read = |name| DamagedLog::read(&dir.join(name), &files, 0).map_err(at(dir));
     let (used, aside) = (read("wal")?, read("wal.bad")?);
     // The log that replaced a damaged one says nothing about losses until it has entries.
-    let has_forgotten = !matches!(quarantine::load(dir), Ok(None));
-    let (log_name, log) = match has_forgotten && used.from(aside.end()).next().is_none() {
+    let is_quarantined = !matches!(quarantine::load(dir), Ok(None));
+    let (log_name, log) = match is_quarantined && used.from(aside.end()).next().is_none() {
         true => ("wal.bad", aside),
         false => ("wal", used),
     };
     let database = Database::choose(dir, &log).map_err(at(dir))?;
-    if is_real {
+    if may_write {
         stage.begin().map_err(at(dir))?;
         log.remove_unused().map_err(at(dir))?;
     }
@@ -163,21 +162,21 @@ fn build(
     drop(trial);
 
     let meta = open()?;
-    let data = Data::open(&files, opts.open_files, log.placed.clone()).map_err(at(&files))?;
+    let data = Data::open(&files, opts.open_files, log.indirect.clone()).map_err(at(&files))?;
     data.keep_reserve(false);
     let now = unix_time();
     let mut salvage = Salvage {
         meta: &meta,
         data: &data,
         log: &log,
-        is_real,
+        may_write,
         is_complete: database.is_whole && !log.is_open_ended && next(last) == log.end(),
         time: Time {
             sec: now.as_secs() as i64,
             nsec: 0,
         },
         notes: Notes::new(),
-        dead: checkpoint::dead(&meta).into_iter().flatten().collect(),
+        dead: checkpoint::load_dead(&meta).into_iter().flatten().collect(),
         spilled: BTreeSet::new(),
     };
     salvage.replay(next(database.position)..next(last))?;
@@ -199,7 +198,7 @@ fn build(
         n => format!("{n} listed"),
     };
     report += &format!("state: term {term}, entry {index}, {inodes} inodes, {losses}\n");
-    if is_real {
+    if may_write {
         salvage.remove_dead().map_err(at(&files))?;
         let vote = Vote::new(log.term.max(term) + 1, owner.node);
         let id = LogId {
@@ -237,13 +236,13 @@ fn others(dir: &Path, meta: &Meta, node: NodeId) -> Result<Vec<(NodeId, StoreId)
             others.insert(id, StoreId(member.identity.store));
         }
     }
-    others.extend(Met::open(dir).map_err(at(&dir.join("peers")))?.all());
+    others.extend(KnownPeers::open(dir).map_err(at(&dir.join("peers")))?.all());
     others.remove(&node);
     Ok(others.into_iter().collect())
 }
 
 /// The lines of the report about the log, of which the entries below `applied` are kept.
-fn describe_log(name: &str, log: &Remains, applied: u64) -> String {
+fn describe_log(name: &str, log: &DamagedLog, applied: u64) -> String {
     let mut text = String::new();
     for (segment, offset) in &log.damage {
         text += &format!("log: {name}/{segment}: damaged at offset {offset}\n");

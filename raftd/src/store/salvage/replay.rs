@@ -19,7 +19,7 @@ use crate::fs::fsck::Subject;
 use crate::fs::op::Op;
 use crate::fs::{apply, batch, inode, DataOp};
 use crate::meta::{Meta, MetaError};
-use crate::store::log_store::remains::Remains;
+use crate::store::log_store::remains::DamagedLog;
 use crate::store::types::{EntryPayload, LogId};
 use common::fs::BLOCK;
 use std::io;
@@ -29,7 +29,7 @@ use std::ops::Range;
 /// size that the file had and the payload.
 fn apply(
     meta: &Meta,
-    log: &Remains,
+    log: &DamagedLog,
     index: u64,
     mut each: impl FnMut(&DataOp, u64, &[u8]) -> io::Result<()>,
 ) -> Result<LogId, MetaError> {
@@ -61,7 +61,7 @@ fn apply(
 /// discarded afterwards.
 pub fn trial(
     meta: &Meta,
-    log: &Remains,
+    log: &DamagedLog,
     after: Option<LogId>,
     reach: Option<LogId>,
 ) -> Option<LogId> {
@@ -74,12 +74,12 @@ impl Salvage<'_> {
     pub(super) fn replay(&mut self, indexes: Range<u64>) -> Result<(), MetaError> {
         let (meta, log) = (self.meta, self.log);
         for index in indexes {
-            log.placed.set_applied(index.saturating_sub(1));
+            log.indirect.set_applied(index.saturating_sub(1));
             apply(meta, log, index, |op, size, bytes| {
                 self.change(op, size, bytes)
             })?;
         }
-        log.placed.set_applied(u64::MAX);
+        log.indirect.set_applied(u64::MAX);
         Ok(())
     }
 
@@ -101,7 +101,7 @@ impl Salvage<'_> {
             DataOp::Reserve { .. } => (0, Some(0)),
         };
         // A file that was lost must not come back with holes in place of its data.
-        if !self.is_real || !self.spilled.contains(&ino) && !self.data.has(ino) {
+        if !self.may_write || !self.spilled.contains(&ino) && !self.data.exists(ino) {
             return Ok(());
         }
         match op {
@@ -115,9 +115,9 @@ impl Salvage<'_> {
         match len {
             Some(len) => {
                 let end = offset.saturating_add(len).div_ceil(BLOCK);
-                self.checksums().forget_sums(ino, first, end)
+                self.checksum_table().clear_checksums(ino, first, end)
             }
-            None => self.checksums().cut_sums(ino, first * BLOCK),
+            None => self.checksum_table().truncate_checksums(ino, first * BLOCK),
         }
     }
 

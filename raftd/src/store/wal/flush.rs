@@ -16,14 +16,18 @@
 //! once, tells everyone who waits.  Runs in raftd.  It alone writes to the
 //! log once that is open, and retries only a write that found no space.
 
-use super::record::SegmentId;
-use super::record::{pad, put, put_head, record_len, Base, Mark, Pos, State, MARK, SEGMENT_HEADER};
-use super::recovery::{Live, Opened};
-use super::segment::{Pool, Segment, Spare, KEPT};
-use super::{add, Done, Failure, Index, Kind, Options, Record, Shared, Written, GROUP_MAX};
+use super::record::{
+    pad, put, put_header, record_len, Base, Mark, SegmentId, WalPos, WalState, MARK, SEGMENT_HEADER,
+};
+use super::recovery::{LiveSegment, RecoveredWal};
+use super::segment::{Segment, SegmentPool, Spare, KEPT};
+use super::{
+    add, Failure, FlushCallback, Kind, Options, Record, WalIndex, WalShared, WrittenEntry,
+    GROUP_MAX,
+};
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::random::random_u64;
-use crate::store::indirect::{Append, Piece, Pieces};
+use crate::store::indirect::{Append, IndirectRange, IndirectRanges};
 use bytes::Bytes;
 use common::{log_info, log_warn, log_warnx};
 use nix::errno::Errno;
@@ -61,24 +65,24 @@ enum Next {
 
 /// The state of the flush thread.
 pub(super) struct Flusher {
-    shared: Arc<Shared>,
-    pool: Arc<Pool>,
-    index: Arc<dyn Index>,
+    shared: Arc<WalShared>,
+    pool: Arc<SegmentPool>,
+    index: Arc<dyn WalIndex>,
     idle: Duration,
     syncs_left: Option<u64>,
 
-    ring: VecDeque<Live>,
+    ring: VecDeque<LiveSegment>,
     /// Of the entries that count, and of those that do until the group is on the disk.
-    pieces: Pieces,
-    ending: Vec<Arc<Piece>>,
+    indirect_ranges: IndirectRanges,
+    dropped_ranges: Vec<Arc<IndirectRange>>,
     segment: Arc<Segment>,
     /// Of that segment.
     file: File,
     /// Where the next record goes, and the chain value there.
     offset: u64,
     chain: u32,
-    state: State,
-    durable: Pos,
+    state: WalState,
+    durable: WalPos,
     /// Segments before this one do not count once the next mark is on disk.
     oldest: SegmentId,
     nonce: u64,
@@ -93,18 +97,18 @@ pub(super) struct Flusher {
     copied: Vec<u8>,
     /// Payloads not copied, each with the length of `copied` before it.
     payloads: Vec<(usize, Bytes)>,
-    written: Vec<Written>,
-    dones: Vec<Done>,
+    written: Vec<WrittenEntry>,
+    callbacks: Vec<FlushCallback>,
     taken: usize,
 }
 
 impl Flusher {
     pub fn new(
-        shared: Arc<Shared>,
-        pool: Arc<Pool>,
-        index: Arc<dyn Index>,
+        shared: Arc<WalShared>,
+        pool: Arc<SegmentPool>,
+        index: Arc<dyn WalIndex>,
         opts: &Options,
-        opened: Opened,
+        opened: RecoveredWal,
     ) -> io::Result<Flusher> {
         let last = opened.ring.back().map(|live| live.segment.clone());
         let last = last.ok_or_else(|| io::Error::other("no segment"))?;
@@ -119,8 +123,8 @@ impl Flusher {
             idle: opts.idle,
             syncs_left: opts.fail_sync_after,
             ring: opened.ring,
-            pieces: opened.pieces,
-            ending: Vec::new(),
+            indirect_ranges: opened.indirect_ranges,
+            dropped_ranges: Vec::new(),
             file,
             segment: last,
             offset: opened.offset,
@@ -136,7 +140,7 @@ impl Flusher {
             copied: Vec::new(),
             payloads: Vec::new(),
             written: Vec::new(),
-            dones: Vec::new(),
+            callbacks: Vec::new(),
             taken: 0,
         };
         // A stop may have come between a purge and what it frees.
@@ -152,8 +156,8 @@ impl Flusher {
             if let Err(err) = done {
                 return self.fail(&err);
             }
-            done = match self.absorb() {
-                Next::Work => self.group(),
+            done = match self.take_queue() {
+                Next::Work => self.write_group(),
                 Next::Idle => self.mark(),
                 Next::Closed if self.unmarked.is_none() => return,
                 Next::Closed => self.mark(),
@@ -162,7 +166,7 @@ impl Flusher {
     }
 
     /// Takes all that is queued; sleeps while there is nothing to do.
-    fn absorb(&mut self) -> Next {
+    fn take_queue(&mut self) -> Next {
         let shared = self.shared.clone();
         let mut queue = shared.queue.lock();
         loop {
@@ -195,13 +199,13 @@ impl Flusher {
     }
 
     /// Writes and syncs as much of what is pending as one group takes.
-    fn group(&mut self) -> io::Result<()> {
-        self.place()?;
+    fn write_group(&mut self) -> io::Result<()> {
+        self.write_indirect()?;
         let size = self.pending.front().map_or(0, Record::size);
         if !self.fits(MARK + size) {
             self.roll()?;
         }
-        self.begin();
+        self.begin_group();
         while let Some(record) = self.pending.pop_front() {
             let size = record.size();
             let full = self.taken > 0 && self.taken + size > GROUP_MAX;
@@ -213,12 +217,12 @@ impl Flusher {
             self.append(record);
         }
         self.append_committed();
-        self.end()
+        self.end_group()
     }
 
     /// Large appends of the next group go to their files, and are on the disk there before
     /// any record says so.
-    fn place(&mut self) -> io::Result<()> {
+    fn write_indirect(&mut self) -> io::Result<()> {
         let (mut files, mut size) = (BTreeMap::<_, Vec<_>>::new(), 0);
         for record in &mut self.pending {
             size += record.size();
@@ -229,8 +233,8 @@ impl Flusher {
                 files.entry(ino).or_default().push((offset, record));
             }
         }
-        let Shared {
-            placed, counters, ..
+        let WalShared {
+            indirect, counters, ..
         } = &*self.shared;
         for (ino, records) in files {
             let appends = records.iter().map(|(offset, record)| Append {
@@ -238,17 +242,19 @@ impl Flusher {
                 offset: *offset,
                 bytes: &record.payload,
             });
-            let told = |e: io::Error| io::Error::new(e.kind(), format!("inode {ino}: {e}"));
-            let pieces = placed
-                .place(ino, &appends.collect::<Vec<_>>())
-                .map_err(told)?;
-            for ((_, record), piece) in records.into_iter().zip(pieces) {
-                let Some(piece) = piece else { continue };
+            let context = |e: io::Error| io::Error::new(e.kind(), format!("inode {ino}: {e}"));
+            let indirect_ranges = indirect
+                .write_appends(ino, &appends.collect::<Vec<_>>())
+                .map_err(context)?;
+            for ((_, record), indirect_range) in records.into_iter().zip(indirect_ranges) {
+                let Some(indirect_range) = indirect_range else {
+                    continue;
+                };
                 let size = record.size();
-                record.payload = piece.encode(&record.payload).into();
+                record.payload = indirect_range.encode(&record.payload).into();
                 record.payload_crc = crc32c::crc32c(&record.payload);
-                add(&counters.placed, piece.size() as u64);
-                record.piece = Some(piece);
+                add(&counters.indirect, indirect_range.size() as u64);
+                record.indirect_range = Some(indirect_range);
                 counters
                     .queued
                     .fetch_sub(size - record.size(), Ordering::Relaxed);
@@ -257,18 +263,18 @@ impl Flusher {
         Ok(())
     }
 
-    fn end(&mut self) -> io::Result<()> {
+    fn end_group(&mut self) -> io::Result<()> {
         self.write()?;
         add(&self.shared.counters.groups, 1);
         self.unmarked = Some(Instant::now());
         self.mark_tail()?;
-        self.report();
+        self.acknowledge();
         Ok(())
     }
 
     /// A stop must not leave a tail when there is no segment to write it anew.
     fn mark_tail(&mut self) -> io::Result<()> {
-        match self.unmarked.is_some() && self.pool.ready() == 0 && self.has_marks() {
+        match self.unmarked.is_some() && self.pool.ready() == 0 && self.mark_fits() {
             true => self.mark(),
             false => Ok(()),
         }
@@ -277,10 +283,10 @@ impl Flusher {
     /// A mark of its own, and the commit index if there is a newer one.
     fn mark(&mut self) -> io::Result<()> {
         // Only a segment that took over a tail can be so full.
-        if !self.has_marks() {
+        if !self.mark_fits() {
             self.roll()?;
         }
-        self.begin();
+        self.begin_group();
         self.append_committed();
         self.write()?;
         self.unmarked = None;
@@ -291,31 +297,31 @@ impl Flusher {
         self.offset + size as u64 <= self.segment.size() - RESERVE
     }
 
-    fn has_marks(&self) -> bool {
+    fn mark_fits(&self) -> bool {
         self.offset + MARKS <= self.segment.size()
     }
 
     /// Waits for the next segment; purges do not.
-    fn stand(&mut self) -> io::Result<Spare> {
-        self.settle()?;
+    fn wait_for_segment(&mut self) -> io::Result<Spare> {
+        self.mark_and_retire()?;
         let shared = self.shared.clone();
         let counters = &shared.counters;
         let mut seen = 0;
         loop {
-            self.overtake(seen)?;
+            self.write_ahead_of_queue(seen)?;
             seen = self.pending.len();
-            let no_room = counters.no_room.load(Ordering::Relaxed);
+            let no_space = counters.no_space.load(Ordering::Relaxed);
             let mut queue = shared.queue.lock();
             // At the end a mark follows, and the next start can make another.
-            let left = if queue.closed && !no_room { 0 } else { KEPT };
+            let left = if queue.closed && !no_space { 0 } else { KEPT };
             if let Some(spare) = self.pool.take(left) {
-                counters.standing.store(false, Ordering::Relaxed);
+                counters.stalled.store(false, Ordering::Relaxed);
                 return Ok(spare);
             }
             if queue.closed {
                 return Err(io::Error::other("no spare segment"));
             }
-            if no_room && !counters.standing.swap(true, Ordering::Relaxed) {
+            if no_space && !counters.stalled.swap(true, Ordering::Relaxed) {
                 drop(queue);
                 log_warnx!("wal: no segment left; the log stands still until there is room");
                 continue;
@@ -331,8 +337,8 @@ impl Flusher {
 
     /// Writes what can be written ahead of what else is pending; looks for it
     /// from there on.
-    fn overtake(&mut self, from: usize) -> io::Result<()> {
-        let (mut ahead, mut size, mut at) = (Vec::new(), MARK, from);
+    fn write_ahead_of_queue(&mut self, from: usize) -> io::Result<()> {
+        let (mut overtaking, mut size, mut at) = (Vec::new(), MARK, from);
         while let Some(record) = self.pending.get(at) {
             if !self.can_overtake(record, at) {
                 at += 1;
@@ -347,27 +353,28 @@ impl Flusher {
                 true => break,
                 false => {
                     size += record.size();
-                    ahead.extend(self.pending.remove(at));
+                    overtaking.extend(self.pending.remove(at));
                 }
             }
         }
-        if ahead.is_empty() {
+        if overtaking.is_empty() {
             return Ok(());
         }
-        self.begin();
-        for record in ahead {
+        self.begin_group();
+        for record in overtaking {
             self.taken += record.size();
             self.append(record);
         }
-        self.end()?;
-        self.settle()
+        self.end_group()?;
+        self.mark_and_retire()
     }
 
     /// Leaves no tail, and frees what can be: a purge does that only with a
     /// mark behind it.
-    fn settle(&mut self) -> io::Result<()> {
-        let dead = |oldest, live: Option<&Live>| live.is_some_and(|l| l.segment.id() < oldest);
-        while self.has_marks() && (self.unmarked.is_some() || dead(self.oldest, self.ring.front()))
+    fn mark_and_retire(&mut self) -> io::Result<()> {
+        let dead =
+            |oldest, live: Option<&LiveSegment>| live.is_some_and(|l| l.segment.id() < oldest);
+        while self.mark_fits() && (self.unmarked.is_some() || dead(self.oldest, self.ring.front()))
         {
             self.mark()?;
         }
@@ -393,17 +400,17 @@ impl Flusher {
     fn roll(&mut self) -> io::Result<()> {
         let next = match self.pool.take(KEPT) {
             Some(spare) => spare,
-            None => self.stand()?,
+            None => self.wait_for_segment()?,
         };
-        let prev = Pos {
+        let prev = WalPos {
             segment: self.segment.id(),
             offset: self.offset,
         };
         self.segment = next.segment;
         self.file = next.file;
-        self.ring.push_back(Live {
+        self.ring.push_back(LiveSegment {
             segment: self.segment.clone(),
-            hi: None,
+            last_index: None,
         });
         let base = Base {
             prev,
@@ -419,7 +426,7 @@ impl Flusher {
         Ok(())
     }
 
-    fn begin(&mut self) {
+    fn begin_group(&mut self) {
         if self.copied.is_empty() {
             self.start = self.offset;
         }
@@ -442,36 +449,38 @@ impl Flusher {
         let payload = record.payload;
         if !payload.is_empty() {
             let kind = record
-                .piece
+                .indirect_range
                 .as_ref()
-                .map_or(Kind::Payload, |_| Kind::Placed);
+                .map_or(Kind::Payload, |_| Kind::Indirect);
             self.append_payload(kind, record.index, payload, record.payload_crc);
         }
         if record.kind == Kind::Entry {
-            self.pieces.push(record.piece.as_ref());
-            self.written.push(Written {
+            self.indirect_ranges.push(record.indirect_range.as_ref());
+            self.written.push(WrittenEntry {
                 index: record.index,
                 tag: record.tag,
                 segment: self.segment.clone(),
                 offset: self.offset,
-                piece: record.piece,
+                indirect_range: record.indirect_range,
             });
             if let Some(live) = self.ring.back_mut() {
-                live.hi = Some(record.index);
+                live.last_index = Some(record.index);
             }
         }
         if record.kind == Kind::Truncate {
             self.ring
                 .iter_mut()
                 .for_each(|live| live.truncate(record.index));
-            self.ending.extend(self.pieces.truncate(record.index));
+            self.dropped_ranges
+                .extend(self.indirect_ranges.truncate(record.index));
         }
         if record.kind == Kind::Purge {
-            self.ending.extend(self.pieces.purge(record.index));
+            self.dropped_ranges
+                .extend(self.indirect_ranges.purge(record.index));
         }
         self.put(record.kind, record.index, &record.body);
         self.state.note(record.kind, record.index, &record.body);
-        self.dones.extend(record.done);
+        self.callbacks.extend(record.done);
     }
 
     /// The bytes are written from where they are; their checksum is known.
@@ -479,7 +488,7 @@ impl Flusher {
         let len = payload.len();
         let salt = self.segment.salt();
         let (out, chain) = (&mut self.copied, &mut self.chain);
-        put_head(out, salt, chain, kind, index, len, crc);
+        put_header(out, salt, chain, kind, index, len, crc);
         if len < COPY_MAX {
             out.extend_from_slice(&payload);
         } else {
@@ -506,25 +515,25 @@ impl Flusher {
         let end = self.offset.next_multiple_of(PAGE);
         let padding = (end - self.offset) as usize;
         self.copied.resize(self.copied.len() + padding, 0);
-        let mut pieces = Vec::with_capacity(2 * self.payloads.len() + 1);
+        let mut slices = Vec::with_capacity(2 * self.payloads.len() + 1);
         let (mut rest, mut at) = (self.copied.as_slice(), 0);
         for (before, payload) in &self.payloads {
             let (head, tail) = rest.split_at(before - at);
-            pieces.push(IoSlice::new(head));
-            pieces.push(IoSlice::new(payload));
+            slices.push(IoSlice::new(head));
+            slices.push(IoSlice::new(payload));
             (rest, at) = (tail, *before);
         }
-        pieces.push(IoSlice::new(rest));
-        write_all(&self.shared, &self.file, &mut pieces, self.start)
-            .map_err(|err| self.told("write", err))?;
-        self.sync().map_err(|err| self.told("fdatasync", err))?;
+        slices.push(IoSlice::new(rest));
+        write_all(&self.shared, &self.file, &mut slices, self.start)
+            .map_err(|err| self.context("write", err))?;
+        self.sync().map_err(|err| self.context("fdatasync", err))?;
         add(&self.shared.counters.written, end - self.start);
         self.copied.clear();
         self.copied.shrink_to(COPIED_MAX);
         self.payloads.clear();
-        self.ending.clear();
+        self.dropped_ranges.clear();
         self.start = self.offset;
-        self.durable = Pos {
+        self.durable = WalPos {
             segment: self.segment.id(),
             offset: self.offset,
         };
@@ -532,7 +541,7 @@ impl Flusher {
         Ok(())
     }
 
-    fn told(&self, what: &str, err: io::Error) -> io::Error {
+    fn context(&self, what: &str, err: io::Error) -> io::Error {
         io::Error::new(err.kind(), format!("{}: {what}: {err}", self.segment))
     }
 
@@ -565,8 +574,8 @@ impl Flusher {
 
     fn find_oldest(&mut self) {
         let first = self.state.live.map(|(first, _)| first);
-        let counts = |live: &Live| match (live.hi, first) {
-            (Some(hi), Some(first)) => hi >= first,
+        let counts = |live: &LiveSegment| match (live.last_index, first) {
+            (Some(last_index), Some(first)) => last_index >= first,
             _ => false,
         };
         let oldest = self.ring.iter().find(|live| counts(live));
@@ -574,10 +583,10 @@ impl Flusher {
     }
 
     /// Tells everyone who waits for the group.
-    fn report(&mut self) {
+    fn acknowledge(&mut self) {
         self.index.flushed(&self.written);
         self.written.clear();
-        for done in self.dones.drain(..) {
+        for done in self.callbacks.drain(..) {
             done(Ok(()));
         }
         let taken = std::mem::take(&mut self.taken);
@@ -590,7 +599,7 @@ impl Flusher {
     fn fail(mut self, err: &io::Error) {
         log_warn!(err, "wal");
         // The next start may find any of them, and apply goes on for a moment.
-        std::mem::forget((self.pieces, self.ending));
+        std::mem::forget((self.indirect_ranges, self.dropped_ranges));
         let failure = Failure {
             kind: err.kind(),
             text: format!("wal: {err}"),
@@ -600,7 +609,7 @@ impl Flusher {
         self.pending.append(&mut queue.records);
         drop(queue);
         let pending = self.pending.drain(..).filter_map(|record| record.done);
-        for done in self.dones.drain(..).chain(pending) {
+        for done in self.callbacks.drain(..).chain(pending) {
             done(Err(failure.error()));
         }
     }
@@ -609,27 +618,27 @@ impl Flusher {
 /// On a copy-on-write file system even a segment that is filled with zeros may need space.
 /// A write that is refused has lost nothing, unlike a failed sync, and can be repeated.
 fn write_all(
-    shared: &Shared,
+    shared: &WalShared,
     file: &File,
-    mut pieces: &mut [IoSlice<'_>],
+    mut slices: &mut [IoSlice<'_>],
     mut at: u64,
 ) -> io::Result<()> {
-    let (standing, mut has_waited) = (&shared.counters.standing, false);
+    let (stalled, mut has_waited) = (&shared.counters.stalled, false);
     // Empty pieces at the front would look like an end.
-    IoSlice::advance_slices(&mut pieces, 0);
-    while !pieces.is_empty() {
-        let some = pieces.get(..IOV_MAX).unwrap_or(pieces);
+    IoSlice::advance_slices(&mut slices, 0);
+    while !slices.is_empty() {
+        let some = slices.get(..IOV_MAX).unwrap_or(slices);
         match nix::sys::uio::pwritev(file, some, at as libc::off_t) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(n) => {
                 at += n as u64;
-                IoSlice::advance_slices(&mut pieces, n);
+                IoSlice::advance_slices(&mut slices, n);
             }
             Err(Errno::EINTR) => {}
             Err(Errno::ENOSPC | Errno::EDQUOT) if !shared.queue.lock().closed => {
                 if !std::mem::replace(&mut has_waited, true) {
                     log_warnx!("wal: disk full: waiting for space");
-                    standing.store(true, Ordering::Relaxed);
+                    stalled.store(true, Ordering::Relaxed);
                 }
                 sleep_blocking(RETRY);
             }
@@ -638,7 +647,7 @@ fn write_all(
     }
     if has_waited {
         log_info!("wal: space available: writing again");
-        standing.store(false, Ordering::Relaxed);
+        stalled.store(false, Ordering::Relaxed);
     }
     Ok(())
 }

@@ -90,27 +90,26 @@ mod recovery;
 pub(super) mod scan;
 mod segment;
 
-pub use reader::{Checked, Place};
+pub use reader::{EntryPos, ScrubPos};
 pub use record::{Kind, SegmentId, ENTRY_MAX};
 pub use recovery::remove_spares;
 pub use segment::Segment;
 
-use super::indirect::{Piece, Placed};
+use super::indirect::{IndirectRange, IndirectWrites};
 use crate::env::task::spawn_thread;
 use crate::util::{invalid, Condvar, Mutex};
 use bytes::Bytes;
 use common::fs::InodeNo;
 use flush::Flusher;
 use record::record_len;
-use segment::Pool;
+use segment::SegmentPool;
 use std::collections::VecDeque;
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{fmt, io};
 
 /// Most bytes in one group, but for its last record.
 const GROUP_MAX: usize = 16 << 20;
@@ -198,7 +197,7 @@ impl From<io::Error> for WalError {
 }
 
 /// Called once the record, and all before it, are on disk or never will be.
-pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A record to write.
 pub struct Record {
@@ -213,8 +212,8 @@ pub struct Record {
     /// In which file and where they are expected, until the flush thread has looked at that.
     pub target: Option<(InodeNo, u64)>,
     /// It has put them there, and the payload says so.
-    piece: Option<Arc<Piece>>,
-    pub done: Option<Done>,
+    indirect_range: Option<Arc<IndirectRange>>,
+    pub done: Option<FlushCallback>,
 }
 
 impl Record {
@@ -227,7 +226,7 @@ impl Record {
             payload: Bytes::new(),
             payload_crc: 0,
             target: None,
-            piece: None,
+            indirect_range: None,
             done: None,
         }
     }
@@ -243,29 +242,35 @@ impl Record {
 }
 
 /// An entry that has reached the disk.
-pub struct Written {
+pub struct WrittenEntry {
     pub index: u64,
     pub tag: u64,
     pub segment: Arc<Segment>,
     /// Of the entry's record.
     pub offset: u64,
-    pub piece: Option<Arc<Piece>>,
+    pub indirect_range: Option<Arc<IndirectRange>>,
 }
 
 /// A record found at start; a base passes on vote, committed and purge.
-pub struct Replayed<'a> {
+pub struct ReplayedRecord<'a> {
     pub kind: Kind,
     pub index: u64,
     pub body: &'a [u8],
     pub segment: &'a Arc<Segment>,
     pub offset: u64,
-    pub payload: Option<Before>,
+    pub payload: Option<ReplayedPayload>,
 }
 
 /// The payload right before an entry.
-pub enum Before {
-    Bytes { len: u32, crc: u32 },
-    Placed { len: u32, piece: Arc<Piece> },
+pub enum ReplayedPayload {
+    Bytes {
+        len: u32,
+        crc: u32,
+    },
+    Indirect {
+        len: u32,
+        indirect_range: Arc<IndirectRange>,
+    },
 }
 
 /// Where a payload of that length stands, by its entry's offset.
@@ -275,7 +280,7 @@ pub fn payload_offset(entry: u64, len: u32) -> u64 {
 
 /// What is wrong with a record that is whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Misfit {
+pub enum ReplayError {
     /// It cannot be decoded.
     Unknown,
     /// It does not belong where it is.
@@ -283,10 +288,10 @@ pub enum Misfit {
 }
 
 /// Whoever keeps the entries' places; told of each record in log order.
-pub trait Index: Send + Sync + 'static {
-    fn recovered(&self, record: &Replayed<'_>) -> Result<(), Misfit>;
+pub trait WalIndex: Send + Sync + 'static {
+    fn recovered(&self, record: &ReplayedRecord<'_>) -> Result<(), ReplayError>;
     /// Entries of a group, after its sync and before any `Done` of it.
-    fn flushed(&self, entries: &[Written]);
+    fn flushed(&self, entries: &[WrittenEntry]);
 }
 
 /// Counts since start, and what there is now.
@@ -301,13 +306,13 @@ pub struct WalStats {
     /// Those of them that are payload.
     pub payload: u64,
     /// Bytes written to backing files instead.
-    pub placed: u64,
+    pub indirect: u64,
     pub segments: u64,
     pub spare: u64,
     /// The disk has no room for a spare segment.
-    pub no_room: bool,
+    pub no_space: bool,
     /// For that, the log stands still.
-    pub standing: bool,
+    pub stalled: bool,
 }
 
 #[derive(Default)]
@@ -316,10 +321,10 @@ struct Counters {
     groups: AtomicU64,
     written: AtomicU64,
     payload: AtomicU64,
-    placed: AtomicU64,
+    indirect: AtomicU64,
     segments: AtomicU64,
-    no_room: AtomicBool,
-    standing: AtomicBool,
+    no_space: AtomicBool,
+    stalled: AtomicBool,
     queued: AtomicUsize,
 }
 
@@ -330,22 +335,22 @@ fn add(counter: &AtomicU64, n: u64) {
 /// The log, open.  Dropping it writes what is queued, if the disk has room for
 /// it, and a last mark.
 pub struct Wal {
-    shared: Arc<Shared>,
-    pool: Arc<Pool>,
+    shared: Arc<WalShared>,
+    pool: Arc<SegmentPool>,
     flush: Option<JoinHandle<()>>,
     spare: Option<JoinHandle<()>>,
     entry_max: usize,
     segment_size: u64,
 }
 
-struct Shared {
+struct WalShared {
     queue: Mutex<Queue>,
     wake: Condvar,
     counters: Counters,
-    placed: Arc<Placed>,
+    indirect: Arc<IndirectWrites>,
 }
 
-impl Shared {
+impl WalShared {
     /// Lets the flush thread look whether there is a segment.
     fn wake_up(&self) {
         let sleeping = std::mem::take(&mut self.queue.lock().sleeping);
@@ -381,16 +386,16 @@ impl Failure {
 }
 
 impl Wal {
-    pub fn open(dir: &Path, opts: &Options, index: Arc<dyn Index>) -> Result<Wal, WalError> {
-        let pool = Pool::new(dir, opts.segment_size)?;
-        let placed = Placed::new(dir, &opts.data);
-        let opened = recovery::recover(&pool, &placed, &*index)?;
-        placed.recovered()?;
-        let shared = Arc::new(Shared {
+    pub fn open(dir: &Path, opts: &Options, index: Arc<dyn WalIndex>) -> Result<Wal, WalError> {
+        let pool = SegmentPool::new(dir, opts.segment_size)?;
+        let indirect = IndirectWrites::new(dir, &opts.data);
+        let opened = recovery::recover(&pool, &indirect, &*index)?;
+        indirect.recovered()?;
+        let shared = Arc::new(WalShared {
             queue: Mutex::new(Queue::default()),
             wake: Condvar::new(),
             counters: Counters::default(),
-            placed,
+            indirect,
         });
         let mut wal = Wal {
             shared: shared.clone(),
@@ -406,8 +411,8 @@ impl Wal {
         Ok(wal)
     }
 
-    pub fn placed(&self) -> &Arc<Placed> {
-        &self.shared.placed
+    pub fn indirect(&self) -> &Arc<IndirectWrites> {
+        &self.shared.indirect
     }
 
     /// Longest entry with its payload.
@@ -479,11 +484,11 @@ impl Wal {
             groups: get(&counters.groups),
             written: get(&counters.written),
             payload: get(&counters.payload),
-            placed: get(&counters.placed),
+            indirect: get(&counters.indirect),
             segments: get(&counters.segments),
             spare: self.pool.ready() as u64,
-            no_room: counters.no_room.load(Ordering::Relaxed),
-            standing: counters.standing.load(Ordering::Relaxed),
+            no_space: counters.no_space.load(Ordering::Relaxed),
+            stalled: counters.stalled.load(Ordering::Relaxed),
         }
     }
 }

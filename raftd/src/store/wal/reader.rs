@@ -14,7 +14,7 @@
 
 //! Reads and verifies the records of a segment.
 
-use super::record::{Base, Head, Kind, Mark, HEAD, MAGIC, SEGMENT_HEADER};
+use super::record::{Base, Kind, Mark, RecordHeader, HEADER_LEN, MAGIC, SEGMENT_HEADER};
 use super::segment::Segment;
 use crate::util::invalid;
 use std::io;
@@ -29,22 +29,22 @@ const CHECK: u64 = 1 << 20;
 
 /// Of the record of an entry, within a segment.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct EntryPos {
     pub index: u64,
     pub offset: u64,
 }
 
 /// Up to where a segment was looked at.
 #[derive(Clone, Copy)]
-pub struct Checked {
+pub struct ScrubPos {
     pub at: u64,
     /// Of the record before it, if that is known.
     chain: Option<u32>,
 }
 
-impl Default for Checked {
-    fn default() -> Checked {
-        Checked {
+impl Default for ScrubPos {
+    fn default() -> ScrubPos {
+        ScrubPos {
             at: SEGMENT_HEADER,
             chain: None,
         }
@@ -54,9 +54,9 @@ impl Default for Checked {
 impl Segment {
     /// Looks at what the disk has of the records from there on, for some time, up to the
     /// one that begins at `last`.  None: they are all as they were written.
-    pub fn check(&self, from: Checked, last: u64) -> io::Result<Option<Checked>> {
-        let mut cursor = Cursor::of_disk(self);
-        let Checked { mut at, mut chain } = from;
+    pub fn check(&self, from: ScrubPos, last: u64) -> io::Result<Option<ScrubPos>> {
+        let mut cursor = SegmentCursor::direct(self);
+        let ScrubPos { mut at, mut chain } = from;
         while at <= last && at - from.at < CHECK {
             let head = cursor.next(at, chain)?;
             let head = match head {
@@ -69,7 +69,7 @@ impl Segment {
             };
             (at, chain) = (head.next(at), Some(head.chain));
         }
-        Ok((at <= last).then_some(Checked { at, chain }))
+        Ok((at <= last).then_some(ScrubPos { at, chain }))
     }
 
     /// Hands on the entries of a range, verified, until it answers false.  They
@@ -77,11 +77,11 @@ impl Segment {
     /// follow each other.
     pub fn entries(
         &self,
-        from: Place,
+        from: EntryPos,
         range: Range<u64>,
-        mut each: impl FnMut(Place, &[u8]) -> io::Result<bool>,
+        mut each: impl FnMut(EntryPos, &[u8]) -> io::Result<bool>,
     ) -> io::Result<()> {
-        let mut cursor = Cursor::with_window(self, READ_AHEAD);
+        let mut cursor = SegmentCursor::with_window(self, READ_AHEAD);
         let (mut place, mut chain) = (from, None);
         while place.index < range.end {
             let (at, index) = (place.offset, place.index);
@@ -105,43 +105,43 @@ impl Segment {
         Ok(())
     }
 
-    fn damaged(&self, place: Place) -> io::Error {
+    fn damaged(&self, place: EntryPos) -> io::Error {
         self.note_damage();
-        let Place { index, offset } = place;
+        let EntryPos { index, offset } = place;
         let text = format!("{self}: entry {index}: checksum mismatch at offset {offset}");
         invalid(text)
     }
 }
 
 /// Reads one segment forward through a window.
-pub(super) struct Cursor<'a> {
+pub(super) struct SegmentCursor<'a> {
     segment: &'a Segment,
     window: u64,
-    of_disk: bool,
+    direct: bool,
     buf: Vec<u8>,
     start: u64,
 }
 
-impl<'a> Cursor<'a> {
-    pub fn new(segment: &'a Segment) -> Cursor<'a> {
-        Cursor::with_window(segment, WINDOW)
+impl<'a> SegmentCursor<'a> {
+    pub fn new(segment: &'a Segment) -> SegmentCursor<'a> {
+        SegmentCursor::with_window(segment, WINDOW)
     }
 
-    pub fn with_window(segment: &'a Segment, window: u64) -> Cursor<'a> {
-        Cursor {
+    pub fn with_window(segment: &'a Segment, window: u64) -> SegmentCursor<'a> {
+        SegmentCursor {
             segment,
             window,
-            of_disk: false,
+            direct: false,
             buf: Vec::new(),
             start: 0,
         }
     }
 
     /// What is on the disk, whatever is in memory.
-    pub fn of_disk(segment: &'a Segment) -> Cursor<'a> {
-        Cursor {
-            of_disk: true,
-            ..Cursor::new(segment)
+    pub fn direct(segment: &'a Segment) -> SegmentCursor<'a> {
+        SegmentCursor {
+            direct: true,
+            ..SegmentCursor::new(segment)
         }
     }
 
@@ -154,8 +154,8 @@ impl<'a> Cursor<'a> {
         };
         if at < self.start || end > self.start + self.buf.len() as u64 {
             let want = (len as u64).max(self.window).min(size - at);
-            if self.of_disk {
-                self.buf = self.segment.read_disk(at, want as usize)?;
+            if self.direct {
+                self.buf = self.segment.read_direct(at, want as usize)?;
             } else {
                 self.buf.resize(want as usize, 0);
                 self.segment.read_exact_at(&mut self.buf, at)?;
@@ -166,25 +166,27 @@ impl<'a> Cursor<'a> {
         Ok(self.buf.get(from..from + len))
     }
 
-    fn head(&mut self, at: u64) -> io::Result<Option<Head>> {
+    fn head(&mut self, at: u64) -> io::Result<Option<RecordHeader>> {
         let salt = self.segment.salt();
-        Ok(self.get(at, HEAD)?.and_then(|b| Head::decode(b, salt)))
+        Ok(self
+            .get(at, HEADER_LEN)?
+            .and_then(|b| RecordHeader::decode(b, salt)))
     }
 
     /// The body of the record there, if its checksum is right.
-    pub fn body(&mut self, at: u64, head: &Head) -> io::Result<Option<&[u8]>> {
-        let body = self.get(at + HEAD as u64, head.len as usize)?;
+    pub fn body(&mut self, at: u64, head: &RecordHeader) -> io::Result<Option<&[u8]>> {
+        let body = self.get(at + HEADER_LEN as u64, head.len as usize)?;
         Ok(body.filter(|b| crc32c::crc32c(b) == head.crc))
     }
 
     /// The record there, if it follows the one before it; that may not be known.
-    pub fn next(&mut self, at: u64, chain: Option<u32>) -> io::Result<Option<Head>> {
-        let follows = |head: &Head| chain.is_none_or(|chain| head.follows(chain));
+    pub fn next(&mut self, at: u64, chain: Option<u32>) -> io::Result<Option<RecordHeader>> {
+        let follows = |head: &RecordHeader| chain.is_none_or(|chain| head.follows(chain));
         Ok(self.head(at)?.filter(follows))
     }
 
     /// The same, if it is whole.
-    pub fn record(&mut self, at: u64, chain: u32) -> io::Result<Option<Head>> {
+    pub fn record(&mut self, at: u64, chain: u32) -> io::Result<Option<RecordHeader>> {
         match self.next(at, Some(chain))? {
             Some(head) => Ok(self.body(at, &head)?.is_some().then_some(head)),
             None => Ok(None),
@@ -192,7 +194,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// The base of the segment, with its header.
-    pub fn base(&mut self) -> io::Result<Option<(Head, Base)>> {
+    pub fn base(&mut self) -> io::Result<Option<(RecordHeader, Base)>> {
         let at = SEGMENT_HEADER;
         let head = match self.head(at)? {
             Some(head) if head.kind == Kind::Base => head,

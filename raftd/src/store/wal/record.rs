@@ -21,11 +21,11 @@ use std::fmt;
 /// The first page of a segment is its own header; records follow.
 pub(super) const SEGMENT_HEADER: u64 = 4096;
 /// Length of a record header.
-pub(super) const HEAD: usize = 40;
+pub(super) const HEADER_LEN: usize = 40;
 /// Longest entry with its payload, as stored.
 pub const ENTRY_MAX: usize = (1 << 20) + (64 << 10);
 /// Room that a mark takes.
-pub(super) const MARK: usize = HEAD + MARK_BODY;
+pub(super) const MARK: usize = HEADER_LEN + MARK_BODY;
 
 pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"dfWR");
 const MARK_BODY: usize = 32;
@@ -40,7 +40,7 @@ pub enum Kind {
     Committed = 6,
     Truncate = 7,
     Purge = 8,
-    Placed = 9,
+    Indirect = 9,
 }
 
 impl Kind {
@@ -54,7 +54,7 @@ impl Kind {
             6 => Kind::Committed,
             7 => Kind::Truncate,
             8 => Kind::Purge,
-            9 => Kind::Placed,
+            9 => Kind::Indirect,
             _ => return None,
         })
     }
@@ -72,14 +72,14 @@ impl fmt::Display for SegmentId {
 
 /// A place in the log, ordered as the log is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Pos {
+pub(super) struct WalPos {
     pub segment: SegmentId,
     pub offset: u64,
 }
 
-impl Pos {
-    fn decode(take: &mut ByteReader<'_>) -> Option<Pos> {
-        Some(Pos {
+impl WalPos {
+    fn decode(take: &mut ByteReader<'_>) -> Option<WalPos> {
+        Some(WalPos {
             segment: SegmentId(take.u64()?),
             offset: take.u64()?,
         })
@@ -99,7 +99,7 @@ pub(super) fn align(len: usize) -> usize {
 
 /// Room that a record takes.
 pub(super) fn record_len(body: usize) -> usize {
-    HEAD + align(body)
+    HEADER_LEN + align(body)
 }
 
 pub(super) fn pad(out: &mut Vec<u8>, body: usize) {
@@ -108,7 +108,7 @@ pub(super) fn pad(out: &mut Vec<u8>, body: usize) {
 
 /// A record header as read.
 #[derive(Clone, Copy)]
-pub(super) struct Head {
+pub(super) struct RecordHeader {
     pub kind: Kind,
     pub index: u64,
     pub len: u32,
@@ -119,8 +119,8 @@ pub(super) struct Head {
     raw: [u8; 32],
 }
 
-impl Head {
-    pub fn decode(bytes: &[u8], salt: u64) -> Option<Head> {
+impl RecordHeader {
+    pub fn decode(bytes: &[u8], salt: u64) -> Option<RecordHeader> {
         let mut take = ByteReader(bytes);
         if take.u32()? != MAGIC {
             return None;
@@ -130,7 +130,7 @@ impl Head {
         if take.u64()? != salt {
             return None;
         }
-        let head = Head {
+        let head = RecordHeader {
             kind,
             index: take.u64()?,
             len: take.u32()?,
@@ -153,7 +153,7 @@ impl Head {
 }
 
 /// Appends a record header; the chain moves on.
-pub(super) fn put_head(
+pub(super) fn put_header(
     out: &mut Vec<u8>,
     salt: u64,
     chain: &mut u32,
@@ -184,7 +184,7 @@ pub(super) fn put(
     body: &[u8],
 ) {
     let crc = crc32c::crc32c(body);
-    put_head(out, salt, chain, kind, index, body.len(), crc);
+    put_header(out, salt, chain, kind, index, body.len(), crc);
     out.extend_from_slice(body);
     pad(out, body.len());
 }
@@ -192,7 +192,7 @@ pub(super) fn put(
 /// The body of a mark.  It can be told from user data and from a former life
 /// of the segment without the chain: by salt, place and checksum.
 pub(super) struct Mark {
-    pub durable: Pos,
+    pub durable: WalPos,
     /// Where the mark itself begins.
     pub offset: u64,
     /// Never the same twice.
@@ -217,7 +217,7 @@ impl Mark {
     pub fn decode(body: &[u8]) -> Option<Mark> {
         let mut take = ByteReader(body);
         Some(Mark {
-            durable: Pos::decode(&mut take)?,
+            durable: WalPos::decode(&mut take)?,
             offset: take.u64()?,
             nonce: take.u64()?,
         })
@@ -226,7 +226,7 @@ impl Mark {
 
 /// What recovery must know of the log before a segment.
 #[derive(Clone, Debug, Default)]
-pub(super) struct State {
+pub(super) struct WalState {
     /// First and last index of the entries that count.
     pub live: Option<(u64, u64)>,
     /// Bodies of the last such records; empty if there were none.
@@ -235,7 +235,7 @@ pub(super) struct State {
     pub purge: (u64, Vec<u8>),
 }
 
-impl State {
+impl WalState {
     /// Takes in a record, in log order.
     pub fn note(&mut self, kind: Kind, index: u64, body: &[u8]) {
         match kind {
@@ -250,7 +250,7 @@ impl State {
                 cut(&mut self.live, kind, index);
                 self.purge = (index, body.to_vec());
             }
-            Kind::Base | Kind::Mark | Kind::Payload | Kind::Placed => {}
+            Kind::Base | Kind::Mark | Kind::Payload | Kind::Indirect => {}
         }
     }
 }
@@ -270,9 +270,9 @@ pub(super) fn cut(range: &mut Option<(u64, u64)>, kind: Kind, index: u64) {
 
 /// The body of a base: what the segment follows, and the state there.
 pub(super) struct Base {
-    pub prev: Pos,
+    pub prev: WalPos,
     pub prev_chain: u32,
-    pub state: State,
+    pub state: WalState,
 }
 
 impl Base {
@@ -298,14 +298,14 @@ impl Base {
 
     pub fn decode(body: &[u8]) -> Option<Base> {
         let mut take = ByteReader(body);
-        let prev = Pos::decode(&mut take)?;
+        let prev = WalPos::decode(&mut take)?;
         let prev_chain = take.u64()? as u32;
         let (first, last) = (take.u64()?, take.u64()?);
         let purged = take.u64()?;
         Some(Base {
             prev,
             prev_chain,
-            state: State {
+            state: WalState {
                 live: (first <= last).then_some((first, last)),
                 vote: short_body(&mut take)?,
                 committed: short_body(&mut take)?,
@@ -322,12 +322,12 @@ mod tests {
     #[test]
     fn base_round_trip() {
         let base = Base {
-            prev: Pos {
+            prev: WalPos {
                 segment: SegmentId(7),
                 offset: 4711,
             },
             prev_chain: 0xdead_beef,
-            state: State {
+            state: WalState {
                 live: Some((3, 9)),
                 vote: vec![1, 2],
                 committed: Vec::new(),
@@ -352,7 +352,7 @@ mod tests {
         let kinds = (0..=u8::MAX).filter_map(|n| Some((n, Kind::from_byte(n)?)));
         let kinds = kinds.map(|(n, kind)| format!("{n}={}={kind:?}", kind as u8));
         let want = "1=1=Base 2=2=Mark 3=3=Payload 4=4=Entry 5=5=Vote 6=6=Committed \
-                    7=7=Truncate 8=8=Purge 9=9=Placed";
+                    7=7=Truncate 8=8=Purge 9=9=Indirect";
         assert_eq!(kinds.collect::<Vec<_>>().join(" "), want);
 
         let mut record = Vec::new();
@@ -363,7 +363,7 @@ mod tests {
 
         let (segment, offset) = (SegmentId(1), 2);
         let mark = Mark {
-            durable: Pos { segment, offset },
+            durable: WalPos { segment, offset },
             offset: 3,
             nonce: 4,
         };
@@ -371,9 +371,9 @@ mod tests {
         assert_eq!(mark.encode()[..], bytes(want));
 
         let base = Base {
-            prev: Pos { segment, offset },
+            prev: WalPos { segment, offset },
             prev_chain: 3,
-            state: State {
+            state: WalState {
                 live: Some((4, 5)),
                 vote: b"v".into(),
                 committed: b"c".into(),
@@ -407,9 +407,9 @@ mod tests {
         let (mut out, mut chain) = (Vec::new(), 5);
         put(&mut out, 1, &mut chain, Kind::Vote, 0, b"abc");
         assert_eq!(out.len(), record_len(3));
-        let head = Head::decode(&out, 1).unwrap();
+        let head = RecordHeader::decode(&out, 1).unwrap();
         assert!(head.follows(5) && !head.follows(6));
-        assert!(Head::decode(&out, 2).is_none());
+        assert!(RecordHeader::decode(&out, 2).is_none());
         assert_eq!(head.chain, chain);
     }
 }

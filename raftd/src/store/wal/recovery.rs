@@ -29,13 +29,14 @@
 //! the old segment ends at M from then on: the base of the fresh one says so,
 //! and is written last.
 
-use super::reader::Cursor;
-use super::record::SegmentId;
-use super::record::{cut, put, Base, Head, Kind, Pos, State, ENTRY_MAX, HEAD};
-use super::record::{Mark, SEGMENT_HEADER};
-use super::segment::{Found, Pool, Segment, Spare};
-use super::{Before, Index, Misfit, Replayed, WalError, GROUP_MAX};
-use crate::store::indirect::{Piece, Pieces, Placed};
+use super::reader::SegmentCursor;
+use super::record::{
+    cut, put, Base, Kind, Mark, RecordHeader, SegmentId, WalPos, WalState, ENTRY_MAX, HEADER_LEN,
+    SEGMENT_HEADER,
+};
+use super::segment::{Segment, SegmentFile, SegmentPool, Spare};
+use super::{ReplayError, ReplayedPayload, ReplayedRecord, WalError, WalIndex, GROUP_MAX};
+use crate::store::indirect::{IndirectRange, IndirectRanges, IndirectWrites};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -43,29 +44,29 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// A segment of the chain.
-pub(super) struct Live {
+pub(super) struct LiveSegment {
     pub segment: Arc<Segment>,
     /// Highest index of an entry in it, unless truncated.
-    pub hi: Option<u64>,
+    pub last_index: Option<u64>,
 }
 
-impl Live {
+impl LiveSegment {
     pub fn truncate(&mut self, first: u64) {
-        self.hi = match (self.hi, first.checked_sub(1)) {
-            (Some(hi), Some(last)) => Some(hi.min(last)),
+        self.last_index = match (self.last_index, first.checked_sub(1)) {
+            (Some(last_index), Some(last)) => Some(last_index.min(last)),
             _ => None,
         };
     }
 }
 
 /// Where the flush thread goes on.
-pub(super) struct Opened {
-    pub ring: VecDeque<Live>,
-    pub pieces: Pieces,
+pub(super) struct RecoveredWal {
+    pub ring: VecDeque<LiveSegment>,
+    pub indirect_ranges: IndirectRanges,
     pub offset: u64,
     pub chain: u32,
-    pub state: State,
-    pub durable: Pos,
+    pub state: WalState,
+    pub durable: WalPos,
     /// A commit index that stood above the highest mark; to be written again.
     pub committed: Option<Vec<u8>>,
     /// Records were rewritten that no mark covers yet.
@@ -73,13 +74,13 @@ pub(super) struct Opened {
 }
 
 /// A segment that has a base, so the log passes or passed through it.
-struct Active {
+struct ActiveSegment {
     segment: Arc<Segment>,
-    head: Head,
+    head: RecordHeader,
     base: Base,
 }
 
-impl Active {
+impl ActiveSegment {
     fn first(&self) -> u64 {
         self.head.next(SEGMENT_HEADER)
     }
@@ -91,13 +92,13 @@ impl Active {
 }
 
 /// One stretch of a segment to replay, or the tail beyond it.
-struct Stretch {
+struct Span {
     id: SegmentId,
     end: u64,
 }
 
 /// What a walk over the newest segment has found.
-struct Survey {
+struct TailScan {
     /// M, if it is in this segment, and the chain value there.
     mark: Option<(u64, u32)>,
     /// p
@@ -108,38 +109,38 @@ struct Survey {
 }
 
 struct Recovery<'a> {
-    pool: &'a Arc<Pool>,
-    placed: &'a Arc<Placed>,
-    index: &'a dyn Index,
-    active: BTreeMap<SegmentId, Active>,
+    pool: &'a Arc<SegmentPool>,
+    indirect: &'a Arc<IndirectWrites>,
+    index: &'a dyn WalIndex,
+    active: BTreeMap<SegmentId, ActiveSegment>,
     /// Files beyond the newest segment: spares.
     free: Vec<SegmentId>,
     /// Files before it that the log does not pass through; free once it is
     /// certain that it does not need them.
     old: Vec<SegmentId>,
-    ring: VecDeque<Live>,
-    pieces: Pieces,
-    state: State,
+    ring: VecDeque<LiveSegment>,
+    indirect_ranges: IndirectRanges,
+    state: WalState,
     /// Entries that counted before the first segment that is left; when all
     /// is replayed none of them may count any more.
     prior: Option<(u64, u64)>,
 }
 
 pub(super) fn recover(
-    pool: &Arc<Pool>,
-    placed: &Arc<Placed>,
-    index: &dyn Index,
-) -> Result<Opened, WalError> {
+    pool: &Arc<SegmentPool>,
+    indirect: &Arc<IndirectWrites>,
+    index: &dyn WalIndex,
+) -> Result<RecoveredWal, WalError> {
     let mut recovery = Recovery {
         pool,
-        placed,
+        indirect,
         index,
         active: BTreeMap::new(),
         free: Vec::new(),
         old: Vec::new(),
         ring: VecDeque::new(),
-        pieces: Pieces::default(),
-        state: State::default(),
+        indirect_ranges: IndirectRanges::default(),
+        state: WalState::default(),
         prior: None,
     };
     recovery.classify()?;
@@ -151,14 +152,15 @@ pub(super) fn recover(
 
 /// Removes the segments at the end of a log in which nothing is.  It is given up.
 pub fn remove_spares(dir: &Path) -> io::Result<()> {
-    let pool = Pool::new(dir, 0)?;
+    let pool = SegmentPool::new(dir, 0)?;
     for (id, found) in pool.list()?.into_iter().rev() {
         let is_used = match found {
-            Found::Segment(segment) => {
-                Cursor::new(&segment).base()?.is_some() || marked_beyond(&segment, SEGMENT_HEADER)?
+            SegmentFile::Segment(segment) => {
+                SegmentCursor::new(&segment).base()?.is_some()
+                    || marked_beyond(&segment, SEGMENT_HEADER)?
             }
-            Found::Free => false,
-            Found::Bad => true,
+            SegmentFile::Free => false,
+            SegmentFile::Bad => true,
         };
         if is_used {
             break;
@@ -176,11 +178,11 @@ impl Recovery<'_> {
         let mut bad = Vec::new();
         for (id, found) in self.pool.list()? {
             match found {
-                Found::Bad => bad.push(id),
-                Found::Free => self.old.push(id),
-                Found::Segment(segment) => match Cursor::new(&segment).base()? {
+                SegmentFile::Bad => bad.push(id),
+                SegmentFile::Free => self.old.push(id),
+                SegmentFile::Segment(segment) => match SegmentCursor::new(&segment).base()? {
                     Some((head, base)) => {
-                        let active = Active {
+                        let active = ActiveSegment {
                             segment,
                             head,
                             base,
@@ -208,10 +210,10 @@ impl Recovery<'_> {
     }
 
     /// A log that is not there yet.
-    fn create(mut self) -> Result<Opened, WalError> {
+    fn create(mut self) -> Result<RecoveredWal, WalError> {
         self.pool.start(SegmentId(1), self.free.drain(..));
         let Spare { segment, file } = self.pool.take_any()?;
-        let prev = Pos {
+        let prev = WalPos {
             segment: segment.id(),
             offset: SEGMENT_HEADER,
         };
@@ -219,12 +221,15 @@ impl Recovery<'_> {
         file.write_all_at(&image, SEGMENT_HEADER)?;
         file.sync_data()?;
         let offset = SEGMENT_HEADER + image.len() as u64;
-        self.ring.push_back(Live { segment, hi: None });
+        self.ring.push_back(LiveSegment {
+            segment,
+            last_index: None,
+        });
         self.finish(offset, chain)
     }
 
     /// A base for a segment, and the chain value after it.
-    fn image(&self, segment: &Segment, prev: Pos, prev_chain: u32) -> (Vec<u8>, u32) {
+    fn image(&self, segment: &Segment, prev: WalPos, prev_chain: u32) -> (Vec<u8>, u32) {
         let base = Base {
             prev,
             prev_chain,
@@ -236,9 +241,9 @@ impl Recovery<'_> {
         (image, chain)
     }
 
-    fn finish(self, offset: u64, chain: u32) -> Result<Opened, WalError> {
+    fn finish(self, offset: u64, chain: u32) -> Result<RecoveredWal, WalError> {
         for id in self.old {
-            self.pool.give_back(id);
+            self.pool.release(id);
         }
         match self.pool.ensure() {
             // The pool goes on trying; the log can still be read.
@@ -246,13 +251,13 @@ impl Recovery<'_> {
             other => other?,
         }
         let segment = self.ring.back().map(|live| live.segment.id());
-        Ok(Opened {
-            durable: Pos {
+        Ok(RecoveredWal {
+            durable: WalPos {
                 segment: segment.unwrap_or_default(),
                 offset,
             },
             ring: self.ring,
-            pieces: self.pieces,
+            indirect_ranges: self.indirect_ranges,
             offset,
             chain,
             state: self.state,
@@ -261,21 +266,21 @@ impl Recovery<'_> {
         })
     }
 
-    fn reopen(mut self, newest: SegmentId) -> Result<Opened, WalError> {
+    fn reopen(mut self, newest: SegmentId) -> Result<RecoveredWal, WalError> {
         let Some(newest) = self.active.remove(&newest) else {
             return Err(bit_rot(newest, SEGMENT_HEADER));
         };
         let newest_id = newest.segment.id();
-        let survey = survey(&newest)?;
-        if marked_beyond(&newest.segment, survey.end)? {
-            return Err(bit_rot(newest_id, survey.end));
+        let found = scan_tail(&newest)?;
+        if marked_beyond(&newest.segment, found.end)? {
+            return Err(bit_rot(newest_id, found.end));
         }
         // Where what is durable for certain ends, and the tail begins.
-        let (durable, tail, tail_chain) = match survey.mark {
-            Some((offset, chain)) => (here(newest_id, offset), offset, chain),
+        let (durable, tail, tail_chain) = match found.mark {
+            Some((offset, chain)) => (pos(newest_id, offset), offset, chain),
             None if newest.genesis() => {
                 let first = newest.first();
-                (here(newest_id, first), first, newest.head.chain)
+                (pos(newest_id, first), first, newest.head.chain)
             }
             None => (newest.base.prev, newest.first(), newest.head.chain),
         };
@@ -286,7 +291,7 @@ impl Recovery<'_> {
         let dropped = durable.segment != newest_id;
         self.old
             .extend(self.active.keys().filter(|id| **id != newest_id));
-        if !survey.content {
+        if !found.content {
             // The next record goes to M.  A newest segment that begins above
             // it would hide that record, so it loses its base first.
             self.check_prior()?;
@@ -294,11 +299,11 @@ impl Recovery<'_> {
             let newest = dropped.then_some(newest_id).into_iter();
             self.pool
                 .start(SegmentId(next), newest.chain(self.free.drain(..)));
-            if let Some(body) = &survey.committed {
+            if let Some(body) = &found.committed {
                 self.note_committed(&segment, tail, body)?;
             }
             let mut opened = self.finish(durable.offset, chain)?;
-            opened.committed = survey.committed;
+            opened.committed = found.committed;
             return Ok(opened);
         }
         self.pool
@@ -306,7 +311,7 @@ impl Recovery<'_> {
         let tail = Tail {
             from: tail,
             chain: tail_chain,
-            end: survey.end,
+            end: found.end,
         };
         let (offset, chain) = self.rewrite(&segment, tail, durable, chain)?;
         self.check_prior()?;
@@ -327,7 +332,7 @@ impl Recovery<'_> {
         at: u64,
         body: &[u8],
     ) -> Result<(), WalError> {
-        let record = Replayed {
+        let record = ReplayedRecord {
             kind: Kind::Committed,
             index: 0,
             body,
@@ -336,13 +341,13 @@ impl Recovery<'_> {
             payload: None,
         };
         let taken = self.index.recovered(&record);
-        taken.map_err(|e| misfit(e, segment.id(), at))
+        taken.map_err(|e| replay_error(e, segment.id(), at))
     }
 
     /// Replays the log from the first segment that is left up to a position;
     /// the chain value there.
-    fn replay_to(&mut self, durable: Pos) -> Result<u32, WalError> {
-        let mut stretches = vec![Stretch {
+    fn replay_to(&mut self, durable: WalPos) -> Result<u32, WalError> {
+        let mut spans = vec![Span {
             id: durable.segment,
             end: durable.offset,
         }];
@@ -353,30 +358,30 @@ impl Recovery<'_> {
                 break;
             }
             id = prev.segment;
-            stretches.push(Stretch {
+            spans.push(Span {
                 id,
                 end: prev.offset,
             });
         }
         let mut chain = None;
-        for stretch in stretches.iter().rev() {
-            let Some(active) = self.active.remove(&stretch.id) else {
-                return Err(bit_rot(stretch.id, 0));
+        for span in spans.iter().rev() {
+            let Some(active) = self.active.remove(&span.id) else {
+                return Err(bit_rot(span.id, 0));
             };
             if chain.is_some_and(|chain| chain != active.base.prev_chain) {
-                return Err(bit_rot(stretch.id, SEGMENT_HEADER));
+                return Err(bit_rot(span.id, SEGMENT_HEADER));
             }
             if chain.is_none() {
                 self.begin(&active)?;
             }
             let from = active.first();
-            chain = Some(self.replay(&active.segment, from, active.head.chain, stretch.end)?);
+            chain = Some(self.replay(&active.segment, from, active.head.chain, span.end)?);
         }
         chain.ok_or(bit_rot(durable.segment, 0))
     }
 
     /// Takes over the state before the first segment that is left.
-    fn begin(&mut self, oldest: &Active) -> Result<(), WalError> {
+    fn begin(&mut self, oldest: &ActiveSegment) -> Result<(), WalError> {
         self.state = oldest.base.state.clone();
         self.prior = self.state.live;
         // Entries are counted from here on; `prior` watches over the others.
@@ -387,7 +392,7 @@ impl Recovery<'_> {
             (Kind::Vote, 0, &self.state.vote),
             (Kind::Committed, 0, &self.state.committed),
         ] {
-            let record = Replayed {
+            let record = ReplayedRecord {
                 kind,
                 index,
                 body,
@@ -397,7 +402,7 @@ impl Recovery<'_> {
             };
             if !body.is_empty() {
                 let taken = self.index.recovered(&record);
-                taken.map_err(|e| misfit(e, oldest.segment.id(), SEGMENT_HEADER))?;
+                taken.map_err(|e| replay_error(e, oldest.segment.id(), SEGMENT_HEADER))?;
             }
         }
         Ok(())
@@ -411,27 +416,31 @@ impl Recovery<'_> {
         mut chain: u32,
         end: u64,
     ) -> Result<u32, WalError> {
-        self.ring.push_back(Live {
+        self.ring.push_back(LiveSegment {
             segment: segment.clone(),
-            hi: None,
+            last_index: None,
         });
-        let mut cursor = Cursor::new(segment);
+        let mut cursor = SegmentCursor::new(segment);
         let (mut at, mut payload) = (from, None);
         while at < end {
             let rot = bit_rot(segment.id(), at);
             let Some(head) = cursor.record(at, chain)? else {
                 return Err(rot);
             };
-            let body = cursor.get(at + HEAD as u64, head.len as usize)?;
-            let (body, Head { len, crc, .. }) = (body.unwrap_or(&[]), head);
+            let body = cursor.get(at + HEADER_LEN as u64, head.len as usize)?;
+            let (body, RecordHeader { len, crc, .. }) = (body.unwrap_or(&[]), head);
             if head.kind == Kind::Payload {
-                payload = Some(Before::Bytes { len, crc });
-            } else if head.kind == Kind::Placed {
+                payload = Some(ReplayedPayload::Bytes { len, crc });
+            } else if head.kind == Kind::Indirect {
                 // Its bytes were on the disk before this record was written.
-                let (piece, len) = Piece::decode(self.placed, head.index, body).ok_or(rot)?;
-                payload = Some(Before::Placed { len, piece });
+                let (indirect_range, len) =
+                    IndirectRange::decode(self.indirect, head.index, body).ok_or(rot)?;
+                payload = Some(ReplayedPayload::Indirect {
+                    len,
+                    indirect_range,
+                });
             } else {
-                let record = Replayed {
+                let record = ReplayedRecord {
                     kind: head.kind,
                     index: head.index,
                     body,
@@ -439,12 +448,12 @@ impl Recovery<'_> {
                     offset: at,
                     payload: payload.take(),
                 };
-                if !self.take_in(&record) {
+                if !self.track(&record) {
                     return Err(rot);
                 }
                 if head.kind != Kind::Mark {
                     let taken = self.index.recovered(&record);
-                    taken.map_err(|e| misfit(e, segment.id(), at))?;
+                    taken.map_err(|e| replay_error(e, segment.id(), at))?;
                 }
             }
             (at, chain) = (head.next(at), head.chain);
@@ -456,31 +465,31 @@ impl Recovery<'_> {
     }
 
     /// False if the record makes no sense where it is.
-    fn take_in(&mut self, record: &Replayed<'_>) -> bool {
+    fn track(&mut self, record: &ReplayedRecord<'_>) -> bool {
         let (kind, index) = (record.kind, record.index);
         match kind {
             Kind::Mark => return true,
-            Kind::Base | Kind::Payload | Kind::Placed => return false,
+            Kind::Base | Kind::Payload | Kind::Indirect => return false,
             Kind::Entry => {
                 // A hole can not be.
                 if self.state.live.is_some_and(|(_, last)| index != last + 1) {
                     return false;
                 }
                 if let Some(live) = self.ring.back_mut() {
-                    live.hi = Some(index);
+                    live.last_index = Some(index);
                 }
-                if let Some(Before::Placed { piece, .. }) = &record.payload {
-                    self.pieces.push(Some(piece));
+                if let Some(ReplayedPayload::Indirect { indirect_range, .. }) = &record.payload {
+                    self.indirect_ranges.push(Some(indirect_range));
                 }
             }
             Kind::Truncate => {
                 cut(&mut self.prior, kind, index);
                 self.ring.iter_mut().for_each(|live| live.truncate(index));
-                self.pieces.truncate(index);
+                self.indirect_ranges.truncate(index);
             }
             Kind::Purge => {
                 cut(&mut self.prior, kind, index);
-                self.pieces.purge(index);
+                self.indirect_ranges.purge(index);
             }
             Kind::Vote | Kind::Committed => {}
         }
@@ -494,7 +503,7 @@ impl Recovery<'_> {
         &mut self,
         newest: &Segment,
         tail: Tail,
-        prev: Pos,
+        prev: WalPos,
         prev_chain: u32,
     ) -> Result<(u64, u32), WalError> {
         let Spare {
@@ -545,7 +554,7 @@ fn copy_tail(
     salt: u64,
     mut new_chain: u32,
 ) -> Result<(), WalError> {
-    let mut cursor = Cursor::new(segment);
+    let mut cursor = SegmentCursor::new(segment);
     let (mut at, mut chain) = (tail.from, tail.chain);
     let mut whole = image.len();
     while at < tail.end {
@@ -553,12 +562,12 @@ fn copy_tail(
             return Err(bit_rot(segment.id(), at));
         };
         if !matches!(head.kind, Kind::Mark | Kind::Base) {
-            let body = cursor.get(at + HEAD as u64, head.len as usize)?;
+            let body = cursor.get(at + HEADER_LEN as u64, head.len as usize)?;
             let body = body.unwrap_or(&[]);
             put(image, salt, &mut new_chain, head.kind, head.index, body);
         }
         // A payload whose entry was cut off goes with it.
-        if !matches!(head.kind, Kind::Payload | Kind::Placed) {
+        if !matches!(head.kind, Kind::Payload | Kind::Indirect) {
             whole = image.len();
         }
         (at, chain) = (head.next(at), head.chain);
@@ -567,46 +576,46 @@ fn copy_tail(
     Ok(())
 }
 
-fn survey(newest: &Active) -> Result<Survey, WalError> {
-    let mut survey = Survey {
+fn scan_tail(newest: &ActiveSegment) -> Result<TailScan, WalError> {
+    let mut found = TailScan {
         mark: None,
         end: newest.first(),
         content: false,
         committed: None,
     };
     let mut chain = newest.head.chain;
-    let mut cursor = Cursor::new(&newest.segment);
-    while let Some(head) = cursor.record(survey.end, chain)? {
-        let at = survey.end;
-        let body = cursor.get(at + HEAD as u64, head.len as usize)?;
+    let mut cursor = SegmentCursor::new(&newest.segment);
+    while let Some(head) = cursor.record(found.end, chain)? {
+        let at = found.end;
+        let body = cursor.get(at + HEADER_LEN as u64, head.len as usize)?;
         match head.kind {
             Kind::Mark => {
                 let mark = body.and_then(Mark::decode);
-                if mark.is_some_and(|m| m.durable == here(newest.segment.id(), at)) {
-                    survey.mark = Some((at, chain));
-                    survey.content = false;
-                    survey.committed = None;
+                if mark.is_some_and(|m| m.durable == pos(newest.segment.id(), at)) {
+                    found.mark = Some((at, chain));
+                    found.content = false;
+                    found.committed = None;
                 }
             }
-            Kind::Committed => survey.committed = body.map(<[u8]>::to_vec),
+            Kind::Committed => found.committed = body.map(<[u8]>::to_vec),
             // A payload counts when its entry does.
-            Kind::Payload | Kind::Placed => {}
-            _ => survey.content = true,
+            Kind::Payload | Kind::Indirect => {}
+            _ => found.content = true,
         }
-        (survey.end, chain) = (head.next(at), head.chain);
+        (found.end, chain) = (head.next(at), head.chain);
     }
-    Ok(survey)
+    Ok(found)
 }
 
 /// Whether a mark after that place says that more was durable than stands
 /// before it.  The invalid record there is of one group, and the next group
 /// begins with a mark.
 fn marked_beyond(segment: &Segment, from: u64) -> io::Result<bool> {
-    let beyond = here(segment.id(), from);
+    let beyond = pos(segment.id(), from);
     let end = segment
         .size()
         .min(from + (GROUP_MAX + 2 * ENTRY_MAX) as u64);
-    let mut cursor = Cursor::new(segment);
+    let mut cursor = SegmentCursor::new(segment);
     for at in (from..end).step_by(8) {
         if cursor.mark(at)?.is_some_and(|mark| mark.durable > beyond) {
             return Ok(true);
@@ -615,14 +624,14 @@ fn marked_beyond(segment: &Segment, from: u64) -> io::Result<bool> {
     Ok(false)
 }
 
-fn here(segment: SegmentId, offset: u64) -> Pos {
-    Pos { segment, offset }
+fn pos(segment: SegmentId, offset: u64) -> WalPos {
+    WalPos { segment, offset }
 }
 
-fn misfit(misfit: Misfit, segment: SegmentId, offset: u64) -> WalError {
-    match misfit {
-        Misfit::Misplaced => bit_rot(segment, offset),
-        Misfit::Unknown => WalError::Unknown { segment, offset },
+fn replay_error(error: ReplayError, segment: SegmentId, offset: u64) -> WalError {
+    match error {
+        ReplayError::Misplaced => bit_rot(segment, offset),
+        ReplayError::Unknown => WalError::Unknown { segment, offset },
     }
 }
 

@@ -20,8 +20,7 @@
 //! segment calls durable are the torn end of the segment, not damage, unless the file is
 //! too short or the disk cannot read it there.
 
-use super::record::SegmentId;
-use super::record::{Base, Head, Kind, Mark, HEAD, SEGMENT_HEADER};
+use super::record::{Base, Kind, Mark, RecordHeader, SegmentId, HEADER_LEN, SEGMENT_HEADER};
 use super::segment::decode_header;
 use crate::env::file::{is_unreadable, read_full};
 use crate::util::ByteReader;
@@ -111,7 +110,7 @@ pub fn scan(
 
 /// Where the body of the record at that offset begins.
 pub fn body_offset(record: u64) -> u64 {
-    record + HEAD as u64
+    record + HEADER_LEN as u64
 }
 
 /// The first bytes of a file, with zeros for the pages that the disk cannot read, and the
@@ -156,18 +155,19 @@ fn salt(bytes: &[u8], id: SegmentId) -> Option<u64> {
     }
     (START..bytes.len()).step_by(8).find_map(|at| {
         let salt = ByteReader(bytes.get(at + 8..)?).u64()?;
-        let head = Head::decode(bytes.get(at..)?, salt)?;
+        let head = RecordHeader::decode(bytes.get(at..)?, salt)?;
         durable(id, at, head.kind, body(bytes, at, &head)?).map(|_| salt)
     })
 }
 
-fn body<'a>(bytes: &'a [u8], at: usize, head: &Head) -> Option<&'a [u8]> {
-    let body = bytes.get(at + HEAD..)?.get(..head.len as usize)?;
+fn body<'a>(bytes: &'a [u8], at: usize, head: &RecordHeader) -> Option<&'a [u8]> {
+    let body = bytes.get(at + HEADER_LEN..)?.get(..head.len as usize)?;
     (crc32c::crc32c(body) == head.crc).then_some(body)
 }
 
 fn base(bytes: &[u8], salt: u64) -> Option<Base> {
-    let head = Head::decode(bytes.get(START..)?, salt).filter(|head| head.kind == Kind::Base)?;
+    let head =
+        RecordHeader::decode(bytes.get(START..)?, salt).filter(|head| head.kind == Kind::Base)?;
     Base::decode(body(bytes, START, &head)?)
 }
 
@@ -182,12 +182,12 @@ fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usi
     let (mut items, mut durable_to) = (Vec::new(), end.unwrap_or(0));
     let (mut at, mut chain) = (START, None);
     while at < end.unwrap_or(usize::MAX) {
-        let raw = bytes.get(at..at + HEAD);
+        let raw = bytes.get(at..at + HEADER_LEN);
         let head = raw.and_then(|raw| match chain {
             Some(chain) => corrected(raw, |raw| {
-                Head::decode(raw, salt).filter(|head| head.follows(chain))
+                RecordHeader::decode(raw, salt).filter(|head| head.follows(chain))
             }),
-            None => Head::decode(raw, salt).filter(|head| {
+            None => RecordHeader::decode(raw, salt).filter(|head| {
                 let is_base = head.kind == Kind::Base;
                 is_base == (at == START) && body(bytes, at, head).is_some()
             }),
@@ -208,7 +208,7 @@ fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usi
             let (kind, index) = (Kind::Base, 0);
             *first = Item::Damaged { kind, index };
         }
-        let Head { kind, index, .. } = head;
+        let RecordHeader { kind, index, .. } = head;
         match body(bytes, at, &head) {
             Some(body) => {
                 durable_to = durable_to.max(durable(id, at, kind, body).unwrap_or(0));

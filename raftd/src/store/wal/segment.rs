@@ -20,9 +20,8 @@
 //! recovery, which needs it after a crash to write the tail of the log anew, when
 //! the disk may have no room for another.
 
-use super::record::SegmentId;
-use super::record::SEGMENT_HEADER;
-use super::Shared;
+use super::record::{SegmentId, SEGMENT_HEADER};
+use super::WalShared;
 use crate::env::clock::Instant;
 use crate::env::file::{self, open_retrying, sync_dir, Disk};
 use crate::env::random::random_u64;
@@ -33,14 +32,13 @@ use common::sys::file::preallocate;
 use common::{log_info, log_warn};
 use nix::errno::Errno;
 use std::collections::VecDeque;
-use std::fmt;
 use std::fs::{self, File, OpenOptions};
-use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use std::{fmt, io};
 
 const SEGMENT_MAGIC: &[u8; 8] = b"dfsdwal1";
 /// What recovery finds ready.
@@ -56,9 +54,9 @@ const SPARES_SHARE: u64 = 16;
 /// Free files are removed beyond so many spares more.
 const SPARES_OVER: usize = 2;
 /// Between two spares that are not needed yet.
-const LEISURE: Duration = Duration::from_secs(10);
+const REFILL_INTERVAL: Duration = Duration::from_secs(10);
 /// What such a spare must leave free on the disk.
-const LEISURE_ROOM: u64 = 1 << 30;
+const REFILL_FREE_MIN: u64 = 1 << 30;
 /// Any spare must leave the reserve of apply free, and this part of its size beyond: if
 /// apply stopped in the middle of an entry, no checkpoint could free the log.  Where
 /// overwrites take space it leaves its whole size, for those that are already admitted.
@@ -76,11 +74,11 @@ pub struct Segment {
     id: SegmentId,
     salt: u64,
     size: u64,
-    files: Arc<Files>,
+    files: Arc<ReadFiles>,
     /// Nothing in it counts any more; with the last reference its file goes
     /// back to the pool.
     retired: AtomicBool,
-    pool: Weak<Pool>,
+    pool: Weak<SegmentPool>,
 }
 
 impl Segment {
@@ -101,18 +99,18 @@ impl Segment {
     }
 
     pub fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        self.patiently(|| {
+        self.read_retrying(|| {
             let file = self.files.get(self.id)?;
             file.read_exact_at(buf, offset)
         })
     }
 
-    pub(super) fn read_disk(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        self.patiently(|| file::read_disk(&self.files.path(self.id), offset, len))
+    pub(super) fn read_direct(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        self.read_retrying(|| file::read_direct(&self.files.path(self.id), offset, len))
     }
 
     /// Reads something of the log; what is not there any more is damage.
-    pub fn patiently<T>(&self, read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    pub fn read_retrying<T>(&self, read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let read = file::read_retrying(self, read);
         if read
             .as_ref()
@@ -147,7 +145,7 @@ impl Drop for Segment {
     fn drop(&mut self) {
         if self.retired.load(Ordering::Acquire) {
             if let Some(pool) = self.pool.upgrade() {
-                pool.give_back(self.id);
+                pool.release(self.id);
             }
         }
     }
@@ -160,12 +158,12 @@ pub(super) struct Spare {
 }
 
 /// The files that readers have used last.
-struct Files {
+struct ReadFiles {
     dir: PathBuf,
     open: Mutex<VecDeque<(SegmentId, Arc<File>)>>,
 }
 
-impl Files {
+impl ReadFiles {
     fn path(&self, id: SegmentId) -> PathBuf {
         self.dir.join(id.to_string())
     }
@@ -193,13 +191,13 @@ impl Files {
     }
 
     /// The file gets another name, or goes.
-    fn forget(&self, id: SegmentId) {
+    fn evict(&self, id: SegmentId) {
         self.open.lock().retain(|(of, _)| *of != id);
     }
 }
 
 /// A file of the log's directory, as found at start.
-pub(super) enum Found {
+pub(super) enum SegmentFile {
     Segment(Arc<Segment>),
     /// Was being recycled.
     Free,
@@ -207,8 +205,8 @@ pub(super) enum Found {
     Bad,
 }
 
-pub(super) struct Pool {
-    files: Arc<Files>,
+pub(super) struct SegmentPool {
+    files: Arc<ReadFiles>,
     size: u64,
     spares: Mutex<Spares>,
     changed: Condvar,
@@ -225,19 +223,19 @@ struct Spares {
     free: VecDeque<SegmentId>,
     /// The id of the next segment that is made ready.
     next: u64,
-    no_room: bool,
+    no_space: bool,
     closed: bool,
 }
 
-impl Pool {
-    pub fn new(dir: &Path, size: u64) -> io::Result<Arc<Pool>> {
+impl SegmentPool {
+    pub fn new(dir: &Path, size: u64) -> io::Result<Arc<SegmentPool>> {
         if !dir.is_dir() {
             fs::create_dir(dir)?;
             sync_dir(dir.parent().unwrap_or(dir))?;
         }
         ignore_missing(fs::remove_file(dir.join(NEW)))?;
-        Ok(Arc::new(Pool {
-            files: Arc::new(Files {
+        Ok(Arc::new(SegmentPool {
+            files: Arc::new(ReadFiles {
                 dir: dir.to_path_buf(),
                 open: Mutex::default(),
             }),
@@ -254,7 +252,7 @@ impl Pool {
     }
 
     /// All files of the directory that are named as segments, by id.
-    pub fn list(self: &Arc<Pool>) -> io::Result<Vec<(SegmentId, Found)>> {
+    pub fn list(self: &Arc<SegmentPool>) -> io::Result<Vec<(SegmentId, SegmentFile)>> {
         let mut found = Vec::new();
         for dirent in fs::read_dir(&self.files.dir)? {
             let name = dirent?.file_name();
@@ -268,29 +266,29 @@ impl Pool {
         Ok(found)
     }
 
-    fn open(self: &Arc<Pool>, id: SegmentId) -> io::Result<Found> {
+    fn open(self: &Arc<SegmentPool>, id: SegmentId) -> io::Result<SegmentFile> {
         let file = File::open(self.files.path(id))?;
         let len = file.metadata()?.len();
         let mut head = [0; 36];
         if len < SEGMENT_HEADER {
-            return Ok(Found::Bad);
+            return Ok(SegmentFile::Bad);
         }
         file::read_retrying(format_args!("segment {id}"), || {
             file.read_exact_at(&mut head, 0)
         })?;
         let Some((named, salt, size)) = decode_header(&head) else {
-            return Ok(Found::Bad);
+            return Ok(SegmentFile::Bad);
         };
         if named != id {
-            return Ok(Found::Free);
+            return Ok(SegmentFile::Free);
         }
         if len < size {
-            return Ok(Found::Bad);
+            return Ok(SegmentFile::Bad);
         }
-        Ok(Found::Segment(self.segment(id, salt, size)))
+        Ok(SegmentFile::Segment(self.segment(id, salt, size)))
     }
 
-    fn segment(self: &Arc<Pool>, id: SegmentId, salt: u64, size: u64) -> Arc<Segment> {
+    fn segment(self: &Arc<SegmentPool>, id: SegmentId, salt: u64, size: u64) -> Arc<Segment> {
         Arc::new(Segment {
             id,
             salt,
@@ -317,7 +315,7 @@ impl Pool {
     }
 
     /// Nothing in that file counts and nobody reads it.
-    pub fn give_back(&self, id: SegmentId) {
+    pub fn release(&self, id: SegmentId) {
         self.spares.lock().free.push_back(id);
         self.changed.notify_all();
     }
@@ -334,14 +332,14 @@ impl Pool {
     }
 
     /// The next one for recovery, which may be the last.
-    pub fn take_any(self: &Arc<Pool>) -> io::Result<Spare> {
+    pub fn take_any(self: &Arc<SegmentPool>) -> io::Result<Spare> {
         self.ensure()?;
         self.take(0)
             .ok_or_else(|| io::Error::other("no spare segment"))
     }
 
     /// Makes one spare ready at once, if there is none.
-    pub fn ensure(self: &Arc<Pool>) -> io::Result<()> {
+    pub fn ensure(self: &Arc<SegmentPool>) -> io::Result<()> {
         // A free file that cannot be recycled is removed, and yields no spare.
         while self.ready() == 0 {
             self.prepare()?;
@@ -355,39 +353,39 @@ impl Pool {
     }
 
     /// The thread that makes spares, and wakes the one that waits for them.
-    pub fn run(self: Arc<Pool>, shared: &Shared) {
+    pub fn run(self: Arc<SegmentPool>, shared: &WalShared) {
         loop {
             if !self.wait_for_work() {
                 return;
             }
-            let made = match self.leaves_room() {
+            let made = match self.can_prepare() {
                 true => self.prepare(),
                 false => Err(Errno::ENOSPC.into()),
             };
             if self.spares.lock().closed {
                 return;
             }
-            let no_room = &shared.counters.no_room;
-            no_room.store(made.is_err(), Ordering::Relaxed);
+            let no_space = &shared.counters.no_space;
+            no_space.store(made.is_err(), Ordering::Relaxed);
             shared.wake_up();
             if let Err(err) = made {
-                self.wait_for_room(&err);
+                self.wait_for_space(&err);
             }
         }
     }
 
     /// False when the pool is closed.
     fn wait_for_work(&self) -> bool {
-        let mut leisure = Instant::now() + LEISURE;
+        let mut refill_at = Instant::now() + REFILL_INTERVAL;
         let mut spares = self.spares.lock();
         while !spares.closed && !self.has_work(&spares) {
-            let left = leisure.saturating_duration_since(Instant::now());
+            let left = refill_at.saturating_duration_since(Instant::now());
             let more = spares.ready.len() < self.wanted;
             if more && left.is_zero() {
-                if self.has_leisure_room() {
+                if self.has_space_to_refill() {
                     break;
                 }
-                leisure = Instant::now() + LEISURE;
+                refill_at = Instant::now() + REFILL_INTERVAL;
                 continue;
             }
             spares = match more {
@@ -404,19 +402,19 @@ impl Pool {
         !spares.closed
     }
 
-    fn has_leisure_room(&self) -> bool {
+    fn has_space_to_refill(&self) -> bool {
         let free = Disk::of(&self.files.dir).map_or(0, |disk| disk.free);
-        free >= LEISURE_ROOM.saturating_add(self.size)
+        free >= REFILL_FREE_MIN.saturating_add(self.size)
     }
 
     /// Whether a spare can be made that leaves the least room; one of a free
     /// file takes none.
-    fn leaves_room(&self) -> bool {
+    fn can_prepare(&self) -> bool {
         let has_free = !self.spares.lock().free.is_empty();
-        has_free || self.has_room_for_new()
+        has_free || self.has_space_for_new()
     }
 
-    fn has_room_for_new(&self) -> bool {
+    fn has_space_for_new(&self) -> bool {
         let Ok(disk) = cow::exact_space(&self.files.dir) else {
             return true;
         };
@@ -437,12 +435,12 @@ impl Pool {
         self.spares.lock().ready.len()
     }
 
-    fn wait_for_room(&self, err: &io::Error) {
+    fn wait_for_space(&self, err: &io::Error) {
         let mut spares = self.spares.lock();
-        if !spares.no_room && !spares.closed {
+        if !spares.no_space && !spares.closed {
             log_warn!(err, "wal: spare segment");
         }
-        spares.no_room = true;
+        spares.no_space = true;
         while !spares.closed && spares.free.is_empty() {
             let (guard, wait) = self.changed.wait_timeout(spares, RETRY);
             spares = guard;
@@ -454,7 +452,7 @@ impl Pool {
 
     /// Turns a free file into a spare, or makes one, or removes a file that
     /// is too many.  One caller at a time.
-    fn prepare(self: &Arc<Pool>) -> io::Result<()> {
+    fn prepare(self: &Arc<SegmentPool>) -> io::Result<()> {
         let mut spares = self.spares.lock();
         let id = SegmentId(spares.next);
         let free = spares.free.pop_front();
@@ -462,9 +460,9 @@ impl Pool {
         drop(spares);
         // A file that is removed must be written with zeros again for the next burst.
         let many = ready >= SPARES + SPARES_OVER
-            || ready >= self.wanted + SPARES_OVER && !self.has_leisure_room();
+            || ready >= self.wanted + SPARES_OVER && !self.has_space_to_refill();
         if let Some(old) = free {
-            self.files.forget(old);
+            self.files.evict(old);
         }
         let made = match free {
             Some(old) if many => return self.remove(old),
@@ -475,10 +473,10 @@ impl Pool {
             None => self.create(id)?,
         };
         let mut spares = self.spares.lock();
-        if spares.no_room {
+        if spares.no_space {
             log_info!("wal: there is room for segments again");
         }
-        spares.no_room = false;
+        spares.no_space = false;
         spares.next += 1;
         spares.ready.push_back(made);
         self.changed.notify_all();
@@ -491,7 +489,11 @@ impl Pool {
 
     /// Gives a file a new id and a new salt.  None if it is of another size
     /// or has a second name, and was removed.
-    fn recycle(self: &Arc<Pool>, old: SegmentId, id: SegmentId) -> io::Result<Option<Spare>> {
+    fn recycle(
+        self: &Arc<SegmentPool>,
+        old: SegmentId,
+        id: SegmentId,
+    ) -> io::Result<Option<Spare>> {
         let file = self.open_write(old)?;
         let stat = file.metadata()?;
         // A power cut in rename(2) leaves both names on FFS; the other may be in use.
@@ -500,7 +502,7 @@ impl Pool {
             return Ok(None);
         }
         // Writes to a segment must need no space, and the attribute cannot be added later.
-        if lacks_nocow(&file, &self.files.dir) && self.has_room_for_new() {
+        if lacks_nocow(&file, &self.files.dir) && self.has_space_for_new() {
             self.remove(old)?;
             return self.create(id).map(Some);
         }
@@ -517,7 +519,7 @@ impl Pool {
 
     /// Writes the zeros for real: blocks merely allocated would cost a journal
     /// flush each when they are first written.
-    fn create(self: &Arc<Pool>, id: SegmentId) -> io::Result<Spare> {
+    fn create(self: &Arc<SegmentPool>, id: SegmentId) -> io::Result<Spare> {
         let new = self.files.dir.join(NEW);
         let made = self.create_as(&new, id);
         if made.is_err() {
@@ -526,7 +528,7 @@ impl Pool {
         made
     }
 
-    fn create_as(self: &Arc<Pool>, new: &Path, id: SegmentId) -> io::Result<Spare> {
+    fn create_as(self: &Arc<SegmentPool>, new: &Path, id: SegmentId) -> io::Result<Spare> {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -593,7 +595,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_disk_does_not_give_back_is_damage() {
+    fn a_read_error_is_damage() {
         // Nothing is mapped at its beginning: the read fails with EIO.
         let unreadable = Path::new("/proc/self/mem");
         if !unreadable.exists() {
@@ -601,11 +603,11 @@ mod tests {
         }
         let dir = std::env::temp_dir().join(format!("dfsd-unread-{}", std::process::id()));
         fs::create_dir(&dir).unwrap();
-        let pool = Pool::new(&dir, 1 << 20).unwrap();
+        let pool = SegmentPool::new(&dir, 1 << 20).unwrap();
         let Spare { segment, .. } = pool.take_any().unwrap();
         segment.read_exact_at(&mut [0; 8], 0).unwrap();
         assert!(!pool.is_damaged());
-        pool.files.forget(segment.id());
+        pool.files.evict(segment.id());
         let path = pool.files.path(segment.id());
         fs::remove_file(&path).unwrap();
         std::os::unix::fs::symlink(unreadable, &path).unwrap();
@@ -618,14 +620,14 @@ mod tests {
     #[test]
     fn the_old_name_of_an_interrupted_rename_is_not_recycled() {
         let dir = std::env::temp_dir().join(format!("dfsd-linked-{}", std::process::id()));
-        let pool = Pool::new(&dir, 1 << 20).unwrap();
+        let pool = SegmentPool::new(&dir, 1 << 20).unwrap();
         let (old, new) = (SegmentId(1), SegmentId(5));
         pool.start(new, []);
         let in_use = pool.take_any().unwrap();
         fs::hard_link(pool.files.path(new), pool.files.path(old)).unwrap();
-        pool.give_back(old);
+        pool.release(old);
         let next = pool.take_any().unwrap();
-        assert!(matches!(pool.open(new).unwrap(), Found::Segment(_)));
+        assert!(matches!(pool.open(new).unwrap(), SegmentFile::Segment(_)));
         let inode = |spare: &Spare| spare.file.metadata().unwrap().ino();
         assert_ne!(inode(&in_use), inode(&next));
         fs::remove_dir_all(dir).unwrap();
@@ -634,15 +636,15 @@ mod tests {
     #[test]
     fn a_disk_with_free_space_keeps_the_segments_of_a_burst() {
         let dir = std::env::temp_dir().join(format!("dfsd-burst-{}", std::process::id()));
-        let mut pool = Pool::new(&dir, 1 << 16).unwrap();
+        let mut pool = SegmentPool::new(&dir, 1 << 16).unwrap();
         Arc::get_mut(&mut pool).unwrap().wanted = SPARES_MIN;
         pool.start(SegmentId(1), []);
         let burst: Vec<_> = (0..20).map(|_| pool.take_any().unwrap()).collect();
         for spare in burst {
-            pool.give_back(spare.segment.id());
+            pool.release(spare.segment.id());
             pool.prepare().unwrap();
         }
-        let wanted = match pool.has_leisure_room() {
+        let wanted = match pool.has_space_to_refill() {
             true => SPARES,
             false => SPARES_MIN,
         };

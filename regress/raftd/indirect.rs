@@ -24,7 +24,9 @@ const MIB: u64 = 1 << 20;
 /// A node that places, and has applied nothing since its checkpoint.
 fn placing(dir: &Path) -> Node {
     let node = Node::unapplied(dir);
-    node.store.set_level(raftd::store::indirect::SINCE).unwrap();
+    node.store
+        .set_cluster_version(raftd::store::indirect::SINCE)
+        .unwrap();
     node
 }
 
@@ -124,12 +126,12 @@ fn appends_are_not_in_the_log_nor_copied() {
 fn not_while_a_member_has_the_last_release() {
     let dir = Dir::new("placed");
     let mut node = Node::open(&dir.0);
-    node.store.set_level(14).unwrap();
+    node.store.set_cluster_version(14).unwrap();
     node.run(head());
     let ino = node.create("f");
     node.op(write(ino, WriteAt::Offset(0)), &bytes(1, MIB))
         .unwrap();
-    assert_eq!(node.log.stats().placed, 0);
+    assert_eq!(node.log.stats().indirect, 0);
 }
 
 #[test]
@@ -139,7 +141,7 @@ fn what_is_taken_back_never_shows() {
         let (index, nobody) = (node.end(), InodeNo(99));
         let stray = |index, ino| normal(index, write(ino, WriteAt::Offset(0)), &bytes(1, MIB));
         node.append(vec![stray(index, ino), stray(index + 1, nobody)]);
-        assert_eq!(node.log.stats().placed, 2 * MIB);
+        assert_eq!(node.log.stats().indirect, 2 * MIB);
         node.take_back(index);
         // As after a crash between the bytes and their record.
         drop(node);
@@ -181,7 +183,7 @@ fn damage_is_noticed_and_mended_with_the_file() {
     file.write_all_at(&[!want[9]], 9).unwrap();
     let mut node = Node::open(&dir.0);
     assert!(payload(&node.entry(index)).is_err() && node.log.is_damaged());
-    node.store.data().mend(ino, 0, &want[..4096]).unwrap();
+    node.store.data().repair(ino, 0, &want[..4096]).unwrap();
     assert!(payload(&node.entry(index)).unwrap() == want);
     drop(node);
     fs::remove_file(path).unwrap();
@@ -196,7 +198,7 @@ fn a_file_that_refuses_fails_no_append() {
     std::os::unix::fs::symlink("/nowhere/at/all", &path).unwrap();
     let (index, want) = (node.end(), bytes(1, MIB));
     node.append(vec![normal(index, write(ino, WriteAt::Offset(0)), &want)]);
-    assert_eq!(node.log.stats().placed, 0);
+    assert_eq!(node.log.stats().indirect, 0);
     fs::remove_file(path).unwrap();
     node.apply(index);
     node.tidy(&dir);
@@ -274,7 +276,7 @@ impl Twins {
         if let Contents::Backing { size, .. } = contents {
             let found = store.data().read(ino, 0, size as usize).unwrap();
             assert!(found == self.plain.read(ino), "before entry {to}");
-            let sums = store.sums(ino, 0, size.div_ceil(BLOCK)).unwrap();
+            let sums = store.checksums(ino, 0, size.div_ceil(BLOCK)).unwrap();
             assert!(self.has_replayed || verify_blocks(&found, &sums));
         }
     }
@@ -339,7 +341,7 @@ fn any_order(seed: u64) -> (u64, usize) {
             20 | 21 => t.node.store.sweep(),
             22 => t.next_file(),
             _ => {
-                placed += t.node.log.stats().placed;
+                placed += t.node.log.stats().indirect;
                 t = t.restart(&dir);
                 t.node.catch_up(r.below(agreed + 1));
             }
@@ -387,7 +389,7 @@ fn a_long_file_that_is_cut_under_an_append_is_short() {
     let (index, want) = (node.end(), bytes(1, MIB));
     let append = normal(index + 1, write(ino, WriteAt::EndAt(1 << 30)), &want);
     node.run(vec![normal(index, resize(ino, 0), b""), append]);
-    assert_eq!(node.log.stats().placed, MIB);
+    assert_eq!(node.log.stats().indirect, MIB);
     assert!(node.read(ino) == want);
     node.tidy(&dir);
 }

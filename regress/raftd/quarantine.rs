@@ -59,7 +59,7 @@ fn is_killed(test: &str, dir: &Path, call: &str, when: u32) -> bool {
 
 /// Kills it wherever it can be, each time with another copy of that directory.
 fn at_each_step(dir: &Path, check: impl Fn(&Path)) {
-    kill_at_each_step("forgot::start", dir, check);
+    kill_at_each_step("quarantine::start", dir, check);
 }
 
 /// `test` finds the directory in DFSD_REGRESS_START.
@@ -98,13 +98,13 @@ const FILES: u64 = 9;
 fn member() -> (Dir, StoreId) {
     let dir = Dir::new("forgot");
     let mut node = Node::open(&dir.0);
-    let met = node.store.met();
+    let met = node.store.known_peers();
     let identity = Identity {
         store: 2,
         key: [2; 32],
         addr: ([192, 0, 2, 2], 7400).into(),
     };
-    met.introduce(NodeId(2), &identity).unwrap();
+    met.pin_member(NodeId(2), &identity).unwrap();
     met.set_voters(&BTreeSet::from([NodeId(2)])).unwrap();
     node.run(head());
     files(&mut node, 0..FILES);

@@ -97,7 +97,7 @@ fn checksums_that_cannot_be_read() {
         strace.arg("-fqqP").arg(&sums).arg("-o").arg(&trace);
         strace.args(["-e", &format!("inject={call}:error=EIO:when=1")]);
         strace.arg(std::env::current_exe().unwrap());
-        strace.args(["--exact", "sums::change"]);
+        strace.args(["--exact", "checksum::change"]);
         strace.env("DFSD_REGRESS_CHANGE", n.to_string());
         let done = strace.env("DFSD_REGRESS_DIR", &dir).output().unwrap();
         assert!(done.status.success(), "{call}: {done:?}");
@@ -108,7 +108,7 @@ fn checksums_that_cannot_be_read() {
         good.op(op, &bytes).unwrap();
         let (node, want) = (Node::open(&dir), good.read(INO));
         assert!(node.read(INO) == want, "{call}");
-        let known = node.store.sums(INO, 0, BLOCKS).unwrap();
+        let known = node.store.checksums(INO, 0, BLOCKS).unwrap();
         let right: Vec<u32> = want.chunks(BLOCK as usize).map(block_checksum).collect();
         let is_known = |n: usize| known.get(n).is_some_and(|known| *known != UNKNOWN);
         for (n, right) in right.iter().enumerate() {
