@@ -12,15 +12,63 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! fused: serves one mount.  It is executed by dfsd(8), which gives it the
-//! FUSE device, already mounted, and two sockets to raftd; it opens nothing
-//! itself.
+//! fused serves one dfsd mount: it translates between the kernel's FUSE requests and raftd, which
+//! owns the replicated file system.  dfsd(8) executes it and passes it the mounted FUSE device and
+//! two sockets to raftd.  It runs in a chroot and sandbox, and keeps no state on disk.
 //!
-//! ```text
-//!   kernel --requests--> device.rs --> ops.rs --> raftd.rs --> raftd
-//!          <--answers------------------ ops.rs <-- raftd.rs <--
-//!          <--invalidations-- device.rs <-- cache.rs <-- ops.rs
-//! ```
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | module            | job                                                                  |
+//! | ----------------- | -------------------------------------------------------------------- |
+//! | `kernel`          | reads the FUSE device, encodes replies, sends notifications          |
+//! | `ops`             | implements each operation; tracks the requests in flight to raftd    |
+//! | `state`           | inodes, handles, caches and invalidation queues; never talks to raftd |
+//! | `raftd`, `parent` | the sockets to raftd and to dfsd                                     |
+//! | `util`            | locks, threads, the delay before an exit                             |
+//! # The path of a write
+//!
+//! `kernel::requests` decodes the WRITE.  `ops::write` records it in `state::pending` and sends it
+//! to raftd.  The kernel gets its reply early: at once for a small write, on raftd's `Accepted` for
+//! a large one.  raftd appends the write to the Raft log, applies it once a majority has it on
+//! disk, and responds.  `ops::dispatch` receives the response, ends the pending write and resumes
+//! the reads, fsync(2) and close(2) that wait for it.  On other nodes raftd sends `InvalInode`,
+//! which passes through `ops::invalidate`, `state::invalidate` and `kernel::notify` to the kernel.
+//!
+//! # Invariants
+//! 1. Every request has a deadline, so no program hangs if raftd or the quorum is lost.  Only a
+//!    wait for a lock is unbounded, and a signal can interrupt it (`ops::inflight`).
+//! 2. A read waits for the earlier pending writes that it overlaps (`state::pending`).
+//! 3. A synchronous write is acknowledged only after it is applied.  If any other write fails
+//!    later, the next write, fsync or close on its handle reports the error (`ops::write`).
+//! 4. A response older than the last invalidation of its inode or name is not cached, and neither
+//!    is anything on a `strict` mount (`ops::coherence`).
+//! 5. A lookup is counted before the kernel gets the reply, and an invalidation of a counted inode
+//!    is retried until the kernel finds it.  So no invalidation is lost (`kernel::notify`).
+//! 6. Only the two notifier threads send invalidations, because the kernel can block one until a
+//!    request is answered (`kernel::raw`).
+//! 7. OPEN replies after the invalidations of its inode have reached the kernel.  It fails with
+//!    ESTALE if the kernel may have followed a stale dentry (`ops::open`).
+//! 8. No mutation is sent from a read-only mount, or while raftd reports no quorum (`ops::request`).
+//! 9. Data from a backing file is returned only if it matches raftd's checksums (`ops::read`).
+//! # Glossary
+//! | term          | meaning                                                                       |
+//! | ------------- | ----------------------------------------------------------------------------- |
+//! | reply         | fused's answer to the kernel; a *deferred* reply waits for an event           |
+//! | response      | raftd's answer to fused; a *late* response arrives after the deadline         |
+//! | notification  | an unsolicited message to the kernel, usually a cache invalidation            |
+//! | index         | a position in the Raft log; a response is valid as of its applied index       |
+//! | mutation      | an operation that changes the file system; *pending* until raftd responds     |
+//! | local, remote | a change made through this mount; through any other mount                     |
+//! | read barrier  | raftd's wait until it has applied everything that was committed (ReadIndex)   |
+//! | channel       | a socket to raftd: *bulk* for large writes, *control* for everything else     |
+//! | backing file  | raftd's file with the data of one inode; fused gets a read-only descriptor    |
+//! | known inode   | an inode whose FUSE lookup count is positive                                  |
+//! | stale dentry  | a name that the kernel has cached and a remote change has removed or replaced |
+//! | pin           | a reference that keeps an inode (in raftd) or a vnode (on OpenBSD) alive      |
+//! | cache mode    | whether the kernel (Linux) or fused (OpenBSD) caches names and attributes     |
+//! | pid           | the ID of the calling thread in a FUSE request; 0 if the kernel cannot tell   |
 
 #![forbid(unsafe_code)]
 
@@ -46,13 +94,13 @@ use std::path::Path;
 use std::process::exit;
 use std::time::Duration;
 
-/// Nothing is in there; the parent makes it where the system has none.
+/// An empty directory.  The parent creates it if the system has none.
 const CHROOT: &str = "/var/empty";
 
-/// For raftd to answer what was under way when the mount ended.
+/// How long to wait for requests that are still in flight at unmount.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Open files wanted, and how many of those are not backing files.
+/// The open file limit to ask for, and the part of it not used for backing files.
 const NOFILE: u64 = 16384;
 const NOFILE_OWN: u64 = 64;
 
@@ -61,7 +109,7 @@ fn usage() -> ! {
     exit(1)
 }
 
-/// A panic ends the process, and the log has to say why.
+/// Makes a panic log its cause, prefixed with `what`, and exit.
 fn log_panics(what: &'static str) {
     std::panic::set_hook(Box::new(move |info| {
         linger();
@@ -95,9 +143,8 @@ fn main() {
     if let Err(e) = drop_privileges(Path::new(CHROOT), debug) {
         fatal!(e, "fused");
     }
-    // stdio: the device, the sockets, threads, the log.
-    // recvfd: the descriptors below, and a backing file with each open.
-    // What this system does not do raftd has said.
+    // stdio: the device, the sockets, threads, the log.  recvfd: the descriptors from the parent,
+    // and backing files from raftd.  raftd has already logged whether a sandbox is available.
     let proc_fd = processes.as_ref().map(AsFd::as_fd);
     if let Err(e) = pledge_child("stdio recvfd", proc_fd) {
         fatal!(e, "pledge");
@@ -133,7 +180,7 @@ fn main() {
     ops::read::start(&ops);
     ops::start(&ops);
     ops::interrupt::start(&ops);
-    // What a kernel before OpenBSD 8.0 says first the library chokes on.
+    // fuser panics on the first message of a kernel older than OpenBSD 8.0.
     log_panics("FUSE device: unknown protocol");
     let serve = match kernel::open(setup.device, &ops) {
         Ok(serve) => serve,

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Messages from the parent.  fused only; asks the parent for nothing.
+//! The channel from the parent, dfsd: configuration and descriptors at start, log level later.
 
 use crate::util::{linger, spawn};
 use common::conf::Mount;
@@ -24,17 +24,17 @@ use std::os::fd::OwnedFd;
 
 pub type Parent = Imsgbuf<FusedToParent, ParentToFused>;
 
-/// All that a fused is born to wait for.
+/// What the parent sends before `Startup`.
 pub struct Setup {
     pub mount: Mount,
     pub control: OwnedFd,
     pub bulk: OwnedFd,
     pub device: OwnedFd,
-    /// Where the kernel needs it.
+    /// The socket to the lookup process (state/dotdot.rs); OpenBSD only.
     pub lookups: Option<OwnedFd>,
 }
 
-/// Receives until Startup.
+/// Receives the parent's messages up to `Startup`.
 pub fn receive(parent: &mut Parent) -> Setup {
     let (mut mount, mut control, mut bulk, mut device) = (None, None, None, None);
     let mut lookups = None;
@@ -82,8 +82,7 @@ fn exit_lost_parent() -> ! {
     fatalx!("dfsd: parent process is gone: exiting")
 }
 
-/// Starts the thread that listens to the parent; when there is none any more,
-/// neither is there a fused.
+/// Starts the thread that reads the parent's messages.  fused exits when the parent does.
 pub fn start(mut reader: ImsgReader<ParentToFused>) {
     spawn("parent", move || loop {
         match reader.recv_blocking() {

@@ -12,15 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The two sockets to raftd: requests out, replies and invalidations in, and
-//! the requests in flight.  fused only; nobody here ever waits for raftd but
-//! the threads made for it.
-//!
-//! ```text
-//!   device readers --send--+--> socket            usually at once,
-//!                          +--> queue --writer--> else when there is room
-//!   reader, one per lane  <--  socket             answers the kernel itself
-//! ```
+//! The sockets to raftd.  Sending never blocks: what a socket does not accept is queued, and a
+//! writer thread sends it later.  ops/dispatch.rs reads the other direction.
 
 use crate::util::{linger, lock, spawn, wait};
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
@@ -32,30 +25,29 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Instant;
 
-/// Payloads up to this size are copied behind their message, and need not go
-/// over the bulk lane.
+/// Payloads up to this size are copied into the send queue and may use the control channel.
 pub const SMALL_PAYLOAD_MAX: usize = 16384;
 
-/// Buffers kept for larger ones.
+/// The number of buffers that are kept for reuse by larger payloads.
 const SPARE_PAYLOADS: usize = 4;
 
-/// Bytes that may wait for raftd; beyond, writers wait.
+/// WRITE requests are throttled while this many bytes are queued.
 const QUEUED_MAX: usize = 32 << 20;
 
 /// The sending half of one socket to raftd.
 pub struct RaftdChannel {
     socket: Arc<OwnedFd>,
     writer: Mutex<ImsgWriter<FusedToRaftd>>,
-    /// Something is queued that the socket did not take.
+    /// Wakes the writer thread when data is left in the queue.
     queued: Condvar,
-    /// What was queued has become less.
+    /// Signalled when the queue is below `QUEUED_MAX`.
     drained: Condvar,
     spare: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
 pub type Reader = ImsgReader<RaftdToFused>;
 
-/// The bytes of a WRITE on their way.
+/// A copy of the data of a large WRITE.  When it is dropped, its buffer returns to the pool.
 struct Payload {
     bytes: Vec<u8>,
     spare: Arc<Mutex<Vec<Vec<u8>>>>,
@@ -78,8 +70,8 @@ impl Drop for Payload {
 
 pub fn exit_lost_raftd() -> ! {
     linger();
-    // The kernel then answers ENOTCONN: at once, and so that nobody writes
-    // into the directory below.
+    // Not logged as fatal: raftd also restarts after init, join and resync.  The dead mount then
+    // fails every call with ENOTCONN, so nothing is written to the directory below it.
     log_info!("fused: raftd has exited: stopping");
     std::process::exit(1)
 }
@@ -88,7 +80,7 @@ impl RaftdChannel {
     pub fn new(socket: OwnedFd) -> (Arc<RaftdChannel>, Reader) {
         let mut imsgbuf = Imsgbuf::new(socket, FUSED_FRAME_MAX);
         imsgbuf.allow_fdpass();
-        // The version frame.
+        // Send the protocol version, which `Imsgbuf::new` has queued.
         if imsgbuf.write().is_err() {
             exit_lost_raftd();
         }
@@ -112,7 +104,7 @@ impl RaftdChannel {
         self.send_with(msg, &[]);
     }
 
-    /// Never blocks: what the socket does not take now the writer sends.
+    /// Sends `msg` followed by `payload`, without blocking.
     pub fn send_with(&self, msg: &FusedToRaftd, payload: &[u8]) {
         let mut writer = lock(&self.writer);
         let idle = writer.queued_bytes() == 0;
@@ -129,7 +121,7 @@ impl RaftdChannel {
         match writer.write() {
             Ok(true) => (),
             Ok(false) => self.queued.notify_one(),
-            // This thread may have to answer the kernel until the end.
+            // Exit from another thread: this one may have to answer the kernel during `linger`.
             Err(_) => spawn("lost", || exit_lost_raftd()),
         }
     }
@@ -144,12 +136,12 @@ impl RaftdChannel {
         }
     }
 
-    /// Whether so little waits for raftd that a WRITE may be added.
+    /// Whether the send queue is short enough for another WRITE.
     pub fn has_capacity(&self) -> bool {
         lock(&self.writer).queued_bytes() < QUEUED_MAX
     }
 
-    /// Waits for that; false if it took until `deadline`.
+    /// Waits until the send queue is below `QUEUED_MAX`.  Returns false at `deadline`.
     pub fn wait_capacity(&self, deadline: Instant) -> bool {
         let mut writer = lock(&self.writer);
         while writer.queued_bytes() >= QUEUED_MAX {
@@ -162,7 +154,7 @@ impl RaftdChannel {
         true
     }
 
-    /// The writer thread: sends what is queued as the socket takes it.
+    /// The writer thread: sends queued data whenever the socket is writable.
     fn drain(&self) {
         let mut writer = lock(&self.writer);
         loop {

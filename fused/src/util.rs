@@ -20,17 +20,17 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-/// For the last answers, see `linger`.
+/// How long `linger` delays the exit.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// The kernel is OpenBSD's.
+/// Set if the kernel is OpenBSD's.
 pub static MUST_LINGER: AtomicBool = AtomicBool::new(false);
+/// Set by `linger`: replies that would create a vnode now fail.
 pub static EXITING: AtomicBool = AtomicBool::new(false);
 
-/// To be called before an end in the middle of a mount, by a thread that nobody
-/// waits for.  With the device all requests fail, also the first GETATTR of a
-/// vnode, see ops/attrs.rs.  So for a moment the kernel is given no more vnodes,
-/// and has an answer for those that it was given.
+/// Delays an exit while the file system is mounted; call it from a thread that serves no requests.
+/// Closing the device fails all requests, and OpenBSD leaves a new vnode locked for ever if its
+/// first GETATTR fails.  During the delay those are answered, and no new vnodes are handed out.
 pub fn linger() {
     if MUST_LINGER.load(Ordering::Relaxed) {
         EXITING.store(true, Ordering::Relaxed);
@@ -38,7 +38,7 @@ pub fn linger() {
     }
 }
 
-/// A panic ends the process, so nobody leaves a lock poisoned.
+/// Locks `mutex`.  Poisoning is ignored, because a panic ends the process.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(|e| e.into_inner())
 }

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Conversions to and from fuser's types.
+//! Converts between fuser's types and those of `ops`, and wraps fuser's replies in callbacks.
 
 use super::serial::Serial;
 use crate::ops::locks::LockIn;
@@ -36,12 +36,12 @@ use std::time::{Duration, SystemTime};
 pub(super) const S_IFCHR: u32 = 0o020000;
 const NANOS: u32 = 1_000_000_000;
 
-/// Kinds of locks, as Linux numbers them; OpenBSD's kernel never asks.
+/// Lock types with Linux's values.  OpenBSD sends no lock requests.
 pub(super) const F_RDLCK: i32 = 0;
 pub(super) const F_WRLCK: i32 = 1;
 pub(super) const F_UNLCK: i32 = 2;
 
-/// Only idmapped mounts omit the IDs, and those are not negotiated.
+/// The caller's credentials.  Only idmapped mounts omit them, and those are not negotiated.
 pub(super) fn cred(req: &Request) -> Cred {
     Cred {
         uid: req.uid().unwrap_or(u32::MAX),
@@ -57,7 +57,7 @@ pub(super) fn errno(e: nix::errno::Errno) -> Errno {
     Errno::from_i32(e as i32)
 }
 
-/// As in a timespec, the nanoseconds count forward also from a negative second.
+/// Converts to a `Time`.  As in a timespec, the nanoseconds are positive also before 1970.
 fn time(time: SystemTime) -> Time {
     match time.duration_since(SystemTime::UNIX_EPOCH) {
         Ok(after) => Time {
@@ -129,7 +129,7 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
     }
 }
 
-/// A callback that passes its argument to `send`, which writes the reply.
+/// Returns a callback that writes the reply by calling `send`, in turn with other replies.
 pub(super) fn serialized<R: Send + 'static, T: 'static>(
     reply: R,
     send: impl FnOnce(R, Result<T, nix::errno::Errno>) + Send + 'static,
@@ -175,7 +175,7 @@ pub(super) fn data_reply(reply: ReplyData) -> DataReply {
     })
 }
 
-/// Without a buffer it is asked how large one must be.
+/// The callback for GETXATTR and LISTXATTR.  A `size` of 0 asks for the length only.
 pub(super) fn xattr_reply(size: u32, reply: ReplyXattr) -> DataReply {
     let reply = Serial::new(reply);
     Box::new(move |result| {
@@ -226,12 +226,12 @@ fn is_dot(listed: &DirentOut) -> bool {
     matches!(listed.dirent.name.as_slice(), b"." | b"..")
 }
 
-/// Whether the library can express the entry.
+/// Whether fuser can encode the entry in a READDIRPLUS reply.
 pub(super) fn has_attr(listed: &DirentOut) -> bool {
     listed.dirent.attr.is_some() || is_dot(listed)
 }
 
-/// The attributes.
+/// The entry's attributes, or only its inode number and type if it has none.
 pub(super) fn dirent_attr(dirent: &Dirent) -> Attr {
     let minimal = || Attr {
         ino: dirent.ino,
@@ -241,7 +241,7 @@ pub(super) fn dirent_attr(dirent: &Dirent) -> Attr {
     dirent.attr.as_deref().cloned().unwrap_or_else(minimal)
 }
 
-/// Answers with as many entries as the kernel's buffer takes.
+/// Replies to READDIRPLUS with as many entries as fit, and returns their number.
 pub(super) fn reply_dirents(mut reply: ReplyDirectoryPlus, entries: &[DirentOut]) -> usize {
     let mut sent = 0;
     for listed in entries {

@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The FUSE session.
+//! The kernel side: sets up the FUSE session and negotiates its features.  Only this module uses
+//! the fuser crate or knows the kernel's message formats.
 
 mod convert;
 mod notify;
@@ -39,17 +40,16 @@ use std::sync::atomic::Ordering;
 use std::sync::{mpsc, Arc};
 use std::time::Duration;
 
-/// Threads that read the device of a Linux kernel.
+/// The number of threads that read the device on Linux.
 const READERS: usize = 4;
 const MAX_BACKGROUND: u16 = 512;
 
-/// The kernel wants room for the longest WRITE, and FUSE_MIN_READ_BUFFER.
+/// FUSE_MIN_READ_BUFFER: what a read of the device needs besides room for the longest WRITE.
 const READ_MIN: usize = 8192;
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many threads read the device.  The library takes more than one only on
-/// Linux, and only of a device that fails for all of them when the mount is
-/// gone; a socket, with a kernel of another kind behind it, ends for one.
+/// How many threads should read `device`.  fuser supports several only on Linux, and only if the
+/// unmount wakes all of them.  That excludes the socket on which tests simulate a kernel.
 pub fn reader_count(device: &OwnedFd) -> usize {
     let stat = nix::sys::stat::fstat(device);
     let is_device = stat.is_ok_and(|st| st.st_mode & S_IFMT == S_IFCHR);
@@ -59,7 +59,7 @@ pub fn reader_count(device: &OwnedFd) -> usize {
     }
 }
 
-/// Answers the kernel's INIT; from then on `run` serves.
+/// Answers the kernel's INIT.  Returns a function that serves requests until the unmount.
 pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::Result<()>> {
     let raw = Arc::new(File::from(device.try_clone()?));
     let fs = Device {
@@ -84,21 +84,21 @@ pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::
     })
 }
 
-/// INIT
+/// Handles INIT: requests features and chooses the cache mode.  Returns whether the kernel has
+/// FUSE_HANDLE_KILLPRIV_V2.
 fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
-    // One by one: a kernel that lacks one has the others.  Not
-    // FUSE_ATOMIC_O_TRUNC: the file would be cut before the kernel asks
-    // whether somebody executes it.
+    // Ask for each feature separately, since the kernel may lack some.  FUSE_ATOMIC_O_TRUNC is left
+    // out: it would truncate a file before the kernel checks whether it is being executed.
     for capability in [
         InitFlags::FUSE_PARALLEL_DIROPS,
         InitFlags::FUSE_DO_READDIRPLUS,
         InitFlags::FUSE_READDIRPLUS_AUTO,
         InitFlags::FUSE_EXPLICIT_INVAL_DATA,
         InitFlags::FUSE_DONT_MASK,
-        // The kernel judges by ACLs, and keeps them until it is told.
+        // The kernel enforces ACLs, and caches them until they are invalidated.
         InitFlags::FUSE_POSIX_ACL,
         InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
-        // A target never changes, and inode numbers are not used again.
+        // A link's target never changes, and inode numbers are never reused.
         InitFlags::FUSE_CACHE_SYMLINKS,
     ] {
         if config.add_capabilities(capability).is_err() {
@@ -112,12 +112,12 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
             }
         }
     }
-    // Who takes word of us about what to drop says so.  OpenBSD's kernel,
-    // protocol 7.19, offers nothing at all.
+    // A kernel with this feature accepts invalidations.  OpenBSD (protocol 7.19) offers no
+    // features.
     let explicit = InitFlags::FUSE_EXPLICIT_INVAL_DATA;
     let cache_mode = match config.capabilities().contains(explicit) {
         true => CacheMode::Kernel,
-        // It would keep pages all the same, and could not be told.
+        // An old Linux: it would cache pages that fused cannot invalidate reliably.
         false if ops.device_readers > 1 => {
             return Err(io::Error::other(
                 "kernel is too old: use Linux 5.2 or later",
@@ -135,15 +135,14 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
     if !killpriv_v2 {
         let _ = config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV);
     }
-    // Both only fail for values out of range.
+    // These calls fail only for values that are out of range.
     let _ = config.set_max_write(IO_MAX as u32);
     let _ = config.set_max_background(MAX_BACKGROUND);
     Ok(killpriv_v2)
 }
 
-/// After the answer to DESTROY OpenBSD's kernel clears what it has by the number
-/// of the device, which must not be that of another mount by then.  When it has
-/// done so there is nothing more to read.
+/// Keeps the device open until OpenBSD has finished the unmount, which shows as end of file.  After
+/// DESTROY its kernel frees state by device number, so no new mount may get that number before.
 fn await_teardown(raw: Arc<File>) {
     let (done, wait) = mpsc::channel();
     spawn("end", move || {

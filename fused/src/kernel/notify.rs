@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The threads that send notifications to the kernel.
+//! The notifier threads, which send the queued invalidations (state/invalidate.rs) to Linux.
 
 use super::raw::{inc_epoch, inval_entry, inval_inode, prune, store_last_byte};
 use crate::ops::Ops;
@@ -24,9 +24,8 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
-/// One thread for inodes and one for names, because each can block in the
-/// kernel: the first on a page that is being read or written, the second on
-/// whoever does something in that directory.
+/// Probes for optional notifications and starts one thread for inodes and one for names.  Each can
+/// block in the kernel: the first on a page under I/O, the second on a locked directory.
 pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
     match inc_epoch(raw) {
         Ok(()) => ops.set_can_inc_epoch(true),
@@ -42,6 +41,8 @@ pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
     let (raw1, raw2) = (raw.clone(), raw.clone());
     spawn("inodes", move || loop {
         notify_inode(&inodes, &raw1);
+    /// Sends the next inode invalidation, and resumes the replies that waited for it.  ENOENT for a
+    /// known inode means that the kernel is still instantiating it, so the invalidation is retried.
     });
     spawn("entries", move || loop {
         notify_entry(&entries, &raw2);
@@ -66,7 +67,7 @@ fn notify_inode(ops: &Ops, raw: &File) {
 fn notify_entry(ops: &Ops, raw: &File) {
     match ops.invalidations.next_entry() {
         EntryWork::Epoch(times) => {
-            // Without them names live for a second, see cache::SHORT_TTL.
+            // Without epochs, names expire by themselves after `SHORT_TTL`.
             if ops.can_inc_epoch() {
                 if let Err(e) = inc_epoch(raw) {
                     log_warn!(e, "kernel: cannot invalidate cached names");
@@ -81,9 +82,8 @@ fn notify_entry(ops: &Ops, raw: &File) {
             }
         }
         EntryWork::Entry { parent, name, lost } => {
-            // Not found: nobody has it cached.  But whoever is reading the
-            // directory is waited for, also then; so after this nothing older
-            // is added to the listing.
+            // ENOENT only means that the name is not cached.  Either way the kernel first waits for
+            // running readers of the directory, so no stale entry is added to its cache afterwards.
             let _ = inval_entry(raw, parent, &name);
             if ops.take_listed(parent) {
                 let _ = inval_inode(raw, parent, Some(0));

@@ -12,37 +12,32 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Messages that fuser cannot encode.
+//! FUSE messages that fused encodes itself, because fuser cannot or would hide their errors.  Each
+//! is one write to the device, in native byte order.  A notification is:
 //!
-//! Notifications, written to the device as one message each, native endian:
+//! | offset | size | field                                                          |
+//! | ------ | ---- | -------------------------------------------------------------- |
+//! |      0 |    4 | length of the message                                          |
+//! |      4 |    4 | code: 2 INVAL_INODE, 3 INVAL_ENTRY, 4 STORE, 8 INC_EPOCH, 9 PRUNE |
+//! |      8 |    8 | 0                                                              |
+//! |     16 |    8 | 2, 4: inode; 3: parent; 9: number of inodes (4 bytes)          |
+//! |     24 |    8 | 2, 4: offset (2: -1 for attributes only); 3: length of the name |
+//! |     32 |    8 | 2, 4: length (2: 0 for all)                                    |
+//! |     32 |    . | 3: name, NUL; 9: the inodes, 8 bytes each                      |
+//! |     40 |    . | 4: data                                                        |
 //!
-//! | offset | size | field                                                 |
-//! | ------ | ---- | ----------------------------------------------------- |
-//! |      0 |    4 | length of the message                                 |
-//! |      4 |    4 | code: 2 inode, 3 entry, 4 bytes, 8 epoch, 9 prune     |
-//! |      8 |    8 | 0                                                     |
-//! |     16 |    8 | 2, 4: inode; 3: parent; 9: number of inodes, 4 bytes  |
-//! |     24 |    8 | 2, 4: offset, 2: -1 for attributes only; 3: length of |
-//! |        |      | name                                                  |
-//! |     32 |    8 | 2, 4: length, 2: 0 for all                            |
-//! |     32 |    . | 3: name, NUL                                          |
-//! |     32 |    . | 9: the inodes, 8 bytes each                           |
-//! |     40 |    . | 4: the bytes                                          |
+//! A READDIRPLUS reply is a header (length, 0, request ID) and these entries, padded to 8 bytes:
 //!
-//! A READDIRPLUS answer is a header (length, 0, number of the request) and,
-//! for each entry, padded to 8 bytes:
-//!
-//! | offset | size | field                                                 |
-//! | ------ | ---- | ----------------------------------------------------- |
-//! |      0 |    8 | inode that is looked up by this; 0: none              |
-//! |      8 |    8 | generation, 0                                         |
-//! |     16 |   24 | seconds to keep name, attributes; nanoseconds of both |
-//! |     40 |   88 | attributes: 6 of 8 bytes (inode, size, blocks, atime, |
-//! |        |      | mtime, ctime), 10 of 4 (their nanoseconds, mode,      |
-//! |        |      | nlink, uid, gid, rdev, size of a block, 0)            |
-//! |    128 |   16 | inode, where to go on                                 |
-//! |    144 |    8 | length of the name, type                              |
-//! |    152 |    . | name                                                  |
+//! | offset | size | field                                                          |
+//! | ------ | ---- | -------------------------------------------------------------- |
+//! |      0 |    8 | inode whose lookup count is raised, or 0 for none              |
+//! |      8 |    8 | generation: 0                                                  |
+//! |     16 |   24 | TTL of the name and of the attributes: seconds, nanoseconds    |
+//! |     40 |   48 | inode, size, blocks, atime, mtime, ctime                       |
+//! |     88 |   40 | their nanoseconds, mode, nlink, uid, gid, rdev, block size, 0  |
+//! |    128 |   16 | inode, offset of the next entry                                |
+//! |    144 |    8 | length of the name, file type                                  |
+//! |    152 |    . | name                                                           |
 
 use super::convert::dirent_attr;
 use crate::ops::readdir::DirentOut;
@@ -52,7 +47,7 @@ use std::fs::File;
 use std::io;
 use std::io::{IoSlice, Write as _};
 
-/// No kernel has a smaller buffer.
+/// The smallest READDIR buffer of any kernel.
 pub(super) const READDIR_MIN: usize = 4096;
 const NOTIFY_INVAL_INODE: i32 = 2;
 const NOTIFY_INVAL_ENTRY: i32 = 3;
@@ -61,10 +56,8 @@ const NOTIFY_INC_EPOCH: i32 = 8;
 const NOTIFY_PRUNE: i32 = 9;
 const OUT_HEADER: usize = 16;
 
-/// The same, when the attributes of some are not known because they are about
-/// to change: those are listed and not looked up.  To the library that would
-/// be an entry with the number 0, for which readdir(3) skips it.  So the
-/// answer is written here.
+/// Replies to READDIRPLUS when some entries lack attributes because of pending changes, and returns
+/// how many entries fit.  fuser would give those inode number 0, which readdir(3) skips.
 pub(super) fn send_raw_dirents(
     reply: ReplyDirectoryPlus,
     raw: &File,
@@ -86,22 +79,20 @@ pub(super) fn send_raw_dirents(
     sent
 }
 
-/// There is no more for this reader, though there may be for others.  To the
-/// kernel an empty answer is the end of the directory, and what it was told
-/// until then the whole, which it keeps.  One too short for an entry only ends
-/// this listing.
+/// Ends a directory stream without letting the kernel cache the listing as complete, which an empty
+/// reply would do.  A reply that is too short for one entry ends only this stream.
 pub(super) fn send_partial_end<R>(reply: R, raw: &File, unique: u64) {
     send_raw_reply(reply, raw, unique, &[0; 8]);
 }
 
-/// Writes a reply that the library cannot express.  Linux only.
+/// Writes the reply to request `unique` to the device, bypassing fuser's `reply`.  Linux only.
 fn send_raw_reply<R>(reply: R, raw: &File, unique: u64, body: &[u8]) {
     let mut header = Vec::with_capacity(OUT_HEADER);
     put_header(&mut header, body.len(), 0, unique);
-    // It fails only when the mount is gone.
+    // This fails only after the unmount.
     let _ = send(raw, &[IoSlice::new(&header), IoSlice::new(body)]);
-    // The library tracks a request until it has replied itself, so forgetting this would
-    // leak.  The kernel rejects the second reply: it never reuses a request number.
+    // fuser tracks a request until its own reply is sent or dropped.  The kernel rejects that
+    // second reply, because it never reuses a request ID.
     drop(reply);
 }
 
@@ -139,16 +130,17 @@ fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
     out.resize(out.len().next_multiple_of(8), 0);
 }
 
-/// Notifier.
+/// Whether the current thread is one of the two in notify.rs, which may block in the kernel.
 fn is_notifier() -> bool {
     matches!(std::thread::current().name(), Some("inodes" | "entries"))
 }
 
-/// One message is one write.
+/// Writes one message.  The device requires a single write(2).
 pub(super) fn send(mut raw: &File, message: &[IoSlice<'_>]) -> io::Result<()> {
     raw.write_vectored(message).map(drop)
 }
 
+/// Invalidates the attributes of `ino` and, if `data` is an offset, its pages from there on.
 pub(super) fn inval_inode(raw: &File, ino: InodeNo, data: Option<u64>) -> io::Result<()> {
     debug_assert!(is_notifier());
     let offset = data.map_or(-1, |from| i64::try_from(from).unwrap_or(0));
@@ -158,7 +150,7 @@ pub(super) fn inval_inode(raw: &File, ino: InodeNo, data: Option<u64>) -> io::Re
     send(raw, &[IoSlice::new(&message)])
 }
 
-/// Makes the file as long as that, at least, in the eyes of the kernel.
+/// Raises the kernel's size of the file to at least `size`, by storing its last byte in the cache.
 pub(super) fn store_last_byte(raw: &File, ino: InodeNo, size: u64, last: u8) -> io::Result<()> {
     let Some(at) = size.checked_sub(1) else {
         return Ok(());
@@ -169,7 +161,7 @@ pub(super) fn store_last_byte(raw: &File, ino: InodeNo, size: u64, last: u8) -> 
     put_u32(&mut message, &[1, 0]);
     message.push(last);
     send(raw, &[IoSlice::new(&message)])?;
-    // Somebody may have changed the byte meanwhile.
+    // Drop that page again: the byte may have changed meanwhile.
     inval_inode(raw, ino, Some(at))
 }
 
@@ -191,7 +183,7 @@ pub(super) fn inc_epoch(raw: &File) -> io::Result<()> {
     send(raw, &[IoSlice::new(&message)])
 }
 
-/// The kernel forgets those of these inodes that no program uses.
+/// Asks the kernel to evict those of `inodes` that no program uses.
 pub(super) fn prune(raw: &File, inodes: &[InodeNo]) -> io::Result<()> {
     let body = 16 + 8 * inodes.len();
     let mut message = Vec::with_capacity(OUT_HEADER + body);

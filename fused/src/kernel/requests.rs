@@ -12,31 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The kernel's side: unpacks requests, calls ops.rs, packs answers; and the
-//! threads that tell the kernel what to drop.  fused only, and the only file
-//! that names the FUSE library or a layout of the kernel.  A method here may
-//! not block, since it holds up every request behind it.
+//! fuser's `Filesystem` trait: decodes each request and passes it to `Ops` with a reply callback. A
+//! method must not block, since that delays the requests behind it.  Every reply object goes into a
+//! `Serial`, because OpenBSD cannot take concurrent replies.
 //!
-//! What is not here the library answers with ENOSYS: TMPFILE, STATX,
-//! COPY_FILE_RANGE, POLL.  Linux then stops asking, falls back where it can and else says
-//! EOPNOTSUPP.  A copy_file_range(2) it falls back to copies through its pages,
-//! as a program would; an operation of the log could not do it, since by a
-//! replay the source may have changed, so that the bytes would travel as those
-//! of WRITEs in any case.
-//! OpenBSD never asks, nor does it for extended attributes; what it does ask is
-//! all here, since there ENOSYS would disable an operation for good.  ACCESS is
-//! not asked where the kernel checks permissions.  INTERRUPT, too, is answered so
-//! by the library: Linux then asks no more, and a process that waits for a lock cannot
-//! be killed until the lock is granted.  The library passes flock(2) to `setlk` as a lock
-//! on the whole file.
+//! fuser answers ENOSYS to the requests that are not implemented here, and Linux then stops sending
+//! them and falls back or returns EOPNOTSUPP: TMPFILE, STATX, POLL, INTERRUPT (see
+//! ops/interrupt.rs) and COPY_FILE_RANGE.  A copy could not be one log entry anyway, because the
+//! source may have changed by the time of a replay.  ACCESS is not sent, as the kernel checks
+//! permissions.  All that OpenBSD sends is implemented.  flock(2) arrives in `setlk`, as a lock on
+//! the whole file.
 //!
-//! OpenBSD's kernel takes only one reply at a time: every reply object goes into a
-//! `Serial` (device/serial.rs).
-//!
-//! The library says ENOSYS as well to what it cannot parse, ends when a header
-//! is cut, and panics at one that is shorter than itself, and at a WRITE or IOCTL
-//! of another size than it says.
-//!
+//! fuser also answers ENOSYS to a request that it cannot parse.  It ends the session at a truncated
+//! header, and panics if the length in a header, a WRITE or an IOCTL is wrong.
 
 use super::convert::{
     attr_reply, cred, data_reply, empty_reply, entry_reply, errno, file_attr, file_type, has_attr,
@@ -68,19 +56,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// The buffer of readdir(3).
+/// The buffer size of readdir(3).
 const READDIR_SIZE: u32 = 32768;
 
 pub(super) struct Device {
     pub ops: Arc<Ops>,
-    /// For what the library cannot say.
+    /// A duplicate of the device, for the replies in raw.rs.
     pub raw: Arc<File>,
-    /// The kernel says with each write whether it takes away privileges.
+    /// The kernel marks each WRITE that must clear the set-user-ID and set-group-ID bits.
     pub killpriv_v2: bool,
 }
 
 impl Device {
-    /// Who waits for the answer, and does nothing else until then.
+    /// Identifies the thread behind a synchronous request, and records that it has sent one.
     fn caller(&self, req: &Request) -> Caller {
         self.ops.note_request(req.pid());
         Caller {
@@ -278,7 +266,7 @@ impl Filesystem for Device {
             fh: Fh(fh.0),
             offset,
         };
-        // Of a read past the pages Linux tells whose it is.
+        // Linux sends a lock owner only with direct reads.
         let buffered = lock_owner.is_none();
         let (ops, reply) = (self.ops.clone(), data_reply(reply));
         let reply: DataReply = match buffered {
@@ -318,7 +306,7 @@ impl Filesystem for Device {
             fh: Fh(fh.0),
             offset,
         };
-        // It need not wait for the answer.
+        // Not `self.caller`: the thread need not be waiting for this WRITE.
         let writer = Caller {
             cred: cred(req),
             pid: req.pid(),
@@ -675,9 +663,8 @@ impl Filesystem for Device {
     }
 }
 
-/// What is asked of raftd for a listing: the size of the kernel's buffer.
-/// That is one page before Linux 6.16, which has brought epochs as well; what does
-/// not fit would be read again for each.
+/// How many bytes of entries to request from raftd: the size of the kernel's buffer, since entries
+/// that do not fit are read again.  Linux 6.16 enlarged it from one page, and also added epochs.
 fn readdir_size(ops: &Ops) -> u32 {
     match ops.can_inc_epoch() {
         true => READDIR_SIZE,

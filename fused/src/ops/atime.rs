@@ -12,10 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Times of access, as far as the kernel lets us see what is read.  fused
-//! only.  A read is told to raftd when, by the last attributes that are known,
-//! it is the first since a change or for a day; then no more until there are
-//! newer ones.
+//! Access times, as with `relatime`.  A read is reported to raftd if, by the last known attributes,
+//! it is the first since a change or for a day.  Further reads are not, until the attributes
+//! change.
 
 use super::{Ops, State};
 use common::conf::Mount;
@@ -27,7 +26,7 @@ impl State {
         !mount.noatime && !mount.read_only && self.quorum
     }
 
-    /// Whether raftd must hear of a read now.
+    /// Whether this read must be reported to raftd.  If so, it counts as reported from now on.
     pub(super) fn take_atime_due(&mut self, mount: &Mount, ino: InodeNo) -> bool {
         let inode = match self.tracks_atime(mount) {
             true => self.inodes.get(ino),
@@ -36,9 +35,8 @@ impl State {
         inode.is_some_and(|inode| inode.take_atime_due())
     }
 
-    /// Whether what is read through a handle that is opened now must come by
-    /// here: the kernel would answer from its pages, of what was written on
-    /// this node all, and nobody would know that it was read.
+    /// Whether an open with `flags` must drop the page cache, so that fused sees the next read and
+    /// can update the access time.
     pub(super) fn must_see_reads(&mut self, mount: &Mount, ino: InodeNo, flags: i32) -> bool {
         let reads = flags & libc::O_ACCMODE != libc::O_WRONLY;
         let inode = match reads && self.tracks_atime(mount) {
@@ -48,7 +46,7 @@ impl State {
         inode.is_some_and(|inode| inode.is_atime_due())
     }
 
-    /// Somebody has changed the inode, perhaps its time of access.
+    /// Makes the next read be reported, after a remote change of the inode.
     pub(super) fn reset_atime(&mut self, ino: InodeNo) {
         if let Some(inode) = self.inodes.get(ino) {
             inode.reset_atime();
@@ -57,7 +55,7 @@ impl State {
 }
 
 impl Ops {
-    /// Nobody waits for an answer, and there is none.
+    /// Reports a read of `ino` to raftd, which sends no response.
     pub(super) fn report_access(&self, ino: InodeNo) {
         self.control.send(&FusedToRaftd::Req {
             id: ReqId(0),

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Attributes, and those of the file system.  fused only.
+//! GETATTR, SETATTR, READLINK and STATFS.
 
 use super::errno::{errno, error_reply};
 use super::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
@@ -29,17 +29,16 @@ use nix::errno::Errno;
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// So long a new vnode of OpenBSD's waits for raftd, if there is an answer.
+/// How long the first GETATTR of an OpenBSD vnode waits for raftd, if older attributes exist.
 const FIRST_GETATTR_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// So long a directory waits for the one above it, see parents.rs.
+/// How long a GETATTR waits for its parent directory to be pinned (state/dotdot.rs).
 const PIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How old a time may be that means now, in seconds: its SETATTR may have waited
-/// for others of the same file.
+/// The age, in seconds, up to which a timestamp can mean "now".  A SETATTR may have been queued.
 const TOUCH_AGE_MAX: i64 = 10;
 
-/// A SETATTR under way.
+/// A SETATTR in flight.  `reply` is None once the kernel has been answered.
 pub struct PendingSetattr {
     ino: InodeNo,
     pid: u32,
@@ -48,14 +47,12 @@ pub struct PendingSetattr {
 }
 
 impl State {
-    /// OpenBSD's kernel asks for the attributes of a vnode that it makes.  If that
-    /// fails it leaves the vnode locked, and whoever comes to it later sleeps for
-    /// ever, with the directory above it locked: in the end nobody can look up any
-    /// path.  So then there is always an answer: what was told with the name; or
-    /// for a directory that the kernel has forgotten and comes back to by "..",
-    /// that it has been removed.
+    /// For the first GETATTR of an OpenBSD vnode, returns attributes to fall back on and how long
+    /// to wait for raftd before using them.  Returns None for any other GETATTR.
     ///
-    /// And how long raftd may take to say better.
+    /// That request must never fail: the kernel would leave the vnode locked, and path lookups
+    /// would hang one after another.  The fallback is what LOOKUP returned or, for a forgotten
+    /// directory that the kernel reaches through "..", the attributes of a removed directory.
     fn first_getattr_fallback(&mut self, ino: InodeNo) -> Option<(Attr, Duration)> {
         if self.cache_mode == CacheMode::Kernel || ino == InodeNo::ROOT {
             return None;
@@ -73,7 +70,7 @@ impl State {
         })
     }
 
-    /// A directory that the kernel comes back to, as it was told last.
+    /// The attributes last sent for directory `ino`, or else those of a removed directory.
     pub(super) fn last_dir_attr(&mut self, ino: InodeNo) -> Attr {
         let recorded = self
             .inodes
@@ -83,7 +80,6 @@ impl State {
     }
 }
 
-/// A directory without a name.
 fn removed_dir_attr(ino: InodeNo) -> Attr {
     Attr {
         ino,
@@ -92,9 +88,8 @@ fn removed_dir_attr(ino: InodeNo) -> Attr {
     }
 }
 
-/// OpenBSD's kernel has no word for "now": touch(1) comes as two equal times of a
-/// moment ago.  Whoever may write the file may say that, but only its owner any
-/// other time.
+/// Replaces two equal, recent timestamps with "now".  OpenBSD has no such flag and sends touch(1)
+/// that way.  Write permission is enough to set "now", while other times require ownership.
 fn detect_touch(set: &mut SetAttr) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |since| since.as_secs() as i64);
@@ -149,7 +144,8 @@ impl Ops {
             Some((_, timeout)) => Instant::now() + *timeout,
             None => self.fallback_deadline(cached),
         };
-        // A change behind it may have been answered before.
+        // Attributes from the directory cache may predate a change that has already been
+        // acknowledged.
         let ttl_max = if recorded.is_some() { SHORT_TTL } else { TTL };
         let then = move |ops: &Ops, response: Response<'_>| {
             let mut state = lock(&ops.state);
@@ -181,7 +177,7 @@ impl Ops {
                     Ok(out)
                 }
                 (Err(e), true) if state.strict => Err(e),
-                // The subtree has no directory.
+                // The mounted subtree does not exist.
                 (Err(FsError::NotFound), true) => {
                     state.root_attr = None;
                     Err(FsError::NotFound)
@@ -194,8 +190,8 @@ impl Ops {
             let strict = state.strict;
             drop(state);
             let out = out.map_err(|e| ops.errno_noting_retry(pid, e));
-            // What the kernel keeps may be older, and the next look be answered
-            // from that.  The answer is right in itself, and waits not for long.
+            // The kernel may still cache older attributes and serve the next stat(2) from them, so
+            // wait for queued invalidations.  Wait only briefly: this reply is correct either way.
             match strict {
                 true => reply(out),
                 false => {
@@ -228,7 +224,8 @@ impl Ops {
         let set_to = set.size;
         let set_size = set_to.is_some();
         let mut state = lock(&self.state);
-        // By path as well, as tar does it.
+        // The thread that created the file gets an early reply, also if it uses a path, as tar
+        // does.
         let made = state
             .inodes
             .if_active(ino)
@@ -297,10 +294,10 @@ impl Ops {
         channel.send(&req);
     }
 
-    /// What is not cut because a WRITE has failed with that error.  The kernel
-    /// does not look at the answer; but a program may have asked, and must not
-    /// believe that there is nothing behind `size` if there is, or that nothing
-    /// will be: a write whose time is over may still be made.
+    /// Answers, without truncating, a SETATTR that may be Linux's rollback of a WRITE that failed
+    /// with `error`.  The kernel ignores the reply, but a program's own ftruncate(2) looks the
+    /// same.  So it succeeds only if the file already has `size` and the write can no longer be
+    /// applied.
     fn skip_rollback(
         &self,
         cred: Cred,
@@ -310,8 +307,8 @@ impl Ops {
     ) {
         let refused = [Errno::EDQUOT, Errno::ENOSPC, Errno::EFBIG, Errno::EROFS];
         let is_final = refused.contains(&error);
-        // Not by getattr: that may wait for notifications, and these for writes
-        // that the kernel sends when it has cut the file.
+        // Bypass `getattr`: it may wait for invalidations, which wait for writes that the kernel
+        // sends only after this truncation.
         self.request(cred, FsOp::Getattr { ino }, move |ops, response| {
             let out = match response.result {
                 Ok(rep) => lock(&ops.state).attr_out_of_mutation(attr_of(rep), response.index),
@@ -324,7 +321,7 @@ impl Ops {
         });
     }
 
-    /// A SETATTR is applied, or never will be.
+    /// Handles the final response to a SETATTR, or its timeout.
     pub(super) fn finish_setattr(&self, setattr: PendingSetattr, response: Response<'_>) {
         let ino = setattr.ino;
         let mut state = lock(&self.state);

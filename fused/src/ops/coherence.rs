@@ -12,7 +12,25 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What may be cached.
+//! Decides what may be cached of a response, and updates fused's caches after local mutations.
+//!
+//! On Linux the kernel caches.  This is how a call comes to see earlier remote changes:
+//!
+//! | cached             | open                    | mutation by path          | lock          |
+//! | ------------------ | ----------------------- | ------------------------- | ------------- |
+//! | names              | read barrier, then      | read barrier, then ESTALE | queues empty  |
+//! |                    | ESTALE if one is stale  | (revalidate.rs)           |               |
+//! | absence of a name  | LOOKUP has a barrier    | LOOKUP has a barrier      | the same      |
+//! | mode, owner, times | invalidated first       | raftd checks them again   | queues empty  |
+//! | size               | pushed, or direct I/O   | in the reply              | pushed        |
+//! | pages              | dropped if data changed | -                         | dropped first |
+//! | directory listings | invalidated first       | -                         | queues empty  |
+//!
+//! stat(2), readdir(3) and reads on an older descriptor see a remote change shortly after this node
+//! applies it.  A `strict` mount caches nothing.
+//!
+//! OpenBSD caches no names or attributes and accepts no notifications.  There fused caches them
+//! itself, along with readahead data, and an invalidation drops them at once.
 
 use super::lookup::is_dot;
 use super::{AttrOut, State};
@@ -26,23 +44,23 @@ impl State {
         self.cache_mode == CacheMode::Kernel && !self.strict
     }
 
-    /// By whom the kernel has judged what it asks now.
+    /// The owner against which the kernel has checked the current request.
     pub(super) fn kernel_uid(&mut self, ino: InodeNo) -> Option<u32> {
         self.inodes.get(ino).and_then(|inode| inode.owner())
     }
 
-    /// The group that the kernel was told last.
+    /// The group last sent to the kernel.
     pub(super) fn kernel_gid(&mut self, ino: InodeNo) -> Option<u32> {
         self.inodes.get(ino).and_then(|inode| inode.group())
     }
 
-    /// The size that the kernel was told last.
+    /// The size last sent to the kernel.
     pub(super) fn kernel_size(&mut self, ino: InodeNo) -> u64 {
         self.inodes.get(ino).map_or(0, |inode| inode.size())
     }
 
-    /// Attributes for the kernel, which may keep them if nothing newer is on
-    /// its way.
+    /// Prepares `attr`, valid as of `index`, for the kernel, and records that it was sent.  The TTL
+    /// is zero if a newer change is known.
     pub(super) fn attr_out(&mut self, mut attr: Attr, index: u64) -> AttrOut {
         if let Some(inode) = self.inodes.get(attr.ino) {
             attr.size = inode.kernel_cache.newest_size(index, attr.size);
@@ -74,8 +92,8 @@ impl State {
         AttrOut { attr, ttl }
     }
 
-    /// The same in the answer to a change: Linux takes that without a look at
-    /// what it was notified of meanwhile.
+    /// `attr_out` for the reply to a mutation, always with a zero TTL: Linux accepts such
+    /// attributes even if the inode was invalidated in the meantime.
     pub(super) fn attr_out_of_mutation(&mut self, attr: Attr, index: u64) -> AttrOut {
         let out = self.attr_out(attr, index);
         if let Some(inode) = self.inodes.get(out.attr.ino) {
@@ -87,7 +105,7 @@ impl State {
         }
     }
 
-    /// What is kept of the inode for a kernel that does not.
+    /// The attributes in fused's own cache (OpenBSD only).
     pub(super) fn cached_attr(&mut self, ino: InodeNo) -> Option<Attr> {
         match self.cache_mode {
             CacheMode::Kernel => None,
@@ -95,13 +113,13 @@ impl State {
         }
     }
 
-    /// What the name means, as far as the kernel would have kept it.
+    /// Resolves a name from fused's own cache (OpenBSD only).
     pub(super) fn cached_lookup(&mut self, parent: InodeNo, name: &[u8]) -> Option<Attr> {
         let ino = self.name_cache.get(parent, name)?;
         self.cached_attr(ino)
     }
 
-    /// Keeps what raftd has told of a name, for a kernel that does not.
+    /// Caches a lookup result that is valid as of `index`, unless it is stale (OpenBSD only).
     pub(super) fn cache_lookup(
         &mut self,
         parent: InodeNo,
@@ -115,8 +133,8 @@ impl State {
         }
     }
 
-    /// This mount has changed the inode with `index`, of which it is not told
-    /// as of changes by others.  `attr`, if it is known, is as it is now.
+    /// Updates fused's caches after a local change of `ino` at `index`, for which raftd sends no
+    /// invalidation.  `attr` has the new attributes, if they are known.
     pub(super) fn local_inode_change(&mut self, ino: InodeNo, attr: Option<&Attr>, index: u64) {
         self.dir_cache.forget(ino);
         if self.cache_mode == CacheMode::Kernel {
@@ -131,7 +149,7 @@ impl State {
         }
     }
 
-    /// This mount has made the name mean something else, with `index`.
+    /// Updates fused's caches after this mount has removed or replaced a name at `index`.
     fn local_name_removed(&mut self, parent: InodeNo, name: &[u8], index: u64) {
         self.local_inode_change(parent, None, index);
         let next = self.inflight.next_id();
@@ -139,7 +157,7 @@ impl State {
         match self.name_cache.take(parent, name) {
             Some(Some(before)) => self.local_inode_change(before, None, index),
             Some(None) => (),
-            // Which inode has lost its name is not known: it could be any.
+            // The name was not cached, so any inode may be the one that lost a link.
             None => {
                 self.changes.record_all(index);
                 self.inodes.clear_all_caches(false);
@@ -147,7 +165,7 @@ impl State {
         }
     }
 
-    /// This mount has made a name where there was none.
+    /// Updates fused's caches after this mount has created a name at `index`.
     fn local_name_added(&mut self, parent: InodeNo, name: &[u8], index: u64) {
         self.local_inode_change(parent, None, index);
         let next = self.inflight.next_id();
@@ -155,7 +173,8 @@ impl State {
         self.name_cache.take(parent, name);
     }
 
-    /// This mount has done `op`, with `index`, which has left these directories so.
+    /// Updates fused's caches after this mount's `op` was applied at `index`.  `dirs` has the new
+    /// attributes of the directories that it changed.
     pub(super) fn local_mutation(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
         if self.cache_mode == CacheMode::Fused {
             self.drop_cached(op, index);
@@ -166,7 +185,7 @@ impl State {
         self.dir_cache.update(op, dirs, index);
     }
 
-    /// Drops what is not so any more.
+    /// Drops the cached names and attributes that `op` has made stale.
     fn drop_cached(&mut self, op: &FsOp, index: u64) {
         match op {
             FsOp::Unlink { parent, name } | FsOp::Rmdir { parent, name } => {
@@ -199,7 +218,7 @@ impl State {
         }
     }
 
-    /// Forgets what only requests that are answered by now had to know.
+    /// Forgets the changes that no request in flight can predate.
     pub(super) fn prune_changes(&mut self) {
         let oldest = self.inflight.oldest();
         self.changes.prune(oldest);

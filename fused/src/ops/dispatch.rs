@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What raftd says: answers, and what others have changed.  fused only.
+//! Receives raftd's messages: matches responses with requests, and routes everything else.
 
 use super::inflight::changed_inode;
 use super::request::unexpected_response;
@@ -31,7 +31,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Starts the thread that reads one lane.
+/// Starts the thread that reads one channel from raftd.
 pub fn start(ops: &Arc<Ops>, mut reader: Reader) {
     let ops = ops.clone();
     spawn("raftd", move || loop {
@@ -69,7 +69,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::InvalAll { index } => ops.inval_all(index),
         RaftdToFused::Fence { number } => ops.fence(number),
         RaftdToFused::Backing { ino } => {
-            // Without it the kernel could not deliver it: raftd reads for us.
+            // The descriptor is missing if fused is at its limit.  Reads then go through raftd.
             if let Some(fd) = fd {
                 ops.on_backing(ino, fd);
             }
@@ -82,7 +82,8 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
 }
 
 impl State {
-    /// A change is resolved after its time; returns who waited for that.
+    /// Called when raftd responds to `op` after its timeout.  If that was the inode's last late
+    /// mutation, returns the callbacks that waited for it.
     fn take_late_waiters(&mut self, op: Option<&FsOp>) -> Vec<Wake> {
         let ino = op.and_then(changed_inode);
         match ino.filter(|ino| !self.inflight.has_late(*ino)) {
@@ -93,11 +94,12 @@ impl State {
 }
 
 impl Ops {
-    /// A WRITE or SETATTR is queued: the kernel need not wait any longer.
+    /// Handles `Accepted`: raftd has queued a WRITE or SETATTR, so the kernel can be answered
+    /// early.
     pub fn on_accepted(&self, id: ReqId, attr: Option<Attr>) {
         let mut state = lock(&self.state);
         let Some(request) = state.inflight.get(id) else {
-            // Its time was over.
+            // The request has timed out.
             return;
         };
         match &mut request.completion {
@@ -111,7 +113,7 @@ impl Ops {
                 }
             }
             Completion::Setattr(setattr) => {
-                // Its times are the leader's to tell: nothing to keep.
+                // The leader has yet to assign the timestamps, so these attributes get no TTL.
                 let Some(attr) = attr else {
                     unexpected_response()
                 };
@@ -129,7 +131,7 @@ impl Ops {
         }
     }
 
-    /// The answer to a request.
+    /// Handles raftd's final response to request `id`, which may have timed out already.
     pub fn on_response(
         &self,
         id: ReqId,
@@ -141,7 +143,7 @@ impl Ops {
         let mut state = lock(&self.state);
         let Some(request) = state.inflight.remove(id) else {
             let op = state.inflight.take_late(id);
-            // One that failed has changed nothing, and has no index.
+            // A failed operation has changed nothing and has no index.
             if let Some(op) = op.as_ref().filter(|_| result.is_ok()) {
                 state.local_mutation(op, dirs, index);
             }
@@ -175,8 +177,8 @@ impl Ops {
         }
     }
 
-    /// raftd has answered after the kernel was told EIO.  What has happened
-    /// nevertheless is not told to this mount again.
+    /// Handles the response to a request that has already failed with EIO.  The operation may have
+    /// taken effect: releases what it acquired and invalidates what it changed.
     fn on_late_response(&self, op: FsOp, result: Result<FsRep, FsError>) {
         let stale_entry = |parent: InodeNo, name: &[u8]| {
             self.invalidate_name(parent, name, None);
@@ -226,7 +228,8 @@ impl Ops {
         }
     }
 
-    /// Other kernels tell nothing of what they forget.
+    /// Keeps raftd's reference to a removed directory until Linux forgets it.  On OpenBSD, or if
+    /// the kernel does not know the directory, releases it at once.
     pub fn on_orphan(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         let keeps = state.cache_mode == CacheMode::Kernel && state.inodes.keep_orphan(ino);

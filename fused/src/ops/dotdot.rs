@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Parent directories on OpenBSD.
+//! Keeps OpenBSD's ".." correct when a directory moves, and reads the acknowledgements of the
+//! lookup process.  state/dotdot.rs explains the mechanism.
 
 use super::request::attr_of;
 use super::Ops;
@@ -28,10 +29,11 @@ use std::io::{ErrorKind, Read};
 use std::os::fd::AsFd;
 use std::time::Instant;
 
-/// The kernel takes no longer path.
+/// A deeper path would exceed the kernel's length limit.
 const ANCESTORS_MAX: usize = 500;
 
 impl Ops {
+    /// The thread that resumes deferred replies as the lookup process opens directories.
     pub(super) fn read_lookup_acks(&self, mut lookups: File) {
         let mut done = [0];
         while poll::wait(lookups.as_fd(), PollFlags::POLLIN, None).is_ok() {
@@ -45,13 +47,13 @@ impl Ops {
             let ready = lock(&self.state).parent_pins.done(Instant::now());
             ready.into_iter().for_each(|id| self.resume_reply(id));
         }
-        // Both are started anew.
+        // The parent restarts both fused and the lookup process.
         linger();
         fatalx!("lookup process: connection closed: exiting");
     }
 
-    /// A directory has gone from where it was, perhaps to another one.  `above` is what is
-    /// known of the new way there.
+    /// Finds where a remote rename has moved directory `ino`, by looking up ".." until it reaches a
+    /// directory with a known path.  `ancestors` has those found so far, topmost first.
     pub(super) fn find_new_ancestors(&self, ino: InodeNo, mut ancestors: Vec<InodeNo>) {
         let parent = ancestors.first().copied().unwrap_or(ino);
         let name = b"..".to_vec();
@@ -71,8 +73,8 @@ impl Ops {
         });
     }
 
-    /// OpenBSD's kernel has moved something, and does not see that a directory has
-    /// another parent then.
+    /// After a local rename into another directory, makes OpenBSD look the moved directory up
+    /// again. Its kernel does not update ".." by itself.
     pub(super) fn update_renamed_parent(&self, op: &FsOp) {
         let FsOp::Rename {
             parent,

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! FsError to errno.
+//! Maps raftd's `FsError` to an errno.
 
 use super::{Ops, Reply};
 use crate::state::estale::EstaleRetries;
@@ -23,7 +23,7 @@ use common::sys;
 use nix::errno::Errno;
 use std::time::Instant;
 
-/// The errno of everything but a lookup.
+/// The errno for `e` in any request but LOOKUP.
 pub(super) fn errno(e: FsError) -> Errno {
     match e {
         FsError::NotFound => Errno::ENOENT,
@@ -40,7 +40,7 @@ pub(super) fn errno(e: FsError) -> Errno {
         FsError::NoPermission => Errno::EACCES,
         FsError::NotOwner => Errno::EPERM,
         FsError::ReadOnly => Errno::EROFS,
-        // Never ENOSYS: kernels take that as a word about all calls to come.
+        // Never ENOSYS: the kernel would disable the operation for the whole mount.
         FsError::Unsupported => Errno::EOPNOTSUPP,
         FsError::Quota => Errno::EDQUOT,
         FsError::NoAttr => sys::errno::no_attr(),
@@ -56,8 +56,8 @@ pub(super) fn errno(e: FsError) -> Errno {
     }
 }
 
-/// OpenBSD takes every error but ENXIO as "there is no such name", also where
-/// it then makes one.  In a directory that is gone there is none.
+/// The errno for a failed LOOKUP.  OpenBSD treats every error except ENXIO as "no such name", and
+/// may then create the name.  So only errors that mean this are reported as ENOENT there.
 pub(super) fn lookup_errno(cache_mode: CacheMode, e: FsError) -> Errno {
     match (cache_mode, e) {
         (_, FsError::NotFound) | (CacheMode::Fused, FsError::Stale) => Errno::ENOENT,
@@ -67,13 +67,14 @@ pub(super) fn lookup_errno(cache_mode: CacheMode, e: FsError) -> Errno {
     }
 }
 
-/// A reply that can only be an error now.
+/// Turns `reply` into a callback that can only report an error.
 pub(super) fn error_reply<T: 'static>(reply: Reply<T>) -> Box<dyn FnOnce(Errno) + Send> {
     Box::new(|e| reply(Err(e)))
 }
 
 impl Ops {
-    /// An error for a call that the kernel tries again if it is ESTALE.
+    /// The errno for `e`.  If it is ESTALE, also records that the kernel will retry thread `pid`'s
+    /// call.
     pub(super) fn errno_noting_retry(&self, pid: u32, e: FsError) -> Errno {
         let retries = |begin: fn(&mut EstaleRetries, u32, Instant)| {
             begin(&mut lock(&self.state).estale, pid, Instant::now());
@@ -86,7 +87,8 @@ impl Ops {
         errno(e)
     }
 
-    /// An error for a call for names in these directories.
+    /// The errno for a failed change of names in `dirs`.  A removed directory gives ESTALE if a new
+    /// path walk could find its replacement, and ENOENT otherwise.
     pub(super) fn errno_for_dirs(&self, pid: u32, dirs: &[InodeNo], e: FsError) -> Errno {
         let mut state = lock(&self.state);
         let e = match e {

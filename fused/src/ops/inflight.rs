@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Requests in flight.
+//! The table of requests that await a response from raftd, and of deferred replies.
 
 use super::Completion;
 use common::fs::{InodeNo, ReqId};
@@ -20,7 +20,7 @@ use common::msg::FsOp;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
 
-/// The inode whose bytes or attributes the operation changes.
+/// The inode whose data or attributes `op` changes, if it is a WRITE, SETATTR or FALLOCATE.
 pub fn changed_inode(op: &FsOp) -> Option<InodeNo> {
     match op {
         FsOp::Write { ino, .. } | FsOp::Setattr { ino, .. } | FsOp::Fallocate { ino, .. } => {
@@ -30,34 +30,31 @@ pub fn changed_inode(op: &FsOp) -> Option<InodeNo> {
     }
 }
 
-/// A request that raftd has not answered for good.
 pub struct InflightRequest {
     pub deadline: Instant,
     pub completion: Completion,
-    /// The operation, if it leaves something behind when nobody waits for it
-    /// any more.
+    /// The operation, if a late response to it would need cleaning up.
     pub op: Option<FsOp>,
 }
 
-/// The requests in flight.
 #[derive(Default)]
 pub struct Inflight {
     last: u64,
     table: BTreeMap<ReqId, InflightRequest>,
     deadlines: BTreeSet<(Instant, ReqId)>,
-    /// Answered with an error when their time was over, not yet by raftd.
+    /// Requests that have timed out, and to which raftd has not responded yet.
     late: HashMap<ReqId, FsOp>,
-    /// When the timer wakes up; None: when it is told to.
+    /// When the timer thread will wake up.  None: only when it is signalled.
     pub timer_deadline: Option<Instant>,
 }
 
 impl Inflight {
-    /// The id that the next request will have.
+    /// The ID that the next request will get.
     pub fn next_id(&self) -> ReqId {
         ReqId(self.last + 1)
     }
 
-    /// All requests before this one are answered.
+    /// The lowest ID in flight, or the next ID if there is none.
     pub fn oldest(&self) -> ReqId {
         let first = self.table.first_key_value();
         first.map_or(self.next_id(), |(id, _)| *id)
@@ -74,7 +71,7 @@ impl Inflight {
         id
     }
 
-    /// Back in the table, to wait for something else.
+    /// Inserts a request under an ID that has been used and removed before.
     pub fn reinsert(&mut self, id: ReqId, request: InflightRequest) {
         self.deadlines.insert((request.deadline, id));
         self.table.insert(id, request);
@@ -91,7 +88,7 @@ impl Inflight {
         Some(request)
     }
 
-    /// Whether a change of the inode is under way whose time is over.
+    /// Whether a mutation of `ino` has timed out and may still be applied.
     pub fn has_late(&self, ino: InodeNo) -> bool {
         self.late.values().any(|op| changed_inode(op) == Some(ino))
     }
@@ -100,7 +97,7 @@ impl Inflight {
         self.late.remove(&id)
     }
 
-    /// A request whose time is over.
+    /// Removes and returns one request whose deadline has passed.
     pub fn expire(&mut self, now: Instant) -> Option<(ReqId, InflightRequest)> {
         let (_, id) = *self.deadlines.first().filter(|(at, _)| *at <= now)?;
         let mut request = self.remove(id)?;
@@ -110,7 +107,6 @@ impl Inflight {
         Some((id, request))
     }
 
-    /// How long until the next one is.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(at, _)| *at)
     }

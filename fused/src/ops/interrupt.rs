@@ -12,13 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Signals for those who wait for a lock.  fused only.
+//! Lets a signal interrupt a wait for a lock, the only wait without a deadline.
 //!
-//! That wait alone has no bound, and the library refuses INTERRUPT, upon which
-//! the kernel lets no signal end what it has handed over.  So it is looked for
-//! who has one to take.  His wait is cancelled, and with the answer to that
-//! the call is told EINTR, which the kernel treats as for any file system: the
-//! call fails, starts again behind the handler, or the process is dead.
+//! fuser rejects INTERRUPT, after which Linux ignores signals for requests that fused has read.  So
+//! a thread polls /proc for pending signals, cancels the wait in raftd and replies EINTR.  The
+//! kernel then fails or restarts the call, or kills the process, as on any file system.
 
 use super::Ops;
 use crate::util::{lock, spawn, wait};
@@ -49,13 +47,13 @@ impl LockWaiters {
         self.0.insert(id, waiter);
     }
 
-    /// It is answered; true if its thread has a signal to take.
+    /// Ends the wait of request `id`.  Returns whether it was interrupted.
     pub fn end(&mut self, id: ReqId) -> bool {
         self.0.remove(&id).is_some_and(|waiter| waiter.interrupted)
     }
 }
 
-/// Starts the thread that looks for signals, if it can see any.
+/// Starts the thread that polls for signals, if /proc is available.
 pub fn start(ops: &Arc<Ops>) {
     let ops = ops.clone();
     if ops.processes.is_some() {
@@ -80,12 +78,13 @@ impl Ops {
                     self.interrupt(id);
                 }
             }
-            // Many that wait take no more than a tenth of the time.
+            // However many threads wait, polling takes at most a tenth of the time.
             std::thread::sleep(INTERVAL.max(10 * began.elapsed()));
         }
     }
 
-    /// Again and again, as the wait may only be on its way to the log.
+    /// Asks raftd to cancel lock request `id`.  Every poll repeats this, because the request may
+    /// not have reached the log yet.
     fn interrupt(&self, id: ReqId) {
         let mut state = lock(&self.state);
         let Some(waiter) = state.lock_waiters.0.get_mut(&id) else {
@@ -94,7 +93,7 @@ impl Ops {
         let (ino, first) = (waiter.ino, !waiter.interrupted);
         waiter.interrupted = true;
         if first {
-            // No longer without a bound, for there may be no quorum.
+            // Give the request a deadline: without a quorum the cancellation cannot complete.
             if let Some(mut request) = state.inflight.remove(id) {
                 request.deadline = self.deadline();
                 self.arm_timer(&mut state, request.deadline);

@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Cache invalidation.
+//! Applies invalidations to the kernel's cache or fused's own, and defers replies until the kernel
+//! has received them.  `data` is the offset from which file data is stale, if any is.
 
 use super::{Ops, State};
 use crate::state::kernel_cache::SETTLE_TIME;
@@ -23,6 +24,7 @@ use common::msg::FusedToRaftd;
 use nix::errno::Errno;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
+/// Handles a remote change of `ino` at `index`.  Linux is notified only if it may cache something.
 
 impl Ops {
     pub fn inval_inode(&self, ino: InodeNo, data: Option<u64>, index: u64) {
@@ -35,7 +37,7 @@ impl Ops {
         state.reset_atime(ino);
         state.dir_cache.forget(ino);
         if state.cache_mode == CacheMode::Fused {
-            // What is kept here may outlive what the kernel knows.
+            // fused's own cache may hold an inode that the kernel has forgotten.
             return state.inodes.clear_cache(ino, data.is_some());
         }
         if !state.inodes.is_known(ino) {
@@ -125,8 +127,7 @@ impl Ops {
         self.after_all_invalidated(ReqId(0), self.deadline(), Box::new(then));
     }
 
-    /// What was told of the inode is not true any more nor, with `data`, are
-    /// its bytes from there on: whoever keeps it drops it.
+    /// Invalidates the attributes of `ino` and, from offset `data`, its data and checksums.
     pub(super) fn invalidate_inode(&self, ino: InodeNo, data: Option<u64>) {
         let mut state = lock(&self.state);
         state.inodes.invalidate_checksums(ino, data);
@@ -145,7 +146,7 @@ impl Ops {
         }
     }
 
-    /// The name does not mean any more what was told, which was `lost`.
+    /// Invalidates a cached name.  `lost` is the inode that the name used to refer to.
     pub(super) fn invalidate_name(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>) {
         let mut state = lock(&self.state);
         match state.cache_mode {
@@ -162,8 +163,8 @@ impl Ops {
         }
     }
 
-    /// Gives the answer when the inode's invalidations have returned from the
-    /// kernel, so that nothing newer than the answer is still cached.
+    /// Calls `then` once the queued invalidations of `ino` have reached the kernel, or with EIO at
+    /// `deadline`.
     pub(super) fn after_inode_notified(
         &self,
         ino: InodeNo,
@@ -182,7 +183,8 @@ impl Ops {
         }
     }
 
-    /// Gives the answer when the kernel has been told of all that is queued now.
+    /// Calls `then` once all invalidations queued so far have reached the kernel, or with EIO at
+    /// `deadline`.
     pub(super) fn after_queues_notified(
         &self,
         id: ReqId,
@@ -209,7 +211,7 @@ impl Ops {
         self.can_prune.store(prunes, Ordering::Relaxed);
     }
 
-    /// Has the kernel forget some inodes if it keeps too many.
+    /// Asks the kernel to evict some inodes if it knows too many.
     pub(super) fn prune_if_needed(&self, state: &mut State) {
         if let Some(count) = state.inodes.prune_due() {
             if self.can_prune.load(Ordering::Relaxed) {
@@ -218,7 +220,6 @@ impl Ops {
         }
     }
 
-    /// What it may forget of the next so many.
     pub fn prune_candidates(&self, count: usize) -> Vec<InodeNo> {
         lock(&self.state).inodes.prune_candidates(count)
     }
@@ -227,8 +228,8 @@ impl Ops {
         lock(&self.state).inodes.is_known(ino)
     }
 
-    /// Whether the kernel may have kept something of the listing, which is
-    /// now going to be dropped.
+    /// Returns whether the kernel may have cached a listing of `dir`, which the caller must then
+    /// drop.
     pub fn take_listed(&self, dir: InodeNo) -> bool {
         let mut state = lock(&self.state);
         let listed = state.inodes.get(dir).map(|inode| &mut inode.listed);
@@ -239,7 +240,8 @@ impl Ops {
         listed
     }
 
-    /// The kernel has dropped names of these inodes; None: all names.
+    /// Resumes the replies that waited for the kernel to drop the stale dentries of the `lost`
+    /// inodes. None stands for all dentries.
     pub fn names_dropped(&self, lost: &[Option<InodeNo>]) {
         let mut state = lock(&self.state);
         let next = state.inflight.next_id();

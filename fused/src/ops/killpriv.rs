@@ -12,17 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Set-group-ID bits that go because a caller is not in the group.  fused only.
-//!
-//! Of his groups a request tells one; the others are looked for in /proc, while
-//! he waits, where that matters.
+//! Decides which privilege bits a change of a file clears.  That can depend on the caller's
+//! supplementary groups, which FUSE does not send; they are read from /proc when needed.
 
 use super::{Caller, Ops};
 use crate::util::lock;
 use common::fs::{InodeNo, KillPriv};
 
 impl Ops {
-    /// Whether the caller is in the group; None if that cannot be seen.
+    /// Whether the caller is a member of `group`.  None if that cannot be determined.
     pub(super) fn is_in_group(&self, caller: Caller, group: u32) -> Option<bool> {
         if caller.cred.gid == group {
             return Some(true);
@@ -31,7 +29,7 @@ impl Ops {
         Some(groups.contains(&group))
     }
 
-    /// What a change of the file takes from it, if it takes anything.
+    /// The privileges that this caller's change removes from `ino`; none unless `kills` is set.
     pub fn kill_priv(&self, caller: Caller, ino: InodeNo, kills: bool) -> KillPriv {
         if !kills {
             return KillPriv::No;

@@ -12,13 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Locks of files.  fused only.  Who holds what raftd knows; here is who has
-//! asked for a lock at all, so that a close which unlocks nothing costs no
-//! round, and by which handle, so that one whose lock was lost can say so.
+//! Cluster-wide file locks.  raftd has the lock table.  fused records only which owners have
+//! requested locks, so that other closes need no unlock, and through which handles, so that those
+//! can fail if a lock is lost.
 //!
-//! The kernel keeps no record of these locks and does not unlock at close: it
-//! tells the owner of fcntl(2) locks with FLUSH.  Those of flock(2), and of
-//! open file descriptions, end with RELEASE.
+//! The kernel does not unlock at close.  It names the owner of fcntl(2) locks in FLUSH; flock(2)
+//! and open file description locks end with RELEASE.
 
 use super::errno::errno;
 use super::request::unexpected_response;
@@ -32,7 +31,7 @@ use nix::errno::Errno;
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
-/// Who waits for a lock does so for as long as it takes.
+/// The timeout of a blocking lock request.
 const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86400);
 
 const ALL: LockRange = LockRange {
@@ -40,7 +39,7 @@ const ALL: LockRange = LockRange {
     end: u64::MAX,
 };
 
-/// A lock as the kernel asks for it.
+/// The arguments of GETLK and SETLK.
 #[derive(Clone, Copy)]
 pub struct LockIn {
     pub ino: InodeNo,
@@ -51,21 +50,21 @@ pub struct LockIn {
     pub kind: LockKind,
 }
 
-/// An owner's locks of an inode.
+/// What is known about one owner's locks on one inode.
 #[derive(Default)]
 struct OwnerLocks {
     handles: BTreeSet<Fh>,
-    /// It may hold some.
+    /// A lock was granted and may still be held.
     may_hold: bool,
-    /// Requests under way.
+    /// The number of lock requests in flight.
     inflight: u32,
 }
 
-/// Who has locks or asks for some.
+/// The owners that hold or have requested locks, by inode and owner ID.
 #[derive(Default)]
 pub struct LockOwners {
     table: HashMap<(InodeNo, u64), OwnerLocks>,
-    /// The same, by handle.
+    /// The owners that have used each handle.
     handles: HashMap<Fh, BTreeSet<u64>>,
 }
 
@@ -79,7 +78,7 @@ impl LockOwners {
 
     fn end_request(&mut self, ino: InodeNo, owner: u64, fh: Fh, held: bool) {
         if held {
-            // Again, if another handle of the owner was closed meanwhile.
+            // Register again: a close of another handle may have removed the owner meanwhile.
             self.begin_request(ino, owner, fh);
         }
         if let Some(owned) = self.table.get_mut(&(ino, owner)) {
@@ -91,8 +90,8 @@ impl LockOwners {
         }
     }
 
-    /// A lock that its owner was told not to have; false if it would not be
-    /// unlocked with others.
+    /// Records a lock that was granted after its request timed out, so that close releases it.
+    /// Returns false if the owner has no entry, in which case no close would.
     fn adopt(&mut self, ino: InodeNo, owner: u64) -> bool {
         let owned = self.table.get_mut(&(ino, owner));
         owned.map(|owned| owned.may_hold = true).is_some()
@@ -102,7 +101,7 @@ impl LockOwners {
         self.table.contains_key(&(ino, owner))
     }
 
-    /// It has none any more; by which handles it did.
+    /// Removes the owner's entry for `ino`, and returns the handles that it used.
     fn take(&mut self, ino: InodeNo, owner: u64) -> BTreeSet<Fh> {
         let owned = self.table.remove(&(ino, owner)).unwrap_or_default();
         for fh in &owned.handles {
@@ -116,7 +115,8 @@ impl LockOwners {
         owned.handles
     }
 
-    /// All of it, but what is asked for meanwhile.
+    /// Records that the owner has unlocked the whole file.  Its entry stays if requests are in
+    /// flight.
     fn unlocked(&mut self, ino: InodeNo, owner: u64) {
         let owned = self.table.get_mut(&(ino, owner));
         match owned {
@@ -125,7 +125,7 @@ impl LockOwners {
         }
     }
 
-    /// The handle is closed; the owners that had no other.
+    /// Records that `fh` is closed.  Returns the owners that have no other handle left.
     pub(super) fn closed(&mut self, ino: InodeNo, fh: Fh) -> Vec<u64> {
         let owners = self.handles.remove(&fh).unwrap_or_default();
         let mut released = Vec::new();
@@ -143,7 +143,7 @@ impl LockOwners {
 }
 
 impl Ops {
-    /// Whether locks are for all nodes, and the kernel shall ask.
+    /// Whether locks are cluster-wide, so that the kernel must send lock requests.
     pub fn shares_locks(&self) -> bool {
         !self.mount.local_lock
     }
@@ -174,7 +174,7 @@ impl Ops {
             true => Instant::now() + NO_TIMEOUT,
             false => self.deadline(),
         };
-        // Before it is sent: whoever closes from now on unlocks it.
+        // Register the owner before sending, so that any close from now on unlocks.
         state.lock_owners.begin_request(ino, owner, fh);
         let then = Completion::Callback(Box::new(move |ops, response| {
             ops.finish_lock(caller.pid, lock_in, response, reply);
@@ -213,8 +213,8 @@ impl Ops {
             }
             reply(done);
         };
-        // What the last holder did is applied here, to this file and to others;
-        // now all that this kernel keeps from before must go.
+        // This node has applied all that the previous holder wrote, to any file.  The kernel must
+        // drop what it cached before that, and learn the size of this file.
         let (id, deadline) = (response.id, self.deadline());
         let dropped = move |ops: &Ops, done: Result<(), Errno>| match done {
             Ok(()) => ops.sync_size((pid, ino), id, deadline, Box::new(then)),
@@ -223,7 +223,7 @@ impl Ops {
         self.after_all_invalidated(id, deadline, Box::new(dropped));
     }
 
-    /// Behind everything that was written under the lock.
+    /// Unlocks `range`, after the inode's pending writes have been applied.
     pub fn unlock(&self, pid: u32, ino: InodeNo, owner: u64, range: LockRange, reply: Reply<()>) {
         self.end_size_check(pid, ino);
         if !lock(&self.state).lock_owners.has(ino, owner) {
@@ -239,7 +239,7 @@ impl Ops {
         });
     }
 
-    /// An owner closes the file.
+    /// Releases all of an owner's locks on `ino` when it closes the file, then calls `then`.
     pub(super) fn unlock_owner(
         &self,
         ino: InodeNo,
@@ -260,14 +260,14 @@ impl Ops {
         self.after_writes(ino, move |ops| ops.send_unlock(ino, owner, range, then));
     }
 
-    /// When no change of the inode that is under way now is so any more.
+    /// Calls `then` once the inode's current mutations have completed, even those that time out.
     fn after_writes(&self, ino: InodeNo, then: impl FnOnce(&Ops) + Send + 'static) {
         let then: Wake = Box::new(then);
         self.after_pending(ino, None, Box::new(move |ops| ops.after_late(ino, then)));
     }
 
-    /// What the program was told to have failed in time may be on its way to
-    /// raftd: it must not come after what the next holder of a lock writes.
+    /// Calls `then` once raftd has responded to the inode's timed-out mutations.  Such a write may
+    /// still be on its way, and must not land after a write of the next lock holder.
     fn after_late(&self, ino: InodeNo, then: Wake) {
         let mut state = lock(&self.state);
         if state.inflight.has_late(ino) {
@@ -305,7 +305,7 @@ impl Ops {
         });
     }
 
-    /// A lock came after its owner was told EIO.
+    /// Handles a lock granted after its request timed out: unlocks it, unless a close will.
     pub(super) fn on_late_lock(&self, ino: InodeNo, owner: u64) {
         let adopted = lock(&self.state).lock_owners.adopt(ino, owner);
         if !adopted {
@@ -313,7 +313,8 @@ impl Ops {
         }
     }
 
-    /// raftd has lost the owner's locks: its handles are good for nothing.
+    /// Handles the loss of an owner's locks.  Its handles fail with EIO from now on, and raftd gets
+    /// an acknowledgement when no write made under the locks is in flight.
     pub fn on_lock_lost(&self, ino: InodeNo, owner: u64) {
         let mut state = lock(&self.state);
         for fh in state.lock_owners.take(ino, owner) {

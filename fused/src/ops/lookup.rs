@@ -24,10 +24,10 @@ use common::fs::{check_name, Attr, FsError, InodeNo, ReqId};
 use common::msg::FsOp;
 use std::time::{Duration, Instant};
 
-/// A name that others change again and again is asked for so often.
+/// How often a lookup is repeated when remote changes keep overtaking it.
 const LOOKUP_TRIES: u32 = 8;
 
-/// A name and what it means; `attr.ino` 0 means that there is none.
+/// The reply to LOOKUP and to the requests that create a name.
 pub struct EntryOut {
     pub attr: Attr,
     pub attr_ttl: Duration,
@@ -38,7 +38,7 @@ pub(super) fn is_dot(name: &[u8]) -> bool {
     name == b"." || name == b".."
 }
 
-/// From where each of these names was, and on from there.
+/// Appends the components `below` to each lost name.  Each result is a directory and a path in it.
 fn candidate_paths(
     lost: Vec<(InodeNo, Vec<u8>)>,
     below: &[Vec<u8>],
@@ -47,14 +47,14 @@ fn candidate_paths(
     lost.into_iter().map(path).collect()
 }
 
-/// A LOOKUP in a directory that has lost names, or one above it has.
+/// A failed LOOKUP in a directory that the kernel may have reached through a stale dentry.
 struct StaleLookup {
     caller: Caller,
     parent: InodeNo,
     name: Vec<u8>,
-    /// Where it may be by now, each a directory and the names from there on.
+    /// The paths still to try, each as a starting directory and components.
     candidates: Vec<(InodeNo, Vec<Vec<u8>>)>,
-    /// The call is tried again.
+    /// The kernel is already retrying the system call.
     is_retry: bool,
     tries: u32,
     deadline: Instant,
@@ -92,8 +92,9 @@ impl Ops {
         self.request_lookup(caller, (parent, name.to_vec()), pin, LOOKUP_TRIES, reply);
     }
 
-    /// What the name means, asked again if others have changed it meanwhile:
-    /// the kernel shall not open by what was already so when it asked.
+    /// Looks `name` up in raftd, and repeats that up to `tries` times if a remote change overtakes
+    /// the response.  With `pin`, used after ESTALE, the lookup has a read barrier and pins the
+    /// inode.
     fn request_lookup(
         &self,
         caller: Caller,
@@ -117,8 +118,8 @@ impl Ops {
             if pin {
                 state.estale.end_lookup(caller.pid, now);
             }
-            // It was told ESTALE in there already, and came back by no name; of a
-            // thread without a number that is not known.
+            // A thread that returns to a directory after ESTALE did not reach it by name: it is the
+            // working directory or an open one.  For pid 0 this cannot be known, so assume it.
             let is_cwd = caller.pid == 0 || state.estale.has_failed_in(caller.pid, parent, now);
             let (at, below) = match response.result {
                 Err(FsError::Stale | FsError::NotFound) if !is_cwd => state
@@ -140,7 +141,7 @@ impl Ops {
                     let mut entry = ops.entry_out(parent, &name, attr, index);
                     lock(&ops.state).note_attr_reply(caller.pid, entry.attr.ino, index);
                     if pin {
-                        // For this call alone.
+                        // The pinned result is valid for this system call only.
                         entry.entry_ttl = Duration::ZERO;
                     }
                     reply(Ok(entry));
@@ -163,7 +164,8 @@ impl Ops {
                 }
                 Err(e) => {
                     let e = match e {
-                        // Removed by this mount, whose kernel knows that.
+                        // This mount removed the directory, so the kernel has no stale dentry for
+                        // it.
                         FsError::Stale => FsError::NotFound,
                         e => e,
                     };
@@ -177,17 +179,16 @@ impl Ops {
         });
     }
 
-    /// The kernel may have come to the directory, which is gone or elsewhere, by
-    /// a name that it has lost.  ESTALE makes the kernel look again; but not for
-    /// mkdir(2) and others, which fail with it.  So it is only for what is there
-    /// by that name now: else there was no such name, or the program works in
-    /// the directory.
+    /// Chooses between ESTALE and ENOENT for `lost`.  ESTALE makes the kernel walk the path again,
+    /// but mkdir(2) and other calls fail with it.  So it is returned only if the name exists at a
+    /// path by which the kernel may have come.
     fn walk_lost_names(&self, mut lost: StaleLookup) {
         let Some((dir, names)) = lost.candidates.pop() else {
             return self.fail_stale_lookup(lost, FsError::NotFound);
         };
         let (cred, deadline) = (lost.caller.cred, lost.deadline);
-        // In one state: others may put one directory after another in its place.
+        // One request resolves all components, since a remote rename could come between two
+        // lookups.
         let op = FsOp::Walk {
             dir,
             names: names.clone(),
@@ -196,12 +197,13 @@ impl Ops {
             match response.result {
                 Ok(_) => ops.fail_stale_lookup(lost, FsError::Stale),
                 Err(FsError::Stale) if lost.tries > 0 => {
-                    // Gone as well, and its place taken.
+                    // The starting directory is gone too: try the names that it has lost.
                     let above = lock(&ops.state)
                         .stale_dentries
                         .names_of(dir, Instant::now());
                     match above.is_empty() && !lost.is_retry {
-                        // What it was called is known no more: once the kernel walks anew.
+                        // Its former names are forgotten, so let the kernel walk the path once
+                        // more.
                         true => ops.fail_stale_lookup(lost, FsError::Stale),
                         false => {
                             lost.tries -= 1;
@@ -228,8 +230,8 @@ impl Ops {
         self.drop_negative_dentry(lost.parent, &lost.name);
     }
 
-    /// That there is no such name the kernel keeps, and with it the directory: if
-    /// another node has removed that, until memory is short.
+    /// Invalidates the negative dentry `name` if its directory has been removed.  Otherwise the
+    /// dentry keeps that directory alive until the kernel runs short of memory.
     fn drop_negative_dentry(&self, parent: InodeNo, name: &[u8]) {
         let state = lock(&self.state);
         let orphan = state.inodes.is_orphan(parent);
@@ -239,7 +241,7 @@ impl Ops {
         }
     }
 
-    /// Keeps what a LOOKUP of the thread holds, until it has had its try.
+    /// Records the pin that a lookup took for thread `pid`, and releases it when the retry is over.
     fn pin_inode(&self, pid: u32, ino: InodeNo) {
         let mut state = lock(&self.state);
         let pin = state.inflight.next_id();
@@ -275,7 +277,7 @@ impl Ops {
         }
     }
 
-    /// An entry for the kernel, counted as looked up.
+    /// Builds the reply for a name that resolved to `attr` as of `index`, and counts the lookup.
     pub(super) fn entry_out(
         &self,
         parent: InodeNo,

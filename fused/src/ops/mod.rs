@@ -12,26 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the kernel asks for, as requests to raftd and answers back.  fused
-//! only.  The one place where an errno is chosen; it knows neither the FUSE
-//! library nor any path.
+//! The file system operations: each kernel request becomes requests to raftd and one reply.  This
+//! module chooses the errno, and knows nothing of fuser.
 //!
-//! A request is answered by whoever has the answer: the thread that read it,
-//! the one that reads raftd, a reader of backing files, or the timer when its
-//! time is over.  The state is locked for bookkeeping only, never while one
-//! of them talks to the kernel or to raftd.
-//!
-//! ```text
-//!  WRITE read --> pending --Accepted--> answered --Rep--> applied
-//!                    |                     |
-//!                    +--Rep: error         +--Rep: error, or time over -->
-//!                       or time over:         error kept on the handle for
-//!                       answered with it      the next write, fsync, close
-//! ```
-//!
-//! A small write does not wait for Accepted: it goes over the control lane, as
-//! everything does that could depend on it, and raftd keeps the order of a
-//! lane.  So does a large one of an inode that has small ones under way.
+//! `Ops` is shared by all threads, and the files of this directory add its methods.  Operations are
+//! asynchronous: the reply is sent by whichever thread has the result, be it a device reader, a
+//! reader of raftd or of backing files, a notifier, or the timer.  `State` is locked only for
+//! bookkeeping, never during a write to the kernel or to raftd.
 
 mod atime;
 mod attrs;
@@ -89,38 +76,38 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use std::time::Instant;
 
-/// An answer to the kernel.
+/// A callback that sends the reply to the kernel.
 pub type Reply<T> = Box<dyn FnOnce(Result<T, Errno>) + Send>;
 
 pub type DataReply = Box<dyn FnOnce(Result<&[u8], Errno>) + Send>;
 
-/// Who asks: in whose rights, and the thread that waits for the answer.
+/// The credentials and thread ID of a request.
 #[derive(Clone, Copy)]
 pub struct Caller {
     pub cred: Cred,
     pub pid: u32,
 }
 
-/// Attributes, and how long the kernel may keep them.
+/// Attributes, and how long the kernel may cache them.
 pub struct AttrOut {
     pub attr: Attr,
     pub ttl: Duration,
 }
 
-/// What raftd said, or that it did not in time.
+/// raftd's response to a request, or an error such as a timeout.  It is valid as of `index`.
 pub struct Response<'a> {
     id: ReqId,
     deadline: Instant,
     index: u64,
     result: Result<FsRep, FsError>,
-    /// What the change has made of the directories it was in.
+    /// The new attributes of the directories that the operation changed.
     dirs: Vec<Attr>,
     fd: Option<OwnedFd>,
     data: &'a [u8],
 }
 
 impl Response<'_> {
-    /// What raftd has said before it was asked.
+    /// A GETATTR response made from cached attributes.
     pub(super) fn cached(deadline: Instant, index: u64, attr: Attr) -> Self {
         Response {
             id: ReqId(0),
@@ -146,23 +133,21 @@ impl Response<'_> {
     }
 }
 
-/// What is done with an answer of raftd.
 pub type OnResponse = Box<dyn FnOnce(&Ops, Response<'_>) + Send>;
 
-/// What is done with an answer that was held back; or it was for too long.
+/// The continuation of a deferred reply.  It gets EIO if the deadline passes first.
 pub type OnResume = Box<dyn FnOnce(&Ops, Result<(), Errno>) + Send>;
 
-/// What happens with the answer of a request.
+/// What to do when an entry of the in-flight table completes.
 pub enum Completion {
     Callback(OnResponse),
     Write(Box<PendingWrite>),
     Setattr(Box<PendingSetattr>),
-    /// The answer is known and waits until the kernel has dropped what it
-    /// makes stale.
+    /// Not a request to raftd, but a reply that waits for `resume_reply` or its deadline.
     Deferred(OnResume),
 }
 
-/// Where to read.
+/// Where a READ or WRITE starts.
 #[derive(Clone, Copy)]
 pub struct FilePos {
     pub ino: InodeNo,
@@ -170,45 +155,43 @@ pub struct FilePos {
     pub offset: u64,
 }
 
-/// What is done when changes under way are over.
+/// A callback that waits for pending mutations.
 pub type Wake = Box<dyn FnOnce(&Ops) + Send>;
 
 struct State {
     cache_mode: CacheMode,
-    /// Nothing may be kept that others could change.
+    /// The `strict` mount option: nothing is cached.
     strict: bool,
     inodes: Inodes<Wake>,
     handles: Handles,
     dir_streams: DirStreams,
     dir_cache: DirCache,
-    /// The last entry by which this mount may have cut some file.
+    /// The index of this mount's last SETATTR, which may have truncated a file.
     resized_index: u64,
     inflight: Inflight,
     changes: RecentChanges,
     stale_dentries: StaleDentries,
-    /// How often raftd has told that others have taken a name away.
+    /// How many remote removals of a name raftd has reported.
     lost_name_count: u64,
-    /// Who must not overtake changes whose time is over, but which may still
-    /// happen.
+    /// Callbacks that wait for an inode's timed-out mutations, which may still be applied.
     late_waiters: HashMap<InodeNo, Vec<Wake>>,
     estale: EstaleRetries,
     threads: ThreadTable,
-    /// Inodes with pages that are old, and stay until nobody looks; and the answers
-    /// that wait for that.
+    /// Inodes whose page invalidation is postponed (size.rs), and the replies that wait for it.
     stale_page_waiters: BTreeMap<InodeNo, Vec<ReqId>>,
     name_cache: NameCache,
     quorum: bool,
-    /// Little room is left somewhere.
+    /// Space or a quota is nearly used up, so a write waits for raftd before it is acknowledged.
     low_space: bool,
     statfs: Option<Statfs>,
-    /// Bytes of the pending writes that went over the control lane.
+    /// The total `control_cost` of the pending writes on the control channel.
     control_bytes: u64,
     root_attr: Option<Attr>,
     lock_owners: LockOwners,
     lock_waiters: LockWaiters,
     parent_pins: ParentPins,
-    /// Files that were opened when they were made: for which thread, and what closes
-    /// them if it does not want that.
+    /// Files opened by MKNOD on OpenBSD: the creating thread, the handle, and the ID of its
+    /// timeout.
     preopened: HashMap<InodeNo, (u32, Fh, ReqId)>,
 }
 
@@ -218,25 +201,24 @@ pub struct Ops {
     bulk: Arc<RaftdChannel>,
     state: Mutex<State>,
     timer: Condvar,
-    /// Somebody waits for a lock.
+    /// Wakes the thread that polls for signals.
     lock_wait_began: Condvar,
-    /// Where it is seen who asks, if it can be.
+    /// Access to /proc, where it exists.
     processes: Option<Processes>,
     pub reads: ReadQueue,
     pub invalidations: Invalidations,
-    /// The kernel can drop all names at once.
+    /// The kernel supports FUSE_NOTIFY_INC_EPOCH, which invalidates all names at once.
     can_inc_epoch: AtomicBool,
-    /// And forgets inodes that it does not use.
+    /// The kernel supports FUSE_NOTIFY_PRUNE, which evicts unused inodes.
     can_prune: AtomicBool,
-    /// Device readers that wait for room for a WRITE.
+    /// The number of device readers that are blocked in `throttle_write`.
     blocked_readers: AtomicUsize,
-    /// How many there are.
+    /// The number of threads that read the device.
     pub device_readers: usize,
 }
 
 impl Ops {
-    /// `cap` is how many backing files may be open, `readers` how many threads
-    /// read the device.
+    /// `backing_max` limits the number of open backing files.
     pub fn new(
         mount: Mount,
         control: Arc<RaftdChannel>,
@@ -289,8 +271,7 @@ impl Ops {
         })
     }
 
-    /// The kernel has said in its INIT what it can; until then it was told
-    /// nothing that could be kept.
+    /// Sets the cache mode during INIT, before anything can have been cached.
     pub fn set_cache_mode(&self, cache_mode: CacheMode) {
         lock(&self.state).cache_mode = cache_mode;
     }
@@ -300,8 +281,7 @@ impl Ops {
     }
 }
 
-/// Starts the timer: no request waits longer than its time, whatever raftd
-/// does.  And who hears of the process for lookups, if there is one.
+/// Starts the timer thread and, if there is a lookup process, the thread that reads from it.
 pub fn start(ops: &Arc<Ops>) {
     let lookups = lock(&ops.state).parent_pins.lookups();
     if let Some(lookups) = lookups {

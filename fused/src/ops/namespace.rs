@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Names: looking them up, making them, taking them away, listing them.  fused
-//! only.
+//! The operations that create, remove and rename directory entries.
 
 use super::errno::errno;
 use super::lookup::EntryOut;
@@ -33,7 +32,7 @@ const RENAME_NOREPLACE: u32 = 1;
 const RENAME_EXCHANGE: u32 = 2;
 
 impl Ops {
-    /// MKNOD, MKDIR, SYMLINK, LINK: `op` makes the name.
+    /// Sends `op`, a MKNOD, MKDIR, SYMLINK or LINK that creates `name`, and replies with the entry.
     fn make_entry(
         &self,
         caller: Caller,
@@ -59,7 +58,8 @@ impl Ops {
         });
     }
 
-    /// A name that this mount has made, which has left the directories so.
+    /// Updates the caches after `op` has created a name, and builds the reply.  `dirs` has the new
+    /// attributes of the directory, as of `index`.
     fn finish_entry(
         &self,
         op: &FsOp,
@@ -74,7 +74,7 @@ impl Ops {
         drop(state);
         let mut entry = self.entry_out(parent, name, attr, index);
         if !counted {
-            // OpenBSD's kernel looks at nothing in the answer to a LINK.
+            // OpenBSD ignores the reply to LINK, so it does not count as a lookup.
             self.forget(entry.attr.ino, 1);
         }
         if let Some(inode) = lock(&self.state).inodes.get(entry.attr.ino) {
@@ -84,13 +84,13 @@ impl Ops {
             }
         }
         if linked {
-            // Linux takes these without a look at what it was notified of.
+            // Linux accepts these attributes even if the inode was invalidated meanwhile.
             entry.attr_ttl = Duration::ZERO;
         }
         entry
     }
 
-    /// `mode` with its type and, as everywhere, beside the umask.
+    /// Creates a node.  `mode` includes the file type; raftd applies the umask.
     pub fn mknod(
         &self,
         caller: Caller,
@@ -100,7 +100,7 @@ impl Ops {
         rdev: u32,
         reply: Reply<EntryOut>,
     ) {
-        // OpenBSD's kernel makes a file so, and opens it next.
+        // OpenBSD creates regular files with MKNOD and then sends OPEN.  Do both in one request.
         if mode & S_IFMT == S_IFREG && lock(&self.state).cache_mode == CacheMode::Fused {
             let (pid, flags) = (caller.pid, libc::O_RDWR | libc::O_EXCL);
             let then = move |ops: &Ops, made: Result<(EntryOut, OpenOut), Errno>| {
@@ -206,7 +206,7 @@ impl Ops {
                         state.estale.end(pid);
                         let keep_cache = state.may_keep_cache(attr);
                         let opened = state.open_handle(ino, flags);
-                        // Attributes set while it is new are awaited at close.
+                        // The creator's SETATTRs get early replies, and its close waits for them.
                         state.handles.set_creator(opened.fh, pid);
                         state.inodes.get_or_new(ino).active().created_by = Some(opened.fh);
                         OpenOut {
@@ -223,7 +223,7 @@ impl Ops {
                             if done.is_err() {
                                 ops.release(opened.fh);
                                 ops.forget(ino, 1);
-                                // It is there, and the kernel is told that it failed.
+                                // The file exists, although the kernel gets an error.
                                 ops.invalidate_name(parent, &name, None);
                                 ops.invalidate_inode(parent, Some(0));
                             }
@@ -252,7 +252,7 @@ impl Ops {
         self.remove_entry(caller, FsOp::Rmdir { parent, name }, reply);
     }
 
-    /// `flags` are those of renameat2(2).
+    /// Renames an entry.  `flags` are those of renameat2(2).
     #[allow(clippy::too_many_arguments)]
     pub fn rename(
         &self,
@@ -282,7 +282,7 @@ impl Ops {
         self.remove_entry(caller, op, reply);
     }
 
-    /// The same for one that takes names away.
+    /// Sends `op`, an UNLINK, RMDIR or RENAME, and updates the caches if it succeeds.
     fn remove_entry(&self, caller: Caller, op: FsOp, reply: Reply<()>) {
         let (done, pid) = (op.clone(), caller.pid);
         let dirs = match &op {
@@ -302,7 +302,8 @@ impl Ops {
             }
             let result = response.result.map(drop);
             reply(result.map_err(|e| match (e, &done) {
-                // unlink(2) there, where the kernel does not look at the type.
+                // OpenBSD leaves the type check to the file system, and its unlink(2) returns
+                // EPERM.
                 (FsError::IsDir, FsOp::Unlink { .. }) if ops.cache_mode() == CacheMode::Fused => {
                     Errno::EPERM
                 }

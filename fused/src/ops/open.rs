@@ -28,18 +28,18 @@ use nix::errno::Errno;
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
-/// Who makes a file on OpenBSD opens it by then, or wanted no more than the name.
+/// How long a file that MKNOD has opened waits for OpenBSD's OPEN before it is closed again.
 const PREOPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How a file was opened.
+/// The reply to OPEN.
 #[derive(Clone, Copy)]
 pub struct OpenOut {
     pub fh: Fh,
-    /// The kernel's pages are still right.
+    /// The kernel's cached pages are still valid.
     pub keep_cache: bool,
-    /// Past the kernel's pages.
+    /// I/O bypasses the page cache.
     pub direct: bool,
-    /// There is never anything to flush at close.
+    /// The kernel need not send FLUSH at close.
     pub no_flush: bool,
 }
 
@@ -47,9 +47,9 @@ impl State {
     pub(super) fn open_handle(&mut self, ino: InodeNo, flags: i32) -> OpenOut {
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let sync = flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.strict;
-        // The kernel's own idea of the end of the file is not good enough.  Nor
-        // for O_DIRECT, where it even cuts the file there when a write fails;
-        // nor where others have just changed it.
+        // Use direct I/O where the kernel's file size may be stale and would do harm: for appends,
+        // after a remote change, and with O_DIRECT, where Linux truncates to that size if a write
+        // fails.
         let inode = self.inodes.get_or_new(ino);
         let uncacheable = inode.kernel_cache.is_uncacheable();
         let direct = flags & (libc::O_APPEND | O_DIRECT) != 0 || self.strict || uncacheable;
@@ -63,8 +63,8 @@ impl State {
         }
     }
 
-    /// The pages are kept if they are of the contents that are opened now, and none of
-    /// them old.
+    /// Records the data version being opened.  Returns whether the cached pages are of that
+    /// version.
     pub(super) fn may_keep_cache(&mut self, attr: &Attr) -> bool {
         let version = Some(attr.data_version);
         let inode = self.inodes.get_or_new(attr.ino);
@@ -95,7 +95,7 @@ impl Ops {
         });
     }
 
-    /// The thread has made the file, which is open by `fh`, and is about to open it.
+    /// Keeps `fh`, with which thread `pid` has just created `ino`, for the OPEN that should follow.
     pub(super) fn keep_preopened(&self, pid: u32, ino: InodeNo, fh: Fh) {
         let mut state = lock(&self.state);
         let until = Instant::now() + PREOPEN_TIMEOUT;
@@ -106,7 +106,7 @@ impl Ops {
         state.preopened.insert(ino, (pid, fh, id));
     }
 
-    /// By that handle, which goes.
+    /// Serves an OPEN without asking raftd, if `keep_preopened` has a handle for this thread.
     fn take_preopened(&self, pid: u32, ino: InodeNo, flags: i32) -> Option<OpenOut> {
         let mut state = lock(&self.state);
         let (creator, preopened, id) = *state.preopened.get(&ino)?;
@@ -116,8 +116,7 @@ impl Ops {
         state.preopened.remove(&ino);
         let opened = state.open_handle(ino, flags);
         state.handles.close(preopened);
-        // That kernel says nothing of the close of one that only reads, which could wait
-        // for attributes.
+        // OpenBSD sends no FLUSH for a read-only handle, so its close could not wait for a SETATTR.
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
         if writes {
             state.handles.set_creator(opened.fh, pid);
@@ -131,6 +130,8 @@ impl Ops {
         })
     }
 
+    /// Handles raftd's response to OPEN: checks for stale dentries, creates the handle, and replies
+    /// once the kernel's cache is up to date.  `held` says that a lookup has pinned the inode.
     fn finish_open(
         &self,
         (pid, held): (u32, bool),
@@ -146,8 +147,8 @@ impl Ops {
         };
         let (id, index, deadline) = (response.id, response.index, response.deadline);
         let mut state = lock(&self.state);
-        // OpenBSD's kernel has no operations for a FIFO or a device on such a mount:
-        // it would read and write here, and what is written would be gone.
+        // OpenBSD does not implement FIFOs and devices on FUSE.  It would send their reads and
+        // writes here, and the data would be lost.
         if state.cache_mode == CacheMode::Fused && !attr.is_file() && !attr.is_dir() {
             drop(state);
             self.release_inode(ino);
@@ -166,7 +167,7 @@ impl Ops {
         let opened = state.open_handle(ino, flags);
         let mut opened = OpenOut {
             keep_cache,
-            // A close may have to unlock.
+            // With cluster-wide locks, any close may have to unlock.
             no_flush: opened.no_flush && self.mount.local_lock,
             ..opened
         };
@@ -192,7 +193,7 @@ impl Ops {
             }
             reply(done.map(|()| opened));
         };
-        // By other descriptors pages may be filled, so that notifications come.
+        // Other handles may be filling the page cache, which causes invalidations (see size.rs).
         let active = state.inodes.if_active(ino);
         let is_shared = active.is_some_and(|active| active.opens > 1);
         drop(state);
@@ -202,9 +203,9 @@ impl Ops {
         }
     }
 
-    /// The kernel may have decided on this OPEN by a name which the inode, or a
-    /// directory on the way, has lost.  It is told ESTALE, looks the name up again
-    /// and tries once more; so not before it has dropped the old name.
+    /// Fails an OPEN that may have followed a stale dentry of `lost`, which is `ino` or an
+    /// ancestor. ESTALE makes the kernel walk the path again, so the reply waits until that dentry
+    /// is dropped.
     fn fail_stale_open(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -224,7 +225,7 @@ impl Ops {
         self.release_inode(ino);
     }
 
-    /// Of the file that was opened, whichever one the kernel names with it.
+    /// Closes `fh`: releases its locks and raftd's reference to the inode.
     pub fn release(&self, fh: Fh) {
         let mut state = lock(&self.state);
         let Some(ino) = state.handles.get(fh).map(|handle| handle.ino) else {

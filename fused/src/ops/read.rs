@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! READ.
+//! READ.  Data comes from the readahead buffer, from the backing file, or else from raftd.  A pool
+//! of threads reads backing files, so that the device readers never wait for a disk.
 
 use super::errno::errno;
 use super::request::unexpected_response;
@@ -31,27 +32,26 @@ use std::sync::{Arc, Condvar, Mutex};
 
 const THREADS: usize = 4;
 
-/// A READ of a backing file.
 pub struct BackingRead {
     pub ino: InodeNo,
     pub offset: u64,
-    /// What was asked for.
+    /// The number of bytes that the kernel asked for.
     pub size: u32,
-    /// AHEAD is read, for this round.
+    /// If set, `READAHEAD_SIZE` bytes are read to fill the readahead buffer.
     pub fill: Option<FillId>,
     pub backing: Arc<Backing>,
-    /// The kernel keeps the answer in the pages of the mount.
+    /// The kernel keeps the reply in the mount's page cache.
     pub buffered: bool,
-    /// Changes were under way when it came.
+    /// The inode had pending mutations when the read began.
     pub had_pending: bool,
-    /// It came up short before.
+    /// This is the second attempt, after a short read.
     pub is_retry: bool,
-    /// Those that were asked for this read.
+    /// Checksums that were fetched for this read.
     pub checksums: Option<Checksums>,
     pub reply: DataReply,
 }
 
-/// Reads that no thread has taken yet.
+/// Reads that wait for a thread of the pool.
 #[derive(Default)]
 pub struct ReadQueue {
     queue: Mutex<VecDeque<BackingRead>>,
@@ -75,7 +75,7 @@ impl ReadQueue {
     }
 }
 
-/// Starts the readers; each has one buffer for all its reads.
+/// Starts the pool.  Each thread reuses one buffer.
 pub fn start(ops: &Arc<Ops>) {
     for _ in 0..THREADS {
         let ops = ops.clone();
@@ -87,7 +87,7 @@ pub fn start(ops: &Arc<Ops>) {
                     Some(_) => READAHEAD_SIZE as usize,
                     None => (read.size as usize).min(IO_MAX),
                 };
-                // Whole blocks have checksums.
+                // Checksums cover whole blocks, so round the range outward.
                 let lead = (read.offset % BLOCK) as usize;
                 let size = (lead + size).next_multiple_of(BLOCK as usize);
                 if buf.len() < size {
@@ -99,13 +99,13 @@ pub fn start(ops: &Arc<Ops>) {
     }
 }
 
-/// As much as was asked for.
+/// The first `want` bytes of `data`, or all of it.
 fn prefix(data: &[u8], want: u32) -> &[u8] {
     data.get(..want as usize).unwrap_or(data)
 }
 
 impl State {
-    /// How to answer a READ.
+    /// Whether a READ uses readahead, which only a mount that caches in fused does.
     fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> ReadPlan {
         match self.cache_mode {
             CacheMode::Kernel => ReadPlan::Bypass,
@@ -116,7 +116,7 @@ impl State {
 }
 
 impl Ops {
-    /// `paged`: for the kernel to keep.
+    /// Handles READ, after overlapping pending writes.  `buffered` is false for direct I/O.
     pub fn read(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
         let FilePos { ino, fh, offset } = at;
         let size = size.min(IO_MAX as u32);
@@ -131,7 +131,7 @@ impl Ops {
         if let Some(inode) = state.inodes.get(ino).filter(|_| buffered) {
             inode.kernel_cache.add_pages(range.end);
         }
-        // The backing file does not have the bytes of pending writes yet.
+        // The backing file does not have the data of pending writes yet.
         let resume = state.inodes.wait_pending(ino, Some(range), resume);
         drop(state);
         if accessed {
@@ -174,7 +174,7 @@ impl Ops {
         self.read_via_raftd(cred, ino, offset, size, fill, reply);
     }
 
-    /// Reads through raftd.
+    /// Asks raftd for `want` bytes.  With `fill` it asks for more, and stores them for readahead.
     fn read_via_raftd(
         &self,
         cred: Cred,
@@ -200,7 +200,8 @@ impl Ops {
         });
     }
 
-    /// A fill has ended; `index` is as of when it was read at least.
+    /// Stores readahead data that is valid as of `index`.  If the read failed or the inode has
+    /// changed since, clears the inode's cache instead.
     fn finish_readahead(
         &self,
         ino: InodeNo,
@@ -218,20 +219,21 @@ impl Ops {
         }
     }
 
-    /// Reads a backing file; called by its own threads.
+    /// Reads from the backing file into `buf`, verifies the checksums and replies.  Runs in the
+    /// pool.
     pub fn read_backing(&self, read: BackingRead, buf: &mut [u8]) {
         let lead = read.offset % BLOCK;
         let begin = read.offset - lead;
         if read.checksums.is_none() && !read.backing.has_checksums(begin, buf.len()) {
             return self.fetch_checksums(read);
         }
-        // A long file would be in memory twice.  After a smaller read the next one may
-        // want the rest of the same pages.
+        // Do not cache a large file twice, in the mount and in the backing file.  After a smaller
+        // read, however, the next one may need the same pages.
         let uncached = read.buffered && read.size as usize == IO_MAX;
         let n = match read.backing.read(buf, begin, uncached) {
             Ok(n) => n,
             Err(e) => {
-                // Another node may have what this disk has lost.
+                // raftd can fetch the data from another node.
                 let point = self.mount.point.display();
                 common::log_warn!(
                     e,
@@ -241,7 +243,7 @@ impl Ops {
             }
         };
         let data = buf.get(..n).unwrap_or(&[]);
-        // These are newer than the READ, and so is the size that has come with them.
+        // Checksums fetched for this read come with a size that is newer than the READ.
         let data = read
             .checksums
             .as_ref()
@@ -256,21 +258,20 @@ impl Ops {
             Verdict::Unknown | Verdict::Mismatch => return self.fall_back_to_raftd(read),
         }
         let data = data.get(lead as usize..).unwrap_or(&[]);
-        // What was read beyond that was for the checksum of its block.
+        // Anything beyond this was read only to verify the last block.
         let limit = read.fill.map_or(read.size, |_| READAHEAD_SIZE);
         let data = prefix(data, limit);
         if let Some(fill_id) = read.fill {
-            // No index: a change that is applied but not yet told of ends the
-            // round when it is.
+            // There is no index.  If the inode has changed, its invalidation will discard the data.
             self.finish_readahead(read.ino, fill_id, read.offset, Ok(data), u64::MAX);
         }
         let wanted = prefix(data, read.size);
         if wanted.len() == read.size as usize {
             return (read.reply)(Ok(wanted));
         }
-        // To the kernel a short read is the end of the file.  If a change
-        // under way may move that, or has by now, wait for it, once; otherwise it is
-        // true, because the file is never shorter than a size that raftd has told.
+        // The kernel takes a short read for the end of the file.  If a pending mutation may have
+        // extended the file, wait for it and retry once.  Otherwise the end is real: the backing
+        // file is never shorter than a size that raftd has reported.
         let mut state = lock(&self.state);
         let active = state.inodes.if_active(read.ino);
         match active
@@ -298,7 +299,7 @@ impl Ops {
         }
     }
 
-    /// raftd reads it.
+    /// Passes a read that could not be verified to raftd, which can repair corrupt blocks.
     fn fall_back_to_raftd(&self, read: BackingRead) {
         let cred = Cred::default();
         self.read_via_raftd(
@@ -311,10 +312,10 @@ impl Ops {
         );
     }
 
-    /// Reads again when there are checksums.
+    /// Fetches the checksums that `read` needs from raftd, then queues it again.
     fn fetch_checksums(&self, mut read: BackingRead) {
         let window = read.offset / BLOCK / CHECKSUM_WINDOW;
-        // One read may need some of the next window.
+        // A read may extend into the next window.
         let (block, count) = (
             window * CHECKSUM_WINDOW,
             CHECKSUM_WINDOW + IO_MAX as u64 / BLOCK + 1,

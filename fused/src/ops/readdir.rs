@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Directory streams.
+//! OPENDIR, READDIR, READDIRPLUS and RELEASEDIR.
 
 use super::errno::errno;
 use super::lookup::is_dot;
@@ -24,33 +24,31 @@ use common::fs::{Cookie, Cred, Dirent, Fh, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep};
 use std::time::Duration;
 
-/// Size of an entry in a READDIR and in a READDIRPLUS reply, before its name.
+/// The size of an entry without its name, in READDIR and in READDIRPLUS.
 const DIRENT_SIZE: usize = 24;
 const DIRENTPLUS_SIZE: usize = 152;
 
-/// What getcwd(3) asks for on OpenBSD, where nobody asks for less.  That kernel
-/// makes its own entries of ours, which are longer by the end of the name; and
-/// of an answer for which it then has no room it loses the memory.
+/// The smallest buffer that OpenBSD uses, that of getcwd(3).  Its kernel converts the entries,
+/// adding a NUL to each name, and leaks the reply's memory if they then do not fit.
 const OPENBSD_DIR_SIZE: u32 = 4096;
 
-/// An entry of a listing; with attributes it counts as a lookup.
+/// A directory entry for the kernel.  One with attributes counts as a lookup.
 pub struct DirentOut {
     pub dirent: Dirent,
     pub attr_ttl: Duration,
     pub entry_ttl: Duration,
 }
 
-/// Entries of a directory; none at its end.
+/// The reply to READDIR.  It has no entries at the end of the stream.
 pub struct ReaddirOut {
     pub entries: Vec<DirentOut>,
-    /// It is not the end of what the kernel may keep.
+    /// The stream ends here, but the kernel must not cache the listing as complete.
     pub partial_end: bool,
 }
 
 impl Ops {
-    /// Answered here: the kernel may keep the listing, since every change of
-    /// it by others invalidates it and its own the kernel sees itself.  Whether
-    /// it may is the answer, with the handle.
+    /// Opens a directory without asking raftd.  Replies with the handle and whether the kernel may
+    /// cache the listing: remote changes invalidate it, and the kernel sees local ones itself.
     pub fn opendir(&self, ino: InodeNo, reply: Reply<(Fh, bool)>) {
         let cacheable = lock(&self.state).kernel_caches_dirs();
         self.after_inode_notified(ino, ReqId(0), self.deadline(), move |ops, done| {
@@ -132,7 +130,7 @@ impl Ops {
                 None => break,
             }
             let mut attr_ttl = Duration::ZERO;
-            // The kernel counts no lookup for these two.
+            // The kernel counts no lookup for "." and "..".
             let attr = dirent.attr.take().filter(|_| plus && !is_dot(&dirent.name));
             if let Some(attr) = attr {
                 state.inodes.looked_up(attr.ino, dir);

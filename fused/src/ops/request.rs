@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Sends requests to raftd.
+//! Sends requests to raftd, defers replies, and enforces the deadlines of both.
 
 use super::errno::errno;
 use super::inflight::InflightRequest;
@@ -26,14 +26,14 @@ use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;
 use std::time::{Duration, Instant};
 
-/// Statfs and the root's attributes are answered from memory after so long:
-/// df(1) and path lookup must not hang with raftd.
+/// After this long, STATFS and the root's GETATTR are answered from memory, so that df(1) and path
+/// lookups do not hang when raftd does.
 pub(super) const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often the end looks whether raftd has answered everything.
+/// How often `drain` checks for requests in flight.
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 
-/// Whether the operation changes the tree, and so needs a quorum.
+/// Whether `op` changes the file system, and so needs a writable mount and a quorum.
 fn is_mutation(op: &FsOp) -> bool {
     let is_exempt = matches!(
         op,
@@ -49,7 +49,7 @@ fn is_mutation(op: &FsOp) -> bool {
     !is_exempt && !op.is_read_only()
 }
 
-/// raftd runs another version of the protocol, or is wrong.
+/// Exits because a response has the wrong type: raftd has a bug or another protocol version.
 pub(super) fn unexpected_response() -> ! {
     fatalx!("raftd: response does not match its request: exiting")
 }
@@ -62,7 +62,7 @@ pub(super) fn attr_of(rep: FsRep) -> Attr {
 }
 
 impl State {
-    /// Why a change need not even be sent.
+    /// The error for a mutation that is not sent, because the mount is read-only or has no quorum.
     pub(super) fn local_refusal(&self, mount: &Mount, op: &FsOp) -> Option<FsError> {
         let refused = is_mutation(op) && (mount.read_only || !self.quorum);
         refused.then_some(FsError::ReadOnly)
@@ -74,7 +74,7 @@ impl Ops {
         Instant::now() + self.mount.timeout
     }
 
-    /// The deadline of what can be answered from memory if `cached`.
+    /// The deadline of a request, shortened if a `cached` result can stand in for the response.
     pub(super) fn fallback_deadline(&self, cached: bool) -> Instant {
         let timeout = self.mount.timeout;
         Instant::now()
@@ -85,7 +85,7 @@ impl Ops {
             }
     }
 
-    /// Sends a request; `then` has its answer in the end.
+    /// Sends `op` to raftd.  `then` is called once, with the response, a refusal or a timeout.
     pub(super) fn request(
         &self,
         cred: Cred,
@@ -113,8 +113,7 @@ impl Ops {
         self.control.send(&FusedToRaftd::Req { id, cred, op });
     }
 
-    /// For requests of which the kernel only wants to know whether they
-    /// succeeded.
+    /// Sends `op` to raftd, and replies with success or the errno.
     pub(super) fn request_status(&self, cred: Cred, op: FsOp, reply: Reply<()>) {
         self.request(cred, op, |_, response| {
             reply(response.result.map(drop).map_err(errno));
@@ -160,7 +159,8 @@ impl Ops {
         self.control.send(&req);
     }
 
-    /// `id` may be 0 for an answer that raftd was not asked for.
+    /// Stores `then` until `resume_reply` is called with the returned ID, or until `deadline`.
+    /// `id` is that of the completed request, or 0 to allocate a new one.
     pub(super) fn defer_reply(
         &self,
         state: &mut State,
@@ -184,7 +184,7 @@ impl Ops {
         id
     }
 
-    /// What an answer was held for has happened.
+    /// Runs the deferred reply `id`, unless it has timed out.
     pub fn resume_reply(&self, id: ReqId) {
         let request = lock(&self.state).inflight.remove(id);
         if let Some(InflightRequest {
@@ -216,8 +216,8 @@ impl Ops {
         }
     }
 
-    /// After the unmount, which has flushed what was mapped: waits until raftd
-    /// has answered everything, for what only the socket has dies with us.
+    /// Waits up to `limit` for all responses.  Called after the unmount, which flushes mapped
+    /// pages: writes that are still queued in fused would be lost at exit.
     pub fn drain(&self, limit: Duration) {
         let until = Instant::now() + limit;
         let mut state = lock(&self.state);

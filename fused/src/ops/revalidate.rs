@@ -12,17 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Changes of what a program has named by a path.  fused only.
+//! Keeps a mutation from acting on the wrong inode because of a stale dentry.
 //!
-//! Linux walks by names that it keeps, and sends the inode to which they led it.
-//! Where others have given one of them a new meaning, at whatever depth, that is
-//! the wrong one: the kernel is told ESTALE, and walks once more, asking for each
-//! name.  OPEN has its barrier and its check in contents.rs; what is made comes
-//! after a LOOKUP which found no such name, and that has had a barrier for its
-//! directory; the rest gets one here, and so does the file that gets another name.
+//! Linux resolves a path from its dentry cache and sends only the resulting inode.  If a remote
+//! rename or unlink has changed any component, fused returns ESTALE, and the kernel walks the path
+//! again with a LOOKUP for each name.  OPEN has its own read barrier and check (open.rs).  Creating
+//! a name follows a failed LOOKUP, which had a barrier.  Other mutations get theirs here.
 //!
-//! A program that works in a directory, or names a file by a descriptor, comes
-//! back to the same inode, and means it.
+//! If the retry arrives at the same inode, the program has named it through its working directory
+//! or a descriptor, and the mutation proceeds.
 
 use super::{AttrOut, Caller, Ops, State};
 use super::{Completion, OnResponse, Response};
@@ -33,25 +31,24 @@ use common::fs::{Cred, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FusedToRaftd};
 use std::time::{Duration, Instant};
 
-/// More directories than this no path has that a program can name.
+/// No path that a program can pass has more components.
 const DEPTH_MAX: usize = 2048;
 
-/// How the kernel has come to what is to be changed.
+/// How the kernel resolved the target of a mutation.
 #[derive(Clone, Copy)]
 pub(super) enum Resolution {
-    /// By a descriptor, or names that it has just asked for.
+    /// Through a descriptor, or through names that have just been checked.
     Verified,
     Cached,
 }
 
 impl State {
-    /// What has lost a name by which the kernel may have come to the inode: that
-    /// one itself or a directory above.
+    /// The nearest of `ino` and its ancestors that has a stale dentry.
     pub(super) fn stale_ancestor(&self, ino: InodeNo) -> Option<InodeNo> {
         self.stale_ancestor_path(ino).map(|(at, _)| at)
     }
 
-    /// The same, with the names that lead down from there to a directory.
+    /// Returns `stale_ancestor(ino)` and the names that lead down from it to directory `ino`.
     pub(super) fn stale_ancestor_path(&self, ino: InodeNo) -> Option<(InodeNo, Vec<Vec<u8>>)> {
         if self.stale_dentries.is_empty() {
             return None;
@@ -69,17 +66,18 @@ impl State {
         Some((at, below))
     }
 
-    /// Whether the kernel shall walk to these once more.
+    /// Whether thread `pid` must get ESTALE, because it may have reached one of `inodes` through a
+    /// stale dentry and has not retried yet.
     fn must_rewalk(&mut self, pid: u32, inodes: &[InodeNo]) -> bool {
         let lost = |ino: &InodeNo| self.stale_ancestor(*ino).is_some();
-        // Of a thread without a number it is not known when it comes back.
+        // The retry of a thread with pid 0 could not be recognized.
         let known = self.cache_mode == CacheMode::Kernel && pid != 0;
         known
             && inodes.iter().any(lost)
             && self.estale.begin_if_unverified(pid, inodes, Instant::now())
     }
 
-    /// Whether a program can have named the inode by a path alone.
+    /// Whether `ino` can only have been named by a path, because it has no open descriptor.
     fn is_named_by_path(&mut self, ino: InodeNo) -> bool {
         let Some(inode) = self.inodes.get(ino).filter(|i| i.opens_are_visible) else {
             return false;
@@ -87,9 +85,9 @@ impl State {
         inode.if_active().is_none_or(|active| active.opens == 0)
     }
 
-    /// Linux fails link(2) by itself for a file without links.  One to which it may have
-    /// just come by its last name has that for the moment: so LINK comes, and is told to walk
-    /// once more.
+    /// Reports one link for a deleted file that the kernel may have just reached through a stale
+    /// dentry.  With no links Linux would fail link(2) itself; this way it sends LINK and gets
+    /// ESTALE.
     pub(super) fn mask_zero_nlink(&mut self, mut known: AttrOut) -> AttrOut {
         let ino = known.attr.ino;
         let is_nameless = known.attr.nlink == 0 && self.is_named_by_path(ino);
@@ -99,7 +97,7 @@ impl State {
         known
     }
 
-    /// For a change of the inode itself, why it is not even sent; or how it is.
+    /// Checks a mutation of `ino` itself.  Returns how to send it, or the error to fail it with.
     pub(super) fn check_path(
         &mut self,
         mount: &Mount,
@@ -128,7 +126,7 @@ impl State {
         cred: Cred,
         op: FsOp,
     ) -> FusedToRaftd {
-        // Of these names are asked for each time.
+        // In these modes the kernel looks up every name each time.
         let uncached = self.strict || self.cache_mode == CacheMode::Fused;
         let seen = self.lost_name_count;
         match resolution {
@@ -139,7 +137,7 @@ impl State {
 }
 
 impl Ops {
-    /// Makes a name in a directory to which the kernel has walked.
+    /// Sends `op`, which creates a name in `parent`, unless the kernel must walk the path again.
     pub(super) fn request_new_entry(
         &self,
         caller: Caller,
@@ -165,7 +163,8 @@ impl Ops {
         });
     }
 
-    /// Changes names in directories to which the kernel has walked.
+    /// Sends `op`, whose targets `inodes` the kernel may have resolved from cached dentries.  Fails
+    /// with `Moved` if one of those is stale.
     pub(super) fn request_by_path(
         &self,
         deadline: Instant,
@@ -185,8 +184,8 @@ impl Ops {
         }
         let again = op.clone();
         let then = move |ops: &Ops, response: Response<'_>| match response.result {
-            // Something has moved: perhaps not on this way.  All that was done before
-            // the program called is known here now.
+            // Some name was removed remotely, perhaps on another path.  All invalidations from
+            // before the call have arrived by now, so check again and send without a barrier.
             Err(FsError::Moved) => {
                 ops.request_by_path(
                     deadline,

@@ -12,8 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! That Linux has the size which a program must see: who looks at it, and when
-//! pages may be dropped.  given.rs has the reasons.  fused only.
+//! Makes sure that Linux has the current file size after an open or a lock, and postpones page
+//! invalidations that would interfere.  state/kernel_cache.rs explains why, and defines size
+//! checks.
 
 use super::errno::errno;
 use super::request::unexpected_response;
@@ -28,7 +29,7 @@ use std::sync::MutexGuard;
 use std::time::Instant;
 
 impl State {
-    /// The thread is answered attributes of the inode, as of `index`.
+    /// Records that thread `pid` is sent the attributes of `ino` as of `index`.
     pub(super) fn note_attr_reply(&mut self, pid: u32, ino: InodeNo, index: u64) {
         let stale = self.changes.inode_changed_since(ino, index);
         let Some(inode) = self
@@ -48,7 +49,8 @@ impl State {
 }
 
 impl Ops {
-    /// A thread asks for something, and waits for the answer.
+    /// Records a synchronous request of thread `pid`, which proves that it has processed its last
+    /// reply.
     pub fn note_request(&self, pid: u32) {
         let mut state = lock(&self.state);
         if let Some((ino, round)) = state.threads.take_confirmed(pid) {
@@ -61,7 +63,7 @@ impl Ops {
         }
     }
 
-    /// The thread unlocks or closes the inode.
+    /// Ends the thread's size check of `ino`, because it writes, unlocks or closes the file.
     pub fn end_size_check(&self, pid: u32, ino: InodeNo) {
         let mut state = lock(&self.state);
         if state.threads.end_size_check(pid, ino) {
@@ -77,7 +79,7 @@ impl Ops {
         }
     }
 
-    /// A notification of the inode has returned.
+    /// Records that the kernel has processed an invalidation of `ino`.
     pub fn notified(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         let now = state.threads.tick();
@@ -88,7 +90,7 @@ impl Ops {
         }
     }
 
-    /// Pages from there on are old: they go as soon as nobody looks.
+    /// Invalidates the pages of `ino` from offset `from`: now, or when the running size checks end.
     pub(super) fn invalidate_pages(&self, state: &mut State, ino: InodeNo, from: u64) {
         let now = Instant::now();
         let inode = state.inodes.get(ino);
@@ -106,7 +108,7 @@ impl Ops {
 
     fn drop_stale_pages(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
-        // A kernel that has forgotten the inode has no pages of it.
+        // If the kernel has forgotten the inode, it has no pages to drop.
         if let Some(inode) = state
             .inodes
             .get(ino)
@@ -122,8 +124,8 @@ impl Ops {
         deferred.into_iter().for_each(|id| self.resume_reply(id));
     }
 
-    /// Gives the answer when the kernel has dropped all that is old of the
-    /// inode, also pages that wait for somebody.
+    /// Calls `then` once the kernel has dropped all that is stale of `ino`, including postponed
+    /// pages.
     pub(super) fn after_stale_pages(
         &self,
         ino: InodeNo,
@@ -143,8 +145,7 @@ impl Ops {
         state.stale_page_waiters.entry(ino).or_default().push(id);
     }
 
-    /// Gives the answer when the kernel has dropped all that is old now, of
-    /// whatever inode or name.
+    /// Calls `then` once the kernel has dropped all inodes, pages and names that are stale now.
     pub(super) fn after_all_invalidated(&self, id: ReqId, deadline: Instant, then: OnResume) {
         let stale = lock(&self.state)
             .stale_page_waiters
@@ -171,10 +172,10 @@ impl Ops {
         self.after_stale_pages(ino, id, deadline, Box::new(next));
     }
 
-    /// Gives the answer to a thread that has opened or locked the inode.  What it
-    /// reads through the pages ends where the kernel knows the end to be.  That
-    /// asks before; but a write(2) of another program makes it drop the answer.
-    /// So it is told, if it may know of a smaller size.
+    /// Calls `then` once the kernel's size of `ino`, which thread `pid` has opened or locked, is at
+    /// least the real size.  Buffered reads stop at the kernel's size.  The kernel refreshes it
+    /// first, but discards the reply if another program writes meanwhile, so a larger size is
+    /// pushed.
     pub(super) fn sync_size(
         &self,
         (pid, ino): (u32, InodeNo),
@@ -207,14 +208,12 @@ impl Ops {
                 return ops.begin_size_check((pid, ino), id, deadline, then);
             }
             if grown {
-                // What was written to a mapping of the last page must be in the file
-                // before that is told to end there.
+                // Write back a dirty mapping of the last page before the end of the file moves.
                 ops.drop_cached_inode(&mut state, ino, Some(min_size.saturating_sub(1)));
             }
             drop(state);
-            // Who changes the attributes holds the inode until the kernel has taken
-            // the answer, which may have an older size, also a larger one.  To ask
-            // for a name in it waits for that.
+            // A running SETATTR holds the inode lock until the kernel has applied its reply, which
+            // may have an outdated size.  Invalidating a name below the inode waits for that lock.
             ops.invalidations.push_entry(ino, NO_NAME, None);
             ops.after_queues_notified(id, deadline, move |ops, done| match done {
                 Ok(()) if grown => ops.push_eof((pid, ino), id, deadline, then),
@@ -224,7 +223,7 @@ impl Ops {
         });
     }
 
-    /// As of which index the file has which size and last byte.
+    /// Asks raftd for the end of the file.  `then` gets the index, the size and the last byte.
     fn request_eof(
         &self,
         ino: InodeNo,
@@ -265,16 +264,15 @@ impl Ops {
         });
     }
 
-    /// The kernel is answered that the file ends there.
+    /// Records that a short read tells the kernel that the file ends at `end`.
     pub fn note_short_read(&self, ino: InodeNo, end: u64) {
         if let Some(inode) = lock(&self.state).inodes.get(ino) {
             inode.kernel_cache.lower_min_size(end);
         }
     }
 
-    /// Gives the answer to a thread that has opened or locked the inode, and may
-    /// then look at its size: no notification is under way then, and those of
-    /// old pages do not come before it has.
+    /// Begins a size check for thread `pid`, which has opened or locked `ino`, and calls `then`
+    /// once no invalidation of the inode is in progress.
     pub(super) fn begin_size_check(
         &self,
         (pid, ino): (u32, InodeNo),

@@ -12,11 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! FALLOCATE and LSEEK: room taken, holes made and holes found.  fused only.
+//! FALLOCATE and LSEEK: reserving space, making holes and finding them.
 //!
-//! A FALLOCATE is a change under way like a SETATTR of the size: reads of what
-//! it touches wait for it.  The kernel drops its own pages of a range of zeros
-//! when it has the answer.
+//! A FALLOCATE is a pending mutation, so reads of its range wait for it.  The kernel drops its own
+//! pages of a zeroed range when it gets the reply.
 
 use super::errno::{errno, error_reply};
 use super::request::{attr_of, unexpected_response};
@@ -28,14 +27,14 @@ use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;
 use std::time::Instant;
 
-/// As the protocol has them, on all systems.
+/// The values of the FUSE protocol, which are the same on every system.
 const FALLOC_KEEP_SIZE: i32 = 0x01;
 const FALLOC_PUNCH_HOLE: i32 = 0x02;
 const FALLOC_ZERO_RANGE: i32 = 0x10;
 const SEEK_DATA: i32 = 3;
 const SEEK_HOLE: i32 = 4;
 
-/// What the mode of fallocate(2) means; a hole beyond the end is none.
+/// Parses the mode of fallocate(2) into the action and the KEEP_SIZE flag, which punching requires.
 fn parse_mode(mode: i32) -> Option<(FallocateMode, bool)> {
     let keep_size = mode & FALLOC_KEEP_SIZE != 0;
     let how = match mode & !FALLOC_KEEP_SIZE {
@@ -47,7 +46,7 @@ fn parse_mode(mode: i32) -> Option<(FallocateMode, bool)> {
     Some((how, keep_size))
 }
 
-/// The range of bytes, if a file can have them.
+/// Checks the mode and the range of a FALLOCATE.
 fn validate(mode: i32, offset: u64, len: u64, kill_priv: KillPriv) -> Result<Fallocate, Errno> {
     let (how, keep_size) = parse_mode(mode).ok_or(Errno::EOPNOTSUPP)?;
     if len == 0 {
@@ -89,7 +88,7 @@ impl Ops {
         }
     }
 
-    /// What cannot fit is not begun.
+    /// Starts an allocation that takes several log entries, unless it exceeds the free space.
     fn allocate_if_fits(
         &self,
         cred: Cred,
@@ -116,7 +115,8 @@ impl Ops {
         });
     }
 
-    /// A long range is reserved piece by piece; an error leaves what was before.
+    /// Sends a FALLOCATE.  A long reservation goes in pieces; if one fails, the earlier ones
+    /// remain.
     fn allocate(&self, cred: Cred, ino: InodeNo, fh: Fh, mut what: Fallocate, reply: Reply<()>) {
         let (offset, mut rest) = (what.offset, None);
         if what.how != FallocateMode::Punch && what.len > RESERVE_MAX {
@@ -137,7 +137,7 @@ impl Ops {
             drop(state);
             return reply(Err(errno(e)));
         }
-        // When it has the answer the kernel knows of a file so long.
+        // The kernel extends its file size to this when it gets the reply.
         let end = match what.keep_size {
             true => 0,
             false => what.offset + what.len,
@@ -156,14 +156,14 @@ impl Ops {
         let inode = state.inodes.get_or_new(ino);
         inode.clear_cache(true);
         inode.kernel_cache.local_change(Instant::now());
-        // Up to the end of all, since the end of the file may move.
+        // The range is open-ended, because the end of the file may move.
         inode.active().pending.begin(id, offset..u64::MAX);
         let channel = self.channel_for(&state, ino);
         drop(state);
         channel.send(&FusedToRaftd::Req { id, cred, op });
     }
 
-    /// A FALLOCATE is applied, or never will be.
+    /// Handles the response to one FALLOCATE request, or its timeout.
     fn finish_fallocate(
         &self,
         ino: InodeNo,
@@ -197,7 +197,7 @@ impl Ops {
         reply(Ok(()));
     }
 
-    /// For whence SEEK_DATA and SEEK_HOLE; the others the kernel knows itself.
+    /// Handles SEEK_DATA and SEEK_HOLE.  The kernel does other seeks itself.
     pub fn lseek(&self, cred: Cred, ino: InodeNo, offset: i64, whence: i32, reply: Reply<i64>) {
         let hole = match whence {
             SEEK_DATA => false,

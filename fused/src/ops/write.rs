@@ -12,7 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! WRITE, FLUSH and FSYNC.
+//! WRITE, FLUSH and FSYNC, and waiting for pending mutations.
+//!
+//! ```text
+//! WRITE --> pending --Accepted--> acknowledged --response--> applied
+//!              |                       |
+//!              +-- error or timeout:   +-- error or timeout: stored in the handle
+//!                  returned                for the next write, fsync or close
+//! ```
+//!
+//! A small write does not wait for `Accepted`.  It uses the control channel, like every request
+//! that could depend on it, and raftd keeps the order within a channel.  For that reason a large
+//! write also uses the control channel while its inode has pending writes there.
 
 use super::errno::{errno, error_reply};
 use super::request::unexpected_response;
@@ -32,21 +43,20 @@ use std::sync::atomic::Ordering;
 use std::sync::MutexGuard;
 use std::time::Instant;
 
-/// So much may be answered at once and not be applied; beyond, the answer
-/// waits for raftd.
+/// Small writes are acknowledged at once while the pending ones cost at most this many bytes.
 const UNAPPLIED_MAX: u64 = 1 << 20;
 
 pub struct WriteIn<'a> {
     pub at: FilePos,
     pub data: &'a [u8],
-    /// O_APPEND, O_SYNC, O_DSYNC, O_DIRECT.
+    /// The open flags, of which O_APPEND, O_SYNC, O_DSYNC and O_DIRECT matter.
     pub flags: i32,
-    /// From a mapping: handle and caller are the kernel's guess.
+    /// Writeback of a mapping, for which the kernel only guesses the handle and the caller.
     pub mapped: bool,
     pub kill_priv: KillPriv,
 }
 
-/// A WRITE under way; `reply` is gone once the kernel has it.
+/// A WRITE in flight.  `reply` is None once the kernel has been answered.
 pub struct PendingWrite {
     ino: InodeNo,
     fh: Option<Fh>,
@@ -55,28 +65,27 @@ pub struct PendingWrite {
     append: bool,
     direct: bool,
     pub(super) sync: bool,
-    /// Went over the control lane.
+    /// It was sent on the control channel.
     on_control: bool,
     pub(super) reply: Option<Reply<u32>>,
 }
 
 impl PendingWrite {
-    /// Of which inode, and how far, as the kernel has it.
+    /// The inode, and the end of the written range as the kernel sees it.
     pub(super) fn inode_and_end(&self) -> (InodeNo, u64) {
         (self.ino, self.offset.saturating_add(u64::from(self.len)))
     }
 }
 
-/// Each one alone takes raftd a while, and others may wait for all of them.
+/// What a write counts toward `UNAPPLIED_MAX`: its length, and raftd's overhead for each write.
 fn control_cost(len: u32) -> u64 {
     u64::from(len) + 1024
 }
 
 impl State {
-    /// Whether the kernel is answered only when the write is applied.  From a
-    /// mapping nobody waits for the answer; and if that is an error, the kernel
-    /// tells all that call msync(2) or fsync(2), by whatever descriptor.  And
-    /// where nobody has the file open to write, nobody could be told later.
+    /// Whether the reply must wait until the write is applied.  Besides O_SYNC, this holds for
+    /// writeback of a mapping, where no program waits and the kernel passes an error on to msync(2)
+    /// and fsync(2), and for a file with no open handle that could report an error later.
     fn is_sync(&self, write: &WriteIn<'_>) -> bool {
         let requested = write.flags & (libc::O_SYNC | libc::O_DSYNC) != 0;
         let handle = self.handles.get(write.at.fh);
@@ -90,8 +99,8 @@ impl State {
         self.handles.take_error(fh)
     }
 
-    /// Linux asks at each close of a copy of the descriptor, and so for a program
-    /// that was started from this one and knows nothing of the file.
+    /// The write error to report at FLUSH.  On Linux it is not cleared: every close of a duplicated
+    /// descriptor sends FLUSH, also in a child process that would ignore the error.
     fn close_error(&mut self, fh: Fh) -> Option<FsError> {
         match self.cache_mode {
             CacheMode::Kernel => self.handles.error(fh),
@@ -125,7 +134,7 @@ impl Ops {
             sync: state.is_sync(&write),
         };
         let failed = match write.mapped {
-            // Its handle is any that can write.
+            // Writeback uses an arbitrary writable handle, whose errors are not its own.
             true => None,
             false => {
                 let is_o_direct = write.flags & O_DIRECT != 0;
@@ -140,8 +149,8 @@ impl Ops {
         self.send_write(state, cred, (op, write), deadline, reply);
     }
 
-    /// What a mapping holds and the tree will not must not be shown, nor written
-    /// back with the rest of its page some day.
+    /// Fails a write that was never sent.  If it came from a mapping, also drops the pages, so that
+    /// the rejected data is neither read nor written back later.
     fn fail_write(&self, write: &WriteIn<'_>, e: FsError, reply: Reply<u32>) {
         if write.mapped {
             let ino = write.at.ino;
@@ -222,7 +231,8 @@ impl Ops {
         }
     }
 
-    /// Notes what the kernel, told of an error, may do next.
+    /// Called when a WRITE fails.  If it would have extended the file, records the truncation with
+    /// which Linux may try to undo it (see `Handles::expect_rollback`).
     pub fn expect_rollback(&self, at: FilePos, len: u64, flags: i32, pid: u32, error: Errno) {
         let mut state = lock(&self.state);
         let kernel_size = state.kernel_size(at.ino);
@@ -242,8 +252,8 @@ impl Ops {
         }
     }
 
-    /// Of the changes of an inode whose time is over some may still be on their
-    /// way in the bulk lane, and nothing that comes later may overtake them.
+    /// The channel for a mutation of `ino`.  A write that has timed out may still be queued on the
+    /// bulk channel, and later mutations must not overtake it.
     pub(super) fn channel_for(&self, state: &State, ino: InodeNo) -> &RaftdChannel {
         match state.inflight.has_late(ino) {
             true => &self.bulk,
@@ -251,8 +261,8 @@ impl Ops {
         }
     }
 
-    /// Holds a WRITE back while too much waits for raftd; but the last reader
-    /// of the device always goes on, so that everything else is served.
+    /// Blocks while too much data is queued for raftd, and returns false at `deadline`.  The last
+    /// free device reader never blocks, so that other requests are still served.
     fn throttle_write(&self, deadline: Instant) -> bool {
         if self.bulk.has_capacity() {
             return true;
@@ -263,7 +273,7 @@ impl Ops {
         room
     }
 
-    /// A WRITE is applied, or never will be.
+    /// Handles the final response to a WRITE, or its timeout.
     pub(super) fn finish_write(&self, write: PendingWrite, response: Response<'_>) {
         debug_assert!(!write.sync || write.reply.is_some(), "acked early");
         let ino = write.ino;
@@ -289,7 +299,7 @@ impl Ops {
         let suid_cleared = inode.record_unsent(&attr, response.index);
         inode.grow(write.offset.saturating_add(u64::from(write.len)));
         inode.kernel_cache.local_change(Instant::now());
-        // Pages that were filled by another way before these bytes were there.
+        // A direct write bypasses the pages that other handles have cached, which are now stale.
         let from = offset.min(write.offset);
         let has_pages = write.direct && inode.kernel_cache.has_pages(from);
         state.inodes.drop_if_unused(ino);
@@ -308,8 +318,8 @@ impl Ops {
         };
         let len = write.len;
         match stale_pages && write.direct {
-            // A write through the pages holds them locked: dropping them has
-            // to wait for its answer, not the other way round.
+            // A buffered write keeps its pages locked until the reply, so it cannot wait for their
+            // invalidation.
             false => reply(Ok(len)),
             true => self.after_inode_notified(ino, response.id, response.deadline, move |_, _| {
                 reply(Ok(len));
@@ -317,8 +327,9 @@ impl Ops {
         }
     }
 
-    /// A change of an inode has failed.  If the kernel has had its answer, the
-    /// handle keeps the error, and what the kernel believes is wrong.
+    /// Handles a failed mutation of `ino`: invalidates the inode, runs the `ready` waiters, and
+    /// sends the error to `reply`.  If the kernel has been answered already, the handle stores the
+    /// error.
     pub(super) fn fail_mutation(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -343,7 +354,8 @@ impl Ops {
         }
     }
 
-    /// Waits.
+    /// Calls `wake` once the inode's pending mutations that overlap `range` (None: all) are
+    /// complete.
     pub(super) fn after_pending(&self, ino: InodeNo, range: Option<Range<u64>>, wake: Wake) {
         let waits = lock(&self.state).inodes.wait_pending(ino, range, wake);
         match waits {
@@ -352,14 +364,16 @@ impl Ops {
         }
     }
 
-    /// raftd lets wait what nobody waits for: somebody does now.
+    /// Tells raftd that a request now waits for the inode's mutations, which it may otherwise
+    /// delay.
     pub(super) fn expedite(&self, ino: InodeNo) {
         self.request(Cred::default(), FsOp::WaitPending { ino }, |_, _| ());
     }
 
-    /// Answered when no change that this mount made to the inode is under way
-    /// any more, or all counts as agreed; unless the handle cannot have made one, and
-    /// `owner` has no lock of it.
+    /// Handles FLUSH, which every close(2) sends: releases the locks of `owner` and reports write
+    /// errors.  It waits for the inode's pending mutations, unless the handle cannot have made any,
+    /// `async close` is set, or raftd vouches for them under a
+    /// delegation.
     pub fn flush(
         &self,
         Caller { cred, pid }: Caller,
@@ -390,7 +404,7 @@ impl Ops {
         if !pending {
             return self.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
         }
-        // raftd lets wait what nobody waits for.
+        // Without this request raftd may delay the pending writes.
         self.request(cred, FsOp::Close { ino }, move |ops, response| {
             if matches!(response.result, Ok(FsRep::Speculative)) {
                 let failed = lock(&ops.state).close_error(fh);

@@ -12,11 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Extended attributes.  fused only.
+//! Extended attributes.
 //!
-//! Linux asks for one before the first write to a file, for capabilities to
-//! drop, and for two before it lets anybody but the owner at one, for ACLs.
-//! Most have none: then the newest attributes say so, and nobody is asked.
+//! Linux reads one before the first write to a file (capabilities), and two before a user other
+//! than the owner accesses it (ACLs).  Most files have none, as a flag in their attributes says;
+//! fused then replies without asking raftd.
 
 use super::errno::errno;
 use super::request::unexpected_response;
@@ -40,7 +40,7 @@ fn how(flags: i32) -> Option<XattrMode> {
     }
 }
 
-/// As much as the caller has room for; 0 asks how much that must be.
+/// Returns `data`, or ERANGE if it exceeds `size`.  A `size` of 0 asks for the length only.
 fn fit(data: &[u8], size: u32) -> Result<&[u8], Errno> {
     match size == 0 || data.len() <= size as usize {
         true => Ok(data),
@@ -48,7 +48,7 @@ fn fit(data: &[u8], size: u32) -> Result<&[u8], Errno> {
     }
 }
 
-/// Whether the names of attributes that only root sees are hidden.
+/// Filters a NUL-separated list of attribute names: only root sees the `trusted` namespace.
 fn visible_names(list: &[u8], cred: Cred) -> Vec<u8> {
     let names = list.split_inclusive(|&b| b == 0);
     let hidden = |name: &[u8]| {
@@ -63,14 +63,15 @@ fn visible_names(list: &[u8], cred: Cred) -> Vec<u8> {
 }
 
 impl State {
-    /// Whether there are any is not known any more.
+    /// Marks it as unknown whether `ino` has extended attributes.
     pub(super) fn forget_xattrs(&mut self, ino: InodeNo) {
         if let Some(inode) = self.inodes.get(ino) {
             inode.has_xattrs = None;
         }
     }
 
-    /// This mount has set or removed one, with `index`.
+    /// Updates the caches after a local change of an extended attribute at `index`.  Returns
+    /// whether it cleared a set-ID bit that the kernel still caches.
     fn xattr_changed(&mut self, attr: &Attr, index: u64) -> bool {
         let stale = self.changes.inode_changed_since(attr.ino, index);
         let suid_cleared = self.inodes.get(attr.ino).is_some_and(|inode| {
@@ -83,8 +84,7 @@ impl State {
 }
 
 impl Ops {
-    /// Whether the newest attributes say that there are no extended ones; a
-    /// strict mount has them asked for each time.
+    /// Whether `ino` is known to have no extended attributes.  Always false on a `strict` mount.
     fn has_no_xattrs(&self, ino: InodeNo) -> bool {
         let mut state = lock(&self.state);
         let inode = state.inodes.get(ino);
@@ -138,7 +138,7 @@ impl Ops {
         );
     }
 
-    /// `flags` are those of setxattr(2); a position only other systems know.
+    /// Handles SETXATTR.  `flags` are those of setxattr(2).  `position` is for macOS and must be 0.
     #[allow(clippy::too_many_arguments)]
     pub fn setxattr(
         &self,
@@ -172,10 +172,10 @@ impl Ops {
         }
     }
 
-    /// An access ACL takes away the set-group-ID bit if who sets it is not in
-    /// the group.  The log knows one group of his, and so is told the one that
-    /// counts; and it leaves directories alone, whose bit is taken here, after
-    /// that: nobody could abuse it meanwhile.
+    /// Sets an access ACL, which clears the set-group-ID bit unless the caller is in the file's
+    /// `group`.  A log entry carries one group ID, so the file's is sent if the caller has it.
+    /// raftd does not clear the bit of a directory; a SETATTR follows for that, and the gap is
+    /// harmless.
     fn set_access_acl(
         &self,
         mut caller: Caller,

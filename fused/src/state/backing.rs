@@ -12,14 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The backing files that raftd passes at open, and the threads that read
-//! them, so that whoever reads the device never waits for a disk.  fused
-//! only; never opens a path.
+//! Backing files, which raftd passes at open, and their block checksums.
 //!
-//! Each block is held against the checksum that raftd has of it.  If they do not agree
-//! raftd reads it: it knows whether the file has changed or the disk, and then gets the
-//! block from another node.  For that the kernel is not given the files to read by itself,
-//! as FUSE passthrough has it.
+//! fused verifies each block that it reads.  After a mismatch it reads through raftd, which can
+//! tell a concurrent write from corruption, and repairs the latter from another node.  FUSE
+//! passthrough is not used because it would skip this check.
 
 use crate::util::lock;
 use common::checksum;
@@ -35,22 +32,22 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Windows that are kept of one file: 1 MiB, for 1 GiB of it.
+/// The number of checksum windows cached per file: 1 MiB of checksums for 1 GiB of data.
 const WINDOWS_MAX: usize = 64;
 
-/// Checksums of some blocks, as raftd had them once.
+/// A snapshot of the checksums of consecutive blocks.
 #[derive(Clone)]
 pub struct Checksums {
     first_block: u64,
     values: Vec<u32>,
-    /// Of the inode then.  The backing file may have more, which is not agreed on.
+    /// The file size at the snapshot.  The backing file may hold uncommitted data beyond it.
     size: u64,
-    /// It has changed since, and may be longer than the backing file is yet.
+    /// The inode has changed since, and may now be longer than the backing file.
     is_stale: bool,
 }
 
 impl Checksums {
-    /// Those of `count` blocks from that one on; what is missing nobody knows.
+    /// The checksums of `count` blocks from block `first`.  Missing values become `UNKNOWN`.
     pub fn new(first: u64, count: u64, (size, mut checksums): (u64, Vec<u32>)) -> Checksums {
         checksums.resize(count as usize, UNKNOWN);
         Checksums {
@@ -61,20 +58,19 @@ impl Checksums {
         }
     }
 
-    /// As much of these bytes as the file had.
+    /// Cuts `bytes`, read at `offset`, off at the file size of the snapshot.
     pub fn clamp<'a>(&self, offset: u64, bytes: &'a [u8]) -> &'a [u8] {
         let len = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
         bytes.get(..len).unwrap_or(bytes)
     }
 
-    /// None unless all of these are there.
+    /// The checksums of `count` blocks from block `first`, or None if some are out of range.
     fn slice(&self, first: u64, count: u64) -> Option<&[u32]> {
         let skip = usize::try_from(first.checked_sub(self.first_block)?).ok()?;
         self.values.get(skip..skip.checked_add(count as usize)?)
     }
 
-    /// Whether these bytes, which begin with a block, are what was written, if so much was
-    /// wanted.
+    /// Verifies `bytes`, the result of reading `wanted` bytes at the block-aligned `offset`.
     pub fn verify(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
         let count = wanted.div_ceil(BLOCK as usize) as u64;
         let Some(known) = self.slice(offset / BLOCK, count) else {
@@ -93,27 +89,26 @@ impl Checksums {
     }
 }
 
-/// What they say of bytes.
+/// The result of verifying data against checksums.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Valid,
-    /// Or changed since; raftd can tell.
+    /// The data is corrupt or has changed since the snapshot.  Only raftd can tell which.
     Mismatch,
-    /// These blocks are not among them.
+    /// The snapshot does not cover the data.
     Unknown,
 }
 
 pub struct Backing {
     file: File,
-    /// By the numbers of windows of CHECKSUM_WINDOW blocks; those of the first blocks come
-    /// with the file.
+    /// The cached windows of `CHECKSUM_WINDOW` blocks, by window number.
     checksums: Mutex<BTreeMap<u64, Checksums>>,
-    /// Counts `changed`, under the lock of the former.
+    /// Counts calls of `invalidate`.  Changed only with `checksums` locked.
     changes: AtomicU64,
 }
 
 impl Backing {
-    /// With its size and the checksums of its first blocks, if they have come.
+    /// `first` is the file size and the checksums of the first blocks, if raftd has sent them.
     pub fn new(fd: OwnedFd, first: Option<(u64, Vec<u32>)>) -> Arc<Self> {
         let backing = Backing {
             file: File::from(fd),
@@ -126,8 +121,8 @@ impl Backing {
         Arc::new(backing)
     }
 
-    /// The inode may end there now, though the backing file still has what was behind;
-    /// or go on, though that does not yet.
+    /// Records a change from offset `from` on.  The inode may now end there while the backing file
+    /// still has old data, or be longer than the backing file.
     pub fn invalidate(&self, from: u64) {
         let mut known = lock(&self.checksums);
         self.changes.fetch_add(1, Ordering::Relaxed);
@@ -141,7 +136,7 @@ impl Backing {
         self.changes.load(Ordering::Relaxed)
     }
 
-    /// They were asked for after so many changes.
+    /// Caches a window, unless the file has changed since `self.changes()` returned `changes`.
     pub fn cache_checksums(&self, window: u64, checksums: Checksums, changes: u64) {
         let mut known = lock(&self.checksums);
         if changes != self.changes() {
@@ -153,7 +148,7 @@ impl Backing {
         known.insert(window, checksums);
     }
 
-    /// By the checksums at hand, of which those that do not fit are dropped.
+    /// Verifies `bytes` against the cached window, and drops that window unless they are valid.
     pub fn verify(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
         let window = offset / BLOCK / CHECKSUM_WINDOW;
         let mut known = lock(&self.checksums);
@@ -166,7 +161,7 @@ impl Backing {
         verdict
     }
 
-    /// Whether there are checksums at hand for so many bytes, which begin with a block.
+    /// Whether checksums are cached for `len` bytes at the block-aligned `offset`.
     pub fn has_checksums(&self, offset: u64, len: usize) -> bool {
         let (first, count) = (offset / BLOCK, (len as u64).div_ceil(BLOCK));
         let known = lock(&self.checksums);
@@ -174,7 +169,8 @@ impl Backing {
         checksums.is_some_and(|checksums| checksums.slice(first, count).is_some())
     }
 
-    /// Fills `buf` as far as the file goes.  `uncached`: the kernel need not keep it.
+    /// Reads until `buf` is full or the file ends.  `uncached` asks the kernel not to cache the
+    /// data.
     pub fn read(&self, buf: &mut [u8], offset: u64, uncached: bool) -> io::Result<usize> {
         let file = &self.file;
         let mut n = 0;

@@ -12,12 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Recent changes.
+//! The changes that requests in flight may have missed.  A response older than a change can reach
+//! the kernel after the invalidation, which found nothing to drop.  So it must not be cached.
 
 use common::fs::{InodeNo, ReqId};
 use std::collections::{HashMap, VecDeque};
 
-/// More than so many changes are remembered as "everything".
+/// Beyond this many changes, everything is treated as changed.
 const CHANGES_MAX: usize = 65536;
 
 enum Key {
@@ -25,7 +26,7 @@ enum Key {
     Name(InodeNo, Vec<u8>),
 }
 
-/// The index of a change, and the first request that was sent after it.
+/// The index of a change, and the ID of the first request sent after it was reported.
 #[derive(Clone, Copy)]
 struct Change {
     index: u64,
@@ -33,21 +34,18 @@ struct Change {
 }
 
 impl Change {
-    /// A change never takes the place of a later one.
+    /// A change at `index`, or at the index of `known` if that is later.
     fn or_later(known: Option<&Change>, index: u64, next: ReqId) -> Change {
         let index = known.map_or(index, |c| c.index.max(index));
         Change { index, next }
     }
 }
 
-/// What has changed while requests are in flight.  A reply that is older than
-/// the last change of its inode or name may reach the kernel after the
-/// notification, which then found nothing to drop: so it must not be cached.
 #[derive(Default)]
 pub struct RecentChanges {
-    /// Everything has changed with this index.
+    /// Every inode and name counts as changed at this index.
     all_index: u64,
-    /// The highest of all that were told.
+    /// The highest index recorded.
     highest: u64,
     inodes: HashMap<InodeNo, Change>,
     names: HashMap<InodeNo, HashMap<Vec<u8>, Change>>,
@@ -85,8 +83,8 @@ impl RecentChanges {
         }
     }
 
-    /// Every request before `oldest` is answered: forget what only they had
-    /// to know.
+    /// Forgets the changes that were reported before request `oldest`, the oldest in flight, was
+    /// sent.
     pub fn prune(&mut self, oldest: ReqId) {
         while self.order.front().is_some_and(|(next, _)| *next <= oldest) {
             let Some((next, key)) = self.order.pop_front() else {
@@ -115,13 +113,11 @@ impl RecentChanges {
         }
     }
 
-    /// Whether the inode has changed since `index`.
     pub fn inode_changed_since(&self, ino: InodeNo, index: u64) -> bool {
         let at = self.inodes.get(&ino).map_or(0, |c| c.index);
         index < at.max(self.all_index)
     }
 
-    /// Whether the name has come to mean something else since `index`.
     pub fn name_changed_since(&self, parent: InodeNo, name: &[u8], index: u64) -> bool {
         let names = self.names.get(&parent);
         let at = names.and_then(|n| n.get(name)).map_or(0, |c| c.index);
@@ -149,8 +145,7 @@ mod tests {
         assert!(!changes.name_changed_since(A, b"y", 0));
         assert!(!changes.name_changed_since(B, b"x", 0));
 
-        // Requests from before the second change, and from before both of
-        // A's, are in flight.
+        // Requests sent before the later changes are still in flight.
         changes.record_inode(A, 20, ReqId(9));
         changes.prune(ReqId(5));
         assert!(changes.inode_changed_since(A, 19) && changes.name_changed_since(A, b"x", 10));

@@ -12,40 +12,40 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Directories that this mount works in.  fused only; pure bookkeeping.
+//! The attributes of the directories that this mount has recently changed.
 //!
-//! Linux drops the attributes of one with each name that it makes or takes away, and
-//! asks for them before the next: raftd has told them by then.
+//! Linux drops a directory's attributes whenever it adds or removes a name, and asks for them
+//! before the next change.  raftd's response already has them, so that GETATTR is served from here.
 
 use common::fs::{Attr, InodeNo};
 use common::msg::FsOp;
 use std::collections::HashMap;
 
-/// More than programs work in at a time.
+/// The limit on cached directories; more than programs usually change at a time.
 const DIRS_MAX: usize = 256;
 
 #[derive(Default)]
 pub struct DirCache {
-    /// As the last change has left them, and by which entry.
+    /// The attributes after the last local change, and its index.
     attrs: HashMap<InodeNo, (Attr, u64)>,
     writers: HashMap<InodeNo, LastWriter>,
     changes: u64,
 }
 
-/// The thread that has made the last change, which may not have run since it was answered.
+/// The thread that last changed a directory.  It may not have processed its reply yet.
 #[derive(Default)]
 struct LastWriter {
     pid: u32,
-    /// Of that change, among all.
+    /// The sequence number of the change.
     number: u64,
-    /// What it has made, until somebody is shown that.
+    /// The directory's version after the change, until a GETATTR has returned it.
     version: Option<u64>,
-    /// Others ask as well, and may be just as slow to take an older answer.
+    /// Other threads read the attributes too, and may be as slow to process an older reply.
     is_shared: bool,
 }
 
 impl DirCache {
-    /// This mount has done `op`, which has left these as they are, by that entry.
+    /// Records that the local `op` was applied at `index`, and left the directories as in `dirs`.
     pub fn update(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
         match op {
             FsOp::Create { parent, .. }
@@ -54,7 +54,7 @@ impl DirCache {
             | FsOp::Symlink { parent, .. }
             | FsOp::Link { parent, .. }
             | FsOp::Unlink { parent, .. } => self.forget(*parent),
-            // An rmdir or a rename may have changed any of them.
+            // An rmdir or a rename may have changed any cached directory.
             _ => self.attrs.clear(),
         }
         if self.attrs.len() >= DIRS_MAX {
@@ -64,10 +64,10 @@ impl DirCache {
         self.attrs.extend(known);
     }
 
-    /// That thread is going to be told of its change, which has left these as they are.
+    /// Records that thread `pid` is about to get the reply to its change of `dirs`.
     pub fn record_writer(&mut self, pid: u32, dirs: &[Attr]) {
         if self.writers.len() >= DIRS_MAX {
-            // Not those that were answered just now.  A change has two directories at most.
+            // Keep the most recent writers.  One change adds at most two entries.
             let old = self.changes.saturating_sub(DIRS_MAX as u64 / 4);
             self.writers.retain(|_, writer| writer.number > old);
         }
@@ -79,9 +79,9 @@ impl DirCache {
         }
     }
 
-    /// Whether Linux must drop what it keeps before that thread is shown these.  By itself it
-    /// does so only when who has changed them runs again; and it does not keep an answer
-    /// that another one has overtaken, so that the next stat(2) would go back in time.
+    /// Whether the directory must be invalidated before `attr` is sent to thread `pid`.  Linux
+    /// drops its cached attributes only when the writer runs again, and does not cache a reply that
+    /// another has overtaken.  Without the invalidation, the next stat(2) could go back in time.
     pub fn overtakes_writer(&mut self, pid: u32, attr: &Attr) -> bool {
         let Some(writer) = self.writers.get_mut(&attr.ino) else {
             return false;
@@ -92,7 +92,7 @@ impl DirCache {
         first.is_some() && std::mem::replace(&mut writer.is_shared, is_other)
     }
 
-    /// Its attributes, and as of which entry they are.
+    /// The cached attributes of a directory, and their index.
     pub fn get(&self, ino: InodeNo) -> Option<(Attr, u64)> {
         self.attrs.get(&ino).cloned()
     }

@@ -12,28 +12,24 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What is above the directories in use, which the kernel of OpenBSD must not
-//! lose.  It resolves ".." by itself, by the number of the directory in which it
-//! has found this one.  If it has reclaimed that vnode meanwhile, as it does at
-//! any time while others look at many files, it makes a new one of no type, says
-//! EIO and leaves it locked: whoever comes by later hangs, and soon the machine.
+//! Pins the parents of the directories in use, to avoid a hang in OpenBSD's kernel.
 //!
-//! But it always asks for the attributes of a directory first, whether it may be
-//! searched.  That answer waits until dfsd's process for lookups (src/lookup.rs)
-//! has the parent open, for then its vnode stays.  The names on the way there are
-//! numbers of inodes, so that it does not matter who has renamed or removed what:
+//! That kernel resolves ".." itself, by the inode number of the directory in which it found the
+//! child.  If it has reclaimed that vnode meanwhile, it creates one without a type, returns EIO and
+//! leaves it locked, which soon hangs the machine.  But it first sends a GETATTR for the child, to
+//! check search permission.  fused defers that reply until dfsd's lookup process (src/lookup.rs)
+//! has opened the parent, which keeps its vnode alive.  The paths that it sends to that process
+//! consist of inode numbers, so that renames and removals do not affect them:
 //!
 //! ```text
-//!   way  = [name *("/" name)] "\n"      from the root of the mount; empty: itself
-//!   name = %x01 inode in decimal        only for root, and only while it is asked
-//!   done = "\n"                         the answer, in the order of the ways
+//! path = [name *("/" name)] "\n"    relative to the root of the mount; empty: the root
+//! name = %x01 decimal-inode         resolves only for uid 0, while the path is outstanding
+//! done = "\n"                       one acknowledgement for each path, in order
 //! ```
 //!
-//! The kernel locks a directory while it asks, so the process must not come to one
-//! before those above it are open: they are asked for first, and one by one.
-//!
-//! A directory that was moved is looked up in the same way: the kernel learns by
-//! nothing else that it has another parent now.
+//! The kernel keeps a directory locked during a request, so ancestors are opened first, one by one.
+//! A moved directory is opened in the same way, since only a lookup tells the kernel its new
+//! parent.
 
 use common::fs::{InodeNo, ReqId};
 use std::collections::{HashMap, VecDeque};
@@ -41,48 +37,48 @@ use std::fs::File;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-/// So many directories are open for sure, and for so long: the process has a few more,
-/// and closes them when it has not been asked for twice that time.
+/// How many directories the lookup process is sure to keep open, and for how long.  It really keeps
+/// a few more, and closes them after being idle for twice that time.
 const OPEN_MAX: usize = 48;
 const OPEN_FOR: Duration = Duration::from_millis(500);
 
-/// The longest way down; the kernel takes 1023 bytes.
+/// The longest path to send, in bytes.  The kernel accepts 1023.
 const PATH_LEN_MAX: usize = 1000;
 
-/// So many ways the socket has room for.
+/// How many outstanding paths fit in the socket buffer.
 const SENT_MAX: usize = 100;
 const MARK: u8 = 1;
 
 #[derive(Default)]
 struct Dir {
-    /// Where the kernel has found it last.
+    /// The directory in which the kernel last found this one.
     parent: InodeNo,
-    /// How many others have this one as `up`.
+    /// The number of entries that have this one as `parent`.
     children: usize,
-    /// The kernel has not forgotten it.
+    /// The kernel has not forgotten the directory.
     known: bool,
-    /// It is about to ask for the attributes of a new vnode, with the directory above
-    /// locked: that one is not lost, and the process could not come to it.
+    /// The next GETATTR is that of a new vnode.  The kernel then has the parent locked, so the
+    /// parent needs no pin, and the lookup process could not open it.
     new: bool,
 }
 
 #[derive(Default)]
 pub struct ParentPins {
-    /// To the process for lookups; None where the kernel needs none.
+    /// The socket to the lookup process.  None on Linux.
     lookups: Option<File>,
-    /// Its thread, once it has been seen.
+    /// The thread ID of the lookup process, once it has sent a request.
     lookup_thread: Option<u32>,
     dirs: HashMap<InodeNo, Dir>,
-    /// Who waits until these are open.
+    /// Deferred replies, by the directory that must be opened first.
     waiters: HashMap<InodeNo, Vec<ReqId>>,
-    /// The ways that the process has not done, each from below the root.
+    /// The paths that the lookup process has not acknowledged yet, oldest first.
     sent: VecDeque<Vec<InodeNo>>,
-    /// What it has open, the last one at the end.
+    /// The directories that the lookup process has opened, and when; oldest first.
     open: VecDeque<(InodeNo, Instant)>,
 }
 
 impl ParentPins {
-    /// `lookups` does not block.
+    /// `lookups` must be a non-blocking socket.
     pub fn new(lookups: Option<File>) -> ParentPins {
         ParentPins {
             lookups,
@@ -90,12 +86,12 @@ impl ParentPins {
         }
     }
 
-    /// The way to the process.
+    /// A duplicate of the socket to the lookup process.
     pub fn lookups(&self) -> Option<File> {
         self.lookups.as_ref()?.try_clone().ok()
     }
 
-    /// The kernel is told that `ino` is a directory in `parent`.
+    /// Records that the kernel has found directory `ino` in `parent`.
     pub fn set_parent(&mut self, ino: InodeNo, parent: InodeNo) {
         if self.lookups.is_some() && ino != InodeNo::ROOT {
             let dir = self.dirs.entry(ino).or_default();
@@ -109,19 +105,19 @@ impl ParentPins {
         }
     }
 
-    /// Whether the kernel may come back to it by "..", or from it.
+    /// Whether `ino` is a directory that the kernel has not forgotten.
     pub fn is_known(&self, ino: InodeNo) -> bool {
         self.dirs.get(&ino).is_some_and(|dir| dir.known)
     }
 
-    /// Whether the kernel has come there from the root.
+    /// Whether a path from the root to `ino` is recorded.
     pub fn has_path(&self, ino: InodeNo) -> bool {
         let parent = self.dirs.get(&ino).map(|dir| dir.parent);
         ino == InodeNo::ROOT || parent.is_some_and(|parent| parent != InodeNo::default())
     }
 
-    /// Somebody has moved the directory below these, of which the first has a way.  Until
-    /// the kernel has been shown that, it goes up from there to where it was.
+    /// Makes the kernel look up `ino` at its new location, so that ".." leads to the new parent.
+    /// `ancestors` runs from a directory with a recorded path down to that parent.
     pub fn moved(&mut self, ino: InodeNo, ancestors: &[InodeNo], now: Instant) {
         let (Some(first), Some(dir)) = (ancestors.first(), self.dirs.get(&ino)) else {
             return;
@@ -132,15 +128,15 @@ impl ParentPins {
         let before = self.path(dir.parent);
         let mut path = self.path(*first);
         path.extend(ancestors.iter().skip(1));
-        // Who is in there may be about to go up.
+        // A program inside may be about to follow "..", to the old parent or the new one.
         self.keep_open(&before, now);
         self.keep_open(&path, now);
         path.push(ino);
         self.send(path);
     }
 
-    /// The kernel has given up the vnode; if it is `known` all the same, it has looked it up
-    /// once more meanwhile.
+    /// Records a FORGET.  `known` is true if the kernel has looked the directory up again
+    /// meanwhile.
     pub fn forgotten(&mut self, ino: InodeNo, known: bool) {
         if let Some(dir) = self.dirs.get_mut(&ino) {
             (dir.known, dir.new) = (known, true);
@@ -148,8 +144,7 @@ impl ParentPins {
         }
     }
 
-    /// The directory above `ino` if the kernel may have lost it, for a thread that
-    /// can wait.
+    /// Returns the parent of `ino` if it must be pinned before `thread` gets its GETATTR reply.
     pub fn unpinned_parent(&mut self, ino: InodeNo, thread: u32, now: Instant) -> Option<InodeNo> {
         let dir = self.dirs.get_mut(&ino)?;
         if std::mem::take(&mut dir.new) {
@@ -157,7 +152,7 @@ impl ParentPins {
         }
         let parent = dir.parent;
         let is_open = self.is_open(parent, now, OPEN_FOR);
-        // Who looks must not wait for himself.
+        // The lookup process must not wait for itself.
         (ino != InodeNo::ROOT && !is_open && self.lookup_thread != Some(thread)).then_some(parent)
     }
 
@@ -166,14 +161,15 @@ impl ParentPins {
         open.any(|(dir, at)| *dir == ino && now.duration_since(*at) < since)
     }
 
-    /// Has `ino` opened, for `id` to go on when it is.  If that fails the time of `id`
-    /// runs out.
+    /// Asks the lookup process to open `ino`.  `done` then returns the deferred reply `id`; if the
+    /// process fails, that reply times out.
     pub fn pin(&mut self, ino: InodeNo, id: ReqId, now: Instant) {
         self.waiters.entry(ino).or_default().push(id);
         self.keep_open(&self.path(ino), now);
     }
 
-    /// All on the way, the root too, for at least half of the time.
+    /// Has the root and each directory on `path` opened, unless it stays open for half of
+    /// `OPEN_FOR`.
     fn keep_open(&mut self, path: &[InodeNo], now: Instant) {
         for len in 0..=path.len() {
             let path = path.get(..len).unwrap_or(path);
@@ -184,7 +180,7 @@ impl ParentPins {
         }
     }
 
-    /// The process has done the next one.  Who has waited for that.
+    /// Handles an acknowledgement of the lookup process.  Returns the deferred replies to resume.
     pub fn done(&mut self, now: Instant) -> Vec<ReqId> {
         let Some(path) = self.sent.pop_front() else {
             return Vec::new();
@@ -212,12 +208,13 @@ impl ParentPins {
         }
     }
 
-    /// Nobody waits any longer.
+    /// Forgets the replies that wait for `ino`, after a timeout.
     pub fn cancel(&mut self, ino: InodeNo) {
         self.waiters.remove(&ino);
     }
 
-    /// What a name on such a way means, to a thread of root.
+    /// Resolves a numeric name of an outstanding path, and remembers `thread` as the lookup
+    /// process.
     pub fn resolve_numeric(&mut self, name: &[u8], thread: u32) -> Option<InodeNo> {
         let (&MARK, digits) = name.split_first()? else {
             return None;
@@ -230,12 +227,12 @@ impl ParentPins {
         Some(ino)
     }
 
-    /// From below the root to the directory.
+    /// The directories from the root (excluded) down to `ino`.
     fn path(&self, ino: InodeNo) -> Vec<InodeNo> {
         let parent = |at: &InodeNo| self.dirs.get(at).map(|dir| dir.parent);
         let upward = std::iter::successors(Some(ino), parent)
             .take_while(|at| *at != InodeNo::ROOT)
-            // Others may have moved two directories into each other in turn.
+            // Remote renames can leave a cycle in the recorded parents.
             .take(PATH_LEN_MAX);
         let mut path: Vec<_> = upward.collect();
         path.reverse();
@@ -249,7 +246,7 @@ impl ParentPins {
         }
     }
 
-    /// Drops a directory that nobody can come back to, and those above it.
+    /// Removes `ino` if it is forgotten and has no children, and likewise its ancestors.
     fn drop_if_unused(&mut self, mut ino: InodeNo) {
         while let Some(dir) = self.dirs.get(&ino) {
             if dir.known || dir.children > 0 {

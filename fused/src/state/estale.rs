@@ -12,43 +12,42 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Threads whose call the kernel tries once more, because it was told ESTALE.
-//! fused only.
+//! The threads whose system call the kernel is retrying after ESTALE.
 //!
-//! The second ESTALE the program would see.  A name that others replace again
-//! and again could always have moved on between the kernel's LOOKUP and what it
-//! asks of the inode next.  So while a thread is in here its LOOKUPs are made
-//! behind a barrier, and hold what they find: that was the name's meaning while
-//! the program's call was under way, which is all that it may ask for.
+//! The kernel retries only once, and a name that is replaced again and again could be stale on
+//! every attempt.  So during a retry the thread's lookups use a read barrier and pin the inodes
+//! that they find.  Using such an inode is correct, because the name referred to it during the
+//! call.
 
 use common::fs::{InodeNo, ReqId};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// The kernel tries again at once; what it waits for us meanwhile does not count.
+/// How long a thread counts as retrying, excluding the time that its lookups wait for raftd.
 pub const RETRY_WINDOW: Duration = Duration::from_secs(5);
 
-/// More threads than this have no business here at a time.
+/// The limit on the number of threads tracked.
 const RETRIES_MAX: usize = 4096;
 
 struct Retry {
     until: Instant,
-    /// The call has looked a name up since, the last time then.
+    /// When the retry last looked up a name.  None if it has not yet.
     last_lookup: Option<Instant>,
-    /// Each with the hold that keeps it: one from a call before may end any time.
+    /// Pinned inodes, each with the ID of its pin, because pins of earlier calls expire on their
+    /// own.
     pins: Vec<(ReqId, InodeNo)>,
-    /// Directories in which its call failed.
+    /// The inodes for which the call got ESTALE.
     failed_dirs: Vec<InodeNo>,
-    /// Its call failed because something has moved.
+    /// The ESTALE came from `FsError::Moved`.
     moved: bool,
 }
 
-/// By the number of the thread, as the kernel tells it.
+/// The retries, by thread ID.
 #[derive(Default)]
 pub struct EstaleRetries(HashMap<u32, Retry>);
 
 impl EstaleRetries {
-    /// The thread is told ESTALE.  0 is one of whom the kernel cannot tell.
+    /// Records that thread `pid` gets ESTALE.  Thread 0 cannot be identified and is not tracked.
     pub fn begin(&mut self, pid: u32, now: Instant) {
         if self.0.len() >= RETRIES_MAX {
             self.0.retain(|_, retry| retry.until > now);
@@ -66,7 +65,7 @@ impl EstaleRetries {
         }
     }
 
-    /// The thread is told ESTALE by a LOOKUP in this directory.
+    /// Records that thread `pid` gets ESTALE from a LOOKUP in `dir`.
     pub fn begin_from_lookup(&mut self, pid: u32, dir: InodeNo, now: Instant) {
         self.begin(pid, now);
         self.begin_lookup(pid, now);
@@ -75,7 +74,7 @@ impl EstaleRetries {
         }
     }
 
-    /// The thread is told ESTALE because something has moved.
+    /// Records that thread `pid` gets ESTALE because a name on its path may have changed.
     pub fn begin_moved(&mut self, pid: u32, now: Instant) {
         self.begin(pid, now);
         if let Some(retry) = self.0.get_mut(&pid) {
@@ -83,20 +82,21 @@ impl EstaleRetries {
         }
     }
 
-    /// Whether this is the call that follows on that: it must not fail so again.
+    /// Returns true, once, if the thread is retrying after `begin_moved` and must not fail so
+    /// again.
     pub fn take_moved(&mut self, pid: u32, now: Instant) -> bool {
         let retry = self.0.get_mut(&pid).filter(|retry| retry.until > now);
         retry.is_some_and(|retry| std::mem::take(&mut retry.moved))
     }
 
-    /// Whether the call comes to this directory again, so not by a name.
+    /// Whether the thread has already got ESTALE for `dir`, and so has not reached it by a name.
     pub fn has_failed_in(&self, pid: u32, dir: InodeNo, now: Instant) -> bool {
         let retry = self.0.get(&pid).filter(|retry| retry.until > now);
         retry.is_some_and(|retry| retry.failed_dirs.contains(&dir))
     }
 
-    /// Whether the call that the thread tries again has found one of these, or
-    /// has come back to it and so means it.
+    /// Whether the retry has looked up one of `dirs` or has returned to it, so that it is the
+    /// call's real target.
     fn is_intended(&self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
         let retry = self.0.get(&pid).filter(|retry| retry.until > now);
         retry.is_some_and(|retry| {
@@ -106,8 +106,8 @@ impl EstaleRetries {
         })
     }
 
-    /// The kernel may have come to one of these by a name that it has lost.  True
-    /// if the thread shall try again.
+    /// Begins a retry for a thread that may have reached one of `dirs` through a stale dentry.
+    /// Returns false, and does nothing, if the thread's current retry has confirmed the target.
     pub fn begin_if_unverified(&mut self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
         if self.is_intended(pid, dirs, now) {
             return false;
@@ -119,9 +119,9 @@ impl EstaleRetries {
         true
     }
 
-    /// A call for names in these directories has failed because one is gone.
-    /// True if it shall be tried again; not if that was found by this call, or
-    /// is where the program works.
+    /// Handles a call that failed because one of `dirs` is gone.  Begins a retry and returns true,
+    /// or ends the current retry and returns false if that has confirmed the directory as the
+    /// target.
     pub fn begin_or_end(&mut self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
         let again = self.begin_if_unverified(pid, dirs, now);
         if !again {
@@ -130,7 +130,7 @@ impl EstaleRetries {
         again
     }
 
-    /// The thread looks a name up; true if it tries a call again.
+    /// Records that the thread sends a LOOKUP.  Returns whether it is retrying.
     pub fn begin_lookup(&mut self, pid: u32, now: Instant) -> bool {
         match self.0.get_mut(&pid).filter(|retry| retry.until > now) {
             Some(retry) => {
@@ -141,7 +141,7 @@ impl EstaleRetries {
         }
     }
 
-    /// Its LOOKUP is answered.
+    /// Records the response to the thread's LOOKUP, and extends the retry by the time that it took.
     pub fn end_lookup(&mut self, pid: u32, now: Instant) {
         if let Some(retry) = self.0.get_mut(&pid) {
             let asked = retry.last_lookup.replace(now);
@@ -149,28 +149,28 @@ impl EstaleRetries {
         }
     }
 
-    /// A LOOKUP of the thread holds the inode; to be let go of later.
+    /// Records that a lookup of the thread has pinned `ino`.
     pub fn add_pin(&mut self, pid: u32, pin: ReqId, ino: InodeNo) {
         if let Some(retry) = self.0.get_mut(&pid) {
             retry.pins.push((pin, ino));
         }
     }
 
-    /// Whether a LOOKUP of the call that the thread is in has found this inode;
-    /// or the call has made none, and so goes by no name, as of /proc/self/fd.
+    /// Whether a retrying thread may open `ino` even if it has a stale dentry: the retry has pinned
+    /// it, or has looked up no name at all, as when opening /proc/self/fd/N.
     pub fn may_open(&self, pid: u32, ino: InodeNo, now: Instant) -> bool {
         let retry = self.0.get(&pid).filter(|retry| retry.until > now);
         let has_pin = |retry: &Retry| retry.pins.iter().any(|(_, pinned)| *pinned == ino);
         retry.is_some_and(|retry| retry.last_lookup.is_none() || has_pin(retry))
     }
 
-    /// The call is over: the next one of the thread begins anew.
+    /// Records that the thread's system call has completed.
     pub fn end(&mut self, pid: u32) {
         self.0.remove(&pid);
     }
 
-    /// The time of a hold is over.  It goes on if the thread still tries: until
-    /// then.
+    /// Called when a pin times out.  Returns a new deadline if the thread is still retrying, and
+    /// None if the caller must release the pin.
     pub fn expire_pin(&mut self, pid: u32, pin: ReqId, now: Instant) -> Option<Instant> {
         let retry = self.0.get_mut(&pid)?;
         let at = retry.pins.iter().position(|(pinned, _)| *pinned == pin)?;
@@ -223,7 +223,7 @@ mod tests {
         retries.add_pin(1, first, ino);
         assert_eq!(retries.expire_pin(1, second, now), None, "of a call before");
         assert!(retries.may_open(1, ino, now) && !retries.may_open(1, InodeNo(8), now));
-        // raftd has taken so long to find it.
+        // A slow lookup extends the retry.
         let found = now + 2 * RETRY_WINDOW;
         retries.end_lookup(1, found);
         assert!(retries.may_open(1, ino, found));

@@ -12,18 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Open file handles.
+//! Open file handles, and the write errors that they have yet to report.
 
 use common::fs::{Fh, FsError, InodeNo};
 use nix::errno::Errno;
 use std::collections::HashMap;
 
-/// A truncation that would take back a WRITE that has failed.
+/// The truncation with which Linux may try to undo a failed WRITE.
 pub struct Rollback {
-    /// By the thread that has written.
+    /// The thread that wrote, and the size to which it would truncate.
     pub pid: u32,
     pub size: u64,
-    /// The size that the kernel was told last before.
+    /// The size last sent to the kernel before the failure.
     pub kernel_size: u64,
     pub error: Errno,
 }
@@ -32,23 +32,22 @@ pub struct Rollback {
 pub struct Handle {
     pub ino: InodeNo,
     pub write: bool,
-    /// Writes are answered when they are applied.
+    /// Writes are acknowledged only after they are applied.
     pub sync: bool,
-    /// Reads and writes do not go through the pages.
+    /// I/O bypasses the page cache.
     pub direct: bool,
-    /// Its close waits for changes that it may have made.
+    /// The handle may have made mutations, so its close waits for them.
     pub waits_at_close: bool,
-    /// The thread that made the file by it, until it closes it.
+    /// The thread that created the file with this handle, until the first FLUSH.
     pub creator: Option<u32>,
-    /// A write that was answered and then failed; reported once.
+    /// The error of a write that failed after it was acknowledged.
     error: Option<FsError>,
-    /// Where its last WRITE ended, if that did not fail.
+    /// The offset at which a WRITE would continue the previous one.
     write_end: Option<u64>,
-    /// The last WRITE was without pages and failed.
+    /// The last WRITE was a continuation with O_DIRECT, and failed.
     direct_failed: bool,
-    /// What the kernel may do because a WRITE has failed.
     rollback: Option<Rollback>,
-    /// A lock that was taken through it is lost.
+    /// A lock taken through this handle was lost, so all I/O fails with EIO.
     lost_lock: bool,
 }
 
@@ -92,9 +91,8 @@ impl Handles {
         self.table.remove(&fh)
     }
 
-    /// A write that the program was told to have succeeded has failed.  The
-    /// handle must say so at its next write, fsync or close; where it is not
-    /// known, all that could have written must.
+    /// Stores the error of a write that was already acknowledged, for the next write, fsync or
+    /// close on `fh`.  If that handle is unknown or closed, all writable handles of `ino` get it.
     pub fn fail(&mut self, ino: InodeNo, fh: Option<Fh>, error: FsError) {
         let own = fh.and_then(|fh| self.table.get_mut(&fh));
         match own.filter(|handle| handle.ino == ino) {
@@ -111,13 +109,13 @@ impl Handles {
         }
     }
 
-    /// Whether anybody could have written it.
+    /// Whether `ino` is open for writing.
     pub fn has_writer(&self, ino: InodeNo) -> bool {
         let mut handles = self.table.values();
         handles.any(|handle| handle.ino == ino && handle.write)
     }
 
-    /// A handle that has lost a lock has an error for good.
+    /// The handle's stored error, or EIO if it has lost a lock.
     pub fn error(&self, fh: Fh) -> Option<FsError> {
         let handle = self.table.get(&fh)?;
         match handle.lost_lock {
@@ -126,19 +124,19 @@ impl Handles {
         }
     }
 
-    /// The same for who is sure to hear of it.
+    /// Returns and clears the handle's stored error.  The EIO of a lost lock is never cleared.
     pub fn take_error(&mut self, fh: Fh) -> Option<FsError> {
         let error = self.error(fh);
         self.table.get_mut(&fh)?.error = None;
         error
     }
 
-    /// The same for a WRITE.  One that goes on where the last one ended may be a
-    /// part of the same write(2): Linux cuts that at 1 MiB, at a page of which
-    /// only the end is written, and wherever copying stops; and of a part that
-    /// fails behind others it tells the program nothing but their bytes.  So the
-    /// error is kept for the next who asks, and may be told twice; and once more
-    /// if the part was to go without pages: Linux then tries it with them.
+    /// Returns the stored error with which a WRITE must fail, and records the WRITE's position.
+    ///
+    /// A WRITE that continues the previous one may be part of the same write(2), which Linux splits
+    /// at 1 MiB, at a partial page and at a page fault.  If a later part fails, the program sees
+    /// only a short count.  So the error is kept and may be reported twice, or three times with
+    /// O_DIRECT, where Linux retries the part through the page cache.
     pub fn write_error(
         &mut self,
         fh: Fh,
@@ -165,19 +163,16 @@ impl Handles {
         error
     }
 
-    /// A WRITE has failed that would have made the file, as the kernel knows it,
-    /// longer.  To take back a write without pages, or one that nobody waits for,
-    /// Linux then cuts the file to the size that it knows; but it may be an old
-    /// one, and what is behind it others have written.
+    /// Remembers that an extending direct WRITE has failed.  Linux may then undo it by truncating
+    /// to the size that it knows.  That size can be stale, and data of other nodes would be lost.
     pub fn expect_rollback(&mut self, fh: Fh, rollback: Rollback, is_o_direct: bool) {
         if let Some(handle) = self.table.get_mut(&fh).filter(|h| h.direct || is_o_direct) {
             handle.rollback = Some(rollback);
         }
     }
 
-    /// If a truncation to `size` may be the one that follows on that, the error.
-    /// A program's own can look the same.  Who has asked for the size since then,
-    /// and the kernel was told another, means it.
+    /// Returns the failed write's error if this truncation may be its rollback.  A program's own
+    /// ftruncate(2) can look the same, but is taken as real if the kernel's size has changed since.
     pub fn take_rollback(
         &mut self,
         fh: Fh,
@@ -200,7 +195,7 @@ impl Handles {
         self.table.get(&fh).is_some_and(|handle| handle.lost_lock)
     }
 
-    /// The thread has made the file by opening it so.
+    /// Records that thread `creator` has created the file with `fh`.
     pub fn set_creator(&mut self, fh: Fh, creator: u32) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.waits_at_close = true;
@@ -208,7 +203,7 @@ impl Handles {
         }
     }
 
-    /// The handle by which the thread has made the file and not closed it yet.
+    /// Returns `fh` if thread `creator` has created `ino` with it and has not closed it yet.
     pub fn created_by(&self, fh: Fh, ino: InodeNo, creator: u32) -> Option<Fh> {
         let handle = self.table.get(&fh)?;
         (handle.ino == ino && handle.creator == Some(creator)).then_some(fh)
@@ -240,7 +235,7 @@ mod tests {
         assert_eq!(handles.take_error(writer), None);
         assert_eq!(handles.take_error(other), None);
 
-        // The kernel hides it if the two are one write(2).
+        // The kernel hides the error if both WRITEs belong to one write(2).
         assert_eq!(handles.write_error(writer, 0, 10, false), None);
         handles.fail(a, Some(writer), FsError::Quota);
         assert_eq!(
@@ -256,7 +251,7 @@ mod tests {
         assert_eq!(handles.write_error(writer, 10, 5, false), Some(FsError::Io));
         assert_eq!(handles.write_error(writer, 15, 5, false), None);
 
-        // From a mapping, or the handle is closed by now.
+        // The write came from a mapping, or its handle is closed.
         handles.close(writer);
         for fh in [None, Some(writer), Some(elsewhere)] {
             handles.fail(a, fh, FsError::Io);

@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the kernel knows and holds of this mount: lookup counts, open files,
-//! changes under way, errors not yet reported.  fused only; does no I/O but
-//! for closing descriptors.
+//! The inode table: lookup counts, the attributes sent to the kernel, and the resources of open
+//! files.  `W` is the type of the callbacks that wait for pending mutations.
 
 use super::backing::Backing;
 use super::kernel_cache::KernelCache;
@@ -29,30 +28,30 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const S_IXGRP: u32 = 0o010;
 
-/// With more inodes than this the kernel is asked to forget some: by itself it does so
-/// only when it lacks memory, and each has a place here.
+/// Beyond this many inodes the kernel is asked to evict some.  By itself it does so only under
+/// memory pressure, and each inode also takes memory in fused.
 const KNOWN_MAX: usize = 200_000;
 
-/// For each new one so many are looked at, and so many at a time: those that the kernel
-/// cannot forget must not cost all others their place.
+/// How many inodes are examined for each new one, and the smallest batch.  Examining more than one
+/// makes up for those that the kernel cannot evict.
 const PRUNE_PER_INODE: usize = 2;
 const PRUNE_BATCH_MIN: usize = 256;
 
-/// The user id that nobody has, chown(2).
+/// A user ID that no user can have; see chown(2).
 const NOBODY: u32 = u32::MAX;
 
-/// What an inode has while it is open or changing.
+/// The state that an inode needs only while it is open or has pending mutations.
 pub struct Active<W> {
     pub opens: u32,
-    /// The open that made it.
+    /// The handle that created the file.
     pub created_by: Option<Fh>,
     pub backing: Option<Arc<Backing>>,
-    /// Its place in the clock, if it has a backing file.
+    /// The key in `Inodes::clock`, if there is a backing file.
     clock_slot: u64,
-    /// Read since the clock hand last came by.
+    /// The backing file was used since the last eviction pass.
     referenced: bool,
     pub pending: Pending<W>,
-    /// Pending writes that went over the control lane.
+    /// The number of pending writes on the control channel.
     pub control_writes: u32,
     readahead: Readahead,
 }
@@ -72,47 +71,43 @@ impl<W> Default for Active<W> {
     }
 }
 
-/// An inode that the kernel knows, or that is open or changing.
+/// An inode that the kernel knows, or that is open or has pending mutations.
 pub struct Inode<W> {
     nlookup: u64,
-    /// Applied index of the newest attributes seen.
+    /// The index of the newest attributes seen.
     index: u64,
-    /// The version of the contents that the kernel's pages are of.
+    /// The data version of the kernel's cached pages.
     pub version: Option<u64>,
-    /// The mode that the kernel knows, of a file.
+    /// The mode last sent to the kernel; 0 unless it is a regular file.
     mode: u32,
-    /// The size, owner and group that the kernel knows, if it knows the inode.
+    /// The size, owner and group last sent to the kernel.
     size: u64,
     owner: Option<u32>,
     group: Option<u32>,
-    /// Another node has given it away.  By whom the kernel judges is not known
-    /// from then on: it may not take the attributes that it is answered.
+    /// The owner was changed remotely.  The kernel may discard newer attributes, so the owner that
+    /// it checks against is unknown until it forgets the inode.
     owner_changed: bool,
-    /// A directory of whose listing the kernel may keep something.
+    /// The kernel may have cached a listing of this directory.
     pub listed: bool,
-    /// What Linux may keep.
     pub kernel_cache: KernelCache,
-    /// The directory in which the kernel has found it last, and if it is one
-    /// itself by which name.
+    /// The directory in which the kernel last found the inode and, for a directory, its name.
     parent: InodeNo,
     name: Box<[u8]>,
-    /// Linux sends an OPEN for each descriptor of it, or there can be none.
+    /// A regular file or symbolic link: the kernel cannot have it open without an OPEN.
     pub opens_are_visible: bool,
-    /// A directory that has been removed.
+    /// A removed directory, which raftd keeps until the kernel forgets it.
     orphan: bool,
-    /// Whether it has extended attributes, if that is known: by the newest
-    /// attributes, and no change of others since.
+    /// Whether the inode has extended attributes.  None if that is unknown.
     pub has_xattrs: Option<bool>,
-    /// From this second on a read moves the time of access.
+    /// The Unix time from which a read updates the access time.
     atime_due: i64,
     last_ctime: Time,
-    /// The ctime as it was when raftd was told of a read.
+    /// The ctime at the last read that was reported to raftd.
     reported_ctime: Option<Time>,
-    /// What a kernel that keeps no attributes was told last, and whether it may
-    /// be told again.
+    /// OpenBSD: the attributes last sent, and whether they may still be served from this cache.
     last_attr: Option<Box<Attr>>,
     attr_valid: bool,
-    /// That kernel has asked for the attributes since it forgot the inode.
+    /// OpenBSD: the kernel has sent a GETATTR since its last FORGET.
     has_vnode: bool,
     active: Option<Box<Active<W>>>,
 }
@@ -147,8 +142,7 @@ impl<W> Default for Inode<W> {
 }
 
 impl<W> Inode<W> {
-    /// Takes note of attributes for the kernel; false if they are older than
-    /// others before.
+    /// Records attributes that are sent to the kernel.  Returns false if newer ones have been seen.
     pub fn record_sent(&mut self, attr: &Attr, index: u64) -> bool {
         self.mode = if attr.is_file() { attr.mode } else { 0 };
         self.update_atime_due(attr);
@@ -161,7 +155,7 @@ impl<W> Inode<W> {
         newest
     }
 
-    /// By which the kernel has judged what it asks now.
+    /// The owner against which the kernel checks permissions, or `NOBODY` if that is uncertain.
     pub fn owner(&self) -> Option<u32> {
         match self.owner_changed {
             true => Some(NOBODY),
@@ -173,8 +167,7 @@ impl<W> Inode<W> {
         self.group
     }
 
-    /// Whether it is a file with the set-group-id bit that its group may not
-    /// execute.
+    /// Whether this is a set-group-ID file without group execute permission.
     pub fn is_sgid_without_exec(&self) -> bool {
         self.mode & (S_ISGID | S_IXGRP) == S_ISGID
     }
@@ -183,7 +176,7 @@ impl<W> Inode<W> {
         self.owner_changed = true;
     }
 
-    /// The kernel is told what it has asked for before that is so.
+    /// Records the owner and group of an early SETATTR reply.
     pub fn record_accepted(&mut self, attr: &Attr) {
         self.owner = Some(attr.uid);
         self.group = Some(attr.gid);
@@ -193,18 +186,18 @@ impl<W> Inode<W> {
         self.size
     }
 
-    /// The kernel is told that bytes up to there are written.
+    /// Records that the kernel has been told of a successful write up to offset `end`.
     pub fn grow(&mut self, end: u64) {
         self.size = self.size.max(end);
     }
 
-    /// Whether attributes as of that index are older than others before.
+    /// Whether attributes as of `index` are at least as new as all that have been seen.
     pub fn is_newest(&self, index: u64) -> bool {
         index >= self.index
     }
 
-    /// Takes note of attributes that the kernel is not given; true if it now
-    /// believes in a set-user-id or set-group-id bit that is gone.
+    /// Records attributes that are not sent to the kernel.  Returns true if they lack a set-ID bit
+    /// that the kernel still caches.
     pub fn record_unsent(&mut self, attr: &Attr, index: u64) -> bool {
         self.update_atime_due(attr);
         self.index = self.index.max(index);
@@ -214,15 +207,15 @@ impl<W> Inode<W> {
     fn update_atime_due(&mut self, attr: &Attr) {
         self.last_ctime = attr.ctime;
         self.atime_due = match atime_due(attr) {
-            // raftd takes its time.
+            // The read has been reported, but raftd has not applied the update yet.
             i64::MIN if self.reported_ctime == Some(attr.ctime) => i64::MAX,
             due => due,
         };
     }
 
-    /// Whether a read would move the time of access, as far as is known.
+    /// Whether a read now would update the access time, by the last known attributes.
     pub fn is_atime_due(&self) -> bool {
-        // What is known to be told of does not cost a look at the clock.
+        // The two special values need no clock.
         match self.atime_due {
             i64::MIN => true,
             i64::MAX => false,
@@ -232,7 +225,7 @@ impl<W> Inode<W> {
         }
     }
 
-    /// The same for one that is told of, and so is due no more.
+    /// Returns `is_atime_due`, and marks the read as reported.
     pub fn take_atime_due(&mut self) -> bool {
         let due = self.is_atime_due();
         if due {
@@ -242,12 +235,13 @@ impl<W> Inode<W> {
         due
     }
 
-    /// What is known of the time of access is old.
+    /// Makes the next read be reported, because the known access time may be outdated.
     pub fn reset_atime(&mut self) {
         self.atime_due = i64::MIN;
     }
 
-    /// The kernel is told that; and again until `clear`, if it may be `kept`.
+    /// Stores attributes sent to OpenBSD.  If `valid`, they are served from here until
+    /// `clear_cache`. Otherwise they are only a fallback, and do not replace valid ones.
     pub fn cache_attr(&mut self, attr: &Attr, valid: bool) {
         if valid || !self.attr_valid {
             self.last_attr = Some(Box::new(attr.clone()));
@@ -255,7 +249,7 @@ impl<W> Inode<W> {
         }
     }
 
-    /// What is kept, unless a change under way makes it old.
+    /// The cached attributes, if they are valid and no mutation is pending.
     pub fn cached_attr(&self) -> Option<&Attr> {
         let changing = self
             .active
@@ -270,12 +264,12 @@ impl<W> Inode<W> {
         self.last_attr.as_deref()
     }
 
-    /// Whether this is the first GETATTR since the kernel forgot the inode.
+    /// Records a GETATTR.  Returns whether it is the first since the kernel's last FORGET.
     pub fn take_first_getattr(&mut self) -> bool {
         !std::mem::replace(&mut self.has_vnode, true)
     }
 
-    /// Forgets what is kept: attributes and, with `bytes`, what was read ahead.
+    /// Invalidates the cached attributes and, if `bytes` is set, the readahead data.
     pub fn clear_cache(&mut self, bytes: bool) {
         self.attr_valid = false;
         if let Some(active) = self.active.as_deref_mut().filter(|_| bytes) {
@@ -293,19 +287,19 @@ impl<W> Inode<W> {
 }
 
 pub struct Inodes<W> {
-    /// Boxed, and no hash table: what was many gives its memory back.
+    /// A B-tree of boxes, because a hash table would not return its memory when it shrinks.
     table: BTreeMap<InodeNo, Box<Inode<W>>>,
-    /// The last one that was looked at for something to forget, and how many are to be.
+    /// The last inode examined for pruning, and how many more are to be examined.
     prune_cursor: InodeNo,
     prune_due: usize,
-    /// How many inodes the kernel has come to know.
+    /// Counts the inodes that the kernel has instantiated.
     instantiations: u64,
-    /// Inodes with a backing file, for the clock that finds one to close.
+    /// The inodes with an open backing file, in the order of second-chance (clock) eviction.
     clock: BTreeMap<u64, InodeNo>,
     last_slot: u64,
-    /// Most backing files to hold.
+    /// The limit on open backing files.
     backing_max: usize,
-    /// Inodes of which bytes were read ahead, the last one last.
+    /// The inodes with readahead data, oldest first.
     readahead_order: VecDeque<InodeNo>,
 }
 
@@ -344,7 +338,8 @@ impl<W> Inodes<W> {
             .is_some_and(|active| active.pending.has_any())
     }
 
-    /// See `Pending::wait`.
+    /// Queues `wake` behind the inode's pending mutations in `range`, or returns it if there are
+    /// none.
     pub fn wait_pending(
         &mut self,
         ino: InodeNo,
@@ -357,13 +352,13 @@ impl<W> Inodes<W> {
         }
     }
 
-    /// See `Pending::end`.
+    /// Ends the pending mutation `id` of `ino`.  Returns the callbacks that can run now.
     pub fn end_pending(&mut self, ino: InodeNo, id: ReqId) -> Vec<W> {
         self.if_active(ino)
             .map_or(Vec::new(), |active| active.pending.end(id))
     }
 
-    /// Counts a lookup; to be called before the kernel is answered.
+    /// Counts a lookup of `ino` in `parent`.  Must be called before the reply is sent.
     pub fn looked_up(&mut self, ino: InodeNo, parent: InodeNo) -> &mut Inode<W> {
         if !self.is_known(ino) {
             self.instantiations += 1;
@@ -379,7 +374,8 @@ impl<W> Inodes<W> {
         inode
     }
 
-    /// True if it is one that was to be kept until then.
+    /// Subtracts `nlookup` lookups.  Returns true if the kernel has now forgotten a removed
+    /// directory, which the caller must release in raftd.
     pub fn forget(&mut self, ino: InodeNo, nlookup: u64) -> bool {
         let Some(inode) = self.table.get_mut(&ino) else {
             return false;
@@ -392,8 +388,7 @@ impl<W> Inodes<W> {
         over
     }
 
-    /// A directory without a name, to be kept until the kernel forgets it; false
-    /// if it has.
+    /// Marks a removed directory to be kept until the kernel forgets it.  Returns false if it has.
     pub fn keep_orphan(&mut self, ino: InodeNo) -> bool {
         let known = self.is_known(ino);
         if known {
@@ -402,8 +397,7 @@ impl<W> Inodes<W> {
         known
     }
 
-    /// The directory by which the kernel has come to the inode; and the name, of
-    /// a directory.
+    /// The directory in which the kernel last found `ino` and, if `ino` is a directory, its name.
     pub fn parent_of(&self, ino: InodeNo) -> Option<(InodeNo, &[u8])> {
         let inode = self.table.get(&ino).filter(|_| ino != InodeNo::ROOT);
         inode.map(|inode| (inode.parent, &*inode.name))
@@ -419,18 +413,18 @@ impl<W> Inodes<W> {
         self.table.get(&ino).is_some_and(|inode| inode.orphan)
     }
 
-    /// Whether the kernel has been given the inode; it is born with the root.
+    /// Whether the kernel knows `ino`.  It always knows the root.
     pub fn is_known(&self, ino: InodeNo) -> bool {
         ino == InodeNo::ROOT || self.table.get(&ino).is_some_and(|i| i.nlookup > 0)
     }
 
-    /// Among how many something is to be looked for that the kernel can forget; told once.
+    /// Takes the number of inodes to examine for pruning, once there are enough for a batch.
     pub fn prune_due(&mut self) -> Option<usize> {
         let is_due = self.prune_due >= PRUNE_BATCH_MIN;
         is_due.then(|| std::mem::take(&mut self.prune_due))
     }
 
-    /// Of the next so many those that are not open or changing.
+    /// Examines the next `count` inodes, round robin, and returns those not open or being changed.
     pub fn prune_candidates(&mut self, count: usize) -> Vec<InodeNo> {
         let after = (Bound::Excluded(self.prune_cursor), Bound::Unbounded);
         let next: Vec<_> = self.table.range(after).take(count).collect();
@@ -442,7 +436,8 @@ impl<W> Inodes<W> {
         idle
     }
 
-    /// All that the kernel has been given, and of them those listed.
+    /// Marks everything that the kernel caches as stale.  Returns the inodes that it knows, and the
+    /// directories whose listing it may have cached.
     pub fn invalidate_all(&mut self) -> (Vec<InodeNo>, Vec<InodeNo>) {
         let mut known = vec![InodeNo::ROOT];
         let mut listed = Vec::new();
@@ -461,7 +456,7 @@ impl<W> Inodes<W> {
         (known, listed)
     }
 
-    /// Takes note of attributes for the kernel, of what it knows.
+    /// Stores attributes sent to OpenBSD, if the kernel knows the inode.  See `Inode::cache_attr`.
     pub fn cache_attr(&mut self, attr: &Attr, valid: bool) {
         let known = self.is_known(attr.ino);
         if known {
@@ -481,17 +476,18 @@ impl<W> Inodes<W> {
             .for_each(|inode| inode.clear_cache(bytes));
     }
 
-    /// How to answer a READ for a kernel that does not read ahead.
+    /// Decides how readahead serves a READ.  It is used only for open files without pending
+    /// mutations.
     pub fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> ReadPlan {
         let active = self.if_active(ino);
-        // Half of a change must not be kept.
+        // A partly applied write must not be cached.
         match active.filter(|active| active.opens > 0 && !active.pending.has_any()) {
             Some(active) => active.readahead.plan(offset, size),
             None => ReadPlan::Bypass,
         }
     }
 
-    /// What was read ahead; for the latest of many the oldest are dropped.
+    /// Stores readahead data for `ino`, and drops the oldest buffers if too many inodes have one.
     pub fn fill_readahead(&mut self, ino: InodeNo, fill_id: FillId, offset: u64, bytes: &[u8]) {
         let active = self.if_active(ino);
         if !active.is_some_and(|active| active.readahead.filled(fill_id, offset, bytes)) {
@@ -507,7 +503,8 @@ impl<W> Inodes<W> {
         }
     }
 
-    /// Drops what nothing needs any more.
+    /// Frees the resources of `ino` if it is closed, and its entry if the kernel has forgotten it
+    /// too.
     pub fn drop_if_unused(&mut self, ino: InodeNo) {
         let Some(inode) = self.table.get_mut(&ino) else {
             return;
@@ -523,15 +520,15 @@ impl<W> Inodes<W> {
                 inode.active = None;
             }
         }
-        // The root's attributes are asked for with each path.
+        // Keep the root's cached attributes, which every path lookup needs.
         let valid = ino == InodeNo::ROOT && inode.last_attr.is_some();
         if inode.nlookup == 0 && inode.active.is_none() && !valid {
             self.table.remove(&ino);
         }
     }
 
-    /// Keeps the backing file of an open inode, and for that closes another
-    /// which was not read for long if there are too many.
+    /// Stores the backing file of an open inode.  At the limit, closes one that was not read
+    /// recently.
     pub fn set_backing(&mut self, ino: InodeNo, backing: Arc<Backing>) {
         let Some(active) = self.if_active(ino).filter(|active| active.opens > 0) else {
             return;
@@ -544,7 +541,6 @@ impl<W> Inodes<W> {
         debug_assert!(self.clock.len() <= self.backing_max);
     }
 
-    /// Last in the clock.
     fn append_to_clock(&mut self, ino: InodeNo) {
         self.last_slot += 1;
         let slot = self.last_slot;
@@ -570,14 +566,14 @@ impl<W> Inodes<W> {
         }
     }
 
-    /// The backing file to read from.
+    /// Returns the inode's backing file, and marks it as recently used.
     pub fn backing(&mut self, ino: InodeNo) -> Option<Arc<Backing>> {
         let active = self.if_active(ino)?;
         active.referenced = true;
         active.backing.clone()
     }
 
-    /// Its bytes have changed from there on, and it may be shorter.
+    /// Marks the cached checksums of `ino` as stale, if its data has changed from offset `from` on.
     pub fn invalidate_checksums(&mut self, ino: InodeNo, from: Option<u64>) {
         let backing = self
             .if_active(ino)
@@ -679,7 +675,7 @@ mod tests {
         assert!(inodes.get(InodeNo::ROOT).unwrap().cached_attr().is_none());
     }
 
-    /// Whatever it is answered, until it has forgotten the inode.
+    /// The owner stays uncertain, whatever is sent, until the kernel forgets the inode.
     #[test]
     fn who_judged_by_an_owner_that_was() {
         let mut inodes: Inodes<()> = Inodes::new(8);
@@ -719,7 +715,7 @@ mod tests {
         assert!(inode.record_sent(&attr, 1));
         assert!(inode.is_atime_due() && inode.take_atime_due());
         assert!(!inode.take_atime_due());
-        // The same once more, since the entry is not there yet.
+        // The same attributes again: the access time has not been updated yet.
         inode.record_unsent(&attr, 1);
         assert!(!inode.take_atime_due());
         attr.ctime = time(6);

@@ -12,46 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the kernel may have cached and has to drop, and how long it may keep
-//! what it is given.  fused only; pure bookkeeping, never calls the kernel:
-//! device.rs works off the queues.
+//! The queues of invalidations for Linux, one for inodes and one for names, and the replies that
+//! wait for them.  The threads in kernel/notify.rs empty the queues.
 //!
-//! ```text
-//!   raftd --InvalInode--> inode queue --worker--> kernel: inode's attributes, pages
-//!         --InvalEntry--> entry queue --worker--> kernel: name, listing
-//!                   |
-//!                   +--> Changes: replies that are older get no time to live
-//! ```
-//!
-//! What Linux may keep, and what makes it right at the moment when a program of
-//! this node must see what another node has done:
-//!
-//! | kept                 | open                  | change by a path     | lock             |
-//! | -------------------- | --------------------- | -------------------- | ---------------- |
-//! | names, at any depth  | barrier, then ESTALE  | the same, or Moved   | all queues empty |
-//! |                      | for what lost a name  | (path.rs)            |                  |
-//! | that a name is free  | by dirs.rs, while nobody else changes the tree; | the same         |
-//! |                      | else the LOOKUP for it has a barrier            |                  |
-//! | mode, owner, times   | notified before the   | judged again by      | all queues empty |
-//! |                      | answer                | apply                |                  |
-//! | size                 | told, or opened past  | told by the answer   | told             |
-//! |                      | the pages (size.rs)   |                      |                  |
-//! | pages                | dropped by the open,  | -                    | all queues and   |
-//! |                      | but for KEEP_CACHE    |                      | old pages gone   |
-//! | listings             | notified before the   | -                    | all queues empty |
-//! |                      | answer                |                      |                  |
-//!
-//! Stat(2), readdir(3) and read(2) by a descriptor from before show what has been
-//! applied and told, a moment later; on a strict mount nothing is kept.
-//!
-//! A notification can block in the kernel on a request that waits for raftd,
-//! so whoever reads the device or raftd only adds to a queue, and the queues
-//! coalesce: they are as long as there are different things to drop.
-//!
-//! OpenBSD's kernel caches no names and no attributes and takes no
-//! notifications.  For such a kernel fused keeps them itself: attributes with
-//! the inodes of handle.rs, names here, bytes that are read ahead in ahead.rs.
-//! What would have been a notification then drops them at once.
+//! An invalidation can block in the kernel on a request that waits for raftd.  So the threads that
+//! read the device or raftd only enqueue, which never blocks.  Entries with the same key are
+//! merged, which bounds the queues.
 
 use crate::util::{lock, wait, wait_timeout};
 use common::fs::{InodeNo, ReqId};
@@ -60,17 +26,17 @@ use std::hash::Hash;
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
-/// Between two attempts on an inode that the kernel is still instantiating.
+/// The pause before retrying inodes that the kernel is still instantiating.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// Of inodes to forget so many are looked at before the next name, for which replies wait.
+/// The largest batch of inodes to prune at once, so that name invalidations are not held up.
 const PRUNE_BATCH_MAX: usize = 1024;
 
-/// A queue in which each key stands once.
+/// A FIFO queue that merges entries with the same key.
 struct Coalescing<K, V> {
     map: HashMap<K, V>,
     order: VecDeque<K>,
-    /// How many have ever been taken out.
+    /// The number of entries popped so far.
     taken: u64,
 }
 
@@ -101,7 +67,7 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
         Some((key, value))
     }
 
-    /// How many will have been taken out with the last of now.
+    /// The value that `taken` will have when all current entries have been popped.
     fn last(&self) -> u64 {
         self.taken + self.order.len() as u64
     }
@@ -115,31 +81,31 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
     }
 }
 
-/// What the kernel is told of an inode: that its attributes are stale, and
+/// An invalidation of an inode.  It always covers the attributes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InodeInval {
-    /// from where on its pages are;
+    /// The offset from which the pages are stale.
     pub data: Option<u64>,
-    /// that it has that size at least, and which byte is the last.
+    /// A minimum size to push to the kernel, and the last byte of the file.
     pub eof: Option<(u64, u8)>,
 }
 
 struct InodeQueue {
     queue: Coalescing<InodeNo, InodeInval>,
-    /// The one that the worker is telling the kernel of.
+    /// The inode that the notifier is sending now.
     active: Option<InodeNo>,
-    /// How many at the end of the queue the kernel did not know yet.
+    /// How many entries at the end of the queue are retries.
     retries: usize,
-    /// Replies that wait until their inode is out of the queue.
+    /// Replies that wait until their inode has left the queue.
     deferred: HashMap<InodeNo, Vec<ReqId>>,
-    /// Replies that wait for all that was queued before them.
+    /// Replies that wait for everything that was queued before them.
     fences: Fences,
 }
 
-/// Replies, each with how many must have been taken out of the queue.
+/// Deferred replies, each with the value of `Coalescing::taken` that it waits for.
 type Fences = VecDeque<(u64, ReqId)>;
 
-/// Those for which that is so.
+/// Removes and returns the replies whose fence `taken` has reached.
 fn passed(fences: &mut Fences, taken: u64) -> Vec<ReqId> {
     let ready = fences.iter().take_while(|(last, _)| *last <= taken).count();
     fences.drain(..ready).map(|(_, id)| id).collect()
@@ -162,23 +128,23 @@ impl InodeQueue {
 }
 
 struct EntryQueue {
-    /// With the inodes that lost that name.
+    /// Names to invalidate, each with the inodes that it used to refer to.
     queue: Coalescing<(InodeNo, Vec<u8>), Vec<InodeNo>>,
-    /// All names are to be dropped; for so many times that all was lost.
+    /// If set, all names must be invalidated.  The value counts the merged `push_all` calls.
     epoch: Option<usize>,
-    /// Among so many inodes there may be some for the kernel to forget.
+    /// The number of inodes to examine for pruning.
     prune: usize,
-    /// The worker is telling the kernel of one.
+    /// The notifier is sending an invalidation now.
     active: bool,
     fences: Fences,
 }
 
-/// What the worker for names does next.
+/// A task for the notifier of names.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EntryWork {
-    /// All names at once; all was lost so many times.
+    /// Invalidate all names.  This completes the given number of `push_all` calls.
     Epoch(usize),
-    /// The kernel may forget what it does not use of the next so many inodes.
+    /// Examine this many inodes, and ask the kernel to evict the unused ones.
     Prune(usize),
     Entry {
         parent: InodeNo,
@@ -187,8 +153,7 @@ pub enum EntryWork {
     },
 }
 
-/// No name is this; to ask for it only waits for whoever is listing the
-/// directory.
+/// A name that is never cached.  Invalidating it only waits for the lock of the parent inode.
 pub const NO_NAME: &[u8] = b".";
 
 pub struct Invalidations {
@@ -237,20 +202,19 @@ impl Invalidations {
         self.entry_ready.notify_one();
     }
 
-    /// The kernel shall look up all names again.
+    /// Queues an invalidation of all names.
     pub fn push_epoch(&self) {
         lock(&self.entries).epoch.get_or_insert(0);
         self.entry_ready.notify_one();
     }
 
-    /// The kernel keeps too many inodes, of which so many are to be looked at.
+    /// Queues the examination of `count` inodes for pruning.
     pub fn push_prune(&self, count: usize) {
         lock(&self.entries).prune += count;
         self.entry_ready.notify_one();
     }
 
-    /// All names, and everything of these inodes; `listed` are the
-    /// directories among them whose listing the kernel may keep.
+    /// Queues invalidations of all names, of `inodes`, and of the cached listings of `listed`.
     pub fn push_all(&self, inodes: &[InodeNo], listed: &[InodeNo]) {
         *lock(&self.entries).epoch.get_or_insert(0) += 1;
         listed
@@ -264,8 +228,7 @@ impl Invalidations {
         lock(&self.inodes).is_queued(ino)
     }
 
-    /// Keeps the reply `id` until the inode is out of the queue; false if it
-    /// already is.
+    /// Defers reply `id` until `ino` has left the queue.  Returns false if it is not queued.
     pub fn defer_for_inode(&self, ino: InodeNo, id: ReqId) -> bool {
         let mut inodes = lock(&self.inodes);
         let queued = inodes.is_queued(ino);
@@ -275,8 +238,8 @@ impl Invalidations {
         queued
     }
 
-    /// Keeps the reply `id` until the kernel has been told of all that is queued
-    /// now; false if nothing is.
+    /// Defers reply `id` until everything now in the name queue, and then everything in the inode
+    /// queue, has been sent.  Returns false if both are idle.
     pub fn defer_for_all(&self, id: ReqId) -> bool {
         let mut entries = lock(&self.entries);
         if entries.active || entries.epoch.is_some() || entries.queue.len() > 0 {
@@ -298,7 +261,7 @@ impl Invalidations {
         queued
     }
 
-    /// The kernel was told of names.  Returns the replies that waited.
+    /// Completes the task from `next_entry`.  Returns the deferred replies to resume.
     pub fn entry_done(&self) -> Vec<ReqId> {
         let mut entries = lock(&self.entries);
         entries.active = false;
@@ -312,7 +275,7 @@ impl Invalidations {
         passed.into_iter().filter(ready).collect()
     }
 
-    /// The next inode to tell the kernel of; waits for one.
+    /// Blocks until an inode invalidation is queued, and returns it.
     pub fn next_inode(&self) -> (InodeNo, InodeInval) {
         let mut inodes = lock(&self.inodes);
         loop {
@@ -328,9 +291,8 @@ impl Invalidations {
         }
     }
 
-    /// The kernel was told of the inode.  With `unborn` it did not know it,
-    /// though it was given to it: the notification would be lost, so it is
-    /// tried again.  Returns the replies that waited.
+    /// Completes the invalidation from `next_inode`, or queues it again if `must_retry` says that
+    /// the kernel is still instantiating the inode.  Returns the deferred replies to resume.
     pub fn inode_done(&self, ino: InodeNo, inval: InodeInval, must_retry: bool) -> Vec<ReqId> {
         let mut inodes = lock(&self.inodes);
         inodes.active = None;
@@ -348,7 +310,7 @@ impl Invalidations {
         ready
     }
 
-    /// The next name to tell the kernel of; waits for one.
+    /// Blocks until there is a task for the notifier of names, and returns it.
     pub fn next_entry(&self) -> EntryWork {
         let mut entries = lock(&self.entries);
         loop {
@@ -406,7 +368,7 @@ mod tests {
         assert!(queue.is_queued(A), "until it has returned");
         assert!(queue.inode_done(A, inval(Some(100)), true).is_empty());
         assert_eq!(queue.next_inode(), (A, inval(Some(100))));
-        // One more while the kernel is being told.
+        // Another invalidation arrives while the first is being sent.
         queue.push_inode(A, None);
         assert!(queue.inode_done(A, inval(Some(100)), false).is_empty());
         assert_eq!(queue.next_inode(), (A, inval(None)));

@@ -12,33 +12,24 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the kernel of Linux was given to keep of an inode, and whether it has
-//! taken it.  fused only; pure bookkeeping.
+//! Tracks what Linux has cached of an inode, and which attribute replies it has accepted.
 //!
-//! Linux counts a notification of an inode, and each write(2) to it, and drops
-//! attributes that it had asked for before; but whoever has asked goes on, with
-//! the size and the mode that were known.  So a file that others change could
-//! be read, sought or mapped as it was before a change that its reader must
-//! see.  Against that:
+//! Linux discards a GETATTR reply if the inode was invalidated or written while the request was in
+//! flight, and the caller continues with the old size and mode.  A program could thus read, seek or
+//! map a file as it was before a change that it must see.  fused prevents this as follows:
 //!
-//! - The kernel is notified only of what it keeps.
-//! - Once others have changed an inode it is `unsure`: its attributes are for
-//!   the moment, so that the next change needs no notification, and files are
-//!   opened past the pages, where the kernel's idea of the size does not count.
-//! - It is sure again when the kernel has certainly taken attributes that are
-//!   newer than the change.  From then on a notification may drop an answer:
-//!   what the kernel knew before is as new as anybody was promised.
+//! - It invalidates only what the kernel may have cached.
+//! - A remote change makes the inode *uncacheable*.  Its attributes get a zero TTL, so further
+//!   changes need no invalidation, and it is opened for direct I/O, which ignores the cached size.
+//! - The inode is cacheable again once the kernel has certainly accepted newer attributes.  A reply
+//!   that is discarded after that does no harm: the cached attributes are new enough.
+//! - Stale pages of older handles must still be invalidated.  So a larger size is pushed to the
+//!   kernel before an open or a lock returns.  A smaller size needs a GETATTR, so the thread begins
+//!   a *size check*, which postpones page invalidations until it has asked, for 100 ms at most.
 //!
-//! - Pages that others make old have to be dropped all the same, if a descriptor
-//!   from before fills them.  Who opens or locks such a file is told its end
-//!   before, by a notification that makes the kernel's size no smaller than that.
-//!   To be told of a smaller one he must ask: so no notification comes while he
-//!   may be going to look, for a tenth of a second at most.
-//!
-//! That it has taken them shows the thread that had asked, by asking for
-//! something else: it does one thing at a time.  Its question must have been
-//! sent after the last notification, which is so if one before it was read
-//! after that.
+//! A thread has one request at a time, so its next request proves that it has processed a reply.
+//! The kernel accepted that reply if the request was sent after the last invalidation.  That is
+//! certain if the thread's previous request was answered after the invalidation.
 
 use common::fs::InodeNo;
 use std::collections::HashMap;
@@ -46,52 +37,53 @@ use std::time::{Duration, Instant};
 
 const PAGE: u64 = 4096;
 
-/// The kernel is done with a change so long after it was answered.
+/// The time within which the kernel is assumed to have processed the reply to a mutation.
 pub const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// So long may old pages stay because somebody looks at the size.
+/// The longest time for which size checks postpone a page invalidation.
 pub const SIZE_CHECK_MAX: Duration = Duration::from_millis(100);
 
-/// With more threads than this nobody is asked what he has seen.
+/// The thread table is cleared when it reaches this size.
 const THREADS_MAX: usize = 4096;
 
-/// Counts notifications that have returned.
+/// A logical clock that counts completed invalidations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tick(u64);
 
 #[derive(Debug, Default)]
 pub struct KernelCache {
-    /// Attributes that are good until a notification.
+    /// The kernel may have cached attributes.
     has_attrs: bool,
-    /// There may be pages up to here.
+    /// The kernel may have cached pages up to this offset.
     pages_end: u64,
     uncacheable: bool,
-    /// Moves with whatever may make an answer under way old, or dropped.
+    /// Incremented by every event that may make a reply in flight stale, or get it discarded.
     generation: u64,
-    /// When the last notification returned; None while one is under way.
+    /// When the last invalidation completed.  None while one is in progress.
     notified: Option<Tick>,
-    /// When a change by this node was last read or answered.
+    /// When a local mutation last began or completed.
     changed_at: Option<Instant>,
-    /// That one has made the inode.
+    /// That mutation created the inode.
     is_new: bool,
     size_checks: Option<Box<SizeChecks>>,
-    /// The kernel knows of a size not smaller than this.
+    /// A lower bound on the kernel's file size.
     min_size: u64,
-    /// The size of which it was told last, and as of which index.
+    /// The index and the size of raftd's last report of the end of the file.
     last_eof: Option<Box<(u64, u64)>>,
 }
 
-/// Threads that may be going to look at the size.
+/// The running size checks of one inode.
 #[derive(Debug, Default)]
 struct SizeChecks {
     threads: u32,
     until: Option<Instant>,
-    /// From where on pages are to be dropped after that, and at the latest when.
+    /// A postponed page invalidation: its offset and its deadline.
     stale: Option<(u64, Instant)>,
 }
 
 impl KernelCache {
-    /// Of an inode that the kernel makes from the answer: it takes the size.
+    /// The state of an inode that the kernel instantiates from a reply, whose size it always
+    /// accepts.
     pub fn new() -> KernelCache {
         KernelCache {
             notified: Some(Tick::default()),
@@ -100,8 +92,8 @@ impl KernelCache {
         }
     }
 
-    /// The kernel makes the inode anew, as the one of that number.  What a thread has taken
-    /// of it in an earlier life does not count.
+    /// Resets the state when the kernel instantiates the inode again.  The unique number
+    /// `instantiation` keeps replies from the inode's earlier life from counting as confirmation.
     pub fn renew(&mut self, instantiation: u64) {
         *self = KernelCache {
             generation: instantiation << 32,
@@ -111,14 +103,14 @@ impl KernelCache {
         };
     }
 
-    /// Attributes go to the kernel; true if it may keep them.
+    /// Records that attributes are sent to the kernel.  Returns whether it may cache them.
     pub fn send_attrs(&mut self, stale: bool) -> bool {
         self.uncacheable |= stale;
         self.has_attrs |= !self.uncacheable;
         !self.uncacheable
     }
 
-    /// Bytes go through the pages, from or to the kernel.
+    /// Records buffered I/O up to offset `end`.
     pub fn add_pages(&mut self, end: u64) {
         self.pages_end = self.pages_end.max(end.next_multiple_of(PAGE));
     }
@@ -127,8 +119,8 @@ impl KernelCache {
         self.pages_end > from
     }
 
-    /// Others have changed the inode, with `data` also its bytes from there on.
-    /// Whether the kernel has to be notified.
+    /// Records a remote change, with `data` as the offset from which the file data changed.
+    /// Returns whether the kernel may have cached any of it, and so needs an invalidation.
     pub fn remote_change(&mut self, data: Option<u64>) -> bool {
         self.uncacheable = true;
         self.generation += 1;
@@ -139,7 +131,8 @@ impl KernelCache {
         self.uncacheable
     }
 
-    /// The kernel is going to be notified.
+    /// Records that an invalidation is queued, which covers the pages from offset `data` if that is
+    /// set.
     pub fn begin_notify(&mut self, data: Option<u64>) {
         self.has_attrs = false;
         self.generation += 1;
@@ -149,40 +142,40 @@ impl KernelCache {
         }
     }
 
-    /// It has been, and is not to be again for now.
+    /// Records that the last queued invalidation completed at `at`.
     pub fn notified(&mut self, at: Tick) {
         self.notified = Some(at);
     }
 
-    /// A change by this node has been read, or is answered: Linux counts it as
-    /// well, or takes the attributes in the answer without a look at the count.
+    /// Records the start or end of a local mutation.  It can make Linux discard a GETATTR reply,
+    /// and the attributes in its own reply overwrite the cache unconditionally.
     pub fn local_change(&mut self, now: Instant) {
         self.generation += 1;
         self.changed_at = Some(now);
         self.is_new = false;
     }
 
-    /// This node has made the inode.
+    /// Records that this mount has created the inode.
     pub fn created(&mut self, now: Instant) {
         self.local_change(now);
         self.is_new = true;
     }
 
-    /// Whether Linux may still take the attributes that it was made with, after
-    /// a notification that it has taken already; told once.
+    /// Returns true, once, if the inode is so new that Linux may still apply the attributes of the
+    /// creating reply after an invalidation.  The invalidation must then be repeated later.
     pub fn take_new(&mut self, now: Instant) -> bool {
         let is_recent = self.is_new && !self.is_settled(now);
         self.is_new = false;
         is_recent
     }
 
-    /// Whether the kernel has taken the answers to the changes by this node.
+    /// Whether the kernel has had time to process the replies to all local mutations.
     pub fn is_settled(&self, now: Instant) -> bool {
         let settled = |at| now.saturating_duration_since(at) > SETTLE_TIME;
         self.changed_at.is_none_or(settled)
     }
 
-    /// The kernel may take that size.
+    /// Records that the kernel may adopt `size` as the file size.
     pub fn lower_min_size(&mut self, size: u64) {
         self.min_size = self.min_size.min(size);
     }
@@ -191,7 +184,7 @@ impl KernelCache {
         self.min_size
     }
 
-    /// It is told that the file ends there.
+    /// Records that `size` is pushed to the kernel.
     pub fn raise_min_size(&mut self, size: u64) {
         self.min_size = self.min_size.max(size);
     }
@@ -200,8 +193,8 @@ impl KernelCache {
         self.last_eof = Some(Box::new((index, size)));
     }
 
-    /// The size to answer for one as of that index: Linux takes what it is answered
-    /// to a change even if it was told of a later end.
+    /// The size to send for attributes as of `index`: `size`, unless a newer one is recorded.
+    /// Linux would let the reply to a mutation overwrite a newer size that was pushed.
     pub fn newest_size(&self, index: u64, size: u64) -> u64 {
         let later = self.last_eof.as_ref().filter(|end| end.0 > index);
         later.map_or(size, |end| end.1)
@@ -213,7 +206,7 @@ impl KernelCache {
         checks.until = Some(now + SIZE_CHECK_MAX);
     }
 
-    /// A thread does not look any more; true if old pages can go now.
+    /// Ends one thread's size check.  Returns true if postponed pages can be dropped now.
     pub fn end_size_check(&mut self) -> bool {
         let Some(checks) = &mut self.size_checks else {
             return false;
@@ -227,8 +220,9 @@ impl KernelCache {
         over
     }
 
-    /// Pages from there on are old.  If somebody looks they can stay, until when
-    /// the first of them tells.
+    /// Tries to postpone the invalidation of the pages from offset `from`.  Returns None if no size
+    /// check is running, so that the caller must invalidate now; `Some(Some(deadline))` if the
+    /// caller must start a timer; and `Some(None)` if it was merged with an earlier postponed one.
     pub fn postpone_drop(&mut self, from: u64, now: Instant) -> Option<Option<Instant>> {
         let checks = self.size_checks.as_mut()?;
         let checking = checks.threads > 0 && checks.until.is_some_and(|until| until > now);
@@ -248,44 +242,44 @@ impl KernelCache {
         }
     }
 
-    /// Whether there are old pages that stay.
+    /// Whether a page invalidation is postponed.
     pub fn has_stale_pages(&self) -> bool {
         self.size_checks
             .as_ref()
             .is_some_and(|checks| checks.stale.is_some())
     }
 
-    /// Old pages go now, because nobody looks or their time is over; from where
-    /// on.
+    /// Takes the offset of the postponed invalidation, if the size checks have ended or it is due.
     pub fn take_stale_pages(&mut self, now: Instant) -> Option<u64> {
         let checks = self.size_checks.as_mut()?;
         let over = |old: &mut (u64, Instant)| checks.threads == 0 || old.1 <= now;
         checks.stale.take_if(over).map(|(from, _)| from)
     }
 
-    /// A thread has taken attributes that it was answered in that round.
+    /// Records that the kernel has accepted attributes sent in `generation`.  The inode becomes
+    /// cacheable if nothing has happened to it since.
     pub fn confirm(&mut self, generation: u64) {
         self.uncacheable &= self.generation != generation;
     }
 
-    /// Whether the kernel takes the answer to a question that was sent after
-    /// `since`, if nothing comes in between.
+    /// Whether the kernel will accept the reply to a request sent after `since`, barring new
+    /// events.
     fn will_accept(&self, since: Tick, now: Instant) -> bool {
         self.notified.is_some_and(|at| at <= since) && self.is_settled(now)
     }
 }
 
-/// A thread that was answered something of an inode which is unsure.
+/// A thread that got a reply about an uncacheable inode at time `at`.
 struct ThreadState {
     at: Tick,
-    /// It will take the attributes: of that inode, in that round.
+    /// The inode and generation of attributes that the thread's next request will confirm.
     unconfirmed: Option<(InodeNo, u64)>,
-    /// It may be going to look at the size of that one, or has asked for it.
+    /// The inode of the thread's size check, and whether the thread has been sent its size.
     size_check: Option<InodeNo>,
     got_size: bool,
 }
 
-/// By the number of the thread, as the kernel tells it.
+/// The threads that use uncacheable inodes, by thread ID.
 #[derive(Default)]
 pub struct ThreadTable {
     now: Tick,
@@ -293,32 +287,32 @@ pub struct ThreadTable {
 }
 
 impl ThreadTable {
-    /// A notification has returned.
+    /// Advances the clock when an invalidation completes.
     pub fn tick(&mut self) -> Tick {
         self.now.0 += 1;
         self.now
     }
 
-    /// The thread asks for something, and so has taken its last answer.
+    /// Called for a thread's new request.  Takes the inode and generation that this confirms.
     pub fn take_confirmed(&mut self, pid: u32) -> Option<(InodeNo, u64)> {
         self.table.get_mut(&pid)?.unconfirmed.take()
     }
 
-    /// The inode at whose size the thread looks no more, having asked for it.
+    /// Ends the thread's size check if it has been sent the size, and returns the inode.
     pub fn take_finished_check(&mut self, pid: u32) -> Option<InodeNo> {
         let thread = self.table.get_mut(&pid).filter(|thread| thread.got_size)?;
         thread.size_check.take()
     }
 
-    /// The thread is done with the inode.
+    /// Ends the thread's size check if it is for `ino`.  Returns whether it was.
     pub fn end_size_check(&mut self, pid: u32, ino: InodeNo) -> bool {
         let thread = self.table.get_mut(&pid);
         let thread = thread.filter(|thread| thread.size_check == Some(ino));
         thread.and_then(|thread| thread.size_check.take()).is_some()
     }
 
-    /// The thread is told that it has opened or locked the inode.  Returns the
-    /// one at which it looked so far.
+    /// Begins a size check of `ino` for thread `pid`.  Returns the inode of the thread's previous
+    /// check, which the caller must end.
     pub fn begin_size_check(
         &mut self,
         pid: u32,
@@ -346,9 +340,8 @@ impl ThreadTable {
         self.table.insert(pid, thread)
     }
 
-    /// The thread is answered attributes of an inode that is unsure: with `last` of
-    /// the last change that is known, and none is under way.  0 is one of whom the
-    /// kernel cannot tell.
+    /// Records that thread `pid` is sent attributes of an uncacheable inode.  `last` says that they
+    /// include every known change and that no mutation is pending.
     pub fn note_attr_reply(
         &mut self,
         pid: u32,

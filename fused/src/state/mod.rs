@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Bookkeeping of the mount.
+//! The bookkeeping of a mount.  Nothing here talks to the kernel or to raftd; the only I/O is on
+//! backing files and on the socket to the lookup process.
 
 pub mod backing;
 pub mod changes;
@@ -31,18 +32,17 @@ pub mod stale_dentries;
 
 use std::time::Duration;
 
-/// Who keeps what was told of names, attributes and bytes.  It is decided
-/// when the kernel says in its INIT what it can.
+/// Where names, attributes and data are cached.  INIT decides this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CacheMode {
-    /// The kernel, until a notification.
+    /// In the kernel, until fused invalidates them (Linux).
     Kernel,
-    /// This process, since the kernel asks again each time.
+    /// In fused, because the kernel asks every time (OpenBSD).
     Fused,
 }
 
-/// How long the kernel may keep what nobody invalidates.
+/// How long the kernel may cache what is not invalidated.
 pub const TTL: Duration = Duration::from_secs(3600);
 
-/// The same for names, where the kernel cannot drop all of them at once.
+/// The TTL where invalidation is unreliable, as for names if the kernel cannot drop all at once.
 pub const SHORT_TTL: Duration = Duration::from_secs(1);

@@ -12,18 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The name cache.
+//! The name cache, used on OpenBSD, whose kernel has none for FUSE.
 
 use common::fs::InodeNo;
 use std::collections::HashMap;
 
-/// More names than this are forgotten all together.
+/// The cache is cleared when it reaches this size.
 const NAMES_MAX: usize = 65536;
 
-/// What names meant when they were last looked up or changed by this mount,
-/// for a kernel that does not remember it.  `Some(None)` is a name that was
-/// free then: good enough to know that a rename replaces nothing, since a
-/// change by others takes it out of here before.
+/// Maps a directory and a name to an inode, or to None if the name does not exist.  Such a negative
+/// entry is used only to know that a rename replaces nothing.
 #[derive(Default)]
 pub struct NameCache {
     table: HashMap<InodeNo, HashMap<Vec<u8>, Option<InodeNo>>>,
@@ -41,12 +39,12 @@ impl NameCache {
         }
     }
 
-    /// The inode, if there was one.
+    /// The inode of a positive entry.
     pub fn get(&self, parent: InodeNo, name: &[u8]) -> Option<InodeNo> {
         *self.table.get(&parent)?.get(name)?
     }
 
-    /// Forgets the name; None if nothing is known of it.
+    /// Removes an entry and returns it.  Returns None if the name is not cached.
     pub fn take(&mut self, parent: InodeNo, name: &[u8]) -> Option<Option<InodeNo>> {
         let names = self.table.get_mut(&parent)?;
         let ino = names.remove(name)?;

@@ -12,22 +12,21 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Pending mutations.
+//! The pending mutations of an inode, and the requests that wait for them.
 
 use common::fs::ReqId;
 use std::ops::Range;
 
-/// A change that raftd has not yet answered for good: from when it was read
-/// off the device until it is applied or has failed.
+/// A mutation that has been read from the device and has neither been applied nor failed.
 struct Mutation {
     id: ReqId,
     range: Range<u64>,
 }
 
-/// Somebody who must see, or must not overtake, changes up to `upto`.
+/// A callback that waits for the mutations with IDs up to `upto`.
 struct Waiter<W> {
     upto: ReqId,
-    /// None: whatever they touch.
+    /// Only mutations that overlap this range count.  None: all of them.
     range: Option<Range<u64>>,
     wake: W,
 }
@@ -36,7 +35,7 @@ fn overlap(a: &Range<u64>, b: &Range<u64>) -> bool {
     a.start < b.end && b.start < a.end
 }
 
-/// The changes of one inode that are under way, in the order they were read.
+/// The pending mutations of one inode, in the order of their IDs.
 pub struct Pending<W> {
     mutations: Vec<Mutation>,
     waiters: Vec<Waiter<W>>,
@@ -52,14 +51,13 @@ impl<W> Default for Pending<W> {
 }
 
 impl<W> Pending<W> {
-    /// `range` is what a read must not see the old bytes of; empty if no
-    /// bytes change.
+    /// Adds a mutation.  `range` covers the bytes that it changes, and is empty if there are none.
     pub fn begin(&mut self, id: ReqId, range: Range<u64>) {
         debug_assert!(self.mutations.last().is_none_or(|last| last.id < id));
         self.mutations.push(Mutation { id, range });
     }
 
-    /// Returns whoever waited for this one and for no other.
+    /// Removes mutation `id`.  Returns the callbacks that have nothing left to wait for.
     pub fn end(&mut self, id: ReqId) -> Vec<W> {
         self.mutations.retain(|m| m.id != id);
         let waiters = std::mem::take(&mut self.waiters);
@@ -81,9 +79,9 @@ impl<W> Pending<W> {
         })
     }
 
-    /// Waits for what is under way now; gives `wake` back if that is nothing.
-    /// What begins later is not waited for, or a stream of writes would
-    /// starve the reader.
+    /// Queues `wake` behind the current mutations that overlap `range` (None: all), or returns it
+    /// as `Err` if there are none.  Later mutations do not count, or a writer could starve a
+    /// reader.
     pub fn wait(&mut self, range: Option<Range<u64>>, wake: W) -> Result<(), W> {
         let Some(upto) = self.mutations.last().map(|m| m.id) else {
             return Err(wake);
@@ -113,13 +111,13 @@ mod tests {
         );
         pending.begin(ReqId(1), 0..100);
         pending.begin(ReqId(2), 100..200);
-        // A change of attributes alone.
+        // A change of attributes only.
         pending.begin(ReqId(3), 0..0);
         assert_eq!(pending.wait(Some(200..300), "beside"), Err("beside"));
         assert_eq!(pending.wait(Some(50..60), "first"), Ok(()));
         assert_eq!(pending.wait(Some(90..110), "both"), Ok(()));
         assert_eq!(pending.wait(None, "all"), Ok(()));
-        // Read later, so nobody above waits for it.
+        // None of the waiters above waits for this later mutation.
         pending.begin(ReqId(4), 0..1000);
 
         assert_eq!(pending.end(ReqId(1)), ["first"]);

@@ -12,53 +12,45 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reading ahead for a kernel that does not, and that has no pages to keep
-//! bytes in: a program that reads 2 KiB at a time is answered from what one
-//! READ of 128 KiB has brought.  fused only; pure bookkeeping.
-//!
-//! ```text
-//!   READ where the last one ended --> fill --> bytes --> READs answered
-//!                                      |         |
-//!              a change of the inode --+---------+--> dropped
-//! ```
+//! Readahead for OpenBSD, whose kernel neither reads ahead nor caches FUSE data.  A small
+//! sequential READ fills a buffer of 128 KiB, which serves the following ones until the inode
+//! changes.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Bytes that are read at once.
 pub const READAHEAD_SIZE: u32 = 128 << 10;
 
-/// Who reads so much at once gains nothing.
+/// Larger reads gain nothing from readahead.
 const SMALL_MAX: u32 = READAHEAD_SIZE / 2;
 
-/// Most inodes that have bytes waiting: 8 MiB.
+/// How many inodes may have a buffer: 8 MiB in all.
 pub const READAHEAD_INODES_MAX: usize = 64;
 
-/// Names a fill; what has changed since, it must not keep.
+/// Identifies a fill, so that its data can be discarded if the inode changes meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FillId(u64);
 
-/// How a READ is answered.
+/// How to serve a READ.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ReadPlan {
-    /// With these bytes.
+    /// Reply with this range of the buffer.
     Hit(Arc<Vec<u8>>, Range<usize>),
-    /// Read AHEAD bytes instead, answer with the first of them, and give them
-    /// to `filled`.
+    /// Read `READAHEAD_SIZE` bytes, reply with the first of them, and pass all to `filled`.
     Fill(FillId),
-    /// As it was asked.
+    /// Read only what was asked for.
     Bypass,
 }
 
-/// What was read of one inode.
+/// The readahead state of one inode.
 #[derive(Default)]
 pub struct Readahead {
-    /// Where a sequential reader goes on.
+    /// The offset at which a sequential reader continues.
     next: u64,
-    /// Of the first byte.
+    /// The file offset of `bytes`.
     offset: u64,
     bytes: Option<Arc<Vec<u8>>>,
-    /// The file ends behind them.
+    /// The file ends after `bytes`.
     at_eof: bool,
     generation: u64,
     filling: bool,
@@ -91,8 +83,8 @@ impl Readahead {
         Some((bytes, range))
     }
 
-    /// What a fill has read; fewer than AHEAD are the end of the file.  False
-    /// if they are worth nothing by now.
+    /// Stores the data of a fill; a short one marks the end of the file.  Returns false, and stores
+    /// nothing, if the buffer was cleared after the fill began.
     pub fn filled(&mut self, fill_id: FillId, offset: u64, bytes: &[u8]) -> bool {
         if fill_id != FillId(self.generation) {
             return false;
@@ -104,7 +96,7 @@ impl Readahead {
         true
     }
 
-    /// The inode has changed, or a fill has failed.
+    /// Drops the buffer and cancels a running fill.
     pub fn clear(&mut self) {
         *self = Readahead {
             next: self.next,
@@ -147,7 +139,7 @@ mod tests {
             let from = at as usize;
             assert_eq!(have(readahead.plan(at, 2048)), bytes[from..from + 2048]);
         }
-        // The next, and then the end.
+        // A second fill, which reaches the end of the file.
         let at = u64::from(READAHEAD_SIZE);
         let fill_id = fill(readahead.plan(at, 2048));
         assert!(readahead.filled(fill_id, at, &[7; 3000]));

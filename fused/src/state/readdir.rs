@@ -12,28 +12,24 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Who reads which directory, and where its end was when he began.  A new name
-//! gets a place behind all others: without that end, a program that renames
-//! what it finds would find it again for ever.  fused only; pure bookkeeping.
+//! Directory streams.  Each ends at the entry that was last when it began.  New names sort after
+//! all others, so without that limit a program that renames each entry would never finish.
 //!
-//! Linux puts together what it tells all readers of a directory, and once one
-//! of them is told that there is no more, takes that for the whole: then
-//! everybody goes on in it, wherever he is.  So that is told only if all of them
-//! have the same end and nothing is behind it.  Else some would see what was made
-//! after they began, and those who come later would miss what was made after he
-//! did who was told.
+//! Linux builds one cached listing from the replies to all streams.  An empty reply marks it as
+//! complete, and all streams then continue in it.  So an empty reply is sent only if all streams
+//! have the same end and no entry follows it.  Otherwise some streams would see names created after
+//! they began, and later streams would miss names.
 //!
-//! On OpenBSD all readers of a directory share one handle, and so the end of him
-//! who began last.
+//! On OpenBSD all readers of a directory share one handle, and so the end of the latest stream.
 
 use common::fs::{Cookie, Fh, InodeNo};
 use std::collections::HashMap;
 
 #[derive(Default)]
 struct OpenDir {
-    /// The end is None to who has not read anything yet.
+    /// Each handle with the end of its stream, which is None before its first read.
     readers: Vec<(Fh, Option<Cookie>)>,
-    /// The end of what the kernel took for the whole last.
+    /// The end of the listing that the kernel last cached as complete.
     cached_end: Option<Cookie>,
 }
 
@@ -48,7 +44,7 @@ impl DirStreams {
         self.last += 1;
         let fh = Fh(self.last);
         let open_dir = self.table.entry(dir).or_default();
-        // He may be given that before he asks here.
+        // The kernel may serve the new stream from its cache before it sends a READDIR.
         open_dir.readers.push((fh, open_dir.cached_end));
         fh
     }
@@ -60,8 +56,7 @@ impl DirStreams {
         }
     }
 
-    /// The kernel has forgotten the directory, or at least what it kept of its
-    /// listing.
+    /// Records that the kernel has dropped its cached listing of `dir`.
     pub fn forgotten(&mut self, dir: InodeNo) {
         if let Some(open_dir) = self.table.get_mut(&dir) {
             open_dir.cached_end = None;
@@ -76,8 +71,8 @@ impl DirStreams {
         }
     }
 
-    /// The end for a reader who goes on after `after`, in a directory whose last
-    /// entry is `last` now.  To who is not known nothing is hidden.
+    /// The end of stream `fh`, which continues at `after` in a directory that now ends at `last`.
+    /// Starting or rewinding a stream sets its end to `last`.  An unknown handle has no limit.
     pub fn end(&mut self, dir: InodeNo, fh: Fh, after: Cookie, last: Cookie) -> Cookie {
         let readers = self.table.get_mut(&dir).map(|l| l.readers.iter_mut());
         match readers.and_then(|mut all| all.find(|(reader, _)| *reader == fh)) {
@@ -87,7 +82,8 @@ impl DirStreams {
         }
     }
 
-    /// Whether the kernel may take what ends with `last` for the whole.
+    /// Whether the kernel may cache a listing that ends at `last` as complete.  If so, `last`
+    /// becomes the end of all open streams.
     pub fn may_cache(&mut self, dir: InodeNo, last: Cookie) -> bool {
         let Some(open_dir) = self.table.get_mut(&dir) else {
             return false;
@@ -120,7 +116,7 @@ mod tests {
         assert_eq!(l.end(DIR, a, Cookie(4), Cookie(9)), Cookie(5));
         assert_eq!(l.end(DIR, a, START, Cookie(9)), Cookie(9));
         assert_eq!(l.end(DIR, b, Cookie(7), Cookie(9)), Cookie(7));
-        // From the middle, by a place that another one was told.
+        // A stream that starts in the middle, at another stream's offset.
         let c = l.open(DIR);
         assert_eq!(l.end(DIR, c, Cookie(4), Cookie(9)), Cookie(9));
         assert_eq!(l.end(DIR, c, Cookie(4), Cookie(10)), Cookie(9));
@@ -137,7 +133,7 @@ mod tests {
         let (a, b) = (l.open(DIR), l.open(DIR));
         l.end(DIR, a, START, Cookie(5));
         assert!(!l.may_cache(DIR, Cookie(6)), "he has not seen it");
-        // Who has read nothing, and who comes now, may begin with that.
+        // Unread and new streams may be served from the cached listing.
         assert!(l.may_cache(DIR, Cookie(5)));
         let c = l.open(DIR);
         assert_eq!(l.end(DIR, b, Cookie(4), Cookie(9)), Cookie(5));

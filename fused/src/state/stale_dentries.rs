@@ -12,35 +12,35 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Stale dentries.
+//! The inodes that have lost a name through a remote change.  The kernel may have resolved a
+//! request through the stale dentry, even one that it sends after the invalidation.  So an inode
+//! stays here until the kernel looks it up again or forgets it.
 
 use common::fs::{InodeNo, ReqId};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// Linux walks from a name to what it asks next within so long.
+/// The longest assumed delay between Linux's use of a dentry and the request that results.
 const WALK_MAX: Duration = Duration::from_secs(1);
 
-/// So many names are remembered that an inode has lost.
+/// How many lost names are remembered per inode.
 const LOST_NAMES_MAX: usize = 8;
 
-/// OPENs of an inode which lost a name: the kernel may have decided on them
-/// by the old entry, also when it sends them after it has dropped that; until
-/// it has looked the inode up again.
+/// The stale dentries of one inode, or of all.  `index` is that of the latest change.
 struct StaleEntry {
     index: u64,
-    /// The last of them, of an inode's.
+    /// The most recently lost names, each with its directory.
     names: Vec<(InodeNo, Vec<u8>)>,
-    /// Notifications under way.
+    /// The number of invalidations that have not reached the kernel yet.
     unnotified: u32,
-    /// The first request after the last of them, and when that was.
+    /// The first request ID after the last invalidation, and when that completed.
     next: ReqId,
     notified_at: Instant,
-    /// Answers that wait for them.
+    /// Replies that wait for the invalidations.
     deferred: Vec<ReqId>,
 }
 
-/// By inode; None stands for all.
+/// The entries by inode.  The key None means that any dentry may be stale.
 #[derive(Default)]
 pub struct StaleDentries(HashMap<Option<InodeNo>, StaleEntry>);
 
@@ -81,12 +81,11 @@ impl StaleDentries {
         self.0.contains_key(&Some(ino))
     }
 
-    /// Whether any name may be one that its inode has lost.
     pub fn are_all_stale(&self) -> bool {
         self.0.contains_key(&None)
     }
 
-    /// The names that the inode has lost, if a walk by one may still be under way.
+    /// The names that `ino` has lost, if a path walk through one of them may still be running.
     pub fn names_of(&self, ino: InodeNo, now: Instant) -> Vec<(InodeNo, Vec<u8>)> {
         let walked = |l: &&StaleEntry| {
             l.unnotified == 0 && now.saturating_duration_since(l.notified_at) > WALK_MAX
@@ -95,7 +94,8 @@ impl StaleDentries {
         lost.map_or(Vec::new(), |lost| lost.names.clone())
     }
 
-    /// The kernel is told, as of `index`, that some name means the inode.
+    /// Records a lookup of `ino` as of `index`.  That removes its entry if the lookup is newer than
+    /// the change and the kernel has dropped the stale dentries.
     pub fn looked_up(&mut self, ino: InodeNo, index: u64) {
         let lost = self.0.get(&Some(ino));
         if lost.is_some_and(|l| l.unnotified == 0 && index >= l.index) {
@@ -103,7 +103,7 @@ impl StaleDentries {
         }
     }
 
-    /// The kernel knows the inode no more, by whatever name.
+    /// Removes the entry of an inode that the kernel has forgotten, unless replies wait for it.
     pub fn forgotten(&mut self, ino: InodeNo) {
         if self
             .0
@@ -114,7 +114,8 @@ impl StaleDentries {
         }
     }
 
-    /// The kernel has dropped one such name; returns the answers to give.
+    /// Records that one invalidation has reached the kernel; `next` is the next request ID.
+    /// Returns the deferred replies to resume.
     pub fn notified(&mut self, ino: Option<InodeNo>, next: ReqId) -> Vec<ReqId> {
         let Some(lost) = self.0.get_mut(&ino) else {
             return Vec::new();
@@ -128,14 +129,14 @@ impl StaleDentries {
         }
     }
 
-    /// Every request before `oldest` is answered.
+    /// Removes the entry for all dentries once no request from before its invalidation is in
+    /// flight.
     pub fn prune(&mut self, oldest: ReqId) {
         self.0
             .retain(|ino, lost| ino.is_some() || lost.unnotified > 0 || lost.next > oldest);
     }
 
-    /// Whether the OPEN, answered as of `index`, may mean a name which the
-    /// inode no longer has.
+    /// Whether request `open` for `ino`, answered as of `index`, may have used a stale dentry.
     pub fn is_stale(&self, ino: InodeNo, open: ReqId, index: u64) -> bool {
         [Some(ino), None].iter().any(|key| {
             let lost = self.0.get(key);
@@ -145,8 +146,8 @@ impl StaleDentries {
         })
     }
 
-    /// Keeps the answer until the kernel has dropped the names; false if it
-    /// already has.
+    /// Defers reply `id` until the kernel has dropped the stale dentries of `ino`.  Returns false
+    /// if it already has.
     pub fn defer_reply(&mut self, ino: InodeNo, id: ReqId) -> bool {
         for key in [Some(ino), None] {
             if let Some(lost) = self.0.get_mut(&key).filter(|lost| lost.unnotified > 0) {
