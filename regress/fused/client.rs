@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What programs do, as calls that run both against the kernel of this
-//! machine (here) and against the one that vnode.rs plays.
+//! A system call interface, so that one scenario runs on the real kernel (implemented here) and on
+//! the simulated one (vnode.rs).
 
 #![forbid(unsafe_code)]
 
@@ -28,7 +28,7 @@ use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags};
 use nix::Result;
 use std::os::fd::{IntoRawFd, OwnedFd};
 
-/// What stat(2) tells, as far as it is looked at.
+/// The fields of stat(2) that the tests check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
     pub ino: u64,
@@ -41,7 +41,7 @@ pub struct Stat {
     pub mtime: (i64, i64),
 }
 
-/// What statfs(2) tells, in the same manner.
+/// The fields of statfs(2) that the tests check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     pub bytes: u64,
@@ -79,7 +79,7 @@ pub trait Client: Sync {
     fn truncate(&self, path: &str, size: u64) -> Result<()>;
     fn statfs(&self) -> Result<Space>;
 
-    /// A file of this contents, whatever was there.
+    /// Creates or overwrites a file with `bytes`.
     fn put(&self, path: &str, bytes: &[u8]) -> Result<()> {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_TRUNC;
         let file = self.open(path, flags, 0o644)?;
@@ -104,7 +104,7 @@ pub trait Client: Sync {
         Ok(bytes)
     }
 
-    /// Exactly these bytes; a failure if the file ends before.
+    /// Fills `buf`.  Panics if the file ends first.
     fn pread_exact(&self, file: &Self::File, buf: &mut [u8], offset: u64) {
         let mut n = 0;
         while n < buf.len() {
@@ -119,7 +119,7 @@ pub trait Client: Sync {
         self.stat(path).is_ok()
     }
 
-    /// Without "." and "..".
+    /// The names in a directory, without "." and "..".
     fn names(&self, path: &str) -> Vec<String> {
         let names = self.readdir(path).unwrap().into_iter();
         names
@@ -130,7 +130,7 @@ pub trait Client: Sync {
 }
 
 impl From<nix::sys::stat::FileStat> for Stat {
-    // Not everywhere of the same width.
+    // The widths of the fields differ between systems.
     #[allow(clippy::unnecessary_cast)]
     fn from(st: nix::sys::stat::FileStat) -> Self {
         Stat {

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Changes by others reach whoever keeps what they change, however busy he is:
-//! one kernel itself, and fused for the other.
+//! Remote changes must reach the cache, be it Linux's or fused's own, also under load.
 
 #![forbid(unsafe_code)]
 
@@ -45,7 +44,7 @@ scenarios![
     listing_beside_pending_changes,
 ];
 
-/// Ends the busy threads, also when the test fails.
+/// Stops the background threads when dropped, also if the test fails.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -54,7 +53,7 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Does it again and again.
+/// Spawns a thread that calls `f` until `stop` is set.
 fn busy<'s>(s: &'s thread::Scope<'s, '_>, stop: &'s AtomicBool, f: impl Fn() + Send + 's) {
     s.spawn(move || {
         while !stop.load(Ordering::Relaxed) {
@@ -92,7 +91,7 @@ fn open_names_what_the_name_means_now() {
     }
 }
 
-/// By itself it keeps all that there is memory for, and fused something for each.
+/// Linux would keep as many inodes as fit in memory, and fused an entry for each.
 #[test]
 fn the_kernel_forgets_some_of_many() {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
@@ -129,7 +128,7 @@ fn the_kernel_forgets_some_of_many() {
     assert_eq!(m.tree.asked("lookup"), asked, "it has forgotten too much");
 }
 
-/// A reader may have to wait for long among so many who change the file.
+/// A long timeout, because many writers can delay a reader.
 fn patient() -> Options {
     Options {
         timeout: Duration::from_secs(60),
@@ -147,7 +146,7 @@ fn who_opens_or_locks_knows_the_size() {
         let mut options = OpenOptions::new();
         options.read(true).write(true).open(m.path("f")).unwrap()
     };
-    // From before there was anything to see: reads and writes fill the pages.
+    // Handles from before any remote change use the page cache, and keep filling it.
     let (old, reader, writer) = (open(), open(), open());
     let stop = AtomicBool::new(false);
     thread::scope(|s| {
@@ -168,7 +167,7 @@ fn who_opens_or_locks_knows_the_size() {
             new.seek(SeekFrom::Start(size)).unwrap();
             new.read_to_end(&mut bytes).unwrap();
             assert_eq!(bytes, b"0123456789", "round {i}");
-            // The lock comes from another node, which has just written that.
+            // As if another node had written that and then released the lock.
             old.lock().unwrap();
             let mut bytes = [0; 100];
             assert_eq!(old.read_at(&mut bytes, size).unwrap(), 10, "round {i}");
@@ -178,8 +177,7 @@ fn who_opens_or_locks_knows_the_size() {
     });
 }
 
-/// Whoever changes the mode may be slow to take the answer, which has the size of
-/// then.
+/// A slow chmod(2) may apply its reply late, and that reply has an outdated size.
 #[test]
 fn who_locks_reads_no_more_than_there_is() {
     let Some(m) = mount(patient()) else {
@@ -187,7 +185,7 @@ fn who_locks_reads_no_more_than_there_is() {
     };
     m.tree.create("f", b"");
     let file = File::open(m.path("f")).unwrap();
-    // Until the file is gone.  Where there is no chrt(1) there is just nobody slow.
+    // Runs at idle priority until the file is removed.  Without chrt(1) there is no slow process.
     let chmods = "while (chmod 0600 + $i++ % 64, @ARGV) {}";
     let mut slow = Command::new("chrt");
     slow.args(["-i", "0", "perl", "-e", chmods]);
@@ -196,7 +194,7 @@ fn who_locks_reads_no_more_than_there_is() {
     thread::scope(|s| {
         let _stop = Stop(&stop);
         busy(s, &stop, std::hint::spin_loop);
-        // He may be very slow.
+        // The idle process can slow each round down a lot, so limit the total time.
         let start = Instant::now();
         let in_time = |_: &u64| start.elapsed() < Duration::from_secs(10);
         for size in (6000..9000).rev().take_while(in_time) {
@@ -266,7 +264,7 @@ fn a_path_leads_to_what_is_there_now() {
         }
         m.tree.create(&format!("{top}/a/b/f"), text);
     };
-    // What a change leaves of a directory, but times.
+    // The state of a directory that the calls can change, except for times.
     let look = |top: &str| {
         let dir = format!("{top}/a/b");
         let f = m.tree.attr_or(&format!("{dir}/f"));
@@ -277,7 +275,7 @@ fn a_path_leads_to_what_is_there_now() {
     for i in 0..5 {
         for (name, call) in calls {
             let (dir, old) = (m.path("cur/a/b"), format!("old.{name}.{i}"));
-            // The kernel knows all of it.
+            // Fill the kernel's dentry cache.
             fs::metadata(dir.join("f")).unwrap();
             assert!(!dir.join("only").exists());
             tree("new", b"new");
@@ -325,7 +323,7 @@ fn an_open_file_changes_under_busy_readers(c: &impl Client) {
         for _ in 0..3 {
             busy(s, &stop, || {
                 let mut bytes = vec![0; 20_000];
-                // Short once the file is.
+                // The read is short after the truncation.
                 c.pread(&f, &mut bytes, 0).unwrap();
                 c.fstat(&f).unwrap();
             });
@@ -430,7 +428,7 @@ fn reads_wait_for_pending_writes(c: &impl Client) {
     c.tree().create("f", &[b'o'; 10_000]);
     let f = c.open("f", BOTH, 0).unwrap();
     c.tree().set_mode(Mode::Hold);
-    // Neither is a whole page, so the kernel has to read what is around them.
+    // Neither write covers a whole page, so the kernel must read the bytes around them.
     c.pwrite(&f, b"new", 100).unwrap();
     c.pwrite(&f, b"more", 10_000).unwrap();
     c.tree().wait_held(2);
@@ -449,7 +447,7 @@ fn reads_wait_for_pending_writes(c: &impl Client) {
 }
 
 fn a_read_beside_a_pending_write_is_not_cut_short(c: &impl Client) {
-    // With a descriptor, so that fused reads the file itself.
+    // Large enough for a backing file, so that fused reads it itself.
     c.tree().create("f", &[b'o'; 5000]);
     let f = c.open("f", BOTH, 0).unwrap();
     c.tree().set_mode(Mode::Hold);
@@ -461,7 +459,7 @@ fn a_read_beside_a_pending_write_is_not_cut_short(c: &impl Client) {
             c.pread_exact(&f, &mut bytes, 0);
             bytes
         });
-        // raftd would let the write wait for company.
+        // fused must expedite the write, which raftd would otherwise delay for batching.
         wait_until("raftd hears of it", || c.tree().asked("fsync") > 0);
         c.tree().apply_held();
         let bytes = reader.join().unwrap();
@@ -482,7 +480,7 @@ fn appends_go_to_the_end_wherever_it_is() {
     let mut f = OpenOptions::new().append(true).open(m.path("log")).unwrap();
     let mut want = b"one\n".to_vec();
     for i in 0..50 {
-        // Unknown to this kernel when it writes.
+        // A remote append that the kernel does not know of.
         let theirs = format!("theirs {i}\n");
         m.tree
             .write_quietly("log", want.len() as u64, theirs.as_bytes());
@@ -522,7 +520,7 @@ fn listing_beside_pending_changes(c: &impl Client) {
     c.tree().set_mode(Mode::Hold);
     c.pwrite(&f, b"12345", 0).unwrap();
     c.tree().wait_held(1);
-    // Does not wait for them, and has their numbers.
+    // The listing does not wait for pending writes, and has the right inode numbers.
     let names = || -> Vec<(String, u64)> {
         let mut names = c.readdir("").unwrap();
         names.retain(|(name, _)| !name.starts_with('.'));
@@ -536,7 +534,7 @@ fn listing_beside_pending_changes(c: &impl Client) {
     assert_eq!(names(), [want("pending"), want("quiet")]);
 }
 
-/// raftd leaves it there for the sake of appends that its log has placed behind.
+/// After a truncation the backing file may keep old data, because later appends are already in it.
 #[test]
 fn what_is_cut_off_is_not_read() {
     let Some(m) = mount(Options::default()) else {
@@ -545,7 +543,7 @@ fn what_is_cut_off_is_not_read() {
     let (bytes, mut buf) = (vec![7; 64 << 10], vec![0; 64 << 10]);
     for name in ["here", "there"] {
         m.tree.create(name, &bytes);
-        // Past the pages, and whatever size the kernel believes.
+        // O_APPEND gives direct I/O, which ignores the kernel's file size.
         let file = File::options().read(true).append(true).open(m.path(name));
         let file = file.unwrap();
         assert_eq!(file.read_at(&mut buf, 0).unwrap(), bytes.len());

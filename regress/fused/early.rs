@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What fused learns from the replies to its changes, and from the loss of one.
+//! Tests of the directory attributes in raftd's responses, and of lost acknowledged changes.
 
 #![forbid(unsafe_code)]
 
@@ -34,7 +34,7 @@ fn a_lost_change_fails_the_writers_of_its_file() {
     kept.sync_all().unwrap();
 }
 
-/// Linux asks for them before each name that it makes: raftd has told them by then.
+/// Linux asks for a directory's attributes before each new name.  fused has them from the last one.
 #[test]
 fn directories_as_the_last_change_has_left_them() {
     let Some(m) = mount(Options::default()) else {

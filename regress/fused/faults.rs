@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Errors, time limits, and the death of each process.
+//! Errors, timeouts, and the exit of each process.
 
 #![forbid(unsafe_code)]
 
@@ -51,8 +51,8 @@ fn set_flags(f: &File, flags: OFlag) {
     nix::fcntl::fcntl(f, nix::fcntl::FcntlArg::F_SETFL(flags)).unwrap();
 }
 
-/// The kernel cuts a write where a page begins or 1 MiB is full, and hides the
-/// error of a part behind those that it has.
+/// The kernel splits a write(2) at page boundaries and at 1 MiB, and hides the error of a later
+/// part.
 #[test]
 fn a_failed_part_of_a_write_is_reported() {
     let Some(m) = mount(Options::default()) else {
@@ -68,12 +68,12 @@ fn a_failed_part_of_a_write_is_reported() {
             2 => (100, &bytes[..3 << 20]),
             _ => (0, &bytes[..3 << 20]),
         };
-        // Without pages Linux tries the part that failed once more, with them.
+        // With O_DIRECT, Linux retries the failed part through the page cache.
         let unpaged = round % 4 == 3;
         set_flags(&f, if unpaged { UNPAGED } else { OFlag::empty() });
         m.tree.set_mode(Mode::Refuse(FsError::NoSpace));
         let written = f.write_at(bytes, offset);
-        // It has no error to tell, but waits for all parts.
+        // The other handle has no error to report, but waits for all parts.
         other.sync_all().unwrap();
         m.tree.set_mode(Mode::Apply);
         let n = written.as_ref().map_or(0, |n| *n);
@@ -99,7 +99,7 @@ fn a_closed_copy_takes_no_error() {
     let f = File::create(m.path("f")).unwrap();
     m.tree.set_mode(Mode::Refuse(FsError::NoSpace));
     f.write_all_at(b"bytes", 0).unwrap();
-    // It closes all that it does not know.
+    // The child closes its copy of the descriptor.
     let done = start(&mut Command::new("true")).unwrap().wait();
     assert!(done.unwrap().success());
     assert_eq!(close(f.try_clone().unwrap()), Err(Errno::ENOSPC));
@@ -151,7 +151,7 @@ fn a_failed_write_is_reported_once() {
         m.tree.refuse_held(FsError::NoSpace);
         assert_eq!(closing.join().unwrap(), Err(Errno::ENOSPC));
     });
-    // What the kernel believed is gone.
+    // The rejected data is gone from the page cache.
     assert_eq!(fs::read(m.path("f")).unwrap(), b"new bytes");
 }
 
@@ -209,7 +209,7 @@ fn queued_attributes_are_awaited_at_close() {
     assert_eq!(mode & 0o7777, 0o600);
 }
 
-/// Nobody else would hear of a failure.
+/// Only the creator gets an early reply to SETATTR: no other thread would learn of a failure.
 #[test]
 fn attributes_are_queued_for_the_maker_alone() {
     let Some(m) = mount(Options::default()) else {
@@ -218,7 +218,7 @@ fn attributes_are_queued_for_the_maker_alone() {
     let _no_start = no_start();
     let f = File::create(m.path("f")).unwrap();
     let beside = File::open(m.path("f")).unwrap();
-    // What is queued is refused.
+    // The mock refuses only queued changes.
     m.tree.set_mode(Mode::Refuse(FsError::NotOwner));
     let chmod = |mode: u32| {
         fs::set_permissions(m.path("f"), fs::Permissions::from_mode(mode)).unwrap();
@@ -234,7 +234,7 @@ fn attributes_are_queued_for_the_maker_alone() {
     close(beside).unwrap();
 }
 
-/// What was told to have failed in time does not come behind what is done now.
+/// A write that has timed out must not be applied after later changes.
 #[test]
 fn a_late_write_is_not_overtaken() {
     let Some(m) = mount(brief()) else {
@@ -249,7 +249,7 @@ fn a_late_write_is_not_overtaken() {
             f.write_all_at(&[2; 10], 0).unwrap();
             f.set_len(100)
         });
-        // Time enough for it to be asked for.
+        // Give the thread time to send its requests.
         let start = Instant::now();
         while start.elapsed() < Duration::from_millis(100) {
             assert!(!m.path("absent").exists());
@@ -288,12 +288,11 @@ fn nothing_hangs_when_raftd_is_silent() {
     assert_eq!(errno(fs::create_dir(m.path("d"))), Errno::EIO);
     assert_eq!(errno(fs::remove_file(m.path("victim"))), Errno::EIO);
     assert_eq!(errno(File::create(m.path("new"))), Errno::EIO);
-    // A small write waits for nobody; what became of it the next call tells.
+    // A small write is acknowledged at once.  The next call reports its failure.
     f.write_at(b"late", 0).unwrap();
     assert_eq!(errno(f.sync_all()), Errno::EIO);
 
-    // It was only slow: what the kernel believes must become true again, and
-    // what nobody waits for any more be let go.
+    // raftd was only slow.  Its late responses must invalidate the caches and release the opens.
     m.tree.speak();
     wait_until("the directory", || m.path("d").is_dir());
     wait_until("the file", || m.path("new").exists());
@@ -301,7 +300,7 @@ fn nothing_hangs_when_raftd_is_silent() {
     wait_until("the late write", || {
         fs::read(m.path("f")).unwrap().starts_with(b"late")
     });
-    // The opens of "f" and "new" that came too late, and those just now.
+    // The late opens of "f" and "new", and the recent ones.
     m.tree.wait_releases(3);
 }
 
@@ -344,7 +343,7 @@ fn no_quorum(c: &impl Client) {
 }
 
 fn more_writers_than_room(c: &impl Client) {
-    // 64 MiB that nobody accepts yet, and still everything else is answered.
+    // Other requests are served while raftd accepts none of 64 MiB of writes.
     c.tree().create("other", b"x");
     let create = OFlag::O_WRONLY | OFlag::O_CREAT;
     let files: Vec<_> = (0..64)

@@ -12,26 +12,24 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The FUSE device of OpenBSD 8.0's kernel, played at the other end of a
-//! SEQPACKET socket pair: what it says, how it lays it out, and how strictly it
-//! judges answers.  It cannot refuse the write of an answer that it does not
-//! like; it remembers why, and the test fails.
+//! Simulates the FUSE device of OpenBSD 8.0 on a SEQPACKET socket pair: its requests, their layout,
+//! and its validation of replies.  A socket cannot reject a write, so an invalid reply is recorded
+//! and fails the test.
 //!
-//! A request is a header and what belongs to its opcode, native endian:
+//! A request is this header and the arguments of its opcode, in native byte order:
 //!
-//! | offset | size | field                                                 |
-//! | ------ | ---- | ----------------------------------------------------- |
-//! |      0 |    8 | length, opcode                                        |
-//! |      8 |   16 | number of the request, random; inode                  |
-//! |     24 |   16 | uid, gid, thread, 0                                   |
+//! | offset | size | field                               |
+//! | ------ | ---- | ----------------------------------- |
+//! |      0 |    8 | length, opcode                      |
+//! |      8 |   16 | request ID (random), inode          |
+//! |     24 |   16 | uid, gid, thread ID, 0              |
 //!
-//! An answer is a header, and if its error is 0 a fixed part and data; data
-//! only for READLINK, READ and READDIR:
+//! A reply is this header and, on success, a fixed part.  READLINK, READ and READDIR add data.
 //!
-//! | offset | size | field                                                 |
-//! | ------ | ---- | ----------------------------------------------------- |
-//! |      0 |    8 | length, negated errno                                 |
-//! |      8 |    8 | number of the request, 0 for what is not asked for    |
+//! | offset | size | field                               |
+//! | ------ | ---- | ----------------------------------- |
+//! |      0 |    8 | length, negated errno               |
+//! |      8 |    8 | request ID, or 0 for a notification |
 
 #![forbid(unsafe_code)]
 
@@ -56,14 +54,14 @@ const OUT_HEADER: usize = 16;
 const INIT: u32 = 26;
 
 thread_local! {
-    /// As that kernel numbers them.
+    /// The thread ID, in the range that OpenBSD uses.
     static THREAD: u32 = {
         static NEXT: AtomicU32 = AtomicU32::new(100_001);
         NEXT.fetch_add(1, Ordering::Relaxed)
     };
 }
 
-/// The opcodes that this kernel sends, but for INIT.
+/// The opcodes that the simulation sends, other than INIT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Op {
@@ -95,7 +93,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// The fixed part of a good answer.
+    /// The size of the fixed part of a successful reply.
     fn fixed(self) -> usize {
         match self {
             Op::Lookup | Op::Symlink | Op::Mknod | Op::Mkdir | Op::Link => 128,
@@ -107,17 +105,17 @@ impl Op {
         }
     }
 
-    /// Whether data may follow it.
+    /// Whether data may follow the fixed part.
     fn has_data(self) -> bool {
         matches!(self, Op::Readlink | Op::Read | Op::Readdir)
     }
 }
 
-/// Somebody who waits for an answer.
+/// A thread that waits for a reply.
 struct Caller {
-    /// None for what no kernel would send: any answer will do.
+    /// None for a hand-made request, whose reply is not validated.
     op: Option<Op>,
-    /// Most data to come.
+    /// The most data that the reply may have.
     size: usize,
     answer: Sender<Result<Vec<u8>>>,
 }
@@ -127,9 +125,9 @@ struct State {
     callers: HashMap<u64, Caller>,
     /// fused has closed its end.
     dead: bool,
-    /// What was wrong with answers.
+    /// A description of each invalid reply or kernel fault.
     rejected: Vec<String>,
-    /// Messages that were not asked for, which it ignores.
+    /// The number of notifications, which OpenBSD ignores.
     notified: u64,
     /// How often each opcode was sent.
     sent: HashMap<u32, u64>,
@@ -137,10 +135,10 @@ struct State {
 }
 
 pub struct Device {
-    /// None once it is unmounted.
+    /// None after the unmount.
     socket: Mutex<Option<Arc<OwnedFd>>>,
     state: Mutex<State>,
-    /// Most bytes in a READ or WRITE.
+    /// The largest READ or WRITE, in bytes.
     pub io_max: usize,
 }
 
@@ -160,7 +158,7 @@ pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_ne_bytes(bytes[at..at + 8].try_into().unwrap())
 }
 
-/// A request as it goes over the device.
+/// Encodes a request.
 pub fn message(op: u32, unique: u64, node: u64, uid: u32, body: &[u8]) -> Vec<u8> {
     let mut message = u32s(&[(IN_HEADER + body.len()) as u32, op]);
     message.extend(u64s(&[unique, node]));
@@ -170,7 +168,7 @@ pub fn message(op: u32, unique: u64, node: u64, uid: u32, body: &[u8]) -> Vec<u8
 }
 
 impl Device {
-    /// A device, mounted: INIT is queued.  And fused's end of it.
+    /// Creates a device, and returns it with the descriptor for fused.
     pub fn new() -> (Arc<Device>, OwnedFd) {
         let (ours, theirs) = socketpair(
             AddressFamily::Unix,
@@ -182,7 +180,7 @@ impl Device {
         for end in [&ours, &theirs] {
             set_bufs(end.as_fd(), 4 * IO_MAX).unwrap();
         }
-        // Without privileges the buffers are smaller, and one message must fit.
+        // An unprivileged process gets smaller buffers, and a message must fit in one.
         let room = getsockopt(&ours, sockopt::SndBuf).unwrap();
         let ours = Arc::new(ours);
         let device = Arc::new(Device {
@@ -198,7 +196,7 @@ impl Device {
         (device, theirs)
     }
 
-    /// What mount(2) queues; the answer must be the short one of old.
+    /// Sends INIT for protocol 7.19, as mount(2) does.  The reply must have the old, short format.
     pub fn init(self: &Arc<Self>) -> Receiver<Result<Vec<u8>>> {
         let (unique, answer) = self.expect(None, usize::MAX);
         self.send(&message(INIT, unique, 0, 0, &u32s(&[7, 19, 0, 0])));
@@ -234,7 +232,7 @@ impl Device {
         (unique, receiver)
     }
 
-    /// Whatever it is.
+    /// Writes raw bytes to fused.
     pub fn send(&self, message: &[u8]) {
         if message.len() >= 8 {
             let op = u32_at(message, 4);
@@ -242,18 +240,18 @@ impl Device {
         }
         let socket = self.socket.lock().unwrap().clone();
         if let Some(socket) = socket {
-            // It fails when fused is gone, which the reader tells everybody.
+            // This fails if fused has exited.  The reader thread then fails all callers.
             let _ = nix::unistd::write(&socket, message);
         }
     }
 
-    /// A request, and its answer behind the header.  The caller sleeps without
-    /// a limit; here only until it is a failure.
+    /// Sends a request and returns the body of the reply.  The real kernel would wait for ever;
+    /// this panics after `PATIENCE`.
     pub fn call(&self, op: Op, node: u64, uid: u32, body: &[u8]) -> Result<Vec<u8>> {
         self.call_sized(op, node, uid, body, 0)
     }
 
-    /// With up to `size` bytes of data in the answer.
+    /// Like `call`, for a reply with up to `size` bytes of data.
     pub fn call_sized(
         &self,
         op: Op,
@@ -269,7 +267,8 @@ impl Device {
             .unwrap_or_else(|_| panic!("{op:?} is not answered"))
     }
 
-    /// What no kernel would send; `message` is given the number to use.
+    /// Sends a hand-made request, which `message` builds from the request ID, and returns the
+    /// reply.
     pub fn odd(&self, message: impl FnOnce(u64) -> Vec<u8>) -> Result<Vec<u8>> {
         let (unique, answer) = self.expect(None, usize::MAX);
         self.send(&message(unique));
@@ -288,24 +287,23 @@ impl Device {
         self.state().notified
     }
 
-    /// fused has brought the kernel to do what it never recovers from.
+    /// Records that fused has driven the kernel into a state from which it cannot recover.
     pub fn fault(&self, what: String) {
         self.state().rejected.push(what);
     }
 
-    /// What is wrong so far, to be forgotten.
+    /// Returns and clears the recorded faults.
     pub fn take_faults(&self) -> Vec<String> {
         std::mem::take(&mut self.state().rejected)
     }
 
-    /// What is wrong with the answers so far.
+    /// The faults and invalid replies recorded so far.
     pub fn rejected(&self) -> Vec<String> {
         self.state().rejected.clone()
     }
 
-    /// DESTROY, and nothing more is to be read.  Until it is told so, fused must
-    /// hold the device: it is known by its number, which another mount could get.
-    /// Whether it does is seen by more than the socket holds.
+    /// Sends DESTROY, then end of file.  fused must keep the device open until then, or another
+    /// mount could get its number.  Writing more than the socket buffers shows whether it does.
     pub fn unmount(&self) -> Result<()> {
         self.call(Op::Destroy, 0, 0, &[])?;
         let socket = self.socket.lock().unwrap().clone();
@@ -369,8 +367,7 @@ impl Device {
     }
 }
 
-/// Why the kernel would answer EINVAL to the write of this answer, or would
-/// never ask again.
+/// Describes a reply that the kernel would reject with EINVAL, or that disables the operation.
 fn wrong(caller: &Caller, len: usize, got: usize, error: i32) -> Option<String> {
     let op = caller.op?;
     let data = len.checked_sub(OUT_HEADER + op.fixed());

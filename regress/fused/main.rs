@@ -12,11 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The real program, fused, between a kernel and, at its raftd end, the tree
-//! of tree.rs.  The kernel is that of this machine, through a FUSE mount; or
-//! OpenBSD's, played by kernel.rs and vnode.rs.  The first needs root and
-//! /dev/fuse, and both the user _dfsd if root; where something is missing
-//! they say SKIPPED.
+//! Tests of the real fused binary, between a kernel and a mock of raftd (tree.rs).  The kernel is
+//! either this machine's, through a FUSE mount, or a simulation of OpenBSD's (kernel.rs, vnode.rs).
+//! A real mount needs root and /dev/fuse, and root needs the user _dfsd.  A test prints SKIPPED if
+//! it lacks one of these.
 
 #![forbid(unsafe_code)]
 
@@ -57,8 +56,8 @@ use std::time::{Duration, Instant};
 use tree::Tree;
 use vnode::Played;
 
-/// A program that is started closes the files that all tests have open, each its copy,
-/// and the kernel tells fused.
+/// Write-locked while a program is spawned.  The child closes its copies of all tests' descriptors,
+/// and each close sends FLUSH to fused.
 static STARTS: RwLock<()> = RwLock::new(());
 
 pub fn start(command: &mut Command) -> io::Result<Child> {
@@ -66,33 +65,33 @@ pub fn start(command: &mut Command) -> io::Result<Child> {
     command.spawn()
 }
 
-/// To the end, with what it says.
+/// Runs `command` to completion and collects its output.
 pub fn output(command: &mut Command) -> io::Result<Output> {
     let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());
     start(command)?.wait_with_output()
 }
 
-/// Nobody starts one while a test has this, to which such a close would matter.
+/// Keeps other tests from spawning programs, for a test that an extra FLUSH would disturb.
 pub fn no_start() -> RwLockReadGuard<'static, ()> {
     STARTS.read().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A mount of this machine's kernel, and everything around it.
+/// A mount on this machine's kernel, with its fused and mock raftd.
 pub struct Mount {
     pub tree: Arc<Tree>,
     fused: Fused,
     point: PathBuf,
 }
 
-/// The same with OpenBSD's.
+/// A mount on the simulated OpenBSD kernel.
 pub struct OpenBsd {
     fused: Fused,
     played: Played,
-    /// The other end of what the process for lookups has.
+    /// The lookup process's end of its socket to fused.
     lookups: UnixStream,
 }
 
-/// The process, with what it has for a parent.
+/// A running fused, for which the test acts as the parent.
 pub struct Fused {
     dir: PathBuf,
     child: Child,
@@ -118,7 +117,7 @@ impl Default for Options {
     }
 }
 
-/// Why these tests cannot run here, with `device` those of this kernel.
+/// Why the tests cannot run here, if they cannot.  `device` is set if they need a real mount.
 fn missing(device: bool) -> Option<&'static str> {
     let root = nix::unistd::geteuid().is_root();
     if root {
@@ -139,7 +138,7 @@ fn missing(device: bool) -> Option<&'static str> {
     }
 }
 
-/// A directory for all that a test needs.
+/// Creates a temporary directory for one test.
 fn directory() -> PathBuf {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -148,7 +147,7 @@ fn directory() -> PathBuf {
     dir
 }
 
-/// A mount to test, or None where there cannot be one.
+/// Mounts on this machine's kernel.  Returns None if the test must be skipped.
 pub fn mount(options: Options) -> Option<Mount> {
     if let Some(missing) = missing(true) {
         println!("SKIPPED: {missing}");
@@ -172,7 +171,7 @@ pub fn mount(options: Options) -> Option<Mount> {
     Some(mount)
 }
 
-/// A fused that waits for its kernel to say something.
+/// Starts a fused on a simulated device that has not sent INIT yet.
 pub fn unmounted() -> Option<(Fused, Arc<Device>)> {
     if let Some(missing) = missing(false) {
         println!("SKIPPED: {missing}");
@@ -183,7 +182,7 @@ pub fn unmounted() -> Option<(Fused, Arc<Device>)> {
     Some((fused, device))
 }
 
-/// The same, of the played kernel.
+/// Mounts on the simulated OpenBSD kernel.  Returns None if the test must be skipped.
 pub fn openbsd(options: Options) -> Option<OpenBsd> {
     if let Some(missing) = missing(false) {
         println!("SKIPPED: {missing}");
@@ -208,7 +207,7 @@ pub fn openbsd(options: Options) -> Option<OpenBsd> {
 }
 
 impl Fused {
-    /// Starts it as dfsd would, without waiting for it.
+    /// Starts fused as dfsd would, without waiting until it is ready.
     fn start(
         dir: PathBuf,
         device: OwnedFd,
@@ -220,7 +219,7 @@ impl Fused {
         let tree = Tree::new(control, bulk, dir.join("backing"));
         let (ours, theirs) = socketpair().unwrap();
         let log = File::create(dir.join("log")).unwrap();
-        // The shell puts the socket where dfsd would.
+        // The shell moves the socket to descriptor 3, where fused expects it.
         let mut child = Command::new("/bin/sh");
         let child = child
             .args(["-c", "exec \"$0\" -d 3<&0 0</dev/null"])
@@ -274,7 +273,7 @@ impl Fused {
         self.child.wait().unwrap();
     }
 
-    /// How it ends by itself.
+    /// Waits for fused to exit by itself.
     pub fn wait_exit(&mut self) -> ExitStatus {
         wait_until("fused ends", || self.child.try_wait().unwrap().is_some());
         self.child.wait().unwrap()
@@ -327,7 +326,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // As the parent does: first nobody serves it, then nobody sees it.
+        // Like dfsd: kill fused first, then unmount.
         let _ = self.fused.child.kill();
         let _ = self.fused.child.wait();
         let _ = self.unmount();
@@ -335,7 +334,7 @@ impl Drop for Mount {
 }
 
 impl OpenBsd {
-    /// Unmounts, if the test has not; then all must be well.
+    /// Unmounts unless fused has exited, and checks for exit status 0.
     fn end(&mut self) {
         let status = match self.fused.child.try_wait().unwrap() {
             Some(status) => status,
@@ -347,7 +346,7 @@ impl OpenBsd {
         assert_eq!(status.code(), Some(0), "{}", self.fused.log());
     }
 
-    /// What is always true.
+    /// Checks that the kernel rejected no reply and received no notification.
     fn check(&self) {
         let nothing: [String; 0] = [];
         assert_eq!(self.played.device.rejected(), nothing);
@@ -381,7 +380,7 @@ pub fn on_linux(scenario: fn(&Mount)) {
     }
 }
 
-/// Runs a scenario on the played kernel, and sees it unmounted.
+/// Runs a scenario on the simulated kernel, and checks that it unmounts cleanly.
 pub fn on_openbsd(scenario: fn(&Played)) {
     if let Some(mut m) = openbsd(Options::default()) {
         scenario(&m);
@@ -389,7 +388,7 @@ pub fn on_openbsd(scenario: fn(&Played)) {
     }
 }
 
-/// Two tests of each scenario.
+/// Defines two tests for each scenario, one for each kernel.
 #[macro_export]
 macro_rules! scenarios {
     ($($scenario:ident),+ $(,)?) => {
@@ -408,7 +407,7 @@ macro_rules! scenarios {
     };
 }
 
-/// Waits for a condition; a failure when it does not come.
+/// Polls until `is` returns true.  Panics after 20 s.
 pub fn wait_until(what: &str, mut is: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is() {
@@ -420,7 +419,7 @@ pub fn wait_until(what: &str, mut is: impl FnMut() -> bool) {
     }
 }
 
-/// The error number of a call that must fail.
+/// The errno of a call that must fail.
 pub fn errno<T>(result: io::Result<T>) -> nix::errno::Errno {
     match result {
         Ok(_) => panic!("it succeeded"),

@@ -12,12 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Requests that no kernel sends.  fused answers them with an error, or ends
-//! with a line in its log and dfsd starts another; it neither hangs nor spins.
+//! Requests that no kernel sends.  fused must answer with an error, or log a line and exit so that
+//! dfsd restarts it.  It must not hang or spin.
 //!
-//! The FUSE library parses them, and has three ways: what it cannot parse but
-//! for a whole header it answers with ENOSYS; a header that is cut ends its
-//! loop; and a few things it asserts, which is a panic.
+//! fuser parses the requests.  It answers ENOSYS if it cannot parse the arguments, ends the session
+//! if the header is truncated, and panics on some inconsistent lengths.
 
 #![forbid(unsafe_code)]
 
@@ -31,7 +30,7 @@ use std::thread;
 
 const UNKNOWN: u64 = 999_999;
 
-/// Ends as it must: within its time, with a word, and everybody is told.
+/// Checks that `message` makes fused fail the request, log one fatal line with `word`, and exit.
 fn ends(message: impl FnOnce(u64) -> Vec<u8>, word: &str) {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
@@ -92,7 +91,7 @@ fn a_write_of_another_size_than_it_says() {
     );
 }
 
-/// Linux rounds the earliest second, so only another kernel can send it.
+/// Linux rounds the earliest second, so this needs the simulated kernel.
 #[test]
 fn times_before_1970() {
     let Some(m) = openbsd(Options::default()) else {
@@ -136,7 +135,7 @@ fn what_cannot_be_parsed() {
     let get = |body: &[u8]| odd(&m, Op::Getattr as u32, 1, body);
     assert_eq!(get(&[0; 8]), Err(Errno::ENOSYS));
     assert_eq!(get(&[]), Err(Errno::ENOSYS));
-    // More than there is to parse is not looked at.
+    // Surplus bytes are ignored.
     assert_eq!(get(&[0; 64]).unwrap().len(), 104);
     assert_eq!(odd(&m, Op::Lookup as u32, 1, b"no end"), Err(Errno::ENOSYS));
     let rename = [u64s(&[1]), b"a\0b".to_vec()].concat();
@@ -144,7 +143,7 @@ fn what_cannot_be_parsed() {
     for op in [0, 7, 19, 99, 4096, u32::MAX] {
         assert_eq!(odd(&m, op, 1, &[0; 128]), Err(Errno::ENOSYS), "{op}");
     }
-    // INIT once more.
+    // A second INIT.
     assert_eq!(odd(&m, 26, 0, &[0; 16]), Err(Errno::EIO));
     m.put("f", b"text").unwrap();
     assert_eq!(m.get("f").unwrap(), b"text");
@@ -157,13 +156,12 @@ fn inodes_that_are_not_there() {
         return;
     };
     let call = |op: Op, body: &[u8]| fails(m.device.call(op, UNKNOWN, 0, body));
-    // That may be a directory above one that the kernel knows.
+    // The first GETATTR succeeds: the inode could be the parent of a known directory.
     assert_eq!(m.getattr(UNKNOWN).unwrap().nlink, 0);
     assert_eq!(call(Op::Lookup, b"x\0"), Errno::ENOENT);
     assert_eq!(call(Op::Readlink, &[]), Errno::ESTALE);
     assert_eq!(call(Op::Open, &[0; 8]), Errno::ESTALE);
-    // In a directory that is gone there are no names; this kernel does not look
-    // again.
+    // ENOENT instead of ESTALE, because OpenBSD does not retry.
     assert_eq!(call(Op::Unlink, b"x\0"), Errno::ENOENT);
     assert_eq!(call(Op::Mkdir, b"\0\0\0\0\0\0\0\0x\0"), Errno::ENOENT);
     assert_eq!(call(Op::Setattr, &[0; 88]), Errno::ESTALE);
@@ -266,7 +264,7 @@ fn ranges_that_no_file_has() {
             let answer = call(Op::Fallocate, &fallocate(offset, len, mode));
             assert_eq!(fails(answer), want, "{mode:#x} {offset} {len}");
         }
-        // The library's own word.
+        // fuser itself rejects these.
         for (offset, len) in [(half, 1), (u64::MAX, 1), (0, half), (1, u64::MAX)] {
             let answer = call(Op::Fallocate, &fallocate(offset, len, mode));
             assert_eq!(fails(answer), Errno::EINVAL);
@@ -291,7 +289,7 @@ fn ranges_that_no_file_has() {
         assert_eq!(fails(answer), want, "{offset} {whence}");
     }
     assert_eq!(u64_at(&call(Op::Lseek, &lseek(10, 4)).unwrap(), 0), 5000);
-    // A kernel that does not ask for it may.
+    // A valid request works, although OpenBSD never sends one.
     call(Op::Fallocate, &fallocate(100, 50, 3)).unwrap();
     let mut want = [1; 5000];
     want[100..150].fill(0);
@@ -299,7 +297,8 @@ fn ranges_that_no_file_has() {
     m.end();
 }
 
-/// Not that no kernel would send it, but only Linux does, and locks.
+/// Uses the simulated kernel, because Linux locks the inode and so would serialize the two
+/// requests.
 #[test]
 fn a_read_waits_for_zeros_under_way() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -319,7 +318,7 @@ fn a_read_waits_for_zeros_under_way() {
             let body = [u64s(&[0, 1000]), u32s(&[10, 0, 0, 0, 0, 0])].concat();
             m.device.call_sized(Op::Read, node, 0, &body, 10)
         });
-        // raftd would let a change wait for company.
+        // fused must expedite the change, which raftd would otherwise delay for batching.
         m.tree.wait_asked("fsync", asked + 1);
         m.tree.apply_held();
         change.join().unwrap().unwrap();
@@ -328,11 +327,11 @@ fn a_read_waits_for_zeros_under_way() {
     m.end();
 }
 
-/// What else the kernel of Linux sends.
+/// Opcodes that only Linux sends.
 const FSYNCDIR: u32 = 30;
 const COPY_FILE_RANGE: u32 = 47;
 
-/// The inode says which file it is, whosever the handle.
+/// The inode number selects the file, even if the handle belongs to another.
 #[test]
 fn handles_of_other_files() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -353,7 +352,7 @@ fn handles_of_other_files() {
         assert_eq!(read.unwrap(), [1; 5000]);
         let listed = m.device.call_sized(Op::Readdir, 1, 0, &io(0, 4096), 4096);
         assert!(!listed.unwrap().is_empty());
-        // No answer is wrong but that of another file, or none.
+        // Any reply is acceptable, as long as there is one and no other file is affected.
         let _ = odd(&m, Op::Readdir as u32, f, &io(0, 4096));
         let _ = odd(&m, Op::Read as u32, 1, &io(0, 4096));
         let _ = odd(&m, Op::Write as u32, f, &[io(4998, 2), vec![1; 2]].concat());
@@ -366,7 +365,7 @@ fn handles_of_other_files() {
         assert_eq!(m.get("f").unwrap(), [1; 5000]);
         assert_eq!(m.get("g").unwrap(), [2; 5000]);
     }
-    // Given back for another file, and twice.
+    // Release the handles with the wrong inode, and repeatedly.
     for node in [f, f, g, g] {
         let _ = odd(
             &m,
@@ -386,8 +385,7 @@ fn handles_of_other_files() {
     m.end();
 }
 
-/// At 2^63 and at the end of what can be counted; of nothing; of what is not
-/// there.  Each gets an error, or does nothing.
+/// Offsets near 2^63 and 2^64, empty ranges and unknown inodes: each request fails or does nothing.
 #[test]
 fn ranges_out_of_range() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -427,7 +425,7 @@ fn ranges_out_of_range() {
         let size = [u32s(&[8, 0]), u64s(&[fh, at]), vec![0; 64]].concat();
         assert!(odd(&m, Op::Setattr as u32, f, &size).is_err(), "{at}");
     }
-    // Nothing of something.
+    // Empty ranges at a valid offset.
     let io = [u64s(&[fh, 100]), vec![0; 24]].concat();
     assert_eq!(odd(&m, Op::Read as u32, f, &io), Ok(vec![]));
     let _ = odd(&m, Op::Write as u32, f, &io);
@@ -437,8 +435,7 @@ fn ranges_out_of_range() {
     m.end();
 }
 
-/// Whole headers with anything behind them, but for the opcodes of which the
-/// library asserts something and those without an answer.
+/// Valid headers with random arguments.  Skips opcodes that have no reply or can make fuser panic.
 #[test]
 fn anything() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -477,7 +474,7 @@ fn anything() {
     }
     assert!(last > 0, "nothing succeeded");
     assert!(u64_at(&m.device.call(Op::Getattr, 1, 0, &[0; 16]).unwrap(), 16) == 1);
-    // Whatever has become of "f".
+    // The mount still works, whatever has happened to "f".
     m.put("f", b"more").unwrap();
     assert_eq!(m.get("f").unwrap(), b"more");
     m.end();

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What is different on OpenBSD: its kernel keeps nothing, so fused does; its
-//! handles are shared; and some of its errors mean more than they say.
+//! Behaviour specific to OpenBSD: fused caches instead of the kernel, handles are shared, and some
+//! errors have side effects in the kernel.
 
 #![forbid(unsafe_code)]
 
@@ -35,7 +35,7 @@ const READ: OFlag = OFlag::O_RDONLY;
 const WRITE: OFlag = OFlag::O_WRONLY;
 const BOTH: OFlag = OFlag::O_RDWR;
 const MEGABYTE: usize = 1 << 20;
-/// What stdio(3) reads at once there.
+/// The read size of stdio(3) on OpenBSD.
 const BLOCK: usize = 2048;
 
 fn brief() -> Options {
@@ -54,7 +54,7 @@ fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|i| (i ^ (i >> 11)) as u8).collect()
 }
 
-/// Reads all of the file as stdio(3) does.
+/// Reads a whole file in small blocks, as stdio(3) does.
 fn read_small(m: &OpenBsd, path: &str) -> Vec<u8> {
     let f = m.open(path, READ, 0).unwrap();
     let (mut bytes, mut buf) = (Vec::new(), [0; BLOCK]);
@@ -84,13 +84,13 @@ fn what_is_known_is_not_asked_again() {
     }
     assert_eq!(asked(&m), before, "requests to raftd");
     let sent = m.device.sent(Op::Getattr) + m.device.sent(Op::Lookup) - sent;
-    // The root is looked at once more after each 50 ms.
+    // The simulated lookup process may add a few requests for the root.
     assert!(
         (5000..5010).contains(&sent),
         "{sent} requests of the kernel"
     );
 
-    // That it is not there only raftd can know.
+    // The absence of a name is not cached.
     for i in 1..=3 {
         assert_eq!(fails(m.stat("d/none")), Errno::ENOENT);
         assert_eq!(asked(&m), before + i);
@@ -108,14 +108,14 @@ fn small_reads_are_few_requests() {
     assert!(read_small(&m, "f") == want);
     assert_eq!(m.tree.asked("read"), 0, "there is a descriptor");
 
-    // Without one.
+    // Without a descriptor, readahead goes through raftd.
     m.tree.withhold_descriptors();
     let reads = m.device.sent(Op::Read);
     assert!(read_small(&m, "f") == want);
     assert_eq!(m.device.sent(Op::Read) - reads, 513);
     assert_eq!(m.tree.asked("read"), 9);
 
-    // A small file is one request, and another for its end would be too many.
+    // A small file takes one request, with no second one to find its end.
     m.put("small", &[7; 1000]).unwrap();
     assert_eq!(read_small(&m, "small"), [7; 1000]);
     assert_eq!(m.tree.asked("read"), 10);
@@ -142,7 +142,7 @@ fn read_ahead_and_change(has_descriptor: bool) {
         let n = m.pread(&f, &mut byte, offset).unwrap();
         (n, byte[0])
     };
-    // One read behind another: from there on all is read ahead.
+    // Two sequential reads start readahead.
     let ahead = || {
         at(0);
         at(BLOCK as u64);
@@ -150,12 +150,12 @@ fn read_ahead_and_change(has_descriptor: bool) {
     let mut last = at(4096).1;
     for _ in 0..40 {
         ahead();
-        // By others, told of.
+        // A remote write is seen after its invalidation.
         last += 1;
         m.tree.write("f", 4096, &[last; 10]);
         wait_until("their bytes", || at(4096).1 == last);
         ahead();
-        // By this mount, at once.
+        // A local write is seen at once.
         last += 1;
         assert_eq!(m.pwrite(&f, &[last; 10], 4096), Ok(10));
         assert_eq!(at(4096), (BLOCK, last));
@@ -181,7 +181,7 @@ fn what_is_kept_does_not_outlive_a_change() {
     m.tree.create("a", b"a");
     m.tree.create("b", b"bb");
     for i in 0..200 {
-        // Each but the last of a round is kept when it changes.
+        // Every change but the last of a round hits a cached entry.
         let size = |name: &str| m.stat(name).map(|st| st.size);
         let mode = 0o600 + i % 8;
         m.tree.chmod("a", mode);
@@ -190,7 +190,7 @@ fn what_is_kept_does_not_outlive_a_change() {
         wait_until("the size", || size("a") == Ok(10 + u64::from(i)));
         assert_eq!(size("b"), Ok(2));
         m.tree.rename("a", "c");
-        // First the new name, until the inode is well known again.
+        // Use the new name first, until the inode is cached again.
         wait_until("c is kept", || {
             let before = asked(&m);
             size("c") == Ok(10 + u64::from(i)) && asked(&m) == before
@@ -207,9 +207,9 @@ fn what_is_kept_does_not_outlive_a_change() {
     m.end();
 }
 
-/// All that can be seen of these files is what the tree has.
+/// Checks that the attributes and data of `paths`, as seen through the mount, match the mock's.
 fn compare(m: &OpenBsd, paths: &[String], step: &str) {
-    // Whatever was told before, fused has read once it answers this.
+    // Wait until fused has processed all earlier invalidations.
     m.tree.fence();
     for path in paths {
         if !m.tree.is_there(path) {
@@ -282,7 +282,7 @@ fn whatever_is_done_by_whom() {
             (_, false) => m.tree.unlink(path),
         }
         compare(&m, &paths, &step);
-        // What is open keeps what was read ahead.
+        // Open files keep their readahead data.
         held.extend(m.open(path, READ, 0));
         held.truncate(3 * (i % 50).min(1));
     }
@@ -302,7 +302,7 @@ fn a_name_may_have_been_made_another_files() {
         let text = format!("{i:04}");
         m.tree.create("new", text.as_bytes());
         m.tree.rename("new", "conf");
-        // It does not look again by itself when it opens an old one.
+        // OpenBSD does not retry an open that finds the old inode.
         wait_until("the new file", || {
             m.get("conf").is_ok_and(|bytes| bytes == text.as_bytes())
         });
@@ -351,19 +351,18 @@ fn a_lookup_that_fails_is_no_free_name() {
     m.tree.create("known", b"text");
     assert_eq!(m.stat("known").unwrap().size, 4);
     m.tree.set_mode(Mode::Silent);
-    // Made, it could be made twice.
+    // With ENOENT the kernel would go on to create a name that may exist.
     let create = WRITE | OFlag::O_CREAT;
     assert_eq!(fails(m.open("new", create, 0o644)), Errno::ENXIO);
     assert_eq!(fails(m.stat("new")), Errno::ENXIO);
     assert_eq!(fails(m.rename("known", "new")), Errno::ENXIO);
     assert_eq!(m.tree.asked("mknod") + m.tree.asked("rename"), 0);
-    // What is kept is still told, in no time.
+    // Cached attributes are still served.
     assert_eq!(m.stat("known").unwrap().size, 4);
     assert_eq!(fails(m.open("known", READ, 0)), Errno::EIO);
 }
 
-/// Whatever has happened since the vnode's name was looked up, the first
-/// GETATTR has an answer; not so the next.
+/// A vnode's first GETATTR succeeds whatever has happened since the lookup.  Later ones may fail.
 #[test]
 fn a_new_vnode_has_attributes() {
     for strict in [false, true] {
@@ -386,7 +385,7 @@ fn a_new_vnode_has_attributes() {
         m.tree.set_mode(Mode::Silent);
         assert_eq!(m.getattr(late).unwrap().size, 4);
         assert_eq!(m.getattr(late), Err(Errno::EIO));
-        // Reclaimed between LOOKUP and GETATTR; and with none.
+        // The vnode is reclaimed between LOOKUP and GETATTR; the second time there is no LOOKUP.
         m.tree.set_mode(Mode::Apply);
         look("late\0");
         m.tree.set_mode(Mode::Silent);
@@ -400,8 +399,7 @@ fn a_new_vnode_has_attributes() {
     }
 }
 
-/// Not even the end of fused, if it is one in order, comes between a LOOKUP and
-/// that GETATTR.
+/// An orderly exit of fused does not come between a LOOKUP and the vnode's first GETATTR.
 #[test]
 fn no_vnode_is_new_at_the_end() {
     for raftd in [false, true] {
@@ -426,7 +424,7 @@ fn no_vnode_is_new_at_the_end() {
     }
 }
 
-/// A fault of that kernel's for which fused has no remedy.
+/// ".." works even if the kernel would have reclaimed the parent's vnode.
 #[test]
 fn the_way_up_to_a_vnode_that_was_reclaimed() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -445,7 +443,7 @@ fn the_way_up_to_a_vnode_that_was_reclaimed() {
         m.reclaim();
         assert_eq!(m.up(&e), Ok(d));
     }
-    // Whatever others have done with it.
+    // Also after a remote rename of an ancestor.
     m.close(in_d).unwrap();
     m.close(e).unwrap();
     m.tree.rename("d", "b");
@@ -455,14 +453,13 @@ fn the_way_up_to_a_vnode_that_was_reclaimed() {
     m.rmdir("b/e/f").unwrap();
     m.rmdir("b/e").unwrap();
     m.reclaim();
-    // An error is as good, but for EIO there: see the faults of the device.
+    // The parent is removed.  Any error is fine unless it leaves a vnode locked.
     assert_eq!(m.up(&f), Err(Errno::ESTALE));
     m.close(f).unwrap();
     m.end();
 }
 
-/// Who waits for the directory above is freed by whoever uses that one, and may
-/// have to wait himself.
+/// Two threads follow ".." at once, one of them from the other's parent directory.
 #[test]
 fn two_who_go_up_at_once() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -486,7 +483,7 @@ fn two_who_go_up_at_once() {
     m.end();
 }
 
-/// The way to the directory that one waits for leads through that of another.
+/// The path to one thread's parent directory leads through the other thread's directory.
 #[test]
 fn two_who_go_up_on_one_way() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -511,7 +508,7 @@ fn two_who_go_up_on_one_way() {
     m.end();
 }
 
-/// Without that process the kernel could lose a directory.  dfsd starts both anew.
+/// fused cannot protect ".." without the lookup process, so it exits and dfsd restarts both.
 #[test]
 fn the_process_for_lookups_is_killed() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -522,8 +519,7 @@ fn the_process_for_lookups_is_killed() {
     assert_eq!(m.fused.wait_exit().code(), Some(1));
 }
 
-/// While it asks for the attributes of a new directory nobody can come to the one above,
-/// the process for lookups neither.
+/// A new directory's first GETATTR must not wait for the lookup process: the parent is locked.
 #[test]
 fn new_directories_wait_for_nobody() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -539,7 +535,7 @@ fn new_directories_wait_for_nobody() {
     m.end();
 }
 
-/// It makes a file and opens it in two requests, of which raftd hears one.
+/// The kernel sends MKNOD and OPEN to create a file, and raftd gets a single Create.
 #[test]
 fn what_is_made_is_open() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -551,7 +547,7 @@ fn what_is_made_is_open() {
         m.put(&format!("f{n}"), b"x").unwrap();
     }
     assert_eq!(asked(&m), [made + 20, 0, 0]);
-    // Who wanted the name alone.
+    // Without an OPEN, the handle is released after a timeout.
     let released = m.tree.asked("release");
     m.name("alone").unwrap();
     wait_until("a release", || m.tree.asked("release") > released);
@@ -559,8 +555,7 @@ fn what_is_made_is_open() {
     m.end();
 }
 
-/// The kernel does not see by itself that a directory has another parent, whoever has
-/// moved it: what a program makes in ".." would be made in the old one.
+/// The kernel does not notice that a directory has a new parent, after a local or a remote rename.
 #[test]
 fn up_from_a_directory_that_was_moved() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -578,7 +573,7 @@ fn up_from_a_directory_that_was_moved() {
     leads_to(z);
     m.tree.rename("z/y", "x/y");
     leads_to(x);
-    // To where this kernel has never been.
+    // Move it into directories that the kernel has never looked up.
     m.tree.mkdir("x/new");
     m.tree.mkdir("x/new/er");
     m.tree.rename("x/y", "x/new/er/y");
@@ -616,7 +611,7 @@ fn handles_are_a_hint() {
     }
     assert_eq!(m.get("f").unwrap()[9000..9005], *b"pager");
 
-    // Opened twice in one way it is one handle, and closed with the last.
+    // Opens with the same access mode share a handle.  All handles are released at the last close.
     let opens = m.device.sent(Op::Open);
     let (f, g) = (m.open("f", BOTH, 0).unwrap(), m.open("f", BOTH, 0).unwrap());
     let h = m.open("f", READ, 0).unwrap();
@@ -643,10 +638,10 @@ fn a_failed_write_is_told_to_whoever_could_have_made_it() {
     let (f, other) = (m.open("f", BOTH, 0).unwrap(), m.open("f", BOTH, 0).unwrap());
     m.tree.set_mode(Mode::Refuse(FsError::NoSpace));
     assert_eq!(m.pwrite(&f, b"new", 0), Ok(3));
-    // One handle, one error: the first who asks has it.
+    // The two opens share a handle, so only the first fsync gets the error.
     assert_eq!(fails(m.fsync(&other)), Errno::ENOSPC);
     m.fsync(&f).unwrap();
-    // Not through any handle: all writers.
+    // The error of a write without a valid handle goes to all writers.
     let node = m.node("f").unwrap();
     assert_eq!(m.write_node(node, u64::MAX, b"new", 0), Ok(3));
     wait_until("it is refused", || m.tree.asked("write") >= 3);
@@ -695,7 +690,7 @@ fn forgotten_and_still_used() {
     let (d, f) = (m.node("d").unwrap(), m.node("d/f").unwrap());
     m.link("d/f", "l").unwrap();
     m.reclaim();
-    // A link that was counted would be kept for ever.
+    // Had the LINK counted as a lookup, the inode would stay cached for ever.
     for i in 0..3 {
         let before = m.tree.asked("getattr");
         assert_eq!(m.getattr(f).unwrap().size, 4);
@@ -704,12 +699,12 @@ fn forgotten_and_still_used() {
     assert_eq!(m.getattr(d).unwrap().mode & 0o7777, 0o755);
     m.tree.write("d/f", 0, b"longer");
     wait_until("the size", || m.getattr(f).unwrap().size == 6);
-    // Looked up again it is kept again.
+    // After a new lookup it is cached again.
     assert_eq!(m.stat("d/f").unwrap().size, 6);
     let before = m.tree.asked("getattr");
     assert_eq!(m.getattr(f).unwrap().nlink, 2);
     assert_eq!(m.tree.asked("getattr"), before);
-    // More than was ever looked up, and of nothing.
+    // FORGET with too high a count, and of an unknown inode.
     m.device.forget(f, u64::MAX);
     m.device.forget(12345, 1);
     m.device.forget(1, 99);
@@ -758,7 +753,7 @@ fn unlink_of_a_directory() {
     m.end();
 }
 
-/// Who does not own a file may only say that it was written now.
+/// A user who does not own a file may set its times only to "now".
 #[test]
 fn touch_by_somebody_else() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -832,7 +827,7 @@ fn unmounted_while_writes_are_under_way() {
     m.tree.set_mode(Mode::Hold);
     m.pwrite(&f, b"late", 0).unwrap();
     m.tree.wait_held(1);
-    // umount -f: the last close and DESTROY, with nobody to wait.
+    // As with umount -f: RELEASE and DESTROY without a FLUSH.
     drop(f);
     m.played.unmount().unwrap();
     m.tree.apply_held();
@@ -840,8 +835,7 @@ fn unmounted_while_writes_are_under_way() {
     assert_eq!(m.tree.contents("f"), b"late");
 }
 
-/// Fixed parts as 7.8 and 7.9 have them: 184 bytes that begin with a pointer
-/// which is 0, then a 19.
+/// OpenBSD 7.8 and 7.9 start with 184 bytes: a null pointer, and the value 19 at offset 20.
 #[test]
 fn a_kernel_that_is_too_old() {
     let Some((mut fused, device)) = unmounted() else {
@@ -922,7 +916,7 @@ fn readers_share_an_end() {
         m.device.call_sized(Op::Readdir, node, 0, &body, 4096)
     };
     let all = read(0).unwrap();
-    // Behind ".", ".." and "a", each of 32 bytes.
+    // The offset after ".", ".." and "a", which take 32 bytes each.
     let next = u64_at(&all, 2 * 32 + 8);
     assert_eq!(all.len(), 3 * 32);
     m.put("d/b", b"").unwrap();
@@ -931,8 +925,8 @@ fn readers_share_an_end() {
     assert_eq!(read(next).unwrap().len(), 32);
 }
 
-/// That kernel can lose its way when two answers come at once.
-/// strace(1) has each answer take long.
+/// Concurrent replies can corrupt OpenBSD's request list.  strace(1) delays each reply, so that an
+/// overlap would show.
 #[test]
 fn answers_go_one_at_a_time() {
     let Some(mut m) = openbsd(Options::default()) else {
@@ -957,7 +951,7 @@ fn answers_go_one_at_a_time() {
     m.put("f", b"text").unwrap();
     thread::scope(|scope| {
         for _ in 0..4 {
-            // fused knows the one, and asks raftd for the other.
+            // One name is cached and the other needs raftd, so different threads reply.
             scope.spawn(|| (0..100).for_each(|_| assert!(m.exists("f"))));
             scope.spawn(|| (0..100).for_each(|_| assert!(!m.exists("none"))));
         }

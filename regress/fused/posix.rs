@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What programs do with files: scenarios for both kernels, and what only this
-//! machine's has.
+//! File system semantics: scenarios for both kernels, and features that only Linux has.
 
 #![forbid(unsafe_code)]
 
@@ -141,7 +140,7 @@ fn names_and_directories(c: &impl Client) {
     want.remove("8");
     want.insert("x".into());
     assert_eq!(list("d"), want);
-    // getcwd(3) finds a directory by its number.
+    // getcwd(3) finds a directory by its inode number.
     let found = |name: &str, all: Vec<(String, u64)>| {
         let found = all.into_iter().find(|(n, _)| n == name);
         found.map(|(_, ino)| ino)
@@ -280,7 +279,7 @@ fn many_descriptors(c: &impl Client) {
     c.tree().wait_releases(600);
 }
 
-/// stat(2) and read(2) between writes, of which each must see the last.
+/// stat(2) and read(2) between writes must each see the latest write.
 fn sizes_as_they_change(c: &impl Client) {
     let f = c.open("f", BOTH | OFlag::O_CREAT, 0o644).unwrap();
     let mut want = Vec::new();
@@ -383,7 +382,7 @@ fn a_lost_lock_is_told_and_no_lock_costs_nothing() {
     let lock = Flock::lock(open().unwrap(), FlockArg::LockExclusive).unwrap();
     lock.write_all_at(b"y", 0).unwrap();
     m.tree.lose_locks();
-    // fused has heard of it, and nothing written before is on its way.
+    // The acknowledgement means that fused knows of the loss and has no earlier write in flight.
     m.tree.wait_lock_acks(1);
     let errno = |e: std::io::Error| e.raw_os_error();
     let (mut buf, eio) = ([0], Some(Errno::EIO as i32));
@@ -398,7 +397,7 @@ fn a_lost_lock_is_told_and_no_lock_costs_nothing() {
     Flock::lock(beside, FlockArg::LockExclusiveNonblock).unwrap();
 }
 
-/// The next holder of the lock must not be overtaken by what the last one wrote.
+/// A timed-out write must land before the unlock, or it could overwrite the next holder's data.
 #[cfg(target_os = "linux")]
 #[test]
 fn an_unlock_comes_behind_late_writes() {
@@ -417,7 +416,7 @@ fn an_unlock_comes_behind_late_writes() {
     assert_eq!(crate::errno(lock.sync_all()), Errno::EIO, "in time");
     thread::scope(|s| {
         let unlocking = s.spawn(|| lock.unlock().map(drop).map_err(|(_, e)| e));
-        // Time enough for it to be asked for.
+        // Give the thread time to send its request.
         for i in 0..50 {
             assert!(!m.path(&format!("absent{i}")).exists());
         }
@@ -430,7 +429,7 @@ fn an_unlock_comes_behind_late_writes() {
     assert_eq!(fs::read(m.path("f")).unwrap(), b"new");
 }
 
-/// Linux cuts a file to the size that it knows when such a write fails.
+/// After a failed direct write, Linux truncates the file to the size that it knows.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_failed_direct_write_cuts_nothing_off() {
@@ -452,7 +451,7 @@ fn a_failed_direct_write_cuts_nothing_off() {
         assert_eq!(crate::errno(far), Errno::EFBIG);
         assert_eq!(m.tree.attr("f").size, 4096 + (1 << 20));
         assert_eq!(f.metadata().unwrap().len(), 4096 + (1 << 20));
-        // One that is meant.
+        // A real truncation still works.
         f.set_len(4096).unwrap();
         assert_eq!(m.tree.attr("f").size, 4096);
         m.tree.write("f", 4096, &[2; 1 << 20]);
@@ -467,7 +466,7 @@ fn a_write_takes_away_privileges_at_once() {
     let path = m.path("f");
     fs::write(&path, b"x").unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o6777)).unwrap();
-    // Somebody who is not root.
+    // Write as a user other than root.
     let mut writer = Command::new("setpriv");
     writer.args(["--reuid=_dfsd", "--clear-groups", "sh", "-c"]);
     match output(writer.arg("echo y >> \"$0\"").arg(&path)) {
@@ -480,7 +479,7 @@ fn a_write_takes_away_privileges_at_once() {
     let mut writer = Command::new("setpriv");
     writer.args(["--reuid=_dfsd", "--clear-groups", "fallocate", "-l9000"]);
     assert!(output(writer.arg(&path)).unwrap().status.success());
-    // Of what it changes the kernel only asks again when it is told to.
+    // The kernel refetches the mode only after an invalidation.
     wait_until("the bits are gone", || {
         fs::metadata(&path).unwrap().mode() & 0o7777 == 0o777
     });
@@ -503,7 +502,7 @@ fn cached_after_the_first_time() {
     let ops = ["lookup", "getattr", "readdir"];
     let before = ops.map(|op| m.tree.asked(op));
     all();
-    // That a name is not there is asked every time: only raftd can know.
+    // The absence of a name is not cached.
     let [lookup, getattr, readdir] = before;
     let now = ops.map(|op| m.tree.asked(op));
     assert_eq!(now, [lookup + 1, getattr, readdir]);
@@ -514,10 +513,9 @@ fn pages_outlive_a_close() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    // A pushed invalidation of the name could come after the first read, and an
-    // inode without a name in the kernel goes with its pages.
+    // No invalidation: it could arrive after the first read, and evict the inode with its pages.
     m.tree.create_quietly("f", b"theirs");
-    // So small that each READ is a request.
+    // The file is stored inline, so every READ reaches raftd.
     let read = |want: &[u8]| {
         let before = m.tree.asked("read");
         assert_eq!(fs::read(m.path("f")).unwrap(), want);
@@ -526,7 +524,7 @@ fn pages_outlive_a_close() {
     assert!(read(b"theirs"));
     assert!(!read(b"theirs"));
     m.tree.write("f", 0, b"change");
-    // Past the pages, until the kernel has shown that it knows the new size.
+    // Direct I/O is used until the kernel has confirmed the new size.
     assert!(read(b"change"));
     assert!(read(b"change"));
     wait_until("the pages are used again", || !read(b"change"));
@@ -552,7 +550,7 @@ fn room_and_holes() {
         .open(m.path("f"))
         .unwrap();
     let mut bytes = vec![0; 10_000];
-    // All in the pages of the kernel.
+    // Fill the page cache.
     f.read_exact_at(&mut bytes, 0).unwrap();
     let (keep, punch) = (
         FallocateFlags::FALLOC_FL_KEEP_SIZE,
@@ -598,18 +596,18 @@ fn reads_are_told_once() {
     }
     m.tree.wait_asked("accessed", 1);
     let before = told();
-    // The pages are those of our own write, and the read is seen nevertheless.
+    // The read is reported even though the write has left the data in the page cache.
     fs::write(m.path("f"), [2; 5000]).unwrap();
     for _ in 0..3 {
         assert_eq!(fs::read(m.path("f")).unwrap(), [2; 5000]);
     }
     m.tree.wait_asked("accessed", before + 1);
     assert_eq!(told(), before + 1);
-    // Written and not read.
+    // A write without a read is not reported.
     fs::write(m.path("f"), [3; 5000]).unwrap();
     fs::metadata(m.path("f")).unwrap();
     assert_eq!(told(), before + 1);
-    // Without a quorum nobody could note it.
+    // Without a quorum the access time cannot be updated.
     m.tree.quorum(false);
     m.tree.fence();
     assert_eq!(fs::read(m.path("f")).unwrap(), [3; 5000]);

@@ -12,11 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What stands at raftd's end of a fused in these tests: a small tree in
-//! memory that speaks raftd's half of the protocol, with handles to delay,
-//! refuse or lose answers and to change the tree as another node would.  It
-//! is there to drive fused against the real kernel; what raftd itself does is
-//! tested with raftd.
+//! A mock of raftd: a small in-memory file system that speaks raftd's side of the protocol.  Tests
+//! can delay, refuse or drop its responses, and change it as another node would.
 
 #![forbid(unsafe_code)]
 
@@ -59,17 +56,17 @@ enum What {
     Node,
 }
 
-/// What happens to the changes that fused asks for.
+/// How the mock treats fused's requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Apply,
-    /// Accepted, and applied when the test says so.
+    /// Mutations are accepted, and applied when the test says so.
     Hold,
-    /// Accepted, then refused.
+    /// Mutations are accepted, and then fail.
     Refuse(FsError),
-    /// Taken and not answered, whatever is asked.
+    /// No request gets a response.
     Silent,
-    /// The same, but lookups and attributes are told.
+    /// Only lookups and GETATTR get a response.
     Mute,
 }
 
@@ -84,21 +81,21 @@ struct State {
     last: u64,
     cookie: u64,
     index: u64,
-    /// How often a name was taken away, and the other end told of it.
+    /// The number of lost names reported to fused.
     moved: u64,
     fenced: u64,
     mode: Mode,
-    /// SETATTR is accepted before it is applied, as of a new file.
+    /// Mutations accepted in `Mode::Hold`.
     held: Vec<Change>,
     /// Reads of an inode with held changes.
     deferred: Vec<(ReqId, FsOp)>,
-    /// Taken in Mode::Silent and Mode::Mute.
+    /// Requests received in `Mode::Silent` and `Mode::Mute`.
     lost: Vec<Change>,
     asked: HashMap<&'static str, u64>,
     releases: u64,
     passes_descriptors: bool,
     lock_acks: u64,
-    /// Who has all bytes locked.
+    /// The owner of each inode's lock.  The mock has only whole-file locks.
     locks: HashMap<InodeNo, u64>,
     dir: PathBuf,
 }
@@ -108,7 +105,7 @@ pub struct Tree {
     changed: Condvar,
     control: Writer,
     bulk: Writer,
-    /// Held while nothing from the bulk lane is taken.
+    /// The bulk channel is not read while a test holds this.
     gate: Mutex<()>,
 }
 
@@ -204,7 +201,7 @@ impl Tree {
         tree
     }
 
-    /// Ends both lanes, as a raftd that has died.
+    /// Closes both channels, as if raftd had died.
     pub fn hang_up(&self) {
         for writer in [&self.control, &self.bulk] {
             let _ = writer.lock().unwrap().shutdown();
@@ -224,7 +221,7 @@ impl Tree {
                 FusedToRaftd::RevokeAck { .. } => panic!("nothing was revoked"),
                 FusedToRaftd::LockLostAck { .. } => self.state().lock_acks += 1,
                 FusedToRaftd::Fenced { number } => self.state().fenced = number,
-                // Here nobody waits for long.
+                // Lock requests never block in the mock.
                 FusedToRaftd::CancelLock { .. } => {}
             }
             self.changed.notify_all();
@@ -246,7 +243,7 @@ impl Tree {
         let lane = if on_bulk { &self.bulk } else { &self.control };
         let mut writer = lane.lock().unwrap();
         writer.compose(msg, 0, fd, data).unwrap();
-        // It fails when the test has killed the other end.
+        // This fails if the test has killed fused.
         let _ = writer.flush_blocking();
     }
 
@@ -351,18 +348,18 @@ impl Tree {
     }
 }
 
-/// What a test does.
+/// The controls for tests.
 impl Tree {
     pub fn set_mode(&self, mode: Mode) {
         self.state().mode = mode;
     }
 
-    /// Takes no more writes, until dropped.
+    /// Stops reading the bulk channel until the guard is dropped.
     pub fn block(&self) -> MutexGuard<'_, ()> {
         self.gate.lock().unwrap()
     }
 
-    /// Applies what is held, and goes on applying.
+    /// Applies the held mutations, and returns to `Mode::Apply`.
     pub fn apply_held(&self) {
         let mut state = self.state();
         state.mode = Mode::Apply;
@@ -393,7 +390,7 @@ impl Tree {
         }
     }
 
-    /// Answers, too late, all that was asked while silent.
+    /// Responds, late, to the requests that were ignored, and returns to `Mode::Apply`.
     pub fn speak(&self) {
         let mut state = self.state();
         state.mode = Mode::Apply;
@@ -408,7 +405,7 @@ impl Tree {
         }
     }
 
-    /// Waits for something to be true of the tree; a failure after a while.
+    /// Waits until `is` holds for the state.  Panics after 20 s.
     fn wait_state(&self, what: &str, mut is: impl FnMut(&State) -> bool) {
         let until = Instant::now() + Duration::from_secs(20);
         let mut state = self.state();
@@ -435,14 +432,14 @@ impl Tree {
         self.state().asked.get(op).copied().unwrap_or(0)
     }
 
-    /// An acknowledged change to the file is lost.
+    /// Reports that an acknowledged change to the file is lost.
     pub fn lose(&self, path: &str) {
         let ino = self.attr(path).ino;
         self.send(&RaftdToFused::Lost { ino }, None, &[]);
         self.fence();
     }
 
-    /// The lease of all locks has run out.
+    /// Reports all locks as lost, as when the lease expires.
     pub fn lose_locks(&self) {
         let lost: Vec<_> = self.state().locks.drain().collect();
         for (ino, owner) in lost {
@@ -466,8 +463,7 @@ impl Tree {
         self.state().passes_descriptors = false;
     }
 
-    /// Another node changes the tree; this one's kernel is told, unless
-    /// `quietly`.
+    /// Applies `op` as a remote change, and sends the invalidations unless `quietly` is set.
     fn elsewhere(&self, op: FsOp, data: &[u8], quietly: bool) -> Attr {
         let mut state = self.state();
         let lost = state.named(&op);
@@ -519,7 +515,7 @@ impl Tree {
             other => panic!("{other:?}"),
         }
         if let Ok(FsRep::Written { .. }) = &rep {
-            // The end of another node's write may make a backing file here.
+            // A remote write can move inline data to a backing file.
             if let FsOp::Write { ino, .. } = op {
                 if state.spilled(ino) {
                     let fd = state.descriptor(ino);
@@ -666,7 +662,7 @@ impl Tree {
         self.elsewhere(FsOp::Unlink { parent, name }, &[], false);
     }
 
-    /// Whether the other end has passed a fence that is put up now.
+    /// Waits until fused and its kernel have processed all invalidations sent so far.
     pub fn fence(&self) {
         let number = self.state().fenced + 1;
         self.send(&RaftdToFused::Fence { number }, None, &[]);
@@ -684,7 +680,7 @@ impl Tree {
         state.inodes[&ino].attr.clone()
     }
 
-    /// Nothing if it is not there.
+    /// The file's attributes, or the defaults if it does not exist.
     pub fn attr_or(&self, path: &str) -> Attr {
         match self.is_there(path) {
             true => self.attr(path),
@@ -698,7 +694,7 @@ impl Tree {
         inode.read(0, inode.attr.size as usize)
     }
 
-    /// The backing file has these, whatever size the inode has.
+    /// Writes `bytes` to the backing file without changing the inode's size.
     pub fn leave_behind(&self, path: &str, bytes: &[u8]) {
         let state = self.state();
         let inode = &state.inodes[&state.walk(path)];
@@ -715,7 +711,7 @@ impl Tree {
 }
 
 impl Inode {
-    /// The attributes, after a change of the extended ones.
+    /// Updates and returns the attributes after a change of the extended attributes.
     fn noted(&mut self) -> &Attr {
         self.attr.ctime = now();
         self.attr.xattrs = !self.xattrs.is_empty();
@@ -813,7 +809,7 @@ impl State {
         }
     }
 
-    /// Both inodes that the operation takes a name from, as far as it does.
+    /// The inodes, at most two, that lose a name through `op`.
     fn named(&self, op: &FsOp) -> [Option<InodeNo>; 2] {
         match op {
             FsOp::Unlink { parent, name } => [self.find(*parent, name).ok(), None],
@@ -882,13 +878,14 @@ impl State {
 
     fn descriptor(&self, ino: InodeNo) -> Option<OwnedFd> {
         match &self.inodes.get(&ino)?.what {
-            // A description of its own, and one that cannot write.
+            // A separate, read-only open file description.
             What::Backing(_) => Some(File::open(self.dir.join(ino.to_string())).unwrap().into()),
             _ => None,
         }
     }
 
-    /// Whether an open inline file has just become one with a backing file.
+    /// Moves the data of an open inline file to a backing file if it has outgrown the inode, and
+    /// returns whether it did.
     fn spilled(&mut self, ino: InodeNo) -> bool {
         let path = self.dir.join(ino.to_string());
         let Some(inode) = self.inodes.get_mut(&ino) else {
@@ -943,7 +940,7 @@ impl State {
         Ok(())
     }
 
-    /// Takes a name away, and with the last one the inode.
+    /// Removes a name, and the inode with its last name.
     fn drop_name(&mut self, parent: InodeNo, name: &[u8], dir: bool) -> Result<(), FsError> {
         let ino = self.find(parent, name)?;
         let inode = self.get_mut(ino)?;
@@ -1323,7 +1320,7 @@ impl State {
                 FsRep::Attr(self.get_mut(*ino)?.noted().clone())
             }
             FsOp::Fallocate { ino, what } => FsRep::Attr(self.fallocate(*ino, what)?),
-            // Nobody has made any.
+            // The mock stores no checksums, and computes them on demand.
             FsOp::Checksums { ino, block, count } => {
                 let inode = self.get(*ino)?;
                 *bytes = checksum::encode(inode.attr.size, &inode.sums(*block, u64::from(*count)));
@@ -1331,7 +1328,7 @@ impl State {
                 FsRep::Data { len }
             }
             FsOp::Seek { ino, offset, hole } => {
-                // All is data.
+                // The mock has no holes.
                 let size = self.get(*ino)?.attr.size;
                 match (*offset >= size, hole) {
                     (true, _) => return Err(FsError::NoOffset),

@@ -12,21 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The system calls of OpenBSD 8.0 on a FUSE mount, played over the device of
-//! kernel.rs.  It keeps no data, attributes or names, checks before it asks as
-//! that kernel does, and has its habits:
+//! Simulates the system calls of OpenBSD 8.0 on a FUSE mount, using the device of kernel.rs.  Like
+//! that kernel, it caches no data, attributes or names, checks permissions first, and behaves so:
 //!
-//! - names are looked up one by one, ".." is remembered; an error other than
-//!   ENXIO means that there is no such name;
-//! - a vnode that is new asks for its attributes, with the directory above locked,
-//!   and if that fails it stays locked: whoever comes by it later sleeps for ever;
-//! - what a listing has no room for, as struct dirent, is lost memory;
-//! - a file is made by MKNOD, truncated by SETATTR, then opened;
-//! - all who open a file in the same way share one handle;
-//! - O_APPEND is GETATTR, then WRITE at that offset;
-//! - FORGET comes late, and does not count what LINK has answered.
+//! - Names are looked up one by one, and ".." is remembered.  Any error but ENXIO means ENOENT.
+//! - A new vnode sends GETATTR with its parent locked.  If that fails, the vnode stays locked and
+//!   later users hang.
+//! - Directory entries that do not fit in the buffer as `struct dirent` leak memory.
+//! - open(2) creates a file with MKNOD, truncates it with SETATTR, and then sends OPEN.
+//! - All opens of a file with the same access mode share one handle.
+//! - O_APPEND is a GETATTR followed by a WRITE at that size.
+//! - FORGET is delayed, and does not count the reply to LINK.
 //!
-//! What would hang or leak there is a failure of the test here.
+//! What would hang or leak in the real kernel fails the test.
 
 #![forbid(unsafe_code)]
 
@@ -47,11 +45,11 @@ use std::time::Duration;
 const ROOT: u64 = 1;
 const S_IFIFO: u32 = 0o010000;
 const SYMLINKS_MAX: u32 = 32;
-/// What getcwd(3) has room for; readdir(3) has more.
+/// The buffer size of getcwd(3); that of readdir(3) is larger.
 const DIR_BUF: usize = 4096;
-/// Every so many lookups one vnode is reclaimed that nobody uses at that moment.
+/// One unused vnode is reclaimed after this many lookups.
 const RECLAIM: u64 = 16;
-/// What src/lookup.rs keeps open, and for how long.
+/// How many directories src/lookup.rs keeps open, and for how long.
 const OPEN_MAX: usize = 64;
 const IDLE: Duration = Duration::from_secs(1);
 
@@ -62,7 +60,7 @@ const SET_SIZE: u32 = 8;
 const SET_ATIME: u32 = 16;
 const SET_MTIME: u32 = 32;
 
-/// One way to have a file open: for reading, for writing, or both.
+/// The shared handle of one access mode: read, write, or both.
 #[derive(Clone, Copy, Default)]
 struct Handle {
     fh: u64,
@@ -73,7 +71,7 @@ struct Handle {
 struct Vnode {
     parent: u64,
     nlookup: u64,
-    /// Nobody will ever unlock it.
+    /// The vnode is locked for ever.
     stuck: bool,
     handles: [Option<Handle>; 3],
 }
@@ -84,10 +82,10 @@ impl Vnode {
     }
 }
 
-/// Whoever has one beside the table keeps it from being reclaimed.
+/// A reference to a vnode.  Any besides the table's keeps it from being reclaimed.
 type Locked = Arc<Mutex<Vnode>>;
 
-/// What a path leads to.
+/// The result of a path lookup.
 struct Found {
     node: u64,
     kind: u32,
@@ -99,11 +97,11 @@ struct Vnodes {
     table: Mutex<HashMap<u64, Locked>>,
     lookups: AtomicU64,
     keeps: AtomicBool,
-    /// Directories in which a vnode is new.
+    /// The directories that are locked because a vnode is being created in them.
     locked: Mutex<HashSet<u64>>,
 }
 
-/// Others wait as long as it lives.
+/// The guard of a directory lock.
 struct Lock<'a>(&'a Vnodes, u64);
 
 impl Drop for Lock<'_> {
@@ -112,13 +110,13 @@ impl Drop for Lock<'_> {
     }
 }
 
-/// A mount of the played kernel, with what serves it.
+/// A mount of the simulated kernel, with its mock raftd.
 #[derive(Clone)]
 pub struct Played {
     pub tree: Arc<Tree>,
     pub device: Arc<Device>,
     vnodes: Arc<Vnodes>,
-    /// Effective ids of the caller.
+    /// The effective user and group ID of the caller.
     pub uid: u32,
 }
 
@@ -136,7 +134,7 @@ pub struct OpenFile {
 struct Attr(Vec<u8>);
 
 impl Attr {
-    /// In the answer to a GETATTR, or at `at` in another one.
+    /// Decodes the attributes at offset `at` of a reply.
     fn stat(&self, at: usize) -> Stat {
         let (a, long) = (&self.0[at..], |n| u64_at(&self.0, at + n));
         Stat {
@@ -152,7 +150,7 @@ impl Attr {
     }
 }
 
-/// The new name of a request, with its end.
+/// `name` with a terminating NUL.
 fn c(name: &str) -> Vec<u8> {
     [name.as_bytes(), &[0]].concat()
 }
@@ -169,7 +167,7 @@ impl Vnodes {
         Lock(self, node)
     }
 
-    /// The vnode of an inode, with one lookup more.
+    /// Returns the vnode of an inode, creating it if necessary, and counts a lookup.
     fn get(&self, node: u64, uid: u32) -> Result<Locked> {
         let mut table = self.table.lock().unwrap();
         let found = table.get(&node).cloned();
@@ -199,7 +197,7 @@ impl Vnodes {
         Ok(vnode)
     }
 
-    /// Every so often the vnode of somebody who is not using it goes.
+    /// Reclaims an unused vnode on every `RECLAIM`th call.
     fn reclaim_some(&self) {
         let lookups = self.lookups.fetch_add(1, Ordering::Relaxed) + 1;
         if lookups.is_multiple_of(RECLAIM) && !self.keeps.load(Ordering::Relaxed) {
@@ -207,7 +205,7 @@ impl Vnodes {
         }
     }
 
-    /// Those that nobody uses.
+    /// Reclaims up to `most` unused vnodes.
     fn reclaim(&self, most: usize) {
         let mut table = self.table.lock().unwrap();
         let idle = table
@@ -222,7 +220,7 @@ impl Vnodes {
         }
     }
 
-    /// The last close: the handles go, whoever's they were.
+    /// Releases all handles of a vnode, at its last close.
     fn inactive(&self, node: u64, kind: u32, vnode: &mut Vnode) {
         let op = match kind {
             S_IFDIR => Op::Releasedir,
@@ -297,19 +295,19 @@ impl Played {
         Ok(Found { node, kind, vnode })
     }
 
-    /// What is in a directory, which is locked meanwhile.
+    /// Gets the vnode of an entry of `dir`, with `dir` locked.
     fn found_in(&self, dir: &Found, node: u64, kind: u32) -> Result<Found> {
         let _lock = self.vnodes.lock(dir.node);
         self.found(node, kind)
     }
 
-    /// One step of a path; `takes` the name away after that.
+    /// Looks up one path component.  `takes` is set if the caller is going to remove the name.
     fn lookup(&self, dir: &Found, name: &str, takes: bool) -> Result<Found> {
         drop(self.vnodes.lock(dir.node));
         if name.len() > 255 {
             return Err(Errno::ENAMETOOLONG);
         }
-        // May it be searched?
+        // The check for search permission.
         let stat = self.getattr(dir.node)?;
         if stat.mode & S_IFMT != S_IFDIR {
             return Err(Errno::ENOTDIR);
@@ -328,7 +326,7 @@ impl Played {
         let node = u64_at(&entry, 0);
         assert!(node > ROOT, "such an entry is EIO");
         if takes {
-            // May it be written?
+            // The check for write permission.
             if let Err(e) = self.getattr(dir.node) {
                 self.device.forget(node, 1);
                 return Err(e);
@@ -339,9 +337,8 @@ impl Played {
         Ok(found)
     }
 
-    /// "..": the kernel does not ask, and may have reclaimed that vnode.  A new
-    /// one it takes for no directory, as it does not know its type, and leaves
-    /// it locked.
+    /// Resolves ".." without a request.  If the parent's vnode was reclaimed, the kernel creates
+    /// one without a type, rejects it as not a directory, and leaves it locked.
     fn parent_of(&self, dir: &Locked) -> Result<Found> {
         let parent = dir.lock().unwrap().parent.max(ROOT);
         self.reclaim();
@@ -358,19 +355,19 @@ impl Played {
         Ok(found)
     }
 
-    /// mknod(2) of a file, which is not opened.
+    /// mknod(2) of a regular file, without an open.
     pub fn name(&self, path: &str) -> Result<()> {
         self.mknod(path, S_IFREG | 0o644).map(drop)
     }
 
-    /// ".." of an open directory.
+    /// The inode of ".." in an open directory.
     pub fn up(&self, dir: &OpenFile) -> Result<u64> {
-        // May it be searched?
+        // The check for search permission.
         self.getattr(dir.node)?;
         Ok(self.parent_of(&dir.vnode)?.node)
     }
 
-    /// What the process for lookups does, until fused ends.
+    /// Acts as dfsd's lookup process until fused exits.
     pub fn look_up(&self, ways: UnixStream) {
         ways.set_read_timeout(Some(IDLE)).unwrap();
         let (mut ways, mut open) = (BufReader::new(ways), VecDeque::new());
@@ -435,7 +432,7 @@ impl Played {
         Ok(String::from_utf8(target).unwrap())
     }
 
-    /// Where a name is to be made.
+    /// Resolves the directory and the name for a new entry, which must not exist.
     fn free(&self, path: &str) -> Result<(Found, String)> {
         let (dir, name) = self.parent(path)?;
         match self.lookup(&dir, name, false) {
@@ -472,7 +469,7 @@ impl Played {
         self.setattr(node, SET_SIZE, set)
     }
 
-    /// OPEN, unless somebody has it open in the same way.
+    /// Opens a vnode.  Sends OPEN only if it has no handle for this access mode.
     fn open_node(&self, found: Found, flags: OFlag) -> Result<OpenFile> {
         let class = (flags & OFlag::O_ACCMODE).bits() as usize;
         let Found { node, kind, vnode } = found;
@@ -504,7 +501,7 @@ impl Played {
         })
     }
 
-    /// With something done for each name as it is found.
+    /// Lists a directory, and calls `then` for each name as it is read.
     pub fn readdir_while(
         &self,
         path: &str,
@@ -525,7 +522,7 @@ impl Played {
             let (mut at, mut room) = (0, DIR_BUF);
             while at < bytes.len() {
                 let len = u32_at(&bytes, at + 16) as usize;
-                // In struct dirent the name has an end.
+                // `struct dirent` adds a NUL to the name.
                 let Some(rest) = room.checked_sub((24 + len + 1).next_multiple_of(8)) else {
                     self.device
                         .fault(format!("{path}: a listing is lost memory"));
@@ -575,12 +572,12 @@ impl Played {
         Ok(n)
     }
 
-    /// From now on nothing is reclaimed by itself.
+    /// Stops the automatic reclaiming of vnodes.
     pub fn keep_vnodes(&self) {
         self.vnodes.keeps.store(true, Ordering::Relaxed);
     }
 
-    /// All that is not in use is reclaimed.
+    /// Reclaims all unused vnodes.
     pub fn reclaim(&self) {
         self.vnodes.reclaim(usize::MAX);
     }
@@ -618,7 +615,7 @@ impl Client for Played {
             Err(Errno::ENOENT) if create => self.mknod(path, S_IFREG | (mode & !0o022))?,
             Err(e) => return Err(e),
         };
-        // May it be opened?
+        // The permission check.
         drop(self.vnodes.lock(found.node));
         self.getattr(found.node)?;
         if found.kind == S_IFDIR && flags & OFlag::O_ACCMODE != OFlag::O_RDONLY {
@@ -732,7 +729,7 @@ impl Client for Played {
 
     fn unlink(&self, path: &str) -> Result<()> {
         let (dir, name) = self.parent(path)?;
-        // Whatever it is.
+        // The kernel does not check the file type.
         let _taken = self.lookup(&dir, name, true)?;
         self.call(Op::Unlink, dir.node, &c(name)).map(drop)
     }

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Extended attributes and ACLs.  This machine's kernel asks for them, and
-//! keeps ACLs; OpenBSD's never does, but what if.
+//! Extended attributes and ACLs.  Linux requests them and caches ACLs.  OpenBSD never does, so its
+//! simulated device is used for hand-made requests.
 
 #![forbid(unsafe_code)]
 
@@ -28,11 +28,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Duration;
 
-/// As Python calls it.
+/// Python's name for EOPNOTSUPP.
 const NOT_SUPPORTED: &str = "ENOTSUP";
 
-/// Runs a program, with the path of a file as `p`; what it prints, or the name
-/// of the errno that it fails with.
+/// Evaluates a Python expression in which `p` is the file's path.  Returns its value, or the name
+/// of the errno if it fails.
 fn python(m: &Mount, path: &str, program: &str) -> String {
     let text = format!(
         "import errno, os, sys\np = sys.argv[1]\ntry:\n    print({program}, end='')\n\
@@ -57,8 +57,7 @@ fn list(m: &Mount, path: &str) -> String {
     python(m, path, "' '.join(sorted(os.listxattr(p)))")
 }
 
-/// Whether somebody who owns nothing can read the file; None without a way to
-/// ask.
+/// Whether an unrelated user can read the file.  None if setpriv(1) is missing.
 fn may_read(m: &Mount, path: &str) -> Option<bool> {
     let mut command = Command::new("setpriv");
     command.args(["--reuid=65534", "--regid=65534", "--clear-groups", "cat"]);
@@ -71,7 +70,7 @@ fn may_read(m: &Mount, path: &str) -> Option<bool> {
     }
 }
 
-/// Owner rw, the user `uid` r, the group r, others nothing.
+/// An ACL: read and write for the owner, read for user `uid` and the group, nothing for others.
 fn acl(uid: u32) -> Vec<u8> {
     let mut acl = 2u32.to_le_bytes().to_vec();
     for (tag, perm, id) in [
@@ -143,10 +142,10 @@ fn nobody_is_asked_for_what_is_not_there() {
     fs::write(m.path("d/ours"), b"text").unwrap();
     for path in ["theirs", "d/ours"] {
         fs::set_permissions(m.path(path), Permissions::from_mode(0o640)).unwrap();
-        // For capabilities.
+        // A write makes the kernel ask for capabilities.
         let mut f = OpenOptions::new().append(true).open(m.path(path)).unwrap();
         f.write_all(b"more").unwrap();
-        // For ACLs, of the directories as well.
+        // Access by another user makes it ask for ACLs, also those of the directories.
         match may_read(&m, path) {
             Some(may) => assert!(!may),
             None => return,
@@ -156,7 +155,7 @@ fn nobody_is_asked_for_what_is_not_there() {
     }
     let asked = || ["getxattr", "listxattr"].map(|op| m.tree.asked(op));
     assert_eq!(asked(), [0, 0]);
-    // The kernel does ask.
+    // Once the file has an attribute, the requests reach raftd.
     assert_eq!(set(&m, "theirs", "user.a", ""), "None");
     fs::write(m.path("theirs"), b"again").unwrap();
     assert_eq!(may_read(&m, "theirs"), Some(false));
@@ -305,7 +304,7 @@ fn from_a_kernel_that_never_asks() {
         assert_eq!(list(node, 10), Err(Errno::ESTALE));
         assert_eq!(remove(node, b"user.a"), Err(Errno::ESTALE));
     }
-    // No end of a name; less than there must be.
+    // A name without its NUL, and truncated arguments.
     for op in [GETXATTR, REMOVEXATTR] {
         assert_eq!(odd(&m, op, f, &[&[b'x'; 40]]), Err(Errno::ENOSYS));
     }
