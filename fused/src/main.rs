@@ -20,13 +20,14 @@
 //!
 //! A module imports only from the rows below its own.
 //!
-//! | module            | job                                                                  |
-//! | ----------------- | -------------------------------------------------------------------- |
-//! | `kernel`          | reads the FUSE device, encodes replies, sends notifications          |
-//! | `ops`             | implements each operation; tracks the requests in flight to raftd    |
-//! | `state`           | inodes, handles, caches and invalidation queues; never talks to raftd |
-//! | `raftd`, `parent` | the sockets to raftd and to dfsd                                     |
-//! | `util`            | locks, threads, the delay before an exit                             |
+//! | module            | job                                                               |
+//! | ----------------- | ----------------------------------------------------------------- |
+//! | `kernel`          | reads the FUSE device, encodes replies, sends notifications       |
+//! | `ops`             | implements each operation; tracks the requests in flight to raftd |
+//! | `state`           | inodes, handles, caches and invalidation queues                   |
+//! | `raftd`, `parent` | the sockets to raftd and to dfsd                                  |
+//! | `util`            | locks, threads, the delay before an exit                          |
+//!
 //! # The path of a write
 //!
 //! `kernel::requests` decodes the WRITE.  `ops::write` records it in `state::pending` and sends it
@@ -37,6 +38,7 @@
 //! which passes through `ops::invalidate`, `state::invalidate` and `kernel::notify` to the kernel.
 //!
 //! # Invariants
+//!
 //! 1. Every request has a deadline, so no program hangs if raftd or the quorum is lost.  Only a
 //!    wait for a lock is unbounded, and a signal can interrupt it (`ops::inflight`).
 //! 2. A read waits for the earlier pending writes that it overlaps (`state::pending`).
@@ -50,25 +52,27 @@
 //!    request is answered (`kernel::raw`).
 //! 7. OPEN replies after the invalidations of its inode have reached the kernel.  It fails with
 //!    ESTALE if the kernel may have followed a stale dentry (`ops::open`).
-//! 8. No mutation is sent from a read-only mount, or while raftd reports no quorum (`ops::request`).
+//! 8. No mutation is sent from a read-only mount or without a quorum (`ops::request`).
 //! 9. Data from a backing file is returned only if it matches raftd's checksums (`ops::read`).
+//!
 //! # Glossary
-//! | term          | meaning                                                                       |
-//! | ------------- | ----------------------------------------------------------------------------- |
-//! | reply         | fused's answer to the kernel; a *deferred* reply waits for an event           |
-//! | response      | raftd's answer to fused; a *late* response arrives after the deadline         |
-//! | notification  | an unsolicited message to the kernel, usually a cache invalidation            |
-//! | index         | a position in the Raft log; a response is valid as of its applied index       |
-//! | mutation      | an operation that changes the file system; *pending* until raftd responds     |
-//! | local, remote | a change made through this mount; through any other mount                     |
-//! | read barrier  | raftd's wait until it has applied everything that was committed (ReadIndex)   |
-//! | channel       | a socket to raftd: *bulk* for large writes, *control* for everything else     |
-//! | backing file  | raftd's file with the data of one inode; fused gets a read-only descriptor    |
-//! | known inode   | an inode whose FUSE lookup count is positive                                  |
-//! | stale dentry  | a name that the kernel has cached and a remote change has removed or replaced |
-//! | pin           | a reference that keeps an inode (in raftd) or a vnode (on OpenBSD) alive      |
-//! | cache mode    | whether the kernel (Linux) or fused (OpenBSD) caches names and attributes     |
-//! | pid           | the ID of the calling thread in a FUSE request; 0 if the kernel cannot tell   |
+//!
+//! | term          | meaning                                                                     |
+//! | ------------- | --------------------------------------------------------------------------- |
+//! | reply         | fused's answer to the kernel; a *deferred* reply waits for an event         |
+//! | response      | raftd's answer to fused; a *late* response arrives after the deadline       |
+//! | notification  | an unsolicited message to the kernel, usually a cache invalidation          |
+//! | index         | a position in the Raft log; a response is valid as of its applied index     |
+//! | mutation      | an operation that changes the file system; *pending* until raftd responds   |
+//! | local, remote | a change made through this mount; through any other mount                   |
+//! | read barrier  | raftd waits until it has applied all committed entries (ReadIndex)          |
+//! | channel       | a socket to raftd: *bulk* for large writes, *control* for everything else   |
+//! | backing file  | raftd's file with the data of one inode; fused gets a read-only descriptor  |
+//! | known inode   | an inode whose FUSE lookup count is positive                                |
+//! | stale dentry  | a name in the kernel's cache that a remote change removed or replaced       |
+//! | pin           | a reference that keeps an inode (in raftd) or a vnode (on OpenBSD) alive    |
+//! | cache mode    | whether the kernel (Linux) or fused (OpenBSD) caches names and attributes   |
+//! | pid           | the ID of the calling thread in a FUSE request; 0 if the kernel cannot tell |
 
 #![forbid(unsafe_code)]
 
@@ -96,10 +100,8 @@ use std::time::Duration;
 
 /// An empty directory.  The parent creates it if the system has none.
 const CHROOT: &str = "/var/empty";
-
 /// How long to wait for requests that are still in flight at unmount.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The open file limit to ask for, and the part of it not used for backing files.
 const NOFILE: u64 = 16384;
 const NOFILE_OWN: u64 = 64;
@@ -175,11 +177,7 @@ fn main() {
         processes,
         parent_pins,
     );
-    ops::dispatch::start(&ops, control_reader);
-    ops::dispatch::start(&ops, bulk_reader);
-    ops::read::start(&ops);
-    ops::start(&ops);
-    ops::interrupt::start(&ops);
+    ops::start(&ops, [control_reader, bulk_reader]);
     // fuser panics on the first message of a kernel older than OpenBSD 8.0.
     log_panics("FUSE device: unknown protocol");
     let serve = match kernel::open(setup.device, &ops) {

@@ -15,11 +15,10 @@
 //! The sockets to raftd.  Sending never blocks: what a socket does not accept is queued, and a
 //! writer thread sends it later.  ops/dispatch.rs reads the other direction.
 
-use crate::util::{linger, lock, spawn, wait};
+use crate::util::{linger, lock, spawn, wait, wait_timeout};
 use common::imsg::{ImsgReader, ImsgWriter, Imsgbuf};
 use common::msg::{FusedToRaftd, RaftdToFused, FUSED_FRAME_MAX};
-use common::sys::poll;
-use common::sys::poll::PollFlags;
+use common::sys::poll::{self, PollFlags};
 use common::{fatal, log_info};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Condvar, Mutex};
@@ -27,10 +26,8 @@ use std::time::Instant;
 
 /// Payloads up to this size are copied into the send queue and may use the control channel.
 pub const SMALL_PAYLOAD_MAX: usize = 16384;
-
 /// The number of buffers that are kept for reuse by larger payloads.
 const SPARE_PAYLOADS: usize = 4;
-
 /// WRITE requests are throttled while this many bytes are queued.
 const QUEUED_MAX: usize = 32 << 20;
 
@@ -149,7 +146,7 @@ impl RaftdChannel {
             if left.is_zero() {
                 return false;
             }
-            writer = crate::util::wait_timeout(&self.drained, writer, left);
+            writer = wait_timeout(&self.drained, writer, left);
         }
         true
     }

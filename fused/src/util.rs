@@ -22,7 +22,6 @@ use std::time::Duration;
 
 /// How long `linger` delays the exit.
 const LINGER: Duration = Duration::from_millis(500);
-
 /// Set if the kernel is OpenBSD's.
 pub static MUST_LINGER: AtomicBool = AtomicBool::new(false);
 /// Set by `linger`: replies that would create a vnode now fail.

@@ -17,7 +17,7 @@
 
 #![forbid(unsafe_code)]
 
-use crate::tree::Tree;
+use crate::raftd::MockRaftd;
 use crate::Mount;
 use nix::dir::Dir;
 use nix::errno::Errno;
@@ -53,7 +53,7 @@ pub struct Space {
 pub trait Client: Sync {
     type File: Send + Sync;
 
-    fn tree(&self) -> &Tree;
+    fn raftd(&self) -> &MockRaftd;
     fn open(&self, path: &str, flags: OFlag, mode: u32) -> Result<Self::File>;
     fn close(&self, file: Self::File) -> Result<()>;
     fn read(&self, file: &Self::File, buf: &mut [u8]) -> Result<usize>;
@@ -153,8 +153,8 @@ fn mode(mode: u32) -> Mode {
 impl Client for Mount {
     type File = OwnedFd;
 
-    fn tree(&self) -> &Tree {
-        &self.tree
+    fn raftd(&self) -> &MockRaftd {
+        &self.raftd
     }
 
     fn open(&self, path: &str, flags: OFlag, bits: u32) -> Result<OwnedFd> {

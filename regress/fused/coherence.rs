@@ -17,7 +17,7 @@
 #![forbid(unsafe_code)]
 
 use crate::client::Client;
-use crate::tree::Mode;
+use crate::raftd::Mode;
 use crate::{mount, scenarios, start, wait_until, Options};
 use nix::fcntl::OFlag;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -65,9 +65,9 @@ fn busy<'s>(s: &'s thread::Scope<'s, '_>, stop: &'s AtomicBool, f: impl Fn() + S
 fn open_sees_what_was_written_before(c: &impl Client) {
     for size in [100, 10_000] {
         let name = format!("f{size}");
-        c.tree().create(&name, &vec![0; size]);
+        c.raftd().create(&name, &vec![0; size]);
         for i in 1..200u8 {
-            c.tree().write(&name, 0, &vec![i; size]);
+            c.raftd().write(&name, 0, &vec![i; size]);
             let bytes = c.get(&name).unwrap();
             assert!(bytes == vec![i; size], "round {i}: {:?}", bytes.first());
         }
@@ -75,18 +75,18 @@ fn open_sees_what_was_written_before(c: &impl Client) {
 }
 
 #[test]
-fn open_names_what_the_name_means_now() {
+fn open_follows_a_remote_rename() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    m.tree.create("conf", b"0000");
+    m.raftd.create("conf", b"0000");
     // Keeps the replaced inode alive, so that opening it would succeed.
     let mut held = Vec::new();
     for i in 1..200 {
         held.push(File::open(m.path("conf")).unwrap());
         let text = format!("{i:04}");
-        m.tree.create("new", text.as_bytes());
-        m.tree.rename("new", "conf");
+        m.raftd.create("new", text.as_bytes());
+        m.raftd.rename("new", "conf");
         assert_eq!(fs::read(m.path("conf")).unwrap(), text.as_bytes());
     }
 }
@@ -106,9 +106,9 @@ fn the_kernel_forgets_some_of_many() {
     let name = |i: u32| format!("{}/{i}", i / 1000);
     for i in 0..230_000 {
         if i % 1000 == 0 {
-            m.tree.mkdir(&format!("{}", i / 1000));
+            m.raftd.mkdir(&format!("{}", i / 1000));
         }
-        m.tree.create_quietly(&name(i), b"");
+        m.raftd.create_quietly(&name(i), b"");
     }
     let used = File::open(m.path(&name(0))).unwrap();
     for dir in 0..230 {
@@ -118,18 +118,18 @@ fn the_kernel_forgets_some_of_many() {
     }
     let mut names = (1..1000).map(name);
     wait_until("it looks one up again", || {
-        let asked = m.tree.asked("lookup");
+        let asked = m.raftd.asked("lookup");
         fs::metadata(m.path(&names.next().unwrap())).unwrap();
-        m.tree.asked("lookup") > asked
+        m.raftd.asked("lookup") > asked
     });
-    let asked = m.tree.asked("lookup");
+    let asked = m.raftd.asked("lookup");
     used.metadata().unwrap();
     fs::metadata(m.path(&name(229_999))).unwrap();
-    assert_eq!(m.tree.asked("lookup"), asked, "it has forgotten too much");
+    assert_eq!(m.raftd.asked("lookup"), asked, "it has forgotten too much");
 }
 
 /// A long timeout, because many writers can delay a reader.
-fn patient() -> Options {
+fn long_timeout() -> Options {
     Options {
         timeout: Duration::from_secs(60),
         ..Options::default()
@@ -138,10 +138,10 @@ fn patient() -> Options {
 
 #[test]
 fn who_opens_or_locks_knows_the_size() {
-    let Some(m) = mount(patient()) else {
+    let Some(m) = mount(long_timeout()) else {
         return;
     };
-    m.tree.create("f", &[b'.'; 9000]);
+    m.raftd.create("f", &[b'.'; 9000]);
     let open = || {
         let mut options = OpenOptions::new();
         options.read(true).write(true).open(m.path("f")).unwrap()
@@ -151,15 +151,15 @@ fn who_opens_or_locks_knows_the_size() {
     let stop = AtomicBool::new(false);
     thread::scope(|s| {
         let _stop = Stop(&stop);
-        busy(s, &stop, || m.tree.chmod("f", 0o600));
-        busy(s, &stop, || m.tree.write("f", 10, b"theirs"));
+        busy(s, &stop, || m.raftd.chmod("f", 0o600));
+        busy(s, &stop, || m.raftd.write("f", 10, b"theirs"));
         busy(s, &stop, || {
             reader.read_at(&mut [0; 5000], 0).unwrap();
         });
         busy(s, &stop, || writer.write_all_at(b"ours", 100).unwrap());
         for i in 0..40 {
             let size = 9000 + 10 * i;
-            m.tree.write("f", size, b"0123456789");
+            m.raftd.write("f", size, b"0123456789");
             let want = size + 10;
             let mut new = open();
             assert_eq!(new.seek(SeekFrom::End(0)).unwrap(), want, "round {i}");
@@ -179,11 +179,11 @@ fn who_opens_or_locks_knows_the_size() {
 
 /// A slow chmod(2) may apply its reply late, and that reply has an outdated size.
 #[test]
-fn who_locks_reads_no_more_than_there_is() {
-    let Some(m) = mount(patient()) else {
+fn a_lock_holder_sees_a_smaller_size() {
+    let Some(m) = mount(long_timeout()) else {
         return;
     };
-    m.tree.create("f", b"");
+    m.raftd.create("f", b"");
     let file = File::open(m.path("f")).unwrap();
     // Runs at idle priority until the file is removed.  Without chrt(1) there is no slow process.
     let chmods = "while (chmod 0600 + $i++ % 64, @ARGV) {}";
@@ -198,39 +198,39 @@ fn who_locks_reads_no_more_than_there_is() {
         let start = Instant::now();
         let in_time = |_: &u64| start.elapsed() < Duration::from_secs(10);
         for size in (6000..9000).rev().take_while(in_time) {
-            m.tree.truncate("f", size);
+            m.raftd.truncate("f", size);
             file.lock().unwrap();
             let read = file.read_at(&mut [0; 16384], 0);
             assert_eq!(read.unwrap() as u64, size);
             file.unlock().unwrap();
         }
     });
-    m.tree.unlink("f");
+    m.raftd.unlink("f");
     if let Ok(mut slow) = slow {
         slow.wait().unwrap();
     }
 }
 
 #[test]
-fn a_descriptor_names_what_it_has_opened() {
+fn a_descriptor_survives_a_remote_rename() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
     nix::unistd::mkfifo(&m.path("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-    m.tree.mkdir("dir");
-    m.tree.create("file", b"");
+    m.raftd.mkdir("dir");
+    m.raftd.create("file", b"");
     for name in ["pipe", "dir", "file"] {
         fs::metadata(m.path(name)).unwrap();
         let mut options = OpenOptions::new();
         let opened = options.read(true).custom_flags(libc::O_NONBLOCK);
         let opened = opened.open(m.path(name)).unwrap();
-        m.tree.rename(name, "elsewhere");
+        m.raftd.rename(name, "elsewhere");
         let mode = Permissions::from_mode(0o600);
         opened
             .set_permissions(mode)
             .unwrap_or_else(|e| panic!("{name}: {e}"));
-        assert_eq!(m.tree.attr("elsewhere").mode & 0o777, 0o600, "{name}");
-        m.tree.rename("elsewhere", &format!("{name}.old"));
+        assert_eq!(m.raftd.attr("elsewhere").mode & 0o777, 0o600, "{name}");
+        m.raftd.rename("elsewhere", &format!("{name}.old"));
     }
 }
 
@@ -258,39 +258,39 @@ fn a_path_leads_to_what_is_there_now() {
             nix::unistd::truncate(&d.join("f"), 1).map_err(Into::into)
         }),
     ];
-    let tree = |top: &str, text: &[u8]| {
+    let make_tree = |top: &str, text: &[u8]| {
         for dir in ["", "/a", "/a/b"] {
-            m.tree.mkdir(&format!("{top}{dir}"));
+            m.raftd.mkdir(&format!("{top}{dir}"));
         }
-        m.tree.create(&format!("{top}/a/b/f"), text);
+        m.raftd.create(&format!("{top}/a/b/f"), text);
     };
     // The state of a directory that the calls can change, except for times.
     let look = |top: &str| {
         let dir = format!("{top}/a/b");
-        let f = m.tree.attr_or(&format!("{dir}/f"));
-        let others = ["x", "only"].map(|name| m.tree.is_there(&format!("{dir}/{name}")));
+        let f = m.raftd.attr_or(&format!("{dir}/f"));
+        let others = ["x", "only"].map(|name| m.raftd.is_there(&format!("{dir}/{name}")));
         (f.ino, f.mode, f.size, f.nlink, others)
     };
-    tree("cur", b"old");
+    make_tree("cur", b"old");
     for i in 0..5 {
         for (name, call) in calls {
             let (dir, old) = (m.path("cur/a/b"), format!("old.{name}.{i}"));
             // Fill the kernel's dentry cache.
             fs::metadata(dir.join("f")).unwrap();
             assert!(!dir.join("only").exists());
-            tree("new", b"new");
-            m.tree.create("new/a/b/only", b"new");
+            make_tree("new", b"new");
+            m.raftd.create("new/a/b/only", b"new");
             let before = look("cur");
-            m.tree.rename("cur", &old);
-            m.tree.rename("new", "cur");
+            m.raftd.rename("cur", &old);
+            m.raftd.rename("new", "cur");
             let new = look("cur");
             call(&dir).unwrap_or_else(|e| panic!("{name}, round {i}: {e}"));
             assert_eq!(look(&old), before, "{name}, round {i}: the old one");
             assert!(name == "read" || look("cur") != new, "{name}, round {i}");
-            tree("new", b"old");
-            m.tree.rename("cur", &format!("{old}.new"));
-            m.tree.rename("new", "cur");
-            m.tree.fence();
+            make_tree("new", b"old");
+            m.raftd.rename("cur", &format!("{old}.new"));
+            m.raftd.rename("new", "cur");
+            m.raftd.fence();
         }
     }
 }
@@ -300,23 +300,23 @@ fn behind_a_fence_nothing_is_old() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    m.tree.create("f", b"x");
-    m.tree.create("g", b"x");
+    m.raftd.create("f", b"x");
+    m.raftd.create("g", b"x");
     for i in 0..500 {
         let mode = 0o600 + i % 64;
         let (f, g) = (m.path("f"), m.path("g"));
         assert!(f.exists() && g.exists());
-        m.tree.chmod("f", mode);
-        m.tree.rename("g", "h");
-        m.tree.fence();
+        m.raftd.chmod("f", mode);
+        m.raftd.rename("g", "h");
+        m.raftd.fence();
         assert_eq!(fs::metadata(&f).unwrap().mode() & 0o777, mode);
         assert!(!g.exists());
-        m.tree.rename("h", "g");
+        m.raftd.rename("h", "g");
     }
 }
 
 fn an_open_file_changes_under_busy_readers(c: &impl Client) {
-    c.tree().create("f", &[0; 20_000]);
+    c.raftd().create("f", &[0; 20_000]);
     let f = c.open("f", READ, 0).unwrap();
     let stop = AtomicBool::new(false);
     thread::scope(|s| {
@@ -330,14 +330,14 @@ fn an_open_file_changes_under_busy_readers(c: &impl Client) {
         }
         let _stop = Stop(&stop);
         for i in 1..100u8 {
-            c.tree().write("f", 5000, &[i; 9000]);
+            c.raftd().write("f", 5000, &[i; 9000]);
             wait_until("the new bytes", || {
                 let mut bytes = vec![0; 9000];
                 c.pread_exact(&f, &mut bytes, 5000);
                 bytes.iter().all(|b| *b == i)
             });
         }
-        c.tree().truncate("f", 3);
+        c.raftd().truncate("f", 3);
         wait_until("the new size", || c.fstat(&f).unwrap().size == 3);
     });
     assert_eq!(c.get("f").unwrap(), [0, 0, 0]);
@@ -360,16 +360,16 @@ fn names_come_and_go_under_busy_lookups(c: &impl Client) {
         };
         for i in 0..100 {
             let text = i.to_string();
-            c.tree().create("a", text.as_bytes());
+            c.raftd().create("a", text.as_bytes());
             wait_until("a appears", || c.exists("a"));
             wait_until("a is listed", || listed("a"));
-            c.tree().rename("a", "b");
+            c.raftd().rename("a", "b");
             wait_until("a goes", || !c.exists("a") && !listed("a"));
             wait_until("b appears", || {
                 c.get("b").is_ok_and(|b| b == text.as_bytes())
             });
             wait_until("b is listed", || listed("b"));
-            c.tree().unlink("b");
+            c.raftd().unlink("b");
             wait_until("b goes", || !c.exists("b") && !listed("b"));
         }
     });
@@ -377,7 +377,7 @@ fn names_come_and_go_under_busy_lookups(c: &impl Client) {
 
 fn attributes_change_while_they_are_looked_up(c: &impl Client) {
     let names: Vec<String> = (0..2000).map(|i| format!("f{i}")).collect();
-    names.iter().for_each(|name| c.tree().create(name, b"x"));
+    names.iter().for_each(|name| c.raftd().create(name, b"x"));
     thread::scope(|s| {
         let names = &names;
         for t in 0..3 {
@@ -388,7 +388,7 @@ fn attributes_change_while_they_are_looked_up(c: &impl Client) {
             });
         }
         for name in names {
-            c.tree().chmod(name, 0o600);
+            c.raftd().chmod(name, 0o600);
         }
     });
     for name in &names {
@@ -399,8 +399,8 @@ fn attributes_change_while_they_are_looked_up(c: &impl Client) {
 }
 
 fn everything_is_dropped_at_once(c: &impl Client) {
-    c.tree().create("a", b"a");
-    c.tree().create("b", b"b");
+    c.raftd().create("a", b"a");
+    c.raftd().create("b", b"b");
     let f = c.open("a", READ, 0).unwrap();
     let read = |name: &str| c.get(name).unwrap_or_default();
     let count = || c.names("").len();
@@ -410,10 +410,10 @@ fn everything_is_dropped_at_once(c: &impl Client) {
     );
     assert!(!c.exists("c"));
 
-    c.tree().write_quietly("a", 0, b"A");
-    c.tree().rename_quietly("b", "d");
-    c.tree().create_quietly("c", b"c");
-    c.tree().inval_all();
+    c.raftd().write_quietly("a", 0, b"A");
+    c.raftd().rename_quietly("b", "d");
+    c.raftd().create_quietly("c", b"c");
+    c.raftd().inval_all();
     wait_until("new bytes", || {
         let mut byte = [0];
         c.pread_exact(&f, &mut byte, 0);
@@ -425,20 +425,20 @@ fn everything_is_dropped_at_once(c: &impl Client) {
 }
 
 fn reads_wait_for_pending_writes(c: &impl Client) {
-    c.tree().create("f", &[b'o'; 10_000]);
+    c.raftd().create("f", &[b'o'; 10_000]);
     let f = c.open("f", BOTH, 0).unwrap();
-    c.tree().set_mode(Mode::Hold);
+    c.raftd().set_mode(Mode::Hold);
     // Neither write covers a whole page, so the kernel must read the bytes around them.
     c.pwrite(&f, b"new", 100).unwrap();
     c.pwrite(&f, b"more", 10_000).unwrap();
-    c.tree().wait_held(2);
-    let asked = || c.tree().asked("lookup") + c.tree().asked("open");
+    c.raftd().wait_held(2);
+    let asked = || c.raftd().asked("lookup") + c.raftd().asked("open");
     let before = asked();
     thread::scope(|s| {
         let reader = s.spawn(|| c.get("f").unwrap());
         let stat = s.spawn(|| c.fstat(&f).unwrap().size);
         wait_until("it is asked for", || asked() > before);
-        c.tree().apply_held();
+        c.raftd().apply_held();
         let bytes = reader.join().unwrap();
         assert_eq!(&bytes[99..104], b"onewo");
         assert_eq!(&bytes[9999..], b"omore");
@@ -448,11 +448,11 @@ fn reads_wait_for_pending_writes(c: &impl Client) {
 
 fn a_read_beside_a_pending_write_is_not_cut_short(c: &impl Client) {
     // Large enough for a backing file, so that fused reads it itself.
-    c.tree().create("f", &[b'o'; 5000]);
+    c.raftd().create("f", &[b'o'; 5000]);
     let f = c.open("f", BOTH, 0).unwrap();
-    c.tree().set_mode(Mode::Hold);
+    c.raftd().set_mode(Mode::Hold);
     c.pwrite(&f, b"far", 50_000).unwrap();
-    c.tree().wait_held(1);
+    c.raftd().wait_held(1);
     thread::scope(|s| {
         let reader = s.spawn(|| {
             let mut bytes = vec![1; 30_000];
@@ -460,8 +460,8 @@ fn a_read_beside_a_pending_write_is_not_cut_short(c: &impl Client) {
             bytes
         });
         // fused must expedite the write, which raftd would otherwise delay for batching.
-        wait_until("raftd hears of it", || c.tree().asked("fsync") > 0);
-        c.tree().apply_held();
+        wait_until("raftd hears of it", || c.raftd().asked("fsync") > 0);
+        c.raftd().apply_held();
         let bytes = reader.join().unwrap();
         assert!(bytes[..5000].iter().all(|b| *b == b'o'));
         assert!(bytes[5000..].iter().all(|b| *b == 0));
@@ -475,20 +475,20 @@ fn appends_go_to_the_end_wherever_it_is() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    m.tree.create("log", b"one\n");
+    m.raftd.create("log", b"one\n");
     let reader = File::open(m.path("log")).unwrap();
     let mut f = OpenOptions::new().append(true).open(m.path("log")).unwrap();
     let mut want = b"one\n".to_vec();
     for i in 0..50 {
         // A remote append that the kernel does not know of.
         let theirs = format!("theirs {i}\n");
-        m.tree
+        m.raftd
             .write_quietly("log", want.len() as u64, theirs.as_bytes());
         want.extend(theirs.as_bytes());
         let ours = format!("ours {i}\n");
         f.write_all(ours.as_bytes()).unwrap();
         want.extend(ours.as_bytes());
-        assert!(m.tree.contents("log") == want);
+        assert!(m.raftd.contents("log") == want);
         let size = want.len();
         wait_until("the new size", || {
             reader.metadata().unwrap().len() == size as u64
@@ -515,11 +515,11 @@ fn small_files_grow_into_backing_files(c: &impl Client) {
 }
 
 fn listing_beside_pending_changes(c: &impl Client) {
-    c.tree().create("quiet", b"x");
+    c.raftd().create("quiet", b"x");
     let f = c.open("pending", BOTH | OFlag::O_CREAT, 0o644).unwrap();
-    c.tree().set_mode(Mode::Hold);
+    c.raftd().set_mode(Mode::Hold);
     c.pwrite(&f, b"12345", 0).unwrap();
-    c.tree().wait_held(1);
+    c.raftd().wait_held(1);
     // The listing does not wait for pending writes, and has the right inode numbers.
     let names = || -> Vec<(String, u64)> {
         let mut names = c.readdir("").unwrap();
@@ -527,31 +527,31 @@ fn listing_beside_pending_changes(c: &impl Client) {
         names.sort();
         names
     };
-    let want = |name: &str| (name.to_string(), c.tree().attr(name).ino.0);
+    let want = |name: &str| (name.to_string(), c.raftd().attr(name).ino.0);
     assert_eq!(names(), [want("pending"), want("quiet")]);
-    c.tree().apply_held();
+    c.raftd().apply_held();
     assert_eq!(c.stat("pending").unwrap().size, 5);
     assert_eq!(names(), [want("pending"), want("quiet")]);
 }
 
 /// After a truncation the backing file may keep old data, because later appends are already in it.
 #[test]
-fn what_is_cut_off_is_not_read() {
+fn truncated_data_is_not_read() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
     let (bytes, mut buf) = (vec![7; 64 << 10], vec![0; 64 << 10]);
     for name in ["here", "there"] {
-        m.tree.create(name, &bytes);
+        m.raftd.create(name, &bytes);
         // O_APPEND gives direct I/O, which ignores the kernel's file size.
         let file = File::options().read(true).append(true).open(m.path(name));
         let file = file.unwrap();
         assert_eq!(file.read_at(&mut buf, 0).unwrap(), bytes.len());
         match name {
             "here" => file.set_len(8192).unwrap(),
-            _ => m.tree.truncate(name, 8192),
+            _ => m.raftd.truncate(name, 8192),
         }
-        m.tree.leave_behind(name, &bytes);
+        m.raftd.write_backing(name, &bytes);
         wait_until("it ends there", || {
             file.read_at(&mut buf, 0).unwrap() == 8192
         });

@@ -27,7 +27,7 @@ fn a_lost_change_fails_the_writers_of_its_file() {
         return;
     };
     let [mut lost, mut kept] = ["lost", "kept"].map(|name| File::create_new(m.path(name)).unwrap());
-    m.tree.lose("lost");
+    m.raftd.lose("lost");
     let error = lost.write_all(b"more").unwrap_err();
     assert_eq!(error.raw_os_error(), Some(libc::EIO));
     kept.write_all(b"more").unwrap();
@@ -36,19 +36,19 @@ fn a_lost_change_fails_the_writers_of_its_file() {
 
 /// Linux asks for a directory's attributes before each new name.  fused has them from the last one.
 #[test]
-fn directories_as_the_last_change_has_left_them() {
+fn directory_attributes_come_with_the_response() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
     fs::create_dir(m.path("d")).unwrap();
     File::create_new(m.path("d/first")).unwrap();
-    let asked = m.tree.asked("getattr");
+    let asked = m.raftd.asked("getattr");
     for n in 0..10 {
         fs::create_dir(m.path("d").join(n.to_string())).unwrap();
         assert_eq!(fs::metadata(m.path("d")).unwrap().nlink(), 3 + n);
     }
-    assert_eq!(m.tree.asked("getattr"), asked);
-    m.tree.mkdir("d/theirs");
+    assert_eq!(m.raftd.asked("getattr"), asked);
+    m.raftd.mkdir("d/theirs");
     wait_until("the change of another node is seen", || {
         fs::metadata(m.path("d")).unwrap().nlink() == 13
     });

@@ -17,8 +17,8 @@
 #![forbid(unsafe_code)]
 
 use crate::client::{fails, Client};
-use crate::tree::Mode;
-use crate::{errno, mount, no_start, scenarios, start, wait_until, Options};
+use crate::raftd::Mode;
+use crate::{errno, forbid_spawn, mount, scenarios, start, wait_until, Options};
 use common::fs::FsError;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -31,9 +31,9 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-scenarios![no_quorum, more_writers_than_room];
+scenarios![no_quorum, writers_are_throttled];
 
-fn brief() -> Options {
+fn short_timeout() -> Options {
     Options {
         timeout: Duration::from_secs(1),
         ..Options::default()
@@ -45,7 +45,7 @@ fn close(f: File) -> nix::Result<()> {
 }
 
 /// O_DIRECT, where the system has it.
-const UNPAGED: OFlag = OFlag::from_bits_retain(common::sys::file::O_DIRECT);
+const O_DIRECT: OFlag = OFlag::from_bits_retain(common::sys::file::O_DIRECT);
 
 fn set_flags(f: &File, flags: OFlag) {
     nix::fcntl::fcntl(f, nix::fcntl::FcntlArg::F_SETFL(flags)).unwrap();
@@ -69,13 +69,13 @@ fn a_failed_part_of_a_write_is_reported() {
             _ => (0, &bytes[..3 << 20]),
         };
         // With O_DIRECT, Linux retries the failed part through the page cache.
-        let unpaged = round % 4 == 3;
-        set_flags(&f, if unpaged { UNPAGED } else { OFlag::empty() });
-        m.tree.set_mode(Mode::Refuse(FsError::NoSpace));
+        let is_direct = round % 4 == 3;
+        set_flags(&f, if is_direct { O_DIRECT } else { OFlag::empty() });
+        m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
         let written = f.write_at(bytes, offset);
         // The other handle has no error to report, but waits for all parts.
         other.sync_all().unwrap();
-        m.tree.set_mode(Mode::Apply);
+        m.raftd.set_mode(Mode::Apply);
         let n = written.as_ref().map_or(0, |n| *n);
         let results = [
             written.map(drop),
@@ -97,7 +97,7 @@ fn a_closed_copy_takes_no_error() {
         return;
     };
     let f = File::create(m.path("f")).unwrap();
-    m.tree.set_mode(Mode::Refuse(FsError::NoSpace));
+    m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
     f.write_all_at(b"bytes", 0).unwrap();
     // The child closes its copy of the descriptor.
     let done = start(&mut Command::new("true")).unwrap().wait();
@@ -113,7 +113,7 @@ fn a_failed_write_is_reported_once() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    m.tree.create("f", b"old bytes");
+    m.raftd.create("f", b"old bytes");
     let open = || {
         OpenOptions::new()
             .read(true)
@@ -123,16 +123,16 @@ fn a_failed_write_is_reported_once() {
     };
     let (f, other) = (open(), open());
 
-    m.tree.set_mode(Mode::Refuse(FsError::NoSpace));
+    m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
     f.write_all_at(b"new", 0).unwrap();
     assert_eq!(errno(f.sync_all()), Errno::ENOSPC);
     f.sync_all().unwrap();
     other.sync_all().unwrap();
 
-    m.tree.set_mode(Mode::Hold);
+    m.raftd.set_mode(Mode::Hold);
     f.write_all_at(b"new", 0).unwrap();
-    m.tree.wait_held(1);
-    m.tree.refuse_held(FsError::Io);
+    m.raftd.wait_held(1);
+    m.raftd.refuse_held(FsError::Io);
     wait_until("the error", || match f.write_at(b"N", 0) {
         Ok(_) => false,
         failed => {
@@ -143,12 +143,12 @@ fn a_failed_write_is_reported_once() {
     f.write_all_at(b"new", 0).unwrap();
     assert_eq!(fs::read(m.path("f")).unwrap(), b"new bytes");
 
-    m.tree.set_mode(Mode::Hold);
+    m.raftd.set_mode(Mode::Hold);
     f.write_all_at(b"lost", 0).unwrap();
-    m.tree.wait_held(1);
+    m.raftd.wait_held(1);
     thread::scope(|s| {
         let closing = s.spawn(|| close(f));
-        m.tree.refuse_held(FsError::NoSpace);
+        m.raftd.refuse_held(FsError::NoSpace);
         assert_eq!(closing.join().unwrap(), Err(Errno::ENOSPC));
     });
     // The rejected data is gone from the page cache.
@@ -160,7 +160,7 @@ fn a_synchronous_write_fails_itself() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    m.tree.create("f", b"");
+    m.raftd.create("f", b"");
     let flags = OFlag::O_SYNC.bits();
     let mut options = OpenOptions::new();
     let f = options
@@ -169,7 +169,7 @@ fn a_synchronous_write_fails_itself() {
         .open(m.path("f"))
         .unwrap();
     let mut log = OpenOptions::new().append(true).open(m.path("f")).unwrap();
-    m.tree.set_mode(Mode::Refuse(FsError::NoSpace));
+    m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
     assert_eq!(errno(f.write_all_at(b"x", 0)), Errno::ENOSPC);
     assert_eq!(errno(log.write_all(b"x")), Errno::ENOSPC);
     f.sync_all().unwrap();
@@ -182,19 +182,19 @@ fn queued_attributes_are_awaited_at_close() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    let _no_start = no_start();
+    let _no_spawn = forbid_spawn();
     let f = File::create(m.path("f")).unwrap();
-    m.tree.set_mode(Mode::Hold);
+    m.raftd.set_mode(Mode::Hold);
     f.write_all_at(b"x", 0).unwrap();
     f.set_permissions(fs::Permissions::from_mode(0o600))
         .unwrap();
-    m.tree.wait_held(2);
+    m.raftd.wait_held(2);
     thread::scope(|s| {
         let closing = s.spawn(|| close(f));
-        m.tree.apply_held();
+        m.raftd.apply_held();
         closing.join().unwrap().unwrap();
     });
-    assert_eq!(m.tree.attr("f").mode & 0o7777, 0o600);
+    assert_eq!(m.raftd.attr("f").mode & 0o7777, 0o600);
     let mode = fs::metadata(m.path("f")).unwrap().permissions().mode();
     assert_eq!(mode & 0o7777, 0o600);
 
@@ -202,7 +202,7 @@ fn queued_attributes_are_awaited_at_close() {
     let made = OFlag::O_CREAT.bits();
     options.read(true).custom_flags(made).mode(0o600);
     let f = options.open(m.path("g")).unwrap();
-    m.tree.set_mode(Mode::Refuse(FsError::NotOwner));
+    m.raftd.set_mode(Mode::Refuse(FsError::NotOwner));
     fs::set_permissions(m.path("g"), fs::Permissions::from_mode(0o644)).unwrap();
     assert_eq!(close(f), Err(Errno::EPERM));
     let mode = fs::metadata(m.path("g")).unwrap().permissions().mode();
@@ -211,18 +211,18 @@ fn queued_attributes_are_awaited_at_close() {
 
 /// Only the creator gets an early reply to SETATTR: no other thread would learn of a failure.
 #[test]
-fn attributes_are_queued_for_the_maker_alone() {
+fn only_the_creator_gets_an_early_setattr_reply() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    let _no_start = no_start();
+    let _no_spawn = forbid_spawn();
     let f = File::create(m.path("f")).unwrap();
     let beside = File::open(m.path("f")).unwrap();
     // The mock refuses only queued changes.
-    m.tree.set_mode(Mode::Refuse(FsError::NotOwner));
+    m.raftd.set_mode(Mode::Refuse(FsError::NotOwner));
     let chmod = |mode: u32| {
         fs::set_permissions(m.path("f"), fs::Permissions::from_mode(mode)).unwrap();
-        m.tree.attr("f").mode & 0o7777 == mode
+        m.raftd.attr("f").mode & 0o7777 == mode
     };
     assert!(thread::scope(|s| s.spawn(|| chmod(0o600)).join().unwrap()));
     assert!(!chmod(0o640), "not queued");
@@ -237,11 +237,11 @@ fn attributes_are_queued_for_the_maker_alone() {
 /// A write that has timed out must not be applied after later changes.
 #[test]
 fn a_late_write_is_not_overtaken() {
-    let Some(m) = mount(brief()) else {
+    let Some(m) = mount(short_timeout()) else {
         return;
     };
     let f = File::create(m.path("f")).unwrap();
-    let blocked = m.tree.block();
+    let blocked = m.raftd.block();
     let late = f.write_all_at(&vec![1; 1 << 20], 0);
     assert_eq!(errno(late), Errno::EIO);
     thread::scope(|s| {
@@ -258,16 +258,16 @@ fn a_late_write_is_not_overtaken() {
         next.join().unwrap().unwrap();
     });
     f.sync_all().unwrap();
-    assert_eq!(m.tree.contents("f"), [&[2; 10][..], &[1; 90]].concat());
+    assert_eq!(m.raftd.contents("f"), [&[2; 10][..], &[1; 90]].concat());
 }
 
 #[test]
 fn nothing_hangs_when_raftd_is_silent() {
-    let Some(m) = mount(brief()) else {
+    let Some(m) = mount(short_timeout()) else {
         return;
     };
-    m.tree.create("f", &[1; 5000]);
-    m.tree.create("victim", b"");
+    m.raftd.create("f", &[1; 5000]);
+    m.raftd.create("victim", b"");
     let f = OpenOptions::new()
         .read(true)
         .write(true)
@@ -275,16 +275,16 @@ fn nothing_hangs_when_raftd_is_silent() {
         .unwrap();
     statvfs(&m.path("")).unwrap();
     fs::metadata(m.path("")).unwrap();
-    m.tree.chmod("", 0o755);
+    m.raftd.chmod("", 0o755);
     assert!(m.path("victim").exists());
 
-    m.tree.set_mode(Mode::Silent);
+    m.raftd.set_mode(Mode::Silent);
     assert_eq!(errno(fs::metadata(m.path("unknown"))), Errno::EIO);
     assert_eq!(errno(File::open(m.path("f"))), Errno::EIO);
     statvfs(&m.path("")).unwrap();
     fs::metadata(m.path("")).unwrap();
 
-    m.tree.set_mode(Mode::Mute);
+    m.raftd.set_mode(Mode::Mute);
     assert_eq!(errno(fs::create_dir(m.path("d"))), Errno::EIO);
     assert_eq!(errno(fs::remove_file(m.path("victim"))), Errno::EIO);
     assert_eq!(errno(File::create(m.path("new"))), Errno::EIO);
@@ -293,7 +293,7 @@ fn nothing_hangs_when_raftd_is_silent() {
     assert_eq!(errno(f.sync_all()), Errno::EIO);
 
     // raftd was only slow.  Its late responses must invalidate the caches and release the opens.
-    m.tree.speak();
+    m.raftd.respond_late();
     wait_until("the directory", || m.path("d").is_dir());
     wait_until("the file", || m.path("new").exists());
     wait_until("the victim goes", || !m.path("victim").exists());
@@ -301,55 +301,55 @@ fn nothing_hangs_when_raftd_is_silent() {
         fs::read(m.path("f")).unwrap().starts_with(b"late")
     });
     // The late opens of "f" and "new", and the recent ones.
-    m.tree.wait_releases(3);
+    m.raftd.wait_releases(3);
 }
 
 #[test]
 fn a_write_that_is_never_applied_fails_in_time() {
-    let Some(m) = mount(brief()) else {
+    let Some(m) = mount(short_timeout()) else {
         return;
     };
-    m.tree.create("f", b"old");
+    m.raftd.create("f", b"old");
     let f = OpenOptions::new()
         .read(true)
         .write(true)
         .open(m.path("f"))
         .unwrap();
-    m.tree.set_mode(Mode::Hold);
+    m.raftd.set_mode(Mode::Hold);
     f.write_all_at(b"new", 0).unwrap();
-    m.tree.wait_held(1);
+    m.raftd.wait_held(1);
     assert_eq!(errno(f.sync_all()), Errno::EIO);
     f.write_all_at(b"neW", 0).unwrap();
     assert_eq!(close(f), Err(Errno::EIO));
-    m.tree.apply_held();
+    m.raftd.apply_held();
     wait_until("the late writes", || {
         fs::read(m.path("f")).unwrap() == b"neW"
     });
 }
 
 fn no_quorum(c: &impl Client) {
-    c.tree().create("f", b"text");
+    c.raftd().create("f", b"text");
     assert_eq!(c.get("f").unwrap(), b"text");
-    c.tree().quorum(false);
+    c.raftd().quorum(false);
     wait_until("no quorum is known", || c.mkdir("d", 0o755).is_err());
     let _ = c.rmdir("d");
     assert_eq!(fails(c.mkdir("e", 0o755)), Errno::EROFS);
     assert_eq!(fails(c.unlink("f")), Errno::EROFS);
     assert_eq!(fails(c.put("f", b"")), Errno::EROFS);
     assert_eq!(c.stat("f").unwrap().size, 4);
-    c.tree().quorum(true);
+    c.raftd().quorum(true);
     wait_until("quorum is known", || c.mkdir("e", 0o755).is_ok());
     c.put("f", b"more").unwrap();
 }
 
-fn more_writers_than_room(c: &impl Client) {
+fn writers_are_throttled(c: &impl Client) {
     // Other requests are served while raftd accepts none of 64 MiB of writes.
-    c.tree().create("other", b"x");
+    c.raftd().create("other", b"x");
     let create = OFlag::O_WRONLY | OFlag::O_CREAT;
     let files: Vec<_> = (0..64)
         .map(|i| c.open(&format!("f{i}"), create, 0o644).unwrap())
         .collect();
-    let blocked = c.tree().block();
+    let blocked = c.raftd().block();
     thread::scope(|s| {
         for (i, f) in files.iter().enumerate() {
             s.spawn(move || c.pwrite(f, &vec![i as u8; 1 << 20], 0).unwrap());
@@ -362,7 +362,7 @@ fn more_writers_than_room(c: &impl Client) {
     });
     drop(files);
     for i in 0..64 {
-        let bytes = c.tree().contents(&format!("f{i}"));
+        let bytes = c.raftd().contents(&format!("f{i}"));
         assert!(bytes.len() == 1 << 20 && bytes.iter().all(|b| *b == i as u8));
     }
 }
@@ -372,13 +372,13 @@ fn a_killed_fused_leaves_no_hang() {
     let Some(mut m) = mount(Options::default()) else {
         return;
     };
-    m.tree.create("f", b"text");
+    m.raftd.create("f", b"text");
     let f = File::open(m.path("f")).unwrap();
-    m.tree.set_mode(Mode::Silent);
+    m.raftd.set_mode(Mode::Silent);
     thread::scope(|s| {
         let path = m.path("d");
         let waiting = s.spawn(move || fs::create_dir(path));
-        m.tree.wait_asked("lookup", 2);
+        m.raftd.wait_asked("lookup", 2);
         m.kill();
         assert_eq!(errno(waiting.join().unwrap()), Errno::ECONNABORTED);
     });
@@ -389,17 +389,17 @@ fn a_killed_fused_leaves_no_hang() {
 }
 
 #[test]
-fn without_raftd_there_is_no_fused() {
+fn exits_when_raftd_does() {
     let Some(mut m) = mount(Options::default()) else {
         return;
     };
-    m.tree.hang_up();
+    m.raftd.hang_up();
     assert_eq!(m.wait_exit().code(), Some(1));
     assert_eq!(errno(fs::metadata(m.path(""))), Errno::ENOTCONN);
 }
 
 #[test]
-fn without_parent_there_is_no_fused() {
+fn exits_when_the_parent_does() {
     let Some(mut m) = mount(Options::default()) else {
         return;
     };
@@ -408,7 +408,7 @@ fn without_parent_there_is_no_fused() {
 }
 
 #[test]
-fn unmounting_ends_it_well() {
+fn exits_cleanly_at_unmount() {
     let Some(mut m) = mount(Options::default()) else {
         return;
     };
@@ -416,5 +416,5 @@ fn unmounting_ends_it_well() {
     m.unmount().unwrap();
     let status = m.wait_exit();
     assert_eq!(status.code(), Some(0), "{status}");
-    assert_eq!(m.tree.contents("f"), b"text");
+    assert_eq!(m.raftd.contents("f"), b"text");
 }

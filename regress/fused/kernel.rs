@@ -18,11 +18,11 @@
 //!
 //! A request is this header and the arguments of its opcode, in native byte order:
 //!
-//! | offset | size | field                               |
-//! | ------ | ---- | ----------------------------------- |
-//! |      0 |    8 | length, opcode                      |
-//! |      8 |   16 | request ID (random), inode          |
-//! |     24 |   16 | uid, gid, thread ID, 0              |
+//! | offset | size | field                      |
+//! | ------ | ---- | -------------------------- |
+//! |      0 |    8 | length, opcode             |
+//! |      8 |   16 | request ID (random), inode |
+//! |     24 |   16 | uid, gid, thread ID, 0     |
 //!
 //! A reply is this header and, on success, a fixed part.  READLINK, READ and READDIR add data.
 //!
@@ -47,7 +47,7 @@ use std::thread;
 use std::time::Duration;
 
 /// Longer than any request may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub const IN_HEADER: usize = 40;
 const OUT_HEADER: usize = 16;
@@ -204,7 +204,7 @@ impl Device {
     }
 
     pub fn check_init(answer: Receiver<Result<Vec<u8>>>) {
-        let init = answer.recv_timeout(PATIENCE).unwrap().unwrap();
+        let init = answer.recv_timeout(REPLY_TIMEOUT).unwrap().unwrap();
         assert_eq!(init.len(), 24);
         assert!(u32_at(&init, 0) == 7 && u32_at(&init, 4) >= 9);
         assert_eq!(u32_at(&init, 12), 0, "a capability that was not offered");
@@ -263,16 +263,18 @@ impl Device {
         let (unique, answer) = self.expect(Some(op), size);
         self.send(&message(op as u32, unique, node, uid, body));
         answer
-            .recv_timeout(PATIENCE)
+            .recv_timeout(REPLY_TIMEOUT)
             .unwrap_or_else(|_| panic!("{op:?} is not answered"))
     }
 
     /// Sends a hand-made request, which `message` builds from the request ID, and returns the
     /// reply.
-    pub fn odd(&self, message: impl FnOnce(u64) -> Vec<u8>) -> Result<Vec<u8>> {
+    pub fn send_raw(&self, message: impl FnOnce(u64) -> Vec<u8>) -> Result<Vec<u8>> {
         let (unique, answer) = self.expect(None, usize::MAX);
         self.send(&message(unique));
-        answer.recv_timeout(PATIENCE).expect("it is not answered")
+        answer
+            .recv_timeout(REPLY_TIMEOUT)
+            .expect("it is not answered")
     }
 
     pub fn forget(&self, node: u64, nlookup: u64) {

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Tests of the real fused binary, between a kernel and a mock of raftd (tree.rs).  The kernel is
+//! Tests of the real fused binary, between a kernel and a mock of raftd (raftd.rs).  The kernel is
 //! either this machine's, through a FUSE mount, or a simulation of OpenBSD's (kernel.rs, vnode.rs).
 //! A real mount needs root and /dev/fuse, and root needs the user _dfsd.  A test prints SKIPPED if
 //! it lacks one of these.
@@ -30,7 +30,7 @@ mod kernel;
 mod malformed;
 mod openbsd;
 mod posix;
-mod tree;
+mod raftd;
 mod vnode;
 mod xattr;
 
@@ -43,6 +43,7 @@ use common::msg::{
 use common::sys::mount::{fuse_mount, fuse_open, unmount, MountFlags};
 use common::sys::socket::{set_bufs, socketpair};
 use kernel::Device;
+use raftd::MockRaftd;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Deref;
@@ -53,15 +54,14 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
-use tree::Tree;
-use vnode::Played;
+use vnode::Simulated;
 
 /// Write-locked while a program is spawned.  The child closes its copies of all tests' descriptors,
 /// and each close sends FLUSH to fused.
-static STARTS: RwLock<()> = RwLock::new(());
+static SPAWN_LOCK: RwLock<()> = RwLock::new(());
 
 pub fn start(command: &mut Command) -> io::Result<Child> {
-    let _alone = STARTS.write().unwrap_or_else(PoisonError::into_inner);
+    let _alone = SPAWN_LOCK.write().unwrap_or_else(PoisonError::into_inner);
     command.spawn()
 }
 
@@ -72,13 +72,13 @@ pub fn output(command: &mut Command) -> io::Result<Output> {
 }
 
 /// Keeps other tests from spawning programs, for a test that an extra FLUSH would disturb.
-pub fn no_start() -> RwLockReadGuard<'static, ()> {
-    STARTS.read().unwrap_or_else(PoisonError::into_inner)
+pub fn forbid_spawn() -> RwLockReadGuard<'static, ()> {
+    SPAWN_LOCK.read().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A mount on this machine's kernel, with its fused and mock raftd.
 pub struct Mount {
-    pub tree: Arc<Tree>,
+    pub raftd: Arc<MockRaftd>,
     fused: Fused,
     point: PathBuf,
 }
@@ -86,7 +86,7 @@ pub struct Mount {
 /// A mount on the simulated OpenBSD kernel.
 pub struct OpenBsd {
     fused: Fused,
-    played: Played,
+    simulated: Simulated,
     /// The lookup process's end of its socket to fused.
     lookups: UnixStream,
 }
@@ -165,8 +165,12 @@ pub fn mount(options: Options) -> Option<Mount> {
         IO_MAX as u32,
     )
     .unwrap();
-    let (fused, tree) = Fused::start(dir, device, None, options);
-    let mut mount = Mount { tree, fused, point };
+    let (fused, raftd) = Fused::start(dir, device, None, options);
+    let mut mount = Mount {
+        raftd,
+        fused,
+        point,
+    };
     mount.fused.wait_ready();
     Some(mount)
 }
@@ -190,18 +194,18 @@ pub fn openbsd(options: Options) -> Option<OpenBsd> {
     }
     let (device, theirs) = Device::new();
     let init = device.init();
-    let (ways, lookups) = socketpair().unwrap();
-    let ways = UnixStream::from(ways);
-    ways.set_nonblocking(false).unwrap();
-    let (mut fused, tree) = Fused::start(directory(), theirs, Some(lookups), options);
+    let (paths, lookups) = socketpair().unwrap();
+    let paths = UnixStream::from(paths);
+    paths.set_nonblocking(false).unwrap();
+    let (mut fused, raftd) = Fused::start(directory(), theirs, Some(lookups), options);
     fused.wait_ready();
     Device::check_init(init);
-    let played = Played::new(tree, device);
-    let (looks, lookups) = (played.clone(), ways.try_clone().unwrap());
-    std::thread::spawn(move || looks.look_up(ways));
+    let simulated = Simulated::new(raftd, device);
+    let (looks, lookups) = (simulated.clone(), paths.try_clone().unwrap());
+    std::thread::spawn(move || looks.serve_lookups(paths));
     Some(OpenBsd {
         fused,
-        played,
+        simulated,
         lookups,
     })
 }
@@ -213,10 +217,10 @@ impl Fused {
         device: OwnedFd,
         lookups: Option<OwnedFd>,
         options: Options,
-    ) -> (Fused, Arc<Tree>) {
-        let (control, control_peer) = lane(CONTROL_BUF);
-        let (bulk, bulk_peer) = lane(BULK_BUF);
-        let tree = Tree::new(control, bulk, dir.join("backing"));
+    ) -> (Fused, Arc<MockRaftd>) {
+        let (control, control_peer) = channel_pair(CONTROL_BUF);
+        let (bulk, bulk_peer) = channel_pair(BULK_BUF);
+        let raftd = MockRaftd::new(control, bulk, dir.join("backing"));
         let (ours, theirs) = socketpair().unwrap();
         let log = File::create(dir.join("log")).unwrap();
         // The shell moves the socket to descriptor 3, where fused expects it.
@@ -260,7 +264,7 @@ impl Fused {
         send(ParentToFused::Startup, None);
         parent.flush_blocking().unwrap();
         let parent = Some(parent);
-        (Fused { dir, child, parent }, tree)
+        (Fused { dir, child, parent }, raftd)
     }
 
     fn wait_ready(&mut self) {
@@ -295,7 +299,7 @@ impl Drop for Fused {
     }
 }
 
-fn lane(bytes: usize) -> (OwnedFd, OwnedFd) {
+fn channel_pair(bytes: usize) -> (OwnedFd, OwnedFd) {
     let (ours, theirs) = socketpair().unwrap();
     set_bufs(ours.as_fd(), bytes).unwrap();
     set_bufs(theirs.as_fd(), bytes).unwrap();
@@ -339,7 +343,7 @@ impl OpenBsd {
         let status = match self.fused.child.try_wait().unwrap() {
             Some(status) => status,
             None => {
-                self.played.unmount().unwrap();
+                self.simulated.unmount().unwrap();
                 self.fused.wait_exit()
             }
         };
@@ -349,22 +353,22 @@ impl OpenBsd {
     /// Checks that the kernel rejected no reply and received no notification.
     fn check(&self) {
         let nothing: [String; 0] = [];
-        assert_eq!(self.played.device.rejected(), nothing);
-        assert_eq!(self.played.device.notified(), 0);
+        assert_eq!(self.simulated.device.rejected(), nothing);
+        assert_eq!(self.simulated.device.notified(), 0);
     }
 }
 
 impl Deref for OpenBsd {
-    type Target = Played;
+    type Target = Simulated;
 
-    fn deref(&self) -> &Played {
-        &self.played
+    fn deref(&self) -> &Simulated {
+        &self.simulated
     }
 }
 
 impl Drop for OpenBsd {
     fn drop(&mut self) {
-        self.played.device.hang_up();
+        self.simulated.device.hang_up();
         let _ = self.fused.child.kill();
         let _ = self.fused.child.wait();
         if !std::thread::panicking() {
@@ -381,7 +385,7 @@ pub fn on_linux(scenario: fn(&Mount)) {
 }
 
 /// Runs a scenario on the simulated kernel, and checks that it unmounts cleanly.
-pub fn on_openbsd(scenario: fn(&Played)) {
+pub fn on_openbsd(scenario: fn(&Simulated)) {
     if let Some(mut m) = openbsd(Options::default()) {
         scenario(&m);
         m.end();
@@ -398,7 +402,7 @@ macro_rules! scenarios {
                 $crate::on_linux(super::$scenario);
             })+
         }
-        mod played {
+        mod simulated {
             $(#[test]
             fn $scenario() {
                 $crate::on_openbsd(super::$scenario);

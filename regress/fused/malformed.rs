@@ -22,7 +22,7 @@
 
 use crate::client::{fails, Client};
 use crate::kernel::{message, u32_at, u32s, u64_at, u64s, Op, IN_HEADER};
-use crate::tree::Mode;
+use crate::raftd::Mode;
 use crate::{openbsd, unmounted, OpenBsd, Options};
 use nix::errno::Errno;
 use nix::Result;
@@ -35,19 +35,20 @@ fn ends(message: impl FnOnce(u64) -> Vec<u8>, word: &str) {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
-    assert_eq!(fails(m.device.odd(message)), Errno::ENXIO);
+    assert_eq!(fails(m.device.send_raw(message)), Errno::ENXIO);
     assert_eq!(m.fused.wait_exit().code(), Some(1));
     let log = m.fused.log();
     let fatal: Vec<&str> = log.lines().filter(|l| l.starts_with("fatal")).collect();
     assert!(fatal.len() == 1 && fatal[0].contains(word), "{log}");
 }
 
-fn odd(m: &OpenBsd, op: u32, node: u64, body: &[u8]) -> Result<Vec<u8>> {
-    m.device.odd(|unique| message(op, unique, node, 0, body))
+fn send_raw(m: &OpenBsd, op: u32, node: u64, body: &[u8]) -> Result<Vec<u8>> {
+    m.device
+        .send_raw(|unique| message(op, unique, node, 0, body))
 }
 
 #[test]
-fn a_header_that_is_cut() {
+fn a_truncated_header() {
     ends(
         |unique| message(Op::Getattr as u32, unique, 1, 0, &[0; 16])[..20].to_vec(),
         "Invalid request",
@@ -101,13 +102,13 @@ fn times_before_1970() {
         let mut body = u32s(&[16, 0]);
         body.extend(u64s(&[0, 0, 0, sec as u64, 0, 0]));
         body.extend(u32s(&[nsec, 0, 0, 0, 0, 0, 0, 0]));
-        let attr = odd(&m, Op::Setattr as u32, 1, &body).unwrap();
+        let attr = send_raw(&m, Op::Setattr as u32, 1, &body).unwrap();
         assert_eq!((u64_at(&attr, 40) as i64, u32_at(&attr, 64)), (sec, nsec));
     }
 }
 
 #[test]
-fn the_end_without_a_word() {
+fn end_of_file_without_destroy() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -121,7 +122,7 @@ fn something_else_before_init() {
     let Some((mut fused, device)) = unmounted() else {
         return;
     };
-    let answer = device.odd(|unique| message(Op::Getattr as u32, unique, 1, 0, &[0; 16]));
+    let answer = device.send_raw(|unique| message(Op::Getattr as u32, unique, 1, 0, &[0; 16]));
     assert_eq!(fails(answer), Errno::EIO);
     assert_eq!(fused.wait_exit().code(), Some(1));
     assert!(fused.log().contains("FUSE device"), "{}", fused.log());
@@ -132,19 +133,25 @@ fn what_cannot_be_parsed() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
-    let get = |body: &[u8]| odd(&m, Op::Getattr as u32, 1, body);
+    let get = |body: &[u8]| send_raw(&m, Op::Getattr as u32, 1, body);
     assert_eq!(get(&[0; 8]), Err(Errno::ENOSYS));
     assert_eq!(get(&[]), Err(Errno::ENOSYS));
     // Surplus bytes are ignored.
     assert_eq!(get(&[0; 64]).unwrap().len(), 104);
-    assert_eq!(odd(&m, Op::Lookup as u32, 1, b"no end"), Err(Errno::ENOSYS));
+    assert_eq!(
+        send_raw(&m, Op::Lookup as u32, 1, b"no end"),
+        Err(Errno::ENOSYS)
+    );
     let rename = [u64s(&[1]), b"a\0b".to_vec()].concat();
-    assert_eq!(odd(&m, Op::Rename as u32, 1, &rename), Err(Errno::ENOSYS));
+    assert_eq!(
+        send_raw(&m, Op::Rename as u32, 1, &rename),
+        Err(Errno::ENOSYS)
+    );
     for op in [0, 7, 19, 99, 4096, u32::MAX] {
-        assert_eq!(odd(&m, op, 1, &[0; 128]), Err(Errno::ENOSYS), "{op}");
+        assert_eq!(send_raw(&m, op, 1, &[0; 128]), Err(Errno::ENOSYS), "{op}");
     }
     // A second INIT.
-    assert_eq!(odd(&m, 26, 0, &[0; 16]), Err(Errno::EIO));
+    assert_eq!(send_raw(&m, 26, 0, &[0; 16]), Err(Errno::EIO));
     m.put("f", b"text").unwrap();
     assert_eq!(m.get("f").unwrap(), b"text");
     m.end();
@@ -177,7 +184,7 @@ fn inodes_that_are_not_there() {
     m.device.call(Op::Flush, UNKNOWN, 0, &[0; 24]).unwrap();
     m.device.call(Op::Release, UNKNOWN, 0, &[0; 24]).unwrap();
     m.device.call(Op::Releasedir, UNKNOWN, 0, &[0; 24]).unwrap();
-    assert_eq!(m.tree.asked("release"), 0, "it was never open");
+    assert_eq!(m.raftd.asked("release"), 0, "it was never open");
     m.end();
 }
 
@@ -274,7 +281,7 @@ fn ranges_that_no_file_has() {
         let answer = call(Op::Fallocate, &fallocate(0, 4096, mode));
         assert_eq!(fails(answer), Errno::EOPNOTSUPP, "{mode:#x}");
     }
-    assert_eq!(m.tree.asked("fallocate"), 0);
+    assert_eq!(m.raftd.asked("fallocate"), 0);
     for (offset, whence, want) in [
         (5000, 3, Errno::ENXIO),
         (5000, 4, Errno::ENXIO),
@@ -300,27 +307,27 @@ fn ranges_that_no_file_has() {
 /// Uses the simulated kernel, because Linux locks the inode and so would serialize the two
 /// requests.
 #[test]
-fn a_read_waits_for_zeros_under_way() {
+fn a_read_waits_for_a_pending_hole_punch() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
     m.put("f", &[1; 5000]).unwrap();
     let node = m.node("f").unwrap();
-    m.tree.set_mode(Mode::Hold);
-    let asked = m.tree.asked("fsync");
+    m.raftd.set_mode(Mode::Hold);
+    let asked = m.raftd.asked("fsync");
     thread::scope(|s| {
         let change = s.spawn(|| {
             let punch = fallocate(0, 2000, 3);
             m.device.call(Op::Fallocate, node, 0, &punch)
         });
-        m.tree.wait_held(1);
+        m.raftd.wait_held(1);
         let read = s.spawn(|| {
             let body = [u64s(&[0, 1000]), u32s(&[10, 0, 0, 0, 0, 0])].concat();
             m.device.call_sized(Op::Read, node, 0, &body, 10)
         });
         // fused must expedite the change, which raftd would otherwise delay for batching.
-        m.tree.wait_asked("fsync", asked + 1);
-        m.tree.apply_held();
+        m.raftd.wait_asked("fsync", asked + 1);
+        m.raftd.apply_held();
         change.join().unwrap().unwrap();
         assert_eq!(read.join().unwrap().unwrap(), [0; 10]);
     });
@@ -353,27 +360,27 @@ fn handles_of_other_files() {
         let listed = m.device.call_sized(Op::Readdir, 1, 0, &io(0, 4096), 4096);
         assert!(!listed.unwrap().is_empty());
         // Any reply is acceptable, as long as there is one and no other file is affected.
-        let _ = odd(&m, Op::Readdir as u32, f, &io(0, 4096));
-        let _ = odd(&m, Op::Read as u32, 1, &io(0, 4096));
-        let _ = odd(&m, Op::Write as u32, f, &[io(4998, 2), vec![1; 2]].concat());
+        let _ = send_raw(&m, Op::Readdir as u32, f, &io(0, 4096));
+        let _ = send_raw(&m, Op::Read as u32, 1, &io(0, 4096));
+        let _ = send_raw(&m, Op::Write as u32, f, &[io(4998, 2), vec![1; 2]].concat());
         let body = [u64s(&[fh]), vec![0; 24]].concat();
         for op in [Op::Fsync as u32, Op::Flush as u32, FSYNCDIR] {
-            let _ = odd(&m, op, f, &body);
+            let _ = send_raw(&m, op, f, &body);
         }
         let size = [u32s(&[8 | 64, 0]), u64s(&[fh, 5000]), vec![0; 64]].concat();
-        let _ = odd(&m, Op::Setattr as u32, f, &size);
+        let _ = send_raw(&m, Op::Setattr as u32, f, &size);
         assert_eq!(m.get("f").unwrap(), [1; 5000]);
         assert_eq!(m.get("g").unwrap(), [2; 5000]);
     }
     // Release the handles with the wrong inode, and repeatedly.
     for node in [f, f, g, g] {
-        let _ = odd(
+        let _ = send_raw(
             &m,
             Op::Release as u32,
             node,
             &[u64s(&[of_g]), vec![0; 16]].concat(),
         );
-        let _ = odd(
+        let _ = send_raw(
             &m,
             Op::Releasedir as u32,
             node,
@@ -399,45 +406,45 @@ fn ranges_out_of_range() {
         for (offset, len) in [(at, 1), (at, at), (1, at), (4096, u64::MAX - 4095), (at, 0)] {
             for mode in [0, 1, 3, 16, 17, u32::MAX] {
                 let body = [u64s(&[fh, offset, len]), u32s(&[mode, 0])].concat();
-                let told = odd(&m, Op::Fallocate as u32, f, &body);
+                let told = send_raw(&m, Op::Fallocate as u32, f, &body);
                 assert!(told.is_err() || mode > 1, "{offset} {len} {mode}");
-                assert!(odd(&m, Op::Fallocate as u32, UNKNOWN, &body).is_err());
+                assert!(send_raw(&m, Op::Fallocate as u32, UNKNOWN, &body).is_err());
             }
         }
         for (node, from, to) in [(f, at, 0), (f, 0, at), (UNKNOWN, 0, 0)] {
             for len in [1, at] {
                 let body = u64s(&[fh, from, node, fh, to, len, 0]);
-                let copied = odd(&m, COPY_FILE_RANGE, f, &body);
+                let copied = send_raw(&m, COPY_FILE_RANGE, f, &body);
                 assert!(copied.map_or(0, |answer| u64_at(&answer, 0)) == 0);
             }
         }
         for whence in [3, 4, 99] {
             let body = [u64s(&[fh, at]), u32s(&[whence, 0])].concat();
-            assert!(odd(&m, Op::Lseek as u32, f, &body).is_err());
-            assert!(odd(&m, Op::Lseek as u32, UNKNOWN, &body).is_err());
+            assert!(send_raw(&m, Op::Lseek as u32, f, &body).is_err());
+            assert!(send_raw(&m, Op::Lseek as u32, UNKNOWN, &body).is_err());
         }
         let io = |size: u32| [u64s(&[fh, at]), u32s(&[size, 0, 0, 0, 0, 0])].concat();
         for size in [0, 1, u32::MAX] {
-            let read = odd(&m, Op::Read as u32, f, &io(size));
+            let read = send_raw(&m, Op::Read as u32, f, &io(size));
             assert!(read.is_err() || read == Ok(vec![]), "{at} {size}: {read:?}");
         }
-        assert!(odd(&m, Op::Write as u32, f, &[io(1), vec![9]].concat()).is_err());
+        assert!(send_raw(&m, Op::Write as u32, f, &[io(1), vec![9]].concat()).is_err());
         let size = [u32s(&[8, 0]), u64s(&[fh, at]), vec![0; 64]].concat();
-        assert!(odd(&m, Op::Setattr as u32, f, &size).is_err(), "{at}");
+        assert!(send_raw(&m, Op::Setattr as u32, f, &size).is_err(), "{at}");
     }
     // Empty ranges at a valid offset.
     let io = [u64s(&[fh, 100]), vec![0; 24]].concat();
-    assert_eq!(odd(&m, Op::Read as u32, f, &io), Ok(vec![]));
-    let _ = odd(&m, Op::Write as u32, f, &io);
+    assert_eq!(send_raw(&m, Op::Read as u32, f, &io), Ok(vec![]));
+    let _ = send_raw(&m, Op::Write as u32, f, &io);
     let none = [u64s(&[fh, 100, 0]), vec![0; 8]].concat();
-    assert!(odd(&m, Op::Fallocate as u32, f, &none).is_err());
+    assert!(send_raw(&m, Op::Fallocate as u32, f, &none).is_err());
     assert_eq!(m.get("f").unwrap(), [1; 5000]);
     m.end();
 }
 
 /// Valid headers with random arguments.  Skips opcodes that have no reply or can make fuser panic.
 #[test]
-fn anything() {
+fn random_requests() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -468,7 +475,7 @@ fn anything() {
         let len = (next() % 120) as usize;
         let body: Vec<u8> = (0..len).map(|_| (next() >> 32) as u8 & 0x4f).collect();
         let node = next() % 4;
-        if let Ok(answer) = odd(&m, op as u32, node, &body) {
+        if let Ok(answer) = send_raw(&m, op as u32, node, &body) {
             last = answer.len().max(last);
         }
     }

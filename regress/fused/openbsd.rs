@@ -19,7 +19,7 @@
 
 use crate::client::{fails, Client};
 use crate::kernel::{u32s, u64_at, u64s, Op};
-use crate::tree::Mode;
+use crate::raftd::Mode;
 use crate::{openbsd, unmounted, wait_until, OpenBsd, Options};
 use common::fs::FsError;
 use nix::errno::Errno;
@@ -38,7 +38,7 @@ const MEGABYTE: usize = 1 << 20;
 /// The read size of stdio(3) on OpenBSD.
 const BLOCK: usize = 2048;
 
-fn brief() -> Options {
+fn short_timeout() -> Options {
     Options {
         timeout: Duration::from_secs(1),
         ..Options::default()
@@ -47,7 +47,7 @@ fn brief() -> Options {
 
 fn asked(m: &OpenBsd) -> u64 {
     let all = ["lookup", "getattr", "open", "read", "readdir"];
-    all.iter().map(|op| m.tree.asked(op)).sum()
+    all.iter().map(|op| m.raftd.asked(op)).sum()
 }
 
 fn pattern(len: usize) -> Vec<u8> {
@@ -69,7 +69,7 @@ fn read_small(m: &OpenBsd, path: &str) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_known_is_not_asked_again() {
+fn cached_entries_need_no_request() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -106,19 +106,19 @@ fn small_reads_are_few_requests() {
     let want = pattern(MEGABYTE);
     m.put("f", &want).unwrap();
     assert!(read_small(&m, "f") == want);
-    assert_eq!(m.tree.asked("read"), 0, "there is a descriptor");
+    assert_eq!(m.raftd.asked("read"), 0, "there is a descriptor");
 
     // Without a descriptor, readahead goes through raftd.
-    m.tree.withhold_descriptors();
+    m.raftd.withhold_descriptors();
     let reads = m.device.sent(Op::Read);
     assert!(read_small(&m, "f") == want);
     assert_eq!(m.device.sent(Op::Read) - reads, 513);
-    assert_eq!(m.tree.asked("read"), 9);
+    assert_eq!(m.raftd.asked("read"), 9);
 
     // A small file takes one request, with no second one to find its end.
     m.put("small", &[7; 1000]).unwrap();
     assert_eq!(read_small(&m, "small"), [7; 1000]);
-    assert_eq!(m.tree.asked("read"), 10);
+    assert_eq!(m.raftd.asked("read"), 10);
     m.end();
 }
 
@@ -133,7 +133,7 @@ fn read_ahead_and_change(has_descriptor: bool) {
         return;
     };
     if !has_descriptor {
-        m.tree.withhold_descriptors();
+        m.raftd.withhold_descriptors();
     }
     m.put("f", &[0; 100_000]).unwrap();
     let f = m.open("f", BOTH, 0).unwrap();
@@ -152,7 +152,7 @@ fn read_ahead_and_change(has_descriptor: bool) {
         ahead();
         // A remote write is seen after its invalidation.
         last += 1;
-        m.tree.write("f", 4096, &[last; 10]);
+        m.raftd.write("f", 4096, &[last; 10]);
         wait_until("their bytes", || at(4096).1 == last);
         ahead();
         // A local write is seen at once.
@@ -164,7 +164,7 @@ fn read_ahead_and_change(has_descriptor: bool) {
     m.ftruncate(&f, 5000).unwrap();
     assert_eq!(at(4096), (904, last));
     ahead();
-    m.tree.truncate("f", 4100);
+    m.raftd.truncate("f", 4100);
     wait_until("their size", || at(4096) == (4, last));
     m.ftruncate(&f, 100_000).unwrap();
     assert_eq!(at(8192), (BLOCK, 0));
@@ -173,35 +173,35 @@ fn read_ahead_and_change(has_descriptor: bool) {
 }
 
 #[test]
-fn what_is_kept_does_not_outlive_a_change() {
+fn remote_changes_invalidate_the_cache() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
     m.keep_vnodes();
-    m.tree.create("a", b"a");
-    m.tree.create("b", b"bb");
+    m.raftd.create("a", b"a");
+    m.raftd.create("b", b"bb");
     for i in 0..200 {
         // Every change but the last of a round hits a cached entry.
         let size = |name: &str| m.stat(name).map(|st| st.size);
         let mode = 0o600 + i % 8;
-        m.tree.chmod("a", mode);
+        m.raftd.chmod("a", mode);
         wait_until("the mode", || m.stat("a").unwrap().mode & 0o7777 == mode);
-        m.tree.write("a", 0, &vec![1; 10 + i as usize]);
+        m.raftd.write("a", 0, &vec![1; 10 + i as usize]);
         wait_until("the size", || size("a") == Ok(10 + u64::from(i)));
         assert_eq!(size("b"), Ok(2));
-        m.tree.rename("a", "c");
+        m.raftd.rename("a", "c");
         // Use the new name first, until the inode is cached again.
         wait_until("c is kept", || {
             let before = asked(&m);
             size("c") == Ok(10 + u64::from(i)) && asked(&m) == before
         });
         wait_until("a goes", || size("a") == Err(Errno::ENOENT));
-        m.tree.rename("b", "c");
+        m.raftd.rename("b", "c");
         wait_until("b replaces it", || size("c") == Ok(2));
-        m.tree.unlink("c");
+        m.raftd.unlink("c");
         wait_until("c goes", || size("c") == Err(Errno::ENOENT));
-        m.tree.create("a", b"a");
-        m.tree.create("b", b"bb");
+        m.raftd.create("a", b"a");
+        m.raftd.create("b", b"bb");
         wait_until("both are back", || m.exists("a") && m.exists("b"));
     }
     m.end();
@@ -210,13 +210,13 @@ fn what_is_kept_does_not_outlive_a_change() {
 /// Checks that the attributes and data of `paths`, as seen through the mount, match the mock's.
 fn compare(m: &OpenBsd, paths: &[String], step: &str) {
     // Wait until fused has processed all earlier invalidations.
-    m.tree.fence();
+    m.raftd.fence();
     for path in paths {
-        if !m.tree.is_there(path) {
+        if !m.raftd.is_there(path) {
             assert_eq!(fails(m.stat(path)), Errno::ENOENT, "{step}: {path}");
             continue;
         }
-        let (st, attr) = (m.stat(path).unwrap(), m.tree.attr(path));
+        let (st, attr) = (m.stat(path).unwrap(), m.raftd.attr(path));
         let told = (st.ino, st.size, st.mode, st.nlink);
         let is = (attr.ino.0, attr.size, attr.mode, u64::from(attr.nlink));
         assert_eq!(told, is, "{step}: {path}");
@@ -224,19 +224,19 @@ fn compare(m: &OpenBsd, paths: &[String], step: &str) {
         assert_eq!(st.mtime.1, i64::from(attr.mtime.nsec), "{step}: {path}");
         if attr.is_file() {
             assert!(
-                read_small(m, path) == m.tree.contents(path),
+                read_small(m, path) == m.raftd.contents(path),
                 "{step}: {path}"
             );
         }
     }
     for dir in ["", "d"] {
-        let (st, attr) = (m.stat(dir).unwrap(), m.tree.attr(dir));
+        let (st, attr) = (m.stat(dir).unwrap(), m.raftd.attr(dir));
         assert_eq!(st.mtime.1, i64::from(attr.mtime.nsec), "{step}: {dir}");
     }
 }
 
 #[test]
-fn whatever_is_done_by_whom() {
+fn random_local_and_remote_changes() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -255,31 +255,31 @@ fn whatever_is_done_by_whom() {
             m.keep_vnodes();
         }
         let (path, to) = (&paths[next(5) as usize], &paths[next(5) as usize]);
-        let there = m.tree.is_there(path);
+        let there = m.raftd.is_there(path);
         let (size, byte) = (next(9000), vec![i as u8; 1 + next(300) as usize]);
         let (what, ours) = (next(6), next(2) == 0);
         let step = format!("step {i}: {what} {path} {to} {size}, by us: {ours}");
         match (what, ours) {
             (0, true) if !there => m.put(path, &byte).unwrap(),
-            (0, false) if !there => m.tree.create(path, &byte),
+            (0, false) if !there => m.raftd.create(path, &byte),
             _ if !there => continue,
-            (0, _) if !m.tree.is_there(to) => m.link(path, to).unwrap(),
+            (0, _) if !m.raftd.is_there(to) => m.link(path, to).unwrap(),
             (0 | 1, true) => {
                 let f = m.open(path, BOTH, 0).unwrap();
                 read_small(&m, path);
                 m.pwrite(&f, &byte, size).unwrap();
                 m.close(f).unwrap();
             }
-            (0 | 1, false) => m.tree.write(path, size, &byte),
+            (0 | 1, false) => m.raftd.write(path, size, &byte),
             (2, true) => m.truncate(path, size).unwrap(),
-            (2, false) => m.tree.truncate(path, size),
+            (2, false) => m.raftd.truncate(path, size),
             (3, true) => m.chmod(path, 0o600 + size as u32 % 0o100).unwrap(),
-            (3, false) => m.tree.chmod(path, 0o600 + size as u32 % 0o100),
-            (4, _) if m.tree.attr(path).ino == m.tree.attr_or(to).ino => continue,
+            (3, false) => m.raftd.chmod(path, 0o600 + size as u32 % 0o100),
+            (4, _) if m.raftd.attr(path).ino == m.raftd.attr_or(to).ino => continue,
             (4, true) => m.rename(path, to).unwrap(),
-            (4, false) => m.tree.rename(path, to),
+            (4, false) => m.raftd.rename(path, to),
             (_, true) => m.unlink(path).unwrap(),
-            (_, false) => m.tree.unlink(path),
+            (_, false) => m.raftd.unlink(path),
         }
         compare(&m, &paths, &step);
         // Open files keep their readahead data.
@@ -295,13 +295,13 @@ fn a_name_may_have_been_made_another_files() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
-    m.tree.create("conf", b"0000");
+    m.raftd.create("conf", b"0000");
     let mut held = Vec::new();
     for i in 1..200 {
         held.push(m.open("conf", READ, 0).unwrap());
         let text = format!("{i:04}");
-        m.tree.create("new", text.as_bytes());
-        m.tree.rename("new", "conf");
+        m.raftd.create("new", text.as_bytes());
+        m.raftd.rename("new", "conf");
         // OpenBSD does not retry an open that finds the old inode.
         wait_until("the new file", || {
             m.get("conf").is_ok_and(|bytes| bytes == text.as_bytes())
@@ -344,19 +344,19 @@ fn attributes_follow_what_this_mount_does() {
 }
 
 #[test]
-fn a_lookup_that_fails_is_no_free_name() {
-    let Some(m) = openbsd(brief()) else {
+fn a_failed_lookup_is_not_enoent() {
+    let Some(m) = openbsd(short_timeout()) else {
         return;
     };
-    m.tree.create("known", b"text");
+    m.raftd.create("known", b"text");
     assert_eq!(m.stat("known").unwrap().size, 4);
-    m.tree.set_mode(Mode::Silent);
+    m.raftd.set_mode(Mode::Silent);
     // With ENOENT the kernel would go on to create a name that may exist.
     let create = WRITE | OFlag::O_CREAT;
     assert_eq!(fails(m.open("new", create, 0o644)), Errno::ENXIO);
     assert_eq!(fails(m.stat("new")), Errno::ENXIO);
     assert_eq!(fails(m.rename("known", "new")), Errno::ENXIO);
-    assert_eq!(m.tree.asked("mknod") + m.tree.asked("rename"), 0);
+    assert_eq!(m.raftd.asked("mknod") + m.raftd.asked("rename"), 0);
     // Cached attributes are still served.
     assert_eq!(m.stat("known").unwrap().size, 4);
     assert_eq!(fails(m.open("known", READ, 0)), Errno::EIO);
@@ -366,56 +366,59 @@ fn a_lookup_that_fails_is_no_free_name() {
 #[test]
 fn a_new_vnode_has_attributes() {
     for strict in [false, true] {
-        let Some(mut m) = openbsd(Options { strict, ..brief() }) else {
+        let Some(mut m) = openbsd(Options {
+            strict,
+            ..short_timeout()
+        }) else {
             return;
         };
         for name in ["gone", "late"] {
-            m.tree.create(name, b"text");
+            m.raftd.create(name, b"text");
         }
         let look = |name: &str| {
             let entry = m.device.call(Op::Lookup, 1, 0, name.as_bytes());
             u64_at(&entry.unwrap(), 0)
         };
         let (gone, late) = (look("gone\0"), look("late\0"));
-        m.tree.unlink("gone");
-        m.tree.chmod("late", 0o600);
-        m.tree.fence();
+        m.raftd.unlink("gone");
+        m.raftd.chmod("late", 0o600);
+        m.raftd.fence();
         assert_eq!(m.getattr(gone).unwrap().size, 4);
         assert_eq!(m.getattr(gone), Err(Errno::ESTALE));
-        m.tree.set_mode(Mode::Silent);
+        m.raftd.set_mode(Mode::Silent);
         assert_eq!(m.getattr(late).unwrap().size, 4);
         assert_eq!(m.getattr(late), Err(Errno::EIO));
         // The vnode is reclaimed between LOOKUP and GETATTR; the second time there is no LOOKUP.
-        m.tree.set_mode(Mode::Apply);
+        m.raftd.set_mode(Mode::Apply);
         look("late\0");
-        m.tree.set_mode(Mode::Silent);
+        m.raftd.set_mode(Mode::Silent);
         for _ in 0..2 {
             m.device.forget(late, 1);
             assert!(m.getattr(late).is_ok());
         }
         assert_eq!(m.getattr(12345).unwrap().nlink, 0);
-        m.tree.speak();
+        m.raftd.respond_late();
         m.end();
     }
 }
 
 /// An orderly exit of fused does not come between a LOOKUP and the vnode's first GETATTR.
 #[test]
-fn no_vnode_is_new_at_the_end() {
-    for raftd in [false, true] {
+fn no_vnode_is_created_during_exit() {
+    for raftd_exits in [false, true] {
         let Some(mut m) = openbsd(Options::default()) else {
             return;
         };
         let device = m.device.clone();
         let look = |name: &[u8]| device.call(Op::Lookup, 1, 0, name);
-        m.tree.create("new", b"text");
-        m.tree.create("known", b"text");
+        m.raftd.create("new", b"text");
+        m.raftd.create("known", b"text");
         let new = u64_at(&look(b"new\0").unwrap(), 0);
         assert!(look(b"known\0").is_ok());
-        m.tree.chmod("new", 0o600);
-        m.tree.fence();
-        match raftd {
-            true => m.tree.hang_up(),
+        m.raftd.chmod("new", 0o600);
+        m.raftd.fence();
+        match raftd_exits {
+            true => m.raftd.hang_up(),
             false => m.fused.parent = None,
         }
         wait_until("the end", || look(b"known\0") == Err(Errno::ENXIO));
@@ -426,7 +429,7 @@ fn no_vnode_is_new_at_the_end() {
 
 /// ".." works even if the kernel would have reclaimed the parent's vnode.
 #[test]
-fn the_way_up_to_a_vnode_that_was_reclaimed() {
+fn dotdot_to_a_reclaimed_vnode() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -446,7 +449,7 @@ fn the_way_up_to_a_vnode_that_was_reclaimed() {
     // Also after a remote rename of an ancestor.
     m.close(in_d).unwrap();
     m.close(e).unwrap();
-    m.tree.rename("d", "b");
+    m.raftd.rename("d", "b");
     m.reclaim();
     let e = m.up(&f).unwrap();
     assert_eq!(m.node("b/e"), Ok(e));
@@ -461,7 +464,7 @@ fn the_way_up_to_a_vnode_that_was_reclaimed() {
 
 /// Two threads follow ".." at once, one of them from the other's parent directory.
 #[test]
-fn two_who_go_up_at_once() {
+fn concurrent_dotdot() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -485,7 +488,7 @@ fn two_who_go_up_at_once() {
 
 /// The path to one thread's parent directory leads through the other thread's directory.
 #[test]
-fn two_who_go_up_on_one_way() {
+fn concurrent_dotdot_on_one_path() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -510,7 +513,7 @@ fn two_who_go_up_on_one_way() {
 
 /// fused cannot protect ".." without the lookup process, so it exits and dfsd restarts both.
 #[test]
-fn the_process_for_lookups_is_killed() {
+fn exits_when_the_lookup_process_does() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -521,7 +524,7 @@ fn the_process_for_lookups_is_killed() {
 
 /// A new directory's first GETATTR must not wait for the lookup process: the parent is locked.
 #[test]
-fn new_directories_wait_for_nobody() {
+fn new_directories_need_no_pin() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -537,27 +540,27 @@ fn new_directories_wait_for_nobody() {
 
 /// The kernel sends MKNOD and OPEN to create a file, and raftd gets a single Create.
 #[test]
-fn what_is_made_is_open() {
+fn mknod_and_open_are_one_request() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
-    let asked = |m: &OpenBsd| ["create", "mknod", "open"].map(|op| m.tree.asked(op));
+    let asked = |m: &OpenBsd| ["create", "mknod", "open"].map(|op| m.raftd.asked(op));
     let [made, ..] = asked(&m);
     for n in 0..20 {
         m.put(&format!("f{n}"), b"x").unwrap();
     }
     assert_eq!(asked(&m), [made + 20, 0, 0]);
     // Without an OPEN, the handle is released after a timeout.
-    let released = m.tree.asked("release");
+    let released = m.raftd.asked("release");
     m.name("alone").unwrap();
-    wait_until("a release", || m.tree.asked("release") > released);
+    wait_until("a release", || m.raftd.asked("release") > released);
     assert_eq!(m.get("alone").unwrap(), b"");
     m.end();
 }
 
 /// The kernel does not notice that a directory has a new parent, after a local or a remote rename.
 #[test]
-fn up_from_a_directory_that_was_moved() {
+fn dotdot_after_a_rename() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -571,12 +574,12 @@ fn up_from_a_directory_that_was_moved() {
     leads_to(x);
     m.rename("x/y", "z/y").unwrap();
     leads_to(z);
-    m.tree.rename("z/y", "x/y");
+    m.raftd.rename("z/y", "x/y");
     leads_to(x);
     // Move it into directories that the kernel has never looked up.
-    m.tree.mkdir("x/new");
-    m.tree.mkdir("x/new/er");
-    m.tree.rename("x/y", "x/new/er/y");
+    m.raftd.mkdir("x/new");
+    m.raftd.mkdir("x/new/er");
+    m.raftd.rename("x/y", "x/new/er/y");
     wait_until("the way up", || m.up(&y).is_ok_and(|up| up != x));
     assert_eq!(m.up(&y), m.node("x/new/er"));
     m.close(y).unwrap();
@@ -630,13 +633,13 @@ fn handles_are_a_hint() {
 }
 
 #[test]
-fn a_failed_write_is_told_to_whoever_could_have_made_it() {
+fn a_failed_write_is_reported_to_its_possible_writers() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
     m.put("f", b"old bytes").unwrap();
     let (f, other) = (m.open("f", BOTH, 0).unwrap(), m.open("f", BOTH, 0).unwrap());
-    m.tree.set_mode(Mode::Refuse(FsError::NoSpace));
+    m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
     assert_eq!(m.pwrite(&f, b"new", 0), Ok(3));
     // The two opens share a handle, so only the first fsync gets the error.
     assert_eq!(fails(m.fsync(&other)), Errno::ENOSPC);
@@ -644,10 +647,10 @@ fn a_failed_write_is_told_to_whoever_could_have_made_it() {
     // The error of a write without a valid handle goes to all writers.
     let node = m.node("f").unwrap();
     assert_eq!(m.write_node(node, u64::MAX, b"new", 0), Ok(3));
-    wait_until("it is refused", || m.tree.asked("write") >= 3);
+    wait_until("it is refused", || m.raftd.asked("write") >= 3);
     assert_eq!(fails(m.close(f)), Errno::ENOSPC);
     m.close(other).unwrap();
-    m.tree.set_mode(Mode::Apply);
+    m.raftd.set_mode(Mode::Apply);
     assert_eq!(m.get("f").unwrap(), b"old bytes");
     m.end();
 }
@@ -666,14 +669,14 @@ fn synchronous_if_the_first_is() {
             m.open("f", first, 0).unwrap(),
             m.open("f", second, 0).unwrap(),
         );
-        m.tree.set_mode(Mode::Refuse(FsError::NoSpace));
+        m.raftd.set_mode(Mode::Refuse(FsError::NoSpace));
         if first.contains(OFlag::O_SYNC) {
             assert_eq!(m.pwrite(&g, b"new", 0), Err(Errno::ENOSPC));
         } else {
             assert_eq!(m.pwrite(&g, b"new", 0), Ok(3));
             assert_eq!(m.fsync(&g), Err(Errno::ENOSPC));
         }
-        m.tree.set_mode(Mode::Apply);
+        m.raftd.set_mode(Mode::Apply);
         m.close(f).unwrap();
         m.close(g).unwrap();
     }
@@ -692,18 +695,18 @@ fn forgotten_and_still_used() {
     m.reclaim();
     // Had the LINK counted as a lookup, the inode would stay cached for ever.
     for i in 0..3 {
-        let before = m.tree.asked("getattr");
+        let before = m.raftd.asked("getattr");
         assert_eq!(m.getattr(f).unwrap().size, 4);
-        assert_eq!(m.tree.asked("getattr"), before + 1, "round {i}");
+        assert_eq!(m.raftd.asked("getattr"), before + 1, "round {i}");
     }
     assert_eq!(m.getattr(d).unwrap().mode & 0o7777, 0o755);
-    m.tree.write("d/f", 0, b"longer");
+    m.raftd.write("d/f", 0, b"longer");
     wait_until("the size", || m.getattr(f).unwrap().size == 6);
     // After a new lookup it is cached again.
     assert_eq!(m.stat("d/f").unwrap().size, 6);
-    let before = m.tree.asked("getattr");
+    let before = m.raftd.asked("getattr");
     assert_eq!(m.getattr(f).unwrap().nlink, 2);
-    assert_eq!(m.tree.asked("getattr"), before);
+    assert_eq!(m.raftd.asked("getattr"), before);
     // FORGET with too high a count, and of an unknown inode.
     m.device.forget(f, u64::MAX);
     m.device.forget(12345, 1);
@@ -713,14 +716,14 @@ fn forgotten_and_still_used() {
 }
 
 #[test]
-fn privileges_go_with_a_write() {
+fn a_write_clears_setid_bits() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
     m.put("f", b"x").unwrap();
     m.chmod("f", 0o6777).unwrap();
     assert_eq!(m.stat("f").unwrap().mode & 0o7777, 0o6777);
-    m.played.uid = 1000;
+    m.simulated.uid = 1000;
     let f = m.open("f", WRITE, 0).unwrap();
     m.pwrite(&f, b"y", 0).unwrap();
     assert_eq!(m.fstat(&f).unwrap().mode & 0o7777, 0o777);
@@ -737,7 +740,7 @@ fn no_fifo_is_opened() {
     for flags in [READ, WRITE, BOTH] {
         assert_eq!(fails(m.open("fifo", flags, 0)), Errno::EOPNOTSUPP);
     }
-    m.tree.wait_releases(3);
+    m.raftd.wait_releases(3);
     m.unlink("fifo").unwrap();
     m.end();
 }
@@ -759,7 +762,7 @@ fn touch_by_somebody_else() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
-    m.tree.create("f", b"text");
+    m.raftd.create("f", b"text");
     let now = UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
     let touched = |m: &OpenBsd, atime: (i64, i64), mtime: (i64, i64)| {
         m.utimes("f", atime, mtime).unwrap();
@@ -768,7 +771,7 @@ fn touch_by_somebody_else() {
     };
     let (recent, old) = ((now - 2, 123_456_789), (now - 3600, 123_456_789));
     assert!(!touched(&m, recent, recent), "by the owner");
-    m.played.uid = 1000;
+    m.simulated.uid = 1000;
     assert!(touched(&m, recent, recent));
     assert!(!touched(&m, old, old) && !touched(&m, old, recent));
     m.end();
@@ -779,12 +782,12 @@ fn an_append_is_at_the_end_that_is_known() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
-    m.tree.create("log", b"one\n");
+    m.raftd.create("log", b"one\n");
     let f = m.open("log", WRITE | OFlag::O_APPEND, 0).unwrap();
     let mut want = b"one\n".to_vec();
     for i in 0..50 {
         let theirs = format!("theirs {i}\n");
-        m.tree.write("log", want.len() as u64, theirs.as_bytes());
+        m.raftd.write("log", want.len() as u64, theirs.as_bytes());
         want.extend(theirs.as_bytes());
         wait_until("the new end", || {
             m.fstat(&f).unwrap().size == want.len() as u64
@@ -795,22 +798,22 @@ fn an_append_is_at_the_end_that_is_known() {
         assert_eq!(m.fstat(&f).unwrap().size, want.len() as u64);
     }
     m.close(f).unwrap();
-    assert!(m.tree.contents("log") == want);
+    assert!(m.raftd.contents("log") == want);
     m.end();
 }
 
 #[test]
-fn a_dead_fused_is_told_to_all() {
+fn all_calls_fail_when_fused_dies() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
     m.put("f", b"text").unwrap();
     let f = m.open("f", READ, 0).unwrap();
-    m.tree.set_mode(Mode::Silent);
-    let (played, fused) = (&m.played, &mut m.fused);
+    m.raftd.set_mode(Mode::Silent);
+    let (simulated, fused) = (&m.simulated, &mut m.fused);
     thread::scope(|s| {
-        let waiting = s.spawn(|| played.stat("unknown"));
-        wait_until("it is asked", || played.tree.asked("lookup") >= 1);
+        let waiting = s.spawn(|| simulated.stat("unknown"));
+        wait_until("it is asked", || simulated.raftd.asked("lookup") >= 1);
         fused.kill();
         assert_eq!(fails(waiting.join().unwrap()), Errno::ENXIO);
     });
@@ -824,15 +827,15 @@ fn unmounted_while_writes_are_under_way() {
         return;
     };
     let f = m.open("f", BOTH | OFlag::O_CREAT, 0o644).unwrap();
-    m.tree.set_mode(Mode::Hold);
+    m.raftd.set_mode(Mode::Hold);
     m.pwrite(&f, b"late", 0).unwrap();
-    m.tree.wait_held(1);
+    m.raftd.wait_held(1);
     // As with umount -f: RELEASE and DESTROY without a FLUSH.
     drop(f);
-    m.played.unmount().unwrap();
-    m.tree.apply_held();
+    m.simulated.unmount().unwrap();
+    m.raftd.apply_held();
     assert_eq!(m.fused.wait_exit().code(), Some(0));
-    assert_eq!(m.tree.contents("f"), b"late");
+    assert_eq!(m.raftd.contents("f"), b"late");
 }
 
 /// OpenBSD 7.8 and 7.9 start with 184 bytes: a null pointer, and the value 19 at offset 20.
@@ -891,7 +894,7 @@ fn a_listing_fits() {
                 1 => start.to_string(),
                 _ => format!("{start}{k:0>0$}", len - 1),
             });
-            m.tree.create(&format!("{dir}/{}", made[k]), b"");
+            m.raftd.create(&format!("{dir}/{}", made[k]), b"");
         }
         let mut found = m.names(&dir);
         found.sort();
@@ -928,7 +931,7 @@ fn readers_share_an_end() {
 /// Concurrent replies can corrupt OpenBSD's request list.  strace(1) delays each reply, so that an
 /// overlap would show.
 #[test]
-fn answers_go_one_at_a_time() {
+fn replies_are_serialized() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };

@@ -48,7 +48,7 @@ scenarios![
 fn files(c: &impl Client) {
     c.put("f", b"hello").unwrap();
     assert_eq!(c.get("f").unwrap(), b"hello");
-    assert_eq!(c.tree().contents("f"), b"hello");
+    assert_eq!(c.raftd().contents("f"), b"hello");
     assert_eq!(c.stat("f").unwrap().size, 5);
 
     let f = c.open("f", WRITE | OFlag::O_APPEND, 0).unwrap();
@@ -107,7 +107,7 @@ fn large_and_sparse_files(c: &impl Client) {
     let bytes: Vec<u8> = (0..8u32 << 20).map(|i| (i ^ (i >> 9)) as u8).collect();
     c.put("large", &bytes).unwrap();
     assert!(c.get("large").unwrap() == bytes);
-    assert!(c.tree().contents("large") == bytes);
+    assert!(c.raftd().contents("large") == bytes);
 
     let create = BOTH | OFlag::O_CREAT;
     let sparse = c.open("sparse", create, 0o644).unwrap();
@@ -228,7 +228,7 @@ fn attributes(c: &impl Client) {
     c.utimes("f", before, after).unwrap();
     let st = c.stat("f").unwrap();
     assert_eq!((st.atime, st.mtime), (before, after));
-    let attr = c.tree().attr("f");
+    let attr = c.raftd().attr("f");
     assert_eq!((attr.atime.sec, attr.atime.nsec), (-101, 750_000_000));
     c.truncate("f", 7).unwrap();
     assert_eq!(c.stat("f").unwrap().size, 7);
@@ -276,7 +276,7 @@ fn many_descriptors(c: &impl Client) {
         assert!(bytes.iter().all(|b| *b == i as u8));
     }
     drop(files);
-    c.tree().wait_releases(600);
+    c.raftd().wait_releases(600);
 }
 
 /// stat(2) and read(2) between writes must each see the latest write.
@@ -306,7 +306,7 @@ fn sizes_as_they_change(c: &impl Client) {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn past_the_pages() {
+fn direct_io() {
     use std::os::unix::fs::OpenOptionsExt;
 
     let Some(m) = mount(Options::default()) else {
@@ -370,20 +370,20 @@ fn locks_of_one_mount() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_lost_lock_is_told_and_no_lock_costs_nothing() {
+fn a_lost_lock_fails_its_handle() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
     fs::write(m.path("f"), b"x").unwrap();
     let open = || File::options().read(true).write(true).open(m.path("f"));
     drop(open().unwrap());
-    assert_eq!(m.tree.asked("unlock"), 0);
+    assert_eq!(m.raftd.asked("unlock"), 0);
     let beside = open().unwrap();
     let lock = Flock::lock(open().unwrap(), FlockArg::LockExclusive).unwrap();
     lock.write_all_at(b"y", 0).unwrap();
-    m.tree.lose_locks();
+    m.raftd.lose_locks();
     // The acknowledgement means that fused knows of the loss and has no earlier write in flight.
-    m.tree.wait_lock_acks(1);
+    m.raftd.wait_lock_acks(1);
     let errno = |e: std::io::Error| e.raw_os_error();
     let (mut buf, eio) = ([0], Some(Errno::EIO as i32));
     assert_eq!(errno(lock.read_at(&mut buf, 0).unwrap_err()), eio);
@@ -393,7 +393,7 @@ fn a_lost_lock_is_told_and_no_lock_costs_nothing() {
     assert_eq!(buf, *b"y");
     beside.write_all_at(b"w", 0).unwrap();
     drop(lock);
-    assert_eq!(m.tree.asked("unlock"), 0, "it had none any more");
+    assert_eq!(m.raftd.asked("unlock"), 0, "it had none any more");
     Flock::lock(beside, FlockArg::LockExclusiveNonblock).unwrap();
 }
 
@@ -408,10 +408,10 @@ fn an_unlock_comes_behind_late_writes() {
     let Some(m) = mount(options) else {
         return;
     };
-    m.tree.create("f", b"old");
+    m.raftd.create("f", b"old");
     let f = File::options().write(true).open(m.path("f")).unwrap();
     let lock = Flock::lock(f, FlockArg::LockExclusive).unwrap();
-    m.tree.set_mode(crate::tree::Mode::Mute);
+    m.raftd.set_mode(crate::raftd::Mode::Mute);
     lock.write_all_at(b"new", 0).unwrap();
     assert_eq!(crate::errno(lock.sync_all()), Errno::EIO, "in time");
     thread::scope(|s| {
@@ -421,11 +421,11 @@ fn an_unlock_comes_behind_late_writes() {
             assert!(!m.path(&format!("absent{i}")).exists());
         }
         assert!(!unlocking.is_finished());
-        assert_eq!(m.tree.asked("unlock"), 0);
-        m.tree.speak();
+        assert_eq!(m.raftd.asked("unlock"), 0);
+        m.raftd.respond_late();
         unlocking.join().unwrap().unwrap();
     });
-    assert_eq!(m.tree.asked("unlock"), 1);
+    assert_eq!(m.raftd.asked("unlock"), 1);
     assert_eq!(fs::read(m.path("f")).unwrap(), b"new");
 }
 
@@ -438,23 +438,23 @@ fn a_failed_direct_write_cuts_nothing_off() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    m.tree.create("f", &[1; 4096]);
+    m.raftd.create("f", &[1; 4096]);
     let mut options = OpenOptions::new();
     options.read(true).write(true);
     let turned = options.open(m.path("f")).unwrap();
     fcntl(&turned, FcntlArg::F_SETFL(OFlag::O_DIRECT)).unwrap();
     options.custom_flags(OFlag::O_DIRECT.bits());
     let opened = options.open(m.path("f")).unwrap();
-    m.tree.write("f", 4096, &[2; 1 << 20]);
+    m.raftd.write("f", 4096, &[2; 1 << 20]);
     for f in [opened, turned] {
         let far = f.write_at(&[3; 4096], 1 << 43);
         assert_eq!(crate::errno(far), Errno::EFBIG);
-        assert_eq!(m.tree.attr("f").size, 4096 + (1 << 20));
+        assert_eq!(m.raftd.attr("f").size, 4096 + (1 << 20));
         assert_eq!(f.metadata().unwrap().len(), 4096 + (1 << 20));
         // A real truncation still works.
         f.set_len(4096).unwrap();
-        assert_eq!(m.tree.attr("f").size, 4096);
-        m.tree.write("f", 4096, &[2; 1 << 20]);
+        assert_eq!(m.raftd.attr("f").size, 4096);
+        m.raftd.write("f", 4096, &[2; 1 << 20]);
     }
 }
 
@@ -500,11 +500,11 @@ fn cached_after_the_first_time() {
     all();
     all();
     let ops = ["lookup", "getattr", "readdir"];
-    let before = ops.map(|op| m.tree.asked(op));
+    let before = ops.map(|op| m.raftd.asked(op));
     all();
     // The absence of a name is not cached.
     let [lookup, getattr, readdir] = before;
-    let now = ops.map(|op| m.tree.asked(op));
+    let now = ops.map(|op| m.raftd.asked(op));
     assert_eq!(now, [lookup + 1, getattr, readdir]);
 }
 
@@ -514,16 +514,16 @@ fn pages_outlive_a_close() {
         return;
     };
     // No invalidation: it could arrive after the first read, and evict the inode with its pages.
-    m.tree.create_quietly("f", b"theirs");
+    m.raftd.create_quietly("f", b"theirs");
     // The file is stored inline, so every READ reaches raftd.
     let read = |want: &[u8]| {
-        let before = m.tree.asked("read");
+        let before = m.raftd.asked("read");
         assert_eq!(fs::read(m.path("f")).unwrap(), want);
-        m.tree.asked("read") > before
+        m.raftd.asked("read") > before
     };
     assert!(read(b"theirs"));
     assert!(!read(b"theirs"));
-    m.tree.write("f", 0, b"change");
+    m.raftd.write("f", 0, b"change");
     // Direct I/O is used until the kernel has confirmed the new size.
     assert!(read(b"change"));
     assert!(read(b"change"));
@@ -537,13 +537,13 @@ fn pages_outlive_a_close() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn room_and_holes() {
+fn fallocate_and_holes() {
     use nix::fcntl::{fallocate, FallocateFlags};
     use nix::unistd::{lseek, Whence};
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    m.tree.create("f", &[1; 10_000]);
+    m.raftd.create("f", &[1; 10_000]);
     let f = OpenOptions::new()
         .read(true)
         .write(true)
@@ -561,7 +561,7 @@ fn room_and_holes() {
     let mut want = vec![1; 10_000];
     want[4000..4200].fill(0);
     assert!(bytes == want);
-    assert!(m.tree.contents("f") == want);
+    assert!(m.raftd.contents("f") == want);
     fallocate(&f, keep, 9000, 9000).unwrap();
     assert_eq!(f.metadata().unwrap().len(), 10_000);
     fallocate(&f, FallocateFlags::empty(), 9000, 3000).unwrap();
@@ -576,11 +576,11 @@ fn room_and_holes() {
     want.resize(20_000, 0);
     assert!(fs::read(m.path("f")).unwrap() == want);
 
-    m.tree
-        .set_mode(crate::tree::Mode::Refuse(common::fs::FsError::NoSpace));
+    m.raftd
+        .set_mode(crate::raftd::Mode::Refuse(common::fs::FsError::NoSpace));
     let refused = fallocate(&f, FallocateFlags::empty(), 0, 1 << 30);
     assert_eq!(refused, Err(Errno::ENOSPC));
-    m.tree.set_mode(crate::tree::Mode::Apply);
+    m.raftd.set_mode(crate::raftd::Mode::Apply);
     assert!(fs::read(m.path("f")).unwrap() == want);
 }
 
@@ -589,27 +589,27 @@ fn reads_are_told_once() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    m.tree.create("f", &[1; 5000]);
-    let told = || m.tree.asked("accessed");
+    m.raftd.create("f", &[1; 5000]);
+    let told = || m.raftd.asked("accessed");
     for _ in 0..3 {
         assert_eq!(fs::read(m.path("f")).unwrap(), [1; 5000]);
     }
-    m.tree.wait_asked("accessed", 1);
+    m.raftd.wait_asked("accessed", 1);
     let before = told();
     // The read is reported even though the write has left the data in the page cache.
     fs::write(m.path("f"), [2; 5000]).unwrap();
     for _ in 0..3 {
         assert_eq!(fs::read(m.path("f")).unwrap(), [2; 5000]);
     }
-    m.tree.wait_asked("accessed", before + 1);
+    m.raftd.wait_asked("accessed", before + 1);
     assert_eq!(told(), before + 1);
     // A write without a read is not reported.
     fs::write(m.path("f"), [3; 5000]).unwrap();
     fs::metadata(m.path("f")).unwrap();
     assert_eq!(told(), before + 1);
     // Without a quorum the access time cannot be updated.
-    m.tree.quorum(false);
-    m.tree.fence();
+    m.raftd.quorum(false);
+    m.raftd.fence();
     assert_eq!(fs::read(m.path("f")).unwrap(), [3; 5000]);
     assert_eq!(told(), before + 1);
 }
@@ -629,21 +629,21 @@ fn reads_are_not_told() {
         let Some(m) = mount(options) else {
             return;
         };
-        m.tree.create("f", &[1; 5000]);
+        m.raftd.create("f", &[1; 5000]);
         assert_eq!(fs::read(m.path("f")).unwrap(), [1; 5000]);
         assert_eq!(fs::read_dir(m.path("")).unwrap().count(), 1);
-        assert_eq!(m.tree.asked("accessed"), 0);
+        assert_eq!(m.raftd.asked("accessed"), 0);
     }
 }
 
 fn read_only_scenario(c: &impl Client) {
-    c.tree().create("f", b"text");
+    c.raftd().create("f", b"text");
     assert_eq!(c.get("f").unwrap(), b"text");
     assert_eq!(fails(c.put("f", b"")), Errno::EROFS);
     assert_eq!(fails(c.put("g", b"")), Errno::EROFS);
     assert_eq!(fails(c.mkdir("d", 0o755)), Errno::EROFS);
     assert_eq!(fails(c.unlink("f")), Errno::EROFS);
-    assert_eq!(c.tree().asked("unlink"), 0);
+    assert_eq!(c.raftd().asked("unlink"), 0);
 }
 
 #[test]

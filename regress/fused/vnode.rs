@@ -30,7 +30,7 @@
 
 use crate::client::{Client, Space, Stat};
 use crate::kernel::{u32_at, u32s, u64_at, u64s, Device, Op};
-use crate::tree::Tree;
+use crate::raftd::MockRaftd;
 use common::fs::{S_IFDIR, S_IFLNK, S_IFMT, S_IFREG};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -112,8 +112,8 @@ impl Drop for Lock<'_> {
 
 /// A mount of the simulated kernel, with its mock raftd.
 #[derive(Clone)]
-pub struct Played {
-    pub tree: Arc<Tree>,
+pub struct Simulated {
+    pub raftd: Arc<MockRaftd>,
     pub device: Arc<Device>,
     vnodes: Arc<Vnodes>,
     /// The effective user and group ID of the caller.
@@ -260,8 +260,8 @@ impl Drop for OpenFile {
     }
 }
 
-impl Played {
-    pub fn new(tree: Arc<Tree>, device: Arc<Device>) -> Played {
+impl Simulated {
+    pub fn new(raftd: Arc<MockRaftd>, device: Arc<Device>) -> Simulated {
         let vnodes = Vnodes {
             device: device.clone(),
             table: Mutex::default(),
@@ -269,8 +269,8 @@ impl Played {
             keeps: AtomicBool::new(false),
             locked: Mutex::default(),
         };
-        Played {
-            tree,
+        Simulated {
+            raftd,
             device,
             vnodes: Arc::new(vnodes),
             uid: 0,
@@ -368,12 +368,12 @@ impl Played {
     }
 
     /// Acts as dfsd's lookup process until fused exits.
-    pub fn look_up(&self, ways: UnixStream) {
-        ways.set_read_timeout(Some(IDLE)).unwrap();
-        let (mut ways, mut open) = (BufReader::new(ways), VecDeque::new());
+    pub fn serve_lookups(&self, paths: UnixStream) {
+        paths.set_read_timeout(Some(IDLE)).unwrap();
+        let (mut paths, mut open) = (BufReader::new(paths), VecDeque::new());
         loop {
-            let mut way = String::new();
-            match ways.read_line(&mut way) {
+            let mut path = String::new();
+            match paths.read_line(&mut path) {
                 Ok(0) => return,
                 Ok(_) => (),
                 Err(_) => {
@@ -381,11 +381,11 @@ impl Played {
                     continue;
                 }
             }
-            open.extend(self.open(way.trim_end(), OFlag::O_RDONLY, 0));
+            open.extend(self.open(path.trim_end(), OFlag::O_RDONLY, 0));
             if open.len() > OPEN_MAX {
                 open.pop_front();
             }
-            let _ = ways.get_mut().write_all(b"\n");
+            let _ = paths.get_mut().write_all(b"\n");
         }
     }
 
@@ -600,11 +600,11 @@ const NOTHING: Stat = Stat {
     mtime: (0, 0),
 };
 
-impl Client for Played {
+impl Client for Simulated {
     type File = OpenFile;
 
-    fn tree(&self) -> &Tree {
-        &self.tree
+    fn raftd(&self) -> &MockRaftd {
+        &self.raftd
     }
 
     fn open(&self, path: &str, flags: OFlag, mode: u32) -> Result<OpenFile> {

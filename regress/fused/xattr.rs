@@ -19,7 +19,7 @@
 
 use crate::client::Client;
 use crate::kernel::{message, u32_at, u32s};
-use crate::tree::Mode;
+use crate::raftd::Mode;
 use crate::{mount, openbsd, output, wait_until, Mount, OpenBsd, Options};
 use nix::errno::Errno;
 use std::fs::{self, OpenOptions, Permissions};
@@ -88,7 +88,7 @@ fn acl(uid: u32) -> Vec<u8> {
 }
 
 #[test]
-fn set_and_told() {
+fn set_get_list_remove() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -129,15 +129,15 @@ fn set_and_told() {
     assert_eq!(python(&m, "f", &getxattr), "(-1, 'ERANGE')");
     let listxattr = small("listxattr(os.fsencode(p), bytes(9), 9)");
     assert_eq!(python(&m, "f", &listxattr), "(-1, 'ERANGE')");
-    m.tree.unlink("f");
+    m.raftd.unlink("f");
 }
 
 #[test]
-fn nobody_is_asked_for_what_is_not_there() {
+fn absent_xattrs_need_no_request() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
-    m.tree.create("theirs", b"text");
+    m.raftd.create("theirs", b"text");
     fs::create_dir(m.path("d")).unwrap();
     fs::write(m.path("d/ours"), b"text").unwrap();
     for path in ["theirs", "d/ours"] {
@@ -153,7 +153,7 @@ fn nobody_is_asked_for_what_is_not_there() {
         assert_eq!(list(&m, path), "");
         assert_eq!(get(&m, path, "user.a"), "ENODATA");
     }
-    let asked = || ["getxattr", "listxattr"].map(|op| m.tree.asked(op));
+    let asked = || ["getxattr", "listxattr"].map(|op| m.raftd.asked(op));
     assert_eq!(asked(), [0, 0]);
     // Once the file has an attribute, the requests reach raftd.
     assert_eq!(set(&m, "theirs", "user.a", ""), "None");
@@ -171,14 +171,14 @@ fn changes_by_others() {
     fs::write(m.path("f"), b"text").unwrap();
     for i in 0..5 {
         assert_eq!(list(&m, "f"), "");
-        m.tree.set_xattr("f", "user.a", i.to_string().as_bytes());
+        m.raftd.set_xattr("f", "user.a", i.to_string().as_bytes());
         wait_until("it is there", || get(&m, "f", "user.a") == i.to_string());
         assert_eq!(list(&m, "f"), "user.a");
-        m.tree.remove_xattr("f", "user.a");
+        m.raftd.remove_xattr("f", "user.a");
         wait_until("it is gone", || get(&m, "f", "user.a") == "ENODATA");
     }
-    m.tree.set_xattr("f", "user.a", b"x");
-    m.tree.inval_all();
+    m.raftd.set_xattr("f", "user.a", b"x");
+    m.raftd.inval_all();
     wait_until("it is there", || list(&m, "f") == "user.a");
 }
 
@@ -195,13 +195,13 @@ fn acls_that_others_set() {
     let may = || may_read(&m, "f").unwrap();
     for _ in 0..3 {
         assert!(!may());
-        m.tree
+        m.raftd
             .set_xattr("f", "system.posix_acl_access", &acl(65534));
         wait_until("the ACL counts", may);
-        m.tree
+        m.raftd
             .set_xattr("f", "system.posix_acl_access", &acl(65533));
         wait_until("it does so no more", || !may());
-        m.tree.remove_xattr("f", "system.posix_acl_access");
+        m.raftd.remove_xattr("f", "system.posix_acl_access");
     }
 }
 
@@ -214,25 +214,25 @@ fn refused_as_other_changes() {
     let Some(m) = mount(options) else {
         return;
     };
-    m.tree.create("f", b"text");
-    m.tree.set_xattr("f", "user.a", b"told");
+    m.raftd.create("f", b"text");
+    m.raftd.set_xattr("f", "user.a", b"told");
     assert_eq!(set(&m, "f", "user.a", "x"), "EROFS");
     assert_eq!(python(&m, "f", "os.removexattr(p, 'user.a')"), "EROFS");
     assert_eq!(get(&m, "f", "user.a"), "told");
     drop(m);
 
     let m = mount(Options::default()).unwrap();
-    m.tree.create("f", b"text");
+    m.raftd.create("f", b"text");
     assert_eq!(list(&m, "f"), "");
-    m.tree.quorum(false);
+    m.raftd.quorum(false);
     wait_until("it is refused", || set(&m, "f", "user.a", "x") == "EROFS");
-    m.tree.quorum(true);
+    m.raftd.quorum(true);
     wait_until("it is not", || set(&m, "f", "user.a", "x") == "None");
-    assert_eq!(m.tree.asked("removexattr"), 0);
+    assert_eq!(m.raftd.asked("removexattr"), 0);
 }
 
 #[test]
-fn done_after_all() {
+fn a_late_setxattr_becomes_visible() {
     let options = Options {
         timeout: Duration::from_secs(1),
         ..Options::default()
@@ -242,9 +242,9 @@ fn done_after_all() {
     };
     fs::write(m.path("f"), b"text").unwrap();
     assert_eq!(list(&m, "f"), "");
-    m.tree.set_mode(Mode::Mute);
+    m.raftd.set_mode(Mode::Mute);
     assert_eq!(set(&m, "f", "user.a", "late"), "EIO");
-    m.tree.speak();
+    m.raftd.respond_late();
     wait_until("it is there", || get(&m, "f", "user.a") == "late");
 }
 
@@ -253,9 +253,10 @@ const GETXATTR: u32 = 22;
 const LISTXATTR: u32 = 23;
 const REMOVEXATTR: u32 = 24;
 
-fn odd(m: &OpenBsd, op: u32, node: u64, body: &[&[u8]]) -> nix::Result<Vec<u8>> {
+fn send_raw(m: &OpenBsd, op: u32, node: u64, body: &[&[u8]]) -> nix::Result<Vec<u8>> {
     let body = body.concat();
-    m.device.odd(|unique| message(op, unique, node, 0, &body))
+    m.device
+        .send_raw(|unique| message(op, unique, node, 0, &body))
 }
 
 #[test]
@@ -267,11 +268,12 @@ fn from_a_kernel_that_never_asks() {
     let f = m.node("f").unwrap();
     let set = |node, name: &[u8], value: &[u8], flags| {
         let head = u32s(&[value.len() as u32, flags]);
-        odd(&m, SETXATTR, node, &[&head, name, b"\0", value]).map(drop)
+        send_raw(&m, SETXATTR, node, &[&head, name, b"\0", value]).map(drop)
     };
-    let get = |node, name: &[u8], size| odd(&m, GETXATTR, node, &[&u32s(&[size, 0]), name, b"\0"]);
-    let list = |node, size| odd(&m, LISTXATTR, node, &[&u32s(&[size, 0])]);
-    let remove = |node, name: &[u8]| odd(&m, REMOVEXATTR, node, &[name, b"\0"]).map(drop);
+    let get =
+        |node, name: &[u8], size| send_raw(&m, GETXATTR, node, &[&u32s(&[size, 0]), name, b"\0"]);
+    let list = |node, size| send_raw(&m, LISTXATTR, node, &[&u32s(&[size, 0])]);
+    let remove = |node, name: &[u8]| send_raw(&m, REMOVEXATTR, node, &[name, b"\0"]).map(drop);
 
     assert_eq!(set(f, b"user.a", b"value", 0), Ok(()));
     assert_eq!(get(f, b"user.a", 5).unwrap(), b"value");
@@ -306,10 +308,10 @@ fn from_a_kernel_that_never_asks() {
     }
     // A name without its NUL, and truncated arguments.
     for op in [GETXATTR, REMOVEXATTR] {
-        assert_eq!(odd(&m, op, f, &[&[b'x'; 40]]), Err(Errno::ENOSYS));
+        assert_eq!(send_raw(&m, op, f, &[&[b'x'; 40]]), Err(Errno::ENOSYS));
     }
     for op in [SETXATTR, GETXATTR, LISTXATTR] {
-        assert_eq!(odd(&m, op, f, &[&[0; 3]]), Err(Errno::ENOSYS));
+        assert_eq!(send_raw(&m, op, f, &[&[0; 3]]), Err(Errno::ENOSYS));
     }
     assert_eq!(list(f, 100).unwrap(), b"user.a\0");
     assert_eq!(m.get("f").unwrap(), b"text");

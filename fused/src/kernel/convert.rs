@@ -21,8 +21,7 @@ use crate::ops::open::OpenOut;
 use crate::ops::readdir::DirentOut;
 use crate::ops::{AttrOut, DataReply, Reply};
 use crate::util::EXITING;
-use common::fs::Dirent;
-use common::fs::{Attr, Cred, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT};
+use common::fs::{Attr, Cred, Dirent, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT};
 use common::lock::{LockKind, LockRange};
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, LockOwner, ReplyAttr,
@@ -35,7 +34,6 @@ use std::time::{Duration, SystemTime};
 
 pub(super) const S_IFCHR: u32 = 0o020000;
 const NANOS: u32 = 1_000_000_000;
-
 /// Lock types with Linux's values.  OpenBSD sends no lock requests.
 pub(super) const F_RDLCK: i32 = 0;
 pub(super) const F_WRLCK: i32 = 1;
@@ -138,6 +136,7 @@ pub(super) fn serialized<R: Send + 'static, T: 'static>(
     Box::new(move |result| reply.send(|reply| send(reply, result)))
 }
 
+/// The callback for a reply with an entry.  It fails while fused is exiting; see `util::linger`.
 pub(super) fn entry_reply(reply: ReplyEntry) -> Reply<EntryOut> {
     serialized(reply, |reply, result: Result<EntryOut, _>| match result {
         Ok(_) if EXITING.load(Ordering::Relaxed) => reply.error(Errno::ENXIO),

@@ -26,15 +26,12 @@ use self::notify::start_notifying;
 use self::requests::Device;
 use crate::ops::Ops;
 use crate::state::CacheMode;
-use crate::util::spawn;
-use crate::util::MUST_LINGER;
+use crate::util::{spawn, MUST_LINGER};
 use common::fs::{IO_MAX, S_IFMT};
 use common::log_debug;
-use fuser::{Config, Session, SessionACL};
-use fuser::{InitFlags, KernelConfig};
+use fuser::{Config, InitFlags, KernelConfig, Session, SessionACL};
 use std::fs::File;
-use std::io;
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::{mpsc, Arc};
@@ -43,7 +40,6 @@ use std::time::Duration;
 /// The number of threads that read the device on Linux.
 const READERS: usize = 4;
 const MAX_BACKGROUND: u16 = 512;
-
 /// FUSE_MIN_READ_BUFFER: what a read of the device needs besides room for the longest WRITE.
 const READ_MIN: usize = 8192;
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);

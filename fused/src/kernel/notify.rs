@@ -41,14 +41,14 @@ pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
     let (raw1, raw2) = (raw.clone(), raw.clone());
     spawn("inodes", move || loop {
         notify_inode(&inodes, &raw1);
-    /// Sends the next inode invalidation, and resumes the replies that waited for it.  ENOENT for a
-    /// known inode means that the kernel is still instantiating it, so the invalidation is retried.
     });
     spawn("entries", move || loop {
         notify_entry(&entries, &raw2);
     });
 }
 
+/// Sends the next inode invalidation, and resumes the replies that waited for it.  ENOENT for a
+/// known inode means that the kernel is still instantiating it, so the invalidation is retried.
 fn notify_inode(ops: &Ops, raw: &File) {
     let (ino, inval) = ops.invalidations.next_inode();
     let mut result = inval_inode(raw, ino, inval.data);
@@ -64,6 +64,7 @@ fn notify_inode(ops: &Ops, raw: &File) {
     }
 }
 
+/// Does the next task of the name queue, and resumes the replies that waited for it.
 fn notify_entry(ops: &Ops, raw: &File) {
     match ops.invalidations.next_entry() {
         EntryWork::Epoch(times) => {

@@ -15,37 +15,36 @@
 //! FUSE messages that fused encodes itself, because fuser cannot or would hide their errors.  Each
 //! is one write to the device, in native byte order.  A notification is:
 //!
-//! | offset | size | field                                                          |
-//! | ------ | ---- | -------------------------------------------------------------- |
-//! |      0 |    4 | length of the message                                          |
+//! | offset | size | field                                                             |
+//! | ------ | ---- | ----------------------------------------------------------------- |
+//! |      0 |    4 | length of the message                                             |
 //! |      4 |    4 | code: 2 INVAL_INODE, 3 INVAL_ENTRY, 4 STORE, 8 INC_EPOCH, 9 PRUNE |
-//! |      8 |    8 | 0                                                              |
-//! |     16 |    8 | 2, 4: inode; 3: parent; 9: number of inodes (4 bytes)          |
-//! |     24 |    8 | 2, 4: offset (2: -1 for attributes only); 3: length of the name |
-//! |     32 |    8 | 2, 4: length (2: 0 for all)                                    |
-//! |     32 |    . | 3: name, NUL; 9: the inodes, 8 bytes each                      |
-//! |     40 |    . | 4: data                                                        |
+//! |      8 |    8 |                                                                 0 |
+//! |     16 |    8 | 2, 4: inode; 3: parent; 9: number of inodes (4 bytes)             |
+//! |     24 |    8 | 2, 4: offset (2: -1 for attributes only); 3: length of the name   |
+//! |     32 |    8 | 2, 4: length (2: 0 for all)                                       |
+//! |     32 |    . | 3: name, NUL; 9: the inodes, 8 bytes each                         |
+//! |     40 |    . | 4: data                                                           |
 //!
 //! A READDIRPLUS reply is a header (length, 0, request ID) and these entries, padded to 8 bytes:
 //!
-//! | offset | size | field                                                          |
-//! | ------ | ---- | -------------------------------------------------------------- |
-//! |      0 |    8 | inode whose lookup count is raised, or 0 for none              |
-//! |      8 |    8 | generation: 0                                                  |
-//! |     16 |   24 | TTL of the name and of the attributes: seconds, nanoseconds    |
-//! |     40 |   48 | inode, size, blocks, atime, mtime, ctime                       |
-//! |     88 |   40 | their nanoseconds, mode, nlink, uid, gid, rdev, block size, 0  |
-//! |    128 |   16 | inode, offset of the next entry                                |
-//! |    144 |    8 | length of the name, file type                                  |
-//! |    152 |    . | name                                                           |
+//! | offset | size | field                                                         |
+//! | ------ | ---- | ------------------------------------------------------------- |
+//! |      0 |    8 | inode whose lookup count is raised, or 0 for none             |
+//! |      8 |    8 | generation: 0                                                 |
+//! |     16 |   24 | TTL of the name and of the attributes: seconds, nanoseconds   |
+//! |     40 |   48 | inode, size, blocks, atime, mtime, ctime                      |
+//! |     88 |   40 | their nanoseconds, mode, nlink, uid, gid, rdev, block size, 0 |
+//! |    128 |   16 | inode, offset of the next entry                               |
+//! |    144 |    8 | length of the name, file type                                 |
+//! |    152 |    . | name                                                          |
 
 use super::convert::dirent_attr;
 use crate::ops::readdir::DirentOut;
 use common::fs::{InodeNo, BLOCK};
 use fuser::ReplyDirectoryPlus;
 use std::fs::File;
-use std::io;
-use std::io::{IoSlice, Write as _};
+use std::io::{self, IoSlice, Write as _};
 
 /// The smallest READDIR buffer of any kernel.
 pub(super) const READDIR_MIN: usize = 4096;
@@ -110,6 +109,7 @@ fn put_u32(out: &mut Vec<u8>, values: &[u32]) {
     values.iter().for_each(|v| out.extend(v.to_ne_bytes()));
 }
 
+/// Appends one READDIRPLUS entry, in the layout given at the top of this file.
 fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
     let dirent = &listed.dirent;
     let nodeid = dirent.attr.as_ref().map_or(0, |attr| attr.ino.0);
@@ -177,6 +177,7 @@ pub(super) fn inval_entry(raw: &File, parent: InodeNo, name: &[u8]) -> io::Resul
     send(raw, &[IoSlice::new(&message)])
 }
 
+/// Invalidates all of the kernel's cached names.
 pub(super) fn inc_epoch(raw: &File) -> io::Result<()> {
     let mut message = Vec::with_capacity(OUT_HEADER);
     put_header(&mut message, 0, NOTIFY_INC_EPOCH, 0);

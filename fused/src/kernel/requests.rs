@@ -12,9 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! fuser's `Filesystem` trait: decodes each request and passes it to `Ops` with a reply callback. A
-//! method must not block, since that delays the requests behind it.  Every reply object goes into a
-//! `Serial`, because OpenBSD cannot take concurrent replies.
+//! fuser's `Filesystem` trait: decodes each request and passes it to `Ops` with a reply callback.
+//! A method must not block, since that delays the requests behind it.  Every reply object goes into
+//! a `Serial`, because OpenBSD cannot take concurrent replies.
 //!
 //! fuser answers ENOSYS to the requests that are not implemented here, and Linux then stops sending
 //! them and falls back or returns EOPNOTSUPP: TMPFILE, STATX, POLL, INTERRUPT (see
@@ -38,8 +38,7 @@ use crate::ops::lookup::EntryOut;
 use crate::ops::open::OpenOut;
 use crate::ops::readdir::{DirentOut, ReaddirOut};
 use crate::ops::write::WriteIn;
-use crate::ops::FilePos;
-use crate::ops::{Caller, DataReply, Ops};
+use crate::ops::{Caller, DataReply, FilePos, Ops};
 use common::fs::{Cookie, Fh, KillPriv, SetAttr, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};
 use common::lock::{LockInfo, LockKind, LockRange};
 use fuser::{

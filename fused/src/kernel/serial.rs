@@ -24,7 +24,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
 
 static ENABLED: AtomicBool = AtomicBool::new(false);
-
 /// Held while a reply is written.  True after `close`.
 static CLOSED: Mutex<bool> = Mutex::new(false);
 

@@ -17,8 +17,7 @@
 use super::errno::{errno, error_reply};
 use super::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
 use super::revalidate::Resolution;
-use super::{AttrOut, Caller, DataReply, Ops, Reply, State};
-use super::{Completion, Response};
+use super::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, State};
 use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
 use common::fs::{
@@ -31,10 +30,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How long the first GETATTR of an OpenBSD vnode waits for raftd, if older attributes exist.
 const FIRST_GETATTR_TIMEOUT: Duration = Duration::from_millis(50);
-
 /// How long a GETATTR waits for its parent directory to be pinned (state/dotdot.rs).
 const PIN_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The age, in seconds, up to which a timestamp can mean "now".  A SETATTR may have been queued.
 const TOUCH_AGE_MAX: i64 = 10;
 
@@ -104,6 +101,7 @@ fn detect_touch(set: &mut SetAttr) {
 }
 
 impl Ops {
+    /// Handles GETATTR.  On OpenBSD, first waits until the parent of a directory is pinned.
     pub fn getattr(&self, caller: Caller, ino: InodeNo, reply: Reply<AttrOut>) {
         let now = Instant::now();
         let mut state = lock(&self.state);
@@ -125,6 +123,8 @@ impl Ops {
         }
     }
 
+    /// Replies with the attributes of `ino`, from fused's caches or from raftd.  If raftd fails,
+    /// the root and a new OpenBSD vnode fall back on their last known attributes.
     fn getattr_now(&self, Caller { cred, pid }: Caller, ino: InodeNo, reply: Reply<AttrOut>) {
         let is_root = ino == InodeNo::ROOT;
         let mut state = lock(&self.state);
@@ -206,6 +206,7 @@ impl Ops {
         }
     }
 
+    /// Handles SETATTR: chmod, chown, truncate and utimes.
     pub fn setattr(
         &self,
         caller: Caller,
@@ -226,11 +227,11 @@ impl Ops {
         let mut state = lock(&self.state);
         // The thread that created the file gets an early reply, also if it uses a path, as tar
         // does.
-        let made = state
+        let created = state
             .inodes
             .if_active(ino)
             .and_then(|active| active.created_by);
-        let creator = made.and_then(|made| state.handles.created_by(made, ino, pid));
+        let creator = created.and_then(|fh| state.handles.created_by(fh, ino, pid));
         let early = creator.is_some() && !set_size;
         let fh = if early { creator } else { fh };
         let owner = state.kernel_uid(ino);
@@ -270,6 +271,7 @@ impl Ops {
         self.send_setattr(state, cred, (op, resolution), setattr);
     }
 
+    /// Records a SETATTR as a pending mutation and sends it to raftd.
     fn send_setattr(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -368,6 +370,7 @@ impl Ops {
         });
     }
 
+    /// Handles STATFS.  If raftd fails or is slow, replies with its last result.
     pub fn statfs(&self, cred: Cred, reply: Reply<Statfs>) {
         let cached = lock(&self.state).statfs.is_some();
         let deadline = self.fallback_deadline(cached);

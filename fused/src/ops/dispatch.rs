@@ -16,8 +16,7 @@
 
 use super::inflight::changed_inode;
 use super::request::unexpected_response;
-use super::{AttrOut, Ops, State, Wake};
-use super::{Completion, Response};
+use super::{AttrOut, Completion, Ops, Response, State, Wake};
 use crate::raftd::{exit_lost_raftd, Reader};
 use crate::state::backing::Backing;
 use crate::state::CacheMode;
@@ -168,6 +167,7 @@ impl Ops {
         self.complete(request.completion, response);
     }
 
+    /// Runs the completion of a request that has got its response or has timed out.
     pub(super) fn complete(&self, then: Completion, response: Response<'_>) {
         match then {
             Completion::Callback(then) => then(self, response),
@@ -244,6 +244,7 @@ impl Ops {
         lock(&self.state).inodes.set_backing(ino, backing);
     }
 
+    /// Fails the writable handles of `ino`, because raftd has lost an acknowledged change.
     pub fn on_lost_write(&self, ino: InodeNo) {
         lock(&self.state).handles.fail(ino, None, FsError::Io);
     }

@@ -22,8 +22,7 @@ use crate::util::{linger, lock};
 use common::fatalx;
 use common::fs::{Cred, InodeNo};
 use common::msg::FsOp;
-use common::sys::poll;
-use common::sys::poll::PollFlags;
+use common::sys::poll::{self, PollFlags};
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::os::fd::AsFd;
@@ -74,7 +73,7 @@ impl Ops {
     }
 
     /// After a local rename into another directory, makes OpenBSD look the moved directory up
-    /// again. Its kernel does not update ".." by itself.
+    /// again.  Its kernel does not update ".." by itself.
     pub(super) fn update_renamed_parent(&self, op: &FsOp) {
         let FsOp::Rename {
             parent,

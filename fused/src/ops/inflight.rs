@@ -118,7 +118,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn requests_end_in_time() {
+    fn requests_expire_at_their_deadline() {
         let mut requests = Inflight::default();
         let start = Instant::now();
         let mut insert = |seconds, op| {

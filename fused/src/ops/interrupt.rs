@@ -62,6 +62,7 @@ pub fn start(ops: &Arc<Ops>) {
 }
 
 impl Ops {
+    /// The thread that interrupts the lock waits of threads with a pending signal.
     fn poll_signals(&self) {
         loop {
             let mut state = lock(&self.state);

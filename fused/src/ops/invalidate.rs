@@ -24,9 +24,10 @@ use common::msg::FusedToRaftd;
 use nix::errno::Errno;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
-/// Handles a remote change of `ino` at `index`.  Linux is notified only if it may cache something.
 
 impl Ops {
+    /// Handles a remote change of `ino` at `index`.  Linux is notified only if it may cache the
+    /// inode.
     pub fn inval_inode(&self, ino: InodeNo, data: Option<u64>, index: u64) {
         let mut state = lock(&self.state);
         state.prune_changes();
@@ -59,6 +60,7 @@ impl Ops {
         }
     }
 
+    /// Handles a remote change of a name at `index`.  `lost` is the inode that it used to refer to.
     pub fn inval_entry(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>, index: u64) {
         let mut state = lock(&self.state);
         let known = state.inodes.is_known(parent);
@@ -90,6 +92,8 @@ impl Ops {
         }
     }
 
+    /// Handles a remote chown.  Linux checks against its cached owner until it looks the name up
+    /// again, so all names are invalidated.
     pub fn inval_owner(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         state.dir_cache.forget(ino);
@@ -102,6 +106,7 @@ impl Ops {
         }
     }
 
+    /// Invalidates everything that fused or the kernel has cached from before `index`.
     pub fn inval_all(&self, index: u64) {
         let mut state = lock(&self.state);
         state.changes.record_all(index);
@@ -118,6 +123,7 @@ impl Ops {
         self.invalidations.push_all(&known, &listed);
     }
 
+    /// Acknowledges raftd's fence `number` once all earlier invalidations have reached the kernel.
     pub fn fence(&self, number: u64) {
         let then = move |ops: &Ops, done: Result<(), Errno>| {
             if done.is_ok() {
@@ -134,6 +140,7 @@ impl Ops {
         self.drop_cached_inode(&mut state, ino, data);
     }
 
+    /// Drops the attributes of `ino`, and its data from offset `data`, wherever they are cached.
     pub(super) fn drop_cached_inode(&self, state: &mut State, ino: InodeNo, data: Option<u64>) {
         match state.cache_mode {
             CacheMode::Fused => state.inodes.clear_cache(ino, data.is_some()),
@@ -241,7 +248,7 @@ impl Ops {
     }
 
     /// Resumes the replies that waited for the kernel to drop the stale dentries of the `lost`
-    /// inodes. None stands for all dentries.
+    /// inodes.  None stands for all dentries.
     pub fn names_dropped(&self, lost: &[Option<InodeNo>]) {
         let mut state = lock(&self.state);
         let next = state.inflight.next_id();

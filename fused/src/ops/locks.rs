@@ -21,8 +21,7 @@
 
 use super::errno::errno;
 use super::request::unexpected_response;
-use super::{Caller, Ops, Reply, Wake};
-use super::{Completion, Response};
+use super::{Caller, Completion, Ops, Reply, Response, Wake};
 use crate::util::lock;
 use common::fs::{Cred, Fh, FsError, InodeNo};
 use common::lock::{LockInfo, LockKind, LockRange};
@@ -76,6 +75,7 @@ impl LockOwners {
         self.handles.entry(fh).or_default().insert(owner);
     }
 
+    /// Records the result of a lock request.  An owner with no lock and no request is removed.
     fn end_request(&mut self, ino: InodeNo, owner: u64, fh: Fh, held: bool) {
         if held {
             // Register again: a close of another handle may have removed the owner meanwhile.
@@ -148,6 +148,7 @@ impl Ops {
         !self.mount.local_lock
     }
 
+    /// Handles SETLK, or SETLKW if `wait` is set.
     pub fn lock(&self, caller: Caller, lock_in: LockIn, wait: bool, reply: Reply<()>) {
         let LockIn {
             ino,
@@ -189,6 +190,7 @@ impl Ops {
         self.control.send(&FusedToRaftd::Req { id, cred, op });
     }
 
+    /// Handles the response to a lock request.  Success is reported once the caches are current.
     fn finish_lock(&self, pid: u32, lock_in: LockIn, response: Response<'_>, reply: Reply<()>) {
         let LockIn {
             ino,
@@ -333,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_to_unlock() {
+    fn owners_to_unlock_at_close() {
         let mut owners = LockOwners::default();
         let (ino, a, b) = (InodeNo(2), Fh(1), Fh(2));
         owners.begin_request(ino, 7, a);
@@ -346,7 +348,7 @@ mod tests {
         owners.begin_request(ino, 7, b);
         owners.end_request(ino, 7, b, true);
         owners.unlocked(ino, 7);
-        assert!(owners.has(ino, 7), "one is still asked for");
+        assert!(owners.has(ino, 7), "a request is in flight");
         owners.end_request(ino, 7, b, true);
         assert!(owners.closed(ino, a).is_empty(), "the other handle is open");
         assert!(owners.closed(ino, a).is_empty());

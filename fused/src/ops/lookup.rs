@@ -62,6 +62,7 @@ struct StaleLookup {
 }
 
 impl Ops {
+    /// Handles LOOKUP, from fused's own cache if possible and otherwise through raftd.
     pub fn lookup(&self, caller: Caller, parent: InodeNo, name: &[u8], reply: Reply<EntryOut>) {
         let mut state = lock(&self.state);
         let cache_mode = state.cache_mode;
@@ -198,16 +199,17 @@ impl Ops {
                 Ok(_) => ops.fail_stale_lookup(lost, FsError::Stale),
                 Err(FsError::Stale) if lost.tries > 0 => {
                     // The starting directory is gone too: try the names that it has lost.
-                    let above = lock(&ops.state)
+                    let former_names = lock(&ops.state)
                         .stale_dentries
                         .names_of(dir, Instant::now());
-                    match above.is_empty() && !lost.is_retry {
+                    match former_names.is_empty() && !lost.is_retry {
                         // Its former names are forgotten, so let the kernel walk the path once
                         // more.
                         true => ops.fail_stale_lookup(lost, FsError::Stale),
                         false => {
                             lost.tries -= 1;
-                            lost.candidates.extend(candidate_paths(above, &names));
+                            lost.candidates
+                                .extend(candidate_paths(former_names, &names));
                             ops.walk_lost_names(lost);
                         }
                     }
@@ -220,6 +222,7 @@ impl Ops {
         });
     }
 
+    /// Fails the lookup with `e`.  If that is ESTALE, records that the kernel will retry.
     fn fail_stale_lookup(&self, lost: StaleLookup, e: FsError) {
         if e == FsError::Stale {
             let mut state = lock(&self.state);
@@ -249,6 +252,7 @@ impl Ops {
         self.unpin_at(&mut state, (pid, ino), pin, Instant::now() + RETRY_WINDOW);
     }
 
+    /// Releases the pin on `ino` at `until`, or later if thread `pid` is still retrying then.
     fn unpin_at(&self, state: &mut State, (pid, ino): (u32, InodeNo), pin: ReqId, until: Instant) {
         self.defer_reply(state, ReqId(0), until, move |ops, _| {
             let mut state = lock(&ops.state);
@@ -306,6 +310,7 @@ impl Ops {
         }
     }
 
+    /// How long the kernel may cache a name that was resolved as of `index`.
     pub(super) fn entry_ttl(
         &self,
         state: &State,

@@ -23,18 +23,18 @@
 mod atime;
 mod attrs;
 mod coherence;
-pub mod dispatch;
+mod dispatch;
 mod dotdot;
 mod errno;
 mod inflight;
-pub mod interrupt;
+mod interrupt;
 mod invalidate;
 mod killpriv;
 pub mod locks;
 pub mod lookup;
 mod namespace;
 pub mod open;
-pub mod read;
+mod read;
 pub mod readdir;
 mod request;
 mod revalidate;
@@ -49,7 +49,7 @@ use self::interrupt::LockWaiters;
 use self::locks::LockOwners;
 use self::read::ReadQueue;
 use self::write::PendingWrite;
-use crate::raftd::RaftdChannel;
+use crate::raftd::{RaftdChannel, Reader};
 use crate::state::changes::RecentChanges;
 use crate::state::dir_cache::DirCache;
 use crate::state::dotdot::ParentPins;
@@ -64,8 +64,7 @@ use crate::state::stale_dentries::StaleDentries;
 use crate::state::CacheMode;
 use crate::util::{lock, spawn};
 use common::conf::Mount;
-use common::fs::FsError;
-use common::fs::{Attr, Cred, Fh, InodeNo, ReqId, Statfs};
+use common::fs::{Attr, Cred, Fh, FsError, InodeNo, ReqId, Statfs};
 use common::msg::FsRep;
 use common::sys::pending::Processes;
 use nix::errno::Errno;
@@ -73,8 +72,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// A callback that sends the reply to the kernel.
 pub type Reply<T> = Box<dyn FnOnce(Result<T, Errno>) + Send>;
@@ -281,13 +279,18 @@ impl Ops {
     }
 }
 
-/// Starts the timer thread and, if there is a lookup process, the thread that reads from it.
-pub fn start(ops: &Arc<Ops>) {
+/// Starts all threads of this module, including one for each of the `channels` from raftd.
+pub fn start(ops: &Arc<Ops>, channels: [Reader; 2]) {
+    for reader in channels {
+        dispatch::start(ops, reader);
+    }
+    read::start(ops);
     let lookups = lock(&ops.state).parent_pins.lookups();
     if let Some(lookups) = lookups {
         let ops = ops.clone();
         spawn("lookups", move || ops.read_lookup_acks(lookups));
     }
-    let ops = ops.clone();
-    spawn("timer", move || ops.run_timer());
+    let timer = ops.clone();
+    spawn("timer", move || timer.run_timer());
+    interrupt::start(ops);
 }

@@ -19,8 +19,7 @@ use super::lookup::EntryOut;
 use super::open::OpenOut;
 use super::request::attr_of;
 use super::revalidate::Resolution;
-use super::Response;
-use super::{Caller, Ops, Reply};
+use super::{Caller, Ops, Reply, Response};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{check_name, Attr, FsError, InodeNo, SYMLINK_MAX, S_IFMT, S_IFREG};
@@ -173,6 +172,7 @@ impl Ops {
         self.make_entry(caller, parent, name, op, reply);
     }
 
+    /// Creates and opens a regular file.  `then` gets its entry and its handle.
     #[allow(clippy::too_many_arguments)]
     pub fn create(
         &self,

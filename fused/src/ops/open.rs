@@ -15,8 +15,7 @@
 //! OPEN and RELEASE.
 
 use super::request::attr_of;
-use super::Response;
-use super::{Caller, Ops, Reply, State};
+use super::{Caller, Ops, Reply, Response, State};
 use crate::state::backing::Backing;
 use crate::state::handle::Handle;
 use crate::state::CacheMode;
@@ -44,6 +43,7 @@ pub struct OpenOut {
 }
 
 impl State {
+    /// Creates a handle for `ino` with the open(2) `flags`.
     pub(super) fn open_handle(&mut self, ino: InodeNo, flags: i32) -> OpenOut {
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let sync = flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.strict;
@@ -204,7 +204,7 @@ impl Ops {
     }
 
     /// Fails an OPEN that may have followed a stale dentry of `lost`, which is `ino` or an
-    /// ancestor. ESTALE makes the kernel walk the path again, so the reply waits until that dentry
+    /// ancestor.  ESTALE makes the kernel walk the path again, so the reply waits until that dentry
     /// is dropped.
     fn fail_stale_open(
         &self,

@@ -17,8 +17,7 @@
 
 use super::errno::errno;
 use super::request::unexpected_response;
-use super::FilePos;
-use super::{DataReply, Ops, State, Wake};
+use super::{DataReply, FilePos, Ops, State, Wake};
 use crate::state::backing::{Backing, Checksums, Verdict};
 use crate::state::readahead::{FillId, ReadPlan, READAHEAD_SIZE};
 use crate::state::CacheMode;
@@ -143,6 +142,7 @@ impl Ops {
         }
     }
 
+    /// Serves a READ from the readahead buffer, the backing file or raftd, whichever comes first.
     fn read_now(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
         let FilePos { ino, offset, .. } = at;
         let mut state = lock(&self.state);

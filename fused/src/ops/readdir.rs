@@ -60,6 +60,7 @@ impl Ops {
         lock(&self.state).dir_streams.close(ino, fh);
     }
 
+    /// Lists up to `size` bytes of entries that follow `after`, with attributes if `plus` is set.
     pub fn readdir(
         &self,
         cred: Cred,
@@ -107,6 +108,8 @@ impl Ops {
         });
     }
 
+    /// Prepares as many `entries` as fit in `size` bytes, and counts those with attributes as
+    /// lookups.
     fn dirents_out(
         &self,
         dir: InodeNo,

@@ -16,8 +16,7 @@
 
 use super::errno::errno;
 use super::inflight::InflightRequest;
-use super::{Completion, Response};
-use super::{Ops, Reply, State};
+use super::{Completion, Ops, Reply, Response, State};
 use crate::util::{lock, wait, wait_timeout};
 use common::conf::Mount;
 use common::fatalx;
@@ -29,7 +28,6 @@ use std::time::{Duration, Instant};
 /// After this long, STATFS and the root's GETATTR are answered from memory, so that df(1) and path
 /// lookups do not hang when raftd does.
 pub(super) const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// How often `drain` checks for requests in flight.
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 
@@ -120,6 +118,7 @@ impl Ops {
         });
     }
 
+    /// Enters `op` in the in-flight table.  The caller then sends it with the returned ID.
     pub(super) fn register(
         &self,
         state: &mut State,
@@ -143,6 +142,7 @@ impl Ops {
         id
     }
 
+    /// Wakes the timer thread if `deadline` is earlier than the one that it waits for.
     pub(super) fn arm_timer(&self, state: &mut State, deadline: Instant) {
         if state.inflight.timer_deadline.is_none_or(|at| at > deadline) {
             state.inflight.timer_deadline = Some(deadline);
@@ -150,6 +150,7 @@ impl Ops {
         }
     }
 
+    /// Drops one of this mount's references to `ino` in raftd, which sends no response.
     pub(super) fn release_inode(&self, ino: InodeNo) {
         let req = FusedToRaftd::Req {
             id: ReqId(0),
@@ -196,6 +197,7 @@ impl Ops {
         }
     }
 
+    /// The timer thread: fails each request whose deadline has passed.
     pub(super) fn run_timer(&self) {
         let mut state = lock(&self.state);
         loop {
@@ -234,9 +236,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_needs_a_quorum() {
+    fn only_mutations_need_a_quorum() {
         let ino = InodeNo(2);
-        let changing = [
+        let mutations = [
             FsOp::Unlink {
                 parent: ino,
                 name: b"x".to_vec(),
@@ -248,8 +250,8 @@ mod tests {
                 owner: None,
             },
         ];
-        assert!(changing.iter().all(is_mutation));
-        let looking = [
+        assert!(mutations.iter().all(is_mutation));
+        let reads = [
             FsOp::Open {
                 ino,
                 write: true,
@@ -260,6 +262,6 @@ mod tests {
             FsOp::Release { ino },
             FsOp::Statfs,
         ];
-        assert!(!looking.iter().any(is_mutation));
+        assert!(!reads.iter().any(is_mutation));
     }
 }

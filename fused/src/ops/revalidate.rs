@@ -22,8 +22,7 @@
 //! If the retry arrives at the same inode, the program has named it through its working directory
 //! or a descriptor, and the mutation proceeds.
 
-use super::{AttrOut, Caller, Ops, State};
-use super::{Completion, OnResponse, Response};
+use super::{AttrOut, Caller, Completion, OnResponse, Ops, Response, State};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::conf::Mount;
@@ -71,8 +70,8 @@ impl State {
     fn must_rewalk(&mut self, pid: u32, inodes: &[InodeNo]) -> bool {
         let lost = |ino: &InodeNo| self.stale_ancestor(*ino).is_some();
         // The retry of a thread with pid 0 could not be recognized.
-        let known = self.cache_mode == CacheMode::Kernel && pid != 0;
-        known
+        let can_retry = self.cache_mode == CacheMode::Kernel && pid != 0;
+        can_retry
             && inodes.iter().any(lost)
             && self.estale.begin_if_unverified(pid, inodes, Instant::now())
     }
@@ -88,13 +87,13 @@ impl State {
     /// Reports one link for a deleted file that the kernel may have just reached through a stale
     /// dentry.  With no links Linux would fail link(2) itself; this way it sends LINK and gets
     /// ESTALE.
-    pub(super) fn mask_zero_nlink(&mut self, mut known: AttrOut) -> AttrOut {
-        let ino = known.attr.ino;
-        let is_nameless = known.attr.nlink == 0 && self.is_named_by_path(ino);
+    pub(super) fn mask_zero_nlink(&mut self, mut out: AttrOut) -> AttrOut {
+        let ino = out.attr.ino;
+        let is_nameless = out.attr.nlink == 0 && self.is_named_by_path(ino);
         if is_nameless && !self.stale_dentries.names_of(ino, Instant::now()).is_empty() {
-            (known.attr.nlink, known.ttl) = (1, Duration::ZERO);
+            (out.attr.nlink, out.ttl) = (1, Duration::ZERO);
         }
-        known
+        out
     }
 
     /// Checks a mutation of `ino` itself.  Returns how to send it, or the error to fail it with.
@@ -119,6 +118,7 @@ impl State {
         }
     }
 
+    /// The message for `op`.  If cached dentries were used, it asks raftd to check for lost names.
     pub(super) fn request_message(
         &self,
         resolution: Resolution,

@@ -18,8 +18,7 @@
 
 use super::errno::errno;
 use super::request::unexpected_response;
-use super::OnResume;
-use super::{Ops, State};
+use super::{OnResume, Ops, State};
 use crate::state::invalidate::{InodeInval, NO_NAME};
 use crate::util::lock;
 use common::fs::{Cred, InodeNo, ReqId};
@@ -71,6 +70,7 @@ impl Ops {
         }
     }
 
+    /// Counts one size check of `ino` as finished.  After the last, drops the postponed pages.
     fn size_checked(&self, mut state: MutexGuard<'_, State>, ino: InodeNo) {
         let inode = state.inodes.get(ino);
         if inode.is_some_and(|inode| inode.kernel_cache.end_size_check()) {
@@ -106,6 +106,7 @@ impl Ops {
         }
     }
 
+    /// Queues the postponed page invalidation of `ino` if it is due, and resumes its waiters.
     fn drop_stale_pages(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         // If the kernel has forgotten the inode, it has no pages to drop.
@@ -155,6 +156,7 @@ impl Ops {
         self.after_stale_pages_of(stale, id, deadline, then);
     }
 
+    /// Calls `then` after the postponed pages of each `stale` inode, and then all queues, are done.
     fn after_stale_pages_of(
         &self,
         mut stale: Vec<InodeNo>,
@@ -240,6 +242,7 @@ impl Ops {
         });
     }
 
+    /// Fetches the current end of the file, pushes it to the kernel, and begins a size check.
     fn push_eof(&self, (pid, ino): (u32, InodeNo), id: ReqId, deadline: Instant, then: OnResume) {
         self.request_eof(ino, deadline, move |ops, end| {
             let (size, last) = match end {

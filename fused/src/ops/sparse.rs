@@ -19,8 +19,7 @@
 
 use super::errno::{errno, error_reply};
 use super::request::{attr_of, unexpected_response};
-use super::{Caller, Ops, Reply, Wake};
-use super::{Completion, Response};
+use super::{Caller, Completion, Ops, Reply, Response, Wake};
 use crate::util::lock;
 use common::fs::{Cred, Fallocate, FallocateMode, Fh, InodeNo, KillPriv, FILE_MAX, RESERVE_MAX};
 use common::msg::{FsOp, FsRep, FusedToRaftd};

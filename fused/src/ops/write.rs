@@ -27,9 +27,7 @@
 
 use super::errno::{errno, error_reply};
 use super::request::unexpected_response;
-use super::FilePos;
-use super::{Caller, Ops, Reply, State, Wake};
-use super::{Completion, Response};
+use super::{Caller, Completion, FilePos, Ops, Reply, Response, State, Wake};
 use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
 use crate::state::handle::Rollback;
 use crate::state::CacheMode;
@@ -110,6 +108,8 @@ impl State {
 }
 
 impl Ops {
+    /// Handles WRITE: throttles it, reports an earlier write error if there is one, and else sends
+    /// it.
     pub fn write(&self, cred: Cred, write: WriteIn<'_>, reply: Reply<u32>) {
         let deadline = self.deadline();
         let FilePos { ino, fh, offset } = write.at;
@@ -162,6 +162,7 @@ impl Ops {
         reply(Err(errno(e)));
     }
 
+    /// Records a write as pending and sends it to raftd.  A small one may be acknowledged at once.
     fn send_write(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -415,6 +416,8 @@ impl Ops {
         });
     }
 
+    /// Once the inode's pending mutations are complete, replies with the write error that `error`
+    /// finds in the handle, or else with `result`.
     fn reply_after_pending(
         &self,
         ino: InodeNo,

@@ -20,8 +20,7 @@
 
 use super::errno::errno;
 use super::request::unexpected_response;
-use super::Completion;
-use super::{Caller, DataReply, Ops, Reply, State};
+use super::{Caller, Completion, DataReply, Ops, Reply, State};
 use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
 use common::msg::{FsOp, FsRep};
@@ -213,6 +212,8 @@ impl Ops {
         self.change_xattr(caller, op, &[], |_, done| reply(done.map(drop)));
     }
 
+    /// Sends `op`, a SETXATTR or REMOVEXATTR, and updates the caches.  `then` gets the new
+    /// attributes.
     fn change_xattr(
         &self,
         Caller { cred, pid }: Caller,
@@ -263,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_for_an_answer() {
+    fn value_must_fit_the_buffer() {
         assert_eq!(fit(b"abc", 0), Ok(&b"abc"[..]));
         assert_eq!(fit(b"abc", 3), Ok(&b"abc"[..]));
         assert_eq!(fit(b"abc", 2), Err(Errno::ERANGE));
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn only_root_sees_all() {
+    fn only_root_sees_trusted_names() {
         let list = b"user.a\0trusted.b\0security.c\0";
         let cred = |uid| Cred { uid, gid: 0 };
         assert_eq!(visible_names(list, cred(0)), list);

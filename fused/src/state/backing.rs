@@ -19,8 +19,7 @@
 //! passthrough is not used because it would skip this check.
 
 use crate::util::lock;
-use common::checksum;
-use common::checksum::UNKNOWN;
+use common::checksum::{self, UNKNOWN};
 use common::fs::BLOCK;
 use common::msg::{CHECKSUMS_AT_OPEN, CHECKSUM_WINDOW};
 use common::sys::file::read_uncached;

@@ -66,6 +66,7 @@ impl RecentChanges {
         self.push(index, next, Key::Name(parent, name.to_vec()));
     }
 
+    /// Treats every inode and name as changed, at `index` or at the highest index recorded.
     pub fn record_all(&mut self, index: u64) {
         let highest = self.highest.max(index);
         *self = RecentChanges {
@@ -101,6 +102,7 @@ impl RecentChanges {
         }
     }
 
+    /// Forgets the change of `name`, unless a later one has replaced it.
     fn prune_name(&mut self, parent: InodeNo, name: &[u8], next: ReqId) {
         let Some(names) = self.names.get_mut(&parent) else {
             return;
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_change_stays() {
+    fn a_change_index_never_decreases() {
         let mut changes = RecentChanges::default();
         changes.record_inode(A, 50, ReqId(1));
         changes.record_name(A, b"x", 60, ReqId(1));
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_changes_are_all() {
+    fn overflow_marks_everything_changed() {
         let mut changes = RecentChanges::default();
         for i in 0..=CHANGES_MAX as u64 {
             changes.record_inode(InodeNo(i), i, ReqId(1));

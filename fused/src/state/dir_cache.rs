@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changer_outlasts_the_next_change() {
+    fn recent_writers_survive_eviction() {
         let mut dirs = DirCache::default();
         let dir = |n| attr(InodeNo(n), 2);
         dirs.record_writer(1, &[dir(0)]);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn as_the_last_change_has_left_them() {
+    fn caches_attrs_of_the_last_change() {
         let mkdir = mkdir(DIR, b"x");
         let mut dirs = DirCache::default();
         dirs.update(&mkdir, vec![attr(DIR, 3)], 5);
@@ -150,19 +150,19 @@ mod tests {
         dirs.update(&mkdir, vec![attr(DIR, 4)], 5);
         assert_eq!(dirs.get(DIR), Some((attr(DIR, 4), 5)));
         dirs.update(&mkdir, vec![], 6);
-        assert_eq!(dirs.get(DIR), None, "raftd has not told");
+        assert_eq!(dirs.get(DIR), None, "no attributes in the response");
         dirs.update(&mkdir, vec![attr(DIR, 5)], 7);
         let rmdir = FsOp::Rmdir {
             parent: InodeNo(9),
             name: b"x".to_vec(),
         };
         dirs.update(&rmdir, vec![attr(InodeNo(9), 2)], 8);
-        assert_eq!(dirs.get(DIR), None, "it may be that one");
+        assert_eq!(dirs.get(DIR), None, "it may be the removed one");
         assert!(dirs.get(InodeNo(9)).is_some());
     }
 
     #[test]
-    fn who_is_shown_a_change_before_its_maker() {
+    fn getattr_overtakes_the_writer() {
         let [old, new] = [1, 2].map(|data_version| Attr {
             data_version,
             ..attr(DIR, 2)

@@ -41,10 +41,8 @@ use std::time::{Duration, Instant};
 /// a few more, and closes them after being idle for twice that time.
 const OPEN_MAX: usize = 48;
 const OPEN_FOR: Duration = Duration::from_millis(500);
-
 /// The longest path to send, in bytes.  The kernel accepts 1023.
 const PATH_LEN_MAX: usize = 1000;
-
 /// How many outstanding paths fit in the socket buffer.
 const SENT_MAX: usize = 100;
 const MARK: u8 = 1;
@@ -193,6 +191,8 @@ impl ParentPins {
         self.waiters.remove(&ino).unwrap_or_default()
     }
 
+    /// Asks the lookup process to open `path`.  Does nothing if it is too long or the socket is
+    /// full.
     fn send(&mut self, path: Vec<InodeNo>) {
         let name = |ino: &InodeNo| format!("{}{}", char::from(MARK), ino.0);
         let names: Vec<_> = path.iter().map(name).collect();

@@ -25,7 +25,6 @@ use std::time::{Duration, Instant};
 
 /// How long a thread counts as retrying, excluding the time that its lookups wait for raftd.
 pub const RETRY_WINDOW: Duration = Duration::from_secs(5);
-
 /// The limit on the number of threads tracked.
 const RETRIES_MAX: usize = 4096;
 
@@ -190,11 +189,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_in_directories_that_are_gone() {
+    fn removed_directory_gives_estale_once() {
         let mut retries = EstaleRetries::default();
         let (now, a, b) = (Instant::now(), InodeNo(7), InodeNo(8));
         assert!(retries.begin_or_end(1, &[a], now), "maybe by an old name");
-        assert!(!retries.begin_or_end(1, &[a], now), "it works in there");
+        assert!(!retries.begin_or_end(1, &[a], now), "the working directory");
         assert!(retries.begin_or_end(1, &[a], now), "another call");
         retries.add_pin(1, ReqId(1), b);
         assert!(!retries.begin_or_end(1, &[b, a], now), "found by the call");
@@ -208,20 +207,24 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_tries_again() {
+    fn a_retry_pins_its_lookups() {
         let mut retries = EstaleRetries::default();
         let (now, ino) = (Instant::now(), InodeNo(7));
         let (first, second) = (ReqId(1), ReqId(2));
         retries.begin(0, now);
         assert!(!retries.begin_lookup(0, now));
         retries.add_pin(1, first, ino);
-        assert!(!retries.may_open(1, ino, now), "it does not try again");
+        assert!(!retries.may_open(1, ino, now), "not retrying");
         retries.begin(1, now);
-        assert!(retries.may_open(1, ino, now), "by no name");
+        assert!(retries.may_open(1, ino, now), "without a lookup");
         assert!(retries.begin_lookup(1, now) && !retries.begin_lookup(2, now));
         assert!(!retries.may_open(1, ino, now), "a name that is not there");
         retries.add_pin(1, first, ino);
-        assert_eq!(retries.expire_pin(1, second, now), None, "of a call before");
+        assert_eq!(
+            retries.expire_pin(1, second, now),
+            None,
+            "an earlier call's pin"
+        );
         assert!(retries.may_open(1, ino, now) && !retries.may_open(1, InodeNo(8), now));
         // A slow lookup extends the retry.
         let found = now + 2 * RETRY_WINDOW;
@@ -231,13 +234,13 @@ mod tests {
         assert_eq!(
             retries.expire_pin(1, first, found),
             Some(over),
-            "it still tries"
+            "still retrying"
         );
         assert!(!retries.may_open(1, ino, over) && !retries.begin_lookup(1, over));
         retries.begin(1, over);
         assert!(
             retries.may_open(1, InodeNo(8), over),
-            "another call, by no name"
+            "a new call, no lookup"
         );
         assert_eq!(retries.expire_pin(1, first, over + RETRY_WINDOW), None);
         assert!(retries.0.is_empty());

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_stick_until_told() {
+    fn errors_stay_until_reported() {
         let mut handles = Handles::default();
         let (a, b) = (InodeNo(2), InodeNo(3));
         let writer = handles.open(Handle::new(a, true, false, false));

@@ -19,8 +19,7 @@ use super::backing::Backing;
 use super::kernel_cache::KernelCache;
 use super::pending::Pending;
 use super::readahead::{FillId, ReadPlan, Readahead, READAHEAD_INODES_MAX};
-use common::fs::ReqId;
-use common::fs::{atime_due, Attr, Fh, InodeNo, Time, S_ISGID, S_ISUID};
+use common::fs::{atime_due, Attr, Fh, InodeNo, ReqId, Time, S_ISGID, S_ISUID};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -36,7 +35,6 @@ const KNOWN_MAX: usize = 200_000;
 /// makes up for those that the kernel cannot evict.
 const PRUNE_PER_INODE: usize = 2;
 const PRUNE_BATCH_MIN: usize = 256;
-
 /// A user ID that no user can have; see chown(2).
 const NOBODY: u32 = u32::MAX;
 
@@ -204,6 +202,7 @@ impl<W> Inode<W> {
         self.mode & !attr.mode & (S_ISUID | S_ISGID) != 0
     }
 
+    /// Computes from `attr` when a read will next update the access time.
     fn update_atime_due(&mut self, attr: &Attr) {
         self.last_ctime = attr.ctime;
         self.atime_due = match atime_due(attr) {
@@ -241,7 +240,7 @@ impl<W> Inode<W> {
     }
 
     /// Stores attributes sent to OpenBSD.  If `valid`, they are served from here until
-    /// `clear_cache`. Otherwise they are only a fallback, and do not replace valid ones.
+    /// `clear_cache`.  Otherwise they are only a fallback, and do not replace valid ones.
     pub fn cache_attr(&mut self, attr: &Attr, valid: bool) {
         if valid || !self.attr_valid {
             self.last_attr = Some(Box::new(attr.clone()));
@@ -521,8 +520,8 @@ impl<W> Inodes<W> {
             }
         }
         // Keep the root's cached attributes, which every path lookup needs.
-        let valid = ino == InodeNo::ROOT && inode.last_attr.is_some();
-        if inode.nlookup == 0 && inode.active.is_none() && !valid {
+        let keep = ino == InodeNo::ROOT && inode.last_attr.is_some();
+        if inode.nlookup == 0 && inode.active.is_none() && !keep {
             self.table.remove(&ino);
         }
     }
@@ -550,6 +549,7 @@ impl<W> Inodes<W> {
         }
     }
 
+    /// Closes backing files down to the limit.  A recently used one gets a second chance.
     fn evict_backing(&mut self) {
         while self.clock.len() > self.backing_max {
             let Some((_, ino)) = self.clock.pop_first() else {
@@ -597,7 +597,7 @@ mod tests {
     use common::fs::ReqId;
 
     #[test]
-    fn inodes_live_while_somebody_knows_them() {
+    fn inodes_stay_while_known_or_active() {
         let mut inodes: Inodes<()> = Inodes::new(8);
         let ino = InodeNo(2);
         assert!(inodes.is_known(InodeNo::ROOT));
@@ -616,14 +616,14 @@ mod tests {
             .begin(ReqId(1), 0..1);
         inodes.get_or_new(ino).active().opens = 0;
         inodes.drop_if_unused(ino);
-        assert!(inodes.if_active(ino).is_some(), "a change is under way");
+        assert!(inodes.if_active(ino).is_some(), "a write is pending");
         inodes.get_or_new(ino).active().pending.end(ReqId(1));
         inodes.drop_if_unused(ino);
         assert!(inodes.get(ino).is_none());
     }
 
     #[test]
-    fn the_hand_comes_by_all_that_are_idle() {
+    fn pruning_visits_all_idle_inodes() {
         let mut inodes: Inodes<()> = Inodes::new(8);
         for ino in 2..=6 {
             inodes.looked_up(InodeNo(ino), InodeNo::ROOT);
@@ -643,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_are_kept_for_what_is_known() {
+    fn attrs_are_cached_for_known_inodes() {
         let mut inodes: Inodes<()> = Inodes::new(8);
         let attr = |ino| Attr {
             ino,
@@ -663,7 +663,7 @@ mod tests {
             .begin(ReqId(1), 0..1);
         assert!(
             inodes.get(ino).unwrap().cached_attr().is_none(),
-            "it changes"
+            "a write is pending"
         );
         inodes.get_or_new(ino).active().pending.end(ReqId(1));
         assert!(inodes.get(ino).unwrap().cached_attr().is_some());
@@ -677,7 +677,7 @@ mod tests {
 
     /// The owner stays uncertain, whatever is sent, until the kernel forgets the inode.
     #[test]
-    fn who_judged_by_an_owner_that_was() {
+    fn owner_is_uncertain_after_remote_chown() {
         let mut inodes: Inodes<()> = Inodes::new(8);
         let ino = InodeNo(2);
         let attr = |uid| Attr {
@@ -705,7 +705,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_is_told_once() {
+    fn a_read_is_reported_once() {
         let time = |sec| Time { sec, nsec: 0 };
         let mut inode: Inode<()> = Inode::default();
         let mut attr = Attr {
@@ -733,7 +733,7 @@ mod tests {
     }
 
     #[test]
-    fn few_inodes_have_bytes_waiting() {
+    fn readahead_buffers_are_limited() {
         let mut inodes: Inodes<()> = Inodes::new(8);
         let all: Vec<_> = (2..READAHEAD_INODES_MAX as u64 + 3).map(InodeNo).collect();
         assert_eq!(
@@ -760,7 +760,7 @@ mod tests {
     }
 
     #[test]
-    fn older_attributes_are_known_as_such() {
+    fn older_attrs_are_detected() {
         let mut inode: Inode<()> = Inode::default();
         let mut attr = Attr {
             mode: 0o104755,
@@ -770,10 +770,7 @@ mod tests {
         assert!(!inode.record_sent(&attr, 4));
         assert!(inode.record_sent(&attr, 5));
         attr.mode = 0o100755;
-        assert!(
-            inode.record_unsent(&attr, 6),
-            "the kernel still believes in the bit"
-        );
+        assert!(inode.record_unsent(&attr, 6), "the kernel caches the bit");
         assert!(!inode.record_sent(&attr, 5));
         assert!(!inode.record_unsent(&attr, 7));
     }

@@ -28,7 +28,6 @@ use std::time::Duration;
 
 /// The pause before retrying inodes that the kernel is still instantiating.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
-
 /// The largest batch of inodes to prune at once, so that name invalidations are not held up.
 const PRUNE_BATCH_MAX: usize = 1024;
 
@@ -251,6 +250,8 @@ impl Invalidations {
         self.defer_for_inodes(id)
     }
 
+    /// Defers reply `id` until the inodes queued now have been sent.  Returns false if there are
+    /// none.
     fn defer_for_inodes(&self, id: ReqId) -> bool {
         let mut inodes = lock(&self.inodes);
         let queued = inodes.active.is_some() || inodes.queue.len() > 0;
@@ -340,7 +341,7 @@ mod tests {
     const B: InodeNo = InodeNo(3);
 
     #[test]
-    fn a_key_stands_once_in_its_place() {
+    fn merged_entries_keep_their_position() {
         let mut queue = Coalescing::new();
         let sum = |old: &mut i32, new| *old += new;
         queue.push("a", 1, sum);
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn inodes_are_told_again_until_born() {
+    fn invalidation_is_retried_until_instantiated() {
         let queue = Invalidations::new();
         let inval = |data| InodeInval { data, eof: None };
         queue.push_inode(A, None);
@@ -365,7 +366,7 @@ mod tests {
         assert!(queue.defer_for_inode(A, ReqId(1)));
         assert!(!queue.defer_for_inode(B, ReqId(2)));
         assert_eq!(queue.next_inode(), (A, inval(Some(100))));
-        assert!(queue.is_queued(A), "until it has returned");
+        assert!(queue.is_queued(A), "still being sent");
         assert!(queue.inode_done(A, inval(Some(100)), true).is_empty());
         assert_eq!(queue.next_inode(), (A, inval(Some(100))));
         // Another invalidation arrives while the first is being sent.
@@ -377,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn names_after_the_epoch() {
+    fn epoch_precedes_single_names() {
         let queue = Invalidations::new();
         queue.push_entry(A, b"x", Some(B));
         queue.push_entry(A, b"x", None);

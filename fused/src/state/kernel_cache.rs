@@ -36,13 +36,10 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 const PAGE: u64 = 4096;
-
 /// The time within which the kernel is assumed to have processed the reply to a mutation.
 pub const SETTLE_TIME: Duration = Duration::from_secs(1);
-
 /// The longest time for which size checks postpone a page invalidation.
 pub const SIZE_CHECK_MAX: Duration = Duration::from_millis(100);
-
 /// The thread table is cleared when it reaches this size.
 const THREADS_MAX: usize = 4096;
 
@@ -372,10 +369,10 @@ mod tests {
 
     const A: InodeNo = InodeNo(2);
     #[test]
-    fn the_kernel_is_told_of_what_it_keeps() {
+    fn only_cached_state_is_invalidated() {
         let mut cache = KernelCache::new();
-        assert!(!cache.remote_change(Some(0)), "it has nothing");
-        assert!(!cache.send_attrs(false), "for the moment only");
+        assert!(!cache.remote_change(Some(0)), "nothing is cached");
+        assert!(!cache.send_attrs(false), "uncacheable");
         assert!(!cache.remote_change(None));
         cache.add_pages(5000);
         assert!(!cache.remote_change(None) && !cache.remote_change(Some(8192)));
@@ -387,16 +384,16 @@ mod tests {
         assert!(cache.has_pages(4095) && !cache.has_pages(4096));
 
         let mut cache = KernelCache::new();
-        assert!(cache.send_attrs(false), "nobody has changed it");
+        assert!(cache.send_attrs(false), "unchanged");
         assert!(cache.remote_change(None));
         cache.begin_notify(None);
         assert!(!cache.remote_change(None));
         let mut cache = KernelCache::new();
-        assert!(!cache.send_attrs(true), "others have, meanwhile");
+        assert!(!cache.send_attrs(true), "changed meanwhile");
     }
 
     #[test]
-    fn a_thread_shows_what_it_has_taken() {
+    fn next_request_confirms_a_reply() {
         let (mut threads, mut cache, now) =
             (ThreadTable::default(), KernelCache::new(), Instant::now());
         let ask = |threads: &mut ThreadTable, cache: &mut KernelCache, pid| {
@@ -410,10 +407,7 @@ mod tests {
         cache.notified(threads.tick());
         threads.note_attr_reply(1, A, &cache, true, now);
         ask(&mut threads, &mut cache, 1);
-        assert!(
-            cache.is_uncacheable(),
-            "it may have asked before the notification"
-        );
+        assert!(cache.is_uncacheable(), "may predate the invalidation");
         threads.note_attr_reply(1, A, &cache, true, now);
         ask(&mut threads, &mut cache, 2);
         assert!(cache.is_uncacheable(), "another thread");
@@ -423,10 +417,10 @@ mod tests {
         threads.note_attr_reply(1, A, &cache, true, now);
         cache.begin_notify(Some(0));
         ask(&mut threads, &mut cache, 1);
-        assert!(cache.is_uncacheable(), "the answer may have been dropped");
+        assert!(cache.is_uncacheable(), "the reply may be discarded");
         threads.note_attr_reply(1, A, &cache, true, now);
         ask(&mut threads, &mut cache, 1);
-        assert!(cache.is_uncacheable(), "the notification is under way");
+        assert!(cache.is_uncacheable(), "invalidation in progress");
         cache.notified(threads.tick());
         cache.local_change(now);
         for (at, uncacheable) in [(now, true), (now + 2 * SETTLE_TIME, false)] {
@@ -442,7 +436,7 @@ mod tests {
         cache.remote_change(None);
         threads.note_attr_reply(1, A, &cache, false, now + 2 * SETTLE_TIME);
         ask(&mut threads, &mut cache, 1);
-        assert!(cache.is_uncacheable(), "an old answer");
+        assert!(cache.is_uncacheable(), "a stale reply");
         threads.note_attr_reply(0, A, &cache, true, now);
         assert!(threads.take_confirmed(0).is_none());
     }

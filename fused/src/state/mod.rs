@@ -43,6 +43,5 @@ pub enum CacheMode {
 
 /// How long the kernel may cache what is not invalidated.
 pub const TTL: Duration = Duration::from_secs(3600);
-
 /// The TTL where invalidation is unreliable, as for names if the kernel cannot drop all at once.
 pub const SHORT_TTL: Duration = Duration::from_secs(1);

@@ -68,7 +68,7 @@ mod tests {
     const B: InodeNo = InodeNo(3);
 
     #[test]
-    fn names_and_what_they_meant() {
+    fn positive_and_negative_entries() {
         let mut names = NameCache::default();
         names.put(A, b"x", Some(B));
         names.put(A, b"free", None);

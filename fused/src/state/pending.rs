@@ -72,6 +72,8 @@ impl<W> Pending<W> {
         ready
     }
 
+    /// Whether a mutation with an ID up to `upto` overlaps `range`, or exists at all if that is
+    /// None.
     fn blocks(&self, upto: ReqId, range: &Option<Range<u64>>) -> bool {
         self.mutations.iter().any(|m| {
             let touched = range.as_ref().is_none_or(|range| overlap(&m.range, range));
@@ -103,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_for_which_change() {
+    fn waiters_wait_for_earlier_overlaps() {
         let mut pending = Pending::default();
         assert_eq!(
             pending.wait(Some(0..10), "nothing pending"),
@@ -113,7 +115,7 @@ mod tests {
         pending.begin(ReqId(2), 100..200);
         // A change of attributes only.
         pending.begin(ReqId(3), 0..0);
-        assert_eq!(pending.wait(Some(200..300), "beside"), Err("beside"));
+        assert_eq!(pending.wait(Some(200..300), "disjoint"), Err("disjoint"));
         assert_eq!(pending.wait(Some(50..60), "first"), Ok(()));
         assert_eq!(pending.wait(Some(90..110), "both"), Ok(()));
         assert_eq!(pending.wait(None, "all"), Ok(()));
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_touches_all_behind_it() {
+    fn an_append_overlaps_all_later_offsets() {
         let mut pending = Pending::default();
         pending.begin(ReqId(1), 100..u64::MAX);
         assert!(pending.wait(Some(0..100), ()).is_err());

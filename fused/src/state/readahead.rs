@@ -20,10 +20,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub const READAHEAD_SIZE: u32 = 128 << 10;
-
 /// Larger reads gain nothing from readahead.
 const SMALL_MAX: u32 = READAHEAD_SIZE / 2;
-
 /// How many inodes may have a buffer: 8 MiB in all.
 pub const READAHEAD_INODES_MAX: usize = 64;
 
@@ -57,6 +55,7 @@ pub struct Readahead {
 }
 
 impl Readahead {
+    /// Decides how to serve a READ.  Only a small sequential one starts a fill.
     pub fn plan(&mut self, offset: u64, size: u32) -> ReadPlan {
         let sequential = offset == self.next;
         self.next = offset.saturating_add(u64::from(size));
@@ -70,6 +69,7 @@ impl Readahead {
         ReadPlan::Fill(FillId(self.generation))
     }
 
+    /// The buffer and the range of it that serve a READ, if it has the data or reaches end of file.
     fn find(&self, offset: u64, size: u32) -> Option<(Arc<Vec<u8>>, Range<usize>)> {
         let bytes = self.bytes.clone()?;
         let from = usize::try_from(offset.checked_sub(self.offset)?).ok()?;
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_read_ahead() {
+    fn large_and_random_reads_bypass() {
         let mut readahead = Readahead::default();
         assert_eq!(readahead.plan(0, READAHEAD_SIZE), ReadPlan::Bypass);
         assert_eq!(readahead.plan(500, 100), ReadPlan::Bypass);

@@ -108,7 +108,7 @@ mod tests {
     const START: Cookie = Cookie(0);
 
     #[test]
-    fn each_has_the_end_of_his_beginning() {
+    fn each_stream_keeps_its_initial_end() {
         let mut l = DirStreams::default();
         let (a, b) = (l.open(DIR), l.open(DIR));
         assert_eq!(l.end(DIR, a, START, Cookie(5)), Cookie(5));
@@ -128,24 +128,28 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_is_that_of_all() {
+    fn caching_needs_a_common_end() {
         let mut l = DirStreams::default();
         let (a, b) = (l.open(DIR), l.open(DIR));
         l.end(DIR, a, START, Cookie(5));
-        assert!(!l.may_cache(DIR, Cookie(6)), "he has not seen it");
+        assert!(!l.may_cache(DIR, Cookie(6)), "a stream ends earlier");
         // Unread and new streams may be served from the cached listing.
         assert!(l.may_cache(DIR, Cookie(5)));
         let c = l.open(DIR);
         assert_eq!(l.end(DIR, b, Cookie(4), Cookie(9)), Cookie(5));
         assert_eq!(l.end(DIR, c, Cookie(4), Cookie(9)), Cookie(5));
         l.end(DIR, a, START, Cookie(9));
-        assert!(!l.may_cache(DIR, Cookie(9)), "others are in the middle");
+        assert!(!l.may_cache(DIR, Cookie(9)), "other streams are running");
         l.close(DIR, b);
         l.close(DIR, c);
         assert!(l.may_cache(DIR, Cookie(9)));
         l.forgotten(DIR);
         let d = l.open(DIR);
-        assert_eq!(l.end(DIR, d, Cookie(4), Cookie(12)), Cookie(12), "no more");
+        assert_eq!(
+            l.end(DIR, d, Cookie(4), Cookie(12)),
+            Cookie(12),
+            "no longer cached"
+        );
         l.close(DIR, d);
         l.close(DIR, a);
         assert!(l.table.is_empty());

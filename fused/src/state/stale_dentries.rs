@@ -22,7 +22,6 @@ use std::time::{Duration, Instant};
 
 /// The longest assumed delay between Linux's use of a dentry and the request that results.
 const WALK_MAX: Duration = Duration::from_secs(1);
-
 /// How many lost names are remembered per inode.
 const LOST_NAMES_MAX: usize = 8;
 
@@ -167,7 +166,7 @@ mod tests {
     const B: InodeNo = InodeNo(3);
 
     #[test]
-    fn opens_by_a_lost_name() {
+    fn opens_through_a_stale_dentry() {
         let mut lost = StaleDentries::default();
         assert!(!lost.is_stale(A, ReqId(1), 100));
         lost.record(A, (B, b"x"), 10);
@@ -177,21 +176,24 @@ mod tests {
         assert!(!lost.is_stale(B, ReqId(5), 10));
         assert!(lost.defer_reply(A, ReqId(5)));
         assert_eq!(lost.notified(Some(A), ReqId(7)), [ReqId(5)]);
-        assert!(lost.is_stale(A, ReqId(6), 10), "sent before");
-        assert!(lost.is_stale(A, ReqId(7), 10), "decided before");
+        assert!(
+            lost.is_stale(A, ReqId(6), 10),
+            "sent before the invalidation"
+        );
+        assert!(lost.is_stale(A, ReqId(7), 10), "resolved before it");
         assert!(!lost.defer_reply(A, ReqId(6)));
         assert_eq!(lost.names_of(A, Instant::now()).len(), 1);
         let later = Instant::now() + 2 * WALK_MAX;
-        assert!(lost.names_of(A, later).is_empty(), "nobody walks by it now");
+        assert!(lost.names_of(A, later).is_empty(), "no walk is that slow");
         lost.prune(ReqId(8));
         lost.looked_up(A, 9);
-        assert!(lost.is_stale(A, ReqId(8), 10), "by what was so before");
+        assert!(lost.is_stale(A, ReqId(8), 10), "an outdated lookup");
         lost.looked_up(A, 10);
         assert!(!lost.is_stale(A, ReqId(8), 10));
         lost.record(A, (B, b"y"), 12);
         assert_eq!(lost.names_of(A, Instant::now()), [(B, b"y".to_vec())]);
         lost.looked_up(A, 12);
-        assert!(lost.is_stale(A, ReqId(8), 12), "still to be told");
+        assert!(lost.is_stale(A, ReqId(8), 12), "not invalidated yet");
         lost.forgotten(A);
         assert!(lost.0.is_empty());
         assert!(lost.names_of(A, Instant::now()).is_empty());

@@ -40,11 +40,11 @@ type Writer = Arc<Mutex<ImsgWriter<RaftdToFused>>>;
 struct Inode {
     attr: Attr,
     opens: u32,
-    what: What,
+    what: Content,
     xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-enum What {
+enum Content {
     Inline(Vec<u8>),
     /// A plain file, like raftd's backing files.
     Backing(File),
@@ -100,7 +100,7 @@ struct State {
     dir: PathBuf,
 }
 
-pub struct Tree {
+pub struct MockRaftd {
     state: Mutex<State>,
     changed: Condvar,
     control: Writer,
@@ -155,7 +155,7 @@ fn now() -> Time {
     }
 }
 
-fn lane(socket: OwnedFd) -> (Writer, ImsgReader<FusedToRaftd>) {
+fn split_channel(socket: OwnedFd) -> (Writer, ImsgReader<FusedToRaftd>) {
     let mut imsgbuf = Imsgbuf::new(socket, FUSED_FRAME_MAX);
     imsgbuf.allow_fdpass();
     imsgbuf.flush_blocking().unwrap();
@@ -163,10 +163,10 @@ fn lane(socket: OwnedFd) -> (Writer, ImsgReader<FusedToRaftd>) {
     (Arc::new(Mutex::new(writer)), reader)
 }
 
-impl Tree {
-    pub fn new(control: OwnedFd, bulk: OwnedFd, dir: PathBuf) -> Arc<Tree> {
-        let (control, control_reader) = lane(control);
-        let (bulk, bulk_reader) = lane(bulk);
+impl MockRaftd {
+    pub fn new(control: OwnedFd, bulk: OwnedFd, dir: PathBuf) -> Arc<MockRaftd> {
+        let (control, control_reader) = split_channel(control);
+        let (bulk, bulk_reader) = split_channel(bulk);
         let mut state = State {
             inodes: HashMap::new(),
             last: 1,
@@ -187,7 +187,7 @@ impl Tree {
         };
         let root = state.inode(InodeNo::ROOT, S_IFDIR | 0o777, Cred::default());
         state.inodes.insert(InodeNo::ROOT, root);
-        let tree = Arc::new(Tree {
+        let raftd = Arc::new(MockRaftd {
             state: Mutex::new(state),
             changed: Condvar::new(),
             control,
@@ -195,10 +195,10 @@ impl Tree {
             gate: Mutex::new(()),
         });
         for (reader, gated) in [(control_reader, false), (bulk_reader, true)] {
-            let tree = tree.clone();
-            thread::spawn(move || tree.serve(reader, gated));
+            let raftd = raftd.clone();
+            thread::spawn(move || raftd.serve(reader, gated));
         }
-        tree
+        raftd
     }
 
     /// Closes both channels, as if raftd had died.
@@ -240,8 +240,8 @@ impl Tree {
                 ..
             }
         );
-        let lane = if on_bulk { &self.bulk } else { &self.control };
-        let mut writer = lane.lock().unwrap();
+        let channel = if on_bulk { &self.bulk } else { &self.control };
+        let mut writer = channel.lock().unwrap();
         writer.compose(msg, 0, fd, data).unwrap();
         // This fails if the test has killed fused.
         let _ = writer.flush_blocking();
@@ -349,7 +349,7 @@ impl Tree {
 }
 
 /// The controls for tests.
-impl Tree {
+impl MockRaftd {
     pub fn set_mode(&self, mode: Mode) {
         self.state().mode = mode;
     }
@@ -391,7 +391,7 @@ impl Tree {
     }
 
     /// Responds, late, to the requests that were ignored, and returns to `Mode::Apply`.
-    pub fn speak(&self) {
+    pub fn respond_late(&self) {
         let mut state = self.state();
         state.mode = Mode::Apply;
         for change in std::mem::take(&mut state.lost) {
@@ -464,7 +464,7 @@ impl Tree {
     }
 
     /// Applies `op` as a remote change, and sends the invalidations unless `quietly` is set.
-    fn elsewhere(&self, op: FsOp, data: &[u8], quietly: bool) -> Attr {
+    fn apply_remote(&self, op: FsOp, data: &[u8], quietly: bool) -> Attr {
         let mut state = self.state();
         let lost = state.named(&op);
         let rep = state.apply(Cred::default(), &op, data, &mut Vec::new());
@@ -552,7 +552,7 @@ impl Tree {
             kill_priv: KillPriv::No,
             sync: false,
         };
-        self.elsewhere(op, data, quietly);
+        self.apply_remote(op, data, quietly);
     }
 
     pub fn truncate(&self, path: &str, size: u64) {
@@ -571,7 +571,7 @@ impl Tree {
             early: false,
             owner: None,
         };
-        self.elsewhere(op, &[], false);
+        self.apply_remote(op, &[], false);
     }
 
     pub fn chmod(&self, path: &str, mode: u32) {
@@ -592,14 +592,14 @@ impl Tree {
             how: XattrMode::Any,
             owner: None,
         };
-        self.elsewhere(op, value, false);
+        self.apply_remote(op, value, false);
     }
 
     pub fn remove_xattr(&self, path: &str, name: &str) {
         let ino = self.state().walk(path);
         let name = name.into();
         let owner = None;
-        self.elsewhere(FsOp::Removexattr { ino, name, owner }, &[], false);
+        self.apply_remote(FsOp::Removexattr { ino, name, owner }, &[], false);
     }
 
     pub fn create(&self, path: &str, data: &[u8]) {
@@ -619,7 +619,7 @@ impl Tree {
             umask: 0,
             excl: true,
         };
-        let attr = self.elsewhere(op, &[], quietly);
+        let attr = self.apply_remote(op, &[], quietly);
         self.state().release(attr.ino);
         self.write_quietly(path, 0, data);
     }
@@ -632,7 +632,7 @@ impl Tree {
             mode: S_IFDIR | 0o755,
             umask: 0,
         };
-        self.elsewhere(op, &[], false);
+        self.apply_remote(op, &[], false);
     }
 
     pub fn rename(&self, from: &str, to: &str) {
@@ -654,12 +654,12 @@ impl Tree {
             no_replace: false,
             exchange: false,
         };
-        self.elsewhere(op, &[], quietly);
+        self.apply_remote(op, &[], quietly);
     }
 
     pub fn unlink(&self, path: &str) {
         let (parent, name) = self.split(path);
-        self.elsewhere(FsOp::Unlink { parent, name }, &[], false);
+        self.apply_remote(FsOp::Unlink { parent, name }, &[], false);
     }
 
     /// Waits until fused and its kernel have processed all invalidations sent so far.
@@ -695,10 +695,10 @@ impl Tree {
     }
 
     /// Writes `bytes` to the backing file without changing the inode's size.
-    pub fn leave_behind(&self, path: &str, bytes: &[u8]) {
+    pub fn write_backing(&self, path: &str, bytes: &[u8]) {
         let state = self.state();
         let inode = &state.inodes[&state.walk(path)];
-        let What::Backing(file) = &inode.what else {
+        let Content::Backing(file) = &inode.what else {
             panic!("no backing file");
         };
         file.write_all_at(bytes, 0).unwrap();
@@ -730,12 +730,12 @@ impl Inode {
         let left = self.attr.size.saturating_sub(offset);
         let mut bytes = vec![0; size.min(left as usize)];
         match &self.what {
-            What::Inline(own) => {
+            Content::Inline(own) => {
                 let own = own.get(offset as usize..).unwrap_or(&[]);
                 let n = own.len().min(bytes.len());
                 bytes[..n].copy_from_slice(&own[..n]);
             }
-            What::Backing(file) => file.read_exact_at(&mut bytes, offset).unwrap(),
+            Content::Backing(file) => file.read_exact_at(&mut bytes, offset).unwrap(),
             _ => panic!("not a file"),
         }
         bytes
@@ -747,12 +747,12 @@ impl State {
         let time = now();
         let is_dir = mode & S_IFMT == S_IFDIR;
         let what = match mode & S_IFMT {
-            S_IFDIR => What::Dir {
+            S_IFDIR => Content::Dir {
                 parent: InodeNo::ROOT,
                 names: BTreeMap::new(),
             },
-            S_IFREG => What::Inline(Vec::new()),
-            _ => What::Node,
+            S_IFREG => Content::Inline(Vec::new()),
+            _ => Content::Node,
         };
         Inode {
             attr: Attr {
@@ -793,15 +793,15 @@ impl State {
         dir: InodeNo,
     ) -> Result<&mut BTreeMap<Vec<u8>, (InodeNo, Cookie)>, FsError> {
         match &mut self.get_mut(dir)?.what {
-            What::Dir { names, .. } => Ok(names),
+            Content::Dir { names, .. } => Ok(names),
             _ => Err(FsError::NotDir),
         }
     }
 
     fn find(&self, dir: InodeNo, name: &[u8]) -> Result<InodeNo, FsError> {
         match &self.get(dir)?.what {
-            What::Dir { parent, .. } if name == b".." => Ok(*parent),
-            What::Dir { names, .. } => match names.get(name) {
+            Content::Dir { parent, .. } if name == b".." => Ok(*parent),
+            Content::Dir { names, .. } => match names.get(name) {
                 Some((ino, _)) => Ok(*ino),
                 None => Err(FsError::NotFound),
             },
@@ -879,19 +879,19 @@ impl State {
     fn descriptor(&self, ino: InodeNo) -> Option<OwnedFd> {
         match &self.inodes.get(&ino)?.what {
             // A separate, read-only open file description.
-            What::Backing(_) => Some(File::open(self.dir.join(ino.to_string())).unwrap().into()),
+            Content::Backing(_) => Some(File::open(self.dir.join(ino.to_string())).unwrap().into()),
             _ => None,
         }
     }
 
-    /// Moves the data of an open inline file to a backing file if it has outgrown the inode, and
-    /// returns whether it did.
+    /// Moves the data of an inline file to a backing file if it has outgrown the inode, and
+    /// returns whether fused needs its descriptor.
     fn spilled(&mut self, ino: InodeNo) -> bool {
         let path = self.dir.join(ino.to_string());
         let Some(inode) = self.inodes.get_mut(&ino) else {
             return false;
         };
-        let What::Inline(bytes) = &inode.what else {
+        let Content::Inline(bytes) = &inode.what else {
             return false;
         };
         if inode.attr.size <= INLINE_MAX as u64 {
@@ -905,7 +905,7 @@ impl State {
             .unwrap();
         file.write_all_at(bytes, 0).unwrap();
         file.set_len(inode.attr.size).unwrap();
-        inode.what = What::Backing(file);
+        inode.what = Content::Backing(file);
         inode.opens > 0
     }
 
@@ -922,7 +922,7 @@ impl State {
         self.last += 1;
         let ino = InodeNo(self.last);
         let mut inode = self.inode(ino, mode, cred);
-        if let What::Dir { parent: up, .. } = &mut inode.what {
+        if let Content::Dir { parent: up, .. } = &mut inode.what {
             *up = parent;
             self.get_mut(parent)?.attr.nlink += 1;
         }
@@ -945,9 +945,11 @@ impl State {
         let ino = self.find(parent, name)?;
         let inode = self.get_mut(ino)?;
         match (&inode.what, dir) {
-            (What::Dir { names, .. }, true) if !names.is_empty() => return Err(FsError::NotEmpty),
-            (What::Dir { .. }, true) => inode.attr.nlink = 0,
-            (What::Dir { .. }, false) => return Err(FsError::IsDir),
+            (Content::Dir { names, .. }, true) if !names.is_empty() => {
+                return Err(FsError::NotEmpty)
+            }
+            (Content::Dir { .. }, true) => inode.attr.nlink = 0,
+            (Content::Dir { .. }, false) => return Err(FsError::IsDir),
             (_, true) => return Err(FsError::NotDir),
             (_, false) => inode.attr.nlink -= 1,
         }
@@ -966,9 +968,9 @@ impl State {
     fn resize(&mut self, ino: InodeNo, size: u64) -> Result<(), FsError> {
         let inode = self.get_mut(ino)?;
         match &mut inode.what {
-            What::Inline(bytes) if size <= 1 << 20 => bytes.resize(size as usize, 0),
-            What::Inline(_) => (),
-            What::Backing(file) => file.set_len(size).unwrap(),
+            Content::Inline(bytes) if size <= 1 << 20 => bytes.resize(size as usize, 0),
+            Content::Inline(_) => (),
+            Content::Backing(file) => file.set_len(size).unwrap(),
             _ => return Err(FsError::Invalid),
         }
         inode.attr.size = size;
@@ -1002,13 +1004,13 @@ impl State {
         }
         let inode = self.get_mut(ino)?;
         match &mut inode.what {
-            What::Inline(bytes) => {
+            Content::Inline(bytes) => {
                 if bytes.len() < end as usize {
                     bytes.resize(end as usize, 0);
                 }
                 bytes[offset as usize..end as usize].copy_from_slice(data);
             }
-            What::Backing(file) => file.write_all_at(data, offset).unwrap(),
+            Content::Backing(file) => file.write_all_at(data, offset).unwrap(),
             _ => return Err(FsError::Invalid),
         }
         inode.attr.size = inode.attr.size.max(end);
@@ -1049,7 +1051,7 @@ impl State {
         if is_dir {
             self.get_mut(*parent)?.attr.nlink -= 1;
             self.get_mut(*new_parent)?.attr.nlink += 1;
-            if let What::Dir { parent: up, .. } = &mut self.get_mut(ino)?.what {
+            if let Content::Dir { parent: up, .. } = &mut self.get_mut(ino)?.what {
                 *up = *new_parent;
             }
         }
@@ -1064,7 +1066,7 @@ impl State {
         size: u32,
         plus: bool,
     ) -> Result<FsRep, FsError> {
-        let What::Dir { parent, names } = &self.get(ino)?.what else {
+        let Content::Dir { parent, names } = &self.get(ino)?.what else {
             return Err(FsError::NotDir);
         };
         let dots = [
@@ -1163,7 +1165,7 @@ impl State {
                 FsRep::Attr(attr.clone())
             }
             FsOp::Readlink { ino } => match &self.get(*ino)?.what {
-                What::Link(target) => FsRep::Target(target.clone()),
+                Content::Link(target) => FsRep::Target(target.clone()),
                 _ => return Err(FsError::Invalid),
             },
             FsOp::Create {
@@ -1214,7 +1216,7 @@ impl State {
                 let mut attr = self.make(*parent, name, S_IFLNK | 0o777, cred)?;
                 attr.size = target.len() as u64;
                 let inode = self.get_mut(attr.ino)?;
-                inode.what = What::Link(target.clone());
+                inode.what = Content::Link(target.clone());
                 inode.attr = attr.clone();
                 entry(attr)
             }
@@ -1248,7 +1250,7 @@ impl State {
                 inode.opens += 1;
                 let attr = inode.attr.clone();
                 let sums = match inode.what {
-                    What::Backing(_) => inode.sums(0, CHECKSUMS_AT_OPEN),
+                    Content::Backing(_) => inode.sums(0, CHECKSUMS_AT_OPEN),
                     _ => Vec::new(),
                 };
                 FsRep::Opened { attr, sums }
