@@ -151,7 +151,7 @@ async fn route(
     inbound.conn.reply(id, reply).await
 }
 
-/// Answers what takes a while, and needs nothing of the connection.
+/// Answers a request that may take a while.  None refuses it.
 async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<PeerMsg> {
     let (consensus, ahead) = (&node.consensus, node.ahead());
     let (peers, store) = (&consensus.peers, consensus.store.clone());
@@ -227,13 +227,13 @@ mod tests {
             scrub_rate: 0,
             scrub_hours: None,
             discover: Vec::new(),
-            // Nobody is at home there.
+            // Nothing listens on port 1.
             peers: vec![peer(1, addr.port()), peer(2, 1), peer(3, 1)],
             mounts: Vec::new(),
         }
     }
 
-    /// Node 1 of three, which takes 16 connections.
+    /// Starts node 1 of three, with a limit of 16 connections.
     async fn start() -> (Arc<Node>, SocketAddr, Dir) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("bind");
         listener.set_nonblocking(true).expect("nonblocking");
@@ -245,7 +245,7 @@ mod tests {
     }
 
     async fn say(to: &mut Conn, bytes: &[u8]) {
-        // It may have hung up already.
+        // The server may have closed the connection already.
         let _ = to.writer.half.write_all(bytes).await;
         let _ = to.writer.half.flush().await;
     }
@@ -288,7 +288,7 @@ mod tests {
         frame(head.len() as u32, 0, &head)
     }
 
-    /// Whole messages that no member in its right mind would send.
+    /// Well-formed messages that no correct member would send.
     fn nonsense() -> Vec<PeerMsg> {
         let vote = |node, committed| Vote {
             term: u64::MAX / 2,
@@ -335,7 +335,7 @@ mod tests {
         ]
     }
 
-    /// It has proven who it is, and then says what it should not.
+    /// An authenticated peer sends invalid frames and messages.
     #[test]
     fn a_mad_peer_harms_nobody() {
         run(async {
@@ -371,7 +371,7 @@ mod tests {
         });
     }
 
-    /// Without the bytes, which this node has not proposed, or keeps no more.
+    /// An AppendOwn omits a payload that this node does not have.
     #[test]
     fn what_is_not_kept_is_refused() {
         run(async {
@@ -420,7 +420,7 @@ mod tests {
         });
     }
 
-    /// Who says nothing must not keep out who has something to say.
+    /// Silent callers must not lock out a peer.
     #[test]
     fn the_silent_make_room() {
         run(async {
@@ -436,7 +436,7 @@ mod tests {
         });
     }
 
-    /// Nor must those from elsewhere keep out who is far, and slow to say it.
+    /// Callers from unknown addresses must not displace a slow handshake from a peer's address.
     #[test]
     fn strangers_make_room_for_their_own() {
         run(async {
@@ -446,7 +446,7 @@ mod tests {
             for _ in 0..20 {
                 let socket = TcpSocket::new_v4().expect("socket");
                 if socket.bind(([127, 0, 0, 9], 0).into()).is_err() {
-                    // Where the loopback has one address.
+                    // This system has only one loopback address.
                     return;
                 }
                 strangers.push(socket.connect(addr).await.expect("connect"));

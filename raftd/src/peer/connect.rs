@@ -32,13 +32,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// From then on a member that is down is looked for elsewhere.
+/// A member that has been down this long is searched for at other addresses.
 const MISSING_AFTER: Duration = Duration::from_secs(3);
+/// Time limit for a connection that only tests an address.
 const FIND_MAX: Duration = Duration::from_secs(2);
 
 impl Peers {
-    /// Keeps connections to these and no others.  Whoever is nobody's peer by now, or
-    /// was told of none yet, has no members: to all that are known.
+    /// Opens links to `members` and closes all others.  A node that knows no members yet opens
+    /// links to every peer in the table.
     pub fn keep_links(self: &Arc<Self>, members: &BTreeSet<NodeId>, voters: &BTreeSet<NodeId>) {
         for (id, peer) in self.table.lock().iter_mut() {
             peer.votes = voters.contains(id);
@@ -52,8 +53,7 @@ impl Peers {
         }
     }
 
-    /// Begins to keep connections to a member, and to ask it how it does, unless that
-    /// is so already.
+    /// Opens both links to a member and starts pinging it, unless the links are already open.
     fn open(self: &Arc<Self>, id: NodeId) {
         if self
             .table
@@ -73,7 +73,7 @@ impl Peers {
         }
     }
 
-    /// Their tasks end by themselves.
+    /// Drops the links to a peer, which ends their tasks and the pings.
     fn close(&self, id: NodeId) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
             (peer.links, peer.up) = (None, false);
@@ -89,17 +89,18 @@ impl Peers {
         links.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "not a member"))
     }
 
-    /// For what is small and urgent.
+    /// The link for small, urgent messages.
     pub fn control(&self, id: NodeId) -> io::Result<Arc<Link>> {
         Ok(self.links(id)?.control)
     }
 
-    /// For what carries payloads.
+    /// The link for messages that carry payloads.
     pub fn entries(&self, id: NodeId) -> io::Result<Arc<Link>> {
         Ok(self.links(id)?.entries)
     }
 
-    /// A connection to that node, whose identity is checked.
+    /// Opens an authenticated connection to a peer, and records its version, its incarnation and
+    /// any new address.  Fails if another incarnation of the peer is still answering.
     pub(super) async fn connect(&self, to: NodeId, limit: Duration) -> io::Result<Conn> {
         let (conn, other) = self.connect_anywhere(to, limit).await?;
         if self.standing(to, conn.run).await == Standing::Twin {
@@ -114,8 +115,8 @@ impl Peers {
         Ok(conn)
     }
 
-    /// Tries the node's address and, if that fails or is slow to answer, its other
-    /// addresses as they become known.  Returns also the other address that worked.
+    /// Tries the node's address and, if that fails or is slow to answer, its other addresses as
+    /// they become known.  If one of those worked, returns it with the connection.
     async fn connect_anywhere(
         &self,
         to: NodeId,
@@ -131,7 +132,8 @@ impl Peers {
             match timeout(dial::STAGGER, attempts.next()).await {
                 Ok(Some((there, Ok(conn)))) if there == addr => return Ok((conn, None)),
                 Ok(Some((there, Ok(conn)))) => {
-                    // A peer that has just started answers late, at all of its addresses.
+                    // Prefer the known address: a peer that has just started is slow to answer at
+                    // all of its addresses.
                     let known = async {
                         while let Some((at, result)) = attempts.next().await {
                             if at == addr {
@@ -162,8 +164,9 @@ impl Peers {
         }
     }
 
-    /// What it is that comes as that node.  Of two with the same data directory the one
-    /// goes on that was there first: they would vote and write as one.
+    /// Classifies a node that presents itself in a handshake.  If two incarnations with copies of
+    /// one data directory are running, they would vote and write as one node, so the one that this
+    /// node was already connected to wins.
     pub async fn standing(&self, id: NodeId, run: Run) -> Standing {
         if id == self.me.node {
             return Standing::Stranger;
@@ -181,7 +184,7 @@ impl Peers {
             Some((other, Some(links))) if other.is_other(run) => (other, links),
             Some(_) => return Standing::Peer,
         };
-        // A connection can outlive who was at its other end.
+        // The link may still be up although the old incarnation has ended, so ping it.
         let pong = links.control.call(PeerMsg::Ping, PING_INTERVAL).await;
         let is_there = self
             .table
@@ -194,38 +197,39 @@ impl Peers {
         }
     }
 
-    /// It has connected from there.
+    /// Records the source address and the version of a peer's incoming connection.
     pub(super) fn called(&self, conn: &Conn, from: IpAddr) {
         if let Some(peer) = self.table.lock().get_mut(&conn.peer) {
             (peer.seen, peer.version) = (Some(from), conn.version);
         }
     }
 
-    /// Whether a peer has that address.
+    /// Whether a peer has this address, or last connected from it.
     pub(super) fn is_at(&self, addr: IpAddr) -> bool {
         let table = self.table.lock();
         let mut peers = table.values();
         peers.any(|peer| peer.addr.ip() == addr || peer.seen == Some(addr))
     }
 
-    /// Whether it is there now, whatever the last ping came to.
+    /// Whether the peer answered its last ping, or else accepts a connection now.
     pub async fn answers(&self, id: NodeId) -> bool {
         let is_up = self.view(id).is_some_and(|view| view.up);
         is_up || self.reaches(id).await
     }
 
-    /// Whether it can be reached now: the last ping may be of before its end.
+    /// Whether the peer accepts a connection now.  Its last ping is ignored: it may have died
+    /// since.
     pub async fn reaches(&self, id: NodeId) -> bool {
         self.connect(id, FIND_MAX).await.is_ok()
     }
 
-    /// Whether it says that this node is no member any more.
+    /// Whether the peer refused the last handshake because this node was removed from the cluster.
     pub fn expels(&self, id: NodeId) -> bool {
         let state = self.control(id).map(|link| link.check());
         matches!(state, Ok(Err(e)) if e.to_string() == EXPELLED)
     }
 
-    /// Members that do not answer where they were.
+    /// The members that have been down long enough to be searched for at other addresses.
     pub fn missing(&self) -> Vec<NodeId> {
         let table = self.table.lock();
         let is_missing = |p: &Peer| p.links.is_some() && !p.up && p.since.elapsed() > MISSING_AFTER;
@@ -233,7 +237,7 @@ impl Peers {
         missing.map(|(id, _)| *id).collect()
     }
 
-    /// Whether the member is there; it is called there from then on.
+    /// Tests whether member `id` answers at a new address, and if so uses that address from now on.
     pub async fn find(&self, id: NodeId, there: SocketAddr) -> bool {
         let is_tried = |(of, p): (&NodeId, &Peer)| p.addr == there && (p.up || *of == id);
         if self.table.lock().iter().any(is_tried) {
@@ -256,7 +260,7 @@ impl Peers {
         }
     }
 
-    /// Where it is by now, if the tree may have another address.
+    /// The address of a live peer that was found somewhere other than at its known address.
     pub fn has_moved(&self, id: NodeId) -> Option<SocketAddr> {
         let table = self.table.lock();
         let peer = table.get(&id).filter(|peer| peer.has_moved && peer.up);
@@ -265,8 +269,8 @@ impl Peers {
 }
 
 impl Peer {
-    /// If it is not where it was it may be where it has connected from, or where dfsd.conf
-    /// or the tree have it.
+    /// Other addresses to try: where the peer last connected from, and its addresses in dfsd.conf
+    /// and in the member table.
     fn elsewhere(&self) -> Vec<SocketAddr> {
         let seen = self.seen.map(|ip| SocketAddr::new(ip, self.addr.port()));
         let known = self.fixed.into_iter().chain(self.listed);

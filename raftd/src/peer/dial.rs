@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Makes a TCP connection soon after the network allows one.  raftd only.
+//! Makes a TCP connection soon after the network allows one.
 
 use crate::env::clock::timeout;
 use crate::env::net::TcpStream;

@@ -12,19 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Frames between the raftds of two nodes, in the TLS session after the hello of
-//! hello.rs, which sees to it that they come whole and from the peer.  raftd only;
-//! a peer is another machine all the same: a wrong byte closes the connection.
+//! The framing of messages between nodes, inside the TLS session and after the handshake.  TLS
+//! ensures integrity; a malformed frame closes the connection.
 //!
 //! ```text
 //!  offset size
-//!       0    4  length of the head, at most HEAD_MAX, little-endian as all
-//!       4    4  length of the payloads, at most PAYLOAD_MAX
-//!       8    4  number of the request; the answer to it has the same;
-//!               0 in a keep-alive, which answers nothing
-//!      12       head: a PeerMsg in postcard
-//!               payloads of its entries or proposals, in their order, whose
-//!               lengths and checksums are in the head
+//!       0    4  length of the head, at most HEAD_MAX; all integers are little-endian
+//!       4    4  total length of the payloads, at most PAYLOAD_MAX
+//!       8    4  request ID, which the reply repeats; 0 in a keep-alive
+//!      12       head: a PeerMsg, encoded by postcard
+//!               payloads, in the order in which the head lists their lengths and checksums
 //! ```
 
 use super::tls::TlsStream;
@@ -41,8 +38,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::io::{split, AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 const HEADER_LEN: usize = 12;
-/// A batch of small entries, each some hundred bytes, names and links longer.
+/// Large enough for a full batch of entries with long names or link targets.
 const HEAD_MAX: usize = 8 << 20;
+/// HEAD_MAX for a caller that is not a member.
 const STRANGER_MAX: usize = 256;
 /// A batch of payloads is at most 1 MiB, or one payload.
 const PAYLOAD_MAX: usize = 4 << 20;
@@ -64,7 +62,7 @@ fn payload(entry: &mut Entry) -> Option<&mut Payload> {
 }
 
 impl PeerMsg {
-    /// The payloads that ride behind, in their order.
+    /// The message's payloads that follow the head, in their order in the frame.
     fn payloads(&mut self) -> Vec<&mut Payload> {
         match self {
             PeerMsg::Append(rpc) => rpc.entries.iter_mut().filter_map(payload).collect(),
@@ -81,7 +79,7 @@ impl PeerMsg {
     }
 }
 
-/// Which run of raftd on a data directory it is.
+/// A random ID of one run of raftd.  It tells a restarted node from a cloned one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Run(pub(super) [u8; 3]);
 
@@ -91,20 +89,20 @@ impl Run {
         Ok(Run([a | 1, b, c]))
     }
 
-    /// Of two that are known.
+    /// Whether both incarnations are known, and differ.  Zero stands for an unknown one.
     pub fn is_other(self, run: Run) -> bool {
         self != run && self != Run::default() && run != Run::default()
     }
 }
 
-/// Both halves of a connection after the hello.
+/// A connection after its handshake.
 pub struct Conn {
     pub reader: FrameReader,
     pub writer: FrameWriter,
-    /// Who is at the other end, and with which data directory.
+    /// The node ID and the store ID of the other end.
     pub peer: NodeId,
     pub store: StoreId,
-    /// The highest that it speaks (hello.rs).
+    /// The highest protocol version of the other end.
     pub version: u16,
     pub run: Run,
 }
@@ -140,18 +138,18 @@ impl Conn {
 pub struct FrameReader {
     half: ReadHalf<TlsStream>,
     buf: BytesMut,
-    /// Longest head that is read.
+    /// The longest head that is accepted.
     head_max: usize,
 }
 
 impl FrameReader {
-    /// For who is not known yet: it has little to say, and no payloads.
+    /// Accepts only small frames without payloads from now on, for a caller that is not a member.
     pub fn limit(&mut self) {
         self.head_max = STRANGER_MAX;
     }
 
-    /// The next message, its payloads joined and verified; None at the end.
-    /// May be dropped while it waits: what was read stays in the buffer.
+    /// Reads the next message and verifies its payloads; None at the end of the connection.  Cancel
+    /// safe: bytes already read stay in the buffer.
     pub async fn read(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
         loop {
             if let Some(frame) = self.parse()? {
@@ -166,7 +164,7 @@ impl FrameReader {
     /// Waits for more bytes, which `parse` takes; false at the end of the connection.
     pub async fn receive(&mut self) -> io::Result<bool> {
         let read = match self.half.read_buf(&mut self.buf).await {
-            // Nobody says goodbye in TLS: a frame tells whether it is whole.
+            // Peers send no TLS close_notify.  The framing detects truncation.
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => 0,
             read => read?,
         };
@@ -218,7 +216,7 @@ impl FrameReader {
     }
 }
 
-/// Gives each payload its part of the bytes behind the head.
+/// Attaches to each payload of `msg` its part of `bytes`, and verifies its checksum.
 fn join(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
     for payload in msg.payloads() {
         let len = payload.len as usize;
@@ -226,13 +224,13 @@ fn join(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
             return Err(invalid("frame: payload missing"));
         }
         let own = bytes.split_to(len);
-        // The log keeps it for a while, and with it all of the buffer that
-        // it is a part of: a small one is cheaper to copy.
+        // The log caches payloads, and a slice would pin the entire receive buffer, so copy a small
+        // one.
         let own = match len <= COALESCE_MAX {
             true => Bytes::copy_from_slice(&own),
             false => own,
         };
-        // Also of no bytes: the checksum must be theirs.
+        // An empty payload is verified too.
         payload.join(own)?;
     }
     match bytes.is_empty() {
@@ -247,7 +245,7 @@ pub struct FrameWriter {
 }
 
 impl FrameWriter {
-    /// Bytes of all frames so far.
+    /// The number of bytes written so far.
     pub fn written(&self) -> u64 {
         self.written
     }
@@ -298,7 +296,7 @@ fn load(msg: &mut PeerMsg) -> io::Result<Vec<Bytes>> {
             .collect()
     };
     match from_disk {
-        // The pages may have left the cache.
+        // Reading the log may block on the disk.
         true => block_in_place(read),
         false => read(),
     }

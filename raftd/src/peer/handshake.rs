@@ -12,41 +12,38 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! How two nodes come to trust each other.  raftd only; every byte here comes
-//! from the network, and a wrong one closes the connection.
+//! Authentication and version negotiation between two nodes.  Any invalid byte closes the
+//! connection.
 //!
-//! First there is a TLS session, in which each side proves that it has a key
-//! (tls.rs).  In it each side says hello, who connects first, 144 bytes:
+//! The nodes first open a TLS session, in which each proves that it owns a key (tls.rs).  Then each
+//! sends a hello of 144 bytes, the client first:
 //!
 //! ```text
 //!  offset size
 //!       0    8  "dfsdpeer"
-//!       8    2  lowest version that the sender speaks, little-endian as all
-//!               that follows
-//!      10    2  highest version; both go on in the highest that both speak
-//!      12    1  length of the cluster's name
-//!      13    3  number of the sender's run, random; 0 from a version without
-//!      16    8  id of the sender
-//!      24    8  id of whom it means to reach
-//!      32   64  name of the cluster, zero-padded
-//!      96    8  id of the sender's store
-//!     104    8  id of the other one's store as the sender knows it; 0 if they
-//!               have not met; or why it wants nothing of the other: GONE, TWIN
-//!     112   32  proof that the sender has the cluster's secret; zero without
+//!       8    2  the sender's lowest protocol version; all integers are little-endian
+//!      10    2  its highest version; the nodes use the highest that both support
+//!      12    1  length of the cluster name
+//!      13    3  the sender's incarnation, random; 0 from a release that has none
+//!      16    8  the sender's node ID
+//!      24    8  the node ID that it expects of the receiver
+//!      32   64  cluster name, zero-padded
+//!      96    8  the sender's store ID
+//!     104    8  the store ID that it has pinned for the receiver; 0 if none;
+//!               or the reason for a refusal: REMOVED, DUPLICATE
+//!     112   32  proof that the sender has the cluster secret; zero if it has none
 //! ```
 //!
-//! The proof is the HMAC-SHA-256, by the secret, of the side ('c' of who connects,
-//! 's' of who accepts), of what TLS exports for this session, and of bytes 0 to
-//! 111.  So it is worth nothing in another session, nor to the other side of this
-//! one.
+//! The proof is an HMAC-SHA-256, keyed with the secret, of the side ('c' for the client, 's' for
+//! the server), the TLS exporter value of the session, and bytes 0 to 111.  It therefore cannot be
+//! replayed in another session, or reflected within this one.
 //!
-//! It counts at the first meeting alone.  There each notes the key and the store of
-//! the other (met.rs), and from then on the key must be that: who knows the
-//! secret cannot pass for a node that the others have met.
+//! The proof matters only in the first handshake of two nodes.  In that one each pins the other's
+//! key and store ID (store/datadir/known_peers.rs), and later handshakes require that key.  So the
+//! secret does not suffice to impersonate a node whose key is pinned.
 //!
-//! Who wants to become a member has no id yet, and says that it is node 0.  It means to
-//! reach node 0 as well, which is whoever has the key that its token tells (join.rs),
-//! and in place of the proof it shows the secret of that token.
+//! A node that wants to join has no ID yet, and sends 0 for both IDs.  It checks the server's key
+//! against its token (cluster/join.rs), and sends the token's secret in place of the proof.
 
 use super::dial::dial;
 use super::frame::{Conn, Run};
@@ -72,19 +69,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Of the messages in wire.rs, with the entries in them.  The last release had the first
-/// of these; it is not spoken any more when the tree has what only the later ones know.
+/// The protocol versions of this release, which wire.rs lists.  The lowest is that of the previous
+/// release; it is refused once the cluster version has been raised above it.
 pub const VERSIONS: RangeInclusive<u16> = 15..=16;
-/// Who is in no cluster yet.
+/// The ID of a node that is not in a cluster yet.
 pub const NOBODY: NodeId = NodeId(0);
 const MAGIC: &[u8; 8] = b"dfsdpeer";
 const HELLO_LEN: usize = 144;
-/// Without the proof.
+/// The length of a hello without its proof.
 const CLAIM_LEN: usize = 112;
 const NAME_LEN: usize = 64;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What this node says of itself in a hello, and whom it has met.
+/// This node's identity and credentials.
 pub struct Identity {
     pub cluster: String,
     pub node: NodeId,
@@ -92,7 +89,7 @@ pub struct Identity {
     pub key: PublicKey,
     run: Run,
     tls: Tls,
-    /// Of the cluster; none where dfsd.conf has no other peer.
+    /// The cluster secret; None if dfsd.conf has none.
     secret: Option<Secret>,
 }
 
@@ -103,42 +100,42 @@ enum Side {
     Server = b's',
 }
 
-/// What the other side's hello says.
+/// The contents of a received hello.
 struct Hello {
     from: NodeId,
     store: StoreId,
-    /// Our store, as it knows it.
+    /// The store ID that the sender has pinned for this node, or a reason for a refusal.
     ours: u64,
     run: Run,
-    /// It has our secret.
+    /// The proof is valid: the sender has the cluster secret.
     proven: bool,
-    /// The highest version that it speaks.
+    /// The sender's highest protocol version.
     version: u16,
     proof: [u8; 32],
 }
 
-/// What a node is to the one that it connects to.
+/// How this node classifies the node at the other end of a handshake.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
     Peer,
     Stranger,
-    /// No member any more.
+    /// It was removed from the cluster.
     Gone,
-    /// Another one has its data directory as well, or a copy of it, and answers.
+    /// Another incarnation with the same data directory, or a copy of it, is still answering.
     Twin,
 }
 
-/// In place of the id of a store.
+/// Reasons for a refusal, sent in place of a store ID.
 const GONE: u64 = u64::MAX;
 const TWIN: u64 = u64::MAX - 1;
 
-/// What a node hears that others have removed.
+/// The handshake error of a node that was removed from the cluster.
 pub const EXPELLED: &str = "this node is no member any more";
 
-/// Who has connected.
+/// The result of a handshake with a client.
 pub enum Caller {
     Peer(Conn),
-    /// It wants to become a member: the secret that it shows, and its key.
+    /// A node that wants to join, with the token secret that it sent and its public key.
     New(Conn, [u8; 32], PublicKey),
 }
 
@@ -156,7 +153,8 @@ impl Identity {
         })
     }
 
-    /// With `no` in place of the store that it knows.
+    /// Builds this node's hello to node `to`.  A `refusal` replaces the store ID pinned for that
+    /// node.
     fn hello(&self, to: NodeId, no: Option<u64>, side: Side, session: &Session) -> [u8; HELLO_LEN] {
         let mut buf = [0; HELLO_LEN];
         let name = self.cluster.as_bytes();
@@ -181,12 +179,13 @@ impl Identity {
         buf
     }
 
+    /// The lowest protocol version that this node accepts.
     fn lowest(&self) -> u16 {
         self.store.cluster_version().max(*VERSIONS.start())
     }
 
-    /// What the other one has acknowledged since this one does not have, and never must
-    /// it take its place.
+    /// Retires this data directory and exits, because it is a clone of a running node.  It lacks
+    /// what the original has acknowledged since, and must never take its place.
     fn end_as_copy(&self) -> ! {
         match block_in_place(|| self.store.mark_as_clone()) {
             Ok(()) => fatalx!("this is the copy of a node that runs: empty it, and join anew"),
@@ -199,7 +198,7 @@ impl Identity {
         Some(hmac::Key::new(hmac::HMAC_SHA256, &secret.0))
     }
 
-    /// Checks the hello of that side.
+    /// Parses the hello sent by `side`, and checks its magic, versions, cluster name and addressee.
     fn check(&self, hello: &[u8; HELLO_LEN], side: Side, session: &Session) -> io::Result<Hello> {
         let (claim, proof) = hello.split_at(CLAIM_LEN);
         let proven = self
@@ -243,16 +242,16 @@ impl Identity {
         })
     }
 
-    /// Whether it is who it says, and both still have the stores that they had when
-    /// they met.  To be asked of peers only: it remembers whom it has not met
-    /// before.
+    /// Authenticates a peer by its pinned key, or in a first handshake by the cluster secret, and
+    /// then pins its key and store ID.  Fails if either node has another data directory than the
+    /// one that was pinned.  Call it only for nodes in the peer table.
     fn meet(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
         let met = self.store.known_peers();
         if hello.store.0 == 0 {
             return Err(invalid("hello: no store"));
         }
         let known = met.key_of(hello.from).is_some();
-        // What it had was given up, and not its key.
+        // A member that lost its Raft state keeps the key that the member table has for it.
         let was = member::get(&self.store.meta().read(), hello.from);
         let has_key = was.is_ok_and(|was| was.is_some_and(|was| was.identity.key == key.0));
         // Format 5 had neither keys nor a secret.  Unless a secret has been added since,
@@ -267,7 +266,7 @@ impl Identity {
         }
         match hello.ours {
             0 => {}
-            // Whoever is at its address could say that, but not with its key.
+            // Believe a removal only from a node that has the pinned key, if one is pinned.
             GONE if met.key_of(hello.from).is_none_or(|known| known == key) => {
                 return Err(invalid(EXPELLED))
             }
@@ -292,7 +291,7 @@ impl Identity {
     }
 }
 
-/// What a proof is of.
+/// The bytes that the proof in a hello signs.
 fn proved(side: Side, session: &Session, claim: &[u8]) -> Vec<u8> {
     [&[side as u8], &session.binding[..], claim].concat()
 }
@@ -300,7 +299,7 @@ fn proved(side: Side, session: &Session, claim: &[u8]) -> Vec<u8> {
 async fn read_hello(session: &mut Session) -> io::Result<[u8; HELLO_LEN]> {
     let mut hello = [0; HELLO_LEN];
     match session.stream.read_exact(&mut hello).await {
-        // What rustls says of it is for programmers.
+        // rustls's text for this error would confuse an administrator.
         Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Err(e.kind().into()),
         read => read.map(|_| hello),
     }
@@ -311,7 +310,7 @@ async fn say(session: &mut Session, hello: [u8; HELLO_LEN]) -> io::Result<()> {
     session.stream.flush().await
 }
 
-/// Connects to a node and makes sure that it is the one meant.
+/// Connects to `addr` and verifies that the node there is `to`.
 pub async fn connect(
     me: &Identity,
     to: NodeId,
@@ -340,8 +339,8 @@ pub async fn connect(
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Connects to whoever has that key there, to become a member of its cluster by the
-/// secret of a token.
+/// Connects to `addr` in order to join `cluster`.  Sends the token's secret only if `is_expected`
+/// accepts the server's key.
 pub async fn join(
     me: &Identity,
     cluster: &str,
@@ -369,7 +368,7 @@ pub async fn join(
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// The other side of connect() and join(); `standing` tells what a node is here.
+/// The server side of `connect` and `join`.  `status_of` classifies the client.
 pub async fn accept<F: Future<Output = Standing>>(
     me: &Identity,
     standing: impl Fn(NodeId, Run) -> F,
@@ -390,7 +389,7 @@ pub async fn accept<F: Future<Output = Standing>>(
             Standing::Gone => Some((GONE, "hello: not a peer of ours any more")),
             Standing::Twin => Some((TWIN, "hello: the same node as another one that answers")),
         };
-        // Also to one that is refused, so that it learns why.
+        // A refused client gets a hello too, which tells it the reason.
         let ours = me.hello(
             hello.from,
             why.map(|(code, _)| code),
@@ -422,7 +421,7 @@ pub(crate) mod tests {
 
     const SECRET: Option<Secret> = Some(Secret([7; 32]));
 
-    /// A node with a data directory of its own, removed at the end.
+    /// A node with a temporary data directory.
     pub struct Node {
         pub identity: Identity,
         pub dir: Dir,
@@ -437,7 +436,7 @@ pub(crate) mod tests {
     }
 
     impl Node {
-        /// The same with another key, as if somebody had copied all but that.
+        /// Replaces the key, as if an attacker had copied everything else.
         fn with_key_of(mut self, other: &Node) -> Node {
             let key = other.identity.store.key().expect("key");
             self.identity.tls = Tls::new(&key).expect("TLS");
@@ -492,7 +491,7 @@ pub(crate) mod tests {
         node_of("test", node)
     }
 
-    /// Who connects to whom, and what both say.
+    /// Runs a handshake and returns the client's and the server's result.
     pub async fn greet(from: &Node, to: NodeId, at: &Node) -> (io::Result<Conn>, io::Result<Conn>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let addr = listener.local_addr().expect("addr");
@@ -629,13 +628,13 @@ pub(crate) mod tests {
             let (a, b) = (me(1), me(2));
             let (client, server) = greet(&a, NodeId(2), &b).await;
             assert!(client.is_ok() && server.is_ok());
-            // Whoever has the secret and knows the stores, but not the key.
+            // An attacker who has the secret and the store IDs, but not the key.
             let thief = me(3);
             let a = a.with_key_of(&thief);
             let (client, server) = greet(&a, NodeId(2), &b).await;
             drop(client);
             assert_eq!(why(server), "it has another key than before");
-            // And the other way round, with another secret.
+            // The owner of the key needs no secret.
             let own = a.identity.store.key().expect("key");
             let mut a = a.with_secret(None);
             a.identity.tls = Tls::new(&own).expect("TLS");
@@ -647,7 +646,7 @@ pub(crate) mod tests {
         });
     }
 
-    /// Somebody has a session with each of them, and passes on what they say.
+    /// A man in the middle relays the hellos between two TLS sessions.
     #[test]
     fn a_proof_is_for_one_session() {
         run(async {
@@ -692,7 +691,7 @@ pub(crate) mod tests {
             };
             let (answer, server) = tokio::join!(older, take(&listener, &at));
             assert!(server.is_err());
-            // At most an alert of TLS.
+            // At most a TLS alert.
             assert!(answer.len() <= 7, "{answer:?}");
         });
     }

@@ -12,23 +12,22 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The connections to a peer.  raftd only.
+//! An outgoing connection to a peer, which reconnects by itself.
 //!
-//! There is one link of each class to each peer, and the task of a link keeps its
-//! connection up whether anybody has something to say or not: openraft gives up
-//! a heartbeat after a tenth of a second, which is less than it may take to
-//! connect, and then to be answered.  The answer to what was given up is dropped,
-//! not the connection.
+//! A link stays connected even when it is idle, because openraft abandons a heartbeat after 100 ms,
+//! which may be less than a handshake takes.  A late reply to an abandoned request is dropped, and
+//! the connection is kept.
 //!
-//! A connection on which no byte arrives for SILENCE is dead, and is replaced at once:
-//! TCP would take minutes to notice, and backs off as long as an outage has lasted.
-//! The peer sends keep-alives however busy it is (server.rs), so a slow link is not
-//! mistaken for a dead one.  A peer of version 15 sends none, and is pinged instead.
+//! A connection on which no byte arrives for SILENCE is dead, and is replaced at once: TCP would
+//! take minutes to notice, and backs off as long as an outage has lasted.  The peer sends
+//! keep-alives however busy it is (server.rs), so a slow link is not mistaken for a dead one.  A
+//! peer of version 15 sends none, and is pinged instead.
+//!
+//! There are two links to each member:
 //!
 //! ```text
-//!  class    what it carries
-//!  Control  votes, heartbeats, pings, questions of the read barrier
-//!  Entries  the log, from the leader; proposals, to the leader; with payloads
+//! control  votes, heartbeats, pings, ReadIndex requests, recalls
+//! entries  messages with payloads: appends, proposals, snapshot data
 //! ```
 
 use super::frame::{Conn, FrameReader};
@@ -49,13 +48,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// For all of the round trips that it takes.
+/// Time limit for the TCP, TLS and hello exchanges together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between attempts to connect: at first, and at most, each time twice as long.
+/// The pause between connection attempts doubles from RETRY_MIN to RETRY_MAX.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(2);
-/// Without keep-alives: a pong can wait behind a whole batch.
+/// SILENCE for a peer without keep-alives, whose pong can wait behind an entire batch.
 const SILENCE_PINGED: Duration = Duration::from_secs(4);
 const PING_EVERY: Duration = Duration::from_millis(500);
 /// Without keep-alives a ping also follows each so many bytes, since the socket can
@@ -63,12 +62,12 @@ const PING_EVERY: Duration = Duration::from_millis(500);
 const PING_BYTES: u64 = 256 << 10;
 /// An idle link pings this often, or the peer would close the connection (server.rs).
 const IDLE_PING: Duration = Duration::from_secs(2);
-/// Unanswered requests are looked through when there are so many.
+/// At this many unanswered requests, those that their callers have abandoned are dropped.
 const WAITING_MAX: usize = 1024;
-/// Requests that wait for the connection to take them.
+/// The most requests that can be queued for the connection.
 const QUEUE: usize = 4;
 
-/// The way to one peer for one class of requests.
+/// Sends requests to one peer over one connection, in order, and matches the replies to them.
 pub struct Link {
     requests: mpsc::Sender<Request>,
     state: watch::Receiver<State>,
@@ -80,9 +79,9 @@ struct Request {
 }
 
 struct State {
-    /// Why there is no connection.
+    /// The reason why there is no connection; None while there is one.
     down: Option<(io::ErrorKind, String)>,
-    /// Moves whenever a request without an answer may have been lost.
+    /// Incremented whenever a one-way message may have been lost or refused.
     losses: u64,
 }
 
@@ -91,7 +90,7 @@ fn lost() -> io::Error {
 }
 
 impl Link {
-    /// Starts the task, which ends when nobody has the link any more.
+    /// Starts the task that maintains the connection.  It ends when the link is dropped.
     pub fn open(peers: Arc<Peers>, to: NodeId) -> Arc<Link> {
         let (requests, taken) = mpsc::channel(QUEUE);
         let (state_tx, state) = watch::channel(State {
@@ -102,7 +101,7 @@ impl Link {
         Arc::new(Link { requests, state })
     }
 
-    /// An error says why there is no connection.
+    /// Succeeds if the link is connected; otherwise the error gives the reason.
     pub fn check(&self) -> io::Result<()> {
         match &self.state.borrow().down {
             None => Ok(()),
@@ -110,10 +109,10 @@ impl Link {
         }
     }
 
-    /// Until there is a connection.
+    /// Waits until the link is connected.
     pub async fn up(&self) {
         let mut state = self.state.clone();
-        // The task goes on as long as this link is there.
+        // This cannot fail: the task runs for as long as the link exists.
         let _ = state.wait_for(|state| state.down.is_none()).await;
     }
 
@@ -122,8 +121,8 @@ impl Link {
         self.requests.send(request).await.map_err(|_| lost())
     }
 
-    /// Sends a request behind all before.  The answer comes out of what is
-    /// returned, or its end when the connection is lost.
+    /// Queues a request.  The returned receiver yields the reply, or an error if the connection is
+    /// lost first.
     pub async fn request(&self, msg: PeerMsg) -> io::Result<oneshot::Receiver<PeerMsg>> {
         let (tx, rx) = oneshot::channel();
         let answer = Some(tx);
@@ -131,6 +130,7 @@ impl Link {
         Ok(rx)
     }
 
+    /// Sends a request and waits at most `limit` for its reply.
     pub async fn call(&self, msg: PeerMsg, limit: Duration) -> io::Result<PeerMsg> {
         let exchange = async { self.request(msg).await?.await.map_err(|_| lost()) };
         timeout(limit, exchange)
@@ -138,31 +138,33 @@ impl Link {
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Sends what has no answer unless it is refused.
+    /// Queues a one-way message, to which the peer replies only to refuse it.
     pub async fn tell(&self, msg: PeerMsg) -> io::Result<()> {
         let answer = None;
         self.queue(Request { msg, answer }).await
     }
 
+    /// A counter that changes whenever a one-way message may have been lost or refused.
     pub fn losses(&self) -> u64 {
         self.state.borrow().losses
     }
 
-    /// Until what was told since that count may be lost.
+    /// Waits until `losses` differs from `since`.
     pub async fn loses(&self, since: u64) {
         let mut state = self.state.clone();
         let _ = state.wait_for(|state| state.losses != since).await;
     }
 }
 
-/// Half of it and more, so that nodes that have lost each other at the same
-/// moment do not go on in step.
+/// A random time between half of `pause` and all of it, so that nodes that lost their connections
+/// together do not retry in step.
 fn jitter(pause: Duration) -> Duration {
     let half = pause / 2;
     let part = random_u64().unwrap_or(0) % (half.as_micros() as u64 + 1);
     half + Duration::from_micros(part)
 }
 
+/// The task of a link: connects, exchanges messages until that fails, and retries with backoff.
 async fn keep(
     peers: Arc<Peers>,
     to: NodeId,
@@ -199,21 +201,21 @@ async fn keep(
             state.down = Some((e.kind(), e.to_string()));
             state.losses += 1;
         });
-        // Whoever was in the queue hears that it was lost.
+        // Dropping the queued requests fails their callers.
         while requests.try_recv().is_ok() {}
         if requests.is_closed() {
             return;
         }
-        // An attempt that timed out was its own pause.
+        // The time that the attempt took counts as part of the pause.
         sleep(jitter(pause).saturating_sub(began.elapsed())).await;
         pause = RETRY_MAX.min(2 * pause);
     }
 }
 
-/// The callers that wait for an answer.
+/// The requests that await a reply.
 type Waiting = HashMap<RequestId, oneshot::Sender<PeerMsg>>;
 
-/// All that goes over one connection, until it is lost.
+/// Writes requests and delivers replies until the connection fails or falls silent.
 async fn carry(
     conn: &mut Conn,
     requests: &mut mpsc::Receiver<Request>,
@@ -255,7 +257,7 @@ async fn carry(
             if let Some(answer) = request.answer {
                 let mut waiting = waiting.lock();
                 if waiting.len() >= WAITING_MAX {
-                    // A peer need not answer what nobody waits for any more.
+                    // A peer may never answer a request that its caller has abandoned.
                     waiting.retain(|_, answer| !answer.is_closed());
                 }
                 waiting.insert(id, answer);
@@ -288,7 +290,7 @@ async fn carry(
     }
 }
 
-/// A frame may take any time, as long as its bytes keep arriving.
+/// Reads one frame.  That may take any time, provided that no gap between bytes exceeds `silence`.
 async fn next_frame(
     reader: &mut FrameReader,
     silence: Duration,

@@ -12,12 +12,21 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! raftd's side towards the other nodes: how they come to trust each other
-//! (hello.rs, in the TLS of tls.rs), the connections to them (link.rs), what openraft
-//! sends them (network.rs), what it answers them (server.rs), what is said
-//! (wire.rs), and the frames around it (frame.rs).
-//! A peer is trusted to be who it is, not to make no mistake: every byte from it is
-//! checked before use.
+//! The transport between nodes, and what this node knows of each peer.
+//!
+//! ```text
+//! tls, handshake   authenticate a connection and negotiate the protocol version
+//! frame, wire      the framing and the messages
+//! dial, connect    find a peer, and keep two links to each member
+//! link             one outgoing connection: requests, replies, reconnection
+//! server           accepted connections; node/rpc.rs answers their requests
+//! ping             the failure detector
+//! rollback         detects a data directory that was restored from a copy
+//! activity         a follower's recent proposals and reads, as the leader sees them
+//! ```
+//!
+//! This file has the peer table, `Peers`.  An authenticated peer is trusted not to lie, but it may
+//! be faulty, so every byte from it is validated before use.
 
 mod connect;
 mod dial;
@@ -47,23 +56,22 @@ use std::time::Duration;
 use tokio::sync::Notify;
 pub use waits::Waits;
 
-/// Where the other nodes are, and how they do.
+/// The peer table: the address and the last known status of every other node.
 pub struct Peers {
     pub me: Identity,
     table: Mutex<HashMap<NodeId, Peer>>,
-    /// The highest floor of the log that a peer has told; what it says stays
-    /// true.
+    /// The highest compaction index that any peer has reported.
     floor: AtomicU64,
-    /// This node should not lead.
+    /// This node is unhealthy and should not lead.  Reported in every pong.
     sick: AtomicBool,
-    /// The leader has told that no log has what this node lacks.
+    /// Notified when the leader reports that the entries this node lacks have been purged.
     pub left_behind: Notify,
-    /// The leader has told that the tree of this node is another than that of a majority.
+    /// Notified when the leader reports that this node's state differs from the majority's.
     pub differs: Notify,
-    /// What this node takes from others is as of that entry; 0 while it is not known.
+    /// The log index of the snapshot that this node is receiving; 0 while it is unknown.
     resync: AtomicU64,
-    /// What this node had applied before it was started, and what was agreed by then,
-    /// as others have told since.
+    /// Results of the rollback check (rollback.rs): the highest index that this node ever told a
+    /// peer it had applied, and the highest index that a peer knew to be committed.
     had: AtomicU64,
     agreed: AtomicU64,
     started: Instant,
@@ -71,53 +79,52 @@ pub struct Peers {
 
 struct Peer {
     addr: SocketAddr,
-    /// Where dfsd.conf has it, which counts more than the tree.
+    /// The address in dfsd.conf, which takes precedence over the member table.
     fixed: Option<SocketAddr>,
-    /// Where it is as the tree has it.
+    /// The address in the replicated member table.
     listed: Option<SocketAddr>,
-    /// From where it has connected last.
+    /// The source address of the peer's last incoming connection.
     seen: Option<IpAddr>,
-    /// It was reached there, and not at the address that was known.
+    /// `addr` was found by searching, after the known address had failed.
     has_moved: bool,
     descr: Option<String>,
-    /// The highest version that it speaks; 0: it has not said yet.
+    /// The peer's highest protocol version; 0 before the first handshake.
     version: u16,
-    /// Which run of it answers.
+    /// The incarnation that answered the last outgoing connection.
     run: Run,
-    /// It has no contents.
+    /// A witness votes, but stores no file data.
     is_witness: bool,
-    /// It can lead, and counts for a majority.
+    /// The peer is a voter: it can lead, and counts toward a majority.
     votes: bool,
     up: bool,
     needs_resync: bool,
-    /// It has told that it should not lead.
+    /// The peer has reported that it should not lead.
     sick: bool,
     since: Instant,
-    /// Of the last pings, about.
+    /// Moving average of the round-trip times of pings.
     round_trip: Option<Duration>,
-    /// As it told.
+    /// The peer's own round-trip time to a quorum, as last reported.
     reach: Option<Duration>,
-    /// The last index of its log, as it told.
+    /// The last index of the peer's log, as last reported.
     last_index: u64,
-    /// The highest index that it has told to have applied.
+    /// The highest applied index that the peer has reported.
     applied: u64,
-    /// Its data directory is an old copy: it has told to have that entry, and lacks it.
+    /// Nonzero while the peer is rolled back: an index that it once applied and now lacks.
     had: u64,
-    /// It has told what it recalls of this node, since they are connected.
+    /// The peer has answered this node's rollback check since the last failed ping.
     has_recalled: bool,
-    /// As it told last.
+    /// The peer's state digest, as last reported.
     digest: Option<Digest>,
-    /// Its tree was another than this node's as of the same entry.
+    /// The peer's digest differed from this node's at the same log index.
     differs: bool,
-    /// It takes the tree of others, and will need the log behind that entry.
+    /// The peer is receiving a snapshot at this index, and will need the log that follows it.
     resync: Option<u64>,
-    /// Why it or we want nothing of the other, if that was logged.
+    /// The last logged reason why the peer is down, so that it is not logged again.
     refused: Option<String>,
     waits: Arc<Waits>,
-    /// Of members only.
+    /// Open only while the peer is a member.
     links: Option<Links>,
-    /// In which term it has followed this node as its leader, and when the last
-    /// request was sent that it has answered as a follower.
+    /// The term and the send time of the latest request that the peer acknowledged as a follower.
     followed: Option<(u64, Instant)>,
 }
 
@@ -127,7 +134,7 @@ struct Links {
     entries: Arc<Link>,
 }
 
-/// How one peer does, as dfsctl shows it.
+/// A copy of one peer's status.
 pub struct PeerView {
     pub up: bool,
     pub needs_resync: bool,
@@ -135,9 +142,9 @@ pub struct PeerView {
     pub since: Duration,
     pub round_trip: Option<Duration>,
     pub last_index: u64,
-    /// It has applied all up to there.
+    /// The highest applied index that the peer has reported.
     pub applied: u64,
-    /// It takes the tree of others as of that entry; 0 while nobody knows.
+    /// The index of the snapshot that the peer is receiving; Some(0) while that is unknown.
     pub resync: Option<u64>,
     pub is_witness: bool,
 }
@@ -165,7 +172,7 @@ impl Peers {
         Arc::new(peers)
     }
 
-    /// Takes over addresses and descriptions from a new dfsd.conf.
+    /// Takes addresses and descriptions from dfsd.conf, at startup and on reload.
     pub fn reconf(&self, nodes: &[common::conf::Peer]) {
         let mut table = self.table.lock();
         for node in nodes {
@@ -176,7 +183,7 @@ impl Peers {
         }
     }
 
-    /// Takes over what the tree has of a member.
+    /// Records a member's entry in the member table.  An address in dfsd.conf takes precedence.
     pub fn learn(&self, id: NodeId, addr: SocketAddr, is_witness: bool) {
         let mut table = self.table.lock();
         let peer = table.entry(id).or_insert_with(|| Peer::new(addr));
@@ -187,7 +194,7 @@ impl Peers {
         }
     }
 
-    /// Another one knows it as a member.
+    /// Adds a node that a peer has named as a member, unless it is already in the table.
     pub fn meet(&self, id: NodeId, addr: SocketAddr) {
         self.table
             .lock()
@@ -195,26 +202,27 @@ impl Peers {
             .or_insert_with(|| Peer::new(addr));
     }
 
-    /// It is no member any more.
+    /// Forgets a node that is no longer a member, unless dfsd.conf still names it.
     pub fn remove(&self, id: NodeId) {
         self.table
             .lock()
             .retain(|node, peer| *node != id || peer.fixed.is_some());
     }
 
-    /// All that there are, with their addresses and descriptions.
+    /// The address and description of every node in the table.
     pub fn nodes(&self) -> BTreeMap<NodeId, (SocketAddr, Option<String>)> {
         let table = self.table.lock();
         let node = |(id, peer): (&NodeId, &Peer)| (*id, (peer.addr, peer.descr.clone()));
         table.iter().map(node).collect()
     }
 
-    /// The highest that it speaks, if it has said since the start.
+    /// The peer's highest protocol version; None before the first handshake since startup.
     pub fn version(&self, id: NodeId) -> Option<u16> {
         let version = self.table.lock().get(&id).map(|peer| peer.version);
         version.filter(|version| *version > 0)
     }
 
+    /// Whether `id` is another node that is in the table and has not been removed.
     pub fn knows(&self, id: NodeId) -> bool {
         id != self.me.node
             && !self.me.store.known_peers().is_removed(id)
@@ -261,18 +269,19 @@ impl Peers {
         self.table.lock().get(&id)?.followed
     }
 
+    /// The record of the peer's recent proposals and reads; an unused one for an unknown peer.
     pub fn waits(&self, id: NodeId) -> Arc<Waits> {
         let table = self.table.lock();
         let waits = table.get(&id).map(|p| p.waits.clone());
         waits.unwrap_or_default()
     }
 
-    /// Up to where nobody needs the log, as far as peers have told.
+    /// The highest compaction index that a peer has reported: no node needs the log up to it.
     pub fn floor(&self) -> u64 {
         self.floor.load(Ordering::Relaxed)
     }
 
-    /// What that node has applied at least, this one or a peer.
+    /// A lower bound on the applied index of a peer, or of this node.
     pub fn applied(&self, id: NodeId) -> u64 {
         match id == self.me.node {
             true => self.me.store.committed(),
@@ -280,7 +289,7 @@ impl Peers {
         }
     }
 
-    /// What was known of that node was of another data directory.
+    /// Discards what was known of the peer's log and state, after its data directory was retired.
     pub fn forget(&self, id: NodeId) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
             (peer.applied, peer.had, peer.last_index) = (0, 0, 0);
@@ -289,21 +298,21 @@ impl Peers {
         }
     }
 
-    /// It is in dfsd.conf, and no member.
+    /// Logs that a peer in dfsd.conf is not a member of the cluster.
     pub fn not_member(&self, id: NodeId) {
         if let Some(peer) = self.table.lock().get(&id) {
             log_warnx!("{}: not a member of the cluster", peer.label());
         }
     }
 
-    /// This node lends the peer its tree.
+    /// Records that this node serves the peer a snapshot, whose index the peer will report.
     pub fn lends(&self, id: NodeId) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
             peer.resync = Some(0);
         }
     }
 
-    /// If this node takes the tree of others: as of which entry.
+    /// During a resync of this node, the index of its snapshot, or 0 while that is unknown.
     pub fn resync(&self) -> Option<u64> {
         let is_resyncing = self.me.store.is_resyncing();
         is_resyncing.then(|| self.resync.load(Ordering::Relaxed))
@@ -313,13 +322,13 @@ impl Peers {
         self.resync.store(at, Ordering::Relaxed);
     }
 
-    /// Of the logs of all others, as they told.
+    /// The highest last log index that any peer has reported.
     pub fn last_index(&self) -> u64 {
         let table = self.table.lock();
         table.values().map(|p| p.last_index).max().unwrap_or(0)
     }
 
-    /// Who has the whole tree, the one that has applied most first.
+    /// The live peers that have a complete replica, highest applied index first.
     pub fn sources(&self) -> Vec<NodeId> {
         let table = self.table.lock();
         let is_source = |p: &Peer| p.up && !p.needs_resync && p.resync.is_none() && !p.is_witness;
@@ -329,7 +338,7 @@ impl Peers {
         sources.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// The log that the peer needs is gone; only the tree of another helps it.
+    /// Records that the log is no longer retained for the peer, which now needs a snapshot.
     pub fn gave_up(&self, id: NodeId) {
         let label = match self.table.lock().get_mut(&id) {
             Some(peer) if !peer.needs_resync => {
@@ -375,7 +384,7 @@ impl Peer {
         }
     }
 
-    /// How log lines name it.
+    /// The peer's name in log messages.
     fn label(&self) -> String {
         match &self.descr {
             Some(descr) => format!("peer {} ({descr})", self.addr),

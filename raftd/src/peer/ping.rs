@@ -28,18 +28,19 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// That a peer has not been heard of since the start is told once, but not while
-/// all are only just starting.
+/// A peer that has not answered since startup is logged as down only after this long, because the
+/// whole cluster may be starting.
 const SILENT_AFTER: Duration = Duration::from_secs(10);
 /// A voter that answers neither pings nor heartbeats for this long is out of reach.
 const LOST_AFTER: Duration = Duration::from_secs(2);
+/// The ping interval until the peer has answered the rollback check.
 const RECALL_AGAIN: Duration = Duration::from_millis(100);
-/// Who is no nearer than that is not worth an election.
+/// A smaller advantage in round-trip time is not worth an election.
 const NEARER: Duration = Duration::from_millis(20);
 
 impl Peers {
-    /// The task that asks a peer how it does, as long as it is one: openraft talks only
-    /// from the leader, and every node shall know.
+    /// The task that pings a member until its links are closed.  openraft's heartbeats do not
+    /// suffice: only the leader sends them, and every node needs the status of its peers.
     pub(super) async fn watch(self: Arc<Self>, id: NodeId, control: Weak<Link>) {
         while let Some(control) = control.upgrade() {
             let _ = timeout(PING_INTERVAL, control.up()).await;
@@ -78,7 +79,8 @@ impl Peers {
         }
     }
 
-    /// Notes what a ping came to; logs the change.
+    /// Records the result of a ping and its round-trip time.  Logs when the peer goes up or down,
+    /// or is down for a new reason.
     pub(super) fn heard(&self, id: NodeId, pong: io::Result<Pong>, took: Duration) {
         if let Ok(pong) = &pong {
             self.floor.fetch_max(pong.floor, Ordering::Relaxed);
@@ -92,7 +94,7 @@ impl Peers {
                 peer.last_index = pong.last_index;
                 peer.sick = pong.sick;
                 peer.reach = pong.reach;
-                // One that was late for once is soon forgotten.
+                // Capping the old average lets one late pong be forgotten quickly.
                 let last = peer.round_trip.unwrap_or(took);
                 peer.round_trip = Some((3 * last.min(4 * took) + took) / 4);
                 peer.note_applied(pong);
@@ -109,7 +111,7 @@ impl Peers {
                 Err(e) if silent && peer.refused.is_none() => Some(e.to_string()),
                 _ => None,
             };
-            // It may be an older copy of this very run that comes back, or this one.
+            // Repeat the check after an outage: either node may have been rolled back meanwhile.
             peer.has_recalled &= pong.is_ok();
             let changed = peer.up != pong.is_ok();
             if changed {
@@ -127,8 +129,8 @@ impl Peers {
         }
     }
 
-    /// Holds the tree of a peer against this node's.  What it told before counts as
-    /// well: this node may only by now have applied as much.
+    /// Compares a peer's state digest with this node's at the same index, and logs a change.  The
+    /// previous digest is compared again, because this node may only now have reached its index.
     fn compare(&self, id: NodeId, told: Option<Digest>) {
         let digests = self.me.store.digests();
         let mut table = self.table.lock();
@@ -151,7 +153,7 @@ impl Peers {
         }
     }
 
-    /// The members whose trees are not as this node's.
+    /// The members whose state differs from this node's, in order of ID.
     pub fn differing(&self) -> Vec<NodeId> {
         let table = self.table.lock();
         let differing = table.iter().filter(|(_, peer)| peer.differs);
@@ -160,7 +162,7 @@ impl Peers {
         nodes
     }
 
-    /// Whether no majority has the same tree as this node.
+    /// Whether this node's state differs from that of more than half of the other members.
     pub fn is_odd(&self) -> bool {
         let table = self.table.lock();
         let others = table.values().filter(|p| p.links.is_some()).count();
@@ -168,7 +170,7 @@ impl Peers {
         differing > 0 && 2 * differing > others
     }
 
-    /// To be told to the others.
+    /// Sets whether this node tells its peers that it should not lead.
     pub fn say_sick(&self, sick: bool) {
         self.sick.store(sick, Ordering::Relaxed);
     }
@@ -177,14 +179,15 @@ impl Peers {
         self.sick.load(Ordering::Relaxed)
     }
 
-    /// Whether another node could lead.
+    /// Whether another voter is up and fit to lead.
     pub fn is_any_well(&self) -> bool {
         let table = self.table.lock();
         let mut peers = table.values();
         peers.any(|p| p.up && p.votes && !p.sick && !p.needs_resync)
     }
 
-    /// How long this node waits for the answers of a majority, of which it is one.
+    /// The round-trip time within which a majority of the voters, counting this node, answers.
+    /// None if too few of them are up.
     pub fn reach(&self) -> Option<Duration> {
         let table = self.table.lock();
         let members = table.values().filter(|p| p.links.is_some() && p.votes);
@@ -200,7 +203,7 @@ impl Peers {
         }
     }
 
-    /// Whether another node could lead that is much nearer to a majority.
+    /// Whether a healthy voter reaches a quorum so much faster than this node that it should lead.
     pub fn is_far(&self) -> bool {
         let Some(own) = self.reach() else {
             return false;

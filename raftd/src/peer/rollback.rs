@@ -12,7 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Detects a data directory that was rolled back.
+//! Detects a data directory that was rolled back, for example restored from a backup.
+//!
+//! Every pong carries the sender's applied index, and its peers remember the highest.  On each new
+//! connection a node asks for that value (the rollback check).  If its own log ends earlier, it has
+//! lost entries that it acknowledged.  It then does not stand for election, and votes only for a
+//! candidate that has those entries (raft/vote_guard.rs).
 
 use super::link::Link;
 use super::wire::{PeerMsg, Pong};
@@ -23,13 +28,14 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Whoever can answer has done so by then.
+/// Time after startup by which every reachable peer has answered the rollback check.
 const RECALL_MAX: Duration = Duration::from_secs(3);
-/// Who is being started accepts connections by then.
+/// Time by which a peer that was started together with this node accepts connections.
 const STARTS_FOR: Duration = Duration::from_millis(1500);
 
 impl Peers {
-    /// Once for each connection: without a new one neither has begun anew.
+    /// Asks the peer how much of the log this node once had.  Does so once per connection, since
+    /// neither node can restart without a new one.
     pub(super) async fn ask_to_recall(&self, id: NodeId, control: &Link) {
         if self
             .table
@@ -58,7 +64,7 @@ impl Peers {
         }
     }
 
-    /// The last entry that the peer ever told to have applied.
+    /// The highest index that the peer has ever reported as applied.
     pub fn recall(&self, id: NodeId) -> u64 {
         self.table
             .lock()
@@ -82,21 +88,21 @@ impl Peers {
         since < RECALL_MAX && voters.any(|id| id != self.me.node && is_silent(id))
     }
 
-    /// Whether this node may vote for one whose log ends there: it must have all that is
-    /// agreed, and this node could have forgotten that.
+    /// Whether a candidate whose log ends at `last` has all entries that the rollback check showed
+    /// to be committed.  Raft compares only with this node's log, which may have lost them.
     pub fn may_lead(&self, last: u64) -> bool {
         let known = [&self.had, &self.agreed].map(|known| known.load(Ordering::Relaxed));
         known.iter().all(|known| last >= *known)
     }
 
-    /// Whether its data directory is an old copy: it has forgotten what it had.
+    /// Whether this node's log lacks entries that it once applied.
     pub fn is_old_copy(&self) -> bool {
         let last = self.own_last_index();
         last < self.had.load(Ordering::Relaxed)
     }
 
-    /// Whether the vote of a peer whose log ends there counts.  Not if it has forgotten
-    /// what this node cannot prove to have.
+    /// Whether to count the vote of a peer whose log ends at `last`.  The vote of a rolled-back
+    /// peer counts only if this node knows that it has all entries that the peer has lost.
     pub fn counts(&self, id: NodeId, last: u64) -> bool {
         let had = self.recall(id);
         last >= had || self.me.store.committed() >= had
@@ -104,8 +110,8 @@ impl Peers {
 }
 
 impl Peer {
-    /// Whatever is applied is in the log on its disk, and stays there: if not, this is
-    /// another disk, or what it had some time ago.
+    /// Records the peer's applied index.  An applied entry stays in the log, so a log that ends
+    /// before an index once reported as applied has been rolled back.
     pub(super) fn note_applied(&mut self, pong: &Pong) {
         if pong.resync.is_none() && pong.last_index < self.applied {
             let label = self.label();
@@ -150,14 +156,14 @@ mod tests {
         assert_eq!(says(10, 8), 0);
         assert!(peers.counts(it, 10));
         assert!(!peers.counts(it, 7), "not even before the next ping");
-        // Started anew, it has applied less, but its log is there.
+        // After a restart the peer has applied less, but its log is intact.
         assert_eq!(says(10, 3), 0);
         assert_eq!(says(5, 3), 8);
         assert_eq!(says(6, 4), 8);
         assert!(!peers.counts(it, 6));
         assert!(peers.counts(it, 8));
         assert_eq!(says(9, 4), 0);
-        // With another directory it is another node.
+        // With a new data directory it starts without a history.
         peers.forget(it);
         assert!(peers.counts(it, 0));
         assert_eq!(says(1, 1), 0);

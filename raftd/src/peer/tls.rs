@@ -12,10 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! TLS between the raftds of two nodes: version 1.3 alone, and both sides show a
-//! key.  raftd only.  There are no certificates and nobody who signs them: each
-//! side proves that it has the private half of a bare public key (RFC 7250), and
-//! hello.rs judges whose key that must be.
+//! Mutually authenticated TLS 1.3 between nodes.  There are no certificates: each side proves that
+//! it owns a raw public key (RFC 7250), and handshake.rs decides whether that key is the right one.
 
 use crate::env::net::TcpStream;
 use crate::store::datadir::key::PublicKey;
@@ -39,16 +37,16 @@ use std::sync::Arc;
 use tokio::io::BufReader;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// What a SubjectPublicKeyInfo of Ed25519 has before the key (RFC 8410).
+/// The bytes that precede the key in an Ed25519 SubjectPublicKeyInfo (RFC 8410).
 const ED25519: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
 ];
-/// Bytes that are read at a time; rustls alone would take 4096.
+/// The size of the read buffer; rustls alone would read 4096 bytes at a time.
 const READ_MAX: usize = 64 << 10;
-/// Names what is exported, as RFC 8446 wants it.
+/// The label for exported keying material (RFC 8446, section 7.5).
 const LABEL: &[u8] = b"EXPORTER-dfsd-hello";
 
-/// This node's end of every session.
+/// This node's TLS client and server configuration.
 pub struct Tls {
     connector: TlsConnector,
     acceptor: TlsAcceptor,
@@ -56,17 +54,17 @@ pub struct Tls {
 
 pub type TlsStream = tokio_rustls::TlsStream<BufReader<TcpStream>>;
 
-/// A connection whose other side has proven that it has that key.
+/// A TLS connection whose other side has proven that it owns `key`.
 pub struct Session {
     pub stream: TlsStream,
     pub key: PublicKey,
-    /// The same on both sides of this session, and in no other: whoever stands
-    /// between two nodes has one with each.
+    /// The channel binding: equal on both sides of this session, and different in any other, such
+    /// as the two sessions of a man in the middle.
     pub binding: [u8; 32],
 }
 
 impl Tls {
-    /// With the key pair as key.rs has it.
+    /// Takes this node's Ed25519 key pair in PKCS #8 form.
     pub fn new(pkcs8: &[u8]) -> Result<Tls, Error> {
         #[expect(
             deprecated,
@@ -89,7 +87,7 @@ impl Tls {
                 key.clone(),
             )));
         client.enable_sni = false;
-        // Each session proves the keys anew.
+        // Without resumption, every session proves the keys again.
         client.resumption = Resumption::disabled();
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
@@ -103,7 +101,7 @@ impl Tls {
     }
 
     pub async fn connect(&self, stream: TcpStream) -> io::Result<Session> {
-        // Not sent, and nobody compares it.
+        // rustls requires a name.  It is neither sent nor checked.
         let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
         let stream = BufReader::with_capacity(READ_MAX, stream);
         let stream = self.connector.connect(name, stream).await;
@@ -126,7 +124,7 @@ impl Tls {
     }
 }
 
-/// A peer that restarts closes the connections that it has not served yet.
+/// Reports an EOF in the TLS handshake as a reset: a restarting peer closes unserved connections.
 fn hung_up(e: io::Error) -> io::Error {
     match e.kind() {
         io::ErrorKind::UnexpectedEof => io::ErrorKind::ConnectionReset.into(),
@@ -153,7 +151,7 @@ fn public_key(info: &[u8]) -> Option<PublicKey> {
     key.try_into().ok().map(PublicKey)
 }
 
-/// Takes any key, if the other side can sign with it.
+/// A verifier that accepts any Ed25519 key with which the other side can sign.
 #[derive(Debug)]
 struct AnyKey(WebPkiSupportedAlgorithms);
 
@@ -174,7 +172,7 @@ impl AnyKey {
     }
 }
 
-/// Never asked: the version is 1.3.
+/// Required by the verifier traits, but never called: only TLS 1.3 is enabled.
 fn no_tls12() -> Result<HandshakeSignatureValid, Error> {
     Err(Error::General("TLS 1.2".into()))
 }

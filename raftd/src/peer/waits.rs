@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the leader knows of a follower's own proposals and reads.
+//! A follower's recent proposals and reads, as the leader sees them.  Replication (raft/network.rs)
+//! uses them to decide how soon to send a new commit index, and which payloads it can omit.
 
 use crate::env::clock::Instant;
 use crate::util::Mutex;
@@ -21,27 +22,27 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Who has proposed something is likely to go on.
+/// A follower that has proposed within this time is expected to propose more.
 const PROPOSES_FOR: Duration = Duration::from_millis(200);
 
-/// Whether a peer waits to hear what is committed.
+/// The recent proposals and reads of one follower.
 #[derive(Default)]
 pub struct Waits {
     since: Mutex<Option<Instant>>,
     wake: Notify,
-    /// As what it proposes; 0: nobody knows.
+    /// The session of the follower's last proposal; 0 if unknown.
     session: AtomicU64,
-    /// What it has proposed in the entries up to there it may have no more.
+    /// The follower may no longer have its own payloads for the entries up to this index.
     lacks: AtomicU64,
 }
 
 impl Waits {
-    /// It means to read: what was committed by now.
+    /// Records a ReadIndex request: the follower now waits for the commit index.
     pub fn reads(&self) {
         self.wake.notify_one();
     }
 
-    /// It has proposed something, and its callers wait.
+    /// Records a proposal: the follower's callers will wait for its commit.
     pub fn proposes(&self, session: Option<SessionId>) {
         let session = session.map_or(0, |session| session.0);
         self.session.store(session, Ordering::Relaxed);
@@ -49,24 +50,25 @@ impl Waits {
         self.wake.notify_one();
     }
 
-    /// Whether it did that a moment ago.
+    /// Whether the follower has proposed within the last PROPOSES_FOR.
     pub fn has_proposed(&self) -> bool {
         let since = *self.since.lock();
         since.is_some_and(|at| at.elapsed() < PROPOSES_FOR)
     }
 
-    /// Whether it is likely to have in its memory what that session has proposed in that
-    /// entry.
+    /// Whether the follower probably still has the payload of the entry `index` of `session`.
     pub fn keeps(&self, session: SessionId, index: u64) -> bool {
         self.session.load(Ordering::Relaxed) == session.0
             && self.lacks.load(Ordering::Relaxed) < index
     }
 
+    /// Records that the follower has refused an append, so that entries up to `upto` are sent
+    /// whole.
     pub fn lacks(&self, upto: u64) {
         self.lacks.fetch_max(upto, Ordering::Relaxed);
     }
 
-    /// Until it waits.
+    /// Waits until the follower reads or proposes.
     pub async fn begun(&self) {
         self.wake.notified().await;
     }

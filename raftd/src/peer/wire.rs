@@ -12,14 +12,26 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the raftds of two nodes say to each other.  raftd only; pure data, in
-//! postcard, in frames of frame.rs.
+//! The messages between nodes: pure data, encoded by postcard and framed by frame.rs.
 //!
-//! Nothing here is of openraft's making, whose types may change with any of its
-//! releases.  What a version has is never changed: a new one appends to
-//! the enums and structs, and says such things only to peers that speak it
-//! (hello.rs).  So with operations: the leader logs none that a member may not
-//! know.
+//! No type here comes from openraft, whose types may change with any release; raft/convert.rs
+//! translates.  postcard encodes positions, so a released message never changes.  A new version
+//! appends variants, and a node sends them only to peers that support it.  Likewise no operation is
+//! logged before the cluster version shows that all members know it.
+//!
+//! ```text
+//! version  added
+//!    12    join and rejoin, the member table, ResyncStatus, Diverged, CanReach,
+//!          the rollback check, Block::Corrupt
+//!    13    write delegations and their recall
+//!    14    read leases, AppendOwn, RecallToAcquire, partial delegations, batches of
+//!          speculative operations
+//!    15    indirect writes
+//!    16    keep-alives, overwrite limits, revoked delegations whose operations still
+//!          commit; the global delegation is no longer granted
+//! ```
+//!
+//! `handshake::VERSIONS` is the range that this release supports.
 
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Identity, Op, Origin};
@@ -33,7 +45,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// Tells a request from the others of its connection.
+/// Identifies a request within its connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RequestId(pub u32);
 
@@ -46,7 +58,7 @@ impl RequestId {
     }
 }
 
-/// Requests are taken in their order, answers come in any.
+/// A request or a reply.  Requests are handled in order; replies may arrive in any order.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerMsg {
     Append(Append),
@@ -54,43 +66,41 @@ pub enum PeerMsg {
     Vote(Candidate),
     PreVote(Candidate),
     VoteRep(Voted),
-    /// The leader hands over to this peer, once it has that entry.
+    /// From the leader: node `to` is to stand for election once it has the entry `last`.
     TransferLeader {
         from: Vote,
         to: NodeId,
         last: Option<LogId>,
     },
-    /// Whether it stands for election now.
+    /// Whether the receiver has accepted the transfer.
     TransferLeaderRep(bool),
-    /// To the leader: up to where must a read wait?
+    /// To the leader: which index must be applied before a read?
     ReadIndex,
-    /// None: not the leader, or it cannot prove that it is.
+    /// None if the sender is not the leader, or cannot confirm that it is.
     ReadIndexRep(Option<u64>),
-    /// To the leader, in the order of the session; not answered, unless it
-    /// is not the leader.
+    /// To the leader, in session order.  The only reply is NotLeader.
     Propose(Vec<Proposal>),
     NotLeader,
     Ping,
     Pong(Pong),
-    /// An Append without entries, which waits for none of the others.
+    /// An Append without entries.  It uses the control link, so it waits for no other Append.
     Heartbeat(Append),
-    /// The answer to what is not done here now.
+    /// The reply to a request that cannot be served now.
     Refused,
-    /// What does it have there?  See verify.rs.
+    /// Asks for the digest of a range of records (repair/verify.rs).
     SumUp(Span),
     SumUpRep(Summed),
-    /// To the leader: it shall hand over to that node, or to any that is well.
+    /// To the leader: transfer leadership to this node, or else to any healthy one.
     HandOver(Option<NodeId>),
-    /// It has tried.
+    /// The leader has attempted the transfer; this does not say whether it succeeded.
     HandOverRep,
-    /// From the leader: no log has what the peer lacks, but only what comes from that
-    /// entry on.
+    /// From the leader: its log begins at `first`, and the receiver lacks earlier entries.
     LogGone {
         from: Vote,
         first: u64,
     },
-    /// Metadata as of a checkpoint, from that key on: of the loan with that number, or
-    /// of a new one.  See resync.rs, also for the next.
+    /// Asks for metadata records of a snapshot, starting at the key `from`.  `snapshot` is None in
+    /// the first request, which opens one (repair/resync.rs).
     Borrow {
         loan: Option<u64>,
         from: Vec<u8>,
@@ -98,47 +108,43 @@ pub enum PeerMsg {
     BorrowRep(Records),
     Fetch(Fetch),
     FetchRep(Blocks),
-    // What follows came with version 12.
-    /// From a node that has shown a token, and nobody else: see join.rs.
+    /// The only request of a node that has presented a token (cluster/join.rs).
     Join(JoinReq),
     JoinRep(Result<Joined, Denied>),
-    /// From a member that has forgotten: answered by JoinRep.  See rejoin.rs.
+    /// From a member that has lost its Raft state, with its new store ID (cluster/rejoin.rs).  The
+    /// reply is JoinRep.
     Rejoin(u64),
-    /// Who are the members?  From one that may have been away while they changed.
+    /// Asks for the member table, which may have changed while the sender was down.
     Members,
     MembersRep(Vec<(NodeId, Identity)>),
-    /// How far has it come with the tree of others?
+    /// Asks for the progress of the receiver's resync.
     HowFar,
-    /// None: it takes none.
+    /// None if the sender is not being resynced.
     HowFarRep(Option<CtlSync>),
-    /// From the leader: a majority has another tree than the peer.
+    /// From the leader: the receiver's state differs from the majority's.
     Differs(Vote),
-    /// Is that node up?  The one that asks does not reach it.
+    /// Asks whether the receiver can connect to this node, which the sender cannot reach.
     Hears(NodeId),
     HearsRep(bool),
-    /// What did the asking node have before it was started?
+    /// Asks how much of the log the sender once had (rollback.rs).
     Recall,
     Recalled {
-        /// The last entry that it ever told to have applied.
+        /// The highest index that the asking node ever reported as applied.
         had: u64,
-        /// The last one that the answering node knows to be agreed.
+        /// The highest index that the replying node knows to be committed.
         agreed: u64,
     },
-    // What follows came with version 13: see ahead.rs.
-    /// Have all agreed on that this holder has answered ahead; it may hold nothing any
-    /// more.  To it, or to the leader.
+    /// Asks `holder` to commit all that it has acknowledged under its delegation and, with
+    /// `release`, to return the delegation.  Sent to the holder, or to the leader for forwarding.
     Flush {
         holder: NodeId,
         let_go: bool,
     },
-    /// By that entry.
+    /// The log index by which those operations are committed.
     Flushed(u64),
-    // What follows came with version 14.
-    // See readers.rs for these.
-    /// ReadIndex, from one that looks much.
+    /// A ReadIndex that also asks for a read lease (raft/read_lease.rs).
     ReadMuch,
-    /// ReadIndexRep; and until the end of its lease the node need not ask again, except for
-    /// these.
+    /// A ReadIndexRep that also grants a read lease for all inodes not in `except`.
     ReadLease {
         index: u64,
         id: LeaseId,
@@ -146,33 +152,33 @@ pub enum PeerMsg {
     },
     EndReadLease(LeaseId),
     ReadLeaseEnded,
-    /// An Append without the bytes of those entries: the peer has proposed them, and has
-    /// them still.  Refused if not.
+    /// An Append without the payloads of the entries at these positions, which the receiver has
+    /// proposed itself.  It replies Refused if it no longer has them.
     AppendOwn(Append, BTreeSet<u32>),
-    /// As Flush, to let go, from one that means to hold it next.
+    /// A Recall with `release`.  Only the previous release sends it.
     Turn(NodeId),
 }
 
-/// A node that wants to become a member.
+/// A node's request to become a member.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct JoinReq {
-    /// Where it can be reached, if not where it comes from.
+    /// The address at which peers reach the node; None for the source address of the request.
     pub addr: Option<IpAddr>,
     pub port: u16,
     pub role: MemberRole,
 }
 
-/// Why it does not become one.
+/// The reason why a join or rejoin was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Denied {
     NoToken,
     Used,
     Expired,
-    /// With this data directory a node is or was a member.
+    /// A present or former member has this data directory.
     HasLeft,
-    /// Not all members know how.
+    /// Not all members are known to support joining.
     Older,
-    /// As many vote as can.
+    /// The cluster has the maximum number of voters.
     Full,
     Unreachable(SocketAddr),
     NoQuorum,
@@ -212,24 +218,24 @@ impl From<FsError> for Denied {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Joined {
-    /// What it is from now on.
+    /// The ID assigned to the new member.
     pub node: NodeId,
     pub role: MemberRole,
-    /// All members, with itself.
+    /// All members, including the new one.
     pub members: Vec<(NodeId, Identity)>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Records {
     pub loan: u64,
-    /// The next key, if there is one.
+    /// The key at which the next request starts; None after the last record.
     pub next: Option<Vec<u8>>,
-    /// Each record: lengths of its key and its value, 4 bytes each, little-endian,
-    /// then both.
+    /// For each record: the key length and the value length (4 bytes each, little-endian), the key,
+    /// the value.
     pub records: Payload,
 }
 
-/// Contents of files, as they are after that entry or later.
+/// A request for file data as of the log index `after`, or later.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fetch {
     pub after: u64,
@@ -239,10 +245,10 @@ pub struct Fetch {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Extent {
     pub ino: InodeNo,
-    /// Which one of the file, and how many bytes of it.
+    /// The number of the extent within the file, and how many of its bytes are wanted.
     pub extent: u64,
     pub len: u32,
-    /// Of the blocks that the asking node has; none: it has nothing.
+    /// The hashes of the blocks that the requester already has; empty if it has none.
     pub sums: Vec<BlockSum>,
 }
 
@@ -250,66 +256,65 @@ pub type BlockSum = [u8; 16];
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Blocks {
-    /// The last entry of which there may be something in them.
+    /// The last log entry whose writes may be included in the data.
     pub upto: u64,
-    /// Of each block of each extent.
+    /// For each requested extent, the state of each of its blocks.
     pub are: Vec<Vec<Block>>,
-    /// Those that are given, in their order.
+    /// The data of the included blocks, in order.
     pub bytes: Payload,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Block {
-    /// As the asking node has it.
+    /// The requester's copy is identical.
     Same,
     Zeros,
     Given,
-    /// Its disk has something else than was written, which had this checksum
-    /// (store/sums.rs).  Since version 12.
+    /// The sender's copy is corrupt; this is the checksum that it should have (store/checksum.rs).
     Wrong(u32),
 }
 
-/// How the sender of it does.
+/// The sender's status, in reply to a ping.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Pong {
-    /// Of its log.
+    /// The last index of its log.
     pub last_index: u64,
-    /// To its tree: it is agreed, and on its disk.
+    /// The last entry that it has applied, which is committed and durable in its log.
     pub applied: u64,
-    /// Up to where nobody needs the log, by what it has applied.
+    /// The compaction index in its state: no node needs the log up to it.
     pub floor: u64,
     /// It should not lead.
     pub sick: bool,
-    /// How long it waits for the answers of a majority; None if there is none.
+    /// Its round-trip time to a quorum; None if it reaches none.
     pub reach: Option<Duration>,
-    /// Of its tree, as of the last entry that it has applied.
+    /// Its state digest as of the last applied entry.
     pub digest: Option<Digest>,
-    /// It takes the tree of others, and will need the log behind that entry.
+    /// It is receiving a snapshot at this index, and will need the log that follows it.
     pub resync: Option<u64>,
 }
 
-/// Keys of verify.rs, the last one not included.
+/// The keys from `from` up to but not including `to` (repair/verify.rs).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Span {
-    /// Not before that entry is applied.
+    /// The receiver must have applied this index first.
     pub after: u64,
     pub from: Vec<u8>,
     pub to: Vec<u8>,
-    /// Each of them is wanted, not only the sum of all.
+    /// Asks for the digest of each record as well as that of the range.
     pub each: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Summed {
-    /// The last entry that is applied there.
+    /// The sender's applied index.
     pub applied: u64,
     pub sum: DigestSum,
-    /// There is more from this key on.
+    /// The key at which the next request starts, if the range was cut short.
     pub next: Option<Vec<u8>>,
     pub each: Vec<(Vec<u8>, DigestSum)>,
 }
 
-/// An operation on its way to the leader, who makes a Command of it.
+/// An operation on its way to the leader, which adds a timestamp to make it a `Command`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Proposal {
     pub origin: Option<Origin>,
@@ -317,7 +322,7 @@ pub struct Proposal {
     pub payload: Payload,
 }
 
-/// For whom a node is in a term; `committed`: a majority was.
+/// A vote for `node` in `term`; `committed` if a majority has granted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     pub term: u64,
@@ -325,7 +330,7 @@ pub struct Vote {
     pub committed: bool,
 }
 
-/// An entry of the log, and the leader who made it.
+/// Identifies a log entry by its index, and the term and ID of the leader that created it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogId {
     pub term: u64,
@@ -336,7 +341,7 @@ pub struct LogId {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Append {
     pub vote: Vote,
-    /// What the entries follow.
+    /// The entry that precedes `entries`.
     pub prev: Option<LogId>,
     pub commit: Option<LogId>,
     pub entries: Vec<Entry>,
@@ -352,7 +357,7 @@ pub struct Entry {
 pub enum Body {
     Blank,
     Command(Command),
-    /// Two sets of voters while they change; who is in `nodes` alone learns.
+    /// `voters` has two sets during a membership change.  Nodes in neither set are learners.
     Members {
         voters: Vec<BTreeSet<NodeId>>,
         nodes: BTreeSet<NodeId>,
@@ -361,9 +366,9 @@ pub enum Body {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Appended {
-    /// It has the log up to there.
+    /// The follower's log matches the leader's up to this entry.
     UpTo(Option<LogId>),
-    /// It has another entry there, or none.
+    /// The follower lacks this entry, or has another at its index.
     Conflict(LogId),
     HigherVote(Vote),
 }
@@ -372,7 +377,7 @@ pub enum Appended {
 pub struct Candidate {
     pub vote: Vote,
     pub last: Option<LogId>,
-    /// The leader has asked it to stand.
+    /// The election is part of a leadership transfer.
     pub transfer: bool,
 }
 
@@ -383,7 +388,7 @@ pub struct Voted {
     pub last: Option<LogId>,
 }
 
-/// Of the leader's term and the lease's number in it: later ones are greater.
+/// Identifies a read lease by the leader's term and a counter.  Later leases compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LeaseId {
     pub term: u64,

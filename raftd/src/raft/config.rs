@@ -27,11 +27,11 @@ pub type SnapshotData =
 pub const HEARTBEAT: Duration = Duration::from_millis(100);
 const ELECTION_MIN: Duration = Duration::from_millis(300);
 const ELECTION_MAX: Duration = Duration::from_millis(500);
-/// A voter that has acknowledged a leader votes for no other so long.  It
-/// forgets that when it restarts, so a new raftd answers no peer before.
+/// A voter that has acknowledged a leader votes for no other candidate for this long.  A restart
+/// erases that promise, so raftd serves no peer during its first LEASE.
 pub const LEASE: Duration = ELECTION_MAX;
 
-/// openraft's settings where ours differ.
+/// openraft's configuration; only settings that differ from its defaults are listed.
 pub fn config(cluster: &str) -> Config {
     Config {
         cluster_name: cluster.into(),
@@ -39,22 +39,20 @@ pub fn config(cluster: &str) -> Config {
         election_timeout_min: ELECTION_MIN.as_millis() as u64,
         election_timeout_max: ELECTION_MAX.as_millis() as u64,
         enable_pre_vote: Some(true),
-        // A leader that was restarted must not go on in its old term: others may
-        // have entries of it which had not reached its own disk, and what it
-        // logs now would have the same ids.
+        // A restarted leader must not resume its term: followers may have entries of that term
+        // which never reached its own disk, and new entries would reuse their IDs.
         enable_leader_restore: Some(false),
-        // A follower's disk shall not wait for the leader's.
+        // Followers write an entry in parallel with the leader.
         broadcast_submitted_on_append: Some(true),
-        // A follower may come back with less than it had: an old copy of its data
-        // directory, or a log that is given up.  Who has noticed counts neither its
-        // vote nor what it said (peer/mod.rs), and the leader looks anew for where
-        // their logs part.
+        // A follower may return with a shorter log, after a rollback or the loss of its log.  The
+        // leader then probes again for the last matching entry.  peer/rollback.rs keeps such a
+        // follower from causing harm.
         allow_log_reversion: Some(true),
-        // A batch is bounded by its bytes, in log_store.rs.
+        // store/log_store.rs also limits a batch by its size in bytes.
         max_payload_entries: 1024,
-        // However far a peer is behind, the log is how it catches up.
+        // A follower catches up from the log, however far behind it is.
         replication_lag_threshold: u64::MAX,
-        // Checkpoints and purges are ours: see log_space.rs.
+        // raftd decides on checkpoints and purges itself (space/compaction.rs).
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         // A slow apply must never block the core, which sends heartbeats.

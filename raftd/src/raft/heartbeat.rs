@@ -12,12 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A follower's answer to a heartbeat.  raftd only.
+//! A follower's answer to a heartbeat.
 //!
-//! openraft answers a heartbeat only when all earlier appends are flushed, so bulk writes
-//! or slow disks would cost the leader its lease.  But the lease needs no entry to be
-//! durable.  It needs only that the follower's vote is, and that the follower has
-//! restarted its election timer.
+//! openraft answers a heartbeat only when all earlier appends are flushed, so bulk writes or slow
+//! disks would cost the leader its lease.  But the lease needs no entry to be durable.  It needs
+//! only that the follower's vote is, and that the follower has restarted its election timer.
 
 use super::config::Raft;
 use super::leader_lease::Leases;
@@ -31,10 +30,11 @@ use std::time::Duration;
 
 /// openraft has this long for its own answer, which can also report a conflict.
 const FLUSH_WAIT: Duration = Duration::from_millis(20);
-/// How often a heartbeat that waits for room in the log is looked at again.
+/// How often a heartbeat is checked again while the log is stalled for lack of space.
 const STALLED_WAIT: Duration = Duration::from_secs(1);
 
-/// None if openraft has stopped.
+/// Passes a heartbeat to openraft and returns openraft's answer, or an earlier acknowledgement if
+/// openraft has accepted the leader and only waits for the disk.  None if openraft has stopped.
 pub async fn answer(
     raft: &Raft,
     leases: &Leases,
@@ -53,7 +53,7 @@ pub async fn answer(
             if !is_renewed.await.ok()? || log.vote() != Some(vote) {
                 continue;
             }
-            // A log without room will not flush at all, and must not count for a quorum.
+            // A log that is out of space will not flush at all, and must not count toward a quorum.
             if !log.stats().stalled {
                 return Some(Appended::UpTo(None));
             }

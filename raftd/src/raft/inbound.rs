@@ -281,7 +281,7 @@ impl AppendStream {
     }
 }
 
-/// A leader speaks for itself, by a vote that a quorum has granted.
+/// Checks that a message from a leader carries the sender's own vote, granted by a quorum.
 pub fn check_leader(peer: NodeId, vote: &Vote) -> io::Result<()> {
     match vote.committed && vote.node == peer {
         true => Ok(()),
@@ -289,6 +289,7 @@ pub fn check_leader(peer: NodeId, vote: &Vote) -> io::Result<()> {
     }
 }
 
+/// Checks that a candidate asks for a vote for itself, and does not claim to be elected.
 fn check_candidate(peer: NodeId, rpc: &Candidate) -> io::Result<()> {
     match !rpc.vote.committed && rpc.vote.node == peer {
         true => Ok(()),
@@ -296,8 +297,7 @@ fn check_candidate(peer: NodeId, rpc: &Candidate) -> io::Result<()> {
     }
 }
 
-/// The log takes no entry that is larger, and openraft stops when the log
-/// refuses one.
+/// Checks that each proposal fits in a log entry: openraft stops if the log refuses one.
 fn check_proposals(batch: &[Proposal]) -> io::Result<()> {
     let fits = |p: &Proposal| {
         let head = postcard::experimental::serialized_size(p).unwrap_or(usize::MAX);
@@ -309,7 +309,8 @@ fn check_proposals(batch: &[Proposal]) -> io::Result<()> {
     }
 }
 
-/// Indexes are consecutive and leaders do not go back, as in any log.
+/// Checks that the entries have consecutive indexes, and terms that neither decrease nor exceed the
+/// sender's.
 fn check_entries(rpc: &Append) -> io::Result<()> {
     let mut prev = rpc.prev;
     for entry in &rpc.entries {

@@ -12,7 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The leader lease.
+//! The leader lease, which lets the leader answer reads without a round of heartbeats.
+//!
+//! A follower that acknowledges a request votes for no other candidate during the next LEASE.  So
+//! no other leader can be elected until LEASE after the send time of the latest request that a
+//! majority has acknowledged.  A leadership transfer or a system suspend voids the lease.
 
 use super::config::LEASE;
 use super::read_lease::{Readers, Reading};
@@ -67,29 +71,34 @@ impl Leases {
         })
     }
 
-    /// To be called before a caller is answered by that entry, and before a peer
-    /// is told that it is committed.
+    /// Raises the acknowledged index.  Must be called before a caller gets the result of entry
+    /// `index`, and before a follower is told that it is committed; otherwise a later read could
+    /// miss that entry.
     pub fn will_answer(&self, index: u64) {
         self.answered.fetch_max(index, Ordering::SeqCst);
     }
 
+    /// The index that a linearizable read has to wait for, if this node is the leader.
     pub fn answered(&self) -> u64 {
         self.answered.load(Ordering::SeqCst)
     }
 
+    /// Voids the lease for the rest of `term`: the target of a transfer does not wait for its end.
     pub fn hand_over(&self, term: u64) {
         self.handed_over.store(term, Ordering::SeqCst);
     }
 
+    /// Whether this node has begun a leadership transfer in `term`.
     pub fn has_handed_over(&self, term: u64) -> bool {
         self.handed_over.load(Ordering::SeqCst) == term
     }
 
+    /// Records that this node has just heard from the leader that it follows.
     pub(super) fn follows(&self) {
         *self.led.lock() = Some(Instant::now());
     }
 
-    /// For how long no leader was heard.
+    /// The time since this node last heard from a leader; `Duration::MAX` if it never has.
     pub fn silent_for(&self) -> Duration {
         let led = *self.led.lock();
         led.map_or(Duration::MAX, |at| at.elapsed())
@@ -101,9 +110,9 @@ impl Leases {
         self.in_minority.load(Ordering::Relaxed) && self.peers.view(id).is_some_and(|peer| peer.up)
     }
 
-    /// The last moment at which this node is known to have led, in that term: a
-    /// majority has answered what was sent then or later.  `members` is as
-    /// openraft has it, two sets while they change.
+    /// The latest time at which this node is known to have been the leader of `term`: a majority
+    /// has acknowledged requests that were sent then or later.  During a membership change `voters`
+    /// has two sets, and both need a majority.
     pub fn led_at(&self, term: u64, members: &[BTreeSet<NodeId>]) -> Option<Instant> {
         let now = Instant::now();
         let followed = |id: &NodeId| match self.peers.last_ack(*id) {
@@ -114,7 +123,7 @@ impl Leases {
         let majority = |set: &BTreeSet<NodeId>| {
             let mut at: Vec<Option<Instant>> = set.iter().map(followed).collect();
             at.sort();
-            // As many or more are not older.
+            // This time and the later ones are a majority.
             at.get(set.len().checked_sub(1)? / 2).copied().flatten()
         };
         members.iter().map(majority).min().flatten()
@@ -138,9 +147,8 @@ impl Leases {
     }
 }
 
-/// Whether the machine slept less than a lease ago.  The lease is measured on a
-/// clock that stands still meanwhile, so that a leader which woke up would trust
-/// one that has long run out.
+/// Whether the machine woke from a suspend less than one lease ago.  The lease is measured on a
+/// clock that stops during a suspend, so it could seem valid long after it has expired.
 pub(super) fn suspended() -> bool {
     static CLOCK: Mutex<Option<Clock>> = Mutex::new(None);
     let Ok(boottime) = boottime() else {
@@ -166,7 +174,8 @@ pub(super) fn suspended() -> bool {
     now < clock.trusted
 }
 
-/// Two clocks at one moment, and from when on a lease can be trusted.
+/// Readings of the monotonic clock and the boot clock at one moment, and the time from which the
+/// lease can be trusted again.
 struct Clock {
     awake: Instant,
     all: Duration,

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What openraft sends to another node: the implementation of its network
-//! traits over the links of link.rs.  raftd only.
+//! Outgoing Raft RPCs: openraft's network traits, implemented over the links of peer/link.rs.
 
 use super::config::SnapshotData;
 use super::leader_lease::Leases;
@@ -41,26 +40,26 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Requests and payload bytes under way to one peer: enough to fill a long
-/// link, little enough that a slow peer costs no memory.
+/// Limits on the unanswered appends to one follower, and on their payload bytes: enough to fill a
+/// long link, yet little memory if the follower is slow.
 const INFLIGHT_MAX: usize = 64;
 const INFLIGHT_BYTES: usize = 8 << 20;
-/// Heartbeats under way: more than the longest way holds.
+/// The most unanswered heartbeats: more than are sent within the longest round trip.
 const HEARTBEATS_MAX: usize = 32;
-/// How often replication looks whether a peer that was down is there.
+/// How often replication to an unreachable follower is retried.
 const RETRY: Duration = Duration::from_millis(300);
-/// The news that something is committed, and nothing else, waits so long for
-/// entries to go with: most of the messages of one writer would be such.
+/// An append that only carries a new commit index waits this long for entries to travel with.  With
+/// a single writer, most messages would otherwise be of that kind.
 const COMMIT_MAX: Duration = Duration::from_millis(5);
-/// All members must know this version to send each other AppendOwn.
+/// The cluster version from which AppendOwn is sent.
 const OWN_SINCE: u16 = 14;
-/// Smaller payloads are quicker sent than looked for.
+/// A smaller payload is cheaper to send back to its proposer than to look up there.
 const OWN_MIN: u32 = 4096;
 /// For a peer that is connected but does not answer; the link itself notices when it is
 /// dead.  A batch that is merely slow must not be sent again behind itself.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Makes a Network for each peer.
+/// Creates a `Network` for each peer.
 pub struct NetworkFactory {
     pub leases: Arc<Leases>,
 }
@@ -84,16 +83,16 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     }
 }
 
-/// The connection is lost with whatever was under way.
+/// The error for an RPC that failed after it may have been sent.
 fn lost(e: io::Error) -> RpcError {
     NetworkError::new(&e).into()
 }
 
-/// One client of one peer.
+/// openraft's client for one peer.
 pub struct Network {
     leases: Arc<Leases>,
     target: NodeId,
-    /// If it is for these: those without an answer.
+    /// The unanswered heartbeats; None unless openraft uses this client for heartbeats.
     heartbeats: Option<FuturesUnordered<Sent>>,
 }
 
@@ -106,10 +105,10 @@ fn unexpected() -> io::Error {
 }
 
 impl Network {
-    /// openraft waits for an answer no longer than until the next heartbeat.
-    /// Where the way is longer, that to an earlier one is as good: it says the
-    /// same, and for how long this node leads is not judged by openraft's word,
-    /// but by `Peers::led_at`.
+    /// Sends a heartbeat, and returns the newest reply to it or to an earlier one.  openraft waits
+    /// only until the next heartbeat is due, which may be less than a round trip.  An earlier reply
+    /// is safe to pass on, because the lease is computed from the true send times
+    /// (`Leases::quorum_acked_at`), not by openraft.
     async fn heartbeat(&mut self, rpc: Append) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
         if self.leases.withholds_heartbeat(self.target) {
             return Err(unreachable(io::Error::other("no quorum")));
@@ -132,7 +131,7 @@ impl Network {
             bytes: 0,
             answer,
         });
-        // After a time without any the last one counts.
+        // If several replies have arrived, use the last.
         let mut last = under_way.next().await;
         while let Some(Some(next)) = under_way.next().now_or_never() {
             last = Some(next);
@@ -142,8 +141,8 @@ impl Network {
                 let rep = rep.into();
                 self.followed(term, sent, &rep);
                 match &rep {
-                    // openraft takes it for the answer to this one, which has asked
-                    // for another entry or for none.
+                    // This conflict belongs to an earlier heartbeat, and openraft would misread it
+                    // as the reply to this one.
                     Err(StreamAppendError::Conflict(lacks)) if Some(lacks) != prev.as_ref() => {
                         Ok(Ok(None))
                     }
@@ -155,13 +154,14 @@ impl Network {
         }
     }
 
-    /// Whoever has a higher vote follows another.
+    /// Counts a reply toward the leader lease, unless the follower has a higher vote.
     fn followed(&self, term: u64, sent: Instant, rep: &StreamAppendResult<TypeConfig>) {
         if !matches!(rep, Err(StreamAppendError::HigherVote(_))) {
             self.leases.followed(self.target, term, sent);
         }
     }
 
+    /// Passes a vote on to openraft, unless it was granted by a peer that is rolled back.
     fn voted(&self, rep: Voted) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let last = rep.last.map_or(0, |id| id.index);
         match rep.granted && !self.leases.peers.counts(self.target, last) {
@@ -184,15 +184,15 @@ fn unreachable(e: io::Error) -> RpcError {
     Unreachable::new(&e).into()
 }
 
-/// A request without an answer.
+/// A request that awaits its reply.
 struct Sent {
     at: Instant,
-    /// Of its payloads.
+    /// The payload bytes that it carries.
     bytes: usize,
     answer: oneshot::Receiver<PeerMsg>,
 }
 
-/// The answer, and when the request was sent.
+/// Yields the send time of the request, and the reply.
 impl Future for Sent {
     type Output = (Instant, io::Result<PeerMsg>);
 
@@ -205,15 +205,15 @@ impl Future for Sent {
     }
 }
 
-/// A run of pipelined appends.
+/// A pipeline of appends to one follower.
 struct Appends<'s, S> {
     net: &'s mut Network,
     link: Arc<Link>,
-    /// Of the leader, which is the same in all of them.
+    /// The leader's term, which is the same in all of the appends.
     term: u64,
     input: Option<S>,
-    /// A request without entries, and until when it may wait for one with
-    /// some, which then tells all that it would.
+    /// An append without entries, and the time until which it is held back.  A later append
+    /// supersedes it.
     held: Option<(Append, Instant)>,
     waits: Arc<Waits>,
     inflight: VecDeque<Sent>,
@@ -221,8 +221,8 @@ struct Appends<'s, S> {
 }
 
 impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
-    /// The next answer; sends on while there is room.  None when all is
-    /// answered and the input has ended.
+    /// Returns the next reply, and meanwhile sends appends as far as the limits allow.  None when
+    /// the input has ended and every append is answered.
     async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RpcError>> {
         loop {
             let room = self.inflight.len() < INFLIGHT_MAX && self.bytes < INFLIGHT_BYTES;
@@ -251,9 +251,9 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
         }
     }
 
-    /// What is to be sent now that the input has given this.  A request that
-    /// was held is part of the next one: openraft takes the answer to that for
-    /// an answer to both.
+    /// Takes the next input and returns the append to send now, if any.  One without entries is
+    /// held back unless the follower is proposing.  A later append replaces it, and openraft takes
+    /// that one's reply as the reply to both.
     fn hold(&mut self, req: Option<Append>) -> Option<Append> {
         let held = self.held.take();
         match req {
@@ -270,6 +270,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
         }
     }
 
+    /// Abandons the pipeline and converts the error for openraft.
     fn fail(&mut self, e: io::Error) -> RpcError {
         self.input = None;
         self.held = None;
@@ -277,6 +278,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
         lost(e)
     }
 
+    /// Sends `req`, if there is one, and adds it to the appends in flight.
     async fn send(&mut self, req: Option<Append>) -> Option<io::Result<()>> {
         let req = req?;
         // Entries that a stalled log has freed by itself read as none.  openraft would ask
@@ -303,7 +305,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
         Some(Ok(()))
     }
 
-    /// Which of them the peer has proposed, and so has the bytes of.
+    /// The positions of the entries whose payloads the follower still has, as their proposer.
     fn own(&self, req: &Append) -> BTreeSet<u32> {
         if self.net.leases.peers.me.store.cluster_version() < OWN_SINCE {
             return BTreeSet::new();
@@ -319,6 +321,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
         own.map(|(i, _)| i).collect()
     }
 
+    /// Handles the reply to the oldest append in flight.  Anything but success ends the pipeline.
     async fn answered(
         &mut self,
         (sent, rep): (Instant, io::Result<PeerMsg>),
@@ -326,7 +329,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
         let rep = match rep {
             Ok(PeerMsg::AppendRep(rep)) => StreamAppendResult::from(rep),
             Ok(PeerMsg::Refused) => {
-                // Nothing of what is in the log by now is refused for that again.
+                // It may lack an omitted payload, so send all present entries whole from now on.
                 let last = self.net.leases.peers.me.store.log().last();
                 self.waits.lacks(last.map_or(0, |id| id.index));
                 self.inflight.pop_front();
@@ -344,8 +347,8 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
         Ok(rep)
     }
 
-    /// openraft reads no further, and begins anew.  The peer takes none of those that are
-    /// under way, and must have said so before.
+    /// Ends the pipeline after a rejection.  The follower refuses all appends still in flight; wait
+    /// for that, so that openraft's next pipeline does not overlap with this one.
     async fn drain(&mut self) {
         self.input = None;
         self.held = None;
@@ -355,7 +358,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
     }
 }
 
-/// The answer to the first of them, which stays there.
+/// Waits for the reply to the oldest append, and leaves that append in the queue.
 async fn answer_of(inflight: &mut VecDeque<Sent>) -> (Instant, io::Result<PeerMsg>) {
     let Some(sent) = inflight.front_mut() else {
         return std::future::pending().await;
@@ -366,7 +369,7 @@ async fn answer_of(inflight: &mut VecDeque<Sent>) -> (Instant, io::Result<PeerMs
         .unwrap_or_else(|_| (at, Err(io::ErrorKind::TimedOut.into())))
 }
 
-/// Until what is held has waited long enough, or the peer waits for it.
+/// Waits until the append that is held back is due, or the follower needs the commit index.
 async fn held_back(held: &Option<(Append, Instant)>, waits: &Waits) {
     let until = held.as_ref().map_or_else(Instant::now, |(_, until)| *until);
     tokio::select! {
@@ -386,7 +389,7 @@ fn commit_of(req: &Append) -> u64 {
     req.leader_commit.map_or(0, |id| id.index)
 }
 
-/// Of those that are sent.
+/// The payload bytes that `req` carries, without those at the positions `own`.
 fn payload_bytes(req: &Append, own: &BTreeSet<u32>) -> usize {
     let entries = (0..).zip(&req.entries);
     let bytes = entries.map(|(i, e)| match &e.payload {
@@ -423,9 +426,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         S: Stream<Item = Append> + Send + Unpin + 'static,
     {
         Box::pin(async move {
-            // What openraft delays after an error is the first request; to look
-            // for a connection before it is there would be to try without a
-            // pause.
+            // openraft's backoff after an error delays the first request.  Checking the link before
+            // that request has come would retry without a pause.
             let mut input = input.peekable();
             if Pin::new(&mut input).peek().await.is_none() {
                 return Ok(stream::empty().boxed());
@@ -501,9 +503,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         }
     }
 
-    /// No snapshot is sent: a peer whose log is gone is told so, and takes the tree
-    /// by itself (resync.rs).  The answer comes when it has all up to where the log
-    /// begins, which is what the snapshot is of (state_machine.rs).
+    /// Sends no snapshot, but tells the follower that the entries it lacks are purged; it then
+    /// fetches a snapshot itself (repair/resync.rs).  openraft's snapshot stands for the start of
+    /// the log (store/state_machine.rs), so this succeeds once the follower has reached that index.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
@@ -512,7 +514,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let begins = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        // One that has an old copy had applied it, and lacks it.
+        // A rolled-back follower lacks entries that it has reported as applied.
         let last = self
             .leases
             .peers

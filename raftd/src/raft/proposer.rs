@@ -12,12 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The stream of proposals of this node's session.  raftd only.
+//! Sends the proposals of this node's session to the leader, exactly once and in order.
 //!
-//! Whoever wants the tree changed queues an operation here.  It gets the next
-//! seq, and one task sends the queue, in order, to whoever leads.  The result
-//! comes from this node's own apply, never from the leader: an error on the
-//! way to the leader says nothing about what the log has.
+//! Each queued operation gets the next sequence number (seq), and one task sends the queue to the
+//! current leader.  The result always comes from this node's own apply, never from the leader: a
+//! failure to send says nothing about what the log contains.
 //!
 //! ```text
 //!   propose() --> pending --(one task, in order)--> leader's log
@@ -25,18 +24,18 @@
 //!                    +---- applied() <--- own apply <----+
 //! ```
 //!
-//! An issued seq is never dropped.  When the leader changes, a connection
-//! breaks or a gap is found, everything pending goes again with the seqs it
-//! has; the state machine carries out the first of each.  What outlives its
-//! deadline is sent again, if at all, as a Nop of the same seq, so that it
-//! does not happen long after its caller was told otherwise.
+//! An issued seq is never dropped.  When the leader changes, a connection breaks or a gap is found,
+//! all pending operations are resent with their seqs, and the state machine executes only the first
+//! copy of each.  An operation past its deadline becomes a Nop with the same seq, so that a resend
+//! cannot execute it long after its caller got an error.
 //!
-//! Time alone causes no resend, since a slow link looks the same as a loss.  When
-//! results stop coming, a Nop is queued as a probe: if the leader has dropped
-//! anything before it, its verdict is a gap.
+//! Time alone causes no resend, since a slow link looks the same as a loss.  When results stop
+//! coming, a Nop is queued as a probe: if the leader has dropped anything before it, its verdict is
+//! a gap.
 //!
-//! What was answered ahead (ahead.rs) has no deadline.  What was refused because another
-//! node holds what it needs waits here, and so does all that is behind it.
+//! Speculative operations (proposer/speculative.rs) have no deadline.  An operation that the state
+//! machine has refused because of another node's delegation waits here until that delegation ends,
+//! and so do all operations behind it.
 
 mod speculative;
 mod window;
@@ -66,35 +65,34 @@ use tokio::task::unconstrained;
 use window::{concat, Pending, Stall, Window};
 pub use window::{Attachment, Done, Room};
 
-/// Payload bytes of a node between the request and its apply.  Whatever else
-/// is proposed waits behind them in the log, so this is what a stream of writes
-/// costs everybody else: as little as keeps disks and links busy.
+/// Limit on this node's payload bytes between request and apply.  Every other proposal waits behind
+/// them in the log, so this is just enough to keep disks and links busy.
 const WINDOW_BYTES: usize = 8 << 20;
-/// Those of small payloads, which do not wait for room beside large ones.
+/// A separate limit for payloads of at most SMALL bytes, so that they do not wait for large ones.
 const SMALL_BYTES: usize = 2 << 20;
 const SMALL: usize = 16 << 10;
-/// Operations of a node between the request and their apply.
+/// Limit on this node's operations between request and apply.
 const WINDOW_OPS: usize = 4096;
-/// What nobody waits for waits for company so long, and for so much: one
-/// flush on every node then serves a write and the attributes set after it.
+/// Operations that no caller awaits are held back until one of these limits is reached.  One log
+/// flush then covers, for example, a write and the setattr that follows it.
 const LAZY: Lazy = Lazy {
     time: Duration::from_millis(2),
     ops: 32,
     bytes: 64 << 10,
 };
-/// The same of what was answered ahead.
+/// The limits for holding back speculative operations.
 const LAZY_AHEAD: Lazy = Lazy {
     time: Duration::from_millis(20),
     ops: 256,
     bytes: 256 << 10,
 };
-/// How often deadlines are looked at, and the session is asked for.
+/// How often the sending task checks deadlines when it is idle.
 const TICK: Duration = Duration::from_millis(200);
-/// Before a leader that was lost is tried again.
+/// The pause before a failed send to the leader is retried.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// By when an operation is given up, for whom it is, and whether that one
-/// waits for it.
+/// An operation's deadline, the client that requested it, and whether a caller waits for its
+/// result.  An awaited operation is sent at once; others may wait to form a batch.
 #[derive(Clone, Copy)]
 pub struct How {
     pub deadline: Instant,
@@ -108,7 +106,7 @@ struct Lazy {
     bytes: usize,
 }
 
-/// The way to the leader: in which term, and who.
+/// Where proposals are sent: the leader and its term.
 enum Route {
     None,
     Local {
@@ -118,7 +116,7 @@ enum Route {
         term: u64,
         to: NodeId,
         link: Arc<Link>,
-        /// Of the link, before anything was sent.
+        /// `Link::losses` before anything was sent on this route.
         losses: u64,
     },
 }
@@ -130,6 +128,7 @@ impl Route {
     }
 }
 
+/// The queue of this node's proposals.
 pub struct Proposer {
     raft: Raft,
     leases: Arc<Leases>,
@@ -138,23 +137,24 @@ pub struct Proposer {
     window: Mutex<Window>,
     wake: Notify,
     ops: Arc<Semaphore>,
-    /// In units of 1 KiB.
+    /// Counts in KiB, as does `small_bytes`.
     bytes: Arc<Semaphore>,
     small_bytes: Arc<Semaphore>,
-    /// Up to which seq all are resolved, and by which entry.
+    /// The last resolved seq, and the index of the log entry that resolved it.
     resolved: watch::Sender<(u64, u64)>,
-    /// Operations are answered ahead, of which this is the number of the last.
+    /// The order lock.  Its value is the number of the last speculative operation.
     order: Mutex<u64>,
     ahead: AtomicBool,
 }
 
-/// Kibibytes, rounded up, as the semaphore counts.
+/// Converts bytes to the unit of the semaphores, rounding up.
 fn kib(bytes: usize) -> u32 {
     bytes.div_ceil(1024) as u32
 }
 
 impl Proposer {
-    /// `nonce` tells this run of raftd from all others of the node.
+    /// `nonce` distinguishes this run of raftd from the node's other runs; `lease` is the length of
+    /// the session's lock lease.
     pub fn new(raft: Raft, leases: Arc<Leases>, nonce: u64, lease: Duration) -> Arc<Proposer> {
         Arc::new(Proposer {
             raft,
@@ -172,6 +172,7 @@ impl Proposer {
         })
     }
 
+    /// This node's session; None until the log has opened it.
     pub fn session(&self) -> Option<SessionId> {
         self.window.lock().session
     }
@@ -183,7 +184,8 @@ impl Proposer {
         }
     }
 
-    /// Waits for room in the window; back-pressure is this wait.
+    /// Waits for a place in the window for one operation with a payload of `bytes`.  This wait is
+    /// the back-pressure on writers.
     pub async fn room(&self, bytes: usize) -> Room {
         let ops = self.ops.clone().acquire_owned().await;
         let bytes = match bytes {
@@ -199,7 +201,7 @@ impl Proposer {
         }
     }
 
-    /// The same, if there is room at once.
+    /// Like `acquire`, but returns None if the window is full.
     pub fn try_room(&self, bytes: usize) -> Option<Room> {
         let ops = self.ops.clone().try_acquire_owned().ok()?;
         let bytes = match bytes {
@@ -212,7 +214,7 @@ impl Proposer {
         })
     }
 
-    /// Queues an operation behind all queued before.
+    /// Appends an operation to the queue.  `done` is called with its result.
     pub fn propose(&self, op: Op, bytes: Bytes, how: How, room: Room, done: Done) {
         self.propose_checked(op, bytes, how, room, done, |_| Ok(()));
     }
@@ -267,7 +269,7 @@ impl Proposer {
             let until = Instant::now() + lazy.time;
             if window.lazy.is_none_or(|other| other > until) {
                 window.lazy = Some(until);
-                // It looks after the delay.
+                // Wake the task so that it sets its timer.
                 self.wake.notify_one();
             }
             return;
@@ -275,7 +277,8 @@ impl Proposer {
         self.send_now(&mut window);
     }
 
-    /// Waits until all that is queued now is applied here, and answers by which entry.
+    /// Sends all queued operations, waits until this node has applied them, and returns the index
+    /// of the last one's log entry.
     pub async fn flushed(&self, deadline: Instant) -> Result<u64, FsError> {
         let last = self.window.lock().last();
         self.hurry();
@@ -289,8 +292,8 @@ impl Proposer {
         }
     }
 
-    /// So many bytes that this node has proposed from that operation on, as long as that
-    /// is not resolved.
+    /// Returns the payload of an entry that this node has proposed: those of the pending operations
+    /// from `origin` on, joined until they reach `len` bytes.  None if they are no longer pending.
     pub fn kept(&self, origin: Origin, len: u32) -> Option<Payload> {
         let window = self.window.lock();
         let own = window.session == Some(origin.session);
@@ -311,20 +314,19 @@ impl Proposer {
         self.window.lock().pending.len()
     }
 
-    /// Waits until no more than so many are queued.
+    /// Waits until at most `most` operations are pending.
     pub async fn has_room(&self, most: usize) {
         let mut resolved = self.resolved.subscribe();
         while self.queued() > most && resolved.changed().await.is_ok() {}
     }
 
-    /// Those have let go for whom an operation was refused.
+    /// Resumes sending, after the delegations that blocked the first pending operation have ended.
     pub fn go_on(&self) {
         self.window.lock().held = false;
         self.wake.notify_one();
     }
 
-    /// Proposes what nobody else has asked for, and waits until this node has
-    /// applied it.
+    /// Proposes an operation without payload or client, and waits until this node has applied it.
     pub async fn carry_out(&self, op: Op, limit: Duration) -> Outcome {
         let room = self.room(0).await;
         let how = How {
@@ -340,7 +342,7 @@ impl Proposer {
         rx.await.unwrap_or(Err(FsError::Io))
     }
 
-    /// Somebody waits for what was queued.
+    /// Sends the operations that are being held back for batching, because a caller now waits.
     pub fn hurry(&self) {
         let mut window = self.window.lock();
         if window.lazy.is_some() {
@@ -348,10 +350,11 @@ impl Proposer {
         }
     }
 
-    /// On the leader what is not sent goes to openraft without a switch to the
-    /// task, unless that is in the middle of a batch.  The lock keeps the
-    /// order; if this node leads no longer, the task will see that, and rewind.
-    /// The metadata is read under that lock: who has a view of it must not propose.
+    /// Ends the batching delay.  On the leader this submits the unsent operations directly, which
+    /// saves a task switch, unless the task is in the middle of a batch.  The window lock keeps the
+    /// order.  If this node is no longer the leader, the task notices and resends.
+    ///
+    /// This reads metadata under the window lock, so never propose while holding a metadata view.
     fn send_now(&self, window: &mut Window) {
         window.lazy = None;
         let (batch, last) = match window.local && !window.sending {
@@ -371,11 +374,12 @@ impl Proposer {
         }
     }
 
-    /// The fused of this node that asked for the entry and waits for it.
+    /// The client that requested the applied entry, if it is on this node and still awaits the
+    /// result.
     pub fn source(&self, applied: &Applied) -> Option<Attachment> {
         let origin = applied.origin?;
         let window = self.window.lock();
-        // Some of a run may have been carried out before.
+        // The first operations of a batch may have been resolved by an earlier entry.
         let seqs = origin.seq..origin.seq + applied.verdicts.len() as u64;
         if window.session != Some(origin.session) || !seqs.contains(&window.first) {
             return None;
@@ -384,7 +388,8 @@ impl Proposer {
         pending.done.as_ref().and(pending.from)
     }
 
-    /// What the state machine did with an entry; called in log order.
+    /// Resolves the pending operations that an applied entry contains, and calls their callbacks.
+    /// Called for every entry, in log order.
     pub fn applied(&self, applied: &Applied) {
         if applied.opened == Some((self.leases.peers.me.node, self.nonce)) {
             self.opened(SessionId(applied.index));
@@ -426,7 +431,7 @@ impl Proposer {
         }
     }
 
-    /// The task that sends; runs for ever.
+    /// The task that sends pending operations to the leader, until openraft stops.
     pub async fn run(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         let mut route = Route::None;
@@ -457,7 +462,7 @@ impl Proposer {
             tokio::select! {
                 _ = self.wake.notified() => {}
                 changed = metrics.changed() => if changed.is_err() {
-                    // openraft has stopped, and so does raftd.
+                    // openraft has stopped, so raftd is exiting.
                     return;
                 },
                 () = loses(&route) => {
@@ -469,7 +474,7 @@ impl Proposer {
         }
     }
 
-    /// Until the task must look again.
+    /// Sleeps until the batching delay ends or, if there is none, until the next tick.
     async fn pause(&self) {
         let lazy = self.window.lock().lazy;
         match lazy {
@@ -478,7 +483,7 @@ impl Proposer {
         }
     }
 
-    /// Gives up what has outlived its deadline; its seq stays.
+    /// Fails the operations that are past their deadline.  Each becomes a Nop and keeps its seq.
     fn expire(&self) {
         let now = Instant::now();
         let mut expired = Vec::new();
@@ -495,8 +500,8 @@ impl Proposer {
         }
     }
 
-    /// Keeps to the leader of the term, or goes over to a new one, who is
-    /// then sent everything.
+    /// Returns the route to `leader`.  If the leader or the term has changed, or the old route may
+    /// have lost a proposal, rewinds the window so that everything pending is resent.
     fn follow(&self, route: Route, leader: Option<NodeId>, now: u64) -> Route {
         let me = self.leases.peers.me.node;
         match (leader, route) {
@@ -532,7 +537,8 @@ impl Proposer {
         }
     }
 
-    /// Sends one batch; true if there may be more.
+    /// Sends one batch or, while there is no session, the request for one; `session_asked` is the
+    /// time of the last such request.  Returns true if there may be more to send at once.
     async fn send(&self, route: &mut Route, asked: &mut Option<Instant>) -> io::Result<bool> {
         if matches!(route, Route::None) {
             return Ok(false);
@@ -598,7 +604,7 @@ impl Proposer {
     }
 }
 
-/// Waits until the leader says that it is not, or the connection ends.
+/// Waits until a remote leader replies NotLeader, or the connection to it is lost.
 async fn loses(route: &Route) {
     match route {
         Route::Remote { link, losses, .. } => link.loses(*losses).await,
@@ -606,7 +612,7 @@ async fn loses(route: &Route) {
     }
 }
 
-/// While it lives, the task has a batch in its hands.
+/// Clears `Window::sending` when it is dropped.
 struct Sending<'a>(&'a Proposer);
 
 impl Drop for Sending<'_> {

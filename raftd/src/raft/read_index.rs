@@ -12,15 +12,17 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The read barrier: a point in the log such that whoever has applied it sees
-//! all that any node was told is done.  raftd only.
+//! Linearizable reads by Raft's ReadIndex protocol.  A read barrier obtains a read index from the
+//! leader and waits until this node has applied it.  The node then sees every operation that any
+//! node had acknowledged after its commit.
 //!
-//! The leader knows the point while its lease holds: a node answers its callers
-//! by what it has applied, and of that the leader has told it before.  So it is
-//! enough to remember the highest index that the leader has applied itself, or
-//! told any peer to be committed.  A follower asks the leader, with one question
-//! in flight that serves all who came before it was sent; or nobody, while it has a
-//! lease (readers.rs).
+//! A node acknowledges an entry only after applying it, and so only after the leader has told it
+//! that the entry is committed.  The read index is therefore the highest index that the leader has
+//! applied itself or reported as committed.  The leader answers at once while its lease holds, and
+//! otherwise after a round of heartbeats.
+//!
+//! A follower has one request in flight, which serves all callers that arrived before it was sent.
+//! It needs none while it holds a read lease (read_lease.rs).
 
 use super::config::{Raft, LEASE};
 use super::leader_lease::{suspended, Leases};
@@ -37,14 +39,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// For a question to the leader, who may have to ask the others first.
+/// Time limit for a ReadIndex request, which may include a round of heartbeats.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// For their answers.
+/// Time limit for that round of heartbeats.
 const PROOF_TIMEOUT: Duration = Duration::from_millis(500);
-/// Before a question that failed is asked again.
+/// The pause before a failed request is repeated.
 const RETRY: Duration = Duration::from_millis(50);
-/// So long before its end a lease is not trusted any more: clocks need not run
-/// at the same speed.
+/// The leader stops trusting its lease this long before its end, to allow for clock drift.
 const LEASE_SLACK: Duration = Duration::from_millis(100);
 
 type Waiter = oneshot::Sender<u64>;
@@ -53,13 +54,13 @@ type Waiter = oneshot::Sender<u64>;
 pub struct Barrier {
     raft: Raft,
     leases: Arc<Leases>,
-    /// Highest index applied on this node.
+    /// The highest index applied on this node.
     applied: watch::Receiver<u64>,
     questions: mpsc::UnboundedSender<Waiter>,
 }
 
 impl Barrier {
-    /// Starts the task that asks.
+    /// Starts the task that sends the ReadIndex requests.
     pub fn start(raft: Raft, leases: Arc<Leases>, applied: watch::Receiver<u64>) -> Barrier {
         let (questions, waiters) = mpsc::unbounded_channel();
         spawn(ask(raft.clone(), leases.clone(), waiters));
@@ -79,7 +80,7 @@ impl Barrier {
         self.leader() == Some(self.leases.peers.me.node)
     }
 
-    /// The same as `wait`, without a question while this node has a lease for these.
+    /// A read barrier for the inodes in `scope`.  Needs no request if a read lease covers them.
     pub async fn pass(&self, scope: &InodeSet, deadline: Instant) -> Result<(), FsError> {
         match self.leases.reading.look(scope) {
             Some(index) => self.applied(index, deadline).await,
@@ -87,13 +88,13 @@ impl Barrier {
         }
     }
 
-    /// Waits until this node has applied all that was acknowledged anywhere
+    /// A read barrier: waits until this node has applied every entry that was acknowledged anywhere
     /// before the call.
     pub async fn wait(&self, deadline: Instant) -> Result<(), FsError> {
         self.applied(self.index(deadline).await?, deadline).await
     }
 
-    /// The leader's read index: `wait` without waiting for apply.
+    /// Obtains a read index, without waiting until it is applied.
     pub async fn index(&self, deadline: Instant) -> Result<u64, FsError> {
         let index = match self.raft.is_leader() {
             true => read_index(&self.raft, &self.leases).await,
@@ -121,6 +122,7 @@ impl Barrier {
         }
     }
 
+    /// Has the request task obtain a read index.  Fails with NoQuorum at the deadline.
     async fn ask(&self, deadline: Instant) -> Result<u64, FsError> {
         let (tx, rx) = oneshot::channel();
         if self.questions.send(tx).is_err() {
@@ -134,7 +136,8 @@ impl Barrier {
     }
 }
 
-/// The task: one question in flight for all who wait.
+/// The task that collects all waiting callers, and repeats one request for them until it succeeds
+/// or they have all timed out.
 async fn ask(raft: Raft, leases: Arc<Leases>, mut waiters: mpsc::UnboundedReceiver<Waiter>) {
     while let Some(first) = waiters.recv().await {
         let mut all = vec![first];
@@ -154,13 +157,14 @@ async fn ask(raft: Raft, leases: Arc<Leases>, mut waiters: mpsc::UnboundedReceiv
             sleep(RETRY).await;
         };
         for waiter in all {
-            // A waiter without an index has gone already.
+            // There is no index only if all waiters have gone.
             index.map(|index| waiter.send(index));
         }
     }
 }
 
-/// Asks whoever leads; None when nobody can tell now.
+/// Asks the current leader, which may be this node, for a read index; a read-heavy follower also
+/// asks for a read lease.  None if no leader can answer now.
 async fn question(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     let leader = raft.server_metrics().borrow_watched().current_leader;
     let Some(leader) = leader else {
@@ -187,14 +191,15 @@ async fn question(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     }
 }
 
-/// On the leader: to a question, perhaps with a lease for who looks much.
+/// The leader's reply to a ReadIndex request.  It includes a read lease if `reader` names a
+/// follower that wants one, and one can be granted.
 pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> PeerMsg {
     let index = read_index(raft, leases).await;
     let reader = reader.filter(|_| index.is_some());
     let lease = reader.and_then(|node| lease(raft, leases, node));
     match lease {
         Some((id, except)) => {
-            // More may be done since then.
+            // Read the index again: the lease must cover what was acknowledged before its grant.
             let index = leases.answered();
             PeerMsg::ReadLease { index, id, except }
         }
@@ -202,8 +207,10 @@ pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> Pee
     }
 }
 
+/// Grants `node` a read lease if that is safe and cheap.  Returns its ID and the inodes it
+/// excludes.
 fn lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, InodeSet)> {
-    // Nobody else is elected before its end.
+    // The read lease must end before the leader lease does.
     let is_safe = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK - read_lease::LENGTH;
     let is_safe = !suspended() && led_at(raft, leases).is_some_and(is_safe);
     let (term, log) = {
@@ -213,7 +220,7 @@ fn lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, InodeSe
         let logged = m.last_log_index.unwrap_or(0);
         (m.current_term, Progress { logged, applied })
     };
-    // Or who writes would wait for it.
+    // Writers would wait too long for the revocation of a distant follower's lease.
     let is_near = |way: Duration| way < read_lease::NEAR;
     let view = leases.peers.view(node).filter(|view| view.up);
     let is_near = view.and_then(|view| view.round_trip).is_some_and(is_near);
@@ -225,8 +232,8 @@ fn lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, InodeSe
     })?
 }
 
-/// On the leader: up to where a read that comes now must wait; None when it
-/// does not lead, or cannot prove that it does.
+/// On the leader, the index that a read which starts now has to wait for.  None if this node is not
+/// the leader, or cannot confirm that it is.
 pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     let asked = Instant::now();
     let is_leased = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK;
@@ -237,14 +244,14 @@ pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     }
     let (mut followed, mut metrics) = (leases.watch_followed(), raft.server_metrics());
     raft.trigger().heartbeat().await.ok()?;
-    // Who answers what was sent after the question has elected nobody else
-    // before it.
+    // A majority that acknowledges a request sent after `asked` had elected no other leader by
+    // then.
     let proof = async {
         while raft.is_leader() {
             if led_at(raft, leases).is_some_and(|at| at >= asked) {
                 return Some(leases.answered());
             }
-            // Another one may have taken over, and can tell sooner.
+            // Also wake on a change of leader, so that the caller can ask the new one.
             tokio::select! {
                 heard = followed.changed() => heard.ok()?,
                 changed = metrics.changed() => changed.ok()?,
@@ -255,8 +262,8 @@ pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     timeout(PROOF_TIMEOUT, proof).await.ok().flatten()
 }
 
-/// When this node is known to have led; None before it has applied all that was
-/// committed when it began to.
+/// The last time at which a quorum confirmed this node as the leader.  None until it has applied an
+/// entry of its own term, and with it everything that earlier leaders committed.
 fn led_at(raft: &Raft, leases: &Leases) -> Option<Instant> {
     let m = raft.metrics();
     let m = m.borrow_watched();

@@ -12,20 +12,20 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Leases to read.  A node that looks much need not ask the leader each time whether it has
-//! seen all (barrier.rs), but for the inodes that are being changed.  raftd only.
+//! Follower read leases.  A read-heavy follower that holds one needs no ReadIndex request
+//! (read_index.rs), except for the inodes that are being written (write_set.rs).
 //!
 //! ```text
-//!  node    ReadMuch ------------> leader
-//!          <------ ReadLease ---            for all inodes except these (readers/busy.rs)
-//!             ...
-//!          <-- EndReadLease -----           before anything is logged that changes another
-//!          ReadLeaseEnded ------>           then it is
+//! follower                        leader
+//!    --- ReadIndexWithLease --->
+//!    <-- ReadLease -------------    covers all inodes except the write set
+//!    <-- RevokeReadLease -------    before a change to a covered inode is logged
+//!    --- ReadLeaseRevoked ----->    now it can be logged
 //! ```
 //!
-//! A lease is over before another leader can have been elected: who has elected this one
-//! votes for nobody else for raft::LEASE after he has heard of it, and it counts from the
-//! question.  One that hands over ends them all before.
+//! A read lease counts from when the follower sent its request, and ends before the leader lease
+//! does, so no other leader can be elected during it.  A leader revokes all read leases before it
+//! transfers leadership.
 
 pub use super::write_set::{Busy, Progress};
 use crate::env::clock::{boottime, sleep_until, timeout_at, Instant};
@@ -41,31 +41,31 @@ use futures_util::future::join_all;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// From when it was asked for.
+/// The length of a lease, from when the follower sent its request.
 pub const LENGTH: Duration = Duration::from_millis(200);
-/// The leader counts with more: clocks need not run at the same speed.
+/// The leader assumes that a lease lasts this much longer, to allow for clock drift.
 const SLACK: Duration = Duration::from_millis(50);
-/// Who looks so often within a second looks much.
+/// A node with this many reads in a second is read-heavy.
 const MUCH: u32 = 16;
-/// No farther away is who has one.
+/// Only a follower with a shorter round-trip time gets a lease.
 pub const NEAR: Duration = Duration::from_millis(20);
-/// All members must know this version.
+/// The cluster version from which read leases are used.
 pub const SINCE: u16 = 14;
 
-/// Of the leader: who may read without asking.
+/// The read leases that this node has granted as the leader.
 #[derive(Default)]
 pub struct Readers {
     table: Mutex<Table>,
-    /// Held by who ends their leases.
+    /// Held for the duration of a revocation.
     ending: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 struct Table {
-    /// A node may go by an older one as long as the next has not reached it.
+    /// A follower can have several: it uses an older lease until the newer one arrives.
     leases: Vec<Given>,
     last: u64,
-    /// When somebody last had to wait for the end of one.
+    /// When a proposal last had to wait for a revocation.
     ended: Option<Instant>,
     busy: Busy,
 }
@@ -79,8 +79,8 @@ struct Given {
 }
 
 impl Readers {
-    /// A lease for that node from this one, which leads in that term, and the inodes for
-    /// which it is not; None if anything may change soon.
+    /// Grants `node` a lease, and returns its ID and the inodes that it excludes.  None if any
+    /// inode may change soon, or a lease had to be revoked a moment ago.
     pub fn lease(
         &self,
         meta: &Meta,
@@ -91,7 +91,7 @@ impl Readers {
         let now = Instant::now();
         let mut table = self.table.lock();
         let except = table.busy.scope(&meta.read(), log, now);
-        // Who changes one old file after the other shall not wait for each.
+        // A writer that changes one existing file after another must not wait for each.
         if except.is_all() || table.ended.is_some_and(|at| at.elapsed() < LENGTH) {
             return None;
         }
@@ -113,18 +113,18 @@ impl Readers {
         Some((id, except))
     }
 
-    /// What this node has applied, in the order of the log.
+    /// Adds the changes of an applied entry to the write set.  Called in log order.
     pub fn applied(&self, meta: &Meta, changes: &[Change]) {
         self.table.lock().busy.applied(meta, changes);
     }
 
-    /// Waits until nobody reads anything without asking any more.
+    /// Revokes all leases, and waits until their holders have confirmed that or they have expired.
     pub async fn end(&self, peers: &Peers) {
         self.end_for(peers, &[&Op::AcquireGlobal]).await;
     }
 
-    /// Waits until nobody reads without asking what these may change.  From the call on
-    /// nobody is allowed to.
+    /// Revokes the leases on inodes that `ops` may change, and waits until their holders have
+    /// confirmed that or they have expired.  Leases granted from now on exclude those inodes.
     pub async fn end_for(&self, peers: &Peers, ops: &[&Op]) {
         let meta = peers.me.store.meta();
         if self.in_the_way(meta, ops).is_empty() {
@@ -145,7 +145,8 @@ impl Readers {
         }
     }
 
-    /// They are to be logged.
+    /// Adds the inodes that `ops` may change to the write set, and returns the leases that cover
+    /// any.
     fn in_the_way(&self, meta: &Meta, ops: &[&Op]) -> Vec<Given> {
         let now = Instant::now();
         let mut table = self.table.lock();
@@ -166,18 +167,18 @@ impl Given {
             let link = peers.control(self.node).ok()?;
             link.call(PeerMsg::EndReadLease(self.id), LENGTH).await.ok()
         };
-        // Who does not answer has it for that long.
+        // Without a confirmation, wait until the lease has expired.
         if !matches!(timeout_at(self.until, told).await, Ok(Some(_))) {
             sleep_until(self.until).await;
         }
     }
 }
 
-/// Of any node: the lease that it has.
+/// The read lease that this node holds as a follower.
 #[derive(Default)]
 pub struct Reading {
     lease: Mutex<Lease>,
-    /// Looks that have asked nobody.
+    /// The number of reads that a lease has spared a ReadIndex request.
     pub unasked: AtomicU64,
 }
 
@@ -186,18 +187,19 @@ struct Lease {
     id: LeaseId,
     index: u64,
     except: InodeSet,
-    /// By the clock that goes on while the machine is suspended.
+    /// The end of the lease on the boot clock, which keeps running during a suspend.
     until: Duration,
-    /// Those up to this one have ended.
+    /// All leases up to this ID are revoked, even if their grant is yet to arrive.
     ended: LeaseId,
-    /// In this second, and whether there were many in the last one.
+    /// The reads in the second that began at `since`.
     looks: u32,
     since: Duration,
     many: bool,
 }
 
 impl Reading {
-    /// This node looks at these: up to where it must have applied the log, if it knows that.
+    /// Counts a read of the inodes in `scope`.  If the lease covers them, returns the index that
+    /// must be applied first.
     pub fn look(&self, scope: &InodeSet) -> Option<u64> {
         let now = boottime().ok()?;
         let mut lease = self.lease.lock();
@@ -214,12 +216,13 @@ impl Reading {
         is_leased.then_some(lease.index)
     }
 
+    /// Whether this node has read often enough, in this second or the last, to ask for a lease.
     pub fn looks_much(&self) -> bool {
         let lease = self.lease.lock();
         lease.many || lease.looks >= MUCH
     }
 
-    /// It has asked for it at that time.
+    /// Takes a lease that was requested at boot time `asked`, unless it is already revoked.
     pub fn leased(&self, id: LeaseId, index: u64, except: InodeSet, asked: Duration) {
         let mut lease = self.lease.lock();
         if id > lease.ended {
@@ -228,6 +231,7 @@ impl Reading {
         }
     }
 
+    /// Revokes the lease `id` and all earlier ones.
     pub fn end(&self, id: LeaseId) {
         let mut lease = self.lease.lock();
         lease.ended = lease.ended.max(id);
@@ -252,7 +256,7 @@ mod tests {
         reading.leased(id(1, 1), 7, busy.clone(), now());
         assert_eq!(reading.look(&read), Some(7));
         assert_eq!(reading.look(&busy), None);
-        // Its answer was slower than its end.
+        // The revocation overtakes the grant.
         reading.end(id(1, 2));
         reading.leased(id(1, 2), 8, busy.clone(), now());
         assert_eq!(reading.look(&read), None);

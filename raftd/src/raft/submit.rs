@@ -23,7 +23,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::async_runtime::Instant as _;
 use std::time::Duration;
 
-/// What the leader's own log may have in memory, of all nodes.
+/// Proposals wait while the leader's log has more than this in memory, waiting to be flushed.
 const QUEUE_BYTES: usize = 64 << 20;
 /// A leader whose lease has expired holds proposals this long for its renewal.  To
 /// refuse them would make the proposer resend those that are already logged.
@@ -31,9 +31,9 @@ const LEASE_GRACE: Duration = Duration::from_secs(2);
 /// Interval at which a waiting batch checks the lease and the log's queue again.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// The leader's part: stamps proposals with its clock and logs them in their
-/// order.  False if this node does not lead; what was logged before that was
-/// noticed does no harm, since it will be sent again under the same seqs.
+/// On the leader, revokes the read leases that conflict with a batch, stamps each proposal with the
+/// time, and appends them to the log in order.  Returns false if this node is not the leader.  A
+/// part of the batch may be logged even then; that is harmless, as resends keep their seqs.
 pub async fn submit(raft: &Raft, leases: &Leases, batch: Vec<Proposal>) -> bool {
     let peers = &leases.peers;
     let log = peers.me.store.log();
@@ -45,13 +45,13 @@ pub async fn submit(raft: &Raft, leases: &Leases, batch: Vec<Proposal>) -> bool 
         if log.queued_bytes() <= QUEUE_BYTES {
             break;
         }
-        // The others may go on without this node's disk, see health.rs.
+        // A leader whose disk stays slow transfers leadership (cluster/health.rs).
         let _ = timeout(RETRY, flushed.changed()).await;
     }
     if batch.iter().any(|p| p.op.is_visible()) {
         let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
         leases.readers.end_for(peers, &ops).await;
-        // That may have taken a while.
+        // The leader lease may have expired during the revocation.
         if !may_write(raft) {
             return false;
         }
@@ -70,9 +70,8 @@ pub async fn submit(raft: &Raft, leases: &Leases, batch: Vec<Proposal>) -> bool 
     true
 }
 
-/// Whether openraft would take a proposal.  It drops one that it does not
-/// take, and tells nobody: a leader whose lease has run out, as that of a new
-/// one before its first answer has, takes none.
+/// Whether openraft would accept a proposal now.  It silently drops proposals while the leader has
+/// no valid lease, as a new leader has none before its first acknowledgements.
 pub(super) fn may_write(raft: &Raft) -> bool {
     lease_age(raft).is_some_and(|age| age < LEASE)
 }

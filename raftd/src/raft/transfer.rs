@@ -12,13 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Leadership that goes to another node without an election that somebody waits
-//! for: at a clean stop, when the leader is sick (health.rs), when an administrator
-//! wants it (dfsctl transfer), on any node.  raftd only.
+//! Leadership transfer, which spares the cluster an election timeout.  It is used at a clean stop,
+//! when the leader is unhealthy (cluster/health.rs), and by `dfsctl transfer`.
 //!
-//! From the moment on in which it hands over a leader logs nothing more and sends no
-//! heartbeats, whatever comes of it.  If the other one does not take over at once,
-//! somebody is elected a second later, and health.rs sees to it that it tries again.
+//! Once a transfer has begun, the leader appends no entries and sends no heartbeats, even if the
+//! transfer fails.  In that case an election follows about a second later, and cluster/health.rs
+//! retries the transfer if this node is still the leader.
 
 use super::config::Raft;
 use super::Consensus;
@@ -30,24 +29,24 @@ use common::fs::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::time::Duration;
 
-/// For another one to take over.
+/// How long the leader waits for the target to take over.
 const HANDOVER: Duration = Duration::from_secs(2);
-/// For a node that is wanted to have what was committed, while others write.
+/// How long the leader waits for a named target to receive all committed entries.
 const CATCH_UP: Duration = Duration::from_secs(1);
-/// An administrator waits no longer.
+/// Time limit for `dfsctl transfer`.
 const TRANSFER: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum To {
-    /// Rather to one that is well.
+    /// Any voter, preferably a healthy one.
     Anybody,
-    /// Only to one that is well, if this node is: to this one, if it is said which.
+    /// The named voter, or else any.  It must be healthy, unless this node is unhealthy too.
     Well(Option<NodeId>),
 }
 
-/// From this node, if it leads.  One at a time: two who were told to take over would
-/// depose each other.  Answers whether one was told.
+/// If this node is the leader, transfers leadership.  Returns whether a transfer was begun.
+/// Transfers run one at a time, since two targets would depose each other.
 pub async fn hand_over(consensus: &Consensus, to: To) -> bool {
     let (raft, peers, leases) = (&consensus.raft, &consensus.peers, &consensus.leases);
     let _alone = leases.handing_over.lock().await;
@@ -64,7 +63,7 @@ pub async fn hand_over(consensus: &Consensus, to: To) -> bool {
             None => return false,
         }
     };
-    // The other one need not wait until this lease is over.
+    // The target will not wait for the end of this node's leases, so end them first.
     leases.hand_over(raft.metrics().borrow_watched().current_term);
     leases.readers.end(peers).await;
     if raft.trigger().transfer_leader(fit).await.is_err() {
@@ -76,8 +75,8 @@ pub async fn hand_over(consensus: &Consensus, to: To) -> bool {
     true
 }
 
-/// Nobody else can be elected than who has all that is committed.  What comes
-/// meanwhile it gets before it stands for election.
+/// Chooses a live voter that matches `to` and has all entries up to `committed`; it receives later
+/// ones before it stands for election.  Prefers a healthy voter, then the longest log.
 fn fit(raft: &Raft, peers: &Peers, to: To, committed: Option<LogId>) -> Option<NodeId> {
     let m = raft.metrics().borrow_watched().clone();
     let is_voter = |id: NodeId| m.membership_config.voter_ids().any(|voter| voter == id);
@@ -98,13 +97,13 @@ fn fit(raft: &Raft, peers: &Peers, to: To, committed: Option<LogId>) -> Option<N
     matched.filter_map(fit).max().map(|(_, _, id)| id)
 }
 
-/// Has another node lead, or that one, wherever the leader is.  Answers whether it
-/// does.
+/// On any node: has the leader transfer leadership to `to`, or to any other node, and retries until
+/// that has happened.  Returns whether it has.
 pub async fn transfer(consensus: &Consensus, to: Option<NodeId>) -> bool {
     let (raft, peers) = (&consensus.raft, &consensus.peers);
     let until = Instant::now() + TRANSFER;
     let mut first = None;
-    // Who is cut off may believe in one that leads no more.
+    // The barrier confirms the leader; a partitioned node may still name an old one.
     while consensus.barrier.wait(until).await.is_ok() {
         let leader = raft.metrics().borrow_watched().current_leader;
         let was = *first.get_or_insert(leader);
@@ -124,7 +123,7 @@ pub async fn transfer(consensus: &Consensus, to: Option<NodeId>) -> bool {
     false
 }
 
-/// That it is done is seen here.
+/// Asks a remote leader for a transfer.  The caller observes the outcome itself.
 async fn ask(peers: &Peers, leader: NodeId, to: Option<NodeId>) {
     if let Ok(link) = peers.control(leader) {
         let _ = link.call(PeerMsg::HandOver(to), CATCH_UP + HANDOVER).await;

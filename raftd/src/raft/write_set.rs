@@ -12,17 +12,17 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The inodes for which the leader gives no lease: all that entries may change which it has
-//! logged and not applied, all that somebody holds, and what has changed a moment ago and
-//! may again.  raftd only.
+//! The write set: the inodes that the leader excludes from read leases.  It contains those that
+//! logged but unapplied entries may change, delegated ones, and recently changed ones, which are
+//! likely to change again.
 //!
-//! They are noted by periods.  One is forgotten when it has been over for CALM, so that all
-//! its entries are in the log, and when that is applied.
+//! Inodes are collected in periods.  A closed period is dropped once CALM has passed since its last
+//! proposal, so that all its entries are in the log, and those entries are applied.
 //!
-//! What an operation will find under a name the leader does not know when it logs it.  But
-//! that is what it sees there, or what an entry on its way puts there, and so is noted
-//! already.  It is noted once more when that entry is applied, in a period which is not
-//! forgotten before the later one is.
+//! When the leader logs an operation on a name, it does not know which inode the name will have at
+//! apply.  But that is either the inode it has now, or one that an earlier unapplied entry puts
+//! there, which is in the set already.  That inode is added again when the earlier entry is
+//! applied, to a period that lasts until the later entry is applied too.
 
 use crate::env::clock::Instant;
 use crate::fs::inode_set::InodeSet;
@@ -31,11 +31,12 @@ use crate::fs::{delegation, inode, revoked, Change};
 use crate::meta::{Meta, MetaError, View};
 use std::time::Duration;
 
+/// By this time after its submission, a proposal is in the log.
 const CALM: Duration = Duration::from_secs(1);
-/// With more than these everything counts as busy.
+/// A set with more ranges than this is replaced by the set of all inodes.
 const RANGES_MAX: usize = 256;
 
-/// The last entry of the leader's log, and the last that it has applied.
+/// The last index of the leader's log, and its applied index.
 #[derive(Clone, Copy)]
 pub struct Progress {
     pub logged: u64,
@@ -43,11 +44,12 @@ pub struct Progress {
 }
 
 pub struct Busy {
-    /// Of this period.  All, which costs nothing to keep, until somebody wants a lease.
+    /// The inodes of the current period.  All inodes, which needs no upkeep, until the first
+    /// request for a lease.
     scope: InodeSet,
-    /// What could be made at its beginning: that is busy as soon as anything is.
+    /// The inode numbers that were unallocated when the period began.  Any write adds them all.
     unborn: InodeSet,
-    /// When something was logged last.
+    /// When the last proposal was submitted.
     logged: Option<Instant>,
     before: Option<Period>,
 }
@@ -55,7 +57,7 @@ pub struct Busy {
 struct Period {
     scope: InodeSet,
     logged: Option<Instant>,
-    /// None of its entries is behind this one.
+    /// An upper bound on the indexes of the period's entries.
     last: u64,
 }
 
@@ -71,7 +73,8 @@ impl Default for Busy {
 }
 
 impl Busy {
-    /// All of them.
+    /// Returns the write set.  Closes the current period if no closed one is left, and drops the
+    /// closed one if its entries are applied.
     pub fn scope(&mut self, v: &View<'_>, log: Progress, now: Instant) -> InodeSet {
         let mut before = self.before.take().unwrap_or_else(|| self.end_period(v));
         if before.logged.is_none_or(|at| at + CALM <= now) {
@@ -85,6 +88,7 @@ impl Busy {
         scope
     }
 
+    /// Starts a new period that contains only the delegated inodes, and returns the old one.
     fn end_period(&mut self, v: &View<'_>) -> Period {
         self.unborn = or_all(delegation::unallocated(v));
         Period {
@@ -94,7 +98,7 @@ impl Busy {
         }
     }
 
-    /// These are to be logged; answers what they may change that nobody holds.
+    /// Adds the inodes that `ops` may change, and returns them.  Called before `ops` are logged.
     pub fn logs(&mut self, meta: &Meta, ops: &[&Op], now: Instant) -> InodeSet {
         self.logged = Some(now);
         if self.scope.is_all() {
@@ -110,7 +114,8 @@ impl Busy {
         changed
     }
 
-    /// An entry has made these.
+    /// Adds the inodes that an applied entry has renamed, linked or delegated.  If it has moved a
+    /// directory, adds all inodes.
     pub fn applied(&mut self, meta: &Meta, changes: &[Change]) {
         let gives = |change: &Change| matches!(change, Change::Entry { .. } | Change::Delegated(_));
         if self.scope.is_all() || !changes.iter().any(gives) {
@@ -146,6 +151,7 @@ fn or_all(scope: Result<InodeSet, MetaError>) -> InodeSet {
     scope.unwrap_or_else(|_| InodeSet::all())
 }
 
+/// The inodes of all delegations.
 fn held(v: &View<'_>) -> Result<InodeSet, MetaError> {
     let mut held = InodeSet::default();
     // The holder of a revoked delegation may still log what it has acknowledged.
@@ -155,7 +161,8 @@ fn held(v: &View<'_>) -> Result<InodeSet, MetaError> {
     Ok(held)
 }
 
-/// Beside what is held, and what it makes; None: nothing at all.
+/// The inodes that `op` may change, apart from delegated and newly created ones.  None if it
+/// changes no others.
 fn may_change(v: &View<'_>, op: &Op) -> Option<InodeSet> {
     match op {
         Op::Batch { .. } | Op::ReleaseDelegation { .. } => None,

@@ -12,27 +12,20 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The leases on which sessions hold their locks, from both ends.  raftd only.
-//! Nothing of it is in the log but, by ExpireLocks, the end of one.
+//! The leader's side of the session leases (lease.rs).  It records when each node last renewed, and
+//! takes away what an unresponsive node holds:
 //!
-//! A node renews its session's lease by the question for the read barrier,
-//! which it asks several times a second anyway: from when it sent one that was
-//! answered, and once it has applied what the answer names, it may count on its
-//! locks for the length of its lease, which its session's record tells every
-//! leader.  The leader takes the locks away when it was not asked for that long
-//! and SLACK.  A new leader, and one that did not run for some time, gives
-//! everybody a full lease first.
+//! ```text
+//! what        when                                          by
+//! locks       no renewal for the session's lease + SLACK    ExpireLocks
+//! delegation  no renewal for WANTED_MAX if another node     ReleaseDelegation
+//!             waits for it, or else for UNWANTED_MAX
+//! open files  the node is presumed dead                     EvictSession (fs/evict.rs)
+//! ```
 //!
-//! From when the leader has decided to take a session's locks away until this
-//! is applied it answers that node nothing: the lease could be renewed by an
-//! answer that does not cover it.
-//!
-//! A write delegation (ahead.rs) rests on a shorter lease of the same kind.  The leader
-//! revokes it when that has expired and another node waits.
-//!
-//! A node that seems to be dead loses more, by Away (fs/away.rs): what it could
-//! hold open keeps its room.  It is answered nothing either until that is applied,
-//! for what it opened before would not count as held.
+//! Renewals are not logged, so a new leader, or one that was stalled, first gives every node a full
+//! lease.  From such a decision until it is applied, the leader answers no ReadIndex request of
+//! that node: the answer would renew a lease without showing the node what it has lost.
 
 use super::lease::now;
 use crate::env::clock::tick;
@@ -54,27 +47,26 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A delegation that another node waits for is revoked after this long without a renewal.
 const HOLD_MAX: Duration = Duration::from_secs(2);
-/// A delegation is revoked by then even if no node waits: it has a share of every quota.
+/// A partial delegation is revoked by then even if no node waits: it has a share of every quota.
 const PART_MAX: Duration = Duration::from_secs(30);
-/// The leader is in no hurry: clocks need not run at the same speed.  A tenth of
-/// the lease, which is more than what clocks are slewed by, but at least this.
+/// To allow for clock drift, the leader waits a tenth longer than the lease, but at least this.
 const SLACK: Duration = Duration::from_secs(1);
-/// How often the leader looks.
+/// How often the leader checks the leases.
 const TICK: Duration = Duration::from_millis(500);
-/// A leader that looked so late has heard nobody for that time, whoever spoke.
+/// After a longer gap between two checks the leader was stalled, and may have missed renewals.
 const STALLED: Duration = Duration::from_secs(3);
-/// What was proposed is applied by then, or it is proposed again.
+/// A decision that is not applied after this long is proposed again.
 const EXPIRE_AGAIN: Duration = Duration::from_secs(5);
-/// A node that answers no ping for so long seems to be dead.
+/// A node that answers no ping for this long is presumed dead.
 const DEAD_AFTER: Duration = Duration::from_secs(9 * 60);
-/// Seconds in place of that, for the tests.
+/// The environment variable with which tests override DEAD_AFTER, in seconds.
 const DEAD_AFTER_ENV: &str = "DFSD_DEAD_AFTER";
-/// So long after an election, or after it was cut off itself, the leader has
-/// heard of all that live.
+/// By this time after an election or a stall, every live node has contacted the leader.
 const SETTLED: Duration = Duration::from_secs(10);
 
-/// When this node as the leader has last heard of whom.
+/// The leader's record of each node's last renewal, and of the expiries in progress.
 #[derive(Default)]
 pub struct Heard {
     table: Mutex<Table>,
@@ -83,21 +75,23 @@ pub struct Heard {
 #[derive(Default)]
 struct Table {
     nodes: HashMap<NodeId, Duration>,
-    /// Whose locks are being taken away, and since when.
+    /// The nodes whose locks are being expired, with the time of the proposal.
     expiring: HashMap<NodeId, Duration>,
-    /// Whose session is being declared away, and since when.
+    /// The sessions that are being evicted, with their node and the time of the proposal.
     leaving: HashMap<SessionId, (NodeId, Duration)>,
-    /// Who is losing what he holds, and since when.
+    /// The sessions whose delegation is being revoked, with their node and the time of the
+    /// proposal.
     losing: HashMap<SessionId, (NodeId, Duration)>,
-    /// When somebody last wanted what a node holds, and did not reach it.
+    /// For each node, when a recall of its delegation was last forwarded by the leader or failed.
     wanted: HashMap<NodeId, Duration>,
-    /// Since when it leads, in which term, and when it last looked.
+    /// This node's term as the leader, and since when it has been checking without a gap.
     leads: Option<(u64, Duration)>,
     looked: Duration,
 }
 
 impl Heard {
-    /// The node asks; whether it may be answered.
+    /// Records a ReadIndex request of `node`.  Returns whether it may be answered, which renews the
+    /// node's leases; it may not while an expiry for that node is in progress.
     pub fn from(&self, node: NodeId) -> bool {
         let mut table = self.table.lock();
         table.nodes.insert(node, now());
@@ -106,31 +100,32 @@ impl Heard {
         !leaves && !loses && !table.expiring.contains_key(&node)
     }
 
-    /// Somebody waits for what that node holds, and does not reach it.
+    /// Records that a node waits for the delegation of `node`, and cannot reach it.
     pub fn is_wanted(&self, node: NodeId) {
         self.table.lock().wanted.insert(node, now());
     }
 
+    /// Ends a revocation in progress, once the end of the session's delegation is applied.
     pub fn has_let_go(&self, session: SessionId) {
         self.table.lock().losing.remove(&session);
     }
 
-    /// The session was declared away: what its node is answered from now on covers
-    /// that.
+    /// Ends an eviction in progress, once it is applied.
     pub fn left(&self, session: SessionId) {
         self.table.lock().leaving.remove(&session);
     }
 }
 
 impl Table {
-    /// Begins anew with a new term, and after a gap.
+    /// Records a check at `now`, and returns since when this node has been checking as the leader
+    /// without a gap.  A new term or a stall resets that time.
     fn look(&mut self, term: u64, now: Duration) -> Duration {
         let stalled = now.saturating_sub(self.looked) > STALLED;
         self.looked = now;
         match self.leads {
             Some((of, since)) if of == term && !stalled => since,
             led => {
-                // One that is under way in this term still takes locks away.
+                // Proposals of the same term may still commit, so they stay on record.
                 if led.is_none_or(|(of, _)| of != term) {
                     self.expiring.clear();
                     self.leaving.clear();
@@ -141,8 +136,8 @@ impl Table {
         }
     }
 
-    /// Whether the node was not heard of for too long, and so loses its locks
-    /// now.
+    /// Whether to propose now that the session's locks expire: its lease has run out, counted from
+    /// its last renewal or from `since`, and no recent proposal says so.  Records the proposal.
     fn is_silent(&mut self, session: &SessionRecord, since: Duration, now: Duration) -> bool {
         let node = session.node;
         let heard = self.nodes.get(&node).copied().unwrap_or_default();
@@ -159,8 +154,9 @@ impl Table {
         again
     }
 
-    /// Whether the node loses that hold now.  Once that is decided it stays so, whoever
-    /// speaks.
+    /// Whether to propose now that the delegation is revoked, and records the proposal.  The
+    /// decision is final even if the node responds again, and is proposed again until it is
+    /// applied.
     fn loses(&mut self, hold: &Delegation, node: NodeId, since: Duration, now: Duration) -> bool {
         let heard = self.nodes.get(&node).copied().unwrap_or_default();
         let silent = now.saturating_sub(heard.max(since));
@@ -175,8 +171,8 @@ impl Table {
         loses
     }
 
-    /// Whether the session is to be declared away now.  Once that is decided it
-    /// stays so, whoever speaks.
+    /// Whether to propose now that the session is evicted, and records the proposal.  The decision
+    /// is final even if the node responds again, and is proposed again until it is applied.
     fn leaves(&mut self, session: SessionId, node: NodeId, is_dead: bool, now: Duration) -> bool {
         let leaves = match self.leaving.get(&session) {
             Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
@@ -189,22 +185,22 @@ impl Table {
     }
 }
 
-/// For how long a node answers no ping that seems to be dead.
+/// The time without a pong after which a node is presumed dead.
 pub fn dead_after() -> Duration {
     let after = std::env::var(DEAD_AFTER_ENV).ok();
     let after = after.and_then(|seconds| seconds.parse().ok());
     after.map_or(DEAD_AFTER, Duration::from_secs)
 }
 
-/// The task that takes away the locks of sessions of which the leader does not
-/// hear any more, and in the end all that they hold.
+/// The task that, on the leader, expires the locks, delegations and sessions of unresponsive nodes.
 pub async fn expire(raft: Raft, leases: Arc<Leases>, heard: Arc<Heard>) {
     let peers = &leases.peers;
     let dead_after = dead_after();
     loop {
         tick(TICK).await;
         for (node, session) in silent(&raft, peers, &heard) {
-            // What it has answered under them must not come when others have them.
+            // Revoke the delegation first: writes made under the locks must not commit after
+            // another node has acquired them.
             let ops = [
                 Op::ReleaseDelegation { session },
                 Op::ExpireLocks { session },
@@ -226,6 +222,8 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, heard: Arc<Heard>) {
     }
 }
 
+/// Appends operations to the log outside any session.  Returns false if this node is not the
+/// leader.
 async fn take(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = Op>) -> bool {
     let proposal = |op| Proposal {
         origin: None,
@@ -235,13 +233,14 @@ async fn take(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = Op>) -
     submit(raft, leases, ops.into_iter().map(proposal).collect()).await
 }
 
+/// The sessions whose locks are to expire now.  Also records whether this node is the leader.
 fn silent(raft: &Raft, peers: &Peers, heard: &Heard) -> Vec<(NodeId, SessionId)> {
     let term = {
         let m = raft.metrics();
         let m = m.borrow_watched();
         m.state.is_leader().then_some(m.current_term)
     };
-    // Before the table is taken, for which whoever asks the leader waits.
+    // Read these before locking the table, which every ReadIndex request needs.
     let sessions = match term {
         Some(_) => sessions(&peers.me.store),
         None => Vec::new(),
@@ -269,7 +268,7 @@ fn silent(raft: &Raft, peers: &Peers, heard: &Heard) -> Vec<(NodeId, SessionId)>
     silent
 }
 
-/// Who is to lose what he holds; `silent` has just looked whether this node leads.
+/// The sessions whose delegations are to be revoked now.  Call it after `expired_locks`.
 fn silent_holders(peers: &Peers, heard: &Heard) -> Vec<(NodeId, SessionId)> {
     let mut holds = delegation::with_nodes(&peers.me.store.meta().read()).unwrap_or_default();
     let mut table = heard.table.lock();
@@ -284,7 +283,7 @@ fn silent_holders(peers: &Peers, heard: &Heard) -> Vec<(NodeId, SessionId)> {
     sessions.collect()
 }
 
-/// All sessions, and whether they have locks.
+/// All sessions, each with whether it holds or awaits a lock.
 pub fn sessions(store: &Store) -> Vec<(SessionId, SessionRecord, bool)> {
     let meta = store.meta().read();
     let sessions = session::sessions(&meta).unwrap_or_default().into_iter();
@@ -292,8 +291,7 @@ pub fn sessions(store: &Store) -> Vec<(SessionId, SessionRecord, bool)> {
     sessions.map(|(id, s)| (id, s, has_locks(id))).collect()
 }
 
-/// The sessions to be declared away; `silent` has just looked whether this node
-/// leads.
+/// The sessions that are to be evicted now.  Call it after `expired_locks`.
 fn dead(
     raft: &Raft,
     peers: &Peers,
@@ -338,11 +336,12 @@ fn dead(
     dead
 }
 
-/// `has_log`: this leader knows of an entry of that node which its log goes on
-/// from.  Of one that died under another leader it knows none.
+/// Whether a peer is presumed dead: it has been down for longer than `after`, or cannot catch up
+/// from the log.  `has_log` says that this leader knows the peer's log to connect to its own; it
+/// cannot know that of a peer that died under an earlier leader.
 fn seems_dead(view: &PeerView, has_log: bool, after: Duration) -> bool {
     match view.up {
-        // It lives, but can never follow.
+        // The peer is up, but can never catch up from the log.
         true => view.needs_resync && !has_log,
         false => view.needs_resync || view.since > after,
     }
@@ -444,7 +443,7 @@ mod tests {
             assert!(!seems_dead(view(true, false, 9999)));
             assert!(!seems_dead(view(false, false, 540)));
             assert!(seems_dead(view(false, false, 541)));
-            // Given up.
+            // The log is no longer retained for it.
             assert!(seems_dead(view(false, true, 61)));
             assert_eq!(seems_dead(view(true, true, 61)), !has_log);
         }
@@ -463,7 +462,7 @@ mod tests {
         table.nodes.insert(node, 118 * S);
         assert!(!table.is_silent(ten, since, 129 * S));
 
-        // A look each second, then none for some time.
+        // A check each second, then a stall.
         for at in 118..130 {
             assert_eq!(table.look(1, at * S), 118 * S);
         }

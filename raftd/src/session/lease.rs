@@ -12,29 +12,33 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! This node's leases on its locks and on its delegation.
+//! The holder's side of the leases on a session's locks and on its delegation.
+//!
+//! The ReadIndex requests that every node sends several times a second (keepalive.rs) double as
+//! renewals.  Once the node has applied the index in the answer, its lease runs from the time when
+//! it sent the request.  The leader counts from when it received the request, and adds a margin
+//! (expiry.rs), so the holder always gives up first.
 
 use crate::env::clock::boottime;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Of a hold, for who has it; and how long the leader waits for that one.
+/// The length of the lease on a delegation.  That of the lease on locks is set in dfsd.conf.
 pub const HOLD: Duration = Duration::from_secs(1);
 
-/// The clock of leases; it goes on while the machine is suspended.  Without it
-/// nothing can be held.
+/// The boot clock, which keeps running during a suspend.  If it fails, all leases count as expired.
 pub(super) fn now() -> Duration {
     boottime().unwrap_or(Duration::MAX)
 }
 
-/// The lease of this node's session.
+/// A lease of this node's session.
 pub struct Lease {
     length: Duration,
-    /// Until when, in milliseconds of that clock.
+    /// The end of the lease, in milliseconds on the boot clock.
     until: AtomicU64,
 }
 
-/// When a renewal was sent.
+/// The time at which a renewal was sent.
 #[derive(Clone, Copy)]
 pub struct Sent(Duration);
 
@@ -52,6 +56,7 @@ impl Lease {
         }
     }
 
+    /// Extends the lease to its full length from `sent`, unless it already lasts longer.
     pub fn renewed(&self, sent: Sent) {
         let until = sent.0.saturating_add(self.length).as_millis() as u64;
         if sent.0 < Duration::MAX {
@@ -59,12 +64,12 @@ impl Lease {
         }
     }
 
-    /// In milliseconds of its clock.
+    /// The end of the lease, in milliseconds on the boot clock.
     pub fn until(&self) -> u64 {
         self.until.load(Ordering::SeqCst)
     }
 
-    /// How long it lasts; zero when it has run out.
+    /// The remaining time; zero once the lease has expired.
     pub fn left(&self) -> Duration {
         Duration::from_millis(self.until()).saturating_sub(now())
     }
@@ -87,7 +92,7 @@ mod tests {
         let sent = Sent::now();
         lease.renewed(sent);
         assert!(lease.holds() && lease.left() <= 10 * S);
-        // An answer that took longer than another one renews nothing.
+        // A late answer to an older renewal does not shorten the lease.
         lease.renewed(Sent(sent.0.saturating_sub(10 * S)));
         assert!(lease.holds());
         let old = Lease::new(10 * S);

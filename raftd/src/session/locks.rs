@@ -12,20 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The locks of this node's session: asks for them, waits for them, and knows
-//! when they are lost.  raftd only.  What is locked by whom is in the log
-//! (fs/lock.rs); here is who has asked.
+//! The file lock requests of this node's session.  The locks themselves are replicated state
+//! (fs/lock.rs); this file tracks which local client waits for which, and reports lost locks.
 //!
 //! ```text
-//!  lock() --> asked --Locked--> answered
-//!               |
-//!               +--Waiting--> ticket --Waited--> answered
-//!               |                |
-//!               +----------------+-- lease over: EIO --> ResetLocks
+//!  lock() --> pending --Locked--> answered
+//!                |
+//!                +--Waiting--> ticket --Waited--> answered
+//!                |                |
+//!                +----------------+-- lease expired: EIO --> ResetLocks
 //! ```
 //!
-//! What was asked for is never given up half-way: whoever does not want it any
-//! more unlocks it, which the log then has behind it.
+//! A request is never withdrawn.  A client that no longer wants the lock proposes an unlock, which
+//! follows the request in the log.
 
 use super::lease::Lease;
 use crate::env::clock::{tick, Instant};
@@ -46,24 +45,25 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the lease is looked at.
+/// How often the lease is checked.
 const TICK: Duration = Duration::from_millis(100);
-/// Nobody gives up a lock or the end of one.
+/// Lock operations never time out.
 const FOR_EVER: Duration = Duration::from_secs(365 * 86400);
 
-/// With the applied index as of which it is true, and the fencing number.
+/// Called with the log index of the result, and the lock's fencing number or an error.
 pub type Done = Box<dyn FnOnce(u64, Result<u64, FsError>) + Send>;
-/// Told that the owner's locks of the inode are lost; whether `acked` will say
-/// that nothing is on its way any more which was written under them.
+/// Tells a client that an owner's locks on an inode are lost.  Returns true if the client will call
+/// `Locks::loss_acked` once no write made under those locks is in flight.
 pub type Lost = Box<dyn Fn(InodeNo, u64) -> bool + Send + Sync>;
 
-/// One fused, or one client of the control socket.
+/// A client that can hold locks: a fused, or a connection to the control socket.
 struct Mount {
     lost: Lost,
-    /// It may have something to unlock.
+    /// The client has requested a lock, so it may have some to release.
     used: AtomicBool,
 }
 
+/// A lock request that has no final result yet.
 struct Asked {
     mount: u64,
     req: ReqId,
@@ -76,15 +76,16 @@ struct Table {
     mounts: HashMap<u64, Arc<Mount>>,
     asked: HashMap<u64, Asked>,
     last: u64,
-    /// Of those in `asked` that wait.
+    /// For each waiting request, its ticket and its key in `requests`.
     tickets: HashMap<u64, u64>,
-    /// Moves with each loss.
+    /// Incremented each time that locks are lost.
     losses: u64,
-    /// Mount, inode and owner that have not heard of their loss yet.
+    /// The client, inode and owner of each lost lock whose client has not acknowledged the loss.
     unacked: HashSet<(u64, InodeNo, u64)>,
-    /// To be followed by ResetLocks.
+    /// Locks were lost, and ResetLocks is yet to be proposed.
     lost: bool,
-    /// ResetLocks is on its way, and would free what is locked before it.
+    /// The number of pending ResetLocks.  One of them could release a new lock, so none is
+    /// requested.
     resets: u32,
 }
 
@@ -107,7 +108,7 @@ impl Locks {
         })
     }
 
-    /// Somebody who may lock; the number is his in this run of raftd.
+    /// Registers a client, and returns its ID, which is unique within this run of raftd.
     pub fn join(&self, lost: Lost) -> u64 {
         let mount = self.mounts.fetch_add(1, Ordering::Relaxed);
         let used = AtomicBool::new(false);
@@ -116,7 +117,7 @@ impl Locks {
         mount
     }
 
-    /// He is gone, and whatever he asked for is over.
+    /// Removes a client: fails its pending requests and releases its locks.
     pub fn leave(self: &Arc<Self>, mount: u64) {
         let (left, dropped) = {
             let mut table = self.table.lock();
@@ -140,8 +141,9 @@ impl Locks {
         self.proposer.propose(op, Bytes::new(), how(), room, done);
     }
 
-    /// `done` is called when the lock is held, or cannot be; `req` is how the
-    /// mount knows it.
+    /// Requests a lock, and calls `done` when it is granted or refused.  `req` is the client's ID
+    /// for the request.  Fails at once without a valid lease, or while a loss of locks is being
+    /// handled.
     pub async fn lock(
         self: &Arc<Self>,
         (mount, req): (u64, ReqId),
@@ -182,7 +184,7 @@ impl Locks {
             request: wish,
             wait,
         };
-        // Under the lock: what is lost or left from now on is behind it.
+        // Propose under the table lock, so that a later reset or unregistration follows in the log.
         self.proposer
             .propose(op, Bytes::new(), how(), room, Box::new(resolved));
     }
@@ -205,14 +207,15 @@ impl Locks {
         self.propose(op, Box::new(done)).await;
     }
 
-    /// What is in the way of such a lock, as of what is applied here.
+    /// Returns a lock that conflicts with the request, as of this node's applied state.  The pid of
+    /// a lock on another node is reported as 0.
     pub fn test(
         &self,
         mount: u64,
         ino: InodeNo,
         wish: &LockRequest,
     ) -> Result<Option<LockInfo>, FsError> {
-        // Before its session is open this node has no lock.
+        // Before its session is open, this node owns no lock.
         let session = self.proposer.session().unwrap_or(SessionId(0));
         let owner = LockOwner {
             session,
@@ -230,7 +233,7 @@ impl Locks {
         }))
     }
 
-    /// Whoever waits with the ticket shall not, on whatever node.
+    /// Cancels the waiting request with this ticket, whichever node made it.
     pub async fn cancel(&self, ticket: u64) -> Result<(), FsError> {
         let all = lock::list(&self.store.meta().read()).map_err(fs_error)?;
         let waits = |locks: &lock::InodeLocks| locks.waiting.iter().any(|w| w.index == ticket);
@@ -239,8 +242,8 @@ impl Locks {
         self.cancel_at(ino, ticket).await
     }
 
-    /// The ticket of a request of that mount that waits and shall not; once,
-    /// since no proposal is lost.
+    /// Marks a client's waiting request as cancelled, and returns its ticket for `cancel_at`.
+    /// Returns it only once, since a proposal is never lost.
     pub fn to_cancel(&self, mount: u64, req: ReqId) -> Option<u64> {
         let mut table = self.table.lock();
         let Table { tickets, asked, .. } = &mut *table;
@@ -251,6 +254,7 @@ impl Locks {
         Some(*ticket)
     }
 
+    /// Proposes to cancel the request that waits on `ino` with `ticket`, and waits for the result.
     pub async fn cancel_at(&self, ino: InodeNo, ticket: u64) -> Result<(), FsError> {
         let (tx, rx) = tokio::sync::oneshot::channel();
         let done = Box::new(move |_, outcome: Outcome| {
@@ -260,6 +264,8 @@ impl Locks {
         rx.await.unwrap_or(Err(FsError::Io))
     }
 
+    /// Handles the result of a Lock operation: records the ticket if it waits, or else completes
+    /// it.
     fn resolved(&self, id: u64, index: u64, outcome: Outcome) {
         match outcome {
             Ok(Reply::Waiting { ticket }) => {
@@ -274,7 +280,8 @@ impl Locks {
         }
     }
 
-    /// If it is not there any more, what unlocks it is in the log behind it.
+    /// Completes a request.  If it has already been failed, an unlock or a reset follows in the
+    /// log.
     fn finish(&self, id: u64, index: u64, result: Result<u64, FsError>) {
         let asked = self.table.lock().asked.remove(&id);
         if let Some(asked) = asked {
@@ -282,7 +289,8 @@ impl Locks {
         }
     }
 
-    /// What an entry has done; called in log order, after the answers to it.
+    /// Handles the end of a wait, or an expiry of locks, for this session.  Called in log order,
+    /// after the entry's own results were delivered.
     pub fn changed(self: &Arc<Self>, change: &Change, index: u64) {
         match change {
             Change::LockWaitEnded {
@@ -302,7 +310,7 @@ impl Locks {
         }
     }
 
-    /// The task that looks after the lease.
+    /// The task that reports all locks as lost when the lease expires.
     pub async fn watch(self: Arc<Self>) {
         let mut over = true;
         loop {
@@ -328,7 +336,8 @@ impl Locks {
         self.lose(held.collect());
     }
 
-    /// These are lost, and whatever was asked for is over.
+    /// Fails all pending requests, and tells the clients that the locks in `held`, given as inode,
+    /// client and owner, are lost.
     fn lose(self: &Arc<Self>, held: Vec<(InodeNo, u64, u64)>) {
         let (dropped, mounts) = {
             let mut table = self.table.lock();
@@ -355,15 +364,15 @@ impl Locks {
         self.reset();
     }
 
-    /// The mount has heard of the loss, and all that it had written before is in
-    /// the log, where it was refused if it came too late.
+    /// Records a client's acknowledgement of a lost lock: all that it wrote under the lock is now
+    /// in the log, where writes that came too late were refused.
     pub fn acked(self: &Arc<Self>, mount: u64, ino: InodeNo, owner: u64) {
         self.table.lock().unacked.remove(&(mount, ino, owner));
         self.reset();
     }
 
-    /// Once all have, the log shall know; not before, or it would take what
-    /// they wrote meanwhile.
+    /// Proposes ResetLocks once every loss is acknowledged.  An earlier reset would lift the
+    /// session's fence, and admit writes that were made under the lost locks.
     fn reset(self: &Arc<Self>) {
         {
             let mut table = self.table.lock();
@@ -383,6 +392,7 @@ impl Locks {
 }
 
 impl Table {
+    /// Removes and returns the requests that match `which`.
     fn drain(&mut self, which: impl Fn(&Asked) -> bool) -> Vec<Asked> {
         let gone: Vec<Asked> = self
             .asked

@@ -12,13 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! How old what this node has may be, for `dirty` mounts, which show it also
-//! when no quorum answers.  raftd only.
+//! How stale this node's state may be, for `dirty` mounts, which serve it even without a quorum.
 //!
-//! The age is the time since this node asked the question of the last read
-//! barrier that was answered: what was acknowledged before that it has.  It
-//! counts on a clock that goes on while the machine sleeps.  After a start
-//! nothing is known of it until a quorum has answered.
+//! The staleness is the time since the start of the last read barrier that succeeded: this node has
+//! everything that was acknowledged before then.  It is measured on the boot clock, which keeps
+//! running during a suspend, and is unknown from startup until the first barrier.
 
 use crate::env::clock::boottime;
 use crate::fs::batch;
@@ -42,26 +40,27 @@ impl Age {
         self.0.lock()
     }
 
-    /// A barrier that was asked for then has passed.
+    /// Records the success of a read barrier that started at boot time `asked`.
     pub fn passed(&self, asked: Duration) {
         let mut last = self.asked();
         *last = (*last).max(Some(asked));
     }
 
-    /// None: not known since the start.
+    /// The staleness; None if no barrier has succeeded since startup.
     pub fn get(&self) -> Option<Duration> {
         let asked = (*self.asked())?;
         Some(boottime().ok()?.saturating_sub(asked))
     }
 
+    /// Whether the staleness is known to be at most `max`; always true without a limit.
     pub fn is_within(&self, max: Option<Duration>) -> bool {
         max.is_none_or(|max| self.get().is_some_and(|age| age <= max))
     }
 }
 
-/// What the entries touch that this node's log held at its start beyond what
-/// it knew to be committed.  Some may have been acknowledged, by this very
-/// node, and others may never be: until a quorum answers nobody can tell.
+/// The inodes changed by the entries that this node's log had at startup beyond its known commit
+/// index.  Until a quorum answers, their state is uncertain: such an entry may have been
+/// acknowledged, even by this node, or may never commit.
 pub async fn unsure(log: &LogStore) -> io::Result<HashSet<InodeNo>> {
     let next = |id: &types::LogId| id.index + 1;
     let recovered = log.recovered();

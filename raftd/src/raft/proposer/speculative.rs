@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Proposals that were executed speculatively (../ahead.rs).  raftd only.
+//! Proposals that were executed speculatively, under a delegation (session/delegation/).
 //!
 //! The speculative state must include every pending mutation.  So an ordinary mutation stops
 //! speculation, which can begin again when no mutation is pending.
@@ -32,7 +32,7 @@ use std::time::Duration;
 /// An acknowledged operation never times out.
 const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
 const NSEC: u64 = 1_000_000_000;
-/// An entry can be this many seconds late, so a smaller step back is no change of the clock.
+/// An entry can be applied this many seconds late, so a smaller step back is not a clock change.
 const SET_BACK: i64 = 5;
 
 impl Proposer {
@@ -53,6 +53,7 @@ impl Proposer {
         is_clear
     }
 
+    /// Stops speculation, and returns the order lock.
     pub fn stop_ahead(&self) -> MutexGuard<'_, u64> {
         let order = self.order();
         self.ahead.store(false, Ordering::SeqCst);
@@ -67,7 +68,7 @@ impl Proposer {
             .any(|p| p.op.is_mutation())
     }
 
-    /// Waits until no mutation is pending, or until that time.
+    /// Sends what is held back, and waits until no mutation is pending, but not past `until`.
     pub async fn is_clear(&self, until: Instant) {
         let mut resolved = self.resolved.subscribe();
         self.hurry();
@@ -75,7 +76,8 @@ impl Proposer {
         let _ = timeout_at(until, clear).await;
     }
 
-    /// Queues the speculative operation `number`, made under the delegation `hold`.
+    /// Queues the speculative operation `number`, made under the delegation that the log entry
+    /// `delegation` granted.
     pub fn propose_ahead(
         &self,
         number: u64,
@@ -120,8 +122,8 @@ impl Proposer {
         is_foreseen && window.session == Some(session) && window.first == seq
     }
 
-    /// Replaces with Nops all speculative operations, and the mutations of which `depends`
-    /// says that they build on the inodes of those.  Returns their callbacks.
+    /// Replaces with Nops all speculative operations, and each later mutation for which `depends`
+    /// says that it builds on their inodes.  Returns the callbacks of the replaced operations.
     pub fn take_speculative(
         &self,
         _order: &MutexGuard<'_, u64>,
@@ -144,13 +146,13 @@ impl Proposer {
         taken
     }
 
-    /// An estimate of the leader's clock that is never ahead of it, and later at each call:
-    /// programs tell by the ctime whether a file has changed.
+    /// An estimate of the leader's clock that is never ahead of it.  It increases with each call,
+    /// because programs detect a change to a file by its ctime.
     pub fn leaders_time(&self) -> Time {
         let mut window = self.window.lock();
         let (heard, at) = window.clock;
         let now = later(heard, at.elapsed());
-        // Another leader may have another time, and a clock may be set back.
+        // A new leader may have another time, and a clock may be set back.
         let is_other = now.sec + SET_BACK < window.told.sec;
         window.told = match is_other {
             true => now,

@@ -25,10 +25,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// One batch on its way to the leader.
+/// Limits on one batch of proposals to the leader.
 const BATCH_OPS: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
-/// Operations and payloads that go together in one entry.  A larger payload is that of one.
+/// Limit on the speculative operations and payloads that are joined into one log entry.  A single
+/// operation may be larger.
 const RUN_BYTES: usize = 64 << 10;
 /// A probe is sent after this long without a result: openraft silently drops a
 /// proposal that reaches it just as its lease expires.  Doubled for each further probe.
@@ -38,59 +39,61 @@ const STALL_MAX: Duration = Duration::from_secs(16);
 /// bytes a second.
 const SLOW_LINK: usize = 256 << 10;
 
-/// Called once: when this node has applied the operation, with the index of
-/// its entry; or when it is given up, with index 0.
+/// Called once with the log index and the result of an operation when this node has applied it, or
+/// with index 0 and an error if the operation is abandoned.
 pub type Done = Box<dyn FnOnce(u64, Outcome) + Send>;
 
-/// One fused in the life of raftd.  The successor of one that was lost has the
-/// same mount and a kernel that was told nothing.
+/// Identifies one fused process for the lifetime of raftd.  A restarted fused gets a new ID: it has
+/// the same mount, but its kernel has cached nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attachment(pub u64);
 
-/// A share of the window, given back when its operation is resolved.
+/// An operation's share of the window, which is returned when the operation is resolved.
 pub struct Room {
     pub(super) _ops: OwnedSemaphorePermit,
     pub(super) _bytes: Option<OwnedSemaphorePermit>,
 }
 
+/// An operation that is queued and not yet resolved.
 pub struct Pending {
     pub op: Op,
     pub payload: Payload,
     pub deadline: Instant,
     pub done: Option<Done>,
     pub room: Option<Room>,
-    /// The fused that asked.
+    /// The client that requested it.
     pub from: Option<Attachment>,
     /// Its number among the speculative operations, if it is one.
     pub foreseen: Option<u64>,
 }
 
+/// The pending operations of this node's session, which have consecutive seqs.
 pub struct Window {
     pub session: Option<SessionId>,
-    /// Seq of the first pending one; all below are resolved.
+    /// The seq of the first pending operation; all earlier ones are resolved.
     pub first: u64,
     pub pending: VecDeque<Pending>,
-    /// All up to this seq have been sent on the present route.
+    /// The last seq that has been sent on the current route.
     pub sent: u64,
-    /// Moves with each resolved one.
+    /// The number of operations resolved so far.
     pub resolved: u64,
-    /// This node leads, and nothing is on another way.
+    /// This node is the leader, and no operation is in flight on an older route.
     pub local: bool,
-    /// The task has a batch in its hands.
+    /// The sending task has taken a batch and not finished sending it.
     pub sending: bool,
-    /// The seq that a Gap has asked for.
+    /// The seq from which the last Gap verdict asked for a resend.
     pub gap: Option<u64>,
     /// Seq of the latest probe, if nothing was resent after it was queued.
     pub probe: Option<u64>,
-    /// The first one was refused: others hold what it needs.
+    /// The first pending operation was refused because of another node's delegation.
     pub held: bool,
-    /// The leader's clock when this node last heard of it, and the last time that was
-    /// told by that.
+    /// The leader's timestamp on this session's last entry, and when that entry was applied.
+    /// `last_time` is the last estimate of the leader's clock that was made from it.
     pub clock: (Time, Instant),
     pub told: Time,
-    /// Until when something may wait that nobody waits for.
+    /// The time until which unsent operations that no caller awaits are held back.
     pub lazy: Option<Instant>,
-    /// Moves when `sent` goes back, so that a batch under way notices.
+    /// Incremented whenever `sent` is set back, so that a send in progress does not advance it.
     pub rewinds: u64,
 }
 
@@ -114,13 +117,15 @@ impl Window {
         }
     }
 
-    /// The pending one that this verdict resolves.
+    /// Handles the state machine's verdict on `seq`.  If it resolves the first pending operation,
+    /// removes that and returns it with its result.  A gap or a refusal sets `sent` back instead.
     pub fn take(&mut self, seq: u64, verdict: &Verdict) -> Option<(Pending, Outcome)> {
         let outcome = match verdict {
             Verdict::Done(outcome) | Verdict::Duplicate(Some(outcome)) => outcome.clone(),
             Verdict::Duplicate(None) => return None,
             Verdict::Gap { expected } => {
-                // Of a burst of them the first is enough, unless the resend was lost too.
+                // Resend once for a burst of equal gaps, and again if a probe shows that the resend
+                // was lost.
                 if self.gap.replace(*expected) != Some(*expected) || self.probe == Some(seq) {
                     self.probe = None;
                     self.sent = self.sent.min(expected.saturating_sub(1));
@@ -129,14 +134,14 @@ impl Window {
                 return None;
             }
             Verdict::Blocked { .. } => {
-                // What was sent behind it comes upon a gap.
+                // The operations sent after it will get a Gap, which needs no further resend.
                 (self.held, self.gap) = (true, Some(seq));
                 self.probe = None;
                 self.sent = self.sent.min(seq.saturating_sub(1));
                 self.rewinds += 1;
                 return None;
             }
-            // fused/loss.rs replaces it.
+            // mount/loss.rs replaces the operation with a Nop.
             Verdict::DelegationLost => return None,
             Verdict::SessionEnded => fatalx!("session retired: another raftd runs as this node"),
         };
@@ -144,7 +149,7 @@ impl Window {
             return None;
         }
         let pending = self.pending.pop_front()?;
-        // One that was refused may have been given up.
+        // A refused operation is also resolved if it has expired into a Nop.
         self.held = false;
         self.first += 1;
         self.sent = self.sent.max(seq);
@@ -152,7 +157,7 @@ impl Window {
         Some((pending, outcome))
     }
 
-    /// Everything pending is to be sent again.
+    /// Marks all pending operations as unsent, for a new route.
     pub fn rewind(&mut self) {
         self.sent = self.first - 1;
         self.local = false;
@@ -175,12 +180,12 @@ impl Window {
         self.probe = Some(self.last());
     }
 
-    /// Whether what is not sent may wait for more of its kind.
+    /// Whether the unsent operations are still being held back for batching.
     pub fn is_lazy(&self) -> bool {
         self.lazy.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Operations that are not sent, and their bytes, if these are few.
+    /// The number of unsent operations, and the payload bytes of the newest `few` of them.
     pub fn unsent(&self, few: usize) -> (usize, usize) {
         let skip = (self.sent + 1).saturating_sub(self.first) as usize;
         let unsent = self.pending.len().saturating_sub(skip);
@@ -188,11 +193,14 @@ impl Window {
         (unsent, bytes.map(|p| p.payload.len as usize).sum())
     }
 
+    /// The last seq that was issued.
     pub fn last(&self) -> u64 {
         self.first + self.pending.len() as u64 - 1
     }
 
-    /// The next operations to send, and the last of them.
+    /// Builds the next batch from the unsent operations, and returns it with its last seq.
+    /// Consecutive speculative operations are joined into one proposal.  While the window is
+    /// blocked by a delegation, the batch ends before the first mutation.
     pub fn batch(&self) -> (Vec<Proposal>, Option<u64>) {
         let Some(session) = self.session else {
             return (Vec::new(), None);
@@ -237,7 +245,8 @@ impl Window {
 }
 
 impl Pending {
-    /// Whether both can be in one entry: answered ahead, and for the same fused.
+    /// Whether both operations can share a log entry: they are speculative, under the same
+    /// delegation, and from the same client.
     fn is_like(&self, other: &Pending) -> bool {
         match (&self.op, &other.op) {
             (Op::Batch { delegation: a, .. }, Op::Batch { delegation: b, .. }) => {
@@ -248,7 +257,7 @@ impl Pending {
     }
 }
 
-/// Those of what is queued are in memory.
+/// Concatenates the payloads of pending operations, which are always in memory.
 pub fn concat<'p>(payloads: impl Iterator<Item = &'p Payload> + Clone) -> Payload {
     let payloads = payloads.filter(|payload| payload.len > 0);
     match payloads.clone().count() {
@@ -260,7 +269,7 @@ pub fn concat<'p>(payloads: impl Iterator<Item = &'p Payload> + Clone) -> Payloa
     }
 }
 
-/// All of them as one.
+/// Joins a group of speculative operations into one; a single operation is returned as it is.
 fn joined(run: &[&Pending]) -> (Op, Payload) {
     let [first, others @ ..] = run else {
         return (Op::Nop, Payload::none());
@@ -280,7 +289,7 @@ fn joined(run: &[&Pending]) -> (Op, Payload) {
 
 /// Decides when to send a probe.
 pub struct Stall {
-    /// `Window::resolved` when it last moved.
+    /// The value of `Window::resolved` at the last result.
     resolved: u64,
     /// The time of the last result or probe.
     since: Instant,
@@ -296,6 +305,7 @@ impl Stall {
         }
     }
 
+    /// Queues a probe if sent operations have had no result for `limit`, and doubles that limit.
     pub fn probe_if_due(&mut self, window: &mut Window, now: Instant) {
         let awaits_result = window.sent >= window.first && !window.held;
         if window.resolved != self.resolved || !awaits_result {

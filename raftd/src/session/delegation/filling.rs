@@ -12,12 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The directories that this node has just created and is still filling, and the newest files
-//! in them.  Only these may be changed before the commit.  raftd only; pure bookkeeping.
+//! The directories that this node has just created and is still filling, and the newest files in
+//! them.  Only changes to these may be acknowledged before their commit.
 //!
-//! A directory is being filled while it, or a directory beneath it, keeps reaching a new
-//! largest number of entries.  Appending to a log, replacing a file, or creating and removing a
-//! lock file is not growth.  An inode that has left the table never enters it again.
+//! A directory is being filled while it, or a directory beneath it, keeps reaching a new largest
+//! number of entries.  Appending to a log, replacing a file, or creating and removing a lock file
+//! is not growth.  An inode that has left the table never enters it again.
 
 use crate::fs::inode_set::InodeSet;
 use common::fs::InodeNo;
@@ -46,7 +46,7 @@ struct Entry {
     /// The tick at which it leaves the table.
     until: u64,
     is_dir: bool,
-    /// How many entries a directory has fewer than it had at most.
+    /// How far a directory's number of entries is below its peak.
     shrunk: u64,
 }
 
@@ -94,7 +94,8 @@ impl Filling {
         })
     }
 
-    /// This node has created `ino` as `name` in `parent`.
+    /// Records that this node has created `ino` as `name` in `parent`.  It enters the table if it
+    /// is a directory, or if `parent` is being filled.
     pub fn created(&mut self, parent: InodeNo, name: &[u8], ino: InodeNo, is_dir: bool) {
         let place = match self.place_in(parent, name) {
             Some(place) => place,
@@ -115,7 +116,8 @@ impl Filling {
         self.entries.insert(ino, entry);
     }
 
-    /// `dir` has one entry more.
+    /// Records a new entry in `dir`.  If that is growth, extends the lifetime of `dir` and its
+    /// ancestors.
     fn added(&mut self, mut dir: InodeNo) {
         let Some(entry) = self.entries.get_mut(&dir) else {
             return;
@@ -132,15 +134,15 @@ impl Filling {
         }
     }
 
-    /// `dir` has one entry less.
+    /// Records that an entry of `dir` was removed.
     pub fn removed(&mut self, dir: InodeNo) {
         if let Some(entry) = self.entries.get_mut(&dir) {
             entry.shrunk += 1;
         }
     }
 
-    /// `ino` gets the name `name` in `dir`, by link(2) or rename(2).  A file that gets a name in
-    /// an existing directory, and a tree that is moved, have been published.
+    /// Records that link(2) or rename(2) gives `ino` the name `name` in `dir`.  A file that gets a
+    /// name outside the table is published, and leaves it.  Moving a directory clears the table.
     pub fn named(&mut self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
         let place = self.place_in(dir, name);
         match (self.entries.get_mut(&ino), place) {
@@ -151,7 +153,8 @@ impl Filling {
         }
     }
 
-    /// A program has synced `ino`.  A directory that is synced is finished, or is a spool.
+    /// Records an fsync(2) of `ino`.  A synced directory is finished, or is a spool, so it and its
+    /// entries leave the table.
     pub fn synced(&mut self, ino: InodeNo) {
         if self.entries.get(&ino).is_some_and(|entry| entry.is_dir) {
             self.entries
@@ -164,6 +167,7 @@ impl Filling {
         self.creations = 0;
     }
 
+    /// Advances time by one tick, and drops the inodes whose lifetime has ended.
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.entries.retain(|_, entry| entry.until > self.ticks);

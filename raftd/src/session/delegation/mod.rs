@@ -12,22 +12,22 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! This node's write delegation, for mounts with `ahead yes`.  raftd only.
+//! This node's write delegation, for mounts with `ahead yes`.
 //!
-//! A node that fills directories it has just created (ahead/filling.rs) asks the log for a
-//! delegation of them (fs/hold.rs).  No other node can change delegated inodes, so this node
-//! knows the results of its own operations there: it executes them speculatively on top of the
-//! committed state (store/meta.rs), acknowledges them, and commits them in batches.
+//! A node that fills directories it has just created (filling.rs) asks the log for a delegation of
+//! them (fs/delegation.rs).  No other node can change delegated inodes, so this node knows the
+//! results of its own operations there: it executes them speculatively on top of the committed
+//! state (meta/), acknowledges them, and commits them in batches.
 //!
 //! ```text
-//!  this node    fills a new directory --HoldPart--> delegated --LetGo--> idle, or recalled
-//!  other nodes  recall the delegation before they use one of its inodes (ahead/recall.rs)
-//!  the leader   revokes it if another node waits and this one is unresponsive (lease.rs)
+//! this node    acquires it while it fills a new directory; returns it when idle or recalled
+//! other nodes  recall it before they use one of its inodes (recall.rs)
+//! the leader   revokes it if this node is unresponsive (session/expiry.rs)
 //! ```
 //!
-//! The node acknowledges early only while its lease lasts, which ends well before the leader
-//! can revoke.  Operations that are pending at a revocation are still committed unless they
-//! conflict (fs/revoked.rs); otherwise fused/loss.rs reports them.
+//! The node acknowledges early only while its lease lasts, which ends well before the leader can
+//! revoke.  Operations that are pending at a revocation are still committed unless they conflict
+//! (fs/delegation/revoked.rs); otherwise mount/loss.rs reports them.
 
 mod filling;
 mod recall;
@@ -55,7 +55,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The unit in which ahead/filling.rs counts time.
+/// The unit in which filling.rs counts time.
 const TICK: Duration = Duration::from_millis(100);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a clean stop waits for acknowledged operations to be committed.
@@ -66,6 +66,7 @@ const AGE_MAX: Duration = Duration::from_secs(5);
 /// A session whose operation was refused has sent it again by then, or its node is dead.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
 
+/// Acquires and returns this node's delegation, and recalls those of other nodes.
 pub struct Ahead {
     store: Arc<Store>,
     peers: Arc<Peers>,
@@ -88,11 +89,12 @@ pub struct Ahead {
 /// The delegation of this node's session.
 enum Own {
     Nothing,
-    /// With the time of the grant.
+    /// The delegation, and the time of its first grant.
     Holds(Arc<Delegation>, Instant),
-    /// The log has ended it.  LetGo is still to be proposed, to end the record of that.
+    /// The leader has revoked it.  This node has yet to propose the release that clears that
+    /// record.
     Revoked,
-    /// LetGo is proposed, and also ends whatever is granted before it.
+    /// The release is proposed.  It also ends any grant that precedes it in the log.
     Returning,
 }
 
@@ -219,7 +221,7 @@ impl Ahead {
         self.filling.lock().synced(ino);
     }
 
-    /// The place that the operation changes, if all of `touched` is being filled.
+    /// The place that `op` changes, if all of the inodes in `touched` are being filled.
     pub fn place(&self, op: &Op, touched: &InodeSet) -> Option<Place> {
         let filling = self.filling.lock();
         match op.entry() {
@@ -255,6 +257,7 @@ impl Ahead {
         self.proposer.propose(op, Bytes::new(), how, room, done);
     }
 
+    /// Whether this node may ask for a delegation now.
     fn may_hold(&self) -> bool {
         // Speculation does not predict that a session which lost its locks is fenced.
         let session = self.proposer.session();
@@ -269,7 +272,8 @@ impl Ahead {
             && !self.stops.load(Ordering::SeqCst)
     }
 
-    /// Called for each applied entry, in log order.
+    /// Tracks the grants and ends of delegations, and the operations that were refused because of
+    /// one.  Called for each applied entry, in log order.
     pub fn applied(&self, applied: &Applied) {
         let own = self.proposer.session();
         for change in &applied.changes {
@@ -291,6 +295,8 @@ impl Ahead {
         }
     }
 
+    /// Records a grant to this node, unless its delegation is already being returned or was
+    /// revoked.
     fn granted(&self, hold: &Delegation) {
         let mut own = self.own.lock();
         let since = match *own {
@@ -301,6 +307,8 @@ impl Ahead {
         *own = Own::Holds(Arc::new(hold.clone()), since);
     }
 
+    /// Records that the log has ended this node's delegation.  Unless it was returned, it was
+    /// revoked.
     fn ended(&self) {
         let mut own = self.own.lock();
         if matches!(*own, Own::Holds(..)) {
@@ -340,7 +348,8 @@ impl Ahead {
         let _ = self.proposer.flushed(Instant::now() + limit).await;
     }
 
-    /// The task that ages the new directories, and returns a delegation that is of no more use.
+    /// The task that ages the table of new directories, and returns a delegation that is no longer
+    /// useful.
     pub async fn watch(self: Arc<Self>) {
         let mut oldest = None;
         loop {
@@ -356,6 +365,7 @@ impl Ahead {
         }
     }
 
+    /// Whether the delegation should be returned: it is revoked, too large, too old, or unused.
     fn is_over(&self) -> bool {
         match &*self.own.lock() {
             Own::Holds(hold, since) => {

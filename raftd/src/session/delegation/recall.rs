@@ -12,11 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Recall of a delegation, at both ends.  raftd only.
+//! Both sides of the recall of a delegation.
 //!
-//! The holder replies with the log index by which all that it has acknowledged is committed.
-//! A node that cannot reach the holder asks through the leader, which thereby learns that the
-//! delegation is wanted (../lease.rs).
+//! The holder replies with the log index by which all that it has acknowledged is committed.  A
+//! node that cannot reach the holder asks through the leader, which thereby learns that the
+//! delegation is wanted (session/expiry.rs).
 
 use super::{Ahead, ASK_TIMEOUT};
 use crate::env::clock::{sleep, Instant};
@@ -39,15 +39,15 @@ const RETRY: Duration = Duration::from_millis(20);
 /// What a recall asks of the holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wants {
-    /// To commit all that it has acknowledged.
+    /// Commit all operations acknowledged so far.
     Flush,
-    /// To do that and return the delegation.
+    /// Commit them, and return the delegation.
     Return,
 }
 
 #[derive(Default)]
 pub(super) struct Recalls {
-    /// Callers on this node so far, and the last recall sent to each holder.
+    /// The number of callers on this node so far, and the last recall sent to each holder.
     callers: AtomicU64,
     sent: Mutex<HashMap<NodeId, Arc<tokio::sync::Mutex<Option<Recall>>>>>,
     /// The sessions whose delegations block the first pending operation of this node.
@@ -55,7 +55,7 @@ pub(super) struct Recalls {
     received: AtomicU64,
 }
 
-/// One recall serves all callers that arrived before it was sent.
+/// A completed recall.  It serves the first `callers` callers, which arrived before it was sent.
 struct Recall {
     wants: Wants,
     callers: u64,
@@ -68,7 +68,8 @@ impl Ahead {
         self.recalls.received.load(Ordering::Relaxed)
     }
 
-    /// Serves a recall for this node; the leader also forwards one for another.
+    /// Serves a recall of this node's delegation, and returns the index by which its acknowledged
+    /// operations are committed.  The leader also forwards a recall to another holder.
     pub async fn flush(&self, holder: NodeId, wants: Wants) -> Option<u64> {
         if holder != self.peers.me.node {
             let is_known = self.of_others().iter().any(|(node, _)| *node == holder);
@@ -88,9 +89,9 @@ impl Ahead {
         flushed.await.ok()
     }
 
-    /// Call after a read barrier.  Waits until this node has applied what other nodes have
-    /// acknowledged for these inodes.  A reader of particular inodes ends their delegation; one
-    /// that cannot name its inodes does not end all delegations for that.
+    /// Waits until this node has applied what other nodes have acknowledged for these inodes under
+    /// delegations.  Call it after a read barrier.  A read of particular inodes ends their
+    /// delegations; a read of all inodes only flushes them.
     pub async fn others(&self, scope: &InodeSet, deadline: Instant) -> Result<(), FsError> {
         let wants = match scope.is_all() {
             true => Wants::Flush,
@@ -111,6 +112,8 @@ impl Ahead {
         holds
     }
 
+    /// Recalls the given delegations in parallel, and waits until their operations are applied
+    /// here.
     pub async fn recall_all(
         &self,
         holds: &[(NodeId, Delegation)],
@@ -122,6 +125,8 @@ impl Ahead {
         try_join_all(recalls.collect::<Vec<_>>()).await.map(drop)
     }
 
+    /// Recalls one delegation until its holder answers or it ends, and waits until this node has
+    /// applied the holder's operations.
     async fn recall(
         &self,
         node: NodeId,
@@ -136,7 +141,7 @@ impl Ahead {
             if !self.lasts(hold) {
                 return Ok(());
             }
-            // The holder may acknowledge faster than the log commits; a return has an end.
+            // The holder may acknowledge faster than the log commits; a return stops that.
             wants = Wants::Return;
             if Instant::now() > deadline {
                 return Err(FsError::TimedOut);
@@ -146,6 +151,7 @@ impl Ahead {
         }
     }
 
+    /// Whether another node still has this delegation, as far as this node has applied the log.
     fn lasts(&self, hold: &Delegation) -> bool {
         let holds = self.of_others();
         holds.iter().any(|(_, now)| now.since == hold.since)
@@ -190,6 +196,7 @@ impl Ahead {
         }
     }
 
+    /// Sends `node` a recall for `holder`, and returns the index in its reply.
     async fn ask_one(&self, node: NodeId, holder: NodeId, wants: Wants) -> Option<u64> {
         let link = self.peers.control(node).ok()?;
         let let_go = wants == Wants::Return;
@@ -204,11 +211,14 @@ impl Ahead {
         }
     }
 
-    /// The log has refused an operation of this node for the delegations of these sessions.
+    /// Records that the log has refused an operation of this node because of these sessions'
+    /// delegations.
     pub(super) fn refused_for(&self, by: &[SessionId]) {
         self.recalls.in_the_way.send_replace(by.to_vec());
     }
 
+    /// Records the end of another session's delegation, and resumes the proposer if no other blocks
+    /// it.
     pub(super) fn other_has_let_go(&self, session: SessionId) {
         let was_last = self.recalls.in_the_way.send_if_modified(|sessions| {
             let was_any = !sessions.is_empty();
@@ -238,6 +248,7 @@ impl Ahead {
         }
     }
 
+    /// Recalls a delegation again and again, until it has ended.
     async fn end(&self, node: NodeId, hold: &Delegation) {
         while self.lasts(hold) {
             let deadline = Instant::now() + ASK_TIMEOUT;
