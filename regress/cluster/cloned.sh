@@ -38,7 +38,7 @@ done
 ctl start 4
 says() { grep -q "$1" "$CLUSTER/n4/log"; }
 has_ended() { [ -z "$(ctl pids 4)" ]; }
-must_within "$LIMIT" says "this is the copy of a node that runs"
+must_within "$LIMIT" says "data directory: clone of a running node"
 must_within "$LIMIT" has_ended
 writer_goes_on busy 50
 

@@ -82,6 +82,6 @@ for part in forgot meta.bad wal.bad; do
 done
 dfsctl 1 verify || fail "see above"
 must_trees_equal .
-if grep -i 'panicked\|another tree than' "$CLUSTER"/n*/log; then
+if grep -i 'panicked\|diverged from this node' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi

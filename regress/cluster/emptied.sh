@@ -45,8 +45,8 @@ empty "$victim"
 ctl kill "$was" || fail "kill"
 ctl start "$rest" "$victim" || fail "start"
 
-must_within "$LIMIT" says "$rest" "has another data directory than before"
-must_within "$LIMIT" says "$victim" "knows another data directory of this node"
+must_within "$LIMIT" says "$rest" "its data directory has changed"
+must_within "$LIMIT" says "$victim" "this node's data directory has changed"
 must_within "$LIMIT" says "$victim" "no vote before node .* was met"
 for n in $rest $victim; do
 	must_within "$LIMIT" no_quorum "$n"
@@ -60,7 +60,7 @@ for n in $was $rest; do
 	must_within "$LIMIT" cmp "$CLUSTER/data" "$(mnt "$n")/kept"
 	must_within "$LIMIT" put "$CLUSTER/data" "$(mnt "$n")/more.$n"
 done
-must_within "$LIMIT" says "$was" "has another data directory than before"
+must_within "$LIMIT" says "$was" "its data directory has changed"
 dfsctl "$victim" status >/dev/null && fail "node $victim is current"
 
 # --- a new cluster begins when all have met

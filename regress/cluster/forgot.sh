@@ -79,7 +79,7 @@ writer_kept busy "$(mnt 1)" || fail "see above"
 echo alone >"$(mnt 1)/alone" || fail "write alone"
 is_known() { dfsctl 1 show recoveries | grep "without node 4, 5"; }
 must_within "$LIMIT" is_known
-refusals() { grep -c "refused: hello: not a peer of ours" "$CLUSTER/n1/log"; }
+refusals() { grep -c "refused: handshake: not a member" "$CLUSTER/n1/log"; }
 were=$(refusals)
 ctl start 2 3 || fail "start"
 is_refused() { [ "$(refusals)" -gt "$were" ]; }
@@ -87,6 +87,6 @@ must_within "$LIMIT" is_refused
 ctl stop 2 && rm -rf "$CLUSTER/n2/db" && ctl start 2 || fail "start with nothing"
 dfsctl 2 join "$(dfsctl 1 token)" && ctl wait 2 || fail "join again"
 [ "$(cat "$(mnt 2)/alone")" = alone ] || fail "another tree"
-if grep -i 'panicked\|another tree than' "$CLUSTER"/n*/log; then
+if grep -i 'panicked\|diverged from this node' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi

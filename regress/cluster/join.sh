@@ -94,13 +94,13 @@ leaves() { dfsctl 2 leave || has_ended; }
 must_within "$LIMIT" leaves
 must_within "$LIMIT" has_ended
 refusals() {
-	cat "$CLUSTER"/n[13]/log | grep -c "refused: hello: not a peer of ours any more"
+	cat "$CLUSTER"/n[13]/log | grep -c "refused: handshake: not a member any more"
 }
 were=$(refusals)
 ctl start 2 || fail "start"
 is_refused() { [ "$(refusals)" -gt "$were" ]; }
 must_within "$LIMIT" is_refused
-must_within "$LIMIT" grep -q "this node is no member any more" "$CLUSTER/n2/log"
+must_within "$LIMIT" grep -q "this node was removed and is no member any more" "$CLUSTER/n2/log"
 has_role 1 2 . && fail "node 2 is there again"
 ctl stop 2 || fail "stop"
 rm -rf "$CLUSTER/n2/db"
@@ -149,6 +149,6 @@ echo prod | dfsctl 4 recover || fail "recover"
 ctl wait 4 || fail "not current alone"
 cmp "$CLUSTER/data" "$(mnt 4)/last" || fail "what was acknowledged is lost"
 echo alone >"$(mnt 4)/alone" || fail "write alone"
-if grep -i 'panicked\|another tree' "$CLUSTER"/n*/log; then
+if grep -i 'panicked\|diverged from this node' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi

@@ -90,6 +90,6 @@ for round in $(count_to "$ROUNDS"); do
 	must_within $((3 * LIMIT)) is_removed
 done
 dfsctl 2 verify || fail "see above"
-if grep -i 'panicked\|another tree than' "$CLUSTER"/n*/log; then
+if grep -i 'panicked\|diverged from this node' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi

@@ -113,6 +113,6 @@ is_told() { grep -q "no member any more" "$(ctl log 5)"; }
 must_within "$LIMIT" is_told
 echo prod | dfsctl 5 recover >"$CLUSTER/says" 2>&1 && fail "recover when removed"
 grep -q "no member any more" "$CLUSTER/says" || fail "$(cat "$CLUSTER/says")"
-if grep -i 'panicked\|another tree' "$CLUSTER"/n*/log; then
+if grep -i 'panicked\|diverged from this node' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi

@@ -48,7 +48,7 @@ writer busy "$(mnt "$here")"
 ctl kill "$lost" || fail "kill"
 mv "$CLUSTER/n$lost/db" "$CLUSTER/old" && empty || fail "an empty directory"
 ctl start "$lost" || fail "start"
-must_within "$LIMIT" says "$lost" "knows another data directory of this node"
+must_within "$LIMIT" says "$lost" "this node's data directory has changed"
 must_within "$LIMIT" dfsctl "$here" replace "$lost"
 ctl wait "$lost" || fail "not current"
 must_within "$LIMIT" votes
@@ -70,7 +70,7 @@ ctl stop "$lost" || fail "stop"
 mv "$CLUSTER/n$lost/db" "$CLUSTER/new" && mv "$CLUSTER/old" "$CLUSTER/n$lost/db" ||
     fail "the old directory"
 ctl start "$lost" || fail "start"
-must_within "$LIMIT" says "$here" "its data directory was given up"
+must_within "$LIMIT" says "$here" "its data directory was retired"
 dfsctl "$lost" status >/dev/null && fail "current with the old directory"
 ctl stop "$lost" || fail "stop"
 rm -rf "$CLUSTER/n$lost/db" && mv "$CLUSTER/new" "$CLUSTER/n$lost/db" || fail "mv"
@@ -87,6 +87,6 @@ ctl wait $NODE_LIST || fail "not current"
 lead=$here
 must_within "$LIMIT" votes
 must_trees_equal .
-if grep -i 'panicked\|another tree' "$CLUSTER"/n*/log; then
+if grep -i 'panicked\|diverged from this node' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi

@@ -80,6 +80,6 @@ for n in $NODE_LIST; do
 done
 dfsctl "$lead" verify || fail "see above"
 must_trees_equal .
-if grep -i 'panicked\|another tree than' "$CLUSTER"/n*/log; then
+if grep -i 'panicked\|diverged from this node' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi

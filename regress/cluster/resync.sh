@@ -102,6 +102,6 @@ ctl kill "$lead" || fail "kill"
 must_within "$LIMIT" put "$CLUSTER/random" "$(mnt "$away")/again"
 ctl start "$lead" && ctl wait "$lead" || fail "not current"
 must_trees_equal .
-if grep -i 'panicked\|another tree\|wrong checksum\|wrong on all' "$CLUSTER"/n*/log; then
+if grep -i 'panicked\|diverged from this node\|wrong checksum\|wrong on all' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi

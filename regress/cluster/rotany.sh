@@ -85,6 +85,6 @@ done
 must_within $((2 * LIMIT)) dfsctl 1 verify
 [ ! -s "$CLUSTER/wrong" ] ||
     fail "read, and never written: $(head -n 3 "$CLUSTER/wrong")"
-if grep -i 'another tree than' "$CLUSTER"/n*/log; then
+if grep -i 'diverged from this node' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi

@@ -123,6 +123,6 @@ dfsctl 1 join "$(dfsctl 2 token)" || fail "join"
 NODE_LIST="1 2"
 must_trees_equal .
 dfsctl 1 verify || fail "see above"
-if grep -i 'panicked\|another tree than\|wrong checksum in' "$CLUSTER"/n[12]/log; then
+if grep -i 'panicked\|diverged from this node\|wrong checksum in' "$CLUSTER"/n[12]/log; then
 	fail "see above"
 fi

@@ -74,7 +74,7 @@ cp -p "$CLUSTER/n3/db/key" "$CLUSTER/key.3" &&
     cp -p "$CLUSTER/n2/db/key" "$CLUSTER/n3/db/key" || exit 1
 ctl start 3 || fail "start"
 for n in 1 2; do
-	must_within "$LIMIT" says "$n" "down: it has another key than before"
+	must_within "$LIMIT" says "$n" "down: its node key has changed"
 done
 dfsctl 3 status >/dev/null && fail "current with the key of another node"
 ctl stop 3 && cp -p "$CLUSTER/key.3" "$CLUSTER/n3/db/key" || fail "stop"
@@ -88,7 +88,7 @@ done
 # shellcheck disable=SC2086
 ctl start $NODE_LIST || fail "start"
 for n in $NODE_LIST; do
-	must_within "$LIMIT" says "$n" "it has another secret than this node"
+	must_within "$LIMIT" says "$n" "cluster secrets differ"
 done
 must_within "$LIMIT" says 1 "no vote before node 3 was met"
 ctl stop 3 && cp "$CLUSTER/key" "$CLUSTER/n3/dfsd.key" || fail "stop"

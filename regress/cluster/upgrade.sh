@@ -126,7 +126,7 @@ for name in busy rolling; do
 	writer_kept $name "$(mnt 3)" || fail "see above"
 done
 dfsctl 1 verify || fail "see above"
-if grep -i 'panicked\|another tree' "$CLUSTER"/n*/log; then
+if grep -i 'panicked\|another tree\|diverged from this node' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi
 

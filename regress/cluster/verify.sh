@@ -129,7 +129,7 @@ must_within "$LIMIT" dfsctl 2 transfer $odd
 chmod 600 "$dir/small" || fail "chmod"
 for n in $(others $odd); do
 	must_within "$LIMIT" alarm "$n" "that of node $odd"
-	grep -q "has another tree" "$(ctl log "$n")" || fail "node $n: not in the log"
+	grep -q "diverged from this node" "$(ctl log "$n")" || fail "node $n: not in the log"
 done
 must_within "$LIMIT" alarm $odd "the others'"
 must_within "$LIMIT" is_not_leader $odd

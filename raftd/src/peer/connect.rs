@@ -104,7 +104,9 @@ impl Peers {
     pub(super) async fn connect(&self, to: NodeId, limit: Duration) -> io::Result<Conn> {
         let (conn, other) = self.connect_anywhere(to, limit).await?;
         if self.standing(to, conn.run).await == Standing::Twin {
-            return Err(invalid("there are two of it"));
+            return Err(invalid(
+                "cloned: another node with its data directory is running",
+            ));
         }
         if let Some(peer) = self.table.lock().get_mut(&to) {
             (peer.version, peer.run) = (conn.version, conn.run);

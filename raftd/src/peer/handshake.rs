@@ -130,7 +130,7 @@ const GONE: u64 = u64::MAX;
 const TWIN: u64 = u64::MAX - 1;
 
 /// The handshake error of a node that was removed from the cluster.
-pub const EXPELLED: &str = "this node is no member any more";
+pub const EXPELLED: &str = "this node was removed and is no member any more";
 
 /// The result of a handshake with a client.
 pub enum Caller {
@@ -188,8 +188,8 @@ impl Identity {
     /// what the original has acknowledged since, and must never take its place.
     fn end_as_copy(&self) -> ! {
         match block_in_place(|| self.store.mark_as_clone()) {
-            Ok(()) => fatalx!("this is the copy of a node that runs: empty it, and join anew"),
-            Err(e) => fatal!(e, "this is the copy of a node that runs"),
+            Ok(()) => fatalx!("data directory: clone of a running node: empty it and join again"),
+            Err(e) => fatal!(e, "data directory: clone of a running node"),
         }
     }
 
@@ -208,13 +208,13 @@ impl Identity {
         let mut magic = [0; 8];
         hello.copy_to_slice(&mut magic);
         if &magic != MAGIC {
-            return Err(invalid("hello: not a dfsd peer"));
+            return Err(invalid("handshake: not a dfsd peer"));
         }
         let (lowest, highest) = (hello.get_u16_le(), hello.get_u16_le());
         if lowest > *VERSIONS.end() || highest < self.lowest() {
             let (from, to) = (self.lowest(), VERSIONS.end());
             return Err(invalid(format!(
-                "hello: versions {lowest} to {highest}, want {from} to {to}"
+                "handshake: peer has versions {lowest} to {highest}, need {from} to {to}"
             )));
         }
         let len = hello.get_u8() as usize;
@@ -224,11 +224,11 @@ impl Identity {
         let to = NodeId(hello.get_u64_le());
         match hello.get(..len.min(NAME_LEN)) {
             Some(name) if name == self.cluster.as_bytes() => {}
-            _ => return Err(invalid("hello: another cluster")),
+            _ => return Err(invalid("handshake: cluster names differ")),
         }
         let is_new = from == NOBODY && to == NOBODY && self.node != NOBODY;
         if to != self.node && !is_new {
-            return Err(invalid(format!("hello: meant for node {to}")));
+            return Err(invalid(format!("handshake: addressed to node {to}")));
         }
         hello.advance(NAME_LEN);
         Ok(Hello {
@@ -248,7 +248,7 @@ impl Identity {
     fn meet(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
         let met = self.store.known_peers();
         if hello.store.0 == 0 {
-            return Err(invalid("hello: no store"));
+            return Err(invalid("handshake: no store ID"));
         }
         let known = met.key_of(hello.from).is_some();
         // A member that lost its Raft state keeps the key that the member table has for it.
@@ -262,7 +262,7 @@ impl Identity {
             && met.store_of(hello.from) == Some(hello.store)
             && hello.ours == self.store.id().0;
         if !known && !hello.proven && !has_key && !is_migrated {
-            return Err(invalid("it has another secret than this node"));
+            return Err(invalid("cluster secrets differ: use the same key file"));
         }
         match hello.ours {
             0 => {}
@@ -270,11 +270,15 @@ impl Identity {
             GONE if met.key_of(hello.from).is_none_or(|known| known == key) => {
                 return Err(invalid(EXPELLED))
             }
-            GONE => return Err(invalid("it has another key than before")),
+            GONE => return Err(invalid("its node key has changed")),
             TWIN if met.key_of(hello.from) == Some(key) => self.end_as_copy(),
-            TWIN => return Err(invalid("this is the copy of a node that runs")),
+            TWIN => return Err(invalid("data directory: clone of a running node")),
             ours if ours == self.store.id().0 => {}
-            _ => return Err(invalid("it knows another data directory of this node")),
+            _ => {
+                return Err(invalid(
+                    "this node's data directory has changed: see dfsctl replace",
+                ))
+            }
         }
         let meet = || met.verify_or_pin(hello.from, hello.store, key);
         let meeting = match known {
@@ -283,10 +287,14 @@ impl Identity {
         };
         match meeting? {
             PinResult::Pinned | PinResult::Matches => Ok(()),
-            PinResult::StoreMismatch => Err(invalid("it has another data directory than before")),
-            PinResult::LostState => Err(invalid("it has lost its log: it is to be taken in again")),
-            PinResult::KeyMismatch => Err(invalid("it has another key than before")),
-            PinResult::Retired => Err(invalid("its data directory was given up")),
+            PinResult::StoreMismatch => Err(invalid(
+                "its data directory has changed: see dfsctl replace",
+            )),
+            PinResult::LostState => Err(invalid(
+                "it has lost its Raft log: waiting for it to rejoin",
+            )),
+            PinResult::KeyMismatch => Err(invalid("its node key has changed")),
+            PinResult::Retired => Err(invalid("its data directory was retired")),
         }
     }
 }
@@ -327,7 +335,9 @@ pub async fn connect(
         let hello = me.check(&hello, Side::Server, &session)?;
         let peer = hello.from;
         if peer != to {
-            return Err(invalid(format!("hello: node {peer} answers for node {to}")));
+            return Err(invalid(format!(
+                "handshake: expected node {to}, found node {peer}"
+            )));
         }
         me.meet(&hello, session.key, Side::Server)?;
         let conn = Conn::new(session.stream, peer, hello.store, hello.version);
@@ -353,7 +363,7 @@ pub async fn join(
         stream.set_nodelay(true)?;
         let mut session = me.tls.connect(stream).await?;
         if !is_it(&session.key) {
-            return Err(invalid("another node is there than the token says"));
+            return Err(invalid("the node at this address did not issue the token"));
         }
         let mut hello = me.hello(NOBODY, None, Side::Client, &session);
         hello[12] = cluster.len() as u8;
@@ -385,9 +395,9 @@ pub async fn accept<F: Future<Output = Standing>>(
         }
         let why = match standing(hello.from, hello.run).await {
             Standing::Peer => None,
-            Standing::Stranger => return Err(invalid("hello: not a peer of ours")),
-            Standing::Gone => Some((GONE, "hello: not a peer of ours any more")),
-            Standing::Twin => Some((TWIN, "hello: the same node as another one that answers")),
+            Standing::Stranger => return Err(invalid("handshake: not a member")),
+            Standing::Gone => Some((GONE, "handshake: not a member any more")),
+            Standing::Twin => Some((TWIN, "handshake: clone of a running node")),
         };
         // A refused client gets a hello too, which tells it the reason.
         let ours = me.hello(
@@ -548,8 +558,8 @@ pub(crate) mod tests {
         run(async {
             let at = me(2);
             for (from, said) in [
-                (4, "this node is no member any more"),
-                (5, "this is the copy of a node that runs"),
+                (4, "this node was removed and is no member any more"),
+                (5, "data directory: clone of a running node"),
             ] {
                 let (client, server) = greet(&me(from), NodeId(2), &at).await;
                 assert_eq!(why(client), said);
@@ -568,11 +578,23 @@ pub(crate) mod tests {
             }
             // Either side of the connection may be the one that remembers.
             let (client, server) = greet(&me(1), NodeId(2), &b).await;
-            assert_eq!(why(client), "it knows another data directory of this node");
-            assert_eq!(why(server), "it has another data directory than before");
+            assert_eq!(
+                why(client),
+                "this node's data directory has changed: see dfsctl replace"
+            );
+            assert_eq!(
+                why(server),
+                "its data directory has changed: see dfsctl replace"
+            );
             let (client, server) = greet(&a, NodeId(2), &me(2)).await;
-            assert_eq!(why(client), "it has another data directory than before");
-            assert_eq!(why(server), "it knows another data directory of this node");
+            assert_eq!(
+                why(client),
+                "its data directory has changed: see dfsctl replace"
+            );
+            assert_eq!(
+                why(server),
+                "this node's data directory has changed: see dfsctl replace"
+            );
             let (client, server) = greet(&a, NodeId(2), &b).await;
             assert!(client.is_ok() && server.is_ok());
         });
@@ -584,8 +606,8 @@ pub(crate) mod tests {
             for secret in [None, Some(Secret([8; 32]))] {
                 let (a, b) = (me(1).with_secret(secret), me(2));
                 let (client, server) = greet(&a, NodeId(2), &b).await;
-                assert_eq!(why(client), "it has another secret than this node");
-                assert_eq!(why(server), "it has another secret than this node");
+                assert_eq!(why(client), "cluster secrets differ: use the same key file");
+                assert_eq!(why(server), "cluster secrets differ: use the same key file");
                 assert!(!a.has_met(2) && !b.has_met(1));
             }
         });
@@ -633,7 +655,7 @@ pub(crate) mod tests {
             let a = a.with_key_of(&thief);
             let (client, server) = greet(&a, NodeId(2), &b).await;
             drop(client);
-            assert_eq!(why(server), "it has another key than before");
+            assert_eq!(why(server), "its node key has changed");
             // The owner of the key needs no secret.
             let own = a.identity.store.key().expect("key");
             let mut a = a.with_secret(None);
@@ -642,7 +664,7 @@ pub(crate) mod tests {
             assert!(client.is_ok() && server.is_ok());
             let b = b.with_key_of(&thief);
             let (client, _) = greet(&a, NodeId(2), &b).await;
-            assert_eq!(why(client), "it has another key than before");
+            assert_eq!(why(client), "its node key has changed");
         });
     }
 
@@ -668,8 +690,8 @@ pub(crate) mod tests {
                 take(&back, &b),
                 between,
             );
-            assert_eq!(why(client), "it has another secret than this node");
-            assert_eq!(why(server), "it has another secret than this node");
+            assert_eq!(why(client), "cluster secrets differ: use the same key file");
+            assert_eq!(why(server), "cluster secrets differ: use the same key file");
             assert!(!a.has_met(2) && !b.has_met(1));
         });
     }

@@ -347,7 +347,7 @@ impl Peers {
             }
             _ => return,
         };
-        log_warnx!("{label}: needs resync: the log it lacks is gone");
+        log_warnx!("{label}: needs resync: the log is no longer kept for it");
     }
 }
 

@@ -48,7 +48,7 @@ impl Peers {
             let sent = Instant::now();
             let pong = match control.call(PeerMsg::Ping, PING_INTERVAL).await {
                 Ok(PeerMsg::Pong(pong)) => Ok(pong),
-                Ok(_) => Err(invalid("no pong")),
+                Ok(_) => Err(invalid("invalid reply to a ping")),
                 Err(e) => Err(e),
             };
             if let Ok(pong) = &pong {
@@ -102,7 +102,7 @@ impl Peers {
                 let first = self.me.store.log().first_index();
                 let has_it = pong.resync.is_none() && pong.applied.saturating_add(1) >= first;
                 if has_it && std::mem::take(&mut peer.needs_resync) {
-                    log_info!("{}: lacks no log any more", peer.label());
+                    log_info!("{}: caught up: resync no longer needed", peer.label());
                 }
             }
             let silent = peer.round_trip.is_none() && peer.since.elapsed() > SILENT_AFTER;
@@ -146,8 +146,8 @@ impl Peers {
             if std::mem::replace(&mut peer.differs, differs) != differs {
                 let (label, index) = (peer.label(), digest.index);
                 match differs {
-                    true => log_warnx!("{label}: has another tree than this node at entry {index}"),
-                    false => log_info!("{label}: has the same tree again at entry {index}"),
+                    true => log_warnx!("{label}: state diverged from this node at index {index}"),
+                    false => log_info!("{label}: state matches again at index {index}"),
                 }
             }
         }

@@ -56,7 +56,7 @@ impl Peers {
         if had > last && !self.me.store.is_resyncing() {
             let first = last + 1;
             log_warnx!(
-                "an old copy of the data directory: lacks entries {first} to {had} of the log"
+                "log: entries {first} to {had} missing: this is an old copy of the data directory"
             );
         }
         if let Some(peer) = self.table.lock().get_mut(&id) {
@@ -115,7 +115,7 @@ impl Peer {
     pub(super) fn note_applied(&mut self, pong: &Pong) {
         if pong.resync.is_none() && pong.last_index < self.applied {
             let label = self.label();
-            log_warnx!("{label}: has an old copy of its data directory");
+            log_warnx!("{label}: data directory was rolled back to an old copy");
             (self.had, self.applied) = (self.had.max(self.applied), 0);
         }
         if pong.last_index >= self.had {

@@ -194,7 +194,7 @@ impl Accepted {
         loop {
             if let Some(frame) = self.reader.parse()? {
                 if self.peers.me.store.known_peers().is_retired(self.store) {
-                    return Err(invalid("its data directory was given up"));
+                    return Err(invalid("its data directory was retired"));
                 }
                 return Ok(Some(frame));
             }

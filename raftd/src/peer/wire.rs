@@ -191,14 +191,16 @@ impl fmt::Display for Denied {
             Denied::Unreachable(addr) => {
                 return write!(f, "the cluster cannot reach this node at {addr}")
             }
-            Denied::NoToken => "no such token: it has expired, or was never made",
-            Denied::Used => "the token was used before",
-            Denied::Expired => "the token has expired",
-            Denied::HasLeft => "a member has or had this data directory: begin with an empty one",
-            Denied::Older => "some member is down, or has an older version: start or remove it",
-            Denied::Full => "seven nodes vote already: join with -l, to read only",
-            Denied::NoQuorum => "the cluster has no quorum, or takes too long",
-            Denied::Failed => "it failed there: see the log of the node that made the token",
+            Denied::NoToken => "token: unknown or expired: make a new one with dfsctl token",
+            Denied::Used => "token: used before: make a new one with dfsctl token",
+            Denied::Expired => "token: has expired: make a new one with dfsctl token",
+            Denied::HasLeft => "a member has or had this data directory: stop dfsd and empty it",
+            Denied::Older => {
+                "a member is down or has an older version: start, upgrade or remove it"
+            }
+            Denied::Full => "cluster: has seven voters already: join as a learner, with -l",
+            Denied::NoQuorum => "cluster: no quorum, or timed out: try again",
+            Denied::Failed => "join failed: see the log of the node that made the token",
         })
     }
 }

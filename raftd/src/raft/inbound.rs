@@ -285,7 +285,7 @@ impl AppendStream {
 pub fn check_leader(peer: NodeId, vote: &Vote) -> io::Result<()> {
     match vote.committed && vote.node == peer {
         true => Ok(()),
-        false => Err(invalid("not the leader it says it is")),
+        false => Err(invalid("sender is not the leader")),
     }
 }
 
@@ -293,7 +293,7 @@ pub fn check_leader(peer: NodeId, vote: &Vote) -> io::Result<()> {
 fn check_candidate(peer: NodeId, rpc: &Candidate) -> io::Result<()> {
     match !rpc.vote.committed && rpc.vote.node == peer {
         true => Ok(()),
-        false => Err(invalid("asks votes for another node")),
+        false => Err(invalid("vote request for another node")),
     }
 }
 

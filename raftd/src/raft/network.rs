@@ -101,7 +101,7 @@ type RpcError = RPCError<TypeConfig>;
 type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>;
 
 fn unexpected() -> io::Error {
-    invalid("unexpected answer")
+    invalid("unexpected reply")
 }
 
 impl Network {
@@ -165,7 +165,7 @@ impl Network {
     fn voted(&self, rep: Voted) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let last = rep.last.map_or(0, |id| id.index);
         match rep.granted && !self.leases.peers.counts(self.target, last) {
-            true => Err(lost(io::Error::other("its vote is of an old copy"))),
+            true => Err(lost(io::Error::other("vote of a rolled-back node"))),
             false => Ok(rep.into()),
         }
     }

@@ -391,6 +391,10 @@ impl Proposer {
     /// Resolves the pending operations that an applied entry contains, and calls their callbacks.
     /// Called for every entry, in log order.
     pub fn applied(&self, applied: &Applied) {
+        debug_assert!(
+            applied.index <= self.leases.answered(),
+            "later reads must see the result"
+        );
         if applied.opened == Some((self.leases.peers.me.node, self.nonce)) {
             self.opened(SessionId(applied.index));
         }
@@ -449,7 +453,7 @@ impl Proposer {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(e) => {
-                    log_debug!("to the leader: {e}");
+                    log_debug!("proposal to the leader: {e}");
                     self.window.lock().rewind();
                     sleep(RETRY).await;
                     if let Route::Remote { link, .. } = &route {
@@ -489,6 +493,7 @@ impl Proposer {
         let mut expired = Vec::new();
         for p in self.window.lock().pending.iter_mut() {
             if p.done.is_some() && p.deadline <= now {
+                debug_assert!(p.foreseen.is_none(), "acknowledged operations never expire");
                 p.op = Op::Nop;
                 p.payload = Payload::none();
                 p.room = None;

@@ -27,7 +27,7 @@
 //! lease.  From such a decision until it is applied, the leader answers no ReadIndex request of
 //! that node: the answer would renew a lease without showing the node what it has lost.
 
-use super::lease::now;
+use super::lease::{now, HOLD};
 use crate::env::clock::tick;
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
@@ -49,6 +49,8 @@ use std::time::Duration;
 
 /// A delegation that another node waits for is revoked after this long without a renewal.
 const HOLD_MAX: Duration = Duration::from_secs(2);
+// The holder stops acknowledging before the leader revokes.
+const _: () = assert!(HOLD.as_millis() < HOLD_MAX.as_millis());
 /// A partial delegation is revoked by then even if no node waits: it has a share of every quota.
 const PART_MAX: Duration = Duration::from_secs(30);
 /// To allow for clock drift, the leader waits a tenth longer than the lease, but at least this.
@@ -206,7 +208,7 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, heard: Arc<Heard>) {
                 Op::ExpireLocks { session },
             ];
             if take(&raft, &leases, ops).await {
-                log_warnx!("node {node}: not heard of, its locks are taken away");
+                log_warnx!("node {node}: unresponsive: releasing its locks");
             }
         }
         for (node, session) in silent_holders(peers, &heard) {
@@ -216,7 +218,7 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, heard: Arc<Heard>) {
         }
         for (node, session) in dead(&raft, peers, &heard, dead_after) {
             if take(&raft, &leases, [Op::EvictSession { session }]).await {
-                log_warnx!("node {node}: seems to be dead, what it holds open is let go");
+                log_warnx!("node {node}: presumed dead: releasing its open files");
             }
         }
     }

@@ -60,6 +60,7 @@ impl Lease {
     pub fn renewed(&self, sent: Sent) {
         let until = sent.0.saturating_add(self.length).as_millis() as u64;
         if sent.0 < Duration::MAX {
+            debug_assert!(sent.0 <= now(), "a lease counts from the sending");
             self.until.fetch_max(until, Ordering::SeqCst);
         }
     }

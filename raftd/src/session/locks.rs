@@ -353,7 +353,7 @@ impl Locks {
             table.unacked.extend(all);
             (dropped, table.mounts.clone())
         };
-        log_warnx!("no lease on locks: {} are lost", held.len());
+        log_warnx!("lock lease: expired: {} locks lost", held.len());
         answer(dropped, FsError::Io);
         for (ino, mount, owner) in held {
             let told = mounts.get(&mount).is_some_and(|m| (m.lost)(ino, owner));

@@ -91,7 +91,7 @@ impl Proposer {
                 delegation: hold,
                 items,
             },
-            Err(e) => fatalx!("ahead: {e}"),
+            Err(e) => fatalx!("speculative operation: {e}"),
         };
         let how = How {
             deadline: Instant::now() + NO_DEADLINE,

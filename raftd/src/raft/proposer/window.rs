@@ -145,6 +145,7 @@ impl Window {
             Verdict::DelegationLost => return None,
             Verdict::SessionEnded => fatalx!("session retired: another raftd runs as this node"),
         };
+        debug_assert!(seq <= self.first, "results arrive in session order");
         if seq != self.first {
             return None;
         }
@@ -202,6 +203,7 @@ impl Window {
     /// Consecutive speculative operations are joined into one proposal.  While the window is
     /// blocked by a delegation, the batch ends before the first mutation.
     pub fn batch(&self) -> (Vec<Proposal>, Option<u64>) {
+        debug_assert!(self.sent <= self.last(), "an issued seq is never dropped");
         let Some(session) = self.session else {
             return (Vec::new(), None);
         };
