@@ -25,7 +25,7 @@ use raftd::env::file::inodes;
 use raftd::node::control::Control;
 use raftd::node::parent::{self, Channel, Parent, Startup};
 use raftd::node::Node;
-use raftd::peer::handshake::{Identity, NOBODY};
+use raftd::peer::handshake::{LocalNode, NO_NODE_ID};
 use raftd::store::checkpoint::Checkpoint;
 use raftd::store::datadir::crash;
 use raftd::store::{self, Options, Store};
@@ -90,7 +90,7 @@ fn main() {
     let store = open_store(&startup, 2 * part);
     let owner = store.identity().clone();
     startup.conf.node = owner.node;
-    if owner.node != NOBODY {
+    if owner.node != NO_NODE_ID {
         startup.conf.cluster = owner.cluster;
     }
     let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
@@ -173,7 +173,7 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     let conf = &startup.conf;
     let dir = Path::new("/");
     let (cluster, node) = match conf.peers.is_empty() {
-        true => ("", NOBODY),
+        true => ("", NO_NODE_ID),
         false => (conf.cluster.as_str(), conf.node),
     };
     let store =
@@ -186,7 +186,7 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
         Err(e) => fatalx!("{data}: {e}"),
     };
     let owner = store.identity();
-    if owner.node != NOBODY && !conf.cluster.is_empty() && owner.cluster != conf.cluster {
+    if owner.node != NO_NODE_ID && !conf.cluster.is_empty() && owner.cluster != conf.cluster {
         fatalx!("{data}: belongs to cluster \"{}\"", owner.cluster);
     }
     let others = || {
@@ -229,7 +229,7 @@ async fn run(channel: Channel, startup: Startup, store: Arc<Store>, part: usize,
         Ok(checkpoint) => checkpoint,
         Err(e) => fatal!(e, "checkpoint"),
     };
-    let me = match Identity::new(&conf, store, secret) {
+    let me = match LocalNode::new(&conf, store, secret) {
         Ok(me) => me,
         Err(e) => fatal!(e, "key"),
     };

@@ -23,7 +23,7 @@ use common::fs::NodeId;
 use raftd::fs::op::Op;
 use raftd::fs::payload::Payload;
 use raftd::peer::frame::Conn;
-use raftd::peer::handshake::{accept, Caller, Identity, Standing, VERSIONS};
+use raftd::peer::handshake::{accept, Caller, LocalNode, PeerStatus, VERSIONS};
 use raftd::peer::tls::{Session, Tls};
 use raftd::peer::wire::{PeerMsg, Proposal, RequestId};
 use raftd::store::datadir::key;
@@ -56,9 +56,9 @@ fn proof(side: &[u8], session: &Session, claim: &[u8]) -> Vec<u8> {
 
 /// Sends the hello that `hello` makes for the session.
 async fn connect(
-    server: &Identity,
+    server: &LocalNode,
     client: &Tls,
-    standing: Standing,
+    standing: PeerStatus,
     hello: impl Fn(&Session) -> Vec<u8>,
 ) -> (Session, io::Result<Caller>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -124,23 +124,23 @@ async fn hello_and_frames() {
         ..sample("").unwrap().0
     };
     let store = Arc::new(crate::files::store(&dir.0));
-    let server = Identity::new(&conf, store, Some(Secret(SECRET))).unwrap();
+    let server = LocalNode::new(&conf, store, Some(Secret(SECRET))).unwrap();
     key::make(&client_dir.0).unwrap();
     let client = Tls::new(&key::load(&client_dir.0).unwrap()).unwrap();
 
     let hello = |session: &Session| [claim(1, 2), proof(b"c", session, &claim(1, 2))].concat();
     for (name, standing) in [
-        ("hello to an unknown peer", Standing::Peer),
-        ("hello to a known peer", Standing::Peer),
-        ("hello to a removed node", Standing::Gone),
-        ("hello to a cloned node", Standing::Twin),
+        ("hello to an unknown peer", PeerStatus::Known),
+        ("hello to a known peer", PeerStatus::Known),
+        ("hello to a removed node", PeerStatus::Removed),
+        ("hello to a cloned node", PeerStatus::Duplicate),
     ] {
         let (mut session, caller) = connect(&server, &client, standing, hello).await;
         check_answer(&mut samples, name, &mut session).await;
-        assert_eq!(caller.is_ok(), standing == Standing::Peer, "{name}");
+        assert_eq!(caller.is_ok(), standing == PeerStatus::Known, "{name}");
     }
 
-    let (mut session, caller) = connect(&server, &client, Standing::Peer, hello).await;
+    let (mut session, caller) = connect(&server, &client, PeerStatus::Known, hello).await;
     let Ok(Caller::Peer(conn)) = caller else {
         panic!("not accepted as a peer");
     };
@@ -150,7 +150,7 @@ async fn hello_and_frames() {
     check_frame(&mut samples, &mut session, conn).await;
 
     let with_token = |_: &Session| [claim(0, 0), vec![9; 32]].concat();
-    let (_session, caller) = connect(&server, &client, Standing::Stranger, with_token).await;
-    assert!(matches!(caller, Ok(Caller::New(_, secret, _)) if secret == [9; 32]));
+    let (_session, caller) = connect(&server, &client, PeerStatus::Unknown, with_token).await;
+    assert!(matches!(caller, Ok(Caller::Joining(_, secret, _)) if secret == [9; 32]));
     samples.finish();
 }

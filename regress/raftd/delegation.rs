@@ -21,7 +21,7 @@ use raftd::fs::apply::{apply_acknowledged, speculate};
 use raftd::fs::delegation::{uses_current_rules, RESERVE_INODES, SINCE, SPECULATIVE_MAX};
 use raftd::fs::inode_set::InodeSet;
 use raftd::fs::{superblock, Delegation};
-use raftd::raft::read_lease::{Busy, Progress};
+use raftd::raft::read_lease::{LogProgress, WriteSet};
 use std::collections::VecDeque;
 use std::time::Instant;
 
@@ -325,7 +325,7 @@ fn lead(log: &[Entry], seed: u64) -> usize {
         session: SessionId(0),
         ..nodes().remove(0)
     });
-    let (mut busy, mut dice, mut now) = (Busy::default(), Rng(seed), Instant::now());
+    let (mut busy, mut dice, mut now) = (WriteSet::default(), Rng(seed), Instant::now());
     let (mut leases, mut given) = (VecDeque::<InodeSet>::new(), 0);
     let mut unapplied = VecDeque::new();
     for (logged, entry) in (1..).zip(log) {
@@ -336,7 +336,7 @@ fn lead(log: &[Entry], seed: u64) -> usize {
             },
             None => entry.cmd.op.clone(),
         };
-        let may = busy.logs(&leader.t.meta, &[&op], now);
+        let may = busy.note_proposed(&leader.t.meta, &[&op], now);
         leases.retain(|except| except.covers(&may));
         let touched = InodeSet::touched(&follower.t.meta.read(), &entry.cmd.op).unwrap();
         let is_any = |change: &Change| matches!(change, Change::Inode { .. });
@@ -350,12 +350,12 @@ fn lead(log: &[Entry], seed: u64) -> usize {
         unapplied.push_back(touched);
         while unapplied.len() as u64 > dice.below(20) {
             let changes = leader.apply(log).unwrap();
-            busy.applied(&leader.t.meta, &changes);
+            busy.note_applied(&leader.t.meta, &changes);
             unapplied.pop_front();
         }
         now += Duration::from_millis(dice.below(2000));
         let applied = leader.applied as u64;
-        let except = busy.scope(&leader.t.meta.read(), Progress { logged, applied }, now);
+        let except = busy.inodes(&leader.t.meta.read(), LogProgress { logged, applied }, now);
         assert!(unapplied.iter().all(|touched| except.covers(touched)));
         given += usize::from(!except.is_all() && !unapplied.is_empty());
         leases.push_front(except);

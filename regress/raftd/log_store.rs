@@ -33,7 +33,7 @@ use openraft::vote::RaftLeaderId;
 use openraft::{OptionalSend, RaftLogReader, StorageError};
 use raftd::fs::op::{Command, Op, PermCheck};
 use raftd::fs::payload::Payload;
-use raftd::session::staleness::unsure;
+use raftd::session::staleness::uncertain_inodes;
 use raftd::store::log_store::{LogReader, LogStore, Options};
 use raftd::store::types::{Entry, EntryPayload, LogId, PeerNode, TypeConfig};
 use raftd::store::wal;
@@ -296,7 +296,7 @@ fn setattr(index: u64, ino: u64) -> Entry {
 async fn unsure_after_a_start() {
     let dir = Dir::new("unsure");
     let mut log = LogStore::open(&dir.0).unwrap();
-    assert!(unsure(&log).await.unwrap().is_empty());
+    assert!(uncertain_inodes(&log).await.unwrap().is_empty());
     let first: Vec<Entry> = (0..4).map(|i| setattr(i, 10 + i)).collect();
     log.blocking_append(first).await.unwrap();
     log.save_committed(Some(log_id(2))).await.unwrap();
@@ -306,7 +306,12 @@ async fn unsure_after_a_start() {
         .unwrap();
     drop(log);
     let log = LogStore::open(&dir.0).unwrap();
-    let mut found: Vec<u64> = unsure(&log).await.unwrap().iter().map(|i| i.0).collect();
+    let mut found: Vec<u64> = uncertain_inodes(&log)
+        .await
+        .unwrap()
+        .iter()
+        .map(|i| i.0)
+        .collect();
     found.sort_unstable();
     assert_eq!(found, [13, 20]);
 }

@@ -20,7 +20,7 @@ use super::membership::{
 use crate::fs::op::{Identity, Op};
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
-use crate::session::delegation::Ahead;
+use crate::session::delegation::Delegations;
 use common::ctl::MemberRole;
 use common::fs::NodeId;
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ pub(super) async fn is_current(consensus: &Consensus) -> Result<(), String> {
 }
 
 /// This node wants to be no member any more; it can stop when this returns.
-pub async fn leave(consensus: &Consensus, ahead: &Ahead) -> Result<(), String> {
+pub async fn leave(consensus: &Consensus, ahead: &Delegations) -> Result<(), String> {
     let node = consensus.id();
     if has_left(consensus) {
         return Ok(());
@@ -63,8 +63,8 @@ pub(super) async fn is_heard_by(consensus: &Consensus, other: NodeId, node: Node
     let is_up = other != node && peers.view(other).is_some_and(|view| view.up);
     match peers.control(other) {
         Ok(link) if is_up => {
-            let answer = link.call(PeerMsg::Hears(node), LIMIT / 2).await;
-            matches!(answer, Ok(PeerMsg::HearsRep(true)))
+            let answer = link.call(PeerMsg::CanReach(node), LIMIT / 2).await;
+            matches!(answer, Ok(PeerMsg::CanReachRep(true)))
         }
         _ => false,
     }
@@ -74,7 +74,7 @@ pub(super) async fn is_heard_by(consensus: &Consensus, other: NodeId, node: Node
 pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     is_current(consensus).await?;
     // One that was late for a ping is not down.
-    if node == consensus.id() || consensus.peers.answers(node).await {
+    if node == consensus.id() || consensus.peers.is_alive(node).await {
         return Err("it is up: type dfsctl leave there".into());
     }
     let members = consensus.metrics().membership_config;
@@ -100,7 +100,7 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
         // Under another number it is awaited, and as dead.
         let is_it = other.identity.key == member.identity.key && next != node;
         let is_there = !matches!(other.role, MemberRole::Leaving | MemberRole::Removed);
-        if is_it && is_there && !consensus.peers.answers(next).await {
+        if is_it && is_there && !consensus.peers.is_alive(next).await {
             propose(consensus, Op::SetRole { node: next, role }).await?;
         }
     }

@@ -150,7 +150,7 @@ impl Discovery {
 
 async fn look_at(peers: Arc<Peers>, addr: SocketAddr) {
     for node in peers.missing() {
-        if peers.find(node, addr).await {
+        if peers.try_addr(node, addr).await {
             break;
         }
     }

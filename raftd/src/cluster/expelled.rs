@@ -41,7 +41,7 @@ pub async fn watch(consensus: &Consensus) {
         tick(LOOK).await;
         let mut nodes = peers.nodes().into_keys();
         // A node that has left on request is stopped by that request.
-        match nodes.find(|node| peers.expels(*node) && peers.knows(*node)) {
+        match nodes.find(|node| peers.reports_removal(*node) && peers.knows(*node)) {
             Some(node) if !membership::has_left(consensus) => break node,
             _ => {}
         }

@@ -127,7 +127,7 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
     }
     let mut told = Vec::new();
     loop {
-        let unmet = vote_guard::unmet(&consensus.raft, &consensus.peers);
+        let unmet = vote_guard::unknown_voters(&consensus.raft, &consensus.peers);
         if unmet.is_empty() {
             break;
         }
@@ -138,7 +138,7 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
         }
         sleep(UNMET_POLL).await;
     }
-    while vote_guard::is_unsure(&consensus.raft, &consensus.peers) {
+    while vote_guard::awaits_rollback_check(&consensus.raft, &consensus.peers) {
         sleep(UNMET_POLL).await;
     }
     consensus.raft.runtime_config().elect(true);
@@ -156,10 +156,10 @@ async fn watch(consensus: &Consensus, health: &Health) {
     let mut distance = Distance::new(frame::traffic(), led);
     loop {
         let now = Instant::now();
-        let is_odd = consensus.peers.is_odd();
+        let is_odd = consensus.peers.has_diverged();
         let committed = consensus.metrics().local_committed.map_or(0, |id| id.index);
         let flushed = *consensus.store.log().flushed().borrow();
-        let is_old = consensus.peers.is_old_copy();
+        let is_old = consensus.peers.is_rolled_back();
         let why = match late.is_late(flushed, committed, now) {
             _ if is_old => Some("an old copy of the data directory"),
             true => Some("log: the disk is far behind the others'"),
@@ -173,20 +173,20 @@ async fn watch(consensus: &Consensus, health: &Health) {
             false => is_crowded(consensus).then_some(CROWDED),
         };
         *health.0.lock() = why.filter(|why| *why != WITNESS);
-        let is_far = distance.is_far(consensus.peers.is_far(), frame::traffic(), now);
+        let is_far = distance.is_far(consensus.peers.has_high_latency(), frame::traffic(), now);
         let why = why.or(is_far.then_some("far from the others"));
         if why.is_some() {
             sick = Some(now);
         }
         let is_sick = sick.is_some_and(|at| now.duration_since(at) < WELL_AFTER);
-        consensus.peers.say_sick(is_sick);
+        consensus.peers.set_unhealthy(is_sick);
         if consensus.raft.is_leader() {
             led = now;
         }
         // Not by `current_leader`, which names a dead leader until the next election.
-        let has_leader = consensus.leases.silent_for().min(now - led) < LEADERLESS;
+        let has_leader = consensus.leases.since_leader_contact().min(now - led) < LEADERLESS;
         // Whoever has what this one has forgotten must lead, and be it later.
-        let steps_back = is_old || is_sick && has_leader && consensus.peers.is_any_well();
+        let steps_back = is_old || is_sick && has_leader && consensus.peers.has_healthy_voter();
         if steps_back == told.is_empty() {
             consensus.raft.runtime_config().elect(!steps_back);
         }
@@ -194,7 +194,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
         let again = tried.is_none_or(|at| now.duration_since(at) >= AGAIN);
         let has_handed_over = consensus
             .leases
-            .has_handed_over(consensus.metrics().current_term);
+            .began_transfer(consensus.metrics().current_term);
         if (steps_back || has_handed_over) && again && consensus.raft.is_leader() {
             tried = Some(now);
             consensus.hand_over().await;
@@ -243,7 +243,7 @@ pub async fn beat(consensus: Consensus) {
         let leads = raft.is_leader();
         let members = raft.metrics().borrow_watched().membership_config.clone();
         consensus.leases.check_quorum(members.get_joint_config());
-        let is_led = leads || consensus.leases.silent_for() < 2 * HEARTBEAT;
+        let is_led = leads || consensus.leases.since_leader_contact() < 2 * HEARTBEAT;
         raft.runtime_config().tick(!is_led);
         if leads && raft.trigger().heartbeat().await.is_err() {
             return;

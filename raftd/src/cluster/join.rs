@@ -38,7 +38,7 @@ use crate::env::task::block_in_place;
 use crate::fs::member;
 use crate::fs::op::{Identity, Op, TokenHash};
 use crate::peer::frame::Conn;
-use crate::peer::handshake::{self, NOBODY};
+use crate::peer::handshake::{self, NO_NODE_ID};
 use crate::peer::wire::{Denied, JoinReq, Joined, PeerMsg, RequestId};
 use crate::raft::Consensus;
 use crate::store::datadir::key::PublicKey;
@@ -106,7 +106,7 @@ pub fn init(
     addr: Option<IpAddr>,
 ) -> Result<(), String> {
     let me = &consensus.peers.me;
-    if me.node != NOBODY {
+    if me.node != NO_NODE_ID {
         return Err(format!("this node is in cluster {} already", me.cluster));
     }
     if !is_cluster_name(cluster) {
@@ -144,7 +144,7 @@ pub async fn invite(
         // With an empty directory it would begin another cluster of that name.
         return Err("remove cluster, node and peer from dfsd.conf first, and restart".into());
     }
-    if consensus.id() == NOBODY {
+    if consensus.id() == NO_NODE_ID {
         return Err("this node is in no cluster".into());
     }
     let me = &consensus.peers.me;
@@ -193,7 +193,7 @@ pub async fn admit(
         store,
         ..
     } = conn;
-    reader.limit();
+    reader.restrict();
     let asked = timeout(LIMIT, reader.read()).await?;
     let Some((id, PeerMsg::Join(wish))) = asked? else {
         return Err(invalid("a new node that does not ask to join"));
@@ -282,7 +282,7 @@ pub async fn join(
     role: MemberRole,
 ) -> Result<(), String> {
     let me = &consensus.peers.me;
-    if me.node != NOBODY {
+    if me.node != NO_NODE_ID {
         return Err(format!("this node is in cluster {} already", me.cluster));
     }
     let token = Token::parse(token).ok_or("not a token, or not all of it")?;

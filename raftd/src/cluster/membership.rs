@@ -44,7 +44,7 @@ pub fn there(consensus: &Consensus) -> Vec<(NodeId, Identity)> {
     let members = wanted(consensus).into_iter();
     let there = members.filter(|(_, member)| member.role != MemberRole::Removed);
     let now = |(node, Member { identity, .. })| {
-        let addr = consensus.peers.has_moved(node).unwrap_or(identity.addr);
+        let addr = consensus.peers.moved_addr(node).unwrap_or(identity.addr);
         (node, Identity { addr, ..identity })
     };
     there.map(now).collect()

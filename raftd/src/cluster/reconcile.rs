@@ -93,9 +93,9 @@ pub(super) async fn ask_for_members(consensus: &Consensus) {
                 if let Err(e) = block_in_place(|| met.pin_member(node, &identity)) {
                     log_debug!("peers: {e}");
                 }
-                peers.meet(node, identity.addr);
+                peers.add_if_unknown(node, identity.addr);
                 if peers.missing().contains(&node) {
-                    peers.find(node, identity.addr).await;
+                    peers.try_addr(node, identity.addr).await;
                 }
             }
         }
@@ -319,7 +319,7 @@ pub(super) fn unlisted(
             }
             .0,
             addr: match known {
-                Some(known) => peers.has_moved(node).unwrap_or(known.addr),
+                Some(known) => peers.moved_addr(node).unwrap_or(known.addr),
                 None => addr,
             },
         };

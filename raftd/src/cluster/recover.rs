@@ -17,7 +17,7 @@
 use super::membership::{until, LIMIT};
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
-use crate::peer::handshake::NOBODY;
+use crate::peer::handshake::NO_NODE_ID;
 use crate::peer::wire::{Candidate, LogId, PeerMsg, Vote};
 use crate::peer::PeerView;
 use crate::raft::Consensus;
@@ -30,7 +30,7 @@ pub(super) const HEARS_AFTER: Duration = Duration::from_secs(4);
 /// A majority is lost for good: from the next start on this node is all members.
 pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> Result<(), String> {
     let (me, peers) = (&consensus.peers.me, &consensus.peers);
-    if me.node == NOBODY || cluster != me.cluster {
+    if me.node == NO_NODE_ID || cluster != me.cluster {
         return Err("not the name of this cluster".into());
     }
     if consensus.store.is_witness() {
@@ -57,7 +57,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
         let is_whole = |p: PeerView| p.up && p.resync.is_none();
         *id == me.node || peers.view(*id).is_some_and(is_whole)
     };
-    let expels = |id: &&NodeId| **id != me.node && peers.expels(**id);
+    let expels = |id: &&NodeId| **id != me.node && peers.reports_removal(**id);
     if let Some((node, _)) = members.nodes().find(|(id, _)| expels(id)) {
         return Err(format!("node {node} is up: this one is no member any more"));
     }

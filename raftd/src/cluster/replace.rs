@@ -123,7 +123,7 @@ pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlRes
     if peers.view(node).is_none() {
         return CtlResult::NoSuchNode;
     }
-    if node == peers.me.node || peers.answers(node).await {
+    if node == peers.me.node || peers.is_alive(node).await {
         return CtlResult::NodeIsUp;
     }
     if conf.peer(node).is_none() {

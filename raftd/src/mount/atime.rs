@@ -23,7 +23,7 @@ use super::{Fused, Mounts};
 use crate::env::clock::{now, sleep, Instant};
 use crate::fs::inode;
 use crate::fs::op::Op;
-use crate::raft::proposer::How;
+use crate::raft::proposer::ProposeOptions;
 use crate::util::Mutex;
 use bytes::Bytes;
 use common::fs::{atime_due, InodeNo, Time};
@@ -84,12 +84,12 @@ impl Mounts {
             let mut all = all.into_iter().peekable();
             while all.peek().is_some() && self.can_note() {
                 let inodes: Vec<_> = all.by_ref().take(ACCESS_MAX).collect();
-                let room = self.proposer.room(0).await;
+                let room = self.proposer.acquire(0).await;
                 // Not from the mount that read: its kernel is to see the new
                 // time as all others do.
-                let how = How {
+                let how = ProposeOptions {
                     deadline: Instant::now() + ACCESS_TIMEOUT,
-                    from: None,
+                    client: None,
                     awaited: false,
                 };
                 let done = Box::new(|_, _| {});

@@ -17,8 +17,8 @@
 use super::{Dirty, Fused, Mounts};
 use crate::env::clock::{tick, timeout_at, Instant};
 use crate::fs::{inode, Change};
-use crate::peer::handshake::NOBODY;
-use crate::raft::proposer::Attachment;
+use crate::peer::handshake::NO_NODE_ID;
+use crate::raft::proposer::ClientId;
 use crate::store::state_machine::Applied;
 use bytes::Bytes;
 use common::conf::MountId;
@@ -39,7 +39,7 @@ const FENCE_MAX: Duration = Duration::from_secs(5);
 impl Mounts {
     /// Pushes what an entry changed; called in log order, before the answer
     /// to whoever asked for it.  `from` is the fused that did.
-    pub fn changed(&self, applied: &Applied, from: Option<Attachment>) {
+    pub fn changed(&self, applied: &Applied, from: Option<ClientId>) {
         if applied.changes.is_empty() {
             return;
         }
@@ -96,7 +96,7 @@ impl Mounts {
             match now {
                 true => log_info!("quorum"),
                 // Expected until dfsctl init or join.
-                false if self.store.identity().node == NOBODY => {}
+                false if self.store.identity().node == NO_NODE_ID => {}
                 false => log_warnx!("no quorum"),
             }
             for fused in self.all() {

@@ -20,14 +20,14 @@ use super::Fused;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
 use crate::fs::op::LockRequest;
-use crate::session::locks::Lost;
+use crate::session::locks::OnLoss;
 use common::fs::{FsError, InodeNo, ReqId};
 use common::lock::{LockKind, LockRange};
 use common::msg::{FsOp, FsRep, RaftdToFused};
 use std::sync::{Arc, Weak};
 
 /// What is done when an owner of that mount has lost its locks of an inode.
-pub(super) fn lost(fused: Weak<Fused>) -> Lost {
+pub(super) fn lost(fused: Weak<Fused>) -> OnLoss {
     Box::new(move |ino, owner| {
         let Some(fused) = fused.upgrade() else {
             return false;
@@ -43,7 +43,7 @@ pub(super) fn lost(fused: Weak<Fused>) -> Lost {
 impl Fused {
     pub(super) fn lock_lost_ack(&self, ino: InodeNo, owner: u64) {
         if let Ok(ino) = self.real(ino) {
-            self.mounts.locks.acked(self.locker, ino, owner);
+            self.mounts.locks.loss_acked(self.locker, ino, owner);
         }
     }
 
@@ -53,7 +53,7 @@ impl Fused {
         let Ok(ino) = self.real(ino) else {
             return;
         };
-        if let Some(ticket) = locks.to_cancel(self.locker, id) {
+        if let Some(ticket) = locks.mark_cancelled(self.locker, id) {
             spawn(async move { locks.cancel_at(ino, ticket).await });
         }
     }

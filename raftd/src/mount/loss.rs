@@ -64,7 +64,7 @@ impl Mounts {
 
     /// Before raftd ends.  The operations may be in the log, but this node cannot tell.
     pub fn abandon(&self) {
-        if self.proposer.has_foreseen() {
+        if self.proposer.has_speculative() {
             let applied = *self.applied.borrow();
             self.discard(applied + 1);
             self.log_losses("possibly lost");
@@ -74,7 +74,7 @@ impl Mounts {
     /// Fails the speculative operations, and the pending ones that build on them: a rename
     /// must not publish an incomplete file or tree.
     fn discard(&self, index: u64) {
-        let order = self.proposer.stop_ahead();
+        let order = self.proposer.stop_speculation();
         let failed = self
             .proposer
             .take_speculative(&order, |op, lost: &InodeSet| {

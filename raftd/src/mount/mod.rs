@@ -40,11 +40,11 @@ mod write;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
 use crate::fs::{dirent, OpError};
-use crate::raft::proposer::{Attachment, Proposer};
-use crate::raft::read_index::Barrier;
-use crate::session::delegation::Ahead;
+use crate::raft::proposer::{ClientId, Proposer};
+use crate::raft::read_index::ReadIndex;
+use crate::session::delegation::Delegations;
 use crate::session::locks::Locks;
-use crate::session::staleness::Age;
+use crate::session::staleness::Staleness;
 use crate::store::Store;
 use crate::util::{Condvar, Mutex, RwLock};
 use atime::Accesses;
@@ -74,8 +74,8 @@ pub struct Mounts {
     pub store: Arc<Store>,
     pub proposer: Arc<Proposer>,
     pub locks: Arc<Locks>,
-    pub barrier: Barrier,
-    pub ahead: Arc<Ahead>,
+    pub barrier: ReadIndex,
+    pub ahead: Arc<Delegations>,
     pub dirty: Dirty,
     /// True once this node has applied all that was in its log at the start
     /// and committed: before that it would show the past; and the log knows
@@ -100,7 +100,7 @@ pub struct Mounts {
 
 /// What mounts must know that show what this node has without asking others.
 pub struct Dirty {
-    pub age: Arc<Age>,
+    pub age: Arc<Staleness>,
     /// What this node knew to be committed at the start: before it has applied
     /// that it would show the past.
     pub known: u64,
@@ -111,7 +111,7 @@ pub struct Dirty {
 /// One mount.
 pub struct Fused {
     mounts: Arc<Mounts>,
-    attachment: Attachment,
+    attachment: ClientId,
     /// Its number among those that may lock.
     locker: u64,
     pub conf: Mount,
@@ -152,8 +152,8 @@ enum Told {
 impl Mounts {
     pub fn new(
         locks: Arc<Locks>,
-        barrier: Barrier,
-        ahead: Arc<Ahead>,
+        barrier: ReadIndex,
+        ahead: Arc<Delegations>,
         dirty: Dirty,
         recovered: watch::Receiver<bool>,
         quorum: watch::Receiver<bool>,
@@ -210,8 +210,8 @@ impl Mounts {
         let id = conf.id;
         let fused = Arc::new_cyclic(|fused: &Weak<Fused>| Fused {
             mounts: self.clone(),
-            locker: self.locks.join(lock::lost(fused.clone())),
-            attachment: Attachment(self.attachments.fetch_add(1, Ordering::Relaxed)),
+            locker: self.locks.register(lock::lost(fused.clone())),
+            attachment: ClientId(self.attachments.fetch_add(1, Ordering::Relaxed)),
             conf,
             control,
             bulk,
@@ -235,7 +235,7 @@ impl Mounts {
             old.shutdown();
         }
         if fused.conf.ahead {
-            self.ahead.want();
+            self.ahead.enable();
         }
         let quorum = *self.quorum.borrow();
         fused.push(&RaftdToFused::Quorum(quorum));

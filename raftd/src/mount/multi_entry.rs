@@ -138,7 +138,7 @@ impl Fused {
     }
 
     async fn step(&self, op: Op, deadline: Instant) -> (u64, Outcome) {
-        let room = self.mounts.proposer.room(0).await;
+        let room = self.mounts.proposer.acquire(0).await;
         let (tx, rx) = oneshot::channel();
         let done = move |index, outcome| {
             let _ = tx.send((index, outcome));

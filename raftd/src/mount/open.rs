@@ -51,7 +51,7 @@ impl Fused {
                 };
                 return self.reply(id, index, found);
             }
-            FsOp::Fsync { ino } if self.mounts.ahead.is_wanted() => {
+            FsOp::Fsync { ino } if self.mounts.ahead.is_enabled() => {
                 self.synced(ino, deadline).await
             }
             FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => {
@@ -71,7 +71,7 @@ impl Fused {
         let ino = self.real(ino)?;
         self.mounts.ahead.synced(ino);
         self.mounts.settled(ino, deadline).await?;
-        self.mounts.proposer.flushed(deadline).await?;
+        self.mounts.proposer.flush(deadline).await?;
         self.take_loss(ino)
     }
 

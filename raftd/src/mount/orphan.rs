@@ -18,7 +18,7 @@ use super::Mounts;
 use crate::env::clock::{sleep, timeout_at, Instant};
 use crate::fs::inode;
 use crate::fs::op::Op;
-use crate::raft::proposer::How;
+use crate::raft::proposer::ProposeOptions;
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo};
 use std::collections::HashSet;
@@ -91,14 +91,14 @@ impl Mounts {
             self.orphaned.notified().await;
             sleep(RELEASE_DELAY).await;
             while !self.orphans.lock().left.is_empty() {
-                let room = self.proposer.room(0).await;
+                let room = self.proposer.acquire(0).await;
                 let inodes = self.release_some();
                 if inodes.is_empty() {
                     continue;
                 }
-                let how = How {
+                let how = ProposeOptions {
                     deadline: Instant::now() + RELEASE_TIMEOUT,
-                    from: None,
+                    client: None,
                     awaited: false,
                 };
                 let op = Op::ReleaseOrphans { inodes };
@@ -113,10 +113,10 @@ impl Mounts {
     pub(super) async fn come_back(self: Arc<Self>) {
         let mut away = self.away.subscribe();
         while away.wait_for(|&away| away).await.is_ok() {
-            let room = self.proposer.room(0).await;
-            let how = How {
+            let room = self.proposer.acquire(0).await;
+            let how = ProposeOptions {
                 deadline: Instant::now() + RELEASE_TIMEOUT,
-                from: None,
+                client: None,
                 awaited: true,
             };
             let (mounts, back) = (self.clone(), Arc::new(Notify::new()));

@@ -87,7 +87,7 @@ impl Fused {
     /// The inode whose queued changes the request must see.  What is foreseen has
     /// them but for the bytes.
     fn unsettled(&self, op: &FsOp) -> Option<InodeNo> {
-        let is_foreseen = self.mounts.ahead.is_on();
+        let is_foreseen = self.mounts.ahead.is_speculating();
         let ino = match op {
             FsOp::LastByte { ino } if is_foreseen => self.real(*ino).ok()?,
             FsOp::Read { ino, .. } | FsOp::Seek { ino, .. } => self.real(*ino).ok()?,
@@ -478,7 +478,7 @@ impl Fused {
         let size = (size as usize).min(IO_MAX);
         // Before the state is read: what is resolved meanwhile may be missing
         // in it, and the kernel knows a larger size already.
-        let is_foreseen = self.mounts.ahead.is_on();
+        let is_foreseen = self.mounts.ahead.is_speculating();
         let queued = self.mounts.queued_inodes();
         let (mut entries, last) = {
             let reader = self.mounts.store.meta().read_speculative();

@@ -74,7 +74,7 @@ impl Fused {
         if dirty && self.applied() < known {
             let fused = self.clone();
             spawn(async move {
-                match fused.mounts.barrier.applied(known, deadline).await {
+                match fused.mounts.barrier.wait_applied(known, deadline).await {
                     Ok(()) => fused.begin_dirty(id, cred, op, bulk, how),
                     Err(e) => fused.reply(id, 0, Err(e)),
                 }
@@ -134,7 +134,7 @@ impl Fused {
             {
                 self.reply(id, self.applied(), Ok(FsRep::Done));
             }
-            FsOp::Close { .. } if self.mounts.ahead.is_on() => {
+            FsOp::Close { .. } if self.mounts.ahead.is_speculating() => {
                 self.reply(id, self.applied(), Ok(FsRep::Speculative));
             }
             FsOp::Open { .. }
@@ -234,8 +234,8 @@ impl Fused {
         if self.seen().is_last(|| scope.clone()) {
             return Ok(());
         }
-        self.mounts.barrier.pass(scope, deadline).await?;
-        self.mounts.ahead.others(scope, deadline).await?;
+        self.mounts.barrier.wait_for_inodes(scope, deadline).await?;
+        self.mounts.ahead.recall_others(scope, deadline).await?;
         self.mounts.counts(deadline).await
     }
 
@@ -281,7 +281,7 @@ impl Fused {
 
     /// Whether nothing has to be waited for.  What is answered ahead can be a name.
     fn is_settled(&self, ino: InodeNo, op: &FsOp) -> bool {
-        let is_agreed = !self.mounts.ahead.is_wanted() || !matches!(op, FsOp::Fsync { .. });
+        let is_agreed = !self.mounts.ahead.is_enabled() || !matches!(op, FsOp::Fsync { .. });
         is_agreed && self.real(ino).is_ok_and(|ino| !self.mounts.has_queued(ino))
     }
 }

@@ -27,7 +27,7 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Op};
 use crate::fs::payload::Payload;
 use crate::fs::{apply, inode, Change, DataOp, Delegation, Effects, Outcome, Reply};
-use crate::raft::proposer::{Done, Room};
+use crate::raft::proposer::{Done, Permit};
 use crate::session::delegation::Place;
 use crate::util::MutexGuard;
 use bytes::Bytes;
@@ -124,7 +124,7 @@ impl Asked {
 impl Fused {
     /// The order lock, for a reply that may describe delegated inodes.
     pub(super) fn in_order(&self) -> Option<MutexGuard<'_, u64>> {
-        let holds = self.mounts.ahead.hold().is_some();
+        let holds = self.mounts.ahead.current().is_some();
         holds.then(|| self.mounts.proposer.order())
     }
 
@@ -132,7 +132,7 @@ impl Fused {
     pub(super) fn seen(&self) -> Seen {
         Seen {
             applied: self.applied(),
-            hold: self.mounts.ahead.foreseen(),
+            hold: self.mounts.ahead.speculative(),
         }
     }
 
@@ -162,10 +162,13 @@ impl Fused {
         let Some(place) = ahead.place(&asked.op, &touched) else {
             return Some(asked);
         };
-        if !ahead.hold().is_some_and(|hold| hold.scope.covers(&touched)) {
+        if !ahead
+            .current()
+            .is_some_and(|hold| hold.scope.covers(&touched))
+        {
             return self.request_delegation(asked);
         }
-        if !ahead.is_clear() || self.mounts.pace.is_full(asked.bulk.len()) {
+        if !ahead.is_backlog_empty() || self.mounts.pace.is_full(asked.bulk.len()) {
             return Some(asked);
         }
         let Some(room) = self.room_ahead(asked.bulk.len(), asked.how.deadline) else {
@@ -178,7 +181,7 @@ impl Fused {
         let is_safe = |hold: &Arc<Delegation>| {
             hold.scope.covers(&ahead.touched(&asked.op)) && !self.is_for_orphan(&asked.op)
         };
-        match ahead.foreseen().filter(is_safe) {
+        match ahead.speculative().filter(is_safe) {
             Some(hold) => self.answer_ahead(asked, (&hold, place), room, &mut order),
             None => Some(asked),
         }
@@ -203,7 +206,7 @@ impl Fused {
         let proposer = &self.mounts.proposer;
         let take = || {
             let order = proposer.order();
-            (proposer.is_ahead() || proposer.begin_ahead(&order)).then_some(order)
+            (proposer.is_speculating() || proposer.begin_speculation(&order)).then_some(order)
         };
         let mut order = take();
         let is_paused = || {
@@ -212,25 +215,25 @@ impl Fused {
                 .is_some_and(|at| at.elapsed() < CLEAR_PAUSE)
         };
         if order.is_none() && !is_paused() {
-            wait(proposer.is_clear(Instant::now() + CLEAR_MAX));
+            wait(proposer.wait_no_mutations(Instant::now() + CLEAR_MAX));
             order = take();
             *self.not_clear.lock() = order.is_none().then(Instant::now);
         }
         order
     }
 
-    fn room_ahead(&self, bytes: usize, deadline: Instant) -> Option<Room> {
+    fn room_ahead(&self, bytes: usize, deadline: Instant) -> Option<Permit> {
         let proposer = &self.mounts.proposer;
         if let Some(room) = proposer
-            .try_room(bytes)
+            .try_acquire(bytes)
             .filter(|_| proposer.queued() < SPECULATIVE_MAX)
         {
             return Some(room);
         }
         proposer.hurry();
         let room = async {
-            proposer.has_room(SPECULATIVE_MAX / 2).await;
-            proposer.room(bytes).await
+            proposer.wait_queued_at_most(SPECULATIVE_MAX / 2).await;
+            proposer.acquire(bytes).await
         };
         let until = deadline.min(Instant::now() + self.mounts.ahead.lease.left());
         wait(timeout_at(until, room)).ok()
@@ -240,7 +243,7 @@ impl Fused {
         self: &Arc<Self>,
         asked: Asked,
         (hold, place): (&Delegation, Place),
-        room: Room,
+        room: Permit,
         order: &mut u64,
     ) -> Option<Asked> {
         let (cmd, outcome, effects) = self.foresee(&asked, hold, order);
@@ -281,7 +284,7 @@ impl Fused {
             share: self.mounts.pace.add(asked.bulk.len()),
         });
         let proposer = &self.mounts.proposer;
-        proposer.propose_ahead(*order, (cmd, hold.since), self.attachment, room, done);
+        proposer.propose_speculative(*order, (cmd, hold.since), self.attachment, room, done);
         if written.is_none() {
             self.reply_change(id, index, self.resolved(outcome, asked.opens), &dirs);
         } else if is_awaited {
@@ -299,7 +302,7 @@ impl Fused {
     ) -> (Command, Outcome, Effects) {
         let cmd = Command {
             origin: None,
-            time: self.mounts.proposer.leaders_time(),
+            time: self.mounts.proposer.leader_time(),
             op: asked.op.clone(),
             payload: match asked.bulk.is_empty() {
                 true => Payload::none(),

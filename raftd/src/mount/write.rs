@@ -24,8 +24,8 @@ use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
 use crate::fs::{dirent, Outcome, Reply};
-use crate::raft::proposer::{self, Room};
-use crate::session::delegation::Wants;
+use crate::raft::proposer::{self, Permit};
+use crate::session::delegation::RecallKind;
 use crate::store::indirect;
 use crate::util::MutexGuard;
 use bytes::Bytes;
@@ -103,7 +103,7 @@ impl Fused {
             sync,
             early,
         };
-        self.mounts.ahead.proposes(&asked.op);
+        self.mounts.ahead.note_proposal(&asked.op);
         let Some(asked) = self.change_ahead(asked) else {
             return;
         };
@@ -111,7 +111,7 @@ impl Fused {
         // early attributes must keep their order, and their file was recalled at open(2).
         let holds = match early || matches!(asked.op, Op::Write { .. }) {
             true => Vec::new(),
-            false => self.mounts.ahead.in_the_way(&asked.op),
+            false => self.mounts.ahead.conflicting(&asked.op),
         };
         if holds.is_empty() {
             return self.change_later(asked, waits);
@@ -119,7 +119,10 @@ impl Fused {
         let fused = self.clone();
         spawn(async move {
             let ahead = &fused.mounts.ahead;
-            match ahead.recall_all(&holds, Wants::Return, how.deadline).await {
+            match ahead
+                .recall_all(&holds, RecallKind::Return, how.deadline)
+                .await
+            {
                 Ok(()) => block_in_place(|| fused.change_later(asked, waits)),
                 Err(e) => fused.reply(id, 0, Err(e)),
             }
@@ -155,7 +158,7 @@ impl Fused {
         };
         let mut backlog = self.backlog.lock();
         let room = match backlog.is_empty() || !ordered {
-            true => self.mounts.proposer.try_room(change.bulk.len()),
+            true => self.mounts.proposer.try_acquire(change.bulk.len()),
             false => None,
         };
         match room {
@@ -218,12 +221,12 @@ impl Fused {
             let Some((bytes, deadline)) = next else {
                 if self.mounts.is_gone(&self) {
                     // Behind all that was written under its locks.
-                    return self.mounts.locks.leave(self.locker);
+                    return self.mounts.locks.unregister(self.locker);
                 }
                 self.backlogged.notified().await;
                 continue;
             };
-            let room = timeout_at(deadline, self.mounts.proposer.room(bytes)).await;
+            let room = timeout_at(deadline, self.mounts.proposer.acquire(bytes)).await;
             // Under the lock until it is proposed, or a later one, which
             // finds the backlog empty, would overtake it.
             let mut backlog = self.backlog.lock();
@@ -282,7 +285,7 @@ impl Fused {
         }
     }
 
-    fn propose_change(self: &Arc<Self>, change: TreeChange, room: Room) {
+    fn propose_change(self: &Arc<Self>, change: TreeChange, room: Permit) {
         let fused = self.clone();
         let TreeChange {
             id,
@@ -333,12 +336,12 @@ impl Fused {
         bulk: Bytes,
         deadline: Instant,
         awaited: bool,
-        room: Room,
+        room: Permit,
         done: impl FnOnce(u64, Outcome) + Send + 'static,
     ) {
-        let how = proposer::How {
+        let how = proposer::ProposeOptions {
             deadline,
-            from: Some(self.attachment),
+            client: Some(self.attachment),
             awaited,
         };
         let proposer = &self.mounts.proposer;

@@ -23,8 +23,8 @@ use crate::mount::Mounts;
 use crate::peer::Peers;
 use crate::raft::leader_lease::Leases;
 use crate::raft::proposer::Proposer;
-use crate::session::delegation::Ahead;
-use crate::session::expiry::Heard;
+use crate::session::delegation::Delegations;
+use crate::session::expiry::Liveness;
 use crate::store::datadir::known_peers::StoreId;
 use crate::store::state_machine::{Applied, Sink};
 use common::ctl::MemberRole;
@@ -36,7 +36,7 @@ use tokio::sync::watch;
 /// Those who learn of every applied entry.
 pub(super) struct Wiring {
     pub proposer: Arc<Proposer>,
-    pub ahead: Arc<Ahead>,
+    pub ahead: Arc<Delegations>,
     pub mounts: Arc<Mounts>,
 }
 
@@ -44,17 +44,17 @@ pub(super) struct Wiring {
 pub(super) fn tell_applied(
     wiring: Arc<OnceLock<Wiring>>,
     leases: Arc<Leases>,
-    heard: Arc<Heard>,
+    heard: Arc<Liveness>,
     known: u64,
     applied: watch::Sender<u64>,
 ) -> Sink {
     Box::new(move |entry: Applied| {
         let (index, peers) = (entry.index, &leases.peers);
-        leases.will_answer(index);
+        leases.raise_acked_index(index);
         for change in &entry.changes {
             match change {
-                Change::SessionEvicted { session } => heard.left(*session),
-                Change::DelegationEnded(session) => heard.has_let_go(*session),
+                Change::SessionEvicted { session } => heard.session_evicted(*session),
+                Change::DelegationEnded(session) => heard.delegation_released(*session),
                 Change::StoreRetired { node, store } => give_up(peers, *node, *store),
                 Change::Member { node, member } => learn(peers, *node, member),
                 Change::ClusterVersion(level) => raise(peers, *level),
@@ -62,11 +62,11 @@ pub(super) fn tell_applied(
             }
         }
         leases
-            .readers
+            .granted
             .applied(peers.me.store.meta(), &entry.changes);
         // Nobody waits for what is replayed, nor has seen what was before.
         if let Some(to) = wiring.get().filter(|_| index > known) {
-            let from = to.proposer.source(&entry);
+            let from = to.proposer.client_of(&entry);
             to.mounts.changed(&entry, from);
             to.proposer.applied(&entry);
             to.ahead.applied(&entry);
@@ -84,7 +84,7 @@ fn give_up(peers: &Peers, node: NodeId, store: u64) {
     if let Err(e) = block_in_place(|| met.retire_store(node, StoreId(store))) {
         log_warn!(e, "peers");
     }
-    peers.forget(node);
+    peers.reset(node);
 }
 
 /// What the tree had of the members at the last checkpoint, and what this node alone
@@ -133,7 +133,7 @@ fn learn(peers: &Peers, node: NodeId, member: &Member) {
     if let Err(e) = block_in_place(|| met.pin_member(node, &member.identity)) {
         log_warn!(e, "peers");
     }
-    peers.learn(
+    peers.set_member(
         node,
         member.identity.addr,
         member.role == MemberRole::Witness,

@@ -214,7 +214,7 @@ impl Control {
             CtlReq::SetAddress { node, addr } => {
                 return done(admin::set_address(consensus, node, addr).await)
             }
-            CtlReq::Transfer(to) => match transfer::transfer(&local.consensus, to).await {
+            CtlReq::Transfer(to) => match transfer::request_transfer(&local.consensus, to).await {
                 true => CtlResult::Ok,
                 false => CtlResult::NoEligibleLeader,
             },
@@ -252,7 +252,7 @@ impl Control {
         let locks = self.local.mounts.locks.clone();
         let (tx, mut events) = mpsc::unbounded_channel();
         let lost = tx.clone();
-        let locker = locks.join(Box::new(move |_, _| {
+        let locker = locks.register(Box::new(move |_, _| {
             let _ = lost.send(CtlRep::LockLost);
             false
         }));
@@ -278,7 +278,7 @@ impl Control {
         };
         asked.await;
         let served = client.serve_events(&self.local, &mut events).await;
-        locks.leave(locker);
+        locks.unregister(locker);
         served
     }
 

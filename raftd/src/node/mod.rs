@@ -32,9 +32,9 @@ use crate::mount::Mounts;
 use crate::raft::Consensus;
 use crate::repair::resync_data::Progress;
 use crate::repair::verify;
-use crate::session::delegation::Ahead;
-use crate::session::expiry::Heard;
-use crate::session::staleness::Age;
+use crate::session::delegation::Delegations;
+use crate::session::expiry::Liveness;
+use crate::session::staleness::Staleness;
 use crate::space::compaction::LogLimit;
 use crate::store::read_error::fs_error;
 use common::conf::{Conf, MountId};
@@ -51,9 +51,9 @@ use tokio::sync::watch;
 pub struct Node {
     conf: watch::Sender<Conf>,
     pub consensus: Consensus,
-    heard: Arc<Heard>,
+    heard: Arc<Liveness>,
     mounts: Arc<Mounts>,
-    age: Arc<Age>,
+    age: Arc<Staleness>,
     applied: watch::Receiver<u64>,
     quorum: watch::Receiver<bool>,
     started: Instant,
@@ -71,7 +71,7 @@ impl Node {
         self.conf.borrow().clone()
     }
 
-    pub fn ahead(&self) -> &Arc<Ahead> {
+    pub fn ahead(&self) -> &Arc<Delegations> {
         &self.mounts.ahead
     }
 
@@ -126,9 +126,11 @@ impl Node {
     /// The same, as it is everywhere by now.
     pub async fn find(&self, path: &Path, limit: Duration) -> Result<InodeNo, FsError> {
         let deadline = Instant::now() + limit;
-        self.consensus.proposer.flushed(deadline).await?;
+        self.consensus.proposer.flush(deadline).await?;
         self.consensus.barrier.wait(deadline).await?;
-        self.ahead().others(&InodeSet::all(), deadline).await?;
+        self.ahead()
+            .recall_others(&InodeSet::all(), deadline)
+            .await?;
         self.resolve(path).map_err(fs_error)
     }
 }

@@ -20,9 +20,9 @@ use crate::peer::frame::Conn;
 use crate::peer::server::{Accepted, Handler};
 use crate::peer::wire::{Denied, PeerMsg, RequestId};
 use crate::raft::inbound::{check_leader, Inbound};
-use crate::raft::transfer::{self, To};
+use crate::raft::transfer::{self, Target};
 use crate::repair::{source, verify};
-use crate::session::delegation::Wants;
+use crate::session::delegation::RecallKind;
 use crate::store::datadir::key::PublicKey;
 use crate::store::types::LogId;
 use crate::store::Store;
@@ -59,14 +59,14 @@ impl Handler for Arc<Node> {
 /// resynced, or is a witness, which stores no file data.
 fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
     match msg {
-        PeerMsg::Ping | PeerMsg::Recall => false,
+        PeerMsg::Ping | PeerMsg::RollbackCheck => false,
         _ if store.rejoin_id().is_some() => true,
-        PeerMsg::SumUp(_) | PeerMsg::Fetch(_) => store.is_resyncing() || store.is_witness(),
+        PeerMsg::Verify(_) | PeerMsg::Fetch(_) => store.is_resyncing() || store.is_witness(),
         // During a resync the node votes and takes heartbeats, but its log will be replaced.
         PeerMsg::Append(_)
         | PeerMsg::AppendOwn(..)
         | PeerMsg::TransferLeader { .. }
-        | PeerMsg::Borrow { .. } => store.is_resyncing(),
+        | PeerMsg::SnapshotRequest { .. } => store.is_resyncing(),
         _ => false,
     }
 }
@@ -79,7 +79,7 @@ async fn route(
     msg: PeerMsg,
 ) -> io::Result<()> {
     let (peers, peer) = (&node.consensus.peers, inbound.conn.peer);
-    let may_renew = |peer| node.heard.from(peer);
+    let may_renew = |peer| node.heard.renew(peer);
     let reply = match msg {
         PeerMsg::Append(rpc) => return inbound.append(id, rpc).await,
         PeerMsg::AppendOwn(rpc, own) => return inbound.append_own(id, rpc, &own).await,
@@ -91,7 +91,7 @@ async fn route(
             return inbound.transfer_leader(id, from, to, last).await;
         }
         PeerMsg::ReadIndex => return inbound.read_index(id, false, may_renew).await,
-        PeerMsg::ReadMuch => return inbound.read_index(id, true, may_renew).await,
+        PeerMsg::ReadIndexWithLease => return inbound.read_index(id, true, may_renew).await,
         PeerMsg::Propose(batch) => return inbound.propose(id, batch).await,
         PeerMsg::LogGone { from, first } => {
             check_leader(peer, &from)?;
@@ -100,40 +100,40 @@ async fn route(
             }
             return Ok(());
         }
-        PeerMsg::Differs(from) => {
+        PeerMsg::Diverged(from) => {
             check_leader(peer, &from)?;
             peers.differs.notify_one();
             return Ok(());
         }
         PeerMsg::Ping => PeerMsg::Pong(peers.own_status()),
-        PeerMsg::Recall => PeerMsg::Recalled {
-            had: peers.recall(peer),
-            agreed: node.consensus.store.known_committed(),
+        PeerMsg::RollbackCheck => PeerMsg::RollbackCheckRep {
+            once_applied: peers.once_applied(peer),
+            committed: node.consensus.store.known_committed(),
         },
-        PeerMsg::EndReadLease(lease) => {
-            node.consensus.leases.reading.end(lease);
-            PeerMsg::ReadLeaseEnded
+        PeerMsg::RevokeReadLease(lease) => {
+            node.consensus.leases.held.revoke(lease);
+            PeerMsg::ReadLeaseRevoked
         }
         PeerMsg::Members => PeerMsg::MembersRep(membership::there(&node.consensus)),
-        PeerMsg::HowFar => PeerMsg::HowFarRep(node.show_sync()),
-        PeerMsg::Borrow { .. }
+        PeerMsg::ResyncStatus => PeerMsg::ResyncStatusRep(node.show_sync()),
+        PeerMsg::SnapshotRequest { .. }
         | PeerMsg::Fetch(_)
-        | PeerMsg::Flush { .. }
-        | PeerMsg::HandOver(_)
-        | PeerMsg::Hears(_)
+        | PeerMsg::Recall { .. }
+        | PeerMsg::RequestTransfer(_)
+        | PeerMsg::CanReach(_)
         | PeerMsg::Rejoin(_)
-        | PeerMsg::SumUp(_)
-        | PeerMsg::Turn(_) => {
+        | PeerMsg::Verify(_)
+        | PeerMsg::RecallToAcquire(_) => {
             let answer = answer_slow(node.clone(), peer, msg);
             return inbound.conn.reply_later(id, answer).await;
         }
         PeerMsg::AppendRep(_)
-        | PeerMsg::BorrowRep(_)
+        | PeerMsg::SnapshotRep(_)
         | PeerMsg::FetchRep(_)
-        | PeerMsg::Flushed(_)
-        | PeerMsg::HandOverRep
-        | PeerMsg::HearsRep(_)
-        | PeerMsg::HowFarRep(_)
+        | PeerMsg::RecallRep(_)
+        | PeerMsg::RequestTransferRep
+        | PeerMsg::CanReachRep(_)
+        | PeerMsg::ResyncStatusRep(_)
         | PeerMsg::Join(_)
         | PeerMsg::JoinRep(_)
         | PeerMsg::MembersRep(_)
@@ -141,10 +141,10 @@ async fn route(
         | PeerMsg::Pong(_)
         | PeerMsg::ReadIndexRep(_)
         | PeerMsg::ReadLease { .. }
-        | PeerMsg::ReadLeaseEnded
-        | PeerMsg::Recalled { .. }
+        | PeerMsg::ReadLeaseRevoked
+        | PeerMsg::RollbackCheckRep { .. }
         | PeerMsg::Refused
-        | PeerMsg::SumUpRep(_)
+        | PeerMsg::VerifyRep(_)
         | PeerMsg::TransferLeaderRep(_)
         | PeerMsg::VoteRep(_) => return Err(invalid("reply without a request")),
     };
@@ -156,34 +156,37 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
     let (consensus, ahead) = (&node.consensus, node.ahead());
     let (peers, store) = (&consensus.peers, consensus.store.clone());
     match msg {
-        PeerMsg::Borrow { loan, from } => {
-            let part = source::lend(consensus, peer, loan, from).await;
-            part.map(PeerMsg::BorrowRep)
+        PeerMsg::SnapshotRequest { snapshot, from } => {
+            let part = source::lend(consensus, peer, snapshot, from).await;
+            part.map(PeerMsg::SnapshotRep)
         }
         PeerMsg::Fetch(fetch) => source::give(store, fetch).await.map(PeerMsg::FetchRep),
-        PeerMsg::Flush { holder, let_go } => {
-            let wants = match let_go {
-                true => Wants::Return,
-                false => Wants::Flush,
+        PeerMsg::Recall { holder, release } => {
+            let kind = match release {
+                true => RecallKind::Return,
+                false => RecallKind::Flush,
             };
-            ahead.flush(holder, wants).await.map(PeerMsg::Flushed)
+            ahead
+                .serve_recall(holder, kind)
+                .await
+                .map(PeerMsg::RecallRep)
         }
-        PeerMsg::Turn(holder) => {
-            let flushed = ahead.flush(holder, Wants::Return).await;
-            flushed.map(PeerMsg::Flushed)
+        PeerMsg::RecallToAcquire(holder) => {
+            let flushed = ahead.serve_recall(holder, RecallKind::Return).await;
+            flushed.map(PeerMsg::RecallRep)
         }
-        PeerMsg::HandOver(to) => {
-            transfer::hand_over(consensus, To::Well(to)).await;
-            Some(PeerMsg::HandOverRep)
+        PeerMsg::RequestTransfer(to) => {
+            transfer::transfer_leadership(consensus, Target::Healthy(to)).await;
+            Some(PeerMsg::RequestTransferRep)
         }
-        PeerMsg::Hears(node) => Some(PeerMsg::HearsRep(peers.reaches(node).await)),
+        PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
         PeerMsg::Rejoin(store) => {
             let joined = rejoin::readmit(consensus, &node.conf(), peer, store).await;
             Some(PeerMsg::JoinRep(joined.map_err(Denied::from)))
         }
-        PeerMsg::SumUp(span) => {
-            let summed = verify::sum_up(store, peers.me.node, span).await;
-            summed.map(PeerMsg::SumUpRep)
+        PeerMsg::Verify(range) => {
+            let digest = verify::sum_up(store, peers.me.node, range).await;
+            digest.map(PeerMsg::VerifyRep)
         }
         _ => None,
     }
@@ -195,7 +198,7 @@ mod tests {
     use crate::fs::op::{Command, Op, Origin};
     use crate::fs::payload::Payload;
     use crate::peer::handshake::tests::{self, me, run, Dir};
-    use crate::peer::handshake::{connect, Identity};
+    use crate::peer::handshake::{connect, LocalNode};
     use crate::peer::wire::{Append, Body, Candidate, Entry, JoinReq, LogId, Vote};
     use common::conf::{Conf, Peer, DEFAULTS};
     use common::ctl::MemberRole;
@@ -265,7 +268,7 @@ mod tests {
         }
     }
 
-    async fn answers(me: &Identity, at: SocketAddr) -> bool {
+    async fn answers(me: &LocalNode, at: SocketAddr) -> bool {
         let conn = connect(me, NodeId(1), at, LIMIT).await;
         let mut conn = conn.expect("connect");
         let said = conn.writer.write(RequestId(1), PeerMsg::Ping).await;

@@ -22,22 +22,22 @@ use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::net::TcpListener;
 use crate::env::task::{block_in_place, spawn};
 use crate::mount::{Dirty, Mounts};
-use crate::peer::handshake::{Identity, NOBODY};
+use crate::peer::handshake::{LocalNode, NO_NODE_ID};
 use crate::peer::{server, Peers};
 use crate::raft::config::{self, Raft};
 use crate::raft::leader_lease::Leases;
 use crate::raft::network::NetworkFactory;
 use crate::raft::proposer::Proposer;
-use crate::raft::read_index::Barrier;
+use crate::raft::read_index::ReadIndex;
 use crate::raft::Consensus;
 use crate::repair::resync_data::Progress;
 use crate::repair::{blocks, divergence, resync, scrub, verify};
-use crate::session::delegation::Ahead;
-use crate::session::expiry::{self, Heard};
+use crate::session::delegation::Delegations;
+use crate::session::expiry::{self, Liveness};
 use crate::session::keepalive::probe;
 use crate::session::lease::Lease;
 use crate::session::locks::Locks;
-use crate::session::staleness::{self, Age};
+use crate::session::staleness::{self, Staleness};
 use crate::space::compaction::{self, LogLimit};
 use crate::space::{capacity, gc};
 use crate::store::checkpoint::Checkpoint;
@@ -62,15 +62,15 @@ const HANDOVER: Duration = Duration::from_secs(2);
 impl Node {
     /// Starts openraft and every task but those that need a descriptor of the
     /// parent.
-    pub async fn start(conf: Conf, me: Identity, nonce: u64) -> Arc<Node> {
+    pub async fn start(conf: Conf, me: LocalNode, nonce: u64) -> Arc<Node> {
         let store = me.store.clone();
         let is_resyncing = store.is_resyncing();
         let peers = Peers::new(me, &conf.peers);
-        let (leases, heard) = (Leases::new(peers.clone()), Arc::new(Heard::default()));
+        let (leases, heard) = (Leases::new(peers.clone()), Arc::new(Liveness::default()));
         let wiring: Arc<OnceLock<Wiring>> = Arc::default();
         let at = store.checkpointed().index().unwrap_or(0);
         let known = store.log().recovered().committed.map_or(0, |id| id.index);
-        leases.will_answer(known);
+        leases.raise_acked_index(known);
         let (applied_tx, applied) = watch::channel(at);
         let sink = tell_applied(
             wiring.clone(),
@@ -91,19 +91,19 @@ impl Node {
             }
         });
         let proposer = Proposer::new(raft.clone(), leases.clone(), nonce, conf.lock_lease);
-        let barrier = Barrier::start(raft.clone(), leases.clone(), applied.clone());
+        let barrier = ReadIndex::start(raft.clone(), leases.clone(), applied.clone());
         let (quorum_tx, quorum) = watch::channel(true);
         let (recovered_tx, recovered) = watch::channel(false);
         let lease = Arc::new(Lease::new(conf.lock_lease));
-        let ahead = Ahead::new(
+        let ahead = Delegations::new(
             barrier.clone(),
             peers.clone(),
             proposer.clone(),
             heard.clone(),
         );
         let locks = Locks::new(store.clone(), proposer.clone(), lease.clone());
-        let age = Arc::new(Age::default());
-        let unsure = match staleness::unsure(store.log()).await {
+        let age = Arc::new(Staleness::default());
+        let unsure = match staleness::uncertain_inodes(store.log()).await {
             Ok(unsure) => unsure,
             Err(e) => fatal!(e, "log"),
         };
@@ -133,7 +133,7 @@ impl Node {
         peers.keep_links(&members, &voters);
         for peer in conf.peers.iter().filter(|p| p.id != conf.node) {
             if !members.is_empty() && !members.contains(&peer.id) {
-                peers.not_member(peer.id);
+                peers.warn_not_member(peer.id);
             }
         }
         // What it proposed would never be seen to be done.
@@ -149,7 +149,7 @@ impl Node {
             quorum_tx,
             recovered_tx,
         ));
-        spawn(ahead.clone().run());
+        spawn(ahead.clone().recall_blockers());
         spawn(ahead.watch());
         spawn(locks.watch());
         spawn(expiry::expire(raft.clone(), leases.clone(), heard.clone()));
@@ -177,7 +177,7 @@ impl Node {
             taken: Progress::default(),
             differences: Arc::default(),
         });
-        node.consensus.peers.say_sick(is_resyncing);
+        node.consensus.peers.set_unhealthy(is_resyncing);
         node.start_tasks(is_resyncing);
         node
     }
@@ -294,7 +294,7 @@ async fn start_raft(
     // by a token takes the tree, and what is behind it from the leader.
     match raft.is_initialized().await {
         Ok(true) => {}
-        Ok(false) if conf.node == NOBODY || store.is_resyncing() => {}
+        Ok(false) if conf.node == NO_NODE_ID || store.is_resyncing() => {}
         Ok(false) => {
             let founders = conf.peers.iter().map(|peer| peer.id);
             let members = types::members(founders.chain([conf.node]));

@@ -19,7 +19,7 @@ use crate::cluster::{expelled, health, membership};
 use crate::env::clock::Instant;
 use crate::fs::member::{self, ForcedRecovery};
 use crate::fs::{lock, quota, recount, session};
-use crate::peer::handshake::{NOBODY, VERSIONS};
+use crate::peer::handshake::{NO_NODE_ID, VERSIONS};
 use crate::peer::wire::PeerMsg;
 use crate::store::log_store::LogStore;
 use crate::store::types::TypeConfig;
@@ -78,7 +78,7 @@ impl Node {
     /// Why nothing is applied here, if that is this node's disk, or what it has
     /// not kept.
     fn alarm(&self) -> Option<String> {
-        if self.consensus.id() == NOBODY {
+        if self.consensus.id() == NO_NODE_ID {
             return Some("in no cluster: use dfsctl init or dfsctl join".into());
         }
         if membership::has_left(&self.consensus) {
@@ -122,7 +122,7 @@ impl Node {
     }
 
     fn differing(&self) -> Option<String> {
-        let nodes = self.consensus.peers.differing();
+        let nodes = self.consensus.peers.diverged_peers();
         let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
         (!nodes.is_empty())
             .then(|| format!("tree: not the same as that of node {}", nodes.join(", ")))
@@ -207,8 +207,8 @@ impl Node {
         let peers = self.consensus.peers.nodes().into_keys();
         let asked = peers.map(|id| async move {
             let link = self.consensus.peers.control(id).ok()?;
-            match link.call(PeerMsg::HowFar, SHOW_TIMEOUT).await {
-                Ok(PeerMsg::HowFarRep(taken)) => taken,
+            match link.call(PeerMsg::ResyncStatus, SHOW_TIMEOUT).await {
+                Ok(PeerMsg::ResyncStatusRep(taken)) => taken,
                 _ => None,
             }
         });
@@ -282,8 +282,8 @@ impl Node {
             unasked: self
                 .consensus
                 .leases
-                .reading
-                .unasked
+                .held
+                .local_reads
                 .load(Ordering::Relaxed),
         }
     }

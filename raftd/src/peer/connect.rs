@@ -14,8 +14,8 @@
 
 //! Opens the links to the members, follows a peer to a new address, and detects cloned nodes.
 
-use super::frame::{Conn, Run};
-use super::handshake::{self, Standing, EXPELLED};
+use super::frame::{Conn, Incarnation};
+use super::handshake::{self, PeerStatus, EXPELLED};
 use super::link::Link;
 use super::wire::PeerMsg;
 use super::{dial, Links, Peer, Peers, PING_INTERVAL};
@@ -35,26 +35,26 @@ use std::time::Duration;
 /// A member that has been down this long is searched for at other addresses.
 const MISSING_AFTER: Duration = Duration::from_secs(3);
 /// Time limit for a connection that only tests an address.
-const FIND_MAX: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Peers {
     /// Opens links to `members` and closes all others.  A node that knows no members yet opens
     /// links to every peer in the table.
     pub fn keep_links(self: &Arc<Self>, members: &BTreeSet<NodeId>, voters: &BTreeSet<NodeId>) {
         for (id, peer) in self.table.lock().iter_mut() {
-            peer.votes = voters.contains(id);
+            peer.is_voter = voters.contains(id);
         }
         let ids: Vec<NodeId> = self.table.lock().keys().copied().collect();
         for id in ids.into_iter().filter(|id| *id != self.me.node) {
             match members.is_empty() || members.contains(&id) {
-                true => self.open(id),
-                false => self.close(id),
+                true => self.open_links(id),
+                false => self.close_links(id),
             }
         }
     }
 
     /// Opens both links to a member and starts pinging it, unless the links are already open.
-    fn open(self: &Arc<Self>, id: NodeId) {
+    fn open_links(self: &Arc<Self>, id: NodeId) {
         if self
             .table
             .lock()
@@ -67,14 +67,14 @@ impl Peers {
             control: Link::open(self.clone(), id),
             entries: Link::open(self.clone(), id),
         };
-        spawn(self.clone().watch(id, Arc::downgrade(&links.control)));
+        spawn(self.clone().ping_loop(id, Arc::downgrade(&links.control)));
         if let Some(peer) = self.table.lock().get_mut(&id) {
             peer.links = Some(links);
         }
     }
 
     /// Drops the links to a peer, which ends their tasks and the pings.
-    fn close(&self, id: NodeId) {
+    fn close_links(&self, id: NodeId) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
             (peer.links, peer.up) = (None, false);
         }
@@ -103,16 +103,16 @@ impl Peers {
     /// any new address.  Fails if another incarnation of the peer is still answering.
     pub(super) async fn connect(&self, to: NodeId, limit: Duration) -> io::Result<Conn> {
         let (conn, other) = self.connect_anywhere(to, limit).await?;
-        if self.standing(to, conn.run).await == Standing::Twin {
+        if self.status_of(to, conn.incarnation).await == PeerStatus::Duplicate {
             return Err(invalid(
                 "cloned: another node with its data directory is running",
             ));
         }
         if let Some(peer) = self.table.lock().get_mut(&to) {
-            (peer.version, peer.run) = (conn.version, conn.run);
+            (peer.version, peer.incarnation) = (conn.version, conn.incarnation);
         }
         if let Some(other) = other {
-            self.moved(to, other);
+            self.set_moved(to, other);
         }
         Ok(conn)
     }
@@ -156,8 +156,8 @@ impl Peers {
                 Ok(None) => return Err(error.unwrap_or_else(|| io::ErrorKind::TimedOut.into())),
                 Ok(Some(_)) | Err(_) => {}
             }
-            let elsewhere = self.table.lock().get(&to).map(Peer::elsewhere);
-            for there in elsewhere.into_iter().flatten() {
+            let others = self.table.lock().get(&to).map(Peer::other_addrs);
+            for there in others.into_iter().flatten() {
                 if !tried.contains(&there) {
                     tried.push(there);
                     attempts.push(at(there));
@@ -169,22 +169,22 @@ impl Peers {
     /// Classifies a node that presents itself in a handshake.  If two incarnations with copies of
     /// one data directory are running, they would vote and write as one node, so the one that this
     /// node was already connected to wins.
-    pub async fn standing(&self, id: NodeId, run: Run) -> Standing {
+    pub async fn status_of(&self, id: NodeId, incarnation: Incarnation) -> PeerStatus {
         if id == self.me.node {
-            return Standing::Stranger;
+            return PeerStatus::Unknown;
         }
         if self.me.store.known_peers().is_removed(id) {
-            return Standing::Gone;
+            return PeerStatus::Removed;
         }
         let known = self
             .table
             .lock()
             .get(&id)
-            .map(|peer| (peer.run, peer.links.clone()));
+            .map(|peer| (peer.incarnation, peer.links.clone()));
         let (other, links) = match known {
-            None => return Standing::Stranger,
-            Some((other, Some(links))) if other.is_other(run) => (other, links),
-            Some(_) => return Standing::Peer,
+            None => return PeerStatus::Unknown,
+            Some((other, Some(links))) if other.differs_from(incarnation) => (other, links),
+            Some(_) => return PeerStatus::Known,
         };
         // The link may still be up although the old incarnation has ended, so ping it.
         let pong = links.control.call(PeerMsg::Ping, PING_INTERVAL).await;
@@ -192,41 +192,41 @@ impl Peers {
             .table
             .lock()
             .get(&id)
-            .is_some_and(|peer| peer.run == other);
+            .is_some_and(|peer| peer.incarnation == other);
         match pong {
-            Ok(_) if is_there => Standing::Twin,
-            _ => Standing::Peer,
+            Ok(_) if is_there => PeerStatus::Duplicate,
+            _ => PeerStatus::Known,
         }
     }
 
     /// Records the source address and the version of a peer's incoming connection.
-    pub(super) fn called(&self, conn: &Conn, from: IpAddr) {
+    pub(super) fn note_caller(&self, conn: &Conn, from: IpAddr) {
         if let Some(peer) = self.table.lock().get_mut(&conn.peer) {
-            (peer.seen, peer.version) = (Some(from), conn.version);
+            (peer.caller_ip, peer.version) = (Some(from), conn.version);
         }
     }
 
     /// Whether a peer has this address, or last connected from it.
-    pub(super) fn is_at(&self, addr: IpAddr) -> bool {
+    pub(super) fn is_peer_addr(&self, addr: IpAddr) -> bool {
         let table = self.table.lock();
         let mut peers = table.values();
-        peers.any(|peer| peer.addr.ip() == addr || peer.seen == Some(addr))
+        peers.any(|peer| peer.addr.ip() == addr || peer.caller_ip == Some(addr))
     }
 
     /// Whether the peer answered its last ping, or else accepts a connection now.
-    pub async fn answers(&self, id: NodeId) -> bool {
+    pub async fn is_alive(&self, id: NodeId) -> bool {
         let is_up = self.view(id).is_some_and(|view| view.up);
-        is_up || self.reaches(id).await
+        is_up || self.is_reachable(id).await
     }
 
     /// Whether the peer accepts a connection now.  Its last ping is ignored: it may have died
     /// since.
-    pub async fn reaches(&self, id: NodeId) -> bool {
-        self.connect(id, FIND_MAX).await.is_ok()
+    pub async fn is_reachable(&self, id: NodeId) -> bool {
+        self.connect(id, PROBE_TIMEOUT).await.is_ok()
     }
 
     /// Whether the peer refused the last handshake because this node was removed from the cluster.
-    pub fn expels(&self, id: NodeId) -> bool {
+    pub fn reports_removal(&self, id: NodeId) -> bool {
         let state = self.control(id).map(|link| link.check());
         matches!(state, Ok(Err(e)) if e.to_string() == EXPELLED)
     }
@@ -240,22 +240,22 @@ impl Peers {
     }
 
     /// Tests whether member `id` answers at a new address, and if so uses that address from now on.
-    pub async fn find(&self, id: NodeId, there: SocketAddr) -> bool {
+    pub async fn try_addr(&self, id: NodeId, there: SocketAddr) -> bool {
         let is_tried = |(of, p): (&NodeId, &Peer)| p.addr == there && (p.up || *of == id);
         if self.table.lock().iter().any(is_tried) {
             return false;
         }
-        let found = match handshake::connect(&self.me, id, there, FIND_MAX).await {
-            Ok(conn) => self.standing(id, conn.run).await == Standing::Peer,
+        let found = match handshake::connect(&self.me, id, there, PROBE_TIMEOUT).await {
+            Ok(conn) => self.status_of(id, conn.incarnation).await == PeerStatus::Known,
             Err(_) => false,
         };
         if found {
-            self.moved(id, there);
+            self.set_moved(id, there);
         }
         found
     }
 
-    fn moved(&self, id: NodeId, to: SocketAddr) {
+    fn set_moved(&self, id: NodeId, to: SocketAddr) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
             log_info!("{}: has moved to {to}", peer.label());
             (peer.addr, peer.has_moved) = (to, true);
@@ -263,7 +263,7 @@ impl Peers {
     }
 
     /// The address of a live peer that was found somewhere other than at its known address.
-    pub fn has_moved(&self, id: NodeId) -> Option<SocketAddr> {
+    pub fn moved_addr(&self, id: NodeId) -> Option<SocketAddr> {
         let table = self.table.lock();
         let peer = table.get(&id).filter(|peer| peer.has_moved && peer.up);
         peer.map(|peer| peer.addr)
@@ -273,9 +273,11 @@ impl Peers {
 impl Peer {
     /// Other addresses to try: where the peer last connected from, and its addresses in dfsd.conf
     /// and in the member table.
-    fn elsewhere(&self) -> Vec<SocketAddr> {
-        let seen = self.seen.map(|ip| SocketAddr::new(ip, self.addr.port()));
-        let known = self.fixed.into_iter().chain(self.listed);
+    fn other_addrs(&self) -> Vec<SocketAddr> {
+        let seen = self
+            .caller_ip
+            .map(|ip| SocketAddr::new(ip, self.addr.port()));
+        let known = self.configured_addr.into_iter().chain(self.member_addr);
         let mut others: Vec<SocketAddr> = seen.into_iter().chain(known).collect();
         others.retain(|addr| *addr != self.addr);
         others.dedup();

@@ -41,7 +41,7 @@ const HEADER_LEN: usize = 12;
 /// Large enough for a full batch of entries with long names or link targets.
 const HEAD_MAX: usize = 8 << 20;
 /// HEAD_MAX for a caller that is not a member.
-const STRANGER_MAX: usize = 256;
+const JOINING_HEAD_MAX: usize = 256;
 /// A batch of payloads is at most 1 MiB, or one payload.
 const PAYLOAD_MAX: usize = 4 << 20;
 /// Payloads up to this total are copied behind the head, to go in one write.
@@ -72,7 +72,7 @@ impl PeerMsg {
                 others.filter_map(|(_, entry)| payload(entry)).collect()
             }
             PeerMsg::Propose(batch) => batch.iter_mut().map(|p| &mut p.payload).collect(),
-            PeerMsg::BorrowRep(part) => vec![&mut part.records],
+            PeerMsg::SnapshotRep(part) => vec![&mut part.records],
             PeerMsg::FetchRep(blocks) => vec![&mut blocks.bytes],
             _ => Vec::new(),
         }
@@ -81,17 +81,17 @@ impl PeerMsg {
 
 /// A random ID of one run of raftd.  It tells a restarted node from a cloned one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Run(pub(super) [u8; 3]);
+pub struct Incarnation(pub(super) [u8; 3]);
 
-impl Run {
-    pub(super) fn new() -> io::Result<Run> {
+impl Incarnation {
+    pub(super) fn new() -> io::Result<Incarnation> {
         let [a, b, c, ..] = random_u64()?.to_le_bytes();
-        Ok(Run([a | 1, b, c]))
+        Ok(Incarnation([a | 1, b, c]))
     }
 
     /// Whether both incarnations are known, and differ.  Zero stands for an unknown one.
-    pub fn is_other(self, run: Run) -> bool {
-        self != run && self != Run::default() && run != Run::default()
+    pub fn differs_from(self, other: Incarnation) -> bool {
+        self != other && self != Incarnation::default() && other != Incarnation::default()
     }
 }
 
@@ -104,7 +104,7 @@ pub struct Conn {
     pub store: StoreId,
     /// The highest protocol version of the other end.
     pub version: u16,
-    pub run: Run,
+    pub incarnation: Incarnation,
 }
 
 impl Conn {
@@ -123,7 +123,7 @@ impl Conn {
             peer,
             store,
             version,
-            run: Run::default(),
+            incarnation: Incarnation::default(),
         }
     }
 
@@ -144,8 +144,8 @@ pub struct FrameReader {
 
 impl FrameReader {
     /// Accepts only small frames without payloads from now on, for a caller that is not a member.
-    pub fn limit(&mut self) {
-        self.head_max = STRANGER_MAX;
+    pub fn restrict(&mut self) {
+        self.head_max = JOINING_HEAD_MAX;
     }
 
     /// Reads the next message and verifies its payloads; None at the end of the connection.  Cancel
@@ -211,13 +211,13 @@ impl FrameReader {
         if !rest.is_empty() {
             return Err(invalid("frame: trailing bytes"));
         }
-        join(&mut msg, frame)?;
+        attach_payloads(&mut msg, frame)?;
         Ok(Some((id, msg)))
     }
 }
 
 /// Attaches to each payload of `msg` its part of `bytes`, and verifies its checksum.
-fn join(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
+fn attach_payloads(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
     for payload in msg.payloads() {
         let len = payload.len as usize;
         if len > bytes.len() {
@@ -254,7 +254,7 @@ impl FrameWriter {
         let mut buf = vec![0; HEADER_LEN];
         buf = postcard::to_extend(&msg, buf).map_err(|e| invalid(format!("frame: {e}")))?;
         let head_len = buf.len() - HEADER_LEN;
-        let payloads = load(&mut msg)?;
+        let payloads = load_payloads(&mut msg)?;
         let total: usize = payloads.iter().map(Bytes::len).sum();
         if head_len > HEAD_MAX || total > PAYLOAD_MAX {
             return Err(invalid("frame: too large"));
@@ -283,7 +283,7 @@ impl FrameWriter {
 }
 
 /// The bytes of a message's payloads, read back from the log where needed.
-fn load(msg: &mut PeerMsg) -> io::Result<Vec<Bytes>> {
+fn load_payloads(msg: &mut PeerMsg) -> io::Result<Vec<Bytes>> {
     let payloads = msg.payloads();
     let from_disk = payloads
         .iter()

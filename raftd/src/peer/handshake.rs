@@ -46,7 +46,7 @@
 //! against its token (cluster/join.rs), and sends the token's secret in place of the proof.
 
 use super::dial::dial;
-use super::frame::{Conn, Run};
+use super::frame::{Conn, Incarnation};
 use super::tls::{Session, Tls};
 use crate::env::clock::timeout;
 use crate::env::net::TcpStream;
@@ -73,7 +73,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// release; it is refused once the cluster version has been raised above it.
 pub const VERSIONS: RangeInclusive<u16> = 15..=16;
 /// The ID of a node that is not in a cluster yet.
-pub const NOBODY: NodeId = NodeId(0);
+pub const NO_NODE_ID: NodeId = NodeId(0);
 const MAGIC: &[u8; 8] = b"dfsdpeer";
 const HELLO_LEN: usize = 144;
 /// The length of a hello without its proof.
@@ -82,12 +82,12 @@ const NAME_LEN: usize = 64;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This node's identity and credentials.
-pub struct Identity {
+pub struct LocalNode {
     pub cluster: String,
     pub node: NodeId,
     pub store: Arc<Store>,
     pub key: PublicKey,
-    run: Run,
+    incarnation: Incarnation,
     tls: Tls,
     /// The cluster secret; None if dfsd.conf has none.
     secret: Option<Secret>,
@@ -105,8 +105,8 @@ struct Hello {
     from: NodeId,
     store: StoreId,
     /// The store ID that the sender has pinned for this node, or a reason for a refusal.
-    ours: u64,
-    run: Run,
+    pinned_store: u64,
+    incarnation: Incarnation,
     /// The proof is valid: the sender has the cluster secret.
     proven: bool,
     /// The sender's highest protocol version.
@@ -116,18 +116,18 @@ struct Hello {
 
 /// How this node classifies the node at the other end of a handshake.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
-    Peer,
-    Stranger,
+pub enum PeerStatus {
+    Known,
+    Unknown,
     /// It was removed from the cluster.
-    Gone,
+    Removed,
     /// Another incarnation with the same data directory, or a copy of it, is still answering.
-    Twin,
+    Duplicate,
 }
 
 /// Reasons for a refusal, sent in place of a store ID.
-const GONE: u64 = u64::MAX;
-const TWIN: u64 = u64::MAX - 1;
+const REMOVED: u64 = u64::MAX;
+const DUPLICATE: u64 = u64::MAX - 1;
 
 /// The handshake error of a node that was removed from the cluster.
 pub const EXPELLED: &str = "this node was removed and is no member any more";
@@ -136,17 +136,17 @@ pub const EXPELLED: &str = "this node was removed and is no member any more";
 pub enum Caller {
     Peer(Conn),
     /// A node that wants to join, with the token secret that it sent and its public key.
-    New(Conn, [u8; 32], PublicKey),
+    Joining(Conn, [u8; 32], PublicKey),
 }
 
-impl Identity {
-    pub fn new(conf: &Conf, store: Arc<Store>, secret: Option<Secret>) -> io::Result<Identity> {
+impl LocalNode {
+    pub fn new(conf: &Conf, store: Arc<Store>, secret: Option<Secret>) -> io::Result<LocalNode> {
         let key = store.key()?;
-        Ok(Identity {
+        Ok(LocalNode {
             cluster: conf.cluster.clone(),
             node: conf.node,
             key: key::public(&key)?,
-            run: Run::new()?,
+            incarnation: Incarnation::new()?,
             tls: Tls::new(&key).map_err(io::Error::other)?,
             store,
             secret,
@@ -155,38 +155,44 @@ impl Identity {
 
     /// Builds this node's hello to node `to`.  A `refusal` replaces the store ID pinned for that
     /// node.
-    fn hello(&self, to: NodeId, no: Option<u64>, side: Side, session: &Session) -> [u8; HELLO_LEN] {
+    fn hello(
+        &self,
+        to: NodeId,
+        refusal: Option<u64>,
+        side: Side,
+        session: &Session,
+    ) -> [u8; HELLO_LEN] {
         let mut buf = [0; HELLO_LEN];
         let name = self.cluster.as_bytes();
         let len = name.len().min(NAME_LEN);
         buf[..8].copy_from_slice(MAGIC);
-        buf[8..10].copy_from_slice(&self.lowest().to_le_bytes());
+        buf[8..10].copy_from_slice(&self.lowest_version().to_le_bytes());
         buf[10..12].copy_from_slice(&VERSIONS.end().to_le_bytes());
         buf[12] = len as u8;
-        buf[13..16].copy_from_slice(&self.run.0);
+        buf[13..16].copy_from_slice(&self.incarnation.0);
         buf[16..24].copy_from_slice(&self.node.0.to_le_bytes());
         buf[24..32].copy_from_slice(&to.0.to_le_bytes());
         buf[32..32 + len].copy_from_slice(&name[..len]);
         buf[96..104].copy_from_slice(&self.store.id().0.to_le_bytes());
         let known = self.store.known_peers().store_of(to).map_or(0, |id| id.0);
-        let known = no.unwrap_or(known);
+        let known = refusal.unwrap_or(known);
         buf[104..112].copy_from_slice(&known.to_le_bytes());
         if let Some(key) = self.hmac_key() {
             let (claim, proof) = buf.split_at_mut(CLAIM_LEN);
-            let tag = hmac::sign(&key, &proved(side, session, claim));
+            let tag = hmac::sign(&key, &proof_input(side, session, claim));
             proof.copy_from_slice(tag.as_ref());
         }
         buf
     }
 
     /// The lowest protocol version that this node accepts.
-    fn lowest(&self) -> u16 {
+    fn lowest_version(&self) -> u16 {
         self.store.cluster_version().max(*VERSIONS.start())
     }
 
     /// Retires this data directory and exits, because it is a clone of a running node.  It lacks
     /// what the original has acknowledged since, and must never take its place.
-    fn end_as_copy(&self) -> ! {
+    fn exit_as_clone(&self) -> ! {
         match block_in_place(|| self.store.mark_as_clone()) {
             Ok(()) => fatalx!("data directory: clone of a running node: empty it and join again"),
             Err(e) => fatal!(e, "data directory: clone of a running node"),
@@ -199,11 +205,16 @@ impl Identity {
     }
 
     /// Parses the hello sent by `side`, and checks its magic, versions, cluster name and addressee.
-    fn check(&self, hello: &[u8; HELLO_LEN], side: Side, session: &Session) -> io::Result<Hello> {
+    fn parse_hello(
+        &self,
+        hello: &[u8; HELLO_LEN],
+        side: Side,
+        session: &Session,
+    ) -> io::Result<Hello> {
         let (claim, proof) = hello.split_at(CLAIM_LEN);
-        let proven = self
-            .hmac_key()
-            .is_some_and(|key| hmac::verify(&key, &proved(side, session, claim), proof).is_ok());
+        let proven = self.hmac_key().is_some_and(|key| {
+            hmac::verify(&key, &proof_input(side, session, claim), proof).is_ok()
+        });
         let mut hello = claim;
         let mut magic = [0; 8];
         hello.copy_to_slice(&mut magic);
@@ -211,22 +222,22 @@ impl Identity {
             return Err(invalid("handshake: not a dfsd peer"));
         }
         let (lowest, highest) = (hello.get_u16_le(), hello.get_u16_le());
-        if lowest > *VERSIONS.end() || highest < self.lowest() {
-            let (from, to) = (self.lowest(), VERSIONS.end());
+        if lowest > *VERSIONS.end() || highest < self.lowest_version() {
+            let (from, to) = (self.lowest_version(), VERSIONS.end());
             return Err(invalid(format!(
                 "handshake: peer has versions {lowest} to {highest}, need {from} to {to}"
             )));
         }
         let len = hello.get_u8() as usize;
-        let mut run = Run::default();
-        hello.copy_to_slice(&mut run.0);
+        let mut incarnation = Incarnation::default();
+        hello.copy_to_slice(&mut incarnation.0);
         let from = NodeId(hello.get_u64_le());
         let to = NodeId(hello.get_u64_le());
         match hello.get(..len.min(NAME_LEN)) {
             Some(name) if name == self.cluster.as_bytes() => {}
             _ => return Err(invalid("handshake: cluster names differ")),
         }
-        let is_new = from == NOBODY && to == NOBODY && self.node != NOBODY;
+        let is_new = from == NO_NODE_ID && to == NO_NODE_ID && self.node != NO_NODE_ID;
         if to != self.node && !is_new {
             return Err(invalid(format!("handshake: addressed to node {to}")));
         }
@@ -234,8 +245,8 @@ impl Identity {
         Ok(Hello {
             from,
             store: StoreId(hello.get_u64_le()),
-            ours: hello.get_u64_le(),
-            run,
+            pinned_store: hello.get_u64_le(),
+            incarnation,
             proven,
             version: highest,
             proof: proof.try_into().unwrap_or_default(),
@@ -245,7 +256,7 @@ impl Identity {
     /// Authenticates a peer by its pinned key, or in a first handshake by the cluster secret, and
     /// then pins its key and store ID.  Fails if either node has another data directory than the
     /// one that was pinned.  Call it only for nodes in the peer table.
-    fn meet(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
+    fn verify_or_pin(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
         let met = self.store.known_peers();
         if hello.store.0 == 0 {
             return Err(invalid("handshake: no store ID"));
@@ -260,19 +271,19 @@ impl Identity {
         let is_migrated = self.secret.is_none()
             && matches!(from, Side::Server)
             && met.store_of(hello.from) == Some(hello.store)
-            && hello.ours == self.store.id().0;
+            && hello.pinned_store == self.store.id().0;
         if !known && !hello.proven && !has_key && !is_migrated {
             return Err(invalid("cluster secrets differ: use the same key file"));
         }
-        match hello.ours {
+        match hello.pinned_store {
             0 => {}
             // Believe a removal only from a node that has the pinned key, if one is pinned.
-            GONE if met.key_of(hello.from).is_none_or(|known| known == key) => {
+            REMOVED if met.key_of(hello.from).is_none_or(|known| known == key) => {
                 return Err(invalid(EXPELLED))
             }
-            GONE => return Err(invalid("its node key has changed")),
-            TWIN if met.key_of(hello.from) == Some(key) => self.end_as_copy(),
-            TWIN => return Err(invalid("data directory: clone of a running node")),
+            REMOVED => return Err(invalid("its node key has changed")),
+            DUPLICATE if met.key_of(hello.from) == Some(key) => self.exit_as_clone(),
+            DUPLICATE => return Err(invalid("data directory: clone of a running node")),
             ours if ours == self.store.id().0 => {}
             _ => {
                 return Err(invalid(
@@ -300,7 +311,7 @@ impl Identity {
 }
 
 /// The bytes that the proof in a hello signs.
-fn proved(side: Side, session: &Session, claim: &[u8]) -> Vec<u8> {
+fn proof_input(side: Side, session: &Session, claim: &[u8]) -> Vec<u8> {
     [&[side as u8], &session.binding[..], claim].concat()
 }
 
@@ -313,14 +324,14 @@ async fn read_hello(session: &mut Session) -> io::Result<[u8; HELLO_LEN]> {
     }
 }
 
-async fn say(session: &mut Session, hello: [u8; HELLO_LEN]) -> io::Result<()> {
+async fn write_hello(session: &mut Session, hello: [u8; HELLO_LEN]) -> io::Result<()> {
     session.stream.write_all(&hello).await?;
     session.stream.flush().await
 }
 
 /// Connects to `addr` and verifies that the node there is `to`.
 pub async fn connect(
-    me: &Identity,
+    me: &LocalNode,
     to: NodeId,
     addr: SocketAddr,
     limit: Duration,
@@ -330,19 +341,22 @@ pub async fn connect(
         stream.set_nodelay(true)?;
         let mut session = me.tls.connect(stream).await?;
         let hello = me.hello(to, None, Side::Client, &session);
-        say(&mut session, hello).await?;
+        write_hello(&mut session, hello).await?;
         let hello = read_hello(&mut session).await?;
-        let hello = me.check(&hello, Side::Server, &session)?;
+        let hello = me.parse_hello(&hello, Side::Server, &session)?;
         let peer = hello.from;
         if peer != to {
             return Err(invalid(format!(
                 "handshake: expected node {to}, found node {peer}"
             )));
         }
-        me.meet(&hello, session.key, Side::Server)?;
+        me.verify_or_pin(&hello, session.key, Side::Server)?;
         let conn = Conn::new(session.stream, peer, hello.store, hello.version);
-        let run = hello.run;
-        Ok(Conn { run, ..conn })
+        let incarnation = hello.incarnation;
+        Ok(Conn {
+            incarnation,
+            ..conn
+        })
     };
     timeout(limit, connecting)
         .await
@@ -352,26 +366,31 @@ pub async fn connect(
 /// Connects to `addr` in order to join `cluster`.  Sends the token's secret only if `is_expected`
 /// accepts the server's key.
 pub async fn join(
-    me: &Identity,
+    me: &LocalNode,
     cluster: &str,
     addr: SocketAddr,
-    is_it: impl Fn(&PublicKey) -> bool,
+    is_expected: impl Fn(&PublicKey) -> bool,
     secret: &[u8],
 ) -> io::Result<Conn> {
     let connecting = async {
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
         let mut session = me.tls.connect(stream).await?;
-        if !is_it(&session.key) {
+        if !is_expected(&session.key) {
             return Err(invalid("the node at this address did not issue the token"));
         }
-        let mut hello = me.hello(NOBODY, None, Side::Client, &session);
+        let mut hello = me.hello(NO_NODE_ID, None, Side::Client, &session);
         hello[12] = cluster.len() as u8;
         hello[32..32 + cluster.len()].copy_from_slice(cluster.as_bytes());
         hello[CLAIM_LEN..CLAIM_LEN + secret.len()].copy_from_slice(secret);
-        say(&mut session, hello).await?;
+        write_hello(&mut session, hello).await?;
         let store = StoreId(0);
-        Ok(Conn::new(session.stream, NOBODY, store, *VERSIONS.end()))
+        Ok(Conn::new(
+            session.stream,
+            NO_NODE_ID,
+            store,
+            *VERSIONS.end(),
+        ))
     };
     timeout(HELLO_TIMEOUT, connecting)
         .await
@@ -379,25 +398,25 @@ pub async fn join(
 }
 
 /// The server side of `connect` and `join`.  `status_of` classifies the client.
-pub async fn accept<F: Future<Output = Standing>>(
-    me: &Identity,
-    standing: impl Fn(NodeId, Run) -> F,
+pub async fn accept<F: Future<Output = PeerStatus>>(
+    me: &LocalNode,
+    status_of: impl Fn(NodeId, Incarnation) -> F,
     stream: TcpStream,
 ) -> io::Result<Caller> {
     let greeting = async {
         stream.set_nodelay(true)?;
         let mut session = me.tls.accept(stream).await?;
         let hello = read_hello(&mut session).await?;
-        let hello = me.check(&hello, Side::Client, &session)?;
-        if hello.from == NOBODY {
-            let conn = Conn::new(session.stream, NOBODY, hello.store, hello.version);
-            return Ok(Caller::New(conn, hello.proof, session.key));
+        let hello = me.parse_hello(&hello, Side::Client, &session)?;
+        if hello.from == NO_NODE_ID {
+            let conn = Conn::new(session.stream, NO_NODE_ID, hello.store, hello.version);
+            return Ok(Caller::Joining(conn, hello.proof, session.key));
         }
-        let why = match standing(hello.from, hello.run).await {
-            Standing::Peer => None,
-            Standing::Stranger => return Err(invalid("handshake: not a member")),
-            Standing::Gone => Some((GONE, "handshake: not a member any more")),
-            Standing::Twin => Some((TWIN, "handshake: clone of a running node")),
+        let why = match status_of(hello.from, hello.incarnation).await {
+            PeerStatus::Known => None,
+            PeerStatus::Unknown => return Err(invalid("handshake: not a member")),
+            PeerStatus::Removed => Some((REMOVED, "handshake: not a member any more")),
+            PeerStatus::Duplicate => Some((DUPLICATE, "handshake: clone of a running node")),
         };
         // A refused client gets a hello too, which tells it the reason.
         let ours = me.hello(
@@ -406,11 +425,11 @@ pub async fn accept<F: Future<Output = Standing>>(
             Side::Server,
             &session,
         );
-        say(&mut session, ours).await?;
+        write_hello(&mut session, ours).await?;
         if let Some((_, why)) = why {
             return Err(invalid(why));
         }
-        me.meet(&hello, session.key, Side::Client)?;
+        me.verify_or_pin(&hello, session.key, Side::Client)?;
         let (peer, store) = (hello.from, hello.store);
         let conn = Conn::new(session.stream, peer, store, hello.version);
         Ok(Caller::Peer(conn))
@@ -433,7 +452,7 @@ pub(crate) mod tests {
 
     /// A node with a temporary data directory.
     pub struct Node {
-        pub identity: Identity,
+        pub identity: LocalNode,
         pub dir: Dir,
     }
 
@@ -485,12 +504,12 @@ pub(crate) mod tests {
         opts.log.wal.segment_size = 1 << 16;
         let store = Store::open(&dir.0, cluster, NodeId(node), &opts).expect("store");
         let key = store.key().expect("key");
-        let identity = Identity {
+        let identity = LocalNode {
             cluster: cluster.into(),
             node: NodeId(node),
             store: Arc::new(store),
             key: key::public(&key).expect("key"),
-            run: Run::new().expect("run"),
+            incarnation: Incarnation::new().expect("run"),
             tls: Tls::new(&key).expect("TLS"),
             secret: SECRET,
         };
@@ -513,17 +532,17 @@ pub(crate) mod tests {
 
     async fn take(listener: &TcpListener, at: &Node) -> io::Result<Conn> {
         let stream = listener.accept().await.expect("accept").0;
-        let standing = |id, run: Run| {
+        let status_of = |id, incarnation: Incarnation| {
             ready(match id {
-                NodeId(1 | 2) => Standing::Peer,
-                NodeId(4) => Standing::Gone,
-                NodeId(5) if run != Run::default() => Standing::Twin,
-                _ => Standing::Stranger,
+                NodeId(1 | 2) => PeerStatus::Known,
+                NodeId(4) => PeerStatus::Removed,
+                NodeId(5) if incarnation != Incarnation::default() => PeerStatus::Duplicate,
+                _ => PeerStatus::Unknown,
             })
         };
-        match accept(&at.identity, standing, stream).await? {
+        match accept(&at.identity, status_of, stream).await? {
             Caller::Peer(conn) => Ok(conn),
-            Caller::New(..) => Err(invalid("a new node")),
+            Caller::Joining(..) => Err(invalid("a new node")),
         }
     }
 

@@ -97,7 +97,7 @@ impl Link {
             down: Some((io::ErrorKind::NotConnected, "not connected yet".into())),
             losses: 0,
         });
-        spawn(keep(peers, to, taken, state_tx));
+        spawn(maintain(peers, to, taken, state_tx));
         Arc::new(Link { requests, state })
     }
 
@@ -110,7 +110,7 @@ impl Link {
     }
 
     /// Waits until the link is connected.
-    pub async fn up(&self) {
+    pub async fn wait_up(&self) {
         let mut state = self.state.clone();
         // This cannot fail: the task runs for as long as the link exists.
         let _ = state.wait_for(|state| state.down.is_none()).await;
@@ -139,7 +139,7 @@ impl Link {
     }
 
     /// Queues a one-way message, to which the peer replies only to refuse it.
-    pub async fn tell(&self, msg: PeerMsg) -> io::Result<()> {
+    pub async fn send(&self, msg: PeerMsg) -> io::Result<()> {
         let answer = None;
         self.queue(Request { msg, answer }).await
     }
@@ -150,7 +150,7 @@ impl Link {
     }
 
     /// Waits until `losses` differs from `since`.
-    pub async fn loses(&self, since: u64) {
+    pub async fn wait_loss(&self, since: u64) {
         let mut state = self.state.clone();
         let _ = state.wait_for(|state| state.losses != since).await;
     }
@@ -165,22 +165,22 @@ fn jitter(pause: Duration) -> Duration {
 }
 
 /// The task of a link: connects, exchanges messages until that fails, and retries with backoff.
-async fn keep(
+async fn maintain(
     peers: Arc<Peers>,
     to: NodeId,
     mut requests: mpsc::Receiver<Request>,
     state: watch::Sender<State>,
 ) {
     let mut pause = RETRY_MIN;
-    let mut told = String::new();
+    let mut logged = String::new();
     loop {
         let began = Instant::now();
         let e = match peers.connect(to, CONNECT_TIMEOUT).await {
             Ok(mut conn) => {
                 pause = RETRY_MIN;
-                told.clear();
+                logged.clear();
                 state.send_modify(|state| state.down = None);
-                let Err(e) = carry(
+                let Err(e) = exchange(
                     &mut conn,
                     &mut requests,
                     &state,
@@ -193,9 +193,9 @@ async fn keep(
             Err(e) => e,
         };
         let why = e.to_string();
-        if why != told {
+        if why != logged {
             log_debug!("link to {to}: {why}");
-            told = why;
+            logged = why;
         }
         state.send_modify(|state| {
             state.down = Some((e.kind(), e.to_string()));
@@ -216,7 +216,7 @@ async fn keep(
 type Waiting = HashMap<RequestId, oneshot::Sender<PeerMsg>>;
 
 /// Writes requests and delivers replies until the connection fails or falls silent.
-async fn carry(
+async fn exchange(
     conn: &mut Conn,
     requests: &mut mpsc::Receiver<Request>,
     state: &watch::Sender<State>,

@@ -28,6 +28,7 @@
 //! This file has the peer table, `Peers`.  An authenticated peer is trusted not to lie, but it may
 //! be faulty, so every byte from it is validated before use.
 
+mod activity;
 mod connect;
 mod dial;
 pub mod frame;
@@ -37,16 +38,16 @@ mod ping;
 mod rollback;
 pub mod server;
 pub mod tls;
-mod waits;
 pub mod wire;
 
 use crate::env::clock::Instant;
 use crate::meta::digest::Digest;
 use crate::util::Mutex;
+pub use activity::Activity;
 use common::fs::NodeId;
 use common::log_warnx;
-use frame::Run;
-use handshake::Identity;
+use frame::Incarnation;
+use handshake::LocalNode;
 use link::Link;
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -54,78 +55,77 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-pub use waits::Waits;
 
 /// The peer table: the address and the last known status of every other node.
 pub struct Peers {
-    pub me: Identity,
+    pub me: LocalNode,
     table: Mutex<HashMap<NodeId, Peer>>,
     /// The highest compaction index that any peer has reported.
-    floor: AtomicU64,
+    compaction_index: AtomicU64,
     /// This node is unhealthy and should not lead.  Reported in every pong.
-    sick: AtomicBool,
+    unhealthy: AtomicBool,
     /// Notified when the leader reports that the entries this node lacks have been purged.
     pub left_behind: Notify,
     /// Notified when the leader reports that this node's state differs from the majority's.
     pub differs: Notify,
     /// The log index of the snapshot that this node is receiving; 0 while it is unknown.
-    resync: AtomicU64,
+    resync_index: AtomicU64,
     /// Results of the rollback check (rollback.rs): the highest index that this node ever told a
     /// peer it had applied, and the highest index that a peer knew to be committed.
-    had: AtomicU64,
-    agreed: AtomicU64,
+    once_applied: AtomicU64,
+    known_committed: AtomicU64,
     started: Instant,
 }
 
 struct Peer {
     addr: SocketAddr,
     /// The address in dfsd.conf, which takes precedence over the member table.
-    fixed: Option<SocketAddr>,
+    configured_addr: Option<SocketAddr>,
     /// The address in the replicated member table.
-    listed: Option<SocketAddr>,
+    member_addr: Option<SocketAddr>,
     /// The source address of the peer's last incoming connection.
-    seen: Option<IpAddr>,
+    caller_ip: Option<IpAddr>,
     /// `addr` was found by searching, after the known address had failed.
     has_moved: bool,
     descr: Option<String>,
     /// The peer's highest protocol version; 0 before the first handshake.
     version: u16,
     /// The incarnation that answered the last outgoing connection.
-    run: Run,
+    incarnation: Incarnation,
     /// A witness votes, but stores no file data.
     is_witness: bool,
     /// The peer is a voter: it can lead, and counts toward a majority.
-    votes: bool,
+    is_voter: bool,
     up: bool,
     needs_resync: bool,
     /// The peer has reported that it should not lead.
-    sick: bool,
+    unhealthy: bool,
     since: Instant,
     /// Moving average of the round-trip times of pings.
     round_trip: Option<Duration>,
     /// The peer's own round-trip time to a quorum, as last reported.
-    reach: Option<Duration>,
+    quorum_rtt: Option<Duration>,
     /// The last index of the peer's log, as last reported.
     last_index: u64,
     /// The highest applied index that the peer has reported.
     applied: u64,
     /// Nonzero while the peer is rolled back: an index that it once applied and now lacks.
-    had: u64,
+    once_applied: u64,
     /// The peer has answered this node's rollback check since the last failed ping.
-    has_recalled: bool,
+    rollback_checked: bool,
     /// The peer's state digest, as last reported.
     digest: Option<Digest>,
     /// The peer's digest differed from this node's at the same log index.
-    differs: bool,
+    diverged: bool,
     /// The peer is receiving a snapshot at this index, and will need the log that follows it.
     resync: Option<u64>,
     /// The last logged reason why the peer is down, so that it is not logged again.
-    refused: Option<String>,
-    waits: Arc<Waits>,
+    down_reason: Option<String>,
+    activity: Arc<Activity>,
     /// Open only while the peer is a member.
     links: Option<Links>,
     /// The term and the send time of the latest request that the peer acknowledged as a follower.
-    followed: Option<(u64, Instant)>,
+    last_ack: Option<(u64, Instant)>,
 }
 
 #[derive(Clone)]
@@ -138,7 +138,7 @@ struct Links {
 pub struct PeerView {
     pub up: bool,
     pub needs_resync: bool,
-    pub sick: bool,
+    pub unhealthy: bool,
     pub since: Duration,
     pub round_trip: Option<Duration>,
     pub last_index: u64,
@@ -152,22 +152,22 @@ pub struct PeerView {
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Peers {
-    pub fn new(me: Identity, nodes: &[common::conf::Peer]) -> Arc<Peers> {
+    pub fn new(me: LocalNode, nodes: &[common::conf::Peer]) -> Arc<Peers> {
         let peers = Peers {
             me,
             table: Mutex::new(HashMap::new()),
-            floor: AtomicU64::new(0),
-            sick: AtomicBool::new(false),
+            compaction_index: AtomicU64::new(0),
+            unhealthy: AtomicBool::new(false),
             left_behind: Notify::new(),
             differs: Notify::new(),
-            resync: AtomicU64::new(0),
-            had: AtomicU64::new(0),
-            agreed: AtomicU64::new(0),
+            resync_index: AtomicU64::new(0),
+            once_applied: AtomicU64::new(0),
+            known_committed: AtomicU64::new(0),
             started: Instant::now(),
         };
         peers.reconf(nodes);
         for (node, addr) in peers.me.store.known_peers().addresses() {
-            peers.learn(node, addr, false);
+            peers.set_member(node, addr, false);
         }
         Arc::new(peers)
     }
@@ -178,24 +178,24 @@ impl Peers {
         for node in nodes {
             let peer = table.entry(node.id).or_insert_with(|| Peer::new(node.addr));
             (peer.addr, peer.has_moved) = (node.addr, false);
-            peer.fixed = Some(node.addr);
+            peer.configured_addr = Some(node.addr);
             peer.descr = node.descr.clone();
         }
     }
 
     /// Records a member's entry in the member table.  An address in dfsd.conf takes precedence.
-    pub fn learn(&self, id: NodeId, addr: SocketAddr, is_witness: bool) {
+    pub fn set_member(&self, id: NodeId, addr: SocketAddr, is_witness: bool) {
         let mut table = self.table.lock();
         let peer = table.entry(id).or_insert_with(|| Peer::new(addr));
         peer.is_witness = is_witness;
-        let is_new = peer.listed.replace(addr) != Some(addr);
-        if peer.addr != addr && (is_new || peer.fixed.is_none()) {
-            (peer.addr, peer.has_moved) = (peer.fixed.unwrap_or(addr), false);
+        let is_new = peer.member_addr.replace(addr) != Some(addr);
+        if peer.addr != addr && (is_new || peer.configured_addr.is_none()) {
+            (peer.addr, peer.has_moved) = (peer.configured_addr.unwrap_or(addr), false);
         }
     }
 
     /// Adds a node that a peer has named as a member, unless it is already in the table.
-    pub fn meet(&self, id: NodeId, addr: SocketAddr) {
+    pub fn add_if_unknown(&self, id: NodeId, addr: SocketAddr) {
         self.table
             .lock()
             .entry(id)
@@ -206,7 +206,7 @@ impl Peers {
     pub fn remove(&self, id: NodeId) {
         self.table
             .lock()
-            .retain(|node, peer| *node != id || peer.fixed.is_some());
+            .retain(|node, peer| *node != id || peer.configured_addr.is_some());
     }
 
     /// The address and description of every node in the table.
@@ -233,7 +233,7 @@ impl Peers {
         self.table.lock().get(&id).map(|p| PeerView {
             up: p.up,
             needs_resync: p.needs_resync,
-            sick: p.sick,
+            unhealthy: p.unhealthy,
             since: p.since.elapsed(),
             round_trip: p.round_trip.filter(|_| p.up),
             last_index: p.last_index,
@@ -248,7 +248,7 @@ impl Peers {
         self.table
             .lock()
             .get(&id)
-            .is_some_and(|p| p.fixed.is_some())
+            .is_some_and(|p| p.configured_addr.is_some())
     }
 
     /// The last index of this node's log.
@@ -260,25 +260,25 @@ impl Peers {
     /// The record is part of the peer's entry, so it ends when the peer is removed.
     pub fn note_ack(&self, id: NodeId, term: u64, sent: Instant) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
-            peer.followed = peer.followed.max(Some((term, sent)));
+            peer.last_ack = peer.last_ack.max(Some((term, sent)));
         }
     }
 
     /// The term and the send time of the latest request that the peer has acknowledged.
     pub fn last_ack(&self, id: NodeId) -> Option<(u64, Instant)> {
-        self.table.lock().get(&id)?.followed
+        self.table.lock().get(&id)?.last_ack
     }
 
     /// The record of the peer's recent proposals and reads; an unused one for an unknown peer.
-    pub fn waits(&self, id: NodeId) -> Arc<Waits> {
+    pub fn activity(&self, id: NodeId) -> Arc<Activity> {
         let table = self.table.lock();
-        let waits = table.get(&id).map(|p| p.waits.clone());
-        waits.unwrap_or_default()
+        let activity = table.get(&id).map(|p| p.activity.clone());
+        activity.unwrap_or_default()
     }
 
     /// The highest compaction index that a peer has reported: no node needs the log up to it.
-    pub fn floor(&self) -> u64 {
-        self.floor.load(Ordering::Relaxed)
+    pub fn compaction_index(&self) -> u64 {
+        self.compaction_index.load(Ordering::Relaxed)
     }
 
     /// A lower bound on the applied index of a peer, or of this node.
@@ -290,40 +290,40 @@ impl Peers {
     }
 
     /// Discards what was known of the peer's log and state, after its data directory was retired.
-    pub fn forget(&self, id: NodeId) {
+    pub fn reset(&self, id: NodeId) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
-            (peer.applied, peer.had, peer.last_index) = (0, 0, 0);
+            (peer.applied, peer.once_applied, peer.last_index) = (0, 0, 0);
             peer.digest = None;
-            (peer.differs, peer.needs_resync) = (false, false);
+            (peer.diverged, peer.needs_resync) = (false, false);
         }
     }
 
     /// Logs that a peer in dfsd.conf is not a member of the cluster.
-    pub fn not_member(&self, id: NodeId) {
+    pub fn warn_not_member(&self, id: NodeId) {
         if let Some(peer) = self.table.lock().get(&id) {
             log_warnx!("{}: not a member of the cluster", peer.label());
         }
     }
 
     /// Records that this node serves the peer a snapshot, whose index the peer will report.
-    pub fn lends(&self, id: NodeId) {
+    pub fn note_snapshot_served(&self, id: NodeId) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
             peer.resync = Some(0);
         }
     }
 
     /// During a resync of this node, the index of its snapshot, or 0 while that is unknown.
-    pub fn resync(&self) -> Option<u64> {
+    pub fn resync_index(&self) -> Option<u64> {
         let is_resyncing = self.me.store.is_resyncing();
-        is_resyncing.then(|| self.resync.load(Ordering::Relaxed))
+        is_resyncing.then(|| self.resync_index.load(Ordering::Relaxed))
     }
 
-    pub fn takes(&self, at: u64) {
-        self.resync.store(at, Ordering::Relaxed);
+    pub fn set_resync_index(&self, at: u64) {
+        self.resync_index.store(at, Ordering::Relaxed);
     }
 
     /// The highest last log index that any peer has reported.
-    pub fn last_index(&self) -> u64 {
+    pub fn max_last_index(&self) -> u64 {
         let table = self.table.lock();
         table.values().map(|p| p.last_index).max().unwrap_or(0)
     }
@@ -339,7 +339,7 @@ impl Peers {
     }
 
     /// Records that the log is no longer retained for the peer, which now needs a snapshot.
-    pub fn gave_up(&self, id: NodeId) {
+    pub fn mark_needs_resync(&self, id: NodeId) {
         let label = match self.table.lock().get_mut(&id) {
             Some(peer) if !peer.needs_resync => {
                 peer.needs_resync = true;
@@ -355,32 +355,32 @@ impl Peer {
     fn new(addr: SocketAddr) -> Peer {
         Peer {
             addr,
-            fixed: None,
-            listed: None,
-            seen: None,
+            configured_addr: None,
+            member_addr: None,
+            caller_ip: None,
             has_moved: false,
             descr: None,
             version: 0,
-            run: Run::default(),
+            incarnation: Incarnation::default(),
             is_witness: false,
-            votes: false,
+            is_voter: false,
             up: false,
             needs_resync: false,
-            sick: false,
+            unhealthy: false,
             since: Instant::now(),
             round_trip: None,
-            reach: None,
+            quorum_rtt: None,
             last_index: 0,
             applied: 0,
-            had: 0,
-            has_recalled: false,
+            once_applied: 0,
+            rollback_checked: false,
             digest: None,
-            differs: false,
+            diverged: false,
             resync: None,
-            refused: None,
-            waits: Arc::default(),
+            down_reason: None,
+            activity: Arc::default(),
             links: None,
-            followed: None,
+            last_ack: None,
         }
     }
 

@@ -34,17 +34,17 @@ const SILENT_AFTER: Duration = Duration::from_secs(10);
 /// A voter that answers neither pings nor heartbeats for this long is out of reach.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 /// The ping interval until the peer has answered the rollback check.
-const RECALL_AGAIN: Duration = Duration::from_millis(100);
+const UNCHECKED_INTERVAL: Duration = Duration::from_millis(100);
 /// A smaller advantage in round-trip time is not worth an election.
-const NEARER: Duration = Duration::from_millis(20);
+const RTT_MARGIN: Duration = Duration::from_millis(20);
 
 impl Peers {
     /// The task that pings a member until its links are closed.  openraft's heartbeats do not
     /// suffice: only the leader sends them, and every node needs the status of its peers.
-    pub(super) async fn watch(self: Arc<Self>, id: NodeId, control: Weak<Link>) {
+    pub(super) async fn ping_loop(self: Arc<Self>, id: NodeId, control: Weak<Link>) {
         while let Some(control) = control.upgrade() {
-            let _ = timeout(PING_INTERVAL, control.up()).await;
-            self.ask_to_recall(id, &control).await;
+            let _ = timeout(PING_INTERVAL, control.wait_up()).await;
+            self.check_rollback(id, &control).await;
             let sent = Instant::now();
             let pong = match control.call(PeerMsg::Ping, PING_INTERVAL).await {
                 Ok(PeerMsg::Pong(pong)) => Ok(pong),
@@ -52,14 +52,18 @@ impl Peers {
                 Err(e) => Err(e),
             };
             if let Ok(pong) = &pong {
-                self.compare(id, pong.digest);
+                self.compare_digest(id, pong.digest);
             }
-            self.heard(id, pong, sent.elapsed());
-            let has_recalled = self.table.lock().get(&id).is_some_and(|p| p.has_recalled);
+            self.record_ping(id, pong, sent.elapsed());
+            let is_checked = self
+                .table
+                .lock()
+                .get(&id)
+                .is_some_and(|p| p.rollback_checked);
             drop(control);
-            tick(match has_recalled {
+            tick(match is_checked {
                 true => PING_INTERVAL,
-                false => RECALL_AGAIN,
+                false => UNCHECKED_INTERVAL,
             })
             .await;
         }
@@ -71,19 +75,20 @@ impl Peers {
         Pong {
             last_index: self.own_last_index(),
             applied: store.committed(),
-            floor: store.compaction_index(),
-            sick: self.is_sick(),
-            reach: self.reach(),
+            compaction_index: store.compaction_index(),
+            unhealthy: self.is_unhealthy(),
+            quorum_rtt: self.quorum_rtt(),
             digest: store.digests().last(),
-            resync: self.resync(),
+            resync: self.resync_index(),
         }
     }
 
     /// Records the result of a ping and its round-trip time.  Logs when the peer goes up or down,
     /// or is down for a new reason.
-    pub(super) fn heard(&self, id: NodeId, pong: io::Result<Pong>, took: Duration) {
+    pub(super) fn record_ping(&self, id: NodeId, pong: io::Result<Pong>, took: Duration) {
         if let Ok(pong) = &pong {
-            self.floor.fetch_max(pong.floor, Ordering::Relaxed);
+            self.compaction_index
+                .fetch_max(pong.compaction_index, Ordering::Relaxed);
         }
         let label = {
             let mut table = self.table.lock();
@@ -92,35 +97,36 @@ impl Peers {
             };
             if let Ok(pong) = &pong {
                 peer.last_index = pong.last_index;
-                peer.sick = pong.sick;
-                peer.reach = pong.reach;
+                peer.unhealthy = pong.unhealthy;
+                peer.quorum_rtt = pong.quorum_rtt;
                 // Capping the old average lets one late pong be forgotten quickly.
                 let last = peer.round_trip.unwrap_or(took);
                 peer.round_trip = Some((3 * last.min(4 * took) + took) / 4);
                 peer.note_applied(pong);
                 peer.resync = pong.resync;
                 let first = self.me.store.log().first_index();
-                let has_it = pong.resync.is_none() && pong.applied.saturating_add(1) >= first;
-                if has_it && std::mem::take(&mut peer.needs_resync) {
+                let has_caught_up =
+                    pong.resync.is_none() && pong.applied.saturating_add(1) >= first;
+                if has_caught_up && std::mem::take(&mut peer.needs_resync) {
                     log_info!("{}: caught up: resync no longer needed", peer.label());
                 }
             }
             let silent = peer.round_trip.is_none() && peer.since.elapsed() > SILENT_AFTER;
-            let refused = match &pong {
+            let reason = match &pong {
                 Err(e) if e.kind() == io::ErrorKind::InvalidData => Some(e.to_string()),
-                Err(e) if silent && peer.refused.is_none() => Some(e.to_string()),
+                Err(e) if silent && peer.down_reason.is_none() => Some(e.to_string()),
                 _ => None,
             };
             // Repeat the check after an outage: either node may have been rolled back meanwhile.
-            peer.has_recalled &= pong.is_ok();
+            peer.rollback_checked &= pong.is_ok();
             let changed = peer.up != pong.is_ok();
             if changed {
                 peer.up = pong.is_ok();
                 peer.since = Instant::now();
-            } else if refused.is_none() || refused == peer.refused {
+            } else if reason.is_none() || reason == peer.down_reason {
                 return;
             }
-            peer.refused = refused;
+            peer.down_reason = reason;
             peer.label()
         };
         match pong {
@@ -131,21 +137,21 @@ impl Peers {
 
     /// Compares a peer's state digest with this node's at the same index, and logs a change.  The
     /// previous digest is compared again, because this node may only now have reached its index.
-    fn compare(&self, id: NodeId, told: Option<Digest>) {
+    fn compare_digest(&self, id: NodeId, reported: Option<Digest>) {
         let digests = self.me.store.digests();
         let mut table = self.table.lock();
         let Some(peer) = table.get_mut(&id) else {
             return;
         };
-        let before = std::mem::replace(&mut peer.digest, told);
-        for digest in [before, told].into_iter().flatten() {
-            let differs = match digests.matches(digest) {
+        let before = std::mem::replace(&mut peer.digest, reported);
+        for digest in [before, reported].into_iter().flatten() {
+            let diverged = match digests.matches(digest) {
                 Some(agree) => !agree,
                 None => continue,
             };
-            if std::mem::replace(&mut peer.differs, differs) != differs {
+            if std::mem::replace(&mut peer.diverged, diverged) != diverged {
                 let (label, index) = (peer.label(), digest.index);
-                match differs {
+                match diverged {
                     true => log_warnx!("{label}: state diverged from this node at index {index}"),
                     false => log_info!("{label}: state matches again at index {index}"),
                 }
@@ -154,66 +160,66 @@ impl Peers {
     }
 
     /// The members whose state differs from this node's, in order of ID.
-    pub fn differing(&self) -> Vec<NodeId> {
+    pub fn diverged_peers(&self) -> Vec<NodeId> {
         let table = self.table.lock();
-        let differing = table.iter().filter(|(_, peer)| peer.differs);
-        let mut nodes: Vec<NodeId> = differing.map(|(id, _)| *id).collect();
+        let diverged = table.iter().filter(|(_, peer)| peer.diverged);
+        let mut nodes: Vec<NodeId> = diverged.map(|(id, _)| *id).collect();
         nodes.sort();
         nodes
     }
 
     /// Whether this node's state differs from that of more than half of the other members.
-    pub fn is_odd(&self) -> bool {
+    pub fn has_diverged(&self) -> bool {
         let table = self.table.lock();
         let others = table.values().filter(|p| p.links.is_some()).count();
-        let differing = table.values().filter(|p| p.differs).count();
-        differing > 0 && 2 * differing > others
+        let diverged = table.values().filter(|p| p.diverged).count();
+        diverged > 0 && 2 * diverged > others
     }
 
     /// Sets whether this node tells its peers that it should not lead.
-    pub fn say_sick(&self, sick: bool) {
-        self.sick.store(sick, Ordering::Relaxed);
+    pub fn set_unhealthy(&self, sick: bool) {
+        self.unhealthy.store(sick, Ordering::Relaxed);
     }
 
-    pub fn is_sick(&self) -> bool {
-        self.sick.load(Ordering::Relaxed)
+    pub fn is_unhealthy(&self) -> bool {
+        self.unhealthy.load(Ordering::Relaxed)
     }
 
     /// Whether another voter is up and fit to lead.
-    pub fn is_any_well(&self) -> bool {
+    pub fn has_healthy_voter(&self) -> bool {
         let table = self.table.lock();
         let mut peers = table.values();
-        peers.any(|p| p.up && p.votes && !p.sick && !p.needs_resync)
+        peers.any(|p| p.up && p.is_voter && !p.unhealthy && !p.needs_resync)
     }
 
     /// The round-trip time within which a majority of the voters, counting this node, answers.
     /// None if too few of them are up.
-    pub fn reach(&self) -> Option<Duration> {
+    pub fn quorum_rtt(&self) -> Option<Duration> {
         let table = self.table.lock();
-        let members = table.values().filter(|p| p.links.is_some() && p.votes);
-        let (mut others, mut ways) = (0_usize, Vec::new());
+        let members = table.values().filter(|p| p.links.is_some() && p.is_voter);
+        let (mut others, mut rtts) = (0_usize, Vec::new());
         for peer in members {
             others += 1;
-            ways.extend(peer.round_trip.filter(|_| peer.up));
+            rtts.extend(peer.round_trip.filter(|_| peer.up));
         }
-        ways.sort();
+        rtts.sort();
         match others.div_ceil(2) {
             0 => Some(Duration::ZERO),
-            needed => ways.get(needed - 1).copied(),
+            needed => rtts.get(needed - 1).copied(),
         }
     }
 
     /// Whether a healthy voter reaches a quorum so much faster than this node that it should lead.
-    pub fn is_far(&self) -> bool {
-        let Some(own) = self.reach() else {
+    pub fn has_high_latency(&self) -> bool {
+        let Some(own) = self.quorum_rtt() else {
             return false;
         };
-        let nearer = |reach: Duration| own > reach.saturating_mul(4).saturating_add(NEARER);
+        let is_much_less = |rtt: Duration| own > rtt.saturating_mul(4).saturating_add(RTT_MARGIN);
         let table = self.table.lock();
         let mut fit = table
             .values()
-            .filter(|p| p.up && p.votes && !p.sick && !p.needs_resync);
-        fit.any(|p| p.reach.is_some_and(nearer))
+            .filter(|p| p.up && p.is_voter && !p.unhealthy && !p.needs_resync);
+        fit.any(|p| p.quorum_rtt.is_some_and(is_much_less))
     }
 
     /// Whether a majority of one of the voter sets has been out of reach for some time.  There
@@ -221,8 +227,8 @@ impl Peers {
     pub fn lacks_quorum(&self, voters: &[BTreeSet<NodeId>]) -> bool {
         let table = self.table.lock();
         let is_lost = |p: &Peer| {
-            let has_followed = p.followed.is_some_and(|(_, at)| at.elapsed() < LOST_AFTER);
-            !p.up && !has_followed && p.since.elapsed() >= PING_INTERVAL
+            let has_acked = p.last_ack.is_some_and(|(_, at)| at.elapsed() < LOST_AFTER);
+            !p.up && !has_acked && p.since.elapsed() >= PING_INTERVAL
         };
         let is_there = |id: &&NodeId| **id == self.me.node || !table.get(id).is_some_and(is_lost);
         let lacks = |set: &BTreeSet<NodeId>| 2 * set.iter().filter(is_there).count() <= set.len();

@@ -29,47 +29,49 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Time after startup by which every reachable peer has answered the rollback check.
-const RECALL_MAX: Duration = Duration::from_secs(3);
+const CHECK_MAX: Duration = Duration::from_secs(3);
 /// Time by which a peer that was started together with this node accepts connections.
-const STARTS_FOR: Duration = Duration::from_millis(1500);
+const STARTUP_MAX: Duration = Duration::from_millis(1500);
 
 impl Peers {
     /// Asks the peer how much of the log this node once had.  Does so once per connection, since
     /// neither node can restart without a new one.
-    pub(super) async fn ask_to_recall(&self, id: NodeId, control: &Link) {
+    pub(super) async fn check_rollback(&self, id: NodeId, control: &Link) {
         if self
             .table
             .lock()
             .get(&id)
-            .is_none_or(|peer| peer.has_recalled)
+            .is_none_or(|peer| peer.rollback_checked)
         {
             return;
         }
-        let Ok(PeerMsg::Recalled { had, agreed }) =
-            control.call(PeerMsg::Recall, PING_INTERVAL).await
+        let Ok(PeerMsg::RollbackCheckRep {
+            once_applied,
+            committed,
+        }) = control.call(PeerMsg::RollbackCheck, PING_INTERVAL).await
         else {
             return;
         };
-        self.had.fetch_max(had, Ordering::Relaxed);
-        self.agreed.fetch_max(agreed, Ordering::Relaxed);
+        self.once_applied.fetch_max(once_applied, Ordering::Relaxed);
+        self.known_committed.fetch_max(committed, Ordering::Relaxed);
         let last = self.own_last_index();
-        if had > last && !self.me.store.is_resyncing() {
+        if once_applied > last && !self.me.store.is_resyncing() {
             let first = last + 1;
             log_warnx!(
-                "log: entries {first} to {had} missing: this is an old copy of the data directory"
+                "log: entries {first} to {once_applied} missing: this is an old copy of the data directory"
             );
         }
         if let Some(peer) = self.table.lock().get_mut(&id) {
-            peer.has_recalled = true;
+            peer.rollback_checked = true;
         }
     }
 
     /// The highest index that the peer has ever reported as applied.
-    pub fn recall(&self, id: NodeId) -> u64 {
+    pub fn once_applied(&self, id: NodeId) -> u64 {
         self.table
             .lock()
             .get(&id)
-            .map_or(0, |p| p.had.max(p.applied))
+            .map_or(0, |p| p.once_applied.max(p.applied))
     }
 
     /// Whether the rollback check with one of `voters` is still to come.  A voter that refuses
@@ -78,34 +80,35 @@ impl Peers {
     pub fn awaits_rollback_check(&self, mut voters: impl Iterator<Item = NodeId>) -> bool {
         let (table, since) = (self.table.lock(), self.started.elapsed());
         let is_silent = |id: NodeId| {
-            let Some(peer) = table.get(&id).filter(|peer| !peer.has_recalled) else {
+            let Some(peer) = table.get(&id).filter(|peer| !peer.rollback_checked) else {
                 return false;
             };
             let state = peer.links.as_ref().map(|links| links.control.check());
             let refuses = |e: io::Error| e.kind() == io::ErrorKind::ConnectionRefused;
-            since < STARTS_FOR || !state.is_some_and(|state| state.is_err_and(refuses))
+            since < STARTUP_MAX || !state.is_some_and(|state| state.is_err_and(refuses))
         };
-        since < RECALL_MAX && voters.any(|id| id != self.me.node && is_silent(id))
+        since < CHECK_MAX && voters.any(|id| id != self.me.node && is_silent(id))
     }
 
     /// Whether a candidate whose log ends at `last` has all entries that the rollback check showed
     /// to be committed.  Raft compares only with this node's log, which may have lost them.
-    pub fn may_lead(&self, last: u64) -> bool {
-        let known = [&self.had, &self.agreed].map(|known| known.load(Ordering::Relaxed));
+    pub fn may_vote_for(&self, last: u64) -> bool {
+        let known =
+            [&self.once_applied, &self.known_committed].map(|known| known.load(Ordering::Relaxed));
         known.iter().all(|known| last >= *known)
     }
 
     /// Whether this node's log lacks entries that it once applied.
-    pub fn is_old_copy(&self) -> bool {
+    pub fn is_rolled_back(&self) -> bool {
         let last = self.own_last_index();
-        last < self.had.load(Ordering::Relaxed)
+        last < self.once_applied.load(Ordering::Relaxed)
     }
 
     /// Whether to count the vote of a peer whose log ends at `last`.  The vote of a rolled-back
     /// peer counts only if this node knows that it has all entries that the peer has lost.
-    pub fn counts(&self, id: NodeId, last: u64) -> bool {
-        let had = self.recall(id);
-        last >= had || self.me.store.committed() >= had
+    pub fn vote_counts(&self, id: NodeId, last: u64) -> bool {
+        let once_applied = self.once_applied(id);
+        last >= once_applied || self.me.store.committed() >= once_applied
     }
 }
 
@@ -116,10 +119,10 @@ impl Peer {
         if pong.resync.is_none() && pong.last_index < self.applied {
             let label = self.label();
             log_warnx!("{label}: data directory was rolled back to an old copy");
-            (self.had, self.applied) = (self.had.max(self.applied), 0);
+            (self.once_applied, self.applied) = (self.once_applied.max(self.applied), 0);
         }
-        if pong.last_index >= self.had {
-            self.had = 0;
+        if pong.last_index >= self.once_applied {
+            self.once_applied = 0;
         }
         self.applied = self.applied.max(pong.applied);
     }
@@ -144,28 +147,28 @@ mod tests {
             let pong = Pong {
                 last_index,
                 applied,
-                floor: 0,
-                sick: false,
-                reach: None,
+                compaction_index: 0,
+                unhealthy: false,
+                quorum_rtt: None,
                 digest: None,
                 resync: None,
             };
-            peers.heard(it, Ok(pong), Duration::ZERO);
-            peers.table.lock().get(&it).unwrap().had
+            peers.record_ping(it, Ok(pong), Duration::ZERO);
+            peers.table.lock().get(&it).unwrap().once_applied
         };
         assert_eq!(says(10, 8), 0);
-        assert!(peers.counts(it, 10));
-        assert!(!peers.counts(it, 7), "not even before the next ping");
+        assert!(peers.vote_counts(it, 10));
+        assert!(!peers.vote_counts(it, 7), "not even before the next ping");
         // After a restart the peer has applied less, but its log is intact.
         assert_eq!(says(10, 3), 0);
         assert_eq!(says(5, 3), 8);
         assert_eq!(says(6, 4), 8);
-        assert!(!peers.counts(it, 6));
-        assert!(peers.counts(it, 8));
+        assert!(!peers.vote_counts(it, 6));
+        assert!(peers.vote_counts(it, 8));
         assert_eq!(says(9, 4), 0);
         // With a new data directory it starts without a history.
-        peers.forget(it);
-        assert!(peers.counts(it, 0));
+        peers.reset(it);
+        assert!(peers.vote_counts(it, 0));
         assert_eq!(says(1, 1), 0);
     }
 }

@@ -92,7 +92,7 @@ pub async fn serve(
             }
         };
         let from = addr.ip().to_canonical();
-        let is_peer_addr = peers.is_at(from);
+        let is_peer_addr = peers.is_peer_addr(from);
         handshakes.retain(|(_, task)| !task.is_finished());
         if handshakes.len() >= handshakes_max {
             let from_elsewhere = handshakes
@@ -106,10 +106,10 @@ pub async fn serve(
         }
         let (peers, handler, slots) = (peers.clone(), handler.clone(), slots.clone());
         let task = spawn(async move {
-            let standing = |id, run| peers.standing(id, run);
-            let caller = handshake::accept(&peers.me, standing, stream).await;
+            let status_of = |id, incarnation| peers.status_of(id, incarnation);
+            let caller = handshake::accept(&peers.me, status_of, stream).await;
             let (conn, slot) = match (caller, slots.try_acquire_owned()) {
-                (Ok(Caller::New(conn, secret, key)), _) => {
+                (Ok(Caller::Joining(conn, secret, key)), _) => {
                     let served = handler.serve_joining(conn, from, secret, key).await;
                     return served.unwrap_or_else(|e| log_debug!("{addr}: refused: {e}"));
                 }
@@ -117,7 +117,7 @@ pub async fn serve(
                 (Err(e), _) => return log_debug!("{addr}: refused: {e}"),
                 (_, Err(e)) => return log_debug!("{addr}: refused: {e}"),
             };
-            peers.called(&conn, from);
+            peers.note_caller(&conn, from);
             spawn(async move {
                 let peer = conn.peer;
                 if let Err(e) = serve_peer(conn, peers, handler).await {

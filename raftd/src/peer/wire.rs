@@ -88,12 +88,12 @@ pub enum PeerMsg {
     /// The reply to a request that cannot be served now.
     Refused,
     /// Asks for the digest of a range of records (repair/verify.rs).
-    SumUp(Span),
-    SumUpRep(Summed),
+    Verify(KeyRange),
+    VerifyRep(RangeDigest),
     /// To the leader: transfer leadership to this node, or else to any healthy one.
-    HandOver(Option<NodeId>),
+    RequestTransfer(Option<NodeId>),
     /// The leader has attempted the transfer; this does not say whether it succeeded.
-    HandOverRep,
+    RequestTransferRep,
     /// From the leader: its log begins at `first`, and the receiver lacks earlier entries.
     LogGone {
         from: Vote,
@@ -101,11 +101,11 @@ pub enum PeerMsg {
     },
     /// Asks for metadata records of a snapshot, starting at the key `from`.  `snapshot` is None in
     /// the first request, which opens one (repair/resync.rs).
-    Borrow {
-        loan: Option<u64>,
+    SnapshotRequest {
+        snapshot: Option<u64>,
         from: Vec<u8>,
     },
-    BorrowRep(Records),
+    SnapshotRep(Records),
     Fetch(Fetch),
     FetchRep(Blocks),
     /// The only request of a node that has presented a token (cluster/join.rs).
@@ -118,45 +118,45 @@ pub enum PeerMsg {
     Members,
     MembersRep(Vec<(NodeId, Identity)>),
     /// Asks for the progress of the receiver's resync.
-    HowFar,
+    ResyncStatus,
     /// None if the sender is not being resynced.
-    HowFarRep(Option<CtlSync>),
+    ResyncStatusRep(Option<CtlSync>),
     /// From the leader: the receiver's state differs from the majority's.
-    Differs(Vote),
+    Diverged(Vote),
     /// Asks whether the receiver can connect to this node, which the sender cannot reach.
-    Hears(NodeId),
-    HearsRep(bool),
+    CanReach(NodeId),
+    CanReachRep(bool),
     /// Asks how much of the log the sender once had (rollback.rs).
-    Recall,
-    Recalled {
+    RollbackCheck,
+    RollbackCheckRep {
         /// The highest index that the asking node ever reported as applied.
-        had: u64,
+        once_applied: u64,
         /// The highest index that the replying node knows to be committed.
-        agreed: u64,
+        committed: u64,
     },
     /// Asks `holder` to commit all that it has acknowledged under its delegation and, with
     /// `release`, to return the delegation.  Sent to the holder, or to the leader for forwarding.
-    Flush {
+    Recall {
         holder: NodeId,
-        let_go: bool,
+        release: bool,
     },
     /// The log index by which those operations are committed.
-    Flushed(u64),
+    RecallRep(u64),
     /// A ReadIndex that also asks for a read lease (raft/read_lease.rs).
-    ReadMuch,
+    ReadIndexWithLease,
     /// A ReadIndexRep that also grants a read lease for all inodes not in `except`.
     ReadLease {
         index: u64,
         id: LeaseId,
         except: InodeSet,
     },
-    EndReadLease(LeaseId),
-    ReadLeaseEnded,
+    RevokeReadLease(LeaseId),
+    ReadLeaseRevoked,
     /// An Append without the payloads of the entries at these positions, which the receiver has
     /// proposed itself.  It replies Refused if it no longer has them.
     AppendOwn(Append, BTreeSet<u32>),
     /// A Recall with `release`.  Only the previous release sends it.
-    Turn(NodeId),
+    RecallToAcquire(NodeId),
 }
 
 /// A node's request to become a member.
@@ -177,7 +177,7 @@ pub enum Denied {
     /// A present or former member has this data directory.
     HasLeft,
     /// Not all members are known to support joining.
-    Older,
+    OldVersion,
     /// The cluster has the maximum number of voters.
     Full,
     Unreachable(SocketAddr),
@@ -195,7 +195,7 @@ impl fmt::Display for Denied {
             Denied::Used => "token: used before: make a new one with dfsctl token",
             Denied::Expired => "token: has expired: make a new one with dfsctl token",
             Denied::HasLeft => "a member has or had this data directory: stop dfsd and empty it",
-            Denied::Older => {
+            Denied::OldVersion => {
                 "a member is down or has an older version: start, upgrade or remove it"
             }
             Denied::Full => "cluster: has seven voters already: join as a learner, with -l",
@@ -229,7 +229,7 @@ pub struct Joined {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Records {
-    pub loan: u64,
+    pub snapshot: u64,
     /// The key at which the next request starts; None after the last record.
     pub next: Option<Vec<u8>>,
     /// For each record: the key length and the value length (4 bytes each, little-endian), the key,
@@ -241,11 +241,11 @@ pub struct Records {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fetch {
     pub after: u64,
-    pub extents: Vec<Extent>,
+    pub extents: Vec<ExtentRequest>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Extent {
+pub struct ExtentRequest {
     pub ino: InodeNo,
     /// The number of the extent within the file, and how many of its bytes are wanted.
     pub extent: u64,
@@ -261,7 +261,7 @@ pub struct Blocks {
     /// The last log entry whose writes may be included in the data.
     pub upto: u64,
     /// For each requested extent, the state of each of its blocks.
-    pub are: Vec<Vec<Block>>,
+    pub states: Vec<Vec<Block>>,
     /// The data of the included blocks, in order.
     pub bytes: Payload,
 }
@@ -271,9 +271,9 @@ pub enum Block {
     /// The requester's copy is identical.
     Same,
     Zeros,
-    Given,
+    Included,
     /// The sender's copy is corrupt; this is the checksum that it should have (store/checksum.rs).
-    Wrong(u32),
+    Corrupt(u32),
 }
 
 /// The sender's status, in reply to a ping.
@@ -284,11 +284,11 @@ pub struct Pong {
     /// The last entry that it has applied, which is committed and durable in its log.
     pub applied: u64,
     /// The compaction index in its state: no node needs the log up to it.
-    pub floor: u64,
+    pub compaction_index: u64,
     /// It should not lead.
-    pub sick: bool,
+    pub unhealthy: bool,
     /// Its round-trip time to a quorum; None if it reaches none.
-    pub reach: Option<Duration>,
+    pub quorum_rtt: Option<Duration>,
     /// Its state digest as of the last applied entry.
     pub digest: Option<Digest>,
     /// It is receiving a snapshot at this index, and will need the log that follows it.
@@ -297,7 +297,7 @@ pub struct Pong {
 
 /// The keys from `from` up to but not including `to` (repair/verify.rs).
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Span {
+pub struct KeyRange {
     /// The receiver must have applied this index first.
     pub after: u64,
     pub from: Vec<u8>,
@@ -307,7 +307,7 @@ pub struct Span {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Summed {
+pub struct RangeDigest {
     /// The sender's applied index.
     pub applied: u64,
     pub sum: DigestSum,

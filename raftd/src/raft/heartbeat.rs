@@ -58,7 +58,7 @@ pub async fn answer(
                 return Some(Appended::UpTo(None));
             }
             if wait == FLUSH_WAIT {
-                leases.follows();
+                leases.note_leader_contact();
                 wait = STALLED_WAIT;
             }
         }
@@ -69,7 +69,7 @@ pub async fn answer(
         answer = accepted => answer?,
     };
     if !matches!(answer, Appended::HigherVote(_)) {
-        leases.follows();
+        leases.note_leader_contact();
     }
     Some(answer)
 }

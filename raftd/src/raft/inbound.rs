@@ -68,7 +68,7 @@ impl Inbound {
         // batch.  Those packets show as well that the leader is alive.
         let on_partial = || {
             if has_appended && leader() == Some(peer) {
-                self.leases.follows();
+                self.leases.note_leader_contact();
             }
         };
         self.conn.read(on_partial).await
@@ -156,7 +156,7 @@ impl Inbound {
                 true => read_index::answer(&raft, &leases, wants_lease.then_some(peer)).await,
                 false => PeerMsg::ReadIndexRep(None),
             };
-            leases.peers.waits(peer).reads();
+            leases.peers.activity(peer).note_read();
             Some(answer)
         };
         self.conn.reply_later(id, answer).await
@@ -173,7 +173,10 @@ impl Inbound {
     pub async fn propose(&mut self, id: RequestId, batch: Vec<Proposal>) -> io::Result<()> {
         check_proposals(&batch)?;
         let session = batch.first().and_then(|p| p.origin).map(|o| o.session);
-        self.leases.peers.waits(self.conn.peer).proposes(session);
+        self.leases
+            .peers
+            .activity(self.conn.peer)
+            .note_proposal(session);
         match submit::submit(&self.raft, &self.leases, batch).await {
             true => Ok(()),
             false => self.conn.reply(id, PeerMsg::NotLeader).await,
@@ -196,7 +199,7 @@ impl Inbound {
             let (len, crc) = (cmd.payload.len, cmd.payload.crc);
             let kept = cmd
                 .origin
-                .and_then(|origin| self.proposer.kept(origin, len));
+                .and_then(|origin| self.proposer.pending_payload(origin, len));
             let kept = kept.filter(|kept| (kept.len, kept.crc) == (len, crc));
             kept.map(|kept| cmd.payload = kept).is_some()
         });

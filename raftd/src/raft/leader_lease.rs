@@ -19,7 +19,7 @@
 //! majority has acknowledged.  A leadership transfer or a system suspend voids the lease.
 
 use super::config::LEASE;
-use super::read_lease::{Readers, Reading};
+use super::read_lease::{GrantedLeases, HeldLease};
 use crate::env::clock::{boottime, Instant};
 use crate::peer::Peers;
 use crate::util::Mutex;
@@ -38,70 +38,70 @@ const SUSPEND_MIN: Duration = Duration::from_millis(50);
 pub struct Leases {
     pub peers: Arc<Peers>,
     /// The read leases that this node has granted as the leader.
-    pub readers: Readers,
+    pub granted: GrantedLeases,
     /// The read lease that this node holds as a follower.
-    pub reading: Reading,
+    pub held: HeldLease,
     /// The highest index that this node has applied, or has reported to a follower as committed.
     /// While this node leads, no caller anywhere has been acknowledged beyond it.
-    answered: AtomicU64,
+    acked_index: AtomicU64,
     /// The last term in which this node began a leadership transfer, which voids its lease.
-    handed_over: AtomicU64,
+    transfer_term: AtomicU64,
     /// Held for the duration of a leadership transfer.
-    pub(super) handing_over: tokio::sync::Mutex<()>,
+    pub(super) transferring: tokio::sync::Mutex<()>,
     /// The last result of `check_quorum`: a quorum is out of reach.
     in_minority: AtomicBool,
     /// Signalled at each acknowledgement from a follower.
-    followed: watch::Sender<()>,
+    acks: watch::Sender<()>,
     /// When this node last heard from a leader that it follows.
-    led: Mutex<Option<Instant>>,
+    leader_contact: Mutex<Option<Instant>>,
 }
 
 impl Leases {
     pub fn new(peers: Arc<Peers>) -> Arc<Leases> {
         Arc::new(Leases {
             peers,
-            readers: Readers::default(),
-            reading: Reading::default(),
-            answered: AtomicU64::new(0),
-            handed_over: AtomicU64::new(0),
-            handing_over: tokio::sync::Mutex::default(),
+            granted: GrantedLeases::default(),
+            held: HeldLease::default(),
+            acked_index: AtomicU64::new(0),
+            transfer_term: AtomicU64::new(0),
+            transferring: tokio::sync::Mutex::default(),
             in_minority: AtomicBool::new(false),
-            followed: watch::Sender::new(()),
-            led: Mutex::default(),
+            acks: watch::Sender::new(()),
+            leader_contact: Mutex::default(),
         })
     }
 
     /// Raises the acknowledged index.  Must be called before a caller gets the result of entry
     /// `index`, and before a follower is told that it is committed; otherwise a later read could
     /// miss that entry.
-    pub fn will_answer(&self, index: u64) {
-        self.answered.fetch_max(index, Ordering::SeqCst);
+    pub fn raise_acked_index(&self, index: u64) {
+        self.acked_index.fetch_max(index, Ordering::SeqCst);
     }
 
     /// The index that a linearizable read has to wait for, if this node is the leader.
-    pub fn answered(&self) -> u64 {
-        self.answered.load(Ordering::SeqCst)
+    pub fn acked_index(&self) -> u64 {
+        self.acked_index.load(Ordering::SeqCst)
     }
 
     /// Voids the lease for the rest of `term`: the target of a transfer does not wait for its end.
-    pub fn hand_over(&self, term: u64) {
-        self.handed_over.store(term, Ordering::SeqCst);
+    pub fn void_for_transfer(&self, term: u64) {
+        self.transfer_term.store(term, Ordering::SeqCst);
     }
 
     /// Whether this node has begun a leadership transfer in `term`.
-    pub fn has_handed_over(&self, term: u64) -> bool {
-        self.handed_over.load(Ordering::SeqCst) == term
+    pub fn began_transfer(&self, term: u64) -> bool {
+        self.transfer_term.load(Ordering::SeqCst) == term
     }
 
     /// Records that this node has just heard from the leader that it follows.
-    pub(super) fn follows(&self) {
-        *self.led.lock() = Some(Instant::now());
+    pub(super) fn note_leader_contact(&self) {
+        *self.leader_contact.lock() = Some(Instant::now());
     }
 
     /// The time since this node last heard from a leader; `Duration::MAX` if it never has.
-    pub fn silent_for(&self) -> Duration {
-        let led = *self.led.lock();
-        led.map_or(Duration::MAX, |at| at.elapsed())
+    pub fn since_leader_contact(&self) -> Duration {
+        let contact = *self.leader_contact.lock();
+        contact.map_or(Duration::MAX, |at| at.elapsed())
     }
 
     /// A follower refuses its vote while it hears a leader, and a majority may need that
@@ -113,31 +113,31 @@ impl Leases {
     /// The latest time at which this node is known to have been the leader of `term`: a majority
     /// has acknowledged requests that were sent then or later.  During a membership change `voters`
     /// has two sets, and both need a majority.
-    pub fn led_at(&self, term: u64, members: &[BTreeSet<NodeId>]) -> Option<Instant> {
+    pub fn quorum_acked_at(&self, term: u64, voters: &[BTreeSet<NodeId>]) -> Option<Instant> {
         let now = Instant::now();
-        let followed = |id: &NodeId| match self.peers.last_ack(*id) {
+        let acked_at = |id: &NodeId| match self.peers.last_ack(*id) {
             _ if *id == self.peers.me.node => Some(now),
             Some((of, at)) if of == term => Some(at),
             _ => None,
         };
         let majority = |set: &BTreeSet<NodeId>| {
-            let mut at: Vec<Option<Instant>> = set.iter().map(followed).collect();
+            let mut at: Vec<Option<Instant>> = set.iter().map(acked_at).collect();
             at.sort();
             // This time and the later ones are a majority.
             at.get(set.len().checked_sub(1)? / 2).copied().flatten()
         };
-        members.iter().map(majority).min().flatten()
+        voters.iter().map(majority).min().flatten()
     }
 
     /// Records that a follower has acknowledged, in `term`, a request sent at `sent`.
-    pub(super) fn followed(&self, id: NodeId, term: u64, sent: Instant) {
+    pub(super) fn note_ack(&self, id: NodeId, term: u64, sent: Instant) {
         self.peers.note_ack(id, term, sent);
-        self.followed.send_replace(());
+        self.acks.send_replace(());
     }
 
     /// Returns a receiver that is signalled at each acknowledgement from a follower.
-    pub(super) fn watch_followed(&self) -> watch::Receiver<()> {
-        self.followed.subscribe()
+    pub(super) fn watch_acks(&self) -> watch::Receiver<()> {
+        self.acks.subscribe()
     }
 
     /// Updates the flag on which `withholds_heartbeat` depends.
@@ -149,35 +149,35 @@ impl Leases {
 
 /// Whether the machine woke from a suspend less than one lease ago.  The lease is measured on a
 /// clock that stops during a suspend, so it could seem valid long after it has expired.
-pub(super) fn suspended() -> bool {
-    static CLOCK: Mutex<Option<Clock>> = Mutex::new(None);
+pub(super) fn was_suspended() -> bool {
+    static CLOCK: Mutex<Option<ClockSample>> = Mutex::new(None);
     let Ok(boottime) = boottime() else {
         return true;
     };
     let now = Instant::now();
     let mut clock = CLOCK.lock();
-    let clock = clock.get_or_insert(Clock {
-        awake: now,
-        all: boottime,
-        trusted: now,
+    let clock = clock.get_or_insert(ClockSample {
+        monotonic: now,
+        boottime,
+        trusted_from: now,
     });
     let slept = boottime
-        .saturating_sub(clock.all)
-        .saturating_sub(now.saturating_duration_since(clock.awake));
+        .saturating_sub(clock.boottime)
+        .saturating_sub(now.saturating_duration_since(clock.monotonic));
     if slept > SUSPEND_MIN {
-        *clock = Clock {
-            awake: now,
-            all: boottime,
-            trusted: now + LEASE,
+        *clock = ClockSample {
+            monotonic: now,
+            boottime,
+            trusted_from: now + LEASE,
         };
     }
-    now < clock.trusted
+    now < clock.trusted_from
 }
 
 /// Readings of the monotonic clock and the boot clock at one moment, and the time from which the
 /// lease can be trusted again.
-struct Clock {
-    awake: Instant,
-    all: Duration,
-    trusted: Instant,
+struct ClockSample {
+    monotonic: Instant,
+    boottime: Duration,
+    trusted_from: Instant,
 }

@@ -39,8 +39,8 @@ use config::Raft;
 use leader_lease::Leases;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::RaftMetrics;
-use proposer::{How, Proposer};
-use read_index::Barrier;
+use proposer::{ProposeOptions, Proposer};
+use read_index::ReadIndex;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ pub struct Consensus {
     pub peers: Arc<Peers>,
     pub leases: Arc<Leases>,
     pub proposer: Arc<Proposer>,
-    pub barrier: Barrier,
+    pub barrier: ReadIndex,
 }
 
 impl Consensus {
@@ -74,24 +74,25 @@ impl Consensus {
 
     /// Proposes `op` and waits until this node has applied it.
     pub async fn commit(&self, op: Op, timeout: Duration) -> Result<(), FsError> {
-        self.proposer.carry_out(op, timeout).await.map(drop)
+        self.proposer.commit(op, timeout).await.map(drop)
     }
 
     /// Queues `op` as a proposal without waiting for its result.
     pub async fn submit(&self, op: Op, timeout: Duration) {
-        let room = self.proposer.room(0).await;
-        let how = How {
+        let permit = self.proposer.acquire(0).await;
+        let options = ProposeOptions {
             deadline: Instant::now() + timeout,
-            from: None,
+            client: None,
             awaited: false,
         };
         let done = Box::new(|_, _| {});
-        self.proposer.propose(op, Bytes::new(), how, room, done);
+        self.proposer
+            .propose(op, Bytes::new(), options, permit, done);
     }
 
     /// Transfers leadership to any suitable voter, if this node is the leader.
     pub async fn hand_over(&self) {
-        transfer::hand_over(self, transfer::To::Anybody).await;
+        transfer::transfer_leadership(self, transfer::Target::Any).await;
     }
 
     /// Read barrier: waits until this node has applied every entry committed before the call.

@@ -19,7 +19,7 @@ use super::leader_lease::Leases;
 use crate::env::clock::{sleep_until, timeout, Instant};
 use crate::peer::link::Link;
 use crate::peer::wire::{PeerMsg, Voted};
-use crate::peer::Waits;
+use crate::peer::Activity;
 use crate::store::types::{Entry, EntryPayload, PeerNode, TypeConfig, Vote};
 use crate::util::invalid;
 use common::fs::NodeId;
@@ -50,7 +50,7 @@ const HEARTBEATS_MAX: usize = 32;
 const RETRY: Duration = Duration::from_millis(300);
 /// An append that only carries a new commit index waits this long for entries to travel with.  With
 /// a single writer, most messages would otherwise be of that kind.
-const COMMIT_MAX: Duration = Duration::from_millis(5);
+const COMMIT_DELAY: Duration = Duration::from_millis(5);
 /// The cluster version from which AppendOwn is sent.
 const OWN_SINCE: u16 = 14;
 /// A smaller payload is cheaper to send back to its proposer than to look up there.
@@ -93,7 +93,7 @@ pub struct Network {
     leases: Arc<Leases>,
     target: NodeId,
     /// The unanswered heartbeats; None unless openraft uses this client for heartbeats.
-    heartbeats: Option<FuturesUnordered<Sent>>,
+    heartbeats: Option<FuturesUnordered<InFlight>>,
 }
 
 type Append = AppendEntriesRequest<TypeConfig>;
@@ -114,7 +114,7 @@ impl Network {
             return Err(unreachable(io::Error::other("no quorum")));
         }
         let (at, term, prev) = (Instant::now(), rpc.vote.leader_id.term, rpc.prev_log_id);
-        self.leases.will_answer(commit_of(&rpc));
+        self.leases.raise_acked_index(commit_index(&rpc));
         let link = self
             .leases
             .peers
@@ -122,24 +122,24 @@ impl Network {
             .map_err(unreachable)?;
         let answer = link.request(PeerMsg::Heartbeat(rpc.into())).await;
         let answer = answer.map_err(unreachable)?;
-        let under_way = self.heartbeats.get_or_insert_default();
-        if under_way.len() >= HEARTBEATS_MAX {
-            under_way.clear();
+        let in_flight = self.heartbeats.get_or_insert_default();
+        if in_flight.len() >= HEARTBEATS_MAX {
+            in_flight.clear();
         }
-        under_way.push(Sent {
+        in_flight.push(InFlight {
             at,
             bytes: 0,
             answer,
         });
         // If several replies have arrived, use the last.
-        let mut last = under_way.next().await;
-        while let Some(Some(next)) = under_way.next().now_or_never() {
+        let mut last = in_flight.next().await;
+        while let Some(Some(next)) = in_flight.next().now_or_never() {
             last = Some(next);
         }
         match last {
             Some((sent, Ok(PeerMsg::AppendRep(rep)))) => {
                 let rep = rep.into();
-                self.followed(term, sent, &rep);
+                self.note_ack(term, sent, &rep);
                 match &rep {
                     // This conflict belongs to an earlier heartbeat, and openraft would misread it
                     // as the reply to this one.
@@ -155,16 +155,16 @@ impl Network {
     }
 
     /// Counts a reply toward the leader lease, unless the follower has a higher vote.
-    fn followed(&self, term: u64, sent: Instant, rep: &StreamAppendResult<TypeConfig>) {
+    fn note_ack(&self, term: u64, sent: Instant, rep: &StreamAppendResult<TypeConfig>) {
         if !matches!(rep, Err(StreamAppendError::HigherVote(_))) {
-            self.leases.followed(self.target, term, sent);
+            self.leases.note_ack(self.target, term, sent);
         }
     }
 
     /// Passes a vote on to openraft, unless it was granted by a peer that is rolled back.
-    fn voted(&self, rep: Voted) -> Result<VoteResponse<TypeConfig>, RpcError> {
+    fn check_vote(&self, rep: Voted) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let last = rep.last.map_or(0, |id| id.index);
-        match rep.granted && !self.leases.peers.counts(self.target, last) {
+        match rep.granted && !self.leases.peers.vote_counts(self.target, last) {
             true => Err(lost(io::Error::other("vote of a rolled-back node"))),
             false => Ok(rep.into()),
         }
@@ -185,7 +185,7 @@ fn unreachable(e: io::Error) -> RpcError {
 }
 
 /// A request that awaits its reply.
-struct Sent {
+struct InFlight {
     at: Instant,
     /// The payload bytes that it carries.
     bytes: usize,
@@ -193,7 +193,7 @@ struct Sent {
 }
 
 /// Yields the send time of the request, and the reply.
-impl Future for Sent {
+impl Future for InFlight {
     type Output = (Instant, io::Result<PeerMsg>);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -206,7 +206,7 @@ impl Future for Sent {
 }
 
 /// A pipeline of appends to one follower.
-struct Appends<'s, S> {
+struct Pipeline<'s, S> {
     net: &'s mut Network,
     link: Arc<Link>,
     /// The leader's term, which is the same in all of the appends.
@@ -215,12 +215,12 @@ struct Appends<'s, S> {
     /// An append without entries, and the time until which it is held back.  A later append
     /// supersedes it.
     held: Option<(Append, Instant)>,
-    waits: Arc<Waits>,
-    inflight: VecDeque<Sent>,
+    activity: Arc<Activity>,
+    inflight: VecDeque<InFlight>,
     bytes: usize,
 }
 
-impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
+impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     /// Returns the next reply, and meanwhile sends appends as far as the limits allow.  None when
     /// the input has ended and every append is answered.
     async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RpcError>> {
@@ -232,16 +232,16 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
             }
             tokio::select! {
                 biased;
-                rep = answer_of(&mut self.inflight), if waiting => {
-                    return Some(self.answered(rep).await);
+                rep = oldest_reply(&mut self.inflight), if waiting => {
+                    return Some(self.handle_reply(rep).await);
                 }
                 req = next_of(&mut self.input), if self.input.is_some() && room => {
-                    let now = self.hold(req);
+                    let now = self.hold_back(req);
                     if let Some(Err(e)) = self.send(now).await {
                         return Some(Err(self.fail(e)));
                     }
                 }
-                () = held_back(&self.held, &self.waits), if self.held.is_some() => {
+                () = held_is_due(&self.held, &self.activity), if self.held.is_some() => {
                     let now = self.held.take().map(|(req, _)| req);
                     if let Some(Err(e)) = self.send(now).await {
                         return Some(Err(self.fail(e)));
@@ -254,11 +254,11 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
     /// Takes the next input and returns the append to send now, if any.  One without entries is
     /// held back unless the follower is proposing.  A later append replaces it, and openraft takes
     /// that one's reply as the reply to both.
-    fn hold(&mut self, req: Option<Append>) -> Option<Append> {
+    fn hold_back(&mut self, req: Option<Append>) -> Option<Append> {
         let held = self.held.take();
         match req {
-            Some(req) if req.entries.is_empty() && !self.waits.has_proposed() => {
-                let until = held.map_or_else(|| Instant::now() + COMMIT_MAX, |(_, until)| until);
+            Some(req) if req.entries.is_empty() && !self.activity.has_proposed() => {
+                let until = held.map_or_else(|| Instant::now() + COMMIT_DELAY, |(_, until)| until);
                 self.held = Some((req, until));
                 None
             }
@@ -287,10 +287,10 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
         {
             return Some(Err(io::Error::other("entries purged")));
         }
-        let own = self.own(&req);
+        let own = self.own_entries(&req);
         let (at, bytes) = (Instant::now(), payload_bytes(&req, &own));
         self.term = req.vote.leader_id.term;
-        self.net.leases.will_answer(commit_of(&req));
+        self.net.leases.raise_acked_index(commit_index(&req));
         let request = self.link.request(match own.is_empty() {
             true => PeerMsg::Append(req.into()),
             false => PeerMsg::AppendOwn(req.into(), own),
@@ -301,19 +301,20 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
             Err(_) => return Some(Err(io::ErrorKind::TimedOut.into())),
         };
         self.bytes += bytes;
-        self.inflight.push_back(Sent { at, bytes, answer });
+        self.inflight.push_back(InFlight { at, bytes, answer });
         Some(Ok(()))
     }
 
     /// The positions of the entries whose payloads the follower still has, as their proposer.
-    fn own(&self, req: &Append) -> BTreeSet<u32> {
+    fn own_entries(&self, req: &Append) -> BTreeSet<u32> {
         if self.net.leases.peers.me.store.cluster_version() < OWN_SINCE {
             return BTreeSet::new();
         }
         let is_own = |entry: &Entry| match &entry.payload {
             EntryPayload::Normal(cmd) if cmd.payload.len >= OWN_MIN => {
                 let session = cmd.origin.map(|origin| origin.session);
-                session.is_some_and(|session| self.waits.keeps(session, entry.log_id.index))
+                session
+                    .is_some_and(|session| self.activity.has_payload(session, entry.log_id.index))
             }
             _ => false,
         };
@@ -322,7 +323,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
     }
 
     /// Handles the reply to the oldest append in flight.  Anything but success ends the pipeline.
-    async fn answered(
+    async fn handle_reply(
         &mut self,
         (sent, rep): (Instant, io::Result<PeerMsg>),
     ) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
@@ -331,7 +332,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
             Ok(PeerMsg::Refused) => {
                 // It may lack an omitted payload, so send all present entries whole from now on.
                 let last = self.net.leases.peers.me.store.log().last();
-                self.waits.lacks(last.map_or(0, |id| id.index));
+                self.activity.note_refusal(last.map_or(0, |id| id.index));
                 self.inflight.pop_front();
                 self.drain().await;
                 return Err(self.fail(io::Error::other("refused")));
@@ -340,7 +341,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
             Err(e) => return Err(self.fail(e)),
         };
         self.bytes -= self.inflight.pop_front().map_or(0, |sent| sent.bytes);
-        self.net.followed(self.term, sent, &rep);
+        self.net.note_ack(self.term, sent, &rep);
         if rep.is_err() {
             self.drain().await;
         }
@@ -359,7 +360,7 @@ impl<S: Stream<Item = Append> + Unpin> Appends<'_, S> {
 }
 
 /// Waits for the reply to the oldest append, and leaves that append in the queue.
-async fn answer_of(inflight: &mut VecDeque<Sent>) -> (Instant, io::Result<PeerMsg>) {
+async fn oldest_reply(inflight: &mut VecDeque<InFlight>) -> (Instant, io::Result<PeerMsg>) {
     let Some(sent) = inflight.front_mut() else {
         return std::future::pending().await;
     };
@@ -370,11 +371,11 @@ async fn answer_of(inflight: &mut VecDeque<Sent>) -> (Instant, io::Result<PeerMs
 }
 
 /// Waits until the append that is held back is due, or the follower needs the commit index.
-async fn held_back(held: &Option<(Append, Instant)>, waits: &Waits) {
+async fn held_is_due(held: &Option<(Append, Instant)>, activity: &Activity) {
     let until = held.as_ref().map_or_else(Instant::now, |(_, until)| *until);
     tokio::select! {
         () = sleep_until(until) => {}
-        () = waits.begun() => {}
+        () = activity.notified() => {}
     }
 }
 
@@ -385,7 +386,7 @@ async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
     }
 }
 
-fn commit_of(req: &Append) -> u64 {
+fn commit_index(req: &Append) -> u64 {
     req.leader_commit.map_or(0, |id| id.index)
 }
 
@@ -407,7 +408,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: Append,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        self.leases.will_answer(commit_of(&rpc));
+        self.leases.raise_acked_index(commit_index(&rpc));
         match self
             .call(PeerMsg::Append(rpc.into()), APPEND_TIMEOUT)
             .await?
@@ -445,16 +446,16 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 .entries(self.target)
                 .map_err(unreachable)?;
             // An error now would cost another RETRY, however soon the link is back.
-            let _ = timeout(RETRY, link.up()).await;
+            let _ = timeout(RETRY, link.wait_up()).await;
             link.check().map_err(unreachable)?;
-            let waits = self.leases.peers.waits(self.target);
-            let appends = Appends {
+            let activity = self.leases.peers.activity(self.target);
+            let appends = Pipeline {
                 net: self,
                 link,
                 term: 0,
                 input: Some(input),
                 held: None,
-                waits,
+                activity,
                 inflight: VecDeque::new(),
                 bytes: 0,
             };
@@ -484,7 +485,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             .call(PeerMsg::Vote(rpc.into()), option.soft_ttl())
             .await?
         {
-            PeerMsg::VoteRep(rep) => self.voted(rep),
+            PeerMsg::VoteRep(rep) => self.check_vote(rep),
             _ => Err(lost(unexpected())),
         }
     }
@@ -498,7 +499,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             .call(PeerMsg::PreVote(rpc.into()), option.soft_ttl())
             .await?
         {
-            PeerMsg::VoteRep(rep) => self.voted(rep),
+            PeerMsg::VoteRep(rep) => self.check_vote(rep),
             _ => Err(lost(unexpected())),
         }
     }
@@ -523,10 +524,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
         if self.leases.peers.applied(self.target).min(last) >= begins {
             return Ok(SnapshotResponse::new(vote));
         }
-        self.leases.peers.gave_up(self.target);
+        self.leases.peers.mark_needs_resync(self.target);
         if let Ok(link) = self.leases.peers.control(self.target) {
             let (from, first) = (vote.into(), begins + 1);
-            let _ = link.tell(PeerMsg::LogGone { from, first }).await;
+            let _ = link.send(PeerMsg::LogGone { from, first }).await;
         }
         let e = io::Error::new(io::ErrorKind::Unsupported, "needs resync");
         Err(Unreachable::new(&e).into())

@@ -63,7 +63,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch, Notify, Semaphore};
 use tokio::task::unconstrained;
 use window::{concat, Pending, Stall, Window};
-pub use window::{Attachment, Done, Room};
+pub use window::{ClientId, Done, Permit};
 
 /// Limit on this node's payload bytes between request and apply.  Every other proposal waits behind
 /// them in the log, so this is just enough to keep disks and links busy.
@@ -75,13 +75,13 @@ const SMALL: usize = 16 << 10;
 const WINDOW_OPS: usize = 4096;
 /// Operations that no caller awaits are held back until one of these limits is reached.  One log
 /// flush then covers, for example, a write and the setattr that follows it.
-const LAZY: Lazy = Lazy {
+const DELAY: BatchDelay = BatchDelay {
     time: Duration::from_millis(2),
     ops: 32,
     bytes: 64 << 10,
 };
 /// The limits for holding back speculative operations.
-const LAZY_AHEAD: Lazy = Lazy {
+const SPECULATIVE_DELAY: BatchDelay = BatchDelay {
     time: Duration::from_millis(20),
     ops: 256,
     bytes: 256 << 10,
@@ -94,13 +94,13 @@ const RETRY: Duration = Duration::from_millis(20);
 /// An operation's deadline, the client that requested it, and whether a caller waits for its
 /// result.  An awaited operation is sent at once; others may wait to form a batch.
 #[derive(Clone, Copy)]
-pub struct How {
+pub struct ProposeOptions {
     pub deadline: Instant,
-    pub from: Option<Attachment>,
+    pub client: Option<ClientId>,
     pub awaited: bool,
 }
 
-struct Lazy {
+struct BatchDelay {
     time: Duration,
     ops: usize,
     bytes: usize,
@@ -144,7 +144,7 @@ pub struct Proposer {
     resolved: watch::Sender<(u64, u64)>,
     /// The order lock.  Its value is the number of the last speculative operation.
     order: Mutex<u64>,
-    ahead: AtomicBool,
+    speculating: AtomicBool,
 }
 
 /// Converts bytes to the unit of the semaphores, rounding up.
@@ -168,7 +168,7 @@ impl Proposer {
             small_bytes: Arc::new(Semaphore::new(SMALL_BYTES >> 10)),
             resolved: watch::Sender::new((0, 0)),
             order: Mutex::new(0),
-            ahead: AtomicBool::new(false),
+            speculating: AtomicBool::new(false),
         })
     }
 
@@ -177,7 +177,7 @@ impl Proposer {
         self.window.lock().session
     }
 
-    fn bytes(&self, payload: usize) -> Arc<Semaphore> {
+    fn byte_limit(&self, payload: usize) -> Arc<Semaphore> {
         match payload <= SMALL {
             true => self.small_bytes.clone(),
             false => self.bytes.clone(),
@@ -186,14 +186,14 @@ impl Proposer {
 
     /// Waits for a place in the window for one operation with a payload of `bytes`.  This wait is
     /// the back-pressure on writers.
-    pub async fn room(&self, bytes: usize) -> Room {
+    pub async fn acquire(&self, bytes: usize) -> Permit {
         let ops = self.ops.clone().acquire_owned().await;
         let bytes = match bytes {
             0 => None,
-            n => self.bytes(n).acquire_many_owned(kib(n)).await.ok(),
+            n => self.byte_limit(n).acquire_many_owned(kib(n)).await.ok(),
         };
         match ops {
-            Ok(ops) => Room {
+            Ok(ops) => Permit {
                 _ops: ops,
                 _bytes: bytes,
             },
@@ -202,21 +202,28 @@ impl Proposer {
     }
 
     /// Like `acquire`, but returns None if the window is full.
-    pub fn try_room(&self, bytes: usize) -> Option<Room> {
+    pub fn try_acquire(&self, bytes: usize) -> Option<Permit> {
         let ops = self.ops.clone().try_acquire_owned().ok()?;
         let bytes = match bytes {
             0 => None,
-            n => Some(self.bytes(n).try_acquire_many_owned(kib(n)).ok()?),
+            n => Some(self.byte_limit(n).try_acquire_many_owned(kib(n)).ok()?),
         };
-        Some(Room {
+        Some(Permit {
             _ops: ops,
             _bytes: bytes,
         })
     }
 
     /// Appends an operation to the queue.  `done` is called with its result.
-    pub fn propose(&self, op: Op, bytes: Bytes, how: How, room: Room, done: Done) {
-        self.propose_checked(op, bytes, how, room, done, |_| Ok(()));
+    pub fn propose(
+        &self,
+        op: Op,
+        bytes: Bytes,
+        options: ProposeOptions,
+        permit: Permit,
+        done: Done,
+    ) {
+        self.propose_checked(op, bytes, options, permit, done, |_| Ok(()));
     }
 
     /// Like `propose`, but `check` can refuse a mutation under the order lock.
@@ -224,8 +231,8 @@ impl Proposer {
         &self,
         op: Op,
         bytes: Bytes,
-        how: How,
-        room: Room,
+        options: ProposeOptions,
+        permit: Permit,
         done: Done,
         check: impl FnOnce(&Op) -> Result<(), FsError>,
     ) {
@@ -234,9 +241,9 @@ impl Proposer {
             false => Payload::new(bytes),
         };
         // The speculative state does not include this operation.
-        let _order = op.is_mutation().then(|| self.stop_ahead());
+        let _order = op.is_mutation().then(|| self.stop_speculation());
         match check(&op) {
-            Ok(()) => self.queue(op, payload, how, room, done, None),
+            Ok(()) => self.queue(op, payload, options, permit, done, None),
             Err(e) => done(0, Err(e)),
         }
     }
@@ -245,30 +252,30 @@ impl Proposer {
         &self,
         op: Op,
         payload: Payload,
-        how: How,
-        room: Room,
+        options: ProposeOptions,
+        permit: Permit,
         done: Done,
-        foreseen: Option<u64>,
+        speculative: Option<u64>,
     ) {
         let mut window = self.window.lock();
         window.pending.push_back(Pending {
             op,
             payload,
-            deadline: how.deadline,
+            deadline: options.deadline,
             done: Some(done),
-            room: Some(room),
-            from: how.from,
-            foreseen,
+            permit: Some(permit),
+            client: options.client,
+            speculative,
         });
-        let lazy = match foreseen {
-            Some(_) => LAZY_AHEAD,
-            None => LAZY,
+        let delay = match speculative {
+            Some(_) => SPECULATIVE_DELAY,
+            None => DELAY,
         };
-        let (ops, bytes) = window.unsent(lazy.ops);
-        if !how.awaited && ops < lazy.ops && bytes < lazy.bytes {
-            let until = Instant::now() + lazy.time;
-            if window.lazy.is_none_or(|other| other > until) {
-                window.lazy = Some(until);
+        let (ops, bytes) = window.unsent(delay.ops);
+        if !options.awaited && ops < delay.ops && bytes < delay.bytes {
+            let until = Instant::now() + delay.time;
+            if window.delay_until.is_none_or(|other| other > until) {
+                window.delay_until = Some(until);
                 // Wake the task so that it sets its timer.
                 self.wake.notify_one();
             }
@@ -279,7 +286,7 @@ impl Proposer {
 
     /// Sends all queued operations, waits until this node has applied them, and returns the index
     /// of the last one's log entry.
-    pub async fn flushed(&self, deadline: Instant) -> Result<u64, FsError> {
+    pub async fn flush(&self, deadline: Instant) -> Result<u64, FsError> {
         let last = self.window.lock().last();
         self.hurry();
         let mut resolved = self.resolved.subscribe();
@@ -294,7 +301,7 @@ impl Proposer {
 
     /// Returns the payload of an entry that this node has proposed: those of the pending operations
     /// from `origin` on, joined until they reach `len` bytes.  None if they are no longer pending.
-    pub fn kept(&self, origin: Origin, len: u32) -> Option<Payload> {
+    pub fn pending_payload(&self, origin: Origin, len: u32) -> Option<Payload> {
         let window = self.window.lock();
         let own = window.session == Some(origin.session);
         let at = origin.seq.checked_sub(window.first).filter(|_| own)?;
@@ -315,37 +322,37 @@ impl Proposer {
     }
 
     /// Waits until at most `most` operations are pending.
-    pub async fn has_room(&self, most: usize) {
+    pub async fn wait_queued_at_most(&self, most: usize) {
         let mut resolved = self.resolved.subscribe();
         while self.queued() > most && resolved.changed().await.is_ok() {}
     }
 
     /// Resumes sending, after the delegations that blocked the first pending operation have ended.
-    pub fn go_on(&self) {
-        self.window.lock().held = false;
+    pub fn resume(&self) {
+        self.window.lock().blocked = false;
         self.wake.notify_one();
     }
 
     /// Proposes an operation without payload or client, and waits until this node has applied it.
-    pub async fn carry_out(&self, op: Op, limit: Duration) -> Outcome {
-        let room = self.room(0).await;
-        let how = How {
+    pub async fn commit(&self, op: Op, limit: Duration) -> Outcome {
+        let permit = self.acquire(0).await;
+        let options = ProposeOptions {
             deadline: Instant::now() + limit,
-            from: None,
+            client: None,
             awaited: true,
         };
         let (tx, rx) = oneshot::channel();
         let done = Box::new(move |_, outcome| {
             let _ = tx.send(outcome);
         });
-        self.propose(op, Bytes::new(), how, room, done);
+        self.propose(op, Bytes::new(), options, permit, done);
         rx.await.unwrap_or(Err(FsError::Io))
     }
 
     /// Sends the operations that are being held back for batching, because a caller now waits.
     pub fn hurry(&self) {
         let mut window = self.window.lock();
-        if window.lazy.is_some() {
+        if window.delay_until.is_some() {
             self.send_now(&mut window);
         }
     }
@@ -356,7 +363,7 @@ impl Proposer {
     ///
     /// This reads metadata under the window lock, so never propose while holding a metadata view.
     fn send_now(&self, window: &mut Window) {
-        window.lazy = None;
+        window.delay_until = None;
         let (batch, last) = match window.local && !window.sending {
             true => window.batch(),
             false => (Vec::new(), None),
@@ -376,7 +383,7 @@ impl Proposer {
 
     /// The client that requested the applied entry, if it is on this node and still awaits the
     /// result.
-    pub fn source(&self, applied: &Applied) -> Option<Attachment> {
+    pub fn client_of(&self, applied: &Applied) -> Option<ClientId> {
         let origin = applied.origin?;
         let window = self.window.lock();
         // The first operations of a batch may have been resolved by an earlier entry.
@@ -385,14 +392,14 @@ impl Proposer {
             return None;
         }
         let pending = window.pending.front()?;
-        pending.done.as_ref().and(pending.from)
+        pending.done.as_ref().and(pending.client)
     }
 
     /// Resolves the pending operations that an applied entry contains, and calls their callbacks.
     /// Called for every entry, in log order.
     pub fn applied(&self, applied: &Applied) {
         debug_assert!(
-            applied.index <= self.leases.answered(),
+            applied.index <= self.leases.acked_index(),
             "later reads must see the result"
         );
         if applied.opened == Some((self.leases.peers.me.node, self.nonce)) {
@@ -408,13 +415,13 @@ impl Proposer {
             }
             window.clock = (applied.time, Instant::now());
             let verdicts = (origin.seq..).zip(&applied.verdicts);
-            let resolved = verdicts.filter_map(|(seq, verdict)| window.take(seq, verdict));
+            let resolved = verdicts.filter_map(|(seq, verdict)| window.resolve(seq, verdict));
             (resolved.collect::<Vec<_>>(), window.first - 1)
         };
         if resolved.is_empty() {
             return self.wake.notify_one();
         }
-        if let Some(number) = resolved.iter().filter_map(|(p, _)| p.foreseen).max() {
+        if let Some(number) = resolved.iter().filter_map(|(p, _)| p.speculative).max() {
             self.leases.peers.me.store.meta().drop_speculative(number);
         }
         for (mut pending, outcome) in resolved {
@@ -440,7 +447,7 @@ impl Proposer {
         let mut metrics = self.raft.server_metrics();
         let mut route = Route::None;
         let mut stall = Stall::new(0, Instant::now());
-        let mut asked = None;
+        let mut session_asked = None;
         loop {
             self.expire();
             let (leader, term) = {
@@ -448,8 +455,8 @@ impl Proposer {
                 (m.current_leader, m.vote.leader_id.term)
             };
             stall.probe_if_due(&mut self.window.lock(), Instant::now());
-            route = self.follow(route, leader, term);
-            match self.send(&mut route, &mut asked).await {
+            route = self.update_route(route, leader, term);
+            match self.send(&mut route, &mut session_asked).await {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(e) => {
@@ -457,7 +464,7 @@ impl Proposer {
                     self.window.lock().rewind();
                     sleep(RETRY).await;
                     if let Route::Remote { link, .. } = &route {
-                        let _ = timeout(TICK, link.up()).await;
+                        let _ = timeout(TICK, link.wait_up()).await;
                     }
                     route = Route::None;
                     continue;
@@ -469,7 +476,7 @@ impl Proposer {
                     // openraft has stopped, so raftd is exiting.
                     return;
                 },
-                () = loses(&route) => {
+                () = wait_loss(&route) => {
                     route = Route::None;
                     sleep(RETRY).await;
                 }
@@ -480,8 +487,8 @@ impl Proposer {
 
     /// Sleeps until the batching delay ends or, if there is none, until the next tick.
     async fn pause(&self) {
-        let lazy = self.window.lock().lazy;
-        match lazy {
+        let delay = self.window.lock().delay_until;
+        match delay {
             Some(until) => sleep_until(until).await,
             None => tick(TICK).await,
         }
@@ -493,10 +500,13 @@ impl Proposer {
         let mut expired = Vec::new();
         for p in self.window.lock().pending.iter_mut() {
             if p.done.is_some() && p.deadline <= now {
-                debug_assert!(p.foreseen.is_none(), "acknowledged operations never expire");
+                debug_assert!(
+                    p.speculative.is_none(),
+                    "acknowledged operations never expire"
+                );
                 p.op = Op::Nop;
                 p.payload = Payload::none();
-                p.room = None;
+                p.permit = None;
                 expired.extend(p.done.take());
             }
         }
@@ -507,16 +517,18 @@ impl Proposer {
 
     /// Returns the route to `leader`.  If the leader or the term has changed, or the old route may
     /// have lost a proposal, rewinds the window so that everything pending is resent.
-    fn follow(&self, route: Route, leader: Option<NodeId>, now: u64) -> Route {
+    fn update_route(&self, route: Route, leader: Option<NodeId>, new_term: u64) -> Route {
         let me = self.leases.peers.me.node;
         match (leader, route) {
             (None, _) => {
                 self.window.lock().rewind();
                 Route::None
             }
-            (Some(to), Route::Local { term }) if to == me && term == now => Route::Local { term },
+            (Some(to), Route::Local { term }) if to == me && term == new_term => {
+                Route::Local { term }
+            }
             (Some(leader), route @ Route::Remote { term, to, .. })
-                if to == leader && term == now && !route.has_losses() =>
+                if to == leader && term == new_term && !route.has_losses() =>
             {
                 route
             }
@@ -524,11 +536,11 @@ impl Proposer {
                 self.window.lock().rewind();
                 if to == me {
                     self.window.lock().local = true;
-                    return Route::Local { term: now };
+                    return Route::Local { term: new_term };
                 }
                 match self.leases.peers.entries(to) {
                     Ok(link) => Route::Remote {
-                        term: now,
+                        term: new_term,
                         to,
                         losses: link.losses(),
                         link,
@@ -544,26 +556,30 @@ impl Proposer {
 
     /// Sends one batch or, while there is no session, the request for one; `session_asked` is the
     /// time of the last such request.  Returns true if there may be more to send at once.
-    async fn send(&self, route: &mut Route, asked: &mut Option<Instant>) -> io::Result<bool> {
+    async fn send(
+        &self,
+        route: &mut Route,
+        session_asked: &mut Option<Instant>,
+    ) -> io::Result<bool> {
         if matches!(route, Route::None) {
             return Ok(false);
         }
         let (mut batch, mut last, rewinds) = {
             let mut window = self.window.lock();
-            if window.is_lazy() {
+            if window.is_delayed() {
                 return Ok(false);
             }
-            window.lazy = None;
+            window.delay_until = None;
             let (batch, last) = window.batch();
             window.sending = !batch.is_empty();
             (batch, last, window.rewinds)
         };
         let _sending = Sending(self);
         if self.session().is_none() {
-            if asked.is_some_and(|at: Instant| at.elapsed() < 5 * TICK) {
+            if session_asked.is_some_and(|at: Instant| at.elapsed() < 5 * TICK) {
                 return Ok(false);
             }
-            *asked = Some(Instant::now());
+            *session_asked = Some(Instant::now());
             batch = vec![self.open_session()];
             last = None;
         }
@@ -580,7 +596,7 @@ impl Proposer {
                 }
             }
             Route::Remote { link, .. } => {
-                match timeout(TICK, link.tell(PeerMsg::Propose(batch))).await {
+                match timeout(TICK, link.send(PeerMsg::Propose(batch))).await {
                     Ok(queued) => queued?,
                     // The link is busy and has not taken the batch.
                     Err(_) => return Ok(true),
@@ -610,9 +626,9 @@ impl Proposer {
 }
 
 /// Waits until a remote leader replies NotLeader, or the connection to it is lost.
-async fn loses(route: &Route) {
+async fn wait_loss(route: &Route) {
     match route {
-        Route::Remote { link, losses, .. } => link.loses(*losses).await,
+        Route::Remote { link, losses, .. } => link.wait_loss(*losses).await,
         _ => std::future::pending().await,
     }
 }

@@ -25,8 +25,8 @@
 //! It needs none while it holds a read lease (read_lease.rs).
 
 use super::config::{Raft, LEASE};
-use super::leader_lease::{suspended, Leases};
-use super::read_lease::{self, Progress};
+use super::leader_lease::{was_suspended, Leases};
+use super::read_lease::{self, LogProgress};
 use crate::env::clock::{boottime, sleep, timeout, timeout_at, Instant};
 use crate::env::task::spawn;
 use crate::fs::inode_set::InodeSet;
@@ -40,9 +40,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Time limit for a ReadIndex request, which may include a round of heartbeats.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for that round of heartbeats.
-const PROOF_TIMEOUT: Duration = Duration::from_millis(500);
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause before a failed request is repeated.
 const RETRY: Duration = Duration::from_millis(50);
 /// The leader stops trusting its lease this long before its end, to allow for clock drift.
@@ -51,24 +51,24 @@ const LEASE_SLACK: Duration = Duration::from_millis(100);
 type Waiter = oneshot::Sender<u64>;
 
 #[derive(Clone)]
-pub struct Barrier {
+pub struct ReadIndex {
     raft: Raft,
     leases: Arc<Leases>,
     /// The highest index applied on this node.
     applied: watch::Receiver<u64>,
-    questions: mpsc::UnboundedSender<Waiter>,
+    waiters: mpsc::UnboundedSender<Waiter>,
 }
 
-impl Barrier {
+impl ReadIndex {
     /// Starts the task that sends the ReadIndex requests.
-    pub fn start(raft: Raft, leases: Arc<Leases>, applied: watch::Receiver<u64>) -> Barrier {
-        let (questions, waiters) = mpsc::unbounded_channel();
-        spawn(ask(raft.clone(), leases.clone(), waiters));
-        Barrier {
+    pub fn start(raft: Raft, leases: Arc<Leases>, applied: watch::Receiver<u64>) -> ReadIndex {
+        let (queue, waiters) = mpsc::unbounded_channel();
+        spawn(request_loop(raft.clone(), leases.clone(), waiters));
+        ReadIndex {
             raft,
             leases,
             applied,
-            questions,
+            waiters: queue,
         }
     }
 
@@ -81,9 +81,13 @@ impl Barrier {
     }
 
     /// A read barrier for the inodes in `scope`.  Needs no request if a read lease covers them.
-    pub async fn pass(&self, scope: &InodeSet, deadline: Instant) -> Result<(), FsError> {
-        match self.leases.reading.look(scope) {
-            Some(index) => self.applied(index, deadline).await,
+    pub async fn wait_for_inodes(
+        &self,
+        scope: &InodeSet,
+        deadline: Instant,
+    ) -> Result<(), FsError> {
+        match self.leases.held.check(scope) {
+            Some(index) => self.wait_applied(index, deadline).await,
             None => self.wait(deadline).await,
         }
     }
@@ -91,7 +95,8 @@ impl Barrier {
     /// A read barrier: waits until this node has applied every entry that was acknowledged anywhere
     /// before the call.
     pub async fn wait(&self, deadline: Instant) -> Result<(), FsError> {
-        self.applied(self.index(deadline).await?, deadline).await
+        self.wait_applied(self.index(deadline).await?, deadline)
+            .await
     }
 
     /// Obtains a read index, without waiting until it is applied.
@@ -102,7 +107,7 @@ impl Barrier {
         };
         match index {
             Some(index) => Ok(index),
-            None => self.ask(deadline).await,
+            None => self.request(deadline).await,
         }
     }
 
@@ -111,7 +116,7 @@ impl Barrier {
     }
 
     /// Waits until this node has applied `index`.
-    pub async fn applied(&self, index: u64, deadline: Instant) -> Result<(), FsError> {
+    pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), FsError> {
         let mut applied = self.applied.clone();
         let wait = applied.wait_for(|&at| at >= index);
         let waited = timeout_at(deadline, wait).await;
@@ -123,9 +128,9 @@ impl Barrier {
     }
 
     /// Has the request task obtain a read index.  Fails with NoQuorum at the deadline.
-    async fn ask(&self, deadline: Instant) -> Result<u64, FsError> {
+    async fn request(&self, deadline: Instant) -> Result<u64, FsError> {
         let (tx, rx) = oneshot::channel();
-        if self.questions.send(tx).is_err() {
+        if self.waiters.send(tx).is_err() {
             return Err(FsError::Io);
         }
         match timeout_at(deadline, rx).await {
@@ -138,7 +143,11 @@ impl Barrier {
 
 /// The task that collects all waiting callers, and repeats one request for them until it succeeds
 /// or they have all timed out.
-async fn ask(raft: Raft, leases: Arc<Leases>, mut waiters: mpsc::UnboundedReceiver<Waiter>) {
+async fn request_loop(
+    raft: Raft,
+    leases: Arc<Leases>,
+    mut waiters: mpsc::UnboundedReceiver<Waiter>,
+) {
     while let Some(first) = waiters.recv().await {
         let mut all = vec![first];
         while let Ok(more) = waiters.try_recv() {
@@ -149,7 +158,7 @@ async fn ask(raft: Raft, leases: Arc<Leases>, mut waiters: mpsc::UnboundedReceiv
             if all.is_empty() {
                 break None;
             }
-            match question(&raft, &leases).await {
+            match ask_leader(&raft, &leases).await {
                 Ok(Some(index)) => break Some(index),
                 Ok(None) => {}
                 Err(e) => log_debug!("read barrier: {e}"),
@@ -165,7 +174,7 @@ async fn ask(raft: Raft, leases: Arc<Leases>, mut waiters: mpsc::UnboundedReceiv
 
 /// Asks the current leader, which may be this node, for a read index; a read-heavy follower also
 /// asks for a read lease.  None if no leader can answer now.
-async fn question(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
+async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     let leader = raft.server_metrics().borrow_watched().current_leader;
     let Some(leader) = leader else {
         return Ok(None);
@@ -175,16 +184,16 @@ async fn question(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     }
     let leader = leases.peers.control(leader)?;
     let wants_lease =
-        leases.reading.looks_much() && leases.peers.me.store.cluster_version() >= read_lease::SINCE;
-    let question = match wants_lease {
-        true => PeerMsg::ReadMuch,
+        leases.held.is_read_heavy() && leases.peers.me.store.cluster_version() >= read_lease::SINCE;
+    let request = match wants_lease {
+        true => PeerMsg::ReadIndexWithLease,
         false => PeerMsg::ReadIndex,
     };
     let asked = boottime()?;
-    match leader.call(question, ASK_TIMEOUT).await? {
+    match leader.call(request, REQUEST_TIMEOUT).await? {
         PeerMsg::ReadIndexRep(index) => Ok(index),
         PeerMsg::ReadLease { index, id, except } => {
-            leases.reading.leased(id, index, except, asked);
+            leases.held.accept(id, index, except, asked);
             Ok(Some(index))
         }
         _ => Err(io::ErrorKind::InvalidData.into()),
@@ -196,11 +205,11 @@ async fn question(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
 pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> PeerMsg {
     let index = read_index(raft, leases).await;
     let reader = reader.filter(|_| index.is_some());
-    let lease = reader.and_then(|node| lease(raft, leases, node));
+    let lease = reader.and_then(|node| grant_read_lease(raft, leases, node));
     match lease {
         Some((id, except)) => {
             // Read the index again: the lease must cover what was acknowledged before its grant.
-            let index = leases.answered();
+            let index = leases.acked_index();
             PeerMsg::ReadLease { index, id, except }
         }
         None => PeerMsg::ReadIndexRep(index),
@@ -209,26 +218,26 @@ pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> Pee
 
 /// Grants `node` a read lease if that is safe and cheap.  Returns its ID and the inodes it
 /// excludes.
-fn lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, InodeSet)> {
+fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, InodeSet)> {
     // The read lease must end before the leader lease does.
     let is_safe = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK - read_lease::LENGTH;
-    let is_safe = !suspended() && led_at(raft, leases).is_some_and(is_safe);
+    let is_safe = !was_suspended() && confirmed_at(raft, leases).is_some_and(is_safe);
     let (term, log) = {
         let m = raft.metrics();
         let m = m.borrow_watched();
         let applied = m.last_applied.map_or(0, |id| id.index);
         let logged = m.last_log_index.unwrap_or(0);
-        (m.current_term, Progress { logged, applied })
+        (m.current_term, LogProgress { logged, applied })
     };
     // Writers would wait too long for the revocation of a distant follower's lease.
-    let is_near = |way: Duration| way < read_lease::NEAR;
+    let is_near = |rtt: Duration| rtt < read_lease::RTT_MAX;
     let view = leases.peers.view(node).filter(|view| view.up);
     let is_near = view.and_then(|view| view.round_trip).is_some_and(is_near);
-    let may = is_safe && is_near && !leases.has_handed_over(term);
+    let may = is_safe && is_near && !leases.began_transfer(term);
     may.then(|| {
         leases
-            .readers
-            .lease(leases.peers.me.store.meta(), node, term, log)
+            .granted
+            .grant(leases.peers.me.store.meta(), node, term, log)
     })?
 }
 
@@ -238,38 +247,38 @@ pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     let asked = Instant::now();
     let is_leased = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK;
     let term = raft.metrics().borrow_watched().current_term;
-    let is_leased = !suspended() && led_at(raft, leases).is_some_and(is_leased);
-    if is_leased && !leases.has_handed_over(term) {
-        return Some(leases.answered());
+    let is_leased = !was_suspended() && confirmed_at(raft, leases).is_some_and(is_leased);
+    if is_leased && !leases.began_transfer(term) {
+        return Some(leases.acked_index());
     }
-    let (mut followed, mut metrics) = (leases.watch_followed(), raft.server_metrics());
+    let (mut acks, mut metrics) = (leases.watch_acks(), raft.server_metrics());
     raft.trigger().heartbeat().await.ok()?;
     // A majority that acknowledges a request sent after `asked` had elected no other leader by
     // then.
-    let proof = async {
+    let confirmed = async {
         while raft.is_leader() {
-            if led_at(raft, leases).is_some_and(|at| at >= asked) {
-                return Some(leases.answered());
+            if confirmed_at(raft, leases).is_some_and(|at| at >= asked) {
+                return Some(leases.acked_index());
             }
             // Also wake on a change of leader, so that the caller can ask the new one.
             tokio::select! {
-                heard = followed.changed() => heard.ok()?,
+                acked = acks.changed() => acked.ok()?,
                 changed = metrics.changed() => changed.ok()?,
             }
         }
         None
     };
-    timeout(PROOF_TIMEOUT, proof).await.ok().flatten()
+    timeout(CONFIRM_TIMEOUT, confirmed).await.ok().flatten()
 }
 
 /// The last time at which a quorum confirmed this node as the leader.  None until it has applied an
 /// entry of its own term, and with it everything that earlier leaders committed.
-fn led_at(raft: &Raft, leases: &Leases) -> Option<Instant> {
+fn confirmed_at(raft: &Raft, leases: &Leases) -> Option<Instant> {
     let m = raft.metrics();
     let m = m.borrow_watched();
     let applied = m.last_applied.map(|id| id.leader_id.term);
     match m.state.is_leader() && applied == Some(m.current_term) {
-        true => leases.led_at(m.current_term, m.membership_config.get_joint_config()),
+        true => leases.quorum_acked_at(m.current_term, m.membership_config.get_joint_config()),
         false => None,
     }
 }

@@ -50,7 +50,7 @@ pub async fn submit(raft: &Raft, leases: &Leases, batch: Vec<Proposal>) -> bool 
     }
     if batch.iter().any(|p| p.op.is_visible()) {
         let ops: Vec<&Op> = batch.iter().map(|p| &p.op).collect();
-        leases.readers.end_for(peers, &ops).await;
+        leases.granted.revoke_for(peers, &ops).await;
         // The leader lease may have expired during the revocation.
         if !may_write(raft) {
             return false;

@@ -30,78 +30,83 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::time::Duration;
 
 /// How long the leader waits for the target to take over.
-const HANDOVER: Duration = Duration::from_secs(2);
+const TAKEOVER_MAX: Duration = Duration::from_secs(2);
 /// How long the leader waits for a named target to receive all committed entries.
 const CATCH_UP: Duration = Duration::from_secs(1);
 /// Time limit for `dfsctl transfer`.
-const TRANSFER: Duration = Duration::from_secs(10);
+const REQUEST_MAX: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum To {
+pub enum Target {
     /// Any voter, preferably a healthy one.
-    Anybody,
+    Any,
     /// The named voter, or else any.  It must be healthy, unless this node is unhealthy too.
-    Well(Option<NodeId>),
+    Healthy(Option<NodeId>),
 }
 
 /// If this node is the leader, transfers leadership.  Returns whether a transfer was begun.
 /// Transfers run one at a time, since two targets would depose each other.
-pub async fn hand_over(consensus: &Consensus, to: To) -> bool {
+pub async fn transfer_leadership(consensus: &Consensus, to: Target) -> bool {
     let (raft, peers, leases) = (&consensus.raft, &consensus.peers, &consensus.leases);
-    let _alone = leases.handing_over.lock().await;
+    let _alone = leases.transferring.lock().await;
     if !raft.is_leader() {
         return false;
     }
     let committed = raft.metrics().borrow_watched().local_committed;
-    let waits = matches!(to, To::Well(Some(_)));
+    let waits = matches!(to, Target::Healthy(Some(_)));
     let until = Instant::now() + CATCH_UP;
-    let fit = loop {
-        match fit(raft, peers, to, committed) {
-            Some(fit) => break fit,
+    let target = loop {
+        match choose_target(raft, peers, to, committed) {
+            Some(target) => break target,
             None if waits && Instant::now() < until => sleep(POLL).await,
             None => return false,
         }
     };
     // The target will not wait for the end of this node's leases, so end them first.
-    leases.hand_over(raft.metrics().borrow_watched().current_term);
-    leases.readers.end(peers).await;
-    if raft.trigger().transfer_leader(fit).await.is_err() {
+    leases.void_for_transfer(raft.metrics().borrow_watched().current_term);
+    leases.granted.revoke_all(peers).await;
+    if raft.trigger().transfer_leader(target).await.is_err() {
         return false;
     }
     let mut metrics = raft.server_metrics();
     let gone = async { while raft.is_leader() && metrics.changed().await.is_ok() {} };
-    let _ = timeout(HANDOVER, gone).await;
+    let _ = timeout(TAKEOVER_MAX, gone).await;
     true
 }
 
 /// Chooses a live voter that matches `to` and has all entries up to `committed`; it receives later
 /// ones before it stands for election.  Prefers a healthy voter, then the longest log.
-fn fit(raft: &Raft, peers: &Peers, to: To, committed: Option<LogId>) -> Option<NodeId> {
+fn choose_target(
+    raft: &Raft,
+    peers: &Peers,
+    to: Target,
+    committed: Option<LogId>,
+) -> Option<NodeId> {
     let m = raft.metrics().borrow_watched().clone();
     let is_voter = |id: NodeId| m.membership_config.voter_ids().any(|voter| voter == id);
     let matched = m.replication.iter().flatten();
     let matched = matched.filter(|(id, _)| is_voter(**id));
-    let fit = |(id, matched): (&NodeId, &Option<LogId>)| {
+    let target = |(id, matched): (&NodeId, &Option<LogId>)| {
         let view = peers.view(*id).filter(|view| view.up)?;
         let has_all = matched.map(|id| id.index) >= committed.map(|id| id.index);
         let is_wanted = match to {
-            To::Anybody => true,
-            To::Well(wanted) => {
-                let is_no_worse = !view.sick || peers.is_sick();
+            Target::Any => true,
+            Target::Healthy(wanted) => {
+                let is_no_worse = !view.unhealthy || peers.is_unhealthy();
                 is_no_worse && wanted.is_none_or(|wanted| wanted == *id)
             }
         };
-        (has_all && is_wanted).then_some((!view.sick, *matched, *id))
+        (has_all && is_wanted).then_some((!view.unhealthy, *matched, *id))
     };
-    matched.filter_map(fit).max().map(|(_, _, id)| id)
+    matched.filter_map(target).max().map(|(_, _, id)| id)
 }
 
 /// On any node: has the leader transfer leadership to `to`, or to any other node, and retries until
 /// that has happened.  Returns whether it has.
-pub async fn transfer(consensus: &Consensus, to: Option<NodeId>) -> bool {
+pub async fn request_transfer(consensus: &Consensus, to: Option<NodeId>) -> bool {
     let (raft, peers) = (&consensus.raft, &consensus.peers);
-    let until = Instant::now() + TRANSFER;
+    let until = Instant::now() + REQUEST_MAX;
     let mut first = None;
     // The barrier confirms the leader; a partitioned node may still name an old one.
     while consensus.barrier.wait(until).await.is_ok() {
@@ -114,9 +119,9 @@ pub async fn transfer(consensus: &Consensus, to: Option<NodeId>) -> bool {
             return true;
         }
         if leader == peers.me.node {
-            hand_over(consensus, To::Well(to)).await;
+            transfer_leadership(consensus, Target::Healthy(to)).await;
         } else {
-            ask(peers, leader, to).await;
+            ask_leader(peers, leader, to).await;
         }
         sleep(POLL).await;
     }
@@ -124,8 +129,10 @@ pub async fn transfer(consensus: &Consensus, to: Option<NodeId>) -> bool {
 }
 
 /// Asks a remote leader for a transfer.  The caller observes the outcome itself.
-async fn ask(peers: &Peers, leader: NodeId, to: Option<NodeId>) {
+async fn ask_leader(peers: &Peers, leader: NodeId, to: Option<NodeId>) {
     if let Ok(link) = peers.control(leader) {
-        let _ = link.call(PeerMsg::HandOver(to), CATCH_UP + HANDOVER).await;
+        let _ = link
+            .call(PeerMsg::RequestTransfer(to), CATCH_UP + TAKEOVER_MAX)
+            .await;
     }
 }

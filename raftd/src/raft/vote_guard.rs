@@ -22,7 +22,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 /// Whether this node may vote for a candidate whose log ends at `last`.
 pub fn may_vote(raft: &Raft, peers: &Peers, last: u64) -> bool {
-    unmet(raft, peers).is_empty() && !is_unsure(raft, peers) && peers.may_lead(last)
+    unknown_voters(raft, peers).is_empty()
+        && !awaits_rollback_check(raft, peers)
+        && peers.may_vote_for(last)
 }
 
 /// The voters in dfsd.conf with which this node has never completed a handshake.
@@ -31,7 +33,7 @@ pub fn may_vote(raft: &Raft, peers: &Peers, last: u64) -> bool {
 /// handshake, and any one of them may be the last that remembers.  A replaced node need not
 /// wait, because the cluster knows its state (cluster/replace.rs), and a node that joined with
 /// a token has a new ID.
-pub fn unmet(raft: &Raft, peers: &Peers) -> Vec<NodeId> {
+pub fn unknown_voters(raft: &Raft, peers: &Peers) -> Vec<NodeId> {
     let m = raft.metrics();
     let m = m.borrow_watched();
     let met = peers.me.store.known_peers();
@@ -49,7 +51,7 @@ pub fn unmet(raft: &Raft, peers: &Peers) -> Vec<NodeId> {
 /// Whether a running voter has yet to tell how much of the log this node once had
 /// (peer/rollback.rs).  Two rolled-back nodes of three would be a majority that has forgotten
 /// committed entries.
-pub fn is_unsure(raft: &Raft, peers: &Peers) -> bool {
+pub fn awaits_rollback_check(raft: &Raft, peers: &Peers) -> bool {
     let m = raft.metrics();
     let m = m.borrow_watched();
     peers.awaits_rollback_check(m.membership_config.voter_ids())

@@ -32,26 +32,26 @@ use crate::meta::{Meta, MetaError, View};
 use std::time::Duration;
 
 /// By this time after its submission, a proposal is in the log.
-const CALM: Duration = Duration::from_secs(1);
+const SETTLE: Duration = Duration::from_secs(1);
 /// A set with more ranges than this is replaced by the set of all inodes.
 const RANGES_MAX: usize = 256;
 
 /// The last index of the leader's log, and its applied index.
 #[derive(Clone, Copy)]
-pub struct Progress {
+pub struct LogProgress {
     pub logged: u64,
     pub applied: u64,
 }
 
-pub struct Busy {
+pub struct WriteSet {
     /// The inodes of the current period.  All inodes, which needs no upkeep, until the first
     /// request for a lease.
     scope: InodeSet,
     /// The inode numbers that were unallocated when the period began.  Any write adds them all.
-    unborn: InodeSet,
+    unallocated: InodeSet,
     /// When the last proposal was submitted.
     logged: Option<Instant>,
-    before: Option<Period>,
+    closed: Option<Period>,
 }
 
 struct Period {
@@ -61,45 +61,45 @@ struct Period {
     last: u64,
 }
 
-impl Default for Busy {
-    fn default() -> Busy {
-        Busy {
+impl Default for WriteSet {
+    fn default() -> WriteSet {
+        WriteSet {
             scope: InodeSet::all(),
-            unborn: InodeSet::all(),
+            unallocated: InodeSet::all(),
             logged: None,
-            before: None,
+            closed: None,
         }
     }
 }
 
-impl Busy {
+impl WriteSet {
     /// Returns the write set.  Closes the current period if no closed one is left, and drops the
     /// closed one if its entries are applied.
-    pub fn scope(&mut self, v: &View<'_>, log: Progress, now: Instant) -> InodeSet {
-        let mut before = self.before.take().unwrap_or_else(|| self.end_period(v));
-        if before.logged.is_none_or(|at| at + CALM <= now) {
-            before.last = before.last.min(log.logged);
+    pub fn inodes(&mut self, v: &View<'_>, log: LogProgress, now: Instant) -> InodeSet {
+        let mut closed = self.closed.take().unwrap_or_else(|| self.end_period(v));
+        if closed.logged.is_none_or(|at| at + SETTLE <= now) {
+            closed.last = closed.last.min(log.logged);
         }
         let mut scope = self.scope.clone();
-        if log.applied < before.last {
-            scope.add(&before.scope);
-            self.before = Some(before);
+        if log.applied < closed.last {
+            scope.add(&closed.scope);
+            self.closed = Some(closed);
         }
         scope
     }
 
     /// Starts a new period that contains only the delegated inodes, and returns the old one.
     fn end_period(&mut self, v: &View<'_>) -> Period {
-        self.unborn = or_all(delegation::unallocated(v));
+        self.unallocated = or_all(delegation::unallocated(v));
         Period {
-            scope: std::mem::replace(&mut self.scope, or_all(held(v))),
+            scope: std::mem::replace(&mut self.scope, or_all(delegated(v))),
             logged: self.logged,
             last: u64::MAX,
         }
     }
 
     /// Adds the inodes that `ops` may change, and returns them.  Called before `ops` are logged.
-    pub fn logs(&mut self, meta: &Meta, ops: &[&Op], now: Instant) -> InodeSet {
+    pub fn note_proposed(&mut self, meta: &Meta, ops: &[&Op], now: Instant) -> InodeSet {
         self.logged = Some(now);
         if self.scope.is_all() {
             return InodeSet::all();
@@ -108,15 +108,15 @@ impl Busy {
         let mut changed = InodeSet::default();
         for scope in ops.iter().filter_map(|op| may_change(&v, op)) {
             changed.add(&scope);
-            changed.add(&self.unborn);
+            changed.add(&self.unallocated);
         }
-        self.note(&changed);
+        self.add(&changed);
         changed
     }
 
     /// Adds the inodes that an applied entry has renamed, linked or delegated.  If it has moved a
     /// directory, adds all inodes.
-    pub fn applied(&mut self, meta: &Meta, changes: &[Change]) {
+    pub fn note_applied(&mut self, meta: &Meta, changes: &[Change]) {
         let gives = |change: &Change| matches!(change, Change::Entry { .. } | Change::Delegated(_));
         if self.scope.is_all() || !changes.iter().any(gives) {
             return;
@@ -126,20 +126,20 @@ impl Busy {
             Ok(inode) => inode.is_some_and(|inode| inode.is_dir() && inode.nlink > 0),
             Err(_) => true,
         };
-        self.scope.add(&self.unborn);
+        self.scope.add(&self.unallocated);
         for change in changes {
             match change {
-                Change::Delegated(hold) => self.note(&hold.scope),
-                Change::Inode { ino, .. } => self.note(&InodeSet::of([*ino])),
+                Change::Delegated(hold) => self.add(&hold.scope),
+                Change::Inode { ino, .. } => self.add(&InodeSet::of([*ino])),
                 Change::Entry { lost, .. } if lost.is_some_and(has_moved) => {
-                    self.note(&InodeSet::all());
+                    self.add(&InodeSet::all());
                 }
                 _ => {}
             }
         }
     }
 
-    fn note(&mut self, scope: &InodeSet) {
+    fn add(&mut self, scope: &InodeSet) {
         self.scope.add(scope);
         if self.scope.ranges() > RANGES_MAX {
             self.scope = InodeSet::all();
@@ -152,7 +152,7 @@ fn or_all(scope: Result<InodeSet, MetaError>) -> InodeSet {
 }
 
 /// The inodes of all delegations.
-fn held(v: &View<'_>) -> Result<InodeSet, MetaError> {
+fn delegated(v: &View<'_>) -> Result<InodeSet, MetaError> {
     let mut held = InodeSet::default();
     // The holder of a revoked delegation may still log what it has acknowledged.
     for hold in delegation::all(v)?.iter().chain(&revoked::all(v)?) {

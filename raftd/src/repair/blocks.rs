@@ -32,7 +32,7 @@ use crate::env::task::block_in_place;
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
-use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, PeerMsg};
+use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
 use crate::store::damage::ExtentId;
 use crate::store::Store;
@@ -141,11 +141,11 @@ impl Found {
     fn believed(&self) -> Blocks {
         let is = |known: &u32| match *known {
             UNVERIFIED => Block::Same,
-            known => Block::Wrong(known),
+            known => Block::Corrupt(known),
         };
         Blocks {
             upto: 0,
-            are: vec![self.known.iter().map(is).collect()],
+            states: vec![self.known.iter().map(is).collect()],
             bytes: Payload::new(bytes::Bytes::new()),
         }
     }
@@ -242,7 +242,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<Mended> {
             return mended;
         }
     }
-    let wanted = Extent {
+    let wanted = ExtentRequest {
         ino,
         extent,
         len: found.len,
@@ -281,7 +281,7 @@ fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Resul
         return Ok(Mended::Not);
     }
     let mut rest = blocks.bytes.bytes()?;
-    let are = blocks.are.first().ok_or(invalid("nothing was given"))?;
+    let are = blocks.states.first().ok_or(invalid("nothing was given"))?;
     if are.len() != found.known.len() {
         return Err(invalid("contents are shorter"));
     }
@@ -291,8 +291,8 @@ fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Resul
         let begin = n as u64 * BLOCK;
         let size = (u64::from(found.len) - begin).min(BLOCK) as usize;
         let given = match is {
-            Block::Given if size <= rest.len() => rest.split_to(size),
-            Block::Given => return Err(invalid("contents are shorter")),
+            Block::Included if size <= rest.len() => rest.split_to(size),
+            Block::Included => return Err(invalid("contents are shorter")),
             _ => bytes::Bytes::new(),
         };
         if !found.wrong.contains(&n) {
@@ -312,8 +312,8 @@ fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Resul
         };
         let is_own = match is {
             // The other has changed its copy, and knows what that was.
-            Block::Wrong(was) if *was > UNVERIFIED && own().is_ok_and(|own| own == *was) => true,
-            Block::Wrong(_) => {
+            Block::Corrupt(was) if *was > UNVERIFIED && own().is_ok_and(|own| own == *was) => true,
+            Block::Corrupt(_) => {
                 failed = Some("it is wrong there as well");
                 continue;
             }
@@ -323,7 +323,7 @@ fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Resul
                 failed = Some("it is not what was written here");
                 continue;
             }
-            Block::Zeros | Block::Given => false,
+            Block::Zeros | Block::Included => false,
         };
         if is_own {
             store.set_checksums(ino, number, &[own()?])?;

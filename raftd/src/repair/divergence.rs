@@ -39,8 +39,8 @@ pub async fn watch_trees(consensus: Consensus) {
     loop {
         tick(LOOK).await;
         let peers = &consensus.peers;
-        let is_sure = consensus.raft.is_leader() && !peers.is_odd();
-        let mut differing = peers.differing().into_iter().filter(|_| is_sure);
+        let is_sure = consensus.raft.is_leader() && !peers.has_diverged();
+        let mut differing = peers.diverged_peers().into_iter().filter(|_| is_sure);
         let now = Instant::now();
         odd = differing
             .find(|node| can_go(&consensus, *node))
@@ -57,7 +57,7 @@ pub async fn watch_trees(consensus: Consensus) {
         }
         let vote = consensus.metrics().vote.into();
         if let Ok(link) = peers.control(node) {
-            if link.tell(PeerMsg::Differs(vote)).await.is_ok() {
+            if link.send(PeerMsg::Diverged(vote)).await.is_ok() {
                 log_warnx!("node {node}: is to take the tree of others");
                 told.insert(node, now);
             }
@@ -77,7 +77,7 @@ pub(super) async fn differs(consensus: &Consensus) {
         }
         // By then all have told their sums again.
         sleep(HEARD_AFTER).await;
-        if peers.is_odd() && can_go(consensus, peers.me.node) {
+        if peers.has_diverged() && can_go(consensus, peers.me.node) {
             return;
         }
     }

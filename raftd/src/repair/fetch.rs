@@ -44,13 +44,13 @@ pub(super) async fn get(consensus: &Consensus, mut turn: usize, fetch: Fetch) ->
             {
                 // Another one may have it right.
                 // After a crash it soon verifies the blocks that it cannot vouch for yet.
-                let mut are = blocks.are.iter().flatten();
-                tried += usize::from(!are.any(|is| *is == Block::Wrong(UNVERIFIED)));
+                let mut are = blocks.states.iter().flatten();
+                tried += usize::from(!are.any(|is| *is == Block::Corrupt(UNVERIFIED)));
                 let is_right = blocks
-                    .are
+                    .states
                     .iter()
                     .flatten()
-                    .all(|is| !matches!(is, Block::Wrong(_)));
+                    .all(|is| !matches!(is, Block::Corrupt(_)));
                 if is_right || tried >= 2 * sources.len() {
                     return blocks;
                 }

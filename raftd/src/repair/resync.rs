@@ -116,7 +116,7 @@ async fn take_tree(consensus: &Consensus, progress: &Progress) {
             Err(e) => e,
         };
         // The others shall keep all the log again, and know it before it goes on.
-        consensus.peers.takes(0);
+        consensus.peers.set_resync_index(0);
         turn += 1;
         pause = PAUSE_MAX.min(2 * pause);
         let why = e.to_string();
@@ -145,12 +145,12 @@ async fn take_metadata(consensus: &Consensus, turn: usize) -> io::Result<Meta> {
     let (mut loan, mut from, mut tries) = (None, Vec::new(), 0);
     let (mut parts, mut bytes) = (Vec::<Bytes>::new(), 0);
     loop {
-        let msg = PeerMsg::Borrow {
-            loan,
+        let msg = PeerMsg::SnapshotRequest {
+            snapshot: loan,
             from: from.clone(),
         };
         let part = match ask(consensus, node, msg).await {
-            Ok(PeerMsg::BorrowRep(part)) => part,
+            Ok(PeerMsg::SnapshotRep(part)) => part,
             Ok(_) => {
                 return Err(io::Error::other(format!(
                     "node {node} is busy with another node"
@@ -165,7 +165,7 @@ async fn take_metadata(consensus: &Consensus, turn: usize) -> io::Result<Meta> {
             Err(e) => return Err(e),
         };
         tries = 0;
-        loan = Some(part.loan);
+        loan = Some(part.snapshot);
         parts.push(part.records.bytes()?);
         bytes += part.records.len as usize;
         if bytes >= LOAD || part.next.is_none() {

@@ -22,7 +22,7 @@ use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
 use crate::fs::superblock;
 use crate::meta::{Meta, MetaError};
-use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch};
+use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch};
 use crate::raft::Consensus;
 use crate::store::checksum::IN_RECORD;
 use crate::store::position;
@@ -119,7 +119,7 @@ struct File {
 
 /// An extent that is asked for, and which of its blocks the log has given to it.
 struct Asked {
-    extent: Extent,
+    extent: ExtentRequest,
     /// The checksums of the blocks that are here, as store/sums.rs has them.
     own: Vec<u32>,
     is_here: bool,
@@ -170,7 +170,7 @@ impl<'a> Taking<'a> {
         if Some(self.at) < self.consensus.store.checkpointed().index() {
             return Err(io::Error::other("another node has an older tree"));
         }
-        self.consensus.peers.takes(self.at);
+        self.consensus.peers.set_resync_index(self.at);
         self.upto = self.at;
         if self.consensus.store.is_witness() {
             return Ok(self.upto);
@@ -208,7 +208,7 @@ impl<'a> Taking<'a> {
                 }
                 None => break,
             }
-            if self.consensus.peers.floor() > self.at {
+            if self.consensus.peers.compaction_index() > self.at {
                 return Err(io::Error::other("the log behind it is gone by now"));
             }
         }
@@ -223,7 +223,7 @@ impl<'a> Taking<'a> {
     fn is_busy(&mut self) -> bool {
         let (before, since) = self.others;
         if since.elapsed() > LOOK {
-            let last = self.consensus.peers.last_index();
+            let last = self.consensus.peers.max_last_index();
             self.is_busy = last > before + FEW;
             self.others = (last, Instant::now());
         }
@@ -277,7 +277,7 @@ impl<'a> Taking<'a> {
                 false => Default::default(),
             };
             asked.push(Asked {
-                extent: Extent {
+                extent: ExtentRequest {
                     ino: file.ino,
                     extent,
                     len: len as u32,
@@ -404,13 +404,13 @@ impl<'a> Taking<'a> {
     /// Puts what has come into the files.
     fn take(&mut self, asked: &[Asked], blocks: &Blocks) -> io::Result<()> {
         let mut bytes = blocks.bytes.bytes()?;
-        if asked.len() != blocks.are.len() {
+        if asked.len() != blocks.states.len() {
             return Err(invalid("contents of other files"));
         }
         self.upto = self.upto.max(blocks.upto);
-        for (asked, are) in asked.iter().zip(&blocks.are) {
+        for (asked, are) in asked.iter().zip(&blocks.states) {
             self.take_extent(asked, are, &mut bytes)?;
-            if are.iter().any(|is| *is != Block::Given) {
+            if are.iter().any(|is| *is != Block::Included) {
                 self.reserve(asked)?;
             }
             let count = (0..EXTENT_BLOCKS)
@@ -454,7 +454,7 @@ impl<'a> Taking<'a> {
                 Block::Same => {
                     sums.extend(asked.own.get(at as usize..next as usize).unwrap_or(&[]))
                 }
-                Block::Wrong(known) => {
+                Block::Corrupt(known) => {
                     sums.extend(self.take_wrong(ino, offset / BLOCK, next - at, *known));
                 }
                 Block::Zeros => {
@@ -463,10 +463,10 @@ impl<'a> Taking<'a> {
                     }
                     sums.resize(next as usize, block_checksum(&[]));
                 }
-                Block::Given if run > bytes.len() as u64 => {
+                Block::Included if run > bytes.len() as u64 => {
                     return Err(invalid("contents are shorter"))
                 }
-                Block::Given => {
+                Block::Included => {
                     let given = bytes.split_to(run as usize);
                     data.write(ino, offset, &given)?;
                     sums.extend(given.chunks(BLOCK as usize).map(block_checksum));

@@ -24,7 +24,7 @@ use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
 use crate::meta::{Meta, MetaError};
-use crate::peer::wire::{Block, BlockSum, Blocks, Extent, Fetch, Records};
+use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, Records};
 use crate::raft::{read_index, Consensus};
 use crate::store::Store;
 use bytes::Buf;
@@ -83,7 +83,7 @@ async fn new_loan(consensus: &Consensus, to: NodeId) -> Option<u64> {
         store,
         ..
     } = consensus;
-    peers.lends(to);
+    peers.note_snapshot_served(to);
     let index = read_index::read_index(raft, leases).await.unwrap_or(0);
     let index = index.max(store.committed());
     let mut checkpoints = store.checkpoints();
@@ -121,7 +121,7 @@ fn pack(meta: &Meta, loan: u64, from: &[u8]) -> Result<Option<Records>, MetaErro
     })?;
     let records = Payload::new(records.into());
     Ok(is_lent.then_some(Records {
-        loan,
+        snapshot: loan,
         next,
         records,
     }))
@@ -153,7 +153,7 @@ pub async fn give(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
         io::Result::Ok(Blocks {
             // The next one may be on its way.
             upto: applied(&store) + 1,
-            are,
+            states: are,
             bytes: Payload::new(bytes.into()),
         })
     });
@@ -167,7 +167,7 @@ pub async fn give(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
 }
 
 /// Adds the blocks that the other node does not have.  What is wrong here must not spread.
-fn read(store: &Store, extent: &Extent, bytes: &mut Vec<u8>) -> io::Result<Vec<Block>> {
+fn read(store: &Store, extent: &ExtentRequest, bytes: &mut Vec<u8>) -> io::Result<Vec<Block>> {
     let (ino, len) = (extent.ino, extent.len as usize);
     // The checksum of the last block is of all that the file has there by now.
     let whole = len.next_multiple_of(BLOCK as usize);
@@ -216,15 +216,15 @@ fn read(store: &Store, extent: &Extent, bytes: &mut Vec<u8>) -> io::Result<Vec<B
         are.push(match block.iter().all(|byte| *byte == 0) {
             // No two disks change a block alike.
             _ if is_same && (is_right || known == UNVERIFIED) => Block::Same,
-            _ if !is_right => Block::Wrong(known),
+            _ if !is_right => Block::Corrupt(known),
             true => Block::Zeros,
             false => {
                 bytes.extend_from_slice(block);
-                Block::Given
+                Block::Included
             }
         });
     }
-    if are.iter().any(|is| matches!(is, Block::Wrong(_))) {
+    if are.iter().any(|is| matches!(is, Block::Corrupt(_))) {
         store.damage.report((ino, extent.extent));
     }
     Ok(are)

@@ -45,7 +45,7 @@ use crate::fs::{member, path};
 use crate::meta::digest::DigestSum;
 use crate::meta::schema::{describe, EXTENT};
 use crate::meta::{self, MetaError};
-use crate::peer::wire::{PeerMsg, Span, Summed};
+use crate::peer::wire::{KeyRange, PeerMsg, RangeDigest};
 use crate::raft::Consensus;
 use crate::store::Store;
 use crate::util::Mutex;
@@ -266,7 +266,7 @@ fn extents(
 }
 
 /// Does what another node asks.  None: this one cannot.
-pub async fn sum_up(store: Arc<Store>, node: NodeId, span: Span) -> Option<Summed> {
+pub async fn sum_up(store: Arc<Store>, node: NodeId, span: KeyRange) -> Option<RangeDigest> {
     if span.from.len().max(span.to.len()) > KEY_MAX {
         return None;
     }
@@ -280,7 +280,7 @@ pub async fn sum_up(store: Arc<Store>, node: NodeId, span: Span) -> Option<Summe
                 store.damage.report(extent_at(key)?);
             }
         }
-        Ok::<_, MetaError>(Summed {
+        Ok::<_, MetaError>(RangeDigest {
             applied: applied(&store),
             sum: part.sum(),
             next: part.next.filter(|next| *next < span.to),
@@ -418,7 +418,7 @@ impl Verify {
             let read = spawn_blocking(read).await;
             read.unwrap_or_else(|e| Err(MetaError::Io(io::Error::other(e))))?
         };
-        let span = Span {
+        let span = KeyRange {
             after: applied(&self.consensus.store),
             from,
             to: part.next.clone().unwrap_or_else(|| END.to_vec()),
@@ -432,7 +432,7 @@ impl Verify {
         if is_corrupt || others.values().any(|summed| summed.sum != part.sum()) {
             let nodes = self.nodes.clone();
             let from = span.from.clone();
-            let each = self.ask(&nodes, &Span { each: true, ..span }).await;
+            let each = self.ask(&nodes, &KeyRange { each: true, ..span }).await;
             // There may be more by now than anybody tells at a time.
             let told = each.values().filter_map(|summed| summed.next.clone());
             next = told.chain(next).min();
@@ -458,7 +458,11 @@ impl Verify {
     }
 
     /// These nodes at once.  One that does not answer is lost.
-    async fn ask(&mut self, nodes: &BTreeSet<NodeId>, span: &Span) -> BTreeMap<NodeId, Summed> {
+    async fn ask(
+        &mut self,
+        nodes: &BTreeSet<NodeId>,
+        span: &KeyRange,
+    ) -> BTreeMap<NodeId, RangeDigest> {
         let mut asked = JoinSet::new();
         for node in nodes.iter().copied() {
             let (consensus, span) = (self.consensus.clone(), span.clone());
@@ -552,8 +556,8 @@ pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
     }
 }
 
-fn span_of(key: &[u8]) -> Span {
-    Span {
+fn span_of(key: &[u8]) -> KeyRange {
+    KeyRange {
         after: 0,
         from: key.to_vec(),
         to: [key, &[0]].concat(),
@@ -575,7 +579,7 @@ fn inode_of(key: &[u8]) -> Option<InodeNo> {
     (*tag != b'q').then_some(InodeNo(u64::from_be_bytes(*rest.first_chunk()?)))
 }
 
-async fn ask(consensus: &Consensus, node: NodeId, span: Span) -> Option<Summed> {
+async fn ask(consensus: &Consensus, node: NodeId, span: KeyRange) -> Option<RangeDigest> {
     let peers = &consensus.peers;
     if node == peers.me.node {
         return sum_up(consensus.store.clone(), node, span).await;
@@ -583,9 +587,9 @@ async fn ask(consensus: &Consensus, node: NodeId, span: Span) -> Option<Summed> 
     let link = peers.control(node).ok()?;
     let began = Instant::now();
     loop {
-        let answer = link.call(PeerMsg::SumUp(span.clone()), ANSWER_MAX);
+        let answer = link.call(PeerMsg::Verify(span.clone()), ANSWER_MAX);
         match answer.await {
-            Ok(PeerMsg::SumUpRep(mut summed)) => {
+            Ok(PeerMsg::VerifyRep(mut summed)) => {
                 summed.each.truncate(MORE * RECORDS + STEP);
                 summed.each.retain(|(key, _)| key.len() < KEY_MAX);
                 return Some(summed);
@@ -603,7 +607,7 @@ fn is_same(mut sums: impl Iterator<Item = DigestSum>) -> bool {
 }
 
 /// The keys that not all have, or not with the same sum.
-fn differing(nodes: impl Iterator<Item = Summed>) -> Vec<Vec<u8>> {
+fn differing(nodes: impl Iterator<Item = RangeDigest>) -> Vec<Vec<u8>> {
     let mut sums = BTreeMap::<Vec<u8>, Vec<DigestSum>>::new();
     let mut count = 0;
     for summed in nodes {

@@ -27,7 +27,7 @@
 //! lease.  From such a decision until it is applied, the leader answers no ReadIndex request of
 //! that node: the answer would renew a lease without showing the node what it has lost.
 
-use super::lease::{now, HOLD};
+use super::lease::{now, DELEGATION_LEASE};
 use crate::env::clock::tick;
 use crate::fs::op::Op;
 use crate::fs::payload::Payload;
@@ -48,11 +48,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A delegation that another node waits for is revoked after this long without a renewal.
-const HOLD_MAX: Duration = Duration::from_secs(2);
+const WANTED_MAX: Duration = Duration::from_secs(2);
 // The holder stops acknowledging before the leader revokes.
-const _: () = assert!(HOLD.as_millis() < HOLD_MAX.as_millis());
+const _: () = assert!(DELEGATION_LEASE.as_millis() < WANTED_MAX.as_millis());
 /// A partial delegation is revoked by then even if no node waits: it has a share of every quota.
-const PART_MAX: Duration = Duration::from_secs(30);
+const UNWANTED_MAX: Duration = Duration::from_secs(30);
 /// To allow for clock drift, the leader waits a tenth longer than the lease, but at least this.
 const SLACK: Duration = Duration::from_secs(1);
 /// How often the leader checks the leases.
@@ -70,67 +70,67 @@ const SETTLED: Duration = Duration::from_secs(10);
 
 /// The leader's record of each node's last renewal, and of the expiries in progress.
 #[derive(Default)]
-pub struct Heard {
-    table: Mutex<Table>,
+pub struct Liveness {
+    table: Mutex<Renewals>,
 }
 
 #[derive(Default)]
-struct Table {
-    nodes: HashMap<NodeId, Duration>,
+struct Renewals {
+    last_contact: HashMap<NodeId, Duration>,
     /// The nodes whose locks are being expired, with the time of the proposal.
     expiring: HashMap<NodeId, Duration>,
     /// The sessions that are being evicted, with their node and the time of the proposal.
-    leaving: HashMap<SessionId, (NodeId, Duration)>,
+    evicting: HashMap<SessionId, (NodeId, Duration)>,
     /// The sessions whose delegation is being revoked, with their node and the time of the
     /// proposal.
-    losing: HashMap<SessionId, (NodeId, Duration)>,
+    revoking: HashMap<SessionId, (NodeId, Duration)>,
     /// For each node, when a recall of its delegation was last forwarded by the leader or failed.
     wanted: HashMap<NodeId, Duration>,
     /// This node's term as the leader, and since when it has been checking without a gap.
     leads: Option<(u64, Duration)>,
-    looked: Duration,
+    checked_at: Duration,
 }
 
-impl Heard {
+impl Liveness {
     /// Records a ReadIndex request of `node`.  Returns whether it may be answered, which renews the
     /// node's leases; it may not while an expiry for that node is in progress.
-    pub fn from(&self, node: NodeId) -> bool {
+    pub fn renew(&self, node: NodeId) -> bool {
         let mut table = self.table.lock();
-        table.nodes.insert(node, now());
-        let leaves = table.leaving.values().any(|(of, _)| *of == node);
-        let loses = table.losing.values().any(|(of, _)| *of == node);
-        !leaves && !loses && !table.expiring.contains_key(&node)
+        table.last_contact.insert(node, now());
+        let evicts = table.evicting.values().any(|(of, _)| *of == node);
+        let revokes = table.revoking.values().any(|(of, _)| *of == node);
+        !evicts && !revokes && !table.expiring.contains_key(&node)
     }
 
     /// Records that a node waits for the delegation of `node`, and cannot reach it.
-    pub fn is_wanted(&self, node: NodeId) {
+    pub fn note_wanted(&self, node: NodeId) {
         self.table.lock().wanted.insert(node, now());
     }
 
     /// Ends a revocation in progress, once the end of the session's delegation is applied.
-    pub fn has_let_go(&self, session: SessionId) {
-        self.table.lock().losing.remove(&session);
+    pub fn delegation_released(&self, session: SessionId) {
+        self.table.lock().revoking.remove(&session);
     }
 
     /// Ends an eviction in progress, once it is applied.
-    pub fn left(&self, session: SessionId) {
-        self.table.lock().leaving.remove(&session);
+    pub fn session_evicted(&self, session: SessionId) {
+        self.table.lock().evicting.remove(&session);
     }
 }
 
-impl Table {
+impl Renewals {
     /// Records a check at `now`, and returns since when this node has been checking as the leader
     /// without a gap.  A new term or a stall resets that time.
-    fn look(&mut self, term: u64, now: Duration) -> Duration {
-        let stalled = now.saturating_sub(self.looked) > STALLED;
-        self.looked = now;
+    fn begin_check(&mut self, term: u64, now: Duration) -> Duration {
+        let stalled = now.saturating_sub(self.checked_at) > STALLED;
+        self.checked_at = now;
         match self.leads {
             Some((of, since)) if of == term && !stalled => since,
             led => {
                 // Proposals of the same term may still commit, so they stay on record.
                 if led.is_none_or(|(of, _)| of != term) {
                     self.expiring.clear();
-                    self.leaving.clear();
+                    self.evicting.clear();
                 }
                 self.leads = Some((term, now));
                 now
@@ -140,10 +140,10 @@ impl Table {
 
     /// Whether to propose now that the session's locks expire: its lease has run out, counted from
     /// its last renewal or from `since`, and no recent proposal says so.  Records the proposal.
-    fn is_silent(&mut self, session: &SessionRecord, since: Duration, now: Duration) -> bool {
+    fn expires_locks(&mut self, session: &SessionRecord, since: Duration, now: Duration) -> bool {
         let node = session.node;
-        let heard = self.nodes.get(&node).copied().unwrap_or_default();
-        if now.saturating_sub(heard.max(since))
+        let contact = self.last_contact.get(&node).copied().unwrap_or_default();
+        if now.saturating_sub(contact.max(since))
             <= session.lease.saturating_add(SLACK.max(session.lease / 10))
         {
             return false;
@@ -159,31 +159,37 @@ impl Table {
     /// Whether to propose now that the delegation is revoked, and records the proposal.  The
     /// decision is final even if the node responds again, and is proposed again until it is
     /// applied.
-    fn loses(&mut self, hold: &Delegation, node: NodeId, since: Duration, now: Duration) -> bool {
-        let heard = self.nodes.get(&node).copied().unwrap_or_default();
-        let silent = now.saturating_sub(heard.max(since));
-        let loses = match self.losing.get(&hold.session) {
+    fn revokes(
+        &mut self,
+        delegation: &Delegation,
+        node: NodeId,
+        since: Duration,
+        now: Duration,
+    ) -> bool {
+        let contact = self.last_contact.get(&node).copied().unwrap_or_default();
+        let silent = now.saturating_sub(contact.max(since));
+        let revokes = match self.revoking.get(&delegation.session) {
             Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
-            None if self.wanted.get(&node) > Some(&heard) => silent > HOLD_MAX,
-            None => !hold.is_global() && silent > PART_MAX,
+            None if self.wanted.get(&node) > Some(&contact) => silent > WANTED_MAX,
+            None => !delegation.is_global() && silent > UNWANTED_MAX,
         };
-        if loses {
-            self.losing.insert(hold.session, (node, now));
+        if revokes {
+            self.revoking.insert(delegation.session, (node, now));
         }
-        loses
+        revokes
     }
 
     /// Whether to propose now that the session is evicted, and records the proposal.  The decision
     /// is final even if the node responds again, and is proposed again until it is applied.
-    fn leaves(&mut self, session: SessionId, node: NodeId, is_dead: bool, now: Duration) -> bool {
-        let leaves = match self.leaving.get(&session) {
+    fn evicts(&mut self, session: SessionId, node: NodeId, is_dead: bool, now: Duration) -> bool {
+        let evicts = match self.evicting.get(&session) {
             Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
             None => is_dead,
         };
-        if leaves {
-            self.leaving.insert(session, (node, now));
+        if evicts {
+            self.evicting.insert(session, (node, now));
         }
-        leaves
+        evicts
     }
 }
 
@@ -195,29 +201,29 @@ pub fn dead_after() -> Duration {
 }
 
 /// The task that, on the leader, expires the locks, delegations and sessions of unresponsive nodes.
-pub async fn expire(raft: Raft, leases: Arc<Leases>, heard: Arc<Heard>) {
+pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
     let peers = &leases.peers;
     let dead_after = dead_after();
     loop {
         tick(TICK).await;
-        for (node, session) in silent(&raft, peers, &heard) {
+        for (node, session) in expired_locks(&raft, peers, &liveness) {
             // Revoke the delegation first: writes made under the locks must not commit after
             // another node has acquired them.
             let ops = [
                 Op::ReleaseDelegation { session },
                 Op::ExpireLocks { session },
             ];
-            if take(&raft, &leases, ops).await {
+            if submit_ops(&raft, &leases, ops).await {
                 log_warnx!("node {node}: unresponsive: releasing its locks");
             }
         }
-        for (node, session) in silent_holders(peers, &heard) {
-            if take(&raft, &leases, [Op::ReleaseDelegation { session }]).await {
+        for (node, session) in expired_delegations(peers, &liveness) {
+            if submit_ops(&raft, &leases, [Op::ReleaseDelegation { session }]).await {
                 log_warnx!("node {node}: unresponsive: revoking its delegation");
             }
         }
-        for (node, session) in dead(&raft, peers, &heard, dead_after) {
-            if take(&raft, &leases, [Op::EvictSession { session }]).await {
+        for (node, session) in dead_sessions(&raft, peers, &liveness, dead_after) {
+            if submit_ops(&raft, &leases, [Op::EvictSession { session }]).await {
                 log_warnx!("node {node}: presumed dead: releasing its open files");
             }
         }
@@ -226,7 +232,7 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, heard: Arc<Heard>) {
 
 /// Appends operations to the log outside any session.  Returns false if this node is not the
 /// leader.
-async fn take(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = Op>) -> bool {
+async fn submit_ops(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = Op>) -> bool {
     let proposal = |op| Proposal {
         origin: None,
         op,
@@ -236,7 +242,7 @@ async fn take(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = Op>) -
 }
 
 /// The sessions whose locks are to expire now.  Also records whether this node is the leader.
-fn silent(raft: &Raft, peers: &Peers, heard: &Heard) -> Vec<(NodeId, SessionId)> {
+fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId, SessionId)> {
     let term = {
         let m = raft.metrics();
         let m = m.borrow_watched();
@@ -247,15 +253,15 @@ fn silent(raft: &Raft, peers: &Peers, heard: &Heard) -> Vec<(NodeId, SessionId)>
         Some(_) => sessions(&peers.me.store),
         None => Vec::new(),
     };
-    let mut table = heard.table.lock();
+    let mut table = liveness.table.lock();
     let Some(term) = term else {
         table.leads = None;
         table.expiring.clear();
-        table.leaving.clear();
+        table.evicting.clear();
         return Vec::new();
     };
     let now = now();
-    let since = table.look(term, now);
+    let since = table.begin_check(term, now);
     let mut silent = Vec::new();
     for (session, record, has_locks) in sessions {
         if record.node == peers.me.node {
@@ -263,7 +269,7 @@ fn silent(raft: &Raft, peers: &Peers, heard: &Heard) -> Vec<(NodeId, SessionId)>
         }
         if !has_locks {
             table.expiring.remove(&record.node);
-        } else if table.is_silent(&record, since, now) {
+        } else if table.expires_locks(&record, since, now) {
             silent.push((record.node, session));
         }
     }
@@ -271,17 +277,25 @@ fn silent(raft: &Raft, peers: &Peers, heard: &Heard) -> Vec<(NodeId, SessionId)>
 }
 
 /// The sessions whose delegations are to be revoked now.  Call it after `expired_locks`.
-fn silent_holders(peers: &Peers, heard: &Heard) -> Vec<(NodeId, SessionId)> {
-    let mut holds = delegation::with_nodes(&peers.me.store.meta().read()).unwrap_or_default();
-    let mut table = heard.table.lock();
+fn expired_delegations(peers: &Peers, liveness: &Liveness) -> Vec<(NodeId, SessionId)> {
+    let mut delegations = delegation::with_nodes(&peers.me.store.meta().read()).unwrap_or_default();
+    let mut table = liveness.table.lock();
     let Some((_, since)) = table.leads else {
-        table.losing.clear();
+        table.revoking.clear();
         return Vec::new();
     };
-    let is_there = |id: &SessionId| holds.iter().any(|(_, hold)| hold.session == *id);
-    table.losing.retain(|id, _| is_there(id));
-    holds.retain(|(node, hold)| *node != peers.me.node && table.loses(hold, *node, since, now()));
-    let sessions = holds.iter().map(|(node, hold)| (*node, hold.session));
+    let is_there = |id: &SessionId| {
+        delegations
+            .iter()
+            .any(|(_, delegation)| delegation.session == *id)
+    };
+    table.revoking.retain(|id, _| is_there(id));
+    delegations.retain(|(node, delegation)| {
+        *node != peers.me.node && table.revokes(delegation, *node, since, now())
+    });
+    let sessions = delegations
+        .iter()
+        .map(|(node, delegation)| (*node, delegation.session));
     sessions.collect()
 }
 
@@ -294,10 +308,10 @@ pub fn sessions(store: &Store) -> Vec<(SessionId, SessionRecord, bool)> {
 }
 
 /// The sessions that are to be evicted now.  Call it after `expired_locks`.
-fn dead(
+fn dead_sessions(
     raft: &Raft,
     peers: &Peers,
-    heard: &Heard,
+    liveness: &Liveness,
     dead_after: Duration,
 ) -> Vec<(NodeId, SessionId)> {
     let store = &peers.me.store;
@@ -314,24 +328,24 @@ fn dead(
         let matched = replication.get(&node).copied().flatten();
         matched.map_or(0, |id| id.index) + 1 >= first
     };
-    let mut table = heard.table.lock();
+    let mut table = liveness.table.lock();
     let Some((_, since)) = table.leads else {
         return Vec::new();
     };
     table
-        .leaving
+        .evicting
         .retain(|id, _| here.iter().any(|(session, _)| session == id));
     let now = now();
     let settled = now.saturating_sub(SETTLED.min(dead_after));
     let mut dead = Vec::new();
     for (session, SessionRecord { node, .. }) in here {
-        let heard = table.nodes.get(&node).copied().unwrap_or_default();
+        let contact = table.last_contact.get(&node).copied().unwrap_or_default();
         let is_dead = node != peers.me.node
             && since < settled
             && peers.view(node).is_some_and(|view| {
-                seems_dead(&view, has_log(node), dead_after) && (view.up || heard < settled)
+                is_presumed_dead(&view, has_log(node), dead_after) && (view.up || contact < settled)
             });
-        if table.leaves(session, node, is_dead, now) {
+        if table.evicts(session, node, is_dead, now) {
             dead.push((node, session));
         }
     }
@@ -341,7 +355,7 @@ fn dead(
 /// Whether a peer is presumed dead: it has been down for longer than `after`, or cannot catch up
 /// from the log.  `has_log` says that this leader knows the peer's log to connect to its own; it
 /// cannot know that of a peer that died under an earlier leader.
-fn seems_dead(view: &PeerView, has_log: bool, after: Duration) -> bool {
+fn is_presumed_dead(view: &PeerView, has_log: bool, after: Duration) -> bool {
     match view.up {
         // The peer is up, but can never catch up from the log.
         true => view.needs_resync && !has_log,
@@ -372,59 +386,59 @@ mod tests {
         let [short, long, ever] = [5 * S, 100 * S, Duration::MAX];
         let sessions = [(2, short), (3, long), (4, ever)];
         let [short, long, ever] = sessions.map(|(node, lease)| session(NodeId(node), lease));
-        let mut table = Table::default();
-        let since = table.look(1, Duration::ZERO);
-        assert!(!table.is_silent(&short, since, 6 * S));
-        assert!(table.is_silent(&short, since, 7 * S));
-        assert!(!table.is_silent(&long, since, 110 * S), "clocks differ");
-        assert!(table.is_silent(&long, since, 111 * S));
-        assert!(!table.is_silent(&ever, since, Duration::MAX));
+        let mut table = Renewals::default();
+        let since = table.begin_check(1, Duration::ZERO);
+        assert!(!table.expires_locks(&short, since, 6 * S));
+        assert!(table.expires_locks(&short, since, 7 * S));
+        assert!(!table.expires_locks(&long, since, 110 * S), "clocks differ");
+        assert!(table.expires_locks(&long, since, 111 * S));
+        assert!(!table.expires_locks(&ever, since, Duration::MAX));
     }
 
     #[test]
     fn who_holds_the_tree_keeps_it_unless_others_want_it() {
-        let (heard, node) = (Heard::default(), NodeId(2));
-        heard.table.lock().nodes.insert(node, 100 * S);
-        let hold = Delegation {
+        let (liveness, node) = (Liveness::default(), NodeId(2));
+        liveness.table.lock().last_contact.insert(node, 100 * S);
+        let delegation = Delegation {
             session: SessionId(7),
             since: 8,
             scope: InodeSet::all(),
         };
-        let loses = |at| heard.table.lock().loses(&hold, node, S, at * S);
-        heard.table.lock().wanted.insert(NodeId(3), 101 * S);
-        assert!(!loses(999));
-        heard.table.lock().wanted.insert(node, 99 * S);
-        assert!(!loses(110), "it was there since");
-        heard.table.lock().wanted.insert(node, 101 * S);
-        assert!(!loses(101));
-        assert!(loses(103));
-        assert!(!heard.from(node));
+        let revokes = |at| liveness.table.lock().revokes(&delegation, node, S, at * S);
+        liveness.table.lock().wanted.insert(NodeId(3), 101 * S);
+        assert!(!revokes(999));
+        liveness.table.lock().wanted.insert(node, 99 * S);
+        assert!(!revokes(110), "it was there since");
+        liveness.table.lock().wanted.insert(node, 101 * S);
+        assert!(!revokes(101));
+        assert!(revokes(103));
+        assert!(!liveness.renew(node));
     }
 
     #[test]
     fn a_part_goes_in_the_end() {
-        let hold = Delegation {
+        let delegation = Delegation {
             session: SessionId(7),
             since: 8,
             scope: InodeSet::default(),
         };
-        let mut table = Table::default();
-        assert!(!table.loses(&hold, NodeId(2), S, 31 * S));
-        assert!(table.loses(&hold, NodeId(2), S, 32 * S));
+        let mut table = Renewals::default();
+        assert!(!table.revokes(&delegation, NodeId(2), S, 31 * S));
+        assert!(table.revokes(&delegation, NodeId(2), S, 32 * S));
     }
 
     #[test]
     fn who_leaves_is_refused_until_it_has_left() {
-        let (heard, session, node) = (Heard::default(), SessionId(7), NodeId(2));
-        let at = |s: u32, is_dead| heard.table.lock().leaves(session, node, is_dead, s * S);
+        let (liveness, session, node) = (Liveness::default(), SessionId(7), NodeId(2));
+        let at = |s: u32, is_dead| liveness.table.lock().evicts(session, node, is_dead, s * S);
         assert!(!at(111, false));
-        assert!(heard.from(node));
+        assert!(liveness.renew(node));
         assert!(at(111, true));
-        assert!(!heard.from(node) && heard.from(NodeId(3)));
+        assert!(!liveness.renew(node) && liveness.renew(NodeId(3)));
         assert!(!at(116, false), "under way");
         assert!(at(117, false), "it was lost");
-        heard.left(session);
-        assert!(heard.from(node));
+        liveness.session_evicted(session);
+        assert!(liveness.renew(node));
     }
 
     #[test]
@@ -433,7 +447,7 @@ mod tests {
             up,
             needs_resync,
             is_witness: false,
-            sick: false,
+            unhealthy: false,
             since: since * S,
             round_trip: None,
             last_index: 0,
@@ -441,13 +455,13 @@ mod tests {
             resync: None,
         };
         for has_log in [true, false] {
-            let seems_dead = |view| seems_dead(&view, has_log, DEAD_AFTER);
-            assert!(!seems_dead(view(true, false, 9999)));
-            assert!(!seems_dead(view(false, false, 540)));
-            assert!(seems_dead(view(false, false, 541)));
+            let is_presumed_dead = |view| is_presumed_dead(&view, has_log, DEAD_AFTER);
+            assert!(!is_presumed_dead(view(true, false, 9999)));
+            assert!(!is_presumed_dead(view(false, false, 540)));
+            assert!(is_presumed_dead(view(false, false, 541)));
             // The log is no longer retained for it.
-            assert!(seems_dead(view(false, true, 61)));
-            assert_eq!(seems_dead(view(true, true, 61)), !has_log);
+            assert!(is_presumed_dead(view(false, true, 61)));
+            assert_eq!(is_presumed_dead(view(true, true, 61)), !has_log);
         }
     }
 
@@ -455,23 +469,26 @@ mod tests {
     fn the_leader_is_patient() {
         let node = NodeId(2);
         let ten = &session(node, 10 * S);
-        let mut table = Table::default();
-        let since = table.look(1, 100 * S);
-        assert!(!table.is_silent(ten, since, 111 * S), "a full lease first");
-        assert!(table.is_silent(ten, since, 112 * S));
-        assert!(!table.is_silent(ten, since, 113 * S), "it has begun");
-        assert!(table.is_silent(ten, since, 118 * S), "it was lost");
-        table.nodes.insert(node, 118 * S);
-        assert!(!table.is_silent(ten, since, 129 * S));
+        let mut table = Renewals::default();
+        let since = table.begin_check(1, 100 * S);
+        assert!(
+            !table.expires_locks(ten, since, 111 * S),
+            "a full lease first"
+        );
+        assert!(table.expires_locks(ten, since, 112 * S));
+        assert!(!table.expires_locks(ten, since, 113 * S), "it has begun");
+        assert!(table.expires_locks(ten, since, 118 * S), "it was lost");
+        table.last_contact.insert(node, 118 * S);
+        assert!(!table.expires_locks(ten, since, 129 * S));
 
         // A check each second, then a stall.
         for at in 118..130 {
-            assert_eq!(table.look(1, at * S), 118 * S);
+            assert_eq!(table.begin_check(1, at * S), 118 * S);
         }
-        assert_eq!(table.look(1, 140 * S), 140 * S);
-        assert!(!table.is_silent(ten, 140 * S, 141 * S));
+        assert_eq!(table.begin_check(1, 140 * S), 140 * S);
+        assert!(!table.expires_locks(ten, 140 * S, 141 * S));
         assert!(table.expiring.contains_key(&node), "it is still under way");
-        assert_eq!(table.look(2, 141 * S), 141 * S, "another term");
+        assert_eq!(table.begin_check(2, 141 * S), 141 * S, "another term");
         assert!(table.expiring.is_empty());
     }
 }

@@ -14,15 +14,15 @@
 
 //! Renews this node's leases, and tracks quorum and recovery.
 
-use super::delegation::Ahead;
-use super::lease::{Lease, Sent};
-use super::staleness::Age;
+use super::delegation::Delegations;
+use super::lease::{Lease, SentAt};
+use super::staleness::Staleness;
 use crate::env::clock::{boottime, tick, Instant};
 use crate::fs::capacity;
-use crate::peer::handshake::Identity;
+use crate::peer::handshake::LocalNode;
 use crate::peer::Peers;
 use crate::raft::proposer::Proposer;
-use crate::raft::read_index::Barrier;
+use crate::raft::read_index::ReadIndex;
 use common::{fatal, log_info};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ const RECOVERY_INTERVAL: Duration = Duration::from_millis(20);
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
 /// Whether the log knows what this node's disk can hold.
-fn has_room(me: &Identity) -> bool {
+fn has_room(me: &LocalNode) -> bool {
     if me.store.is_witness() {
         return true;
     }
@@ -55,11 +55,11 @@ fn has_room(me: &Identity) -> bool {
 /// A new node has not before the log knows what its disk can hold: what is
 /// reserved until then could have no room.
 pub async fn probe(
-    barrier: Barrier,
+    barrier: ReadIndex,
     peers: Arc<Peers>,
     proposer: Arc<Proposer>,
-    age: Arc<Age>,
-    (lease, ahead): (Arc<Lease>, Arc<Ahead>),
+    age: Arc<Staleness>,
+    (lease, ahead): (Arc<Lease>, Arc<Delegations>),
     quorum: watch::Sender<bool>,
     recovered: watch::Sender<bool>,
 ) {
@@ -68,12 +68,12 @@ pub async fn probe(
     // The oldest read index that is not applied yet, and when it was asked for.
     let mut awaited = None;
     loop {
-        let (sent, asked) = (Sent::now(), boottime());
+        let (sent, asked) = (SentAt::now(), boottime());
         let deadline = Instant::now() + PROBE_INTERVAL;
         let answer = barrier.index(deadline).await;
         awaited = awaited.or(answer.ok().map(|index| (index, sent, asked)));
         let is_reached = match &awaited {
-            Some((index, ..)) => barrier.applied(*index, deadline).await.is_ok(),
+            Some((index, ..)) => barrier.wait_applied(*index, deadline).await.is_ok(),
             None => false,
         };
         // A follower that is seconds behind on a slow link still has a quorum.
@@ -82,8 +82,8 @@ pub async fn probe(
             last = Instant::now();
         }
         if let Some((_, sent, asked)) = awaited.take_if(|_| is_reached) {
-            lease.renewed(sent);
-            ahead.lease.renewed(sent);
+            lease.renew(sent);
+            ahead.lease.renew(sent);
             age.passed(asked.unwrap_or_default());
             // And not before the log knows this run: what it holds open would be let go.
             let is_known = proposer.session().is_some();

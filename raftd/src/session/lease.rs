@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The length of the lease on a delegation.  That of the lease on locks is set in dfsd.conf.
-pub const HOLD: Duration = Duration::from_secs(1);
+pub const DELEGATION_LEASE: Duration = Duration::from_secs(1);
 
 /// The boot clock, which keeps running during a suspend.  If it fails, all leases count as expired.
 pub(super) fn now() -> Duration {
@@ -40,11 +40,11 @@ pub struct Lease {
 
 /// The time at which a renewal was sent.
 #[derive(Clone, Copy)]
-pub struct Sent(Duration);
+pub struct SentAt(Duration);
 
-impl Sent {
-    pub fn now() -> Sent {
-        Sent(now())
+impl SentAt {
+    pub fn now() -> SentAt {
+        SentAt(now())
     }
 }
 
@@ -57,7 +57,7 @@ impl Lease {
     }
 
     /// Extends the lease to its full length from `sent`, unless it already lasts longer.
-    pub fn renewed(&self, sent: Sent) {
+    pub fn renew(&self, sent: SentAt) {
         let until = sent.0.saturating_add(self.length).as_millis() as u64;
         if sent.0 < Duration::MAX {
             debug_assert!(sent.0 <= now(), "a lease counts from the sending");
@@ -75,7 +75,7 @@ impl Lease {
         Duration::from_millis(self.until()).saturating_sub(now())
     }
 
-    pub fn holds(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         !self.left().is_zero()
     }
 }
@@ -89,15 +89,15 @@ mod tests {
     #[test]
     fn counts_from_the_sending() {
         let lease = Lease::new(10 * S);
-        assert!(!lease.holds());
-        let sent = Sent::now();
-        lease.renewed(sent);
-        assert!(lease.holds() && lease.left() <= 10 * S);
+        assert!(!lease.is_valid());
+        let sent = SentAt::now();
+        lease.renew(sent);
+        assert!(lease.is_valid() && lease.left() <= 10 * S);
         // A late answer to an older renewal does not shorten the lease.
-        lease.renewed(Sent(sent.0.saturating_sub(10 * S)));
-        assert!(lease.holds());
+        lease.renew(SentAt(sent.0.saturating_sub(10 * S)));
+        assert!(lease.is_valid());
         let old = Lease::new(10 * S);
-        old.renewed(Sent(now().saturating_sub(10 * S)));
-        assert!(!old.holds());
+        old.renew(SentAt(now().saturating_sub(10 * S)));
+        assert!(!old.is_valid());
     }
 }

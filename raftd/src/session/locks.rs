@@ -32,7 +32,7 @@ use crate::env::task::spawn;
 use crate::fs::lock::{self, LockOwner};
 use crate::fs::op::{LockRequest, Op};
 use crate::fs::{Change, Outcome, Reply};
-use crate::raft::proposer::{How, Proposer};
+use crate::raft::proposer::{ProposeOptions, Proposer};
 use crate::store::read_error::fs_error;
 use crate::store::Store;
 use crate::util::Mutex;
@@ -48,33 +48,33 @@ use std::time::Duration;
 /// How often the lease is checked.
 const TICK: Duration = Duration::from_millis(100);
 /// Lock operations never time out.
-const FOR_EVER: Duration = Duration::from_secs(365 * 86400);
+const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
 
 /// Called with the log index of the result, and the lock's fencing number or an error.
-pub type Done = Box<dyn FnOnce(u64, Result<u64, FsError>) + Send>;
+pub type LockDone = Box<dyn FnOnce(u64, Result<u64, FsError>) + Send>;
 /// Tells a client that an owner's locks on an inode are lost.  Returns true if the client will call
 /// `Locks::loss_acked` once no write made under those locks is in flight.
-pub type Lost = Box<dyn Fn(InodeNo, u64) -> bool + Send + Sync>;
+pub type OnLoss = Box<dyn Fn(InodeNo, u64) -> bool + Send + Sync>;
 
 /// A client that can hold locks: a fused, or a connection to the control socket.
-struct Mount {
-    lost: Lost,
+struct Locker {
+    on_loss: OnLoss,
     /// The client has requested a lock, so it may have some to release.
     used: AtomicBool,
 }
 
 /// A lock request that has no final result yet.
-struct Asked {
+struct LockWaiter {
     mount: u64,
     req: ReqId,
     cancelled: bool,
-    done: Done,
+    done: LockDone,
 }
 
 #[derive(Default)]
-struct Table {
-    mounts: HashMap<u64, Arc<Mount>>,
-    asked: HashMap<u64, Asked>,
+struct LockTable {
+    mounts: HashMap<u64, Arc<Locker>>,
+    requests: HashMap<u64, LockWaiter>,
     last: u64,
     /// For each waiting request, its ticket and its key in `requests`.
     tickets: HashMap<u64, u64>,
@@ -93,7 +93,7 @@ pub struct Locks {
     pub store: Arc<Store>,
     pub proposer: Arc<Proposer>,
     pub lease: Arc<Lease>,
-    table: Mutex<Table>,
+    table: Mutex<LockTable>,
     mounts: AtomicU64,
 }
 
@@ -109,23 +109,26 @@ impl Locks {
     }
 
     /// Registers a client, and returns its ID, which is unique within this run of raftd.
-    pub fn join(&self, lost: Lost) -> u64 {
+    pub fn register(&self, lost: OnLoss) -> u64 {
         let mount = self.mounts.fetch_add(1, Ordering::Relaxed);
         let used = AtomicBool::new(false);
-        let entry = Arc::new(Mount { lost, used });
+        let entry = Arc::new(Locker {
+            on_loss: lost,
+            used,
+        });
         self.table.lock().mounts.insert(mount, entry);
         mount
     }
 
     /// Removes a client: fails its pending requests and releases its locks.
-    pub fn leave(self: &Arc<Self>, mount: u64) {
+    pub fn unregister(self: &Arc<Self>, mount: u64) {
         let (left, dropped) = {
             let mut table = self.table.lock();
             let left = table.mounts.remove(&mount);
             table.unacked.retain(|(of, ..)| *of != mount);
             (left, table.drain(|asked| asked.mount == mount))
         };
-        answer(dropped, FsError::Io);
+        fail_all(dropped, FsError::Io);
         self.reset();
         if left.is_some_and(|mount| mount.used.load(Ordering::Relaxed)) {
             let locks = self.clone();
@@ -137,8 +140,9 @@ impl Locks {
     }
 
     async fn propose(&self, op: Op, done: crate::raft::proposer::Done) {
-        let room = self.proposer.room(0).await;
-        self.proposer.propose(op, Bytes::new(), how(), room, done);
+        let permit = self.proposer.acquire(0).await;
+        self.proposer
+            .propose(op, Bytes::new(), options(), permit, done);
     }
 
     /// Requests a lock, and calls `done` when it is granted or refused.  `req` is the client's ID
@@ -150,26 +154,26 @@ impl Locks {
         ino: InodeNo,
         wish: LockRequest,
         wait: bool,
-        done: Done,
+        done: LockDone,
     ) {
         let losses = self.table.lock().losses;
-        if !self.lease.holds() {
+        if !self.lease.is_valid() {
             return done(0, Err(FsError::NoQuorum));
         }
-        let room = self.proposer.room(0).await;
+        let permit = self.proposer.acquire(0).await;
         let mut table = self.table.lock();
         let entry = table.mounts.get(&mount).cloned();
-        let is_well = table.losses == losses && !table.lost && table.resets == 0;
-        let Some(entry) = entry.filter(|_| is_well) else {
+        let may_lock = table.losses == losses && !table.lost && table.resets == 0;
+        let Some(entry) = entry.filter(|_| may_lock) else {
             drop(table);
             return done(0, Err(FsError::Io));
         };
         entry.used.store(true, Ordering::Relaxed);
         table.last += 1;
         let id = table.last;
-        table.asked.insert(
+        table.requests.insert(
             id,
-            Asked {
+            LockWaiter {
                 mount,
                 req,
                 cancelled: false,
@@ -186,7 +190,7 @@ impl Locks {
         };
         // Propose under the table lock, so that a later reset or unregistration follows in the log.
         self.proposer
-            .propose(op, Bytes::new(), how(), room, Box::new(resolved));
+            .propose(op, Bytes::new(), options(), permit, Box::new(resolved));
     }
 
     pub async fn unlock(
@@ -244,13 +248,15 @@ impl Locks {
 
     /// Marks a client's waiting request as cancelled, and returns its ticket for `cancel_at`.
     /// Returns it only once, since a proposal is never lost.
-    pub fn to_cancel(&self, mount: u64, req: ReqId) -> Option<u64> {
+    pub fn mark_cancelled(&self, mount: u64, req: ReqId) -> Option<u64> {
         let mut table = self.table.lock();
-        let Table { tickets, asked, .. } = &mut *table;
-        let is = |a: &Asked| (a.mount, a.req, a.cancelled) == (mount, req, false);
+        let LockTable {
+            tickets, requests, ..
+        } = &mut *table;
+        let is = |a: &LockWaiter| (a.mount, a.req, a.cancelled) == (mount, req, false);
         let mut tickets = tickets.iter();
-        let (ticket, id) = tickets.find(|(_, id)| asked.get(id).is_some_and(is))?;
-        asked.get_mut(id)?.cancelled = true;
+        let (ticket, id) = tickets.find(|(_, id)| requests.get(id).is_some_and(is))?;
+        requests.get_mut(id)?.cancelled = true;
         Some(*ticket)
     }
 
@@ -270,7 +276,7 @@ impl Locks {
         match outcome {
             Ok(Reply::Waiting { ticket }) => {
                 let mut table = self.table.lock();
-                if table.asked.contains_key(&id) {
+                if table.requests.contains_key(&id) {
                     table.tickets.insert(ticket, id);
                 }
             }
@@ -283,7 +289,7 @@ impl Locks {
     /// Completes a request.  If it has already been failed, an unlock or a reset follows in the
     /// log.
     fn finish(&self, id: u64, index: u64, result: Result<u64, FsError>) {
-        let asked = self.table.lock().asked.remove(&id);
+        let asked = self.table.lock().requests.remove(&id);
         if let Some(asked) = asked {
             (asked.done)(index, result);
         }
@@ -304,7 +310,7 @@ impl Locks {
                 }
             }
             Change::LocksLost { session, locks } if self.proposer.session() == Some(*session) => {
-                self.lose(locks.clone());
+                self.report_loss(locks.clone());
             }
             _ => {}
         }
@@ -315,16 +321,16 @@ impl Locks {
         let mut over = true;
         loop {
             tick(TICK).await;
-            if self.lease.holds() {
+            if self.lease.is_valid() {
                 over = false;
             } else if !over {
                 over = true;
-                self.run_out();
+                self.lease_expired();
             }
         }
     }
 
-    fn run_out(self: &Arc<Self>) {
+    fn lease_expired(self: &Arc<Self>) {
         let Some(session) = self.proposer.session() else {
             return;
         };
@@ -333,12 +339,12 @@ impl Locks {
             Err(e) => fatal!(e, "store"),
         };
         let held = held.into_iter().map(|(ino, o)| (ino, o.mount, o.id));
-        self.lose(held.collect());
+        self.report_loss(held.collect());
     }
 
     /// Fails all pending requests, and tells the clients that the locks in `held`, given as inode,
     /// client and owner, are lost.
-    fn lose(self: &Arc<Self>, held: Vec<(InodeNo, u64, u64)>) {
+    fn report_loss(self: &Arc<Self>, held: Vec<(InodeNo, u64, u64)>) {
         let (dropped, mounts) = {
             let mut table = self.table.lock();
             let dropped = table.drain(|_| true);
@@ -354,9 +360,9 @@ impl Locks {
             (dropped, table.mounts.clone())
         };
         log_warnx!("lock lease: expired: {} locks lost", held.len());
-        answer(dropped, FsError::Io);
+        fail_all(dropped, FsError::Io);
         for (ino, mount, owner) in held {
-            let told = mounts.get(&mount).is_some_and(|m| (m.lost)(ino, owner));
+            let told = mounts.get(&mount).is_some_and(|m| (m.on_loss)(ino, owner));
             if !told {
                 self.table.lock().unacked.remove(&(mount, ino, owner));
             }
@@ -366,7 +372,7 @@ impl Locks {
 
     /// Records a client's acknowledgement of a lost lock: all that it wrote under the lock is now
     /// in the log, where writes that came too late were refused.
-    pub fn acked(self: &Arc<Self>, mount: u64, ino: InodeNo, owner: u64) {
+    pub fn loss_acked(self: &Arc<Self>, mount: u64, ino: InodeNo, owner: u64) {
         self.table.lock().unacked.remove(&(mount, ino, owner));
         self.reset();
     }
@@ -391,30 +397,30 @@ impl Locks {
     }
 }
 
-impl Table {
+impl LockTable {
     /// Removes and returns the requests that match `which`.
-    fn drain(&mut self, which: impl Fn(&Asked) -> bool) -> Vec<Asked> {
-        let gone: Vec<Asked> = self
-            .asked
+    fn drain(&mut self, which: impl Fn(&LockWaiter) -> bool) -> Vec<LockWaiter> {
+        let gone: Vec<LockWaiter> = self
+            .requests
             .extract_if(|_, a| which(a))
             .map(|(_, a)| a)
             .collect();
-        let asked = &self.asked;
-        self.tickets.retain(|_, id| asked.contains_key(id));
+        let requests = &self.requests;
+        self.tickets.retain(|_, id| requests.contains_key(id));
         gone
     }
 }
 
-fn answer(all: Vec<Asked>, error: FsError) {
+fn fail_all(all: Vec<LockWaiter>, error: FsError) {
     for asked in all {
         (asked.done)(0, Err(error));
     }
 }
 
-fn how() -> How {
-    How {
-        deadline: Instant::now() + FOR_EVER,
-        from: None,
+fn options() -> ProposeOptions {
+    ProposeOptions {
+        deadline: Instant::now() + NO_DEADLINE,
+        client: None,
         awaited: true,
     }
 }

@@ -33,9 +33,9 @@ use std::io;
 use std::time::Duration;
 
 #[derive(Default)]
-pub struct Age(Mutex<Option<Duration>>);
+pub struct Staleness(Mutex<Option<Duration>>);
 
-impl Age {
+impl Staleness {
     fn asked(&self) -> MutexGuard<'_, Option<Duration>> {
         self.0.lock()
     }
@@ -61,7 +61,7 @@ impl Age {
 /// The inodes changed by the entries that this node's log had at startup beyond its known commit
 /// index.  Until a quorum answers, their state is uncertain: such an entry may have been
 /// acknowledged, even by this node, or may never commit.
-pub async fn unsure(log: &LogStore) -> io::Result<HashSet<InodeNo>> {
+pub async fn uncertain_inodes(log: &LogStore) -> io::Result<HashSet<InodeNo>> {
     let next = |id: &types::LogId| id.index + 1;
     let recovered = log.recovered();
     let from = recovered.committed.as_ref().map_or(0, next);
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn ages() {
-        let age = Age::default();
+        let age = Staleness::default();
         assert_eq!(age.get(), None);
         assert!(age.is_within(None));
         assert!(!age.is_within(Some(Duration::from_secs(3600))));

@@ -203,7 +203,7 @@ fn floor(consensus: &Consensus, limit: u64, behind: &mut HashMap<NodeId, Behind>
             Some(view)
                 if full && ((!view.up && view.since > patience) || is_behind(*id, index)) =>
             {
-                peers.gave_up(*id);
+                peers.mark_needs_resync(*id);
                 None
             }
             _ => Some(index),
@@ -231,7 +231,7 @@ fn known_floor(consensus: &Consensus) -> u64 {
     };
     let wanted = m.replication.iter().flatten().filter_map(wants).min();
     let everywhere = everywhere.min(wanted.unwrap_or(u64::MAX));
-    agreed.max(peers.floor()).max(everywhere)
+    agreed.max(peers.compaction_index()).max(everywhere)
 }
 
 /// Frees the log behind checkpoint and floor.

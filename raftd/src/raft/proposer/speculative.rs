@@ -17,7 +17,7 @@
 //! The speculative state must include every pending mutation.  So an ordinary mutation stops
 //! speculation, which can begin again when no mutation is pending.
 
-use super::{Attachment, Done, How, Proposer, Room};
+use super::{ClientId, Done, Permit, ProposeOptions, Proposer};
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::batch;
 use crate::fs::inode_set::InodeSet;
@@ -42,21 +42,21 @@ impl Proposer {
         self.order.lock()
     }
 
-    pub fn is_ahead(&self) -> bool {
-        self.ahead.load(Ordering::SeqCst)
+    pub fn is_speculating(&self) -> bool {
+        self.speculating.load(Ordering::SeqCst)
     }
 
     /// Begins speculation, unless a mutation is pending.
-    pub fn begin_ahead(&self, _order: &MutexGuard<'_, u64>) -> bool {
+    pub fn begin_speculation(&self, _order: &MutexGuard<'_, u64>) -> bool {
         let is_clear = !self.has_mutations();
-        self.ahead.store(is_clear, Ordering::SeqCst);
+        self.speculating.store(is_clear, Ordering::SeqCst);
         is_clear
     }
 
     /// Stops speculation, and returns the order lock.
-    pub fn stop_ahead(&self) -> MutexGuard<'_, u64> {
+    pub fn stop_speculation(&self) -> MutexGuard<'_, u64> {
         let order = self.order();
-        self.ahead.store(false, Ordering::SeqCst);
+        self.speculating.store(false, Ordering::SeqCst);
         order
     }
 
@@ -69,7 +69,7 @@ impl Proposer {
     }
 
     /// Sends what is held back, and waits until no mutation is pending, but not past `until`.
-    pub async fn is_clear(&self, until: Instant) {
+    pub async fn wait_no_mutations(&self, until: Instant) {
         let mut resolved = self.resolved.subscribe();
         self.hurry();
         let clear = async { while self.has_mutations() && resolved.changed().await.is_ok() {} };
@@ -78,12 +78,12 @@ impl Proposer {
 
     /// Queues the speculative operation `number`, made under the delegation that the log entry
     /// `delegation` granted.
-    pub fn propose_ahead(
+    pub fn propose_speculative(
         &self,
         number: u64,
         (cmd, hold): (Command, u64),
-        from: Attachment,
-        room: Room,
+        from: ClientId,
+        permit: Permit,
         done: Done,
     ) {
         let op = match batch::item(&cmd) {
@@ -93,20 +93,20 @@ impl Proposer {
             },
             Err(e) => fatalx!("speculative operation: {e}"),
         };
-        let how = How {
+        let options = ProposeOptions {
             deadline: Instant::now() + NO_DEADLINE,
-            from: Some(from),
+            client: Some(from),
             awaited: false,
         };
-        self.queue(op, cmd.payload, how, room, done, Some(number));
+        self.queue(op, cmd.payload, options, permit, done, Some(number));
     }
 
-    pub fn has_foreseen(&self) -> bool {
+    pub fn has_speculative(&self) -> bool {
         self.window
             .lock()
             .pending
             .iter()
-            .any(|p| p.foreseen.is_some())
+            .any(|p| p.speculative.is_some())
     }
 
     /// The seq of the first pending operation.
@@ -118,8 +118,11 @@ impl Proposer {
     /// Whether this is the first pending operation, and speculative.
     pub fn is_oldest_speculative(&self, session: SessionId, seq: u64) -> bool {
         let window = self.window.lock();
-        let is_foreseen = window.pending.front().is_some_and(|p| p.foreseen.is_some());
-        is_foreseen && window.session == Some(session) && window.first == seq
+        let is_speculative = window
+            .pending
+            .front()
+            .is_some_and(|p| p.speculative.is_some());
+        is_speculative && window.session == Some(session) && window.first == seq
     }
 
     /// Replaces with Nops all speculative operations, and each later mutation for which `depends`
@@ -132,12 +135,12 @@ impl Proposer {
         let mut window = self.window.lock();
         let (mut lost, mut taken) = (InodeSet::default(), Vec::new());
         for p in &mut window.pending {
-            if p.foreseen.take().is_some() {
+            if p.speculative.take().is_some() {
                 lost.add(&InodeSet::of(batch::ops(&p.op).iter().flat_map(Op::inodes)));
             } else if !p.op.is_mutation() || !depends(&p.op, &lost) {
                 continue;
             }
-            (p.op, p.payload, p.room) = (Op::Nop, Payload::none(), None);
+            (p.op, p.payload, p.permit) = (Op::Nop, Payload::none(), None);
             taken.extend(p.done.take());
         }
         window.sent = window.first - 1;
@@ -148,17 +151,17 @@ impl Proposer {
 
     /// An estimate of the leader's clock that is never ahead of it.  It increases with each call,
     /// because programs detect a change to a file by its ctime.
-    pub fn leaders_time(&self) -> Time {
+    pub fn leader_time(&self) -> Time {
         let mut window = self.window.lock();
         let (heard, at) = window.clock;
         let now = later(heard, at.elapsed());
         // A new leader may have another time, and a clock may be set back.
-        let is_other = now.sec + SET_BACK < window.told.sec;
-        window.told = match is_other {
+        let is_other = now.sec + SET_BACK < window.last_time.sec;
+        window.last_time = match is_other {
             true => now,
-            false => now.max(later(window.told, Duration::from_nanos(1))),
+            false => now.max(later(window.last_time, Duration::from_nanos(1))),
         };
-        window.told
+        window.last_time
     }
 }
 

@@ -30,7 +30,7 @@ const BATCH_OPS: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
 /// Limit on the speculative operations and payloads that are joined into one log entry.  A single
 /// operation may be larger.
-const RUN_BYTES: usize = 64 << 10;
+const ENTRY_BYTES: usize = 64 << 10;
 /// A probe is sent after this long without a result: openraft silently drops a
 /// proposal that reaches it just as its lease expires.  Doubled for each further probe.
 const STALL_MIN: Duration = Duration::from_secs(1);
@@ -46,10 +46,10 @@ pub type Done = Box<dyn FnOnce(u64, Outcome) + Send>;
 /// Identifies one fused process for the lifetime of raftd.  A restarted fused gets a new ID: it has
 /// the same mount, but its kernel has cached nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Attachment(pub u64);
+pub struct ClientId(pub u64);
 
 /// An operation's share of the window, which is returned when the operation is resolved.
-pub struct Room {
+pub struct Permit {
     pub(super) _ops: OwnedSemaphorePermit,
     pub(super) _bytes: Option<OwnedSemaphorePermit>,
 }
@@ -60,11 +60,11 @@ pub struct Pending {
     pub payload: Payload,
     pub deadline: Instant,
     pub done: Option<Done>,
-    pub room: Option<Room>,
+    pub permit: Option<Permit>,
     /// The client that requested it.
-    pub from: Option<Attachment>,
+    pub client: Option<ClientId>,
     /// Its number among the speculative operations, if it is one.
-    pub foreseen: Option<u64>,
+    pub speculative: Option<u64>,
 }
 
 /// The pending operations of this node's session, which have consecutive seqs.
@@ -86,13 +86,13 @@ pub struct Window {
     /// Seq of the latest probe, if nothing was resent after it was queued.
     pub probe: Option<u64>,
     /// The first pending operation was refused because of another node's delegation.
-    pub held: bool,
+    pub blocked: bool,
     /// The leader's timestamp on this session's last entry, and when that entry was applied.
     /// `last_time` is the last estimate of the leader's clock that was made from it.
     pub clock: (Time, Instant),
-    pub told: Time,
+    pub last_time: Time,
     /// The time until which unsent operations that no caller awaits are held back.
-    pub lazy: Option<Instant>,
+    pub delay_until: Option<Instant>,
     /// Incremented whenever `sent` is set back, so that a send in progress does not advance it.
     pub rewinds: u64,
 }
@@ -109,17 +109,17 @@ impl Window {
             sending: false,
             gap: None,
             probe: None,
-            held: false,
+            blocked: false,
             clock: (Time::default(), Instant::now()),
-            told: Time::default(),
-            lazy: None,
+            last_time: Time::default(),
+            delay_until: None,
             rewinds: 0,
         }
     }
 
     /// Handles the state machine's verdict on `seq`.  If it resolves the first pending operation,
     /// removes that and returns it with its result.  A gap or a refusal sets `sent` back instead.
-    pub fn take(&mut self, seq: u64, verdict: &Verdict) -> Option<(Pending, Outcome)> {
+    pub fn resolve(&mut self, seq: u64, verdict: &Verdict) -> Option<(Pending, Outcome)> {
         let outcome = match verdict {
             Verdict::Done(outcome) | Verdict::Duplicate(Some(outcome)) => outcome.clone(),
             Verdict::Duplicate(None) => return None,
@@ -135,7 +135,7 @@ impl Window {
             }
             Verdict::Blocked { .. } => {
                 // The operations sent after it will get a Gap, which needs no further resend.
-                (self.held, self.gap) = (true, Some(seq));
+                (self.blocked, self.gap) = (true, Some(seq));
                 self.probe = None;
                 self.sent = self.sent.min(seq.saturating_sub(1));
                 self.rewinds += 1;
@@ -151,7 +151,7 @@ impl Window {
         }
         let pending = self.pending.pop_front()?;
         // A refused operation is also resolved if it has expired into a Nop.
-        self.held = false;
+        self.blocked = false;
         self.first += 1;
         self.sent = self.sent.max(seq);
         self.resolved += 1;
@@ -174,16 +174,16 @@ impl Window {
             payload: Payload::none(),
             deadline: Instant::now(),
             done: None,
-            room: None,
-            from: None,
-            foreseen: None,
+            permit: None,
+            client: None,
+            speculative: None,
         });
         self.probe = Some(self.last());
     }
 
     /// Whether the unsent operations are still being held back for batching.
-    pub fn is_lazy(&self) -> bool {
-        self.lazy.is_some_and(|until| Instant::now() < until)
+    pub fn is_delayed(&self) -> bool {
+        self.delay_until.is_some_and(|until| Instant::now() < until)
     }
 
     /// The number of unsent operations, and the payload bytes of the newest `few` of them.
@@ -208,22 +208,23 @@ impl Window {
             return (Vec::new(), None);
         };
         let skip = (self.sent + 1).saturating_sub(self.first) as usize;
-        let (mut bytes, mut last, mut of_run) = (0, None, 0);
-        let mut runs: Vec<Vec<&Pending>> = Vec::new();
+        let (mut bytes, mut last, mut group_bytes) = (0, None, 0);
+        let mut groups: Vec<Vec<&Pending>> = Vec::new();
         for (i, p) in self.pending.iter().enumerate().skip(skip).take(BATCH_OPS) {
             let len = p.payload.len as usize + p.op.batch_len();
-            (bytes, of_run) = (bytes + len, of_run + len);
-            let is_held = self.held && p.op.is_mutation();
-            if is_held || bytes > BATCH_BYTES && last.is_some() {
+            (bytes, group_bytes) = (bytes + len, group_bytes + len);
+            let is_blocked = self.blocked && p.op.is_mutation();
+            if is_blocked || bytes > BATCH_BYTES && last.is_some() {
                 break;
             }
             last = Some(self.first + i as u64);
-            let goes_with = |run: &&mut Vec<&Pending>| run.last().is_some_and(|q| p.is_like(q));
-            match runs.last_mut().filter(goes_with) {
-                Some(run) if of_run <= RUN_BYTES => run.push(p),
+            let goes_with =
+                |group: &&mut Vec<&Pending>| group.last().is_some_and(|q| p.can_join(q));
+            match groups.last_mut().filter(goes_with) {
+                Some(group) if group_bytes <= ENTRY_BYTES => group.push(p),
                 _ => {
-                    runs.push(vec![p]);
-                    of_run = len;
+                    groups.push(vec![p]);
+                    group_bytes = len;
                 }
             }
         }
@@ -232,27 +233,27 @@ impl Window {
             seq: self.first + skip as u64,
             acked: self.first - 1,
         };
-        let proposal = |run: Vec<&Pending>| {
+        let proposal = |group: Vec<&Pending>| {
             let first = Some(origin);
-            origin.seq += run.len() as u64;
-            let (op, payload) = joined(&run);
+            origin.seq += group.len() as u64;
+            let (op, payload) = join_group(&group);
             Proposal {
                 origin: first,
                 op,
                 payload,
             }
         };
-        (runs.into_iter().map(proposal).collect(), last)
+        (groups.into_iter().map(proposal).collect(), last)
     }
 }
 
 impl Pending {
     /// Whether both operations can share a log entry: they are speculative, under the same
     /// delegation, and from the same client.
-    fn is_like(&self, other: &Pending) -> bool {
+    fn can_join(&self, other: &Pending) -> bool {
         match (&self.op, &other.op) {
             (Op::Batch { delegation: a, .. }, Op::Batch { delegation: b, .. }) => {
-                a == b && self.from == other.from
+                a == b && self.client == other.client
             }
             _ => false,
         }
@@ -272,8 +273,8 @@ pub fn concat<'p>(payloads: impl Iterator<Item = &'p Payload> + Clone) -> Payloa
 }
 
 /// Joins a group of speculative operations into one; a single operation is returned as it is.
-fn joined(run: &[&Pending]) -> (Op, Payload) {
-    let [first, others @ ..] = run else {
+fn join_group(group: &[&Pending]) -> (Op, Payload) {
+    let [first, others @ ..] = group else {
         return (Op::Nop, Payload::none());
     };
     let mut op = first.op.clone();
@@ -285,7 +286,7 @@ fn joined(run: &[&Pending]) -> (Op, Payload) {
             items.extend_from_slice(more);
         }
     }
-    let payload = concat(run.iter().map(|p| &p.payload));
+    let payload = concat(group.iter().map(|p| &p.payload));
     (op, payload)
 }
 
@@ -309,7 +310,7 @@ impl Stall {
 
     /// Queues a probe if sent operations have had no result for `limit`, and doubles that limit.
     pub fn probe_if_due(&mut self, window: &mut Window, now: Instant) {
-        let awaits_result = window.sent >= window.first && !window.held;
+        let awaits_result = window.sent >= window.first && !window.blocked;
         if window.resolved != self.resolved || !awaits_result {
             *self = Stall::new(window.resolved, now);
             return;
@@ -357,14 +358,14 @@ mod tests {
     fn a_probe_finds_a_lost_resend() {
         let mut window = three_sent();
         let gap = Verdict::Gap { expected: 1 };
-        window.take(2, &gap);
+        window.resolve(2, &gap);
         assert_eq!(window.sent, 0);
         window.sent = 3;
-        window.take(3, &gap);
+        window.resolve(3, &gap);
         assert_eq!(window.sent, 3, "one resend for a burst of gaps");
         window.queue_probe();
         window.sent = 4;
-        window.take(4, &gap);
+        window.resolve(4, &gap);
         assert_eq!(window.sent, 0);
     }
 }

@@ -34,17 +34,17 @@ mod recall;
 
 use self::filling::Filling;
 pub use self::filling::Place;
+pub use self::recall::RecallKind;
 use self::recall::Recalls;
-pub use self::recall::Wants;
-use super::expiry::Heard;
-use super::lease::{Lease, HOLD};
+use super::expiry::Liveness;
+use super::lease::{Lease, DELEGATION_LEASE};
 use crate::env::clock::{tick, Instant};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, RenameHow};
 use crate::fs::{delegation, footprint, session, Change, Delegation, Verdict};
 use crate::peer::Peers;
-use crate::raft::proposer::{Done, How, Proposer, Room};
-use crate::raft::read_index::Barrier;
+use crate::raft::proposer::{Done, Permit, ProposeOptions, Proposer};
+use crate::raft::read_index::ReadIndex;
 use crate::store::state_machine::Applied;
 use crate::store::Store;
 use crate::util::Mutex;
@@ -57,7 +57,7 @@ use std::time::Duration;
 
 /// The unit in which filling.rs counts time.
 const TICK: Duration = Duration::from_millis(100);
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const RECALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a clean stop waits for acknowledged operations to be committed.
 const STOP_MAX: Duration = Duration::from_secs(10);
 const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
@@ -67,30 +67,30 @@ const AGE_MAX: Duration = Duration::from_secs(5);
 const REFUSED_MAX: Duration = Duration::from_secs(10);
 
 /// Acquires and returns this node's delegation, and recalls those of other nodes.
-pub struct Ahead {
+pub struct Delegations {
     store: Arc<Store>,
     peers: Arc<Peers>,
     proposer: Arc<Proposer>,
-    barrier: Barrier,
-    heard: Arc<Heard>,
+    barrier: ReadIndex,
+    liveness: Arc<Liveness>,
     pub lease: Lease,
-    own: Arc<Mutex<Own>>,
+    own: Arc<Mutex<OwnState>>,
     filling: Mutex<Filling>,
     /// Mutations in the mounts' backlogs: accepted, and not yet proposed.
     backlogged: AtomicUsize,
     /// Other sessions that wait for a delegation to end, and since when.  This node asks for
     /// none meanwhile, or it could starve a distant node.
     refused: Mutex<BTreeMap<SessionId, Instant>>,
-    stops: AtomicBool,
-    wanted: AtomicBool,
+    stopping: AtomicBool,
+    enabled: AtomicBool,
     recalls: Recalls,
 }
 
 /// The delegation of this node's session.
-enum Own {
-    Nothing,
+enum OwnState {
+    None,
     /// The delegation, and the time of its first grant.
-    Holds(Arc<Delegation>, Instant),
+    Held(Arc<Delegation>, Instant),
     /// The leader has revoked it.  This node has yet to propose the release that clears that
     /// record.
     Revoked,
@@ -98,66 +98,66 @@ enum Own {
     Returning,
 }
 
-impl Ahead {
+impl Delegations {
     pub fn new(
-        barrier: Barrier,
+        barrier: ReadIndex,
         peers: Arc<Peers>,
         proposer: Arc<Proposer>,
-        heard: Arc<Heard>,
-    ) -> Arc<Ahead> {
-        Arc::new(Ahead {
+        liveness: Arc<Liveness>,
+    ) -> Arc<Delegations> {
+        Arc::new(Delegations {
             store: peers.me.store.clone(),
             peers,
             proposer,
             barrier,
-            heard,
-            lease: Lease::new(HOLD),
-            own: Arc::new(Mutex::new(Own::Nothing)),
+            liveness,
+            lease: Lease::new(DELEGATION_LEASE),
+            own: Arc::new(Mutex::new(OwnState::None)),
             filling: Mutex::default(),
             backlogged: AtomicUsize::new(0),
             refused: Mutex::default(),
-            stops: AtomicBool::new(false),
-            wanted: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
+            enabled: AtomicBool::new(false),
             recalls: Recalls::default(),
         })
     }
 
     /// Whether a mount has, or had, `ahead yes`.
-    pub fn is_wanted(&self) -> bool {
-        self.wanted.load(Ordering::Relaxed)
+    pub fn is_enabled(&self) -> bool {
+        self.enabled.load(Ordering::Relaxed)
     }
 
-    pub fn want(&self) {
-        self.wanted.store(true, Ordering::Relaxed);
+    pub fn enable(&self) {
+        self.enabled.store(true, Ordering::Relaxed);
     }
 
     /// The delegation, while its lease lasts.
-    pub fn hold(&self) -> Option<Arc<Delegation>> {
+    pub fn current(&self) -> Option<Arc<Delegation>> {
         match &*self.own.lock() {
-            Own::Holds(hold, _) if self.lease.holds() => Some(hold.clone()),
+            OwnState::Held(delegation, _) if self.lease.is_valid() => Some(delegation.clone()),
             _ => None,
         }
     }
 
     /// The delegation, if the speculative state also includes every pending mutation.
-    pub fn foreseen(&self) -> Option<Arc<Delegation>> {
-        let is_on = self.proposer.is_ahead() && self.is_clear();
-        is_on.then(|| self.hold())?
+    pub fn speculative(&self) -> Option<Arc<Delegation>> {
+        let is_on = self.proposer.is_speculating() && self.is_backlog_empty();
+        is_on.then(|| self.current())?
     }
 
-    pub fn is_on(&self) -> bool {
-        self.foreseen().is_some()
+    pub fn is_speculating(&self) -> bool {
+        self.speculative().is_some()
     }
 
     /// The delegations of other nodes, as far as this one has applied the log.
     fn of_others(&self) -> Vec<(NodeId, Delegation)> {
-        let mut holds = delegation::with_nodes(&self.store.meta().read()).unwrap_or_default();
-        holds.retain(|(node, _)| *node != self.peers.me.node);
-        holds
+        let mut delegations = delegation::with_nodes(&self.store.meta().read()).unwrap_or_default();
+        delegations.retain(|(node, _)| *node != self.peers.me.node);
+        delegations
     }
 
     /// Whether no mutation waits in a backlog.
-    pub fn is_clear(&self) -> bool {
+    pub fn is_backlog_empty(&self) -> bool {
         self.backlogged.load(Ordering::SeqCst) == 0
     }
 
@@ -182,7 +182,7 @@ impl Ahead {
     }
 
     /// Any mount is about to propose this operation.  Notes the names that it removes or moves.
-    pub fn proposes(&self, op: &Op) {
+    pub fn note_proposal(&self, op: &Op) {
         match op {
             Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } => {
                 self.filling.lock().removed(*parent)
@@ -235,30 +235,31 @@ impl Ahead {
     /// these have run out.  The operations that follow are committed behind the request.
     pub fn request(&self, dir: InodeNo) {
         let is_worth = match &*self.own.lock() {
-            Own::Nothing => self.filling.lock().is_bulk(),
-            Own::Holds(..) => true,
-            Own::Revoked | Own::Returning => false,
+            OwnState::None => self.filling.lock().is_bulk(),
+            OwnState::Held(..) => true,
+            OwnState::Revoked | OwnState::Returning => false,
         };
-        if !is_worth || !self.may_hold() {
+        if !is_worth || !self.may_acquire() {
             return;
         }
-        if let Some(room) = self.proposer.try_room(0) {
+        if let Some(permit) = self.proposer.try_acquire(0) {
             let scope = InodeSet::of([dir]);
-            self.propose(Op::AcquirePartial { scope }, room, Box::new(|_, _| {}));
+            self.propose(Op::AcquirePartial { scope }, permit, Box::new(|_, _| {}));
         }
     }
 
-    fn propose(&self, op: Op, room: Room, done: Done) {
-        let how = How {
+    fn propose(&self, op: Op, permit: Permit, done: Done) {
+        let options = ProposeOptions {
             deadline: Instant::now() + NO_DEADLINE,
-            from: None,
+            client: None,
             awaited: matches!(op, Op::ReleaseDelegation { .. }),
         };
-        self.proposer.propose(op, Bytes::new(), how, room, done);
+        self.proposer
+            .propose(op, Bytes::new(), options, permit, done);
     }
 
     /// Whether this node may ask for a delegation now.
-    fn may_hold(&self) -> bool {
+    fn may_acquire(&self) -> bool {
         // Speculation does not predict that a session which lost its locks is fenced.
         let session = self.proposer.session();
         let record = session.map(|id| session::session(&self.store.meta().read(), id));
@@ -266,10 +267,10 @@ impl Ahead {
         let mut refused = self.refused.lock();
         refused.retain(|_, at| at.elapsed() < REFUSED_MAX);
         self.store.cluster_version() >= delegation::SINCE
-            && self.lease.holds()
+            && self.lease.is_valid()
             && !is_fenced
             && refused.is_empty()
-            && !self.stops.load(Ordering::SeqCst)
+            && !self.stopping.load(Ordering::SeqCst)
     }
 
     /// Tracks the grants and ends of delegations, and the operations that were refused because of
@@ -278,9 +279,11 @@ impl Ahead {
         let own = self.proposer.session();
         for change in &applied.changes {
             match change {
-                Change::Delegated(hold) if Some(hold.session) == own => self.granted(hold),
+                Change::Delegated(delegation) if Some(delegation.session) == own => {
+                    self.granted(delegation)
+                }
                 Change::DelegationEnded(session) if Some(*session) == own => self.ended(),
-                Change::DelegationEnded(session) => self.other_has_let_go(*session),
+                Change::DelegationEnded(session) => self.other_released(*session),
                 _ => {}
             }
         }
@@ -297,22 +300,22 @@ impl Ahead {
 
     /// Records a grant to this node, unless its delegation is already being returned or was
     /// revoked.
-    fn granted(&self, hold: &Delegation) {
+    fn granted(&self, delegation: &Delegation) {
         let mut own = self.own.lock();
         let since = match *own {
-            Own::Nothing => Instant::now(),
-            Own::Holds(_, since) => since,
-            Own::Revoked | Own::Returning => return,
+            OwnState::None => Instant::now(),
+            OwnState::Held(_, since) => since,
+            OwnState::Revoked | OwnState::Returning => return,
         };
-        *own = Own::Holds(Arc::new(hold.clone()), since);
+        *own = OwnState::Held(Arc::new(delegation.clone()), since);
     }
 
     /// Records that the log has ended this node's delegation.  Unless it was returned, it was
     /// revoked.
     fn ended(&self) {
         let mut own = self.own.lock();
-        if matches!(*own, Own::Holds(..)) {
-            *own = Own::Revoked;
+        if matches!(*own, OwnState::Held(..)) {
+            *own = OwnState::Revoked;
             // Other nodes may be using these directories by now.
             self.filling.lock().clear();
         }
@@ -320,32 +323,32 @@ impl Ahead {
 
     /// Returns the delegation, behind all operations that were acknowledged under it.  Does
     /// nothing while the proposal window is full; every caller tries again.
-    fn let_go(&self) {
-        let (Some(session), Some(room)) = (self.proposer.session(), self.proposer.try_room(0))
+    fn release(&self) {
+        let (Some(session), Some(permit)) = (self.proposer.session(), self.proposer.try_acquire(0))
         else {
             return;
         };
         match &mut *self.own.lock() {
-            Own::Nothing | Own::Returning => return,
-            own => *own = Own::Returning,
+            OwnState::None | OwnState::Returning => return,
+            own => *own = OwnState::Returning,
         }
-        let _order = self.proposer.stop_ahead();
+        let _order = self.proposer.stop_speculation();
         let own = self.own.clone();
-        let done = Box::new(move |_, _| *own.lock() = Own::Nothing);
-        self.propose(Op::ReleaseDelegation { session }, room, done);
+        let done = Box::new(move |_, _| *own.lock() = OwnState::None);
+        self.propose(Op::ReleaseDelegation { session }, permit, done);
     }
 
     /// Before a clean stop: commits what was acknowledged, if a quorum answers in time.
     pub async fn stop(&self) {
-        self.stops.store(true, Ordering::SeqCst);
-        let holds = !matches!(*self.own.lock(), Own::Nothing);
-        self.let_go();
-        let limit = match self.proposer.has_foreseen() {
+        self.stopping.store(true, Ordering::SeqCst);
+        let delegations = !matches!(*self.own.lock(), OwnState::None);
+        self.release();
+        let limit = match self.proposer.has_speculative() {
             true => STOP_MAX,
-            false if holds => ASK_TIMEOUT,
+            false if delegations => RECALL_TIMEOUT,
             false => return,
         };
-        let _ = self.proposer.flushed(Instant::now() + limit).await;
+        let _ = self.proposer.flush(Instant::now() + limit).await;
     }
 
     /// The task that ages the table of new directories, and returns a delegation that is no longer
@@ -359,21 +362,21 @@ impl Ahead {
             if before.is_none() || before != oldest {
                 self.filling.lock().tick();
             }
-            if self.is_over() {
-                self.let_go();
+            if self.should_release() {
+                self.release();
             }
         }
     }
 
     /// Whether the delegation should be returned: it is revoked, too large, too old, or unused.
-    fn is_over(&self) -> bool {
+    fn should_release(&self) -> bool {
         match &*self.own.lock() {
-            Own::Holds(hold, since) => {
-                let is_full = hold.scope.ranges() >= delegation::RANGES_MAX;
+            OwnState::Held(delegation, since) => {
+                let is_full = delegation.scope.ranges() >= delegation::RANGES_MAX;
                 is_full || since.elapsed() > AGE_MAX || self.filling.lock().is_empty()
             }
-            Own::Revoked => true,
-            Own::Nothing | Own::Returning => false,
+            OwnState::Revoked => true,
+            OwnState::None | OwnState::Returning => false,
         }
     }
 }

@@ -27,49 +27,49 @@ const PROPOSES_FOR: Duration = Duration::from_millis(200);
 
 /// The recent proposals and reads of one follower.
 #[derive(Default)]
-pub struct Waits {
-    since: Mutex<Option<Instant>>,
+pub struct Activity {
+    proposed_at: Mutex<Option<Instant>>,
     wake: Notify,
     /// The session of the follower's last proposal; 0 if unknown.
     session: AtomicU64,
     /// The follower may no longer have its own payloads for the entries up to this index.
-    lacks: AtomicU64,
+    refused_upto: AtomicU64,
 }
 
-impl Waits {
+impl Activity {
     /// Records a ReadIndex request: the follower now waits for the commit index.
-    pub fn reads(&self) {
+    pub fn note_read(&self) {
         self.wake.notify_one();
     }
 
     /// Records a proposal: the follower's callers will wait for its commit.
-    pub fn proposes(&self, session: Option<SessionId>) {
+    pub fn note_proposal(&self, session: Option<SessionId>) {
         let session = session.map_or(0, |session| session.0);
         self.session.store(session, Ordering::Relaxed);
-        *self.since.lock() = Some(Instant::now());
+        *self.proposed_at.lock() = Some(Instant::now());
         self.wake.notify_one();
     }
 
     /// Whether the follower has proposed within the last PROPOSES_FOR.
     pub fn has_proposed(&self) -> bool {
-        let since = *self.since.lock();
+        let since = *self.proposed_at.lock();
         since.is_some_and(|at| at.elapsed() < PROPOSES_FOR)
     }
 
     /// Whether the follower probably still has the payload of the entry `index` of `session`.
-    pub fn keeps(&self, session: SessionId, index: u64) -> bool {
+    pub fn has_payload(&self, session: SessionId, index: u64) -> bool {
         self.session.load(Ordering::Relaxed) == session.0
-            && self.lacks.load(Ordering::Relaxed) < index
+            && self.refused_upto.load(Ordering::Relaxed) < index
     }
 
     /// Records that the follower has refused an append, so that entries up to `upto` are sent
     /// whole.
-    pub fn lacks(&self, upto: u64) {
-        self.lacks.fetch_max(upto, Ordering::Relaxed);
+    pub fn note_refusal(&self, upto: u64) {
+        self.refused_upto.fetch_max(upto, Ordering::Relaxed);
     }
 
     /// Waits until the follower reads or proposes.
-    pub async fn begun(&self) {
+    pub async fn notified(&self) {
         self.wake.notified().await;
     }
 }
