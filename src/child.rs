@@ -41,7 +41,7 @@ pub struct Child<Tx, Rx> {
 impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
     /// fork+exec.  All but this comes to the child as messages.
     pub fn start(program: &'static str, debug: bool) -> Result<Self, String> {
-        let path = proc::libexec(program, debug);
+        let path = crate::libexec::path(program, debug);
         let (ours, theirs) = socketpair().map_err(|e| format!("socketpair: {}", reason(&e)))?;
         let mut args = Vec::new();
         if debug {

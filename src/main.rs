@@ -24,6 +24,7 @@ mod covered;
 mod discover;
 mod fused;
 mod getopt;
+mod libexec;
 mod lookup;
 mod mount;
 mod parse;
@@ -120,7 +121,7 @@ fn usage() -> ! {
 
 /// And what has to be installed where; "make install" asks.
 fn version() -> ! {
-    println!("dfsd {} {}", env!("CARGO_PKG_VERSION"), proc::LIBEXECDIR);
+    println!("dfsd {} {}", env!("CARGO_PKG_VERSION"), libexec::LIBEXECDIR);
     std::process::exit(0)
 }
 
@@ -326,7 +327,7 @@ fn narrow(conf: &Conf, debug: bool) -> io::Result<()> {
         unveil(Path::new(device), "rw")?;
     }
     for program in ["raftd", "fused"] {
-        unveil(&proc::libexec(program, debug), "rx")?;
+        unveil(&libexec::path(program, debug), "rx")?;
     }
     unveil_lock()
 }

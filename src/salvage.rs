@@ -32,7 +32,7 @@ pub fn run(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
         fatalx!("{}: not UTF-8", conf.data.display());
     };
     let args: Vec<&str> = ["-s", data].into_iter().chain(cluster).collect();
-    let raftd = proc::libexec("raftd", debug);
+    let raftd = crate::libexec::path("raftd", debug);
     // Every child gets a channel; this one has nothing to say on it.
     let child = socketpair().and_then(|(_, channel)| proc::spawn(&raftd, &args, channel, true));
     match child.and_then(proc::wait) {

@@ -35,7 +35,7 @@ use std::fmt;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 pub use nix::unistd::Pid;
 
@@ -44,22 +44,6 @@ pub const RESTART: i32 = 75;
 
 /// The user that raftd and fused run as.
 pub const DFSD_USER: &str = "_dfsd";
-
-/// Where the children's programs are installed, from when this was built.
-pub const LIBEXECDIR: &str = match option_env!("DFSD_LIBEXECDIR") {
-    Some(dir) => dir,
-    None => "/usr/local/libexec/dfsd",
-};
-
-/// The path of a child's program, never searched for.  The environment may
-/// name another directory, but only in the foreground, for the tests.
-pub fn libexec(program: &str, debug: bool) -> PathBuf {
-    let dir = match std::env::var_os("DFSD_LIBEXEC") {
-        Some(dir) if debug => PathBuf::from(dir),
-        _ => PathBuf::from(LIBEXECDIR),
-    };
-    dir.join(program)
-}
 
 /// Starts a program with `chan` as its descriptor 3 and everything else
 /// closed; without `debug` standard input and output are /dev/null.  The caller

@@ -100,7 +100,7 @@ impl Drop for Scratch {
 }
 
 fn parent() {
-    let tests: [(&str, fn()); 12] = [
+    let tests: [(&str, fn()); 11] = [
         ("child_has_its_channel_and_no_more", child_has_its_channel),
         ("title", title),
         ("ends_and_reasons", ends_and_reasons),
@@ -108,7 +108,6 @@ fn parent() {
         ("stray_child", stray_child),
         ("fatal_lines", fatal_lines),
         ("signals", signals),
-        ("libexec", libexec),
         ("detaches", detaches),
         ("privileges", privileges),
         ("promises", promises),
@@ -308,14 +307,6 @@ fn signals() {
     assert_eq!(proc::reap(), None);
     drop(chan);
     assert!(Signals::new(&[]).is_err());
-}
-
-fn libexec() {
-    std::env::set_var("DFSD_LIBEXEC", "/somewhere");
-    assert_eq!(proc::libexec("raftd", true), Path::new("/somewhere/raftd"));
-    assert_ne!(proc::libexec("raftd", false), Path::new("/somewhere/raftd"));
-    std::env::remove_var("DFSD_LIBEXEC");
-    assert!(proc::libexec("raftd", true).is_absolute());
 }
 
 fn detaches() {
