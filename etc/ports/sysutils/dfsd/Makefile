@@ -15,7 +15,7 @@ SITES =
 # What it has been checked for; others may do.
 ONLY_FOR_ARCHS =	aarch64 amd64
 
-WANTLIB +=	${MODCARGO_WANTLIB}
+WANTLIB +=	${MODCARGO_WANTLIB} m
 
 # No USE_NOBTCFI: the compilers of Rust and C both mark where indirect calls end.
 MODULES =	devel/cargo
