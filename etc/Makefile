@@ -18,6 +18,7 @@
 #	make install	the programs, which have to be built, the manual, the
 #			example, and what starts dfsd on this system
 #	make uninstall	removes them, and nothing else
+#	make deb	builds the programs and a Debian package, in ../target
 #	make dist	the distfile of the port, from the last commit
 #
 # The directory of raftd and fused is compiled into dfsd: with another PREFIX
@@ -55,11 +56,11 @@ FILL =		sed -e 's,/usr/local,${PREFIX},g'
 
 .PHONY: all install install-common install-Linux install-OpenBSD
 .PHONY: uninstall uninstall-common uninstall-Linux uninstall-OpenBSD
-.PHONY: built dist
+.PHONY: built deb dist
 .NOTPARALLEL:
 
 all:
-	@echo "make install, uninstall or dist" && exit 1
+	@echo "make install, uninstall, deb or dist" && exit 1
 
 # dfsd itself knows best where it will look for the others.
 built:
@@ -133,6 +134,9 @@ uninstall-OpenBSD:
 uninstall-Linux:
 	@rm -f ${DESTDIR}${UNITDIR}/dfsd.service \
 	    ${DESTDIR}${HELPERDIR}/mount.dfs
+
+deb:
+	@sh debian/build
 
 dist:
 	@set -e; cd ..; \
