@@ -16,15 +16,19 @@
 # On OpenBSD "make regress" is "make test"; what needs root stands apart, as in
 # bsd.regress.mk, and is skipped aloud without it.
 
-REGRESS_TARGETS =	fmt lint man semantics walls openbsd install clippy unit
-REGRESS_ROOT_TARGETS =	cluster
+REGRESS_TARGETS =	fmt lint man semantics walls install clippy unit
+REGRESS_ROOT_TARGETS =	cluster-quick
+
+# Prints the scripts that "make test" runs: one for each subject.
+QUICK =	awk '/^[a-z]/ { print "cluster/" $$1 ".sh" }' cluster/subjects
 
 # Read by each line that needs it: finds the cargo that setup chose, and goes
 # to the source tree.
 RUST =	. ./lib.sh && find_cargo && cd ..
 
-.PHONY: all setup build demo test regress thorough ahead bench openbsd-kit clean
-.PHONY: fmt lint man semantics walls openbsd install clippy unit cluster
+.PHONY: all setup setup-test build demo test regress full thorough ahead bench
+.PHONY: fmt lint man semantics walls openbsd install packages clippy unit before
+.PHONY: cluster cluster-quick cluster-rest openbsd-kit clean
 .NOTPARALLEL:
 
 all: test
@@ -34,12 +38,19 @@ setup:
 
 build: setup
 
-demo: setup
+demo:
+	@sh ./setup demo
 	@sh cluster/demo
 
 regress: test
 
-test: setup $(REGRESS_TARGETS) $(REGRESS_ROOT_TARGETS)
+setup-test:
+	@sh ./setup test
+
+test: setup-test $(REGRESS_TARGETS) $(REGRESS_ROOT_TARGETS)
+
+# Everything that "make test" leaves out.
+full: setup openbsd packages cluster-rest
 
 # What the scripts do at length; some hours with two processors.  For the other
 # mode: OPTIONS="ahead yes" make thorough.
@@ -66,7 +77,7 @@ thorough: setup
 	$(RUST) && SEEDS=100 $$CARGO test --locked --test state_machine in_any_order
 
 # The cluster scripts once more, with early acknowledgement; half an hour.
-ahead: setup
+ahead: setup before
 	OPTIONS="ahead yes" sh cluster/run
 
 # Not every system packages rustfmt and clippy with its compiler.
@@ -113,10 +124,21 @@ install:
 unit:
 	@$(RUST) && echo "==> unit" && $$CARGO test --locked
 
-# Those of the last release are for cluster/upgrade.sh.
-cluster:
+packages:
+	@echo "==> packages" && { sh ./packages || [ $$? -eq 77 ]; }
+
+# The programs of the last release, for cluster/upgrade.sh.
+before:
 	@sh ./before || [ $$? -eq 77 ]
+
+cluster: before
 	@sh cluster/run
+
+cluster-quick:
+	@sh cluster/run $$($(QUICK))
+
+cluster-rest: before
+	@quick=$$($(QUICK)) && sh cluster/run $$(ls cluster/*.sh | grep -vxF "$$quick")
 
 bench: setup
 	@sh bench/run
