@@ -16,8 +16,6 @@
 //! parent.  What comes from a child is decoded here and judged by the caller;
 //! what does not decode ends dfsd.
 
-#![forbid(unsafe_code)]
-
 use common::fatal;
 use common::imsg::{Imsgbuf, Message, ReadStatus};
 use common::log::{self, reason};

@@ -18,8 +18,6 @@
 //!
 //! Both functions open the mount point, so nothing may be mounted on it.
 
-#![forbid(unsafe_code)]
-
 use common::log::reason;
 use common::log_warnx;
 use common::sys::flags::set_immutable;

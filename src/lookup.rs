@@ -15,11 +15,9 @@
 //! The process for lookups of a mount: a child of the parent that looks at the
 //! paths which fused names, for no other reason than that the kernel then knows
 //! them (fused/src/state/dotdot.rs).  It keeps the last ones open, for what is open the
-//! kernel does not lose.  It is root, since any directory may be on the way, but has
+//! kernel does not lose.  It is root, since any directory may be on the path, but has
 //! promised to do nothing but read; it tells only that it is done, not what it sees,
 //! and ends when its fused does.  Only the kernel of OpenBSD needs it.
-
-#![forbid(unsafe_code)]
 
 use common::proc::setproctitle;
 use common::sys::pledge::pledge;
@@ -40,9 +38,9 @@ use std::thread;
 use std::time::Duration;
 
 /// The kernel takes no longer path.
-const WAY_MAX: u64 = 1024;
-/// All that fused sends before it waits: a way that is cut would end the process.
-const WAYS_BUF: usize = 128 << 10;
+const PATH_MAX: u64 = 1024;
+/// All that fused sends before it waits: a path that is cut would end the process.
+const SOCKET_BUF: usize = 128 << 10;
 /// fused counts on a few less, and on half of that time.
 const OPEN_MAX: usize = 64;
 const IDLE: Duration = Duration::from_secs(1);
@@ -50,8 +48,8 @@ const IDLE: Duration = Duration::from_secs(1);
 /// Returns where the paths go, below `point` and a line each.
 pub fn start(point: &Path) -> io::Result<OwnedFd> {
     let (ours, theirs) = socketpair()?;
-    set_bufs(ours.as_fd(), WAYS_BUF)?;
-    set_bufs(theirs.as_fd(), WAYS_BUF)?;
+    set_bufs(ours.as_fd(), SOCKET_BUF)?;
+    set_bufs(theirs.as_fd(), SOCKET_BUF)?;
     let theirs = UnixStream::from(theirs);
     theirs.set_nonblocking(false)?;
     theirs.set_read_timeout(Some(IDLE))?;
@@ -61,29 +59,29 @@ pub fn start(point: &Path) -> io::Result<OwnedFd> {
             return 1;
         }
         match pledge("stdio rpath", None) {
-            Ok(()) => look(point),
+            Ok(()) => serve(point),
             Err(_) => 1,
         }
     })?;
     Ok(ours)
 }
 
-fn look(point: &Path) -> i32 {
+fn serve(point: &Path) -> i32 {
     let Ok(socket) = io::stdin().as_fd().try_clone_to_owned() else {
         return 1;
     };
-    let mut ways = BufReader::new(UnixStream::from(socket));
-    // close(2) waits for whoever has locked the directory, and he for the next way.
+    let mut paths = BufReader::new(UnixStream::from(socket));
+    // close(2) waits for whoever has locked the directory, and he for the next path.
     let (closed, closes) = mpsc::channel::<File>();
     thread::spawn(move || closes.into_iter().for_each(drop));
     let mut open = VecDeque::new();
     loop {
-        let mut way = Vec::new();
-        match ways.by_ref().take(WAY_MAX).read_until(b'\n', &mut way) {
+        let mut path = Vec::new();
+        match paths.by_ref().take(PATH_MAX).read_until(b'\n', &mut path) {
             Ok(0) => return 0,
-            Ok(_) if way.pop() == Some(b'\n') && is_way(&way) => (),
+            Ok(_) if path.pop() == Some(b'\n') && is_inode_path(&path) => (),
             // Or the mount would be in use for ever.
-            Err(e) if e.kind() == ErrorKind::WouldBlock && way.is_empty() => {
+            Err(e) if e.kind() == ErrorKind::WouldBlock && path.is_empty() => {
                 open.drain(..).for_each(|dir| drop(closed.send(dir)));
                 continue;
             }
@@ -93,12 +91,12 @@ fn look(point: &Path) -> i32 {
         let dir = OpenOptions::new()
             .read(true)
             .custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW)
-            .open(point.join(OsStr::from_bytes(&way)));
+            .open(point.join(OsStr::from_bytes(&path)));
         open.extend(dir);
         if open.len() > OPEN_MAX {
             open.pop_front().map(|dir| closed.send(dir));
         }
-        if ways.get_mut().write_all(b"\n").is_err() {
+        if paths.get_mut().write_all(b"\n").is_err() {
             return 0;
         }
     }
@@ -106,12 +104,12 @@ fn look(point: &Path) -> i32 {
 
 /// Numbers of inodes and nothing else: fused cannot name another path.  It could
 /// answer with a symbolic link to one, but not even hears whether that is there.
-fn is_way(way: &[u8]) -> bool {
+fn is_inode_path(path: &[u8]) -> bool {
     let is_number = |name: &[u8]| {
         let digits = name.strip_prefix(&[1]);
         digits.is_some_and(|digits| !digits.is_empty() && digits.iter().all(u8::is_ascii_digit))
     };
-    way.is_empty() || way.split(|b| *b == b'/').all(is_number)
+    path.is_empty() || path.split(|b| *b == b'/').all(is_number)
 }
 
 #[cfg(test)]
@@ -120,10 +118,10 @@ mod tests {
 
     #[test]
     fn nothing_but_numbers() {
-        for way in [&b""[..], b"\x011", b"\x0112/\x013"] {
-            assert!(is_way(way), "{way:?}");
+        for path in [&b""[..], b"\x011", b"\x0112/\x013"] {
+            assert!(is_inode_path(path), "{path:?}");
         }
-        for way in [
+        for path in [
             &b"/"[..],
             b"..",
             b"/etc",
@@ -132,7 +130,7 @@ mod tests {
             b"\x01",
             b"1",
         ] {
-            assert!(!is_way(way), "{way:?}");
+            assert!(!is_inode_path(path), "{path:?}");
         }
     }
 }

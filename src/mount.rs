@@ -17,8 +17,6 @@
 //! is mounted is never touched, not even by stat(2), which would wait for the
 //! process that serves it: the table of mounts says what is there.
 
-#![forbid(unsafe_code)]
-
 use crate::covered::{self, Covered};
 use common::conf::Mount;
 use common::fs::IO_MAX;
@@ -37,7 +35,7 @@ pub use common::sys::mount::detaches_dead;
 const STACKED_MAX: u32 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum Mounted {
     Nothing,
     /// A mount of dfsd, by this one or an earlier one.
     Dfsd,
@@ -45,27 +43,27 @@ pub enum Found {
 }
 
 /// What the table of mounts has on top at that point.
-pub fn look(point: &Path) -> io::Result<Found> {
-    let point = real(point)?;
+fn top_mount(point: &Path) -> io::Result<Mounted> {
+    let point = resolve_parent(point)?;
     let table = mount::mounts()?;
     let top = table.iter().rfind(|entry| entry.point == point);
     Ok(match top {
-        None => Found::Nothing,
-        Some(entry) if entry.fstype == FSTYPE => Found::Dfsd,
-        Some(_) => Found::Other,
+        None => Mounted::Nothing,
+        Some(entry) if entry.fstype == FSTYPE => Mounted::Dfsd,
+        Some(_) => Mounted::Other,
     })
 }
 
 /// How many mounts of dfsd are there, one on top of the other.
 pub fn stacked(point: &Path) -> io::Result<usize> {
-    let point = real(point)?;
+    let point = resolve_parent(point)?;
     let table = mount::mounts()?;
     let is_ours = |entry: &&MountEntry| entry.point == point && entry.fstype == FSTYPE;
     Ok(table.iter().filter(is_ours).count())
 }
 
 /// The table has no symbolic links.  The last component is not touched.
-fn real(point: &Path) -> io::Result<PathBuf> {
+fn resolve_parent(point: &Path) -> io::Result<PathBuf> {
     match (point.parent(), point.file_name()) {
         (Some(parent), Some(name)) => Ok(parent.canonicalize()?.join(name)),
         _ => Err(io::ErrorKind::InvalidInput.into()),
@@ -74,15 +72,15 @@ fn real(point: &Path) -> io::Result<PathBuf> {
 
 /// Whether something can be attached there, in place of a mount of dfsd if
 /// there is one.
-pub fn check(point: &Path) -> Result<Found, String> {
-    let found = look(point).map_err(|e| reason(&e))?;
+pub fn check(point: &Path) -> Result<Mounted, String> {
+    let found = top_mount(point).map_err(|e| reason(&e))?;
     match found {
-        Found::Dfsd => (),
-        Found::Other => return Err("already mounted".into()),
-        Found::Nothing => {
+        Mounted::Dfsd => (),
+        Mounted::Other => return Err("already mounted".into()),
+        Mounted::Nothing => {
             let meta = fs::symlink_metadata(point).map_err(|e| reason(&e))?;
             if meta.is_symlink() {
-                return Err("a symbolic link".into());
+                return Err("is a symbolic link: name its target".into());
             }
             if !meta.is_dir() {
                 return Err("not a directory".into());
@@ -113,7 +111,7 @@ fn mount_on(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<()> 
     };
     let source = format!("{cluster}:{}", m.subtree.display());
     // OpenBSD's table has the path as it was given.
-    let point = real(&m.point)?;
+    let point = resolve_parent(&m.point)?;
     mount::fuse_mount(device, &source, &point, flags, IO_MAX as u32)
 }
 
@@ -122,24 +120,24 @@ fn mount_on(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<()> 
 /// In between the covered directory is visible.  The kernel takes tens of milliseconds
 /// to free a mount, so the dead one is held until the new one is attached.
 pub fn replace(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> Result<Covered, String> {
-    let say = |what: &'static str| move |e: io::Error| format!("{what}: {}", reason(&e));
+    let context = |what: &'static str| move |e: io::Error| format!("{what}: {}", reason(&e));
     if !detaches_dead() {
-        mount_on(device, cluster, m).map_err(say("mount"))?;
+        mount_on(device, cluster, m).map_err(context("mount"))?;
         // By the dead mount.
         return Ok(Covered::Protected);
     }
     // Without it all takes longer, and that is all.
-    let held = mount::hold(&m.point);
-    detach(&m.point).map_err(say("unmount"))?;
-    let covered = attach(device, cluster, m).map_err(say("mount"))?;
-    drop(held);
+    let pinned = mount::pin(&m.point);
+    detach(&m.point).map_err(context("unmount"))?;
+    let covered = attach(device, cluster, m).map_err(context("mount"))?;
+    drop(pinned);
     Ok(covered)
 }
 
 /// Gives a former mount point back to its users, unless something is mounted on it.
 pub fn release(point: &Path) {
-    match look(point) {
-        Ok(Found::Nothing) => covered::release(point),
+    match top_mount(point) {
+        Ok(Mounted::Nothing) => covered::release(point),
         Ok(_) => log_warnx!(
             "{}: still mounted: not clearing the immutable flag",
             point.display()
@@ -150,8 +148,8 @@ pub fn release(point: &Path) {
 
 /// The kernel reads ahead of its own accord no more than 128 KiB, an eighth of what one
 /// READ can bring.  Not before the fused has begun, for that sets it.
-pub fn read_ahead(point: &Path) -> io::Result<()> {
-    mount::set_read_ahead(&real(point)?, IO_MAX)
+pub fn raise_read_ahead(point: &Path) -> io::Result<()> {
+    mount::set_read_ahead(&resolve_parent(point)?, IO_MAX)
 }
 
 /// Detaches what dfsd has mounted there, in use or not; nothing is no error.
@@ -159,7 +157,7 @@ pub fn read_ahead(point: &Path) -> io::Result<()> {
 /// these.
 pub fn detach(point: &Path) -> io::Result<()> {
     for _ in 0..STACKED_MAX {
-        if !detaches_dead() || look(point)? != Found::Dfsd {
+        if !detaches_dead() || top_mount(point)? != Mounted::Dfsd {
             break;
         }
         mount::unmount(point)?;
@@ -170,17 +168,17 @@ pub fn detach(point: &Path) -> io::Result<()> {
 /// Begins to detach what a fused serves; None when it is detached already.  The
 /// process ends with 0 or an errno, EBUSY for a mount in use.
 pub fn begin_detach(point: &Path) -> io::Result<Option<Pid>> {
-    if look(point)? != Found::Dfsd {
+    if top_mount(point)? != Mounted::Dfsd {
         return Ok(None);
     }
-    let pid = mount::unmount_apart(&real(point)?)?;
+    let pid = mount::spawn_unmount(&resolve_parent(point)?)?;
     Ok(Some(Pid::from_raw(pid)))
 }
 
 /// Leaves a dead mount: nothing below it is answered any more.
 pub fn abort(point: &Path) -> io::Result<()> {
-    match look(point)? {
-        Found::Dfsd => mount::abort(point),
-        Found::Nothing | Found::Other => Ok(()),
+    match top_mount(point)? {
+        Mounted::Dfsd => mount::abort(point),
+        Mounted::Nothing | Mounted::Other => Ok(()),
     }
 }

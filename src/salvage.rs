@@ -15,9 +15,7 @@
 //! dfsd -s and -S: runs raftd on the data directory alone, and waits for it.  Runs in dfsd,
 //! the parent, which reads nothing of that directory.
 
-#![forbid(unsafe_code)]
-
-use crate::sock;
+use crate::setup;
 use common::conf::Conf;
 use common::proc::{self, Exit};
 use common::sys::socket::socketpair;
@@ -25,7 +23,7 @@ use common::{fatal, fatalx};
 
 /// Without the name of the cluster, raftd only reports what a salvage would give.
 pub fn run(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
-    if let Err(e) = sock::check_running(&conf.socket) {
+    if let Err(e) = setup::check_running(&conf.socket) {
         fatalx!("{e}");
     }
     let Some(data) = conf.data.to_str() else {

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// What an option is when dfsd.conf does not say.
@@ -35,19 +35,6 @@ pub struct Defaults {
     pub scrub_rate: u64,
     /// In the range that never leaves a site (RFC 2365).
     pub multicast: Ipv4Addr,
-    pub subtree: &'static str,
-    pub read_only: bool,
-    pub timeout: Duration,
-    pub nosuid: bool,
-    pub nodev: bool,
-    pub noexec: bool,
-    pub noatime: bool,
-    pub strict: bool,
-    pub dirty: bool,
-    pub local_lock: bool,
-    pub async_close: bool,
-    pub ahead: bool,
-    pub auto: bool,
 }
 
 /// The one place that knows them; dfsd.conf(5) is tested against it.
@@ -60,19 +47,6 @@ pub const DEFAULTS: Defaults = Defaults {
     reserve: 0,
     scrub_rate: 8 << 20,
     multicast: Ipv4Addr::new(239, 255, 74, 0),
-    subtree: "/",
-    read_only: false,
-    timeout: Duration::from_secs(30),
-    nosuid: true,
-    nodev: true,
-    noexec: false,
-    noatime: false,
-    strict: false,
-    dirty: false,
-    local_lock: false,
-    async_close: false,
-    ahead: false,
-    auto: true,
 };
 
 /// The configuration file, when no other is named.
@@ -233,6 +207,35 @@ pub struct Mount {
     pub auto: bool,
 }
 
+impl Mount {
+    /// A mount with the default options.
+    pub fn new(id: MountId, point: PathBuf) -> Mount {
+        Mount {
+            id,
+            point,
+            subtree: "/".into(),
+            read_only: false,
+            timeout: Duration::from_secs(30),
+            nosuid: true,
+            nodev: true,
+            noexec: false,
+            noatime: false,
+            strict: false,
+            dirty: false,
+            maxage: None,
+            local_lock: false,
+            async_close: false,
+            ahead: false,
+            auto: true,
+        }
+    }
+
+    /// Whether the mount point is `path`, or lies above or below it.
+    pub fn overlaps(&self, path: &Path) -> bool {
+        self.point.starts_with(path) || path.starts_with(&self.point)
+    }
+}
+
 /// Two digits for each byte.
 pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
     let digit = |b: &u8| char::from(*b).to_digit(16);
@@ -247,28 +250,6 @@ pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
 pub fn is_cluster_name(name: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     (1..=LABEL_MAX).contains(&name.len()) && name.chars().all(allowed)
-}
-
-/// None when it is not a number of bytes, Some(None) when it is too large.
-pub fn parse_size(text: &str) -> Option<Option<u64>> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let shift = match text.get(digits.len()..)?.to_ascii_uppercase().as_str() {
-        "" => 0,
-        "K" => 10,
-        "M" => 20,
-        "G" => 30,
-        "T" => 40,
-        _ => return None,
-    };
-    if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return None;
-    }
-    Some(
-        digits
-            .parse::<u64>()
-            .ok()
-            .and_then(|n| n.checked_mul(1 << shift)),
-    )
 }
 
 #[cfg(test)]
@@ -295,22 +276,8 @@ mod tests {
                 descr: Some("\u{fc}".into()),
             }],
             mounts: vec![Mount {
-                id: MountId(0),
-                point: "/mnt/a b".into(),
-                subtree: DEFAULTS.subtree.into(),
-                read_only: DEFAULTS.read_only,
-                timeout: DEFAULTS.timeout,
-                nosuid: DEFAULTS.nosuid,
-                nodev: DEFAULTS.nodev,
-                noexec: DEFAULTS.noexec,
-                noatime: DEFAULTS.noatime,
-                strict: DEFAULTS.strict,
-                dirty: DEFAULTS.dirty,
                 maxage: Some(Duration::from_secs(5)),
-                local_lock: DEFAULTS.local_lock,
-                async_close: DEFAULTS.async_close,
-                ahead: DEFAULTS.ahead,
-                auto: DEFAULTS.auto,
+                ..Mount::new(MountId(0), "/mnt/a b".into())
             }],
         };
         let bytes = postcard::to_stdvec(&conf).unwrap();

@@ -197,7 +197,7 @@ impl CtlAttach {
     }
 
     /// The first that is taken for granted and not so.
-    pub fn wider(&self, conf: &Mount) -> Option<Restriction> {
+    pub fn unmet(&self, conf: &Mount) -> Option<Restriction> {
         [
             (self.read_only, conf.read_only, Restriction::ReadOnly),
             (self.nosuid, conf.nosuid, Restriction::Nosuid),
@@ -538,16 +538,26 @@ impl fmt::Display for CtlResult {
                 return write!(f, "not {narrow} in dfsd.conf; add: {narrow} yes")
             }
             CtlResult::Refused(e) => return e.fmt(f),
-            CtlResult::NestedQuota => "lies in a tree with a quota, or has one beneath",
+            CtlResult::NestedQuota => {
+                "quotas cannot be nested: remove the one above or below first"
+            }
             CtlResult::NoQuota => "has no quota",
             CtlResult::Lock(error) => return write!(f, "{error}"),
-            CtlResult::NoSuchWaiter => "nobody waits with that number",
-            CtlResult::Busy => "somebody else is at it",
-            CtlResult::NoEligibleLeader => "no node that can lead now",
+            CtlResult::NoSuchWaiter => "no such waiter: see dfsctl show locks",
+            CtlResult::Busy => "another such command is running: try again later",
+            CtlResult::NoEligibleLeader => {
+                "no eligible leader: it must be a healthy voter that is up to date"
+            }
             CtlResult::NoSuchNode => "no such node",
-            CtlResult::UnknownPeer => "this node has never met it: ask another one",
-            CtlResult::NotInConf => "not in dfsd.conf: remove it, and let it join anew",
-            CtlResult::NodeIsUp => "it answers, and so has its data",
+            CtlResult::UnknownPeer => {
+                "this node has never connected to it: run the command on another node"
+            }
+            CtlResult::NotInConf => {
+                "not a peer in dfsd.conf: use dfsctl token with its number, then join"
+            }
+            CtlResult::NodeIsUp => {
+                "the node is up: only a node that has lost its data can be replaced"
+            }
             CtlResult::Ok => "ok",
             CtlResult::Permission => "need root privileges",
             CtlResult::ConfigError => "configuration not changed: see the log",

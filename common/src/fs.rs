@@ -340,11 +340,11 @@ impl fmt::Display for FsError {
             FsError::TooLong => "value too long",
             FsError::WouldBlock => "locked",
             FsError::Deadlock => "deadlock",
-            FsError::CrossTree => "of another tree",
-            FsError::NoOffset => "nothing there",
+            FsError::CrossTree => "crosses a quota boundary",
+            FsError::NoOffset => "no data or hole after that offset",
             FsError::Busy => "busy",
             FsError::NoLocks => "too many locks",
-            FsError::Moved => "elsewhere by now",
+            FsError::Moved => "path changed during the operation",
         })
     }
 }

@@ -66,6 +66,15 @@ pub enum LockKind {
     Exclusive,
 }
 
+impl LockKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            LockKind::Shared => "shared",
+            LockKind::Exclusive => "exclusive",
+        }
+    }
+}
+
 /// A lock that is in the way of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockInfo {

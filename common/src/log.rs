@@ -26,9 +26,8 @@
 //! | `log_info!`             | info  | a change of state the operator wants   |
 //! | `log_debug!`            | debug | only when verbose                      |
 
-#![forbid(unsafe_code)]
-
 use crate::sys::syslog::{self, Priority};
+use crate::text::escape;
 use std::fmt;
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,23 +65,6 @@ pub fn log_procname(name: String) {
     }
 }
 
-/// Replaces control characters, so that one call is one line whatever a peer
-/// or a file name put into it.
-fn one_line(line: String) -> String {
-    if line.bytes().all(|b| b >= b' ' && b != 0x7f) {
-        return line;
-    }
-    let mut out = String::with_capacity(line.len() + 8);
-    for c in line.chars() {
-        if c.is_control() {
-            out.extend(c.escape_default());
-        } else {
-            out.push(c);
-        }
-    }
-    out
-}
-
 /// An error's text without the number that std appends, as strerror(3) has it.
 pub fn reason(err: &dyn fmt::Display) -> String {
     let mut text = err.to_string();
@@ -96,7 +78,7 @@ pub fn reason(err: &dyn fmt::Display) -> String {
 }
 
 fn logit(priority: Priority, args: fmt::Arguments<'_>) {
-    let mut line = one_line(args.to_string());
+    let mut line = escape(&args.to_string());
     let debug = DEBUG.load(Ordering::Relaxed);
     if !debug {
         syslog::write(priority, &line);
@@ -193,18 +175,12 @@ macro_rules! log_debug {
 
 #[cfg(test)]
 mod tests {
-    use super::{one_line, reason};
+    use super::reason;
 
     #[test]
     fn reasons_are_as_strerror_says() {
         let err = std::io::Error::from_raw_os_error(libc::EACCES);
         assert_eq!(reason(&err), "Permission denied");
         assert_eq!(reason(&"x (os error y)"), "x (os error y)");
-    }
-
-    #[test]
-    fn control_characters_do_not_break_lines() {
-        assert_eq!(one_line("a b".into()), "a b");
-        assert_eq!(one_line("a\nb\0\u{1b}[1m".into()), "a\\nb\\u{0}\\u{1b}[1m");
     }
 }

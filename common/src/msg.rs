@@ -90,6 +90,11 @@ pub enum ParentToRaftd {
         client: u32,
         result: CtlResult,
     },
+    /// Like CtlResult, for a failure with a message for the user.
+    CtlError {
+        client: u32,
+        text: String,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -543,6 +548,7 @@ message!(ParentToRaftd, 1, {
     ParentToRaftd::Startup => "IMSG_STARTUP",
     ParentToRaftd::LogVerbose(..) => "IMSG_LOG_VERBOSE",
     ParentToRaftd::CtlResult { .. } => "IMSG_CTL_RESULT",
+    ParentToRaftd::CtlError { .. } => "IMSG_CTL_ERROR",
 }, fd: ParentToRaftd::SocketIpc { .. } | ParentToRaftd::Listener | ParentToRaftd::ControlFd
    | ParentToRaftd::SourceFd);
 

@@ -24,8 +24,6 @@
 //! | STARTUP, its loop, `reap`      | title, pledge, `child_ready`, its loop; |
 //! |                                | descriptor 3 closed means exit          |
 
-#![forbid(unsafe_code)]
-
 use crate::sys::privilege::{self, User};
 use crate::sys::signal::{self, Signal};
 use crate::sys::{daemon, process, title};
@@ -194,7 +192,7 @@ pub fn check_privileges() -> Result<User, PrivilegeError> {
 /// to `dir`, and says so; otherwise that is an error.
 pub fn drop_privileges(dir: &Path, allow_unprivileged: bool) -> Result<(), PrivilegeError> {
     if allow_unprivileged && !privilege::is_root() {
-        crate::log_warnx!("need root privileges: no chroot, no other user");
+        crate::log_warnx!("need root privileges: running without chroot or change of user");
         let chdir = format!("chdir: {}", dir.display());
         return call(chdir, std::env::set_current_dir(dir));
     }

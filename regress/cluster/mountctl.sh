@@ -106,7 +106,7 @@ esac
 # With an error the old configuration stays.
 cp "$(ctl conf 1)" "$CLUSTER/conf.good"
 echo 'nonsense' >>"$(ctl conf 1)"
-says "dfsctl: reload: configuration not changed: see the log" dfsctl 1 reload
+says "dfsctl: reload: configuration not changed: $(ctl conf 1):" dfsctl 1 reload
 grep -q "conf:[0-9]*: " "$(ctl log 1)" || fail "no line of the error in the log"
 sed 's/^cluster .*/cluster "other"/' "$CLUSTER/conf.good" >"$(ctl conf 1)"
 says "configuration not changed" dfsctl 1 reload

@@ -164,7 +164,7 @@ eventually(lambda: shown(1, "/o/q")["used_inodes"] == 19, "moved away")
 os.rename(f"{C}/o/q", f"{C}/q")
 
 # --- what cannot be
-says(2, "lies in a tree with a quota", "-i", "5", "/q/dir0")
+says(2, "quotas cannot be nested", "-i", "5", "/q/dir0")
 says(2, "not a directory", "-i", "5", "/o/f")
 says(2, "not found", "-i", "5", "/none")
 says(2, "has no quota", "-d", "/o")

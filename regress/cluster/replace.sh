@@ -41,8 +41,8 @@ for n in $(count_to 50); do
 done
 must_trees_equal .
 refused 7 "no such node"
-refused "$lost" "it answers, and so has its data"
-refused "$here" "it answers, and so has its data"
+refused "$lost" "the node is up: .*"
+refused "$here" "the node is up: .*"
 
 writer busy "$(mnt "$here")"
 ctl kill "$lost" || fail "kill"

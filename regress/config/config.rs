@@ -258,7 +258,7 @@ fn configtest_says_ok() {
 fn verbose_warns() {
     let dir = Dir::new("warns");
     dir.put("dfsd.conf", good("peer 192.0.2.4 { id 4 }\n"));
-    let even = "warning: 4 voters survive the loss of no more nodes than 3\n";
+    let even = "warning: 4 voters tolerate no more failures than 3\n";
     assert!(stderr(&dir.dfsd(["-n", "-v", "-f", "dfsd.conf"])).contains(even));
     assert!(!stderr(&dir.dfsd(["-n", "-f", "dfsd.conf"])).contains("warning"));
 
@@ -302,11 +302,150 @@ fn unreadable_files() {
     assert_eq!(errors, "none.conf: No such file or directory\n");
     let errors = complains(&dir, ".", &[]);
     assert_eq!(errors, ".: Is a directory\n");
-    dir.put("latin1.conf", b"cluster \"\xfc\"\n");
+    dir.put("latin1.conf", b"# \xfc\ncluster \"\xfc\"\nmount /\xfc\n");
     assert_eq!(
         complains(&dir, "latin1.conf", &[]),
-        "latin1.conf: not UTF-8\n"
+        "latin1.conf:2: not UTF-8: convert the file\nlatin1.conf:3: not UTF-8: convert the file\n"
     );
+}
+
+/// `text` as various editors and systems save it.
+fn saved_forms(text: &str) -> [(&'static str, Vec<u8>); 8] {
+    let crlf = text.replace('\n', "\r\n");
+    let marked = format!("\u{feff}{crlf}");
+    let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+    [
+        ("CRLF", crlf.clone().into()),
+        ("CRLF twice", text.replace('\n', "\r\r\n").into()),
+        ("CR", text.replace('\n', "\r").into()),
+        ("mixed", text.replacen('\n', "\r\n", 3).into()),
+        ("BOM", format!("\u{feff}{text}").into()),
+        ("BOM and CRLF", marked.clone().into()),
+        ("UTF-16LE", utf16(u16::to_le_bytes)),
+        ("UTF-16BE", utf16(u16::to_be_bytes)),
+    ]
+}
+
+#[test]
+fn line_ends_and_byte_order_marks() {
+    let dir = Dir::new("saved");
+    let text = "# nodes\ndata \\\n /srv/x # big\ninclude more\nmount \"/\u{fc}\" {\n}\n";
+    let more = "# more\nreserve 1G\n";
+    dir.put("dfsd.conf", text);
+    dir.put("more", more);
+    let want = prints(&dir, "dfsd.conf", &[]);
+    for line in ["data \"/srv/x\"\n", "reserve 1G\n", "mount \"/\u{fc}\" {\n"] {
+        assert!(want.contains(line), "{want}");
+    }
+    for ((form, text), (_, more)) in saved_forms(text).into_iter().zip(saved_forms(more)) {
+        dir.put("dfsd.conf", text);
+        dir.put("more", more);
+        assert_eq!(prints(&dir, "dfsd.conf", &[]), want, "{form}");
+    }
+    for (form, text) in saved_forms("# a\n\n\nfoo\n") {
+        dir.put("bad", text);
+        let errors = complains(&dir, "bad", &[]);
+        assert_eq!(errors, "bad:4: unknown statement \"foo\"\n", "{form}");
+    }
+    // Two files joined with cat(1).
+    dir.put("dfsd.conf", "\u{feff}data /a\n\u{feff}reserve 1G\n");
+    assert!(prints(&dir, "dfsd.conf", &[]).contains("reserve 1G\n"));
+}
+
+#[test]
+fn a_comment_holds_any_bytes() {
+    let dir = Dir::new("comment");
+    let bytes: Vec<u8> = (0..=255).filter(|byte| *byte != b'\n').collect();
+    let text = [&b"#"[..], &bytes, b"\ndata /a # old\rtext\n"].concat();
+    dir.put("dfsd.conf", text);
+    assert!(prints(&dir, "dfsd.conf", &[]).contains("data \"/a\"\n"));
+}
+
+/// A file with CR line ends that was then edited on Unix.
+#[test]
+fn a_carriage_return_hides_no_statement() {
+    let dir = Dir::new("cr");
+    for text in [
+        "# a\r# b\rdata /a\rnode 1\n",
+        "mount /a { # b\r\tauto no\n}\n",
+    ] {
+        dir.put("dfsd.conf", text);
+        assert_eq!(
+            complains(&dir, "dfsd.conf", &[]),
+            "dfsd.conf:1: carriage return in a comment hides a statement: use one kind of line end\n"
+        );
+    }
+}
+
+#[test]
+fn sizes_and_final_slashes() {
+    let dir = Dir::new("typed");
+    for (typed, printed) in [
+        ("log limit 256MB", "log limit 256M"),
+        ("log limit 256 MB", "log limit 256M"),
+        ("log limit \"2 GiB\"", "log limit 2G"),
+        ("reserve 1.5G", "reserve 1536M"),
+        ("reserve 0.25tb", "reserve 256G"),
+        ("scrub 8 M from 1 to 2", "scrub 8M from 1 to 2"),
+        ("scrub 512 from 1 to 2", "scrub 512 from 1 to 2"),
+        ("data /srv/a/", "data \"/srv/a\""),
+        ("mount \"/a//\"", "mount \"/a\" {"),
+        ("mount /a { subtree /b/ }", "\tsubtree \"/b\""),
+    ] {
+        dir.put("dfsd.conf", typed);
+        let all = prints(&dir, "dfsd.conf", &[]);
+        assert!(all.lines().any(|line| line == printed), "{typed}: {all}");
+    }
+}
+
+#[test]
+fn a_statement_with_an_equals_sign() {
+    let dir = Dir::new("equals");
+    for (text, name, keyword) in [
+        ("data = \"/x\"", "data", "data"),
+        ("log_limit=4G", "log_limit", "log limit"),
+        ("listen = 192.0.2.1", "listen", "listen on"),
+        ("mount = /b\nmount /a", "mount", "mount"),
+    ] {
+        dir.put("dfsd.conf", text);
+        let want = format!(
+            "dfsd.conf:1: \"{name} =\" defines a macro that is never used: \
+             write \"{keyword}\" without \"=\"\n"
+        );
+        assert_eq!(complains(&dir, "dfsd.conf", &[]), want);
+    }
+    // These do what their authors meant.
+    for text in [
+        "data = /x\ndata $data",
+        "data = /x\ndata /x",
+        "a = 1\ndata /x",
+    ] {
+        dir.put("dfsd.conf", text);
+        assert!(prints(&dir, "dfsd.conf", &[]).contains("data \"/x\"\n"));
+    }
+}
+
+#[test]
+fn large_files() {
+    let dir = Dir::new("large");
+    let path = dir.put("big", "#".repeat(1 << 20));
+    prints(&dir, "big", &[]);
+    dir.put("dfsd.conf", "include big\n");
+    let file = fs::File::options().write(true).open(path).expect("open");
+    // The second size is more than could be read into memory.
+    for len in [(1 << 20) + 1, 1 << 40] {
+        file.set_len(len).expect("truncate");
+        assert_eq!(complains(&dir, "big", &[]), "big: larger than 1 MiB\n");
+        let errors = complains(&dir, "dfsd.conf", &[]);
+        assert_eq!(errors, "dfsd.conf:1: include big: larger than 1 MiB\n");
+    }
+}
+
+#[test]
+fn errors_escape_control_characters() {
+    let dir = Dir::new("escape");
+    let errors = complains(&dir, "a\u{9b}\u{202e}", &[]);
+    assert_eq!(errors, "a\\u{9b}\\u{202e}: No such file or directory\n");
 }
 
 #[test]

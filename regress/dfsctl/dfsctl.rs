@@ -31,7 +31,9 @@ use common::ctl::{
 use common::fs::{FsError, InodeNo, NodeId};
 use common::imsg::Imsgbuf;
 use common::lock::{LockKind, LockRange};
+use std::ffi::OsStr;
 use std::fs;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -600,7 +602,7 @@ fn lock_runs_a_command() {
 fn errors() {
     let nowhere = Path::new("/nonexistent/dfsd.sock");
     let mut all = String::new();
-    let cases: [&[&str]; 19] = [
+    let cases: [&[&str]; 21] = [
         &[],
         &["cancel"],
         &["cancel", "x"],
@@ -615,7 +617,9 @@ fn errors() {
         &["quota", "-x"],
         &["quota", "-d"],
         &["quota", "-d", "-b1", "/"],
-        &["quota", "-b", "1.5G", "/"],
+        &["quota", "-b", "1,5G", "/"],
+        &["init", "prod", "myhost"],
+        &["address", "1", "::1", "0"],
         &["quota", "-i", "16777216T", "/"],
         &["quota", "/", "/"],
         &["-x"],
@@ -656,7 +660,8 @@ fn quota_options() {
         inodes,
     };
     let show = |path: &str| CtlReq::ShowQuota(Some(path.into()));
-    let cases: [(&[&str], CtlReq); 9] = [
+    let cases: [(&[&str], CtlReq); 10] = [
+        (&["quota", "-b1.5GB", "/"], set("/", Some(3 << 29), None)),
         (&["quota", "/a"], show("/a")),
         (&["quota", "b/../c/./d"], show("/usr/c/d")),
         (&["quota", "/../a//b/"], show("/a/b")),
@@ -697,9 +702,94 @@ fn quota_options() {
     assert_eq!(
         all,
         "dfsctl: quota -i 1 /a: not found\n\
-         dfsctl: quota -i 1 /a: lies in a tree with a quota, or has one beneath\n\
+         dfsctl: quota -i 1 /a: quotas cannot be nested: remove the one above or below first\n\
          dfsctl: quota -i 1 /a: has no quota\n"
     );
+}
+
+#[test]
+fn arguments_need_not_be_utf8() {
+    let mut socket = Socket::new("bytes");
+    socket.0.as_mut_os_string().push(OsStr::from_bytes(b"\xff"));
+    let path = OsStr::from_bytes(b"/caf\xe9");
+
+    let refusal = [CtlRep::Result(CtlResult::NoQuota)];
+    let mut quota = dfsctl(&socket.0, &["quota", "-d"]);
+    let (asked, out) = socket.serve(quota.arg(path), &[&refusal]);
+    assert_eq!(asked, [CtlReq::DropQuota(path.into())]);
+    let want = "dfsctl: quota -d /caf\u{fffd}: has no quota\n";
+    assert_eq!(text(&out.stderr), want);
+
+    let mut lock = dfsctl(&socket.0, &["lock"]);
+    lock.arg(path).arg("echo").arg(path);
+    let (asked, out) = socket.serve(&mut lock, &[&[CtlRep::End], &[CtlRep::Locked(1)]]);
+    assert!(matches!(&asked[1], CtlReq::Lock { path: sent, .. } if sent.as_os_str() == path));
+    assert_eq!(out.stdout, b"/caf\xe9\n");
+}
+
+#[test]
+fn control_characters_are_escaped() {
+    let socket = Socket::new("control");
+    for c in ['\u{1b}', '\u{7f}', '\u{9b}', '\u{202e}'] {
+        let name = format!("/a{c}b");
+        let check = |out: Output| {
+            let all = text(&out.stdout) + &text(&out.stderr);
+            assert!(all.contains("/a\\u") && !all.contains(c), "{all:?}");
+        };
+        for words in [
+            &[][..],
+            &["status"],
+            &["cancel"],
+            &["quota", "-b"],
+            &["init", "a"],
+        ] {
+            check(dfsctl(&socket.0, words).arg(&name).output().expect("run"));
+        }
+        let summary = CtlSummary {
+            alarm: Some(name.clone()),
+            ..summary()
+        };
+        let records = [CtlRep::Summary(summary), CtlRep::End];
+        let cases: [(&[&str], &[CtlRep]); 4] = [
+            (&["status"], &records),
+            (&["-j", "status"], &records),
+            (&["leave"], &[CtlRep::Error(name.clone())]),
+            (&["token"], &[CtlRep::Token(name.clone())]),
+        ];
+        for (words, answer) in cases {
+            check(socket.serve(&mut dfsctl(&socket.0, words), &[answer]).1);
+        }
+    }
+}
+
+/// Neither needs a running dfsd.
+#[test]
+fn help_and_version() {
+    let run = |words: &[&str]| {
+        let out = dfsctl(Path::new("/nonexistent"), words).output();
+        let out = out.expect("run");
+        assert_eq!((out.status.code(), text(&out.stderr)), (Some(0), "".into()));
+        text(&out.stdout)
+    };
+    for word in ["help", "-h", "--help"] {
+        must_be("help.ok", &run(&[word]));
+    }
+    let version = concat!("dfsctl ", env!("CARGO_PKG_VERSION"), "\n");
+    assert_eq!(run(&["-V"]), version);
+}
+
+#[test]
+fn status_without_a_cluster() {
+    let socket = Socket::new("none");
+    let records = status(CtlSummary {
+        node: NodeId(0),
+        quorum: false,
+        alarm: Some("in no cluster".into()),
+        ..summary()
+    });
+    let (_, out) = socket.serve(&mut dfsctl(&socket.0, &["status"]), &[&records]);
+    assert_eq!(out.status.code(), Some(1));
+    assert!(text(&out.stdout).starts_with("alarm: in no cluster\n  Node"));
 }
 
 #[test]

@@ -383,9 +383,10 @@ fn reload() {
     assert!(fs::write(dir.mnt().join("file"), "").is_err());
 
     // What is wrong or cannot change changes nothing.
-    let not = "dfsctl: reload: configuration not changed: see the log\n";
-    dir.put("conf", "cluster\n");
-    must(dfsctl(&dir, &["reload"]), 1, not);
+    let not = |why: &str| format!("dfsctl: reload: configuration not changed: {why}\n");
+    let conf = dir.put("conf", "cluster\n");
+    let why = format!("{}:1: expected a string, found end of line", conf.display());
+    must(dfsctl(&dir, &["reload"]), 1, &not(&why));
     dfsd.wait_for("conf:1: ");
     for (what, from, to) in [
         ("cluster", "\"test\"", "\"other\""),
@@ -394,8 +395,9 @@ fn reload() {
         ("lock lease", "node 1", "node 1\nlock lease 5"),
     ] {
         dir.put("conf", &dir.conf().replace(from, to));
-        must(dfsctl(&dir, &["reload"]), 1, not);
-        dfsd.wait_for(&format!("reload: {what} cannot change: restart dfsd"));
+        let why = format!("{what} cannot change: restart dfsd");
+        must(dfsctl(&dir, &["reload"]), 1, &not(&why));
+        dfsd.wait_for(&format!("reload: {why}"));
     }
     let fused = one(dfsd.children("fused"));
     assert!(runs(fused) && Dir::is_mounted(&dir.mnt()));

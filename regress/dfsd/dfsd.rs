@@ -156,10 +156,16 @@ fn data_directory() {
     fs::remove_file(&data).expect("unlink");
 
     fs::create_dir(&data).expect("mkdir");
-    assert_eq!(dir.error(), format!("{name}: not owned by _dfsd"));
+    assert_eq!(
+        dir.error(),
+        format!("{name}: not owned by _dfsd: run chown -R _dfsd")
+    );
     give_to_dfsd(&data);
     chmod(&data, 0o755);
-    assert_eq!(dir.error(), format!("{name}: mode 0755, not 0700"));
+    assert_eq!(
+        dir.error(),
+        format!("{name}: mode 0755, not 0700: run chmod 700")
+    );
     chmod(&data, 0o700);
     assert_eq!(
         dir.error(),
@@ -210,7 +216,10 @@ fn mount_points() {
     assert_eq!(dir.error(), format!("mount {name}: not a directory"));
     fs::remove_file(&mnt).expect("unlink");
     std::os::unix::fs::symlink(&dir.path, &mnt).expect("symlink");
-    assert_eq!(dir.error(), format!("mount {name}: a symbolic link"));
+    assert_eq!(
+        dir.error(),
+        format!("mount {name}: is a symbolic link: name its target")
+    );
     fs::remove_file(&mnt).expect("unlink");
 
     // One that is not attached at start can be made later.

@@ -20,15 +20,13 @@
 
 #![forbid(unsafe_code)]
 
-#[path = "../getopt.rs"]
-mod getopt;
-
 use common::conf::{MountId, DEFAULTS};
 use common::ctl::{CtlAttach, CtlMount, CtlRep, CtlReq, CtlResult, CtlSummary, CTL_FRAME_MAX};
+use common::getopt::getopt;
 use common::imsg::{ImsgError, Imsgbuf};
 use common::sys::pledge::pledge;
+use common::text::escape;
 use common::{fatal, fatalx, log};
-use getopt::getopt;
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -37,7 +35,7 @@ use std::path::{Component, Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-type Channel = Imsgbuf<CtlReq, CtlRep>;
+type Connection = Imsgbuf<CtlReq, CtlRep>;
 
 /// At boot mount(8) may come a moment before dfsd has made its socket.
 const SOCKET_WAIT: Duration = Duration::from_secs(5);
@@ -70,10 +68,10 @@ const IGNORED: [&str; 16] = [
 
 struct Options {
     attach: CtlAttach,
-    directory: String,
+    directory: PathBuf,
     fake: bool,
     sloppy: bool,
-    socket: String,
+    socket: PathBuf,
     /// What mount(8) says is mounted there; None when it was not mount(8).
     spec: Option<String>,
     unmount: bool,
@@ -90,7 +88,7 @@ fn usage(linux: bool) -> ! {
     std::process::exit(1)
 }
 
-fn narrow(promises: &str) {
+fn restrict(promises: &str) {
     if let Err(e) = pledge(promises, None) {
         fatal!(e, "pledge");
     }
@@ -105,34 +103,34 @@ fn main() {
     log::log_init(if linux { LINUX_NAME } else { "mount_dfs" }, true, false);
     // stdio: arguments and errors.  unix: the control socket.  rpath: what
     // the directories above a mount point are really called.
-    narrow("stdio unix rpath");
+    restrict("stdio unix rpath");
     let options = match linux {
         true => options_linux(args),
         false => options_bsd(args),
     };
-    let directory = &options.directory;
+    let (directory, socket) = (options.directory.display(), options.socket.display());
 
     let stream = match connect(&options) {
         Ok(stream) => stream,
-        Err(e) => fatal!(e, "connect: {}", options.socket),
+        Err(e) => fatal!(e, "connect: {socket}"),
     };
-    let mut channel = Channel::new(OwnedFd::from(stream), CTL_FRAME_MAX);
-    let shown = match show(&mut channel, options.spec.is_some()) {
-        Ok(shown) => shown,
-        Err(e) => fatal!(e, "{}", options.socket),
+    let mut connection = Connection::new(OwnedFd::from(stream), CTL_FRAME_MAX);
+    let status = match show(&mut connection, options.spec.is_some()) {
+        Ok(status) => status,
+        Err(e) => fatal!(e, "{socket}"),
     };
-    let wanted = absolute(Path::new(directory));
-    let Some(mount) = find(&shown.mounts, &wanted) else {
+    let wanted = absolute(&options.directory);
+    let Some(mount) = find(&status.mounts, &wanted) else {
         let point = wanted.display();
         fatalx!("{point}: not in dfsd.conf; add: mount \"{point}\" {{ }}");
     };
-    if let (Some(spec), Some(summary)) = (&options.spec, &shown.summary) {
-        if let Err(e) = agrees(spec, &summary.cluster, mount) {
+    if let (Some(spec), Some(summary)) = (&options.spec, &status.summary) {
+        if let Err(e) = check_spec(spec, &summary.cluster, mount) {
             fatalx!("{spec}: {e}");
         }
     }
     // All that is left is the socket.
-    narrow("stdio");
+    restrict("stdio");
     if options.fake {
         return;
     }
@@ -144,16 +142,16 @@ fn main() {
             ..options.attach
         }),
     };
-    match action(&mut channel, &req) {
+    match action(&mut connection, &req) {
         Ok(CtlResult::Ok) => (),
         // mount(8) wants it mounted, and it is.
         Ok(result @ CtlResult::AlreadyMounted) if options.spec.is_some() => {
             if options.verbose {
-                println!("{directory}: {result}");
+                println!("{}: {result}", escape(&directory.to_string()));
             }
         }
         Ok(result) => fatalx!("{directory}: {result}"),
-        Err(e) => fatal!(e, "{}", options.socket),
+        Err(e) => fatal!(e, "{socket}"),
     }
 }
 
@@ -161,7 +159,7 @@ impl Options {
     fn new() -> Options {
         Options {
             attach: CtlAttach::as_is(MountId(0)),
-            directory: String::new(),
+            directory: PathBuf::new(),
             fake: false,
             sloppy: false,
             socket: DEFAULTS.socket.into(),
@@ -224,17 +222,17 @@ fn options_bsd(args: impl Iterator<Item = OsString>) -> Options {
     let mut options = Options::new();
     for (option, value) in args.options {
         match option {
-            'o' => options.mount_options(&value),
-            's' => options.socket = value,
+            'o' => options.mount_options(&value.to_string_lossy()),
+            's' => options.socket = value.into(),
             'u' => options.unmount = true,
             _ => options.verbose = true,
         }
     }
     match &args.operands[..] {
-        [directory] => options.directory = directory.clone(),
+        [directory] => options.directory = directory.into(),
         [spec, directory] if !options.unmount => {
-            options.spec = Some(spec.clone());
-            options.directory = directory.clone();
+            options.spec = Some(spec.to_string_lossy().into());
+            options.directory = directory.into();
         }
         _ => usage(false),
     }
@@ -253,11 +251,11 @@ fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
         for (option, value) in args.options {
             match option {
                 'f' => options.fake = true,
-                'N' => fatalx!("-N: dfsd mounts where it runs"),
-                'o' => lists.push(value),
+                'N' => fatalx!("-N: not supported: dfsd mounts in its own namespace"),
+                'o' => lists.push(value.to_string_lossy().into_owned()),
                 'r' => lists.push("ro".into()),
                 's' => options.sloppy = true,
-                't' if value != "dfs" => fatalx!("-t: {value}: not dfs"),
+                't' if value != "dfs" => fatalx!("-t: {}: not dfs", value.display()),
                 'v' => options.verbose = true,
                 'w' => lists.push("rw".into()),
                 // There is no other table of mounts than the kernel's.
@@ -266,16 +264,16 @@ fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
         }
         let mut args = args.operands.into_iter();
         operands.extend(args.next());
-        rest = args.map(OsString::from).collect();
+        rest = args.collect();
     }
     for list in lists {
         options.mount_options(&list);
     }
-    let Ok([spec, directory]) = <[String; 2]>::try_from(operands) else {
+    let Ok([spec, directory]) = <[OsString; 2]>::try_from(operands) else {
         usage(true);
     };
-    options.spec = Some(spec);
-    options.directory = directory;
+    options.spec = Some(spec.to_string_lossy().into());
+    options.directory = directory.into();
     options
 }
 
@@ -299,53 +297,53 @@ fn connect(options: &Options) -> io::Result<UnixStream> {
     }
 }
 
-fn send(channel: &mut Channel, req: &CtlReq) -> Result<(), ImsgError> {
-    channel.compose(req, 0, None, &[])?;
-    Ok(channel.flush_blocking()?)
+fn send(connection: &mut Connection, req: &CtlReq) -> Result<(), ImsgError> {
+    connection.compose(req, 0, None, &[])?;
+    Ok(connection.flush_blocking()?)
 }
 
-fn recv(channel: &mut Channel) -> Result<CtlRep, ImsgError> {
-    let imsg = channel.recv_blocking()?;
+fn recv(connection: &mut Connection) -> Result<CtlRep, ImsgError> {
+    let imsg = connection.recv_blocking()?;
     imsg.map(|imsg| imsg.msg).ok_or(ImsgError::Truncated)
 }
 
 #[derive(Default)]
-struct Shown {
+struct Status {
     summary: Option<CtlSummary>,
     mounts: Vec<CtlMount>,
 }
 
 /// The mounts; with the summary, which has the name of the cluster, it can
 /// take a moment.
-fn show(channel: &mut Channel, summary: bool) -> Result<Shown, ImsgError> {
+fn show(connection: &mut Connection, summary: bool) -> Result<Status, ImsgError> {
     let req = match summary {
         true => CtlReq::ShowSummary,
         false => CtlReq::ShowMounts,
     };
-    send(channel, &req)?;
-    let mut shown = Shown::default();
+    send(connection, &req)?;
+    let mut status = Status::default();
     loop {
-        match recv(channel)? {
-            CtlRep::Summary(summary) => shown.summary = Some(summary),
-            CtlRep::Mount(mount) => shown.mounts.push(mount),
+        match recv(connection)? {
+            CtlRep::Summary(summary) => status.summary = Some(summary),
+            CtlRep::Mount(mount) => status.mounts.push(mount),
             CtlRep::Result(result) => fatalx!("{result}"),
-            CtlRep::End => return Ok(shown),
+            CtlRep::End => return Ok(status),
             _ => (),
         }
     }
 }
 
-fn action(channel: &mut Channel, req: &CtlReq) -> Result<CtlResult, ImsgError> {
-    send(channel, req)?;
+fn action(connection: &mut Connection, req: &CtlReq) -> Result<CtlResult, ImsgError> {
+    send(connection, req)?;
     loop {
-        if let CtlRep::Result(result) = recv(channel)? {
+        if let CtlRep::Result(result) = recv(connection)? {
             return Ok(result);
         }
     }
 }
 
 /// Whether a spec, which is `cluster` or `cluster:/subtree`, means that mount.
-fn agrees(spec: &str, cluster: &str, mount: &CtlMount) -> Result<(), String> {
+fn check_spec(spec: &str, cluster: &str, mount: &CtlMount) -> Result<(), String> {
     if spec == cluster {
         return Ok(());
     }
@@ -367,8 +365,8 @@ fn agrees(spec: &str, cluster: &str, mount: &CtlMount) -> Result<(), String> {
 fn find<'a>(mounts: &'a [CtlMount], wanted: &Path) -> Option<&'a CtlMount> {
     let by = |same: &dyn Fn(&Path) -> bool| mounts.iter().find(|m| same(Path::new(&m.point)));
     by(&|point| point == wanted).or_else(|| {
-        let wanted = real(wanted)?;
-        by(&|point| real(point).as_ref() == Some(&wanted))
+        let wanted = resolve_parent(wanted)?;
+        by(&|point| resolve_parent(point).as_ref() == Some(&wanted))
     })
 }
 
@@ -384,7 +382,7 @@ fn absolute(directory: &Path) -> PathBuf {
 }
 
 /// Symbolic links resolved, but for the last component, which is not touched.
-fn real(path: &Path) -> Option<PathBuf> {
+fn resolve_parent(path: &Path) -> Option<PathBuf> {
     let parent = path.parent()?.canonicalize().ok()?;
     Some(parent.join(path.file_name()?))
 }
@@ -398,7 +396,7 @@ mod tests {
         line.split(' ').map(OsString::from)
     }
 
-    fn narrowed(options: &Options) -> String {
+    fn restrictions(options: &Options) -> String {
         let a = options.attach;
         let all = [
             (a.read_only, "ro "),
@@ -413,13 +411,13 @@ mod tests {
     #[test]
     fn by_hand_and_by_bsd() {
         let o = options_bsd(args("-s /sock -u /mnt"));
-        assert_eq!((o.socket.as_str(), o.unmount), ("/sock", true));
-        assert_eq!((o.spec, o.directory.as_str()), (None, "/mnt"));
+        assert_eq!((o.socket, o.unmount), ("/sock".into(), true));
+        assert_eq!((o.spec, o.directory), (None, "/mnt".into()));
         // Each option comes with an -o of its own.
         let o = options_bsd(args("-o rw -o nodev -o noauto prod /dfs"));
-        assert_eq!(narrowed(&o), "nodev ");
+        assert_eq!(restrictions(&o), "nodev ");
         assert_eq!(o.spec.as_deref(), Some("prod"));
-        assert_eq!(o.directory, "/dfs");
+        assert_eq!(o.directory, Path::new("/dfs"));
     }
 
     #[test]
@@ -428,16 +426,19 @@ mod tests {
             "prod:/www /var/www -v -n -o rw,noexec,_netdev,x-systemd.requires=dfsd.service",
         ));
         assert_eq!(o.spec.as_deref(), Some("prod:/www"));
-        assert_eq!(o.directory, "/var/www");
+        assert_eq!(o.directory, Path::new("/var/www"));
         assert_eq!(
-            (narrowed(&o).as_str(), o.verbose, o.fake),
+            (restrictions(&o).as_str(), o.verbose, o.fake),
             ("noexec ", true, false)
         );
         let o = options_linux(args("-sfo nosense,socket=/s -r prod -t dfs /dfs"));
-        assert_eq!((o.fake, o.sloppy, o.socket.as_str()), (true, true, "/s"));
         assert_eq!(
-            (narrowed(&o).as_str(), o.directory.as_str()),
-            ("ro ", "/dfs")
+            (o.fake, o.sloppy, &*o.socket),
+            (true, true, Path::new("/s"))
+        );
+        assert_eq!(
+            (restrictions(&o).as_str(), &*o.directory),
+            ("ro ", Path::new("/dfs"))
         );
     }
 
@@ -445,11 +446,11 @@ mod tests {
     fn the_last_option_counts() {
         let mut o = Options::new();
         o.mount_options("ro,rw,nosuid,nodev,noexec,defaults,exec,,comment=a");
-        assert_eq!(narrowed(&o), "nosuid nodev ");
+        assert_eq!(restrictions(&o), "nosuid nodev ");
         o.mount_options("noatime,nodiratime");
-        assert_eq!(narrowed(&o), "nosuid nodev noatime ");
+        assert_eq!(restrictions(&o), "nosuid nodev noatime ");
         o.mount_options("relatime");
-        assert_eq!(narrowed(&o), "nosuid nodev ");
+        assert_eq!(restrictions(&o), "nosuid nodev ");
     }
 
     #[test]
@@ -463,13 +464,13 @@ mod tests {
             state: MountState::Serving,
         };
         for spec in ["a:b", "a:b:/www", "a:b:/www/"] {
-            assert_eq!(agrees(spec, "a:b", &mount), Ok(()));
+            assert_eq!(check_spec(spec, "a:b", &mount), Ok(()));
         }
         let not = Err("/var/www has subtree \"/www\" in dfsd.conf".into());
-        assert_eq!(agrees("a:b:/", "a:b", &mount), not);
+        assert_eq!(check_spec("a:b:/", "a:b", &mount), not);
         let not = Err("the cluster of this node is \"a:b\"".into());
         for spec in ["a", "a:/www", "a:b:", "a:b:www", "a:bc", ""] {
-            assert_eq!(agrees(spec, "a:b", &mount), not);
+            assert_eq!(check_spec(spec, "a:b", &mount), not);
         }
     }
 }

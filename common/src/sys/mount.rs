@@ -123,7 +123,7 @@ fn umount(point: &Path, flags: nix::mount::MntFlags) -> nix::Result<()> {
 /// long as the process that serves it, and so has one of its own, which ends
 /// with the errno.  The caller has one thread.
 #[cfg(not(target_os = "openbsd"))]
-pub fn unmount_apart(point: &Path) -> io::Result<libc::pid_t> {
+pub fn spawn_unmount(point: &Path) -> io::Result<libc::pid_t> {
     super::process::fork_call(None, || {
         super::title::set("unmount");
         let done = umount(point, nix::mount::MntFlags::empty());
@@ -142,7 +142,7 @@ pub fn unmount(point: &Path) -> io::Result<()> {
 /// The root of what is mounted there, which stays busy as long as this lives.
 /// The file system is not asked.
 #[cfg(not(target_os = "openbsd"))]
-pub fn hold(point: &Path) -> io::Result<OwnedFd> {
+pub fn pin(point: &Path) -> io::Result<OwnedFd> {
     use nix::fcntl::{open, OFlag};
     use nix::sys::stat::Mode;
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
@@ -154,7 +154,7 @@ pub fn hold(point: &Path) -> io::Result<OwnedFd> {
 #[cfg(not(target_os = "openbsd"))]
 pub fn abort(point: &Path) -> io::Result<()> {
     use nix::mount::MntFlags;
-    let _busy = hold(point)?;
+    let _busy = pin(point)?;
     match umount(point, MntFlags::MNT_FORCE) {
         Err(nix::Error::EBUSY) => Ok(()),
         other => Ok(other?),
@@ -298,7 +298,7 @@ pub fn unmount(_point: &Path) -> io::Result<()> {
 
 /// Also when it is busy.  The kernel asks whoever serves it to the end.
 #[cfg(target_os = "openbsd")]
-pub fn unmount_apart(point: &Path) -> io::Result<libc::pid_t> {
+pub fn spawn_unmount(point: &Path) -> io::Result<libc::pid_t> {
     let point = c_path(point)?;
     super::process::fork_call(None, || {
         super::title::set("unmount");
@@ -312,7 +312,7 @@ pub fn unmount_apart(point: &Path) -> io::Result<libc::pid_t> {
 
 /// Nothing can be opened here without asking the file system.
 #[cfg(target_os = "openbsd")]
-pub fn hold(_point: &Path) -> io::Result<()> {
+pub fn pin(_point: &Path) -> io::Result<()> {
     Ok(())
 }
 

@@ -204,7 +204,7 @@ impl Control {
                 Err(e) => return vec![CtlRep::Error(e)],
             },
             CtlReq::Leave => match admin::leave(consensus, local.ahead()).await {
-                Ok(()) => self.parent.ask(CtlReq::Stop).await,
+                Ok(()) => return vec![self.parent.ask(CtlReq::Stop).await],
                 Err(e) => return vec![CtlRep::Error(e)],
             },
             CtlReq::Remove(node) => return done(admin::remove(consensus, node).await),
@@ -231,7 +231,7 @@ impl Control {
                 let drop = |ino| Op::DropQuota { ino };
                 quota::change(local, &path, drop).await
             }
-            req => self.parent.ask(req).await,
+            req => return vec![self.parent.ask(req).await],
         };
         vec![CtlRep::Result(result)]
     }

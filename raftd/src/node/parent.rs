@@ -21,7 +21,7 @@ use crate::env::clock::timeout;
 use crate::env::exit;
 use crate::util::Mutex;
 use common::conf::{Conf, Mount, MountId, Peer, Secret};
-use common::ctl::{CtlReq, CtlResult};
+use common::ctl::{CtlRep, CtlReq, CtlResult};
 use common::imsg::{Imsg, ImsgError, Imsgbuf, ReadStatus};
 use common::log::log_setverbose;
 use common::msg::{ChannelKind, ParentToRaftd, RaftdToParent};
@@ -146,7 +146,7 @@ pub struct Parent {
     channel: Mutex<Channel>,
     socket: UnixStream,
     /// Control clients that wait for a result, by request number.
-    waiting: Mutex<HashMap<u32, oneshot::Sender<CtlResult>>>,
+    waiting: Mutex<HashMap<u32, oneshot::Sender<CtlRep>>>,
     next: AtomicU32,
 }
 
@@ -175,7 +175,7 @@ impl Parent {
     }
 
     /// Has the parent do it, and waits for what it says.
-    pub async fn ask(&self, req: CtlReq) -> CtlResult {
+    pub async fn ask(&self, req: CtlReq) -> CtlRep {
         let client = self.next.fetch_add(1, Ordering::Relaxed);
         let msg = match req {
             CtlReq::LogVerbose(verbose) => RaftdToParent::CtlLogVerbose { client, verbose },
@@ -183,17 +183,24 @@ impl Parent {
             CtlReq::Stop => RaftdToParent::CtlStop { client },
             CtlReq::Mount(mount) => RaftdToParent::CtlMount { client, mount },
             CtlReq::Umount(mount) => RaftdToParent::CtlUmount { client, mount },
-            _ => return CtlResult::Failed,
+            _ => return CtlRep::Result(CtlResult::Failed),
         };
         let (tx, rx) = oneshot::channel();
         self.waiting.lock().insert(client, tx);
         self.send(&msg);
         let result = match timeout(ACTION_MAX, rx).await {
             Ok(Ok(result)) => result,
-            _ => CtlResult::Failed,
+            _ => CtlRep::Result(CtlResult::Failed),
         };
         self.waiting.lock().remove(&client);
         result
+    }
+
+    /// Passes the parent's reply to a control client, unless it has stopped waiting.
+    fn answer(&self, client: u32, rep: CtlRep) {
+        if let Some(tx) = self.waiting.lock().remove(&client) {
+            let _ = tx.send(rep);
+        }
     }
 
     /// Serves the parent until it closes its end, which means: stop.
@@ -248,11 +255,9 @@ impl Dispatch {
             }
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(verbose),
             ParentToRaftd::CtlResult { client, result } => {
-                // The client may have gone.
-                if let Some(tx) = parent.waiting.lock().remove(&client) {
-                    let _ = tx.send(result);
-                }
+                parent.answer(client, CtlRep::Result(result))
             }
+            ParentToRaftd::CtlError { client, text } => parent.answer(client, CtlRep::Error(text)),
             ParentToRaftd::Secret(_)
             | ParentToRaftd::Listener
             | ParentToRaftd::ControlFd

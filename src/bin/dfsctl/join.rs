@@ -12,81 +12,75 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl join and init, once dfsd has begun: shows how the node fills, until it has all.  raftd
-//! starts anew meanwhile, and its socket with it.  To end this command ends nothing else.
+//! The second half of dfsctl init and join: polls the node and shows its progress until it
+//! is a working member.  Interrupting this does not stop the join.
 
-#![forbid(unsafe_code)]
-
-use crate::output::{self, Records};
-use crate::{ask, print, show_progress, Answer, Channel};
-use common::ctl::{CtlReq, MemberRole, MountState, PeerState, Role, CTL_FRAME_MAX};
+use crate::client::{self, Records, Reply};
+use crate::output::{self, print, show_progress, visible};
+use common::ctl::{CtlReq, MemberRole, MountState, PeerState, Role};
 use common::fatalx;
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-const LOOK: Duration = Duration::from_millis(500);
-/// Longer than raftd takes to end and to start.
-const SILENCE: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the socket may be unreachable; longer than raftd takes to restart.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long to wait for the mounts.  Those with "auto no" never start by themselves.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// For mounts, of which some may wait for mount_dfs(8).
-const MOUNTS_MAX: Duration = Duration::from_secs(5);
-
-pub fn follow(socket: &str) -> ExitCode {
-    let (mut heard, mut done) = (Instant::now(), None);
+pub fn wait(socket: &Path) -> ExitCode {
+    let (mut last_reply, mut member_since) = (Instant::now(), None);
     loop {
-        sleep(LOOK);
-        if let Some(records) = look(socket) {
-            heard = Instant::now();
-            done = done.or(Some(heard)).filter(|_| is_done(&records));
-            let is_mounted = records
-                .mounts
-                .iter()
-                .all(|m| m.state == MountState::Serving);
-            let is_over = done.is_some_and(|done| is_mounted || done.elapsed() > MOUNTS_MAX);
-            if let Some(summary) = records.summary.as_ref().filter(|_| is_over) {
+        sleep(POLL_INTERVAL);
+        if let Some(records) = poll(socket) {
+            last_reply = Instant::now();
+            member_since = member_since
+                .or(Some(last_reply))
+                .filter(|_| is_member(&records));
+            let mut states = records.mounts.iter().map(|m| m.state);
+            let is_mounted = states.all(|state| state == MountState::Serving);
+            let is_done = member_since.is_some_and(|t| is_mounted || t.elapsed() > MOUNT_TIMEOUT);
+            if let Some(summary) = records.summary.as_ref().filter(|_| is_done) {
                 show_progress("");
-                print(&format!(
-                    "node {} of cluster {}\n",
-                    summary.node, summary.cluster
-                ));
+                let (node, cluster) = (summary.node, visible(&summary.cluster));
+                print(&format!("node {node} of cluster {cluster}\n"));
                 return ExitCode::SUCCESS;
             }
             let own = records.summary.as_ref().map(|summary| summary.node);
             let sync = records.syncs.iter().find(|sync| Some(sync.node) == own);
-            show_progress(&sync.map_or("catches up".into(), output::progress));
+            show_progress(&sync.map_or("catching up".into(), output::progress));
         }
-        if heard.elapsed() > SILENCE {
+        if last_reply.elapsed() > RESTART_TIMEOUT {
             show_progress("");
-            fatalx!("dfsd does not answer any more: see the log");
+            fatalx!("{}: dfsd no longer answers: see the log", socket.display());
         }
     }
 }
 
-/// How it is now; None while nobody answers.
-fn look(socket: &str) -> Option<Records> {
-    let stream = UnixStream::connect(socket).ok()?;
-    let mut channel = Channel::new(OwnedFd::from(stream), CTL_FRAME_MAX);
-    let mut records = |req: &CtlReq| match ask(&mut channel, req) {
-        Ok(Answer::Records(records)) => Some(records),
+/// Returns the status and the resync progress, or None while raftd is restarting.
+fn poll(socket: &Path) -> Option<Records> {
+    let mut connection = client::connect(socket).ok()?;
+    let mut records = |req: &CtlReq| match client::request(&mut connection, req, |_| ()) {
+        Ok(Reply::Records(records)) => Some(records),
         _ => None,
     };
     let syncs = records(&CtlReq::ShowSync)?.syncs;
-    let shown = *records(&CtlReq::ShowSummary)?;
-    Some(Records { syncs, ..shown })
+    let status = *records(&CtlReq::ShowSummary)?;
+    Some(Records { syncs, ..status })
 }
 
-fn is_done(records: &Records) -> bool {
+/// Whether this node is current, and votes if it joined to vote.
+fn is_member(records: &Records) -> bool {
     let is_current = records.summary.as_ref().is_some_and(|s| s.current);
     let own = records
         .peers
         .iter()
         .find(|p| p.state == PeerState::ThisNode);
-    let is_so = |role| match role {
+    let has_role = |role| match role {
         MemberRole::Learner => true,
         _ => own.is_some_and(|own| matches!(own.role, Role::Leader | Role::Follower)),
     };
-    is_current && own.and_then(|own| own.member).is_some_and(is_so)
+    is_current && own.and_then(|own| own.member).is_some_and(has_role)
 }

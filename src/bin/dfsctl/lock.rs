@@ -12,28 +12,30 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl lock: runs a command while raftd keeps a lock of a file for it, on
-//! all nodes.  The lock lives as long as the connection.  Runs in dfsctl.
+//! dfsctl lock: runs a command while raftd holds a cluster-wide lock on a file for it.
+//! The lock is released when the connection closes.
 
-#![forbid(unsafe_code)]
-
-use crate::{ask, getopt, narrow, Answer, Channel};
+use crate::client::{self, restrict, Connection, Reply};
+use crate::parser::normalize;
 use common::ctl::{CtlMount, CtlRep, CtlReq, CtlResult};
 use common::fs::FsError;
+use common::getopt::getopt;
 use common::imsg::{ImsgError, ReadStatus};
-use common::log_warnx;
+use common::log::reason;
 use common::proc::{self, Pid};
 use common::sys::poll::{self, PollFd, PollFlags};
 use common::sys::signal::{Signal, Signals};
+use common::{log_warn, log_warnx};
+use std::ffi::OsString;
+use std::fmt::Display;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, ExitStatus};
 use std::time::{Duration, Instant};
 
-/// As sysexits(3) has them.
+/// Exit codes, from sysexits(3).
 const EX_USAGE: u8 = 64;
 const EX_NOINPUT: u8 = 66;
 const EX_UNAVAILABLE: u8 = 69;
@@ -42,33 +44,46 @@ const EX_OSERR: u8 = 71;
 const EX_TEMPFAIL: u8 = 75;
 const EX_NOPERM: u8 = 77;
 
-/// Who does not want to wait is answered by then, or there is no quorum.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+/// With -w 0, no reply within this time is taken to mean that there is no quorum.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The environment variable that passes the fencing token to the command.
 const FENCE: &str = "DFSD_LOCK_FENCE";
+
+/// An exit code and its error message.
+type Failure = (u8, String);
+
+fn fail<E: Display>(code: u8, object: impl Display) -> impl FnOnce(E) -> Failure {
+    move |e| (code, format!("{object}: {}", reason(&e)))
+}
 
 /// dfsctl lock [-w seconds] path command [argument ...]
 #[derive(Debug, PartialEq, Eq)]
-pub struct Lock {
+struct Lock {
     path: PathBuf,
-    command: Vec<String>,
+    command: Vec<OsString>,
     wait: Option<Duration>,
 }
 
-pub fn usage() -> ExitCode {
-    eprintln!("usage: dfsctl lock [-w seconds] path command [argument ...]");
-    ExitCode::from(EX_USAGE)
+/// Runs the whole subcommand.  `words` are the arguments after "lock".
+pub fn main(words: &[OsString], socket: &Path) -> ExitCode {
+    let Some(lock) = parse(words) else {
+        eprintln!("usage: dfsctl lock [-w seconds] path command [argument ...]");
+        return ExitCode::from(EX_USAGE);
+    };
+    ExitCode::from(lock.run(socket).unwrap_or_else(|(code, message)| {
+        log_warnx!("dfsctl: {message}");
+        code
+    }))
 }
 
-pub fn unavailable() -> ExitCode {
-    ExitCode::from(EX_UNAVAILABLE)
-}
-
-pub fn parse(words: &[String]) -> Option<Lock> {
-    let args = getopt::getopt(words.iter().map(Into::into), "w:")?;
+fn parse(words: &[OsString]) -> Option<Lock> {
+    let args = getopt(words.to_vec(), "w:")?;
     let mut wait = None;
     for (_, seconds) in args.options {
-        wait = Some(Duration::from_secs(seconds.parse::<u32>().ok()?.into()));
+        wait = Some(Duration::from_secs(
+            seconds.to_str()?.parse::<u32>().ok()?.into(),
+        ));
     }
     let (path, command) = args.operands.split_first()?;
     if path.is_empty() || command.is_empty() {
@@ -83,39 +98,21 @@ pub fn parse(words: &[String]) -> Option<Lock> {
     })
 }
 
-/// Without `.`, `..` and what is relative, by its words alone.
-fn absolute(path: &Path) -> Option<PathBuf> {
-    let from = match path.is_absolute() {
-        true => PathBuf::from("/"),
-        false => std::env::current_dir().ok()?,
-    };
-    let mut out = from;
-    for part in path.components() {
-        match part {
-            Component::Normal(name) => out.push(name),
-            Component::ParentDir => drop(out.pop()),
-            _ => {}
-        }
-    }
-    Some(out)
-}
-
-/// Where the path leads on this system, if that is there: the file, or at least
-/// the directory for it.
-fn real(path: &Path) -> Option<PathBuf> {
+/// Resolves symbolic links on this machine.  The file itself need not exist.
+fn resolve(path: &Path) -> Option<PathBuf> {
     let parent = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
     path.canonicalize().ok().or_else(parent)
 }
 
-/// What raftd shall look for: where the path leads, if that is below a mount;
-/// any other path is one of the tree, where this system's links mean nothing.
-fn wanted(words: PathBuf, real: Option<PathBuf>, mounts: &[CtlMount]) -> PathBuf {
+/// Chooses the path to send: the resolved one if it is below a mount.  Any other path names
+/// a file of the replicated file system directly, so local symbolic links do not apply.
+fn target(typed: PathBuf, resolved: Option<PathBuf>, mounts: &[CtlMount]) -> PathBuf {
     let is_below = |path: &PathBuf| mounts.iter().any(|mount| path.starts_with(&mount.point));
-    real.filter(is_below).unwrap_or(words)
+    resolved.filter(is_below).unwrap_or(typed)
 }
 
-/// Why the command does not run.
-fn refused(result: CtlResult) -> u8 {
+/// The exit code for a lock that was not granted.
+fn exit_code(result: CtlResult) -> u8 {
     match result {
         CtlResult::Permission => EX_NOPERM,
         CtlResult::Lock(FsError::WouldBlock) => EX_TEMPFAIL,
@@ -125,74 +122,55 @@ fn refused(result: CtlResult) -> u8 {
 }
 
 impl Lock {
-    /// Asks, waits, runs the command; its exit status, or why not.
-    pub fn run(&self, channel: &mut Channel, stream: &UnixStream, socket: &str) -> ExitCode {
-        let shown = self.path.display();
-        let Some(path) = absolute(&self.path) else {
-            log_warnx!("dfsctl: {shown}: no current directory");
-            return ExitCode::from(EX_NOINPUT);
-        };
-        let real = real(&path);
-        narrow("stdio proc exec");
-        let fence = match self.acquire(channel, path, real) {
-            Ok(Ok(fence)) => fence,
-            Ok(Err(result)) => {
-                log_warnx!("dfsctl: {shown}: {result}");
-                return ExitCode::from(refused(result));
-            }
-            Err(e) => {
-                log_warnx!("dfsctl: {socket}: {}", common::log::reason(&e));
-                return ExitCode::from(EX_UNAVAILABLE);
-            }
-        };
+    /// Acquires the lock and runs the command.  Returns the command's exit status.
+    fn run(&self, socket: &Path) -> Result<u8, Failure> {
+        let (name, socket_name) = (self.path.display(), socket.display());
+        let mut connection = client::connect(socket)
+            .map_err(fail(EX_UNAVAILABLE, format!("connect: {socket_name}")))?;
+        let path = normalize(&self.path).map_err(fail(EX_NOINPUT, &name))?;
+        let resolved = resolve(&path);
+        restrict("stdio proc exec");
+        let fence = self
+            .acquire(&mut connection, path, resolved)
+            .map_err(fail(EX_UNAVAILABLE, socket_name))?
+            .map_err(|result| fail(exit_code(result), &name)(result))?;
         let signals = [
             Signal::SIGCHLD,
             Signal::SIGHUP,
             Signal::SIGINT,
             Signal::SIGTERM,
         ];
-        let mut signals = match Signals::new(&signals) {
-            Ok(signals) => signals,
-            Err(e) => {
-                log_warnx!("dfsctl: signals: {}", common::log::reason(&e));
-                return ExitCode::from(EX_OSERR);
-            }
-        };
-        let mut running = match Running::start(&self.command, fence) {
-            Ok(running) => running,
-            Err(e) => {
-                let name = self.command.first().map_or("", String::as_str);
-                log_warnx!("dfsctl: {name}: {}", common::log::reason(&e));
-                return ExitCode::from(EX_OSERR);
-            }
-        };
-        running.wait(&mut signals, channel, stream, &shown.to_string())
+        let mut signals = Signals::new(&signals).map_err(fail(EX_OSERR, "signals"))?;
+        let program = self.command.first().cloned().unwrap_or_default();
+        let mut running =
+            Running::start(&self.command, fence).map_err(fail(EX_OSERR, program.display()))?;
+        running.wait(&mut signals, &mut connection, &self.path)
     }
 
-    /// The fencing number.
+    /// Requests the lock and waits for it.  Returns the fencing token, or raftd's refusal.
     fn acquire(
         &self,
-        channel: &mut Channel,
-        words: PathBuf,
-        real: Option<PathBuf>,
+        connection: &mut Connection,
+        typed: PathBuf,
+        resolved: Option<PathBuf>,
     ) -> Result<Result<u64, CtlResult>, ImsgError> {
-        let mounts = match ask(channel, &CtlReq::ShowMounts)? {
-            Answer::Records(records) => records.mounts,
-            Answer::Result(result) => return Ok(Err(result)),
+        let mounts = match client::request(connection, &CtlReq::ShowMounts, |_| ())? {
+            Reply::Records(records) => records.mounts,
+            Reply::Result(result) => return Ok(Err(result)),
             _ => return Ok(Err(CtlResult::Failed)),
         };
-        let path = wanted(words, real, &mounts).into();
+        let path = target(typed, resolved, &mounts).into();
         let pid = std::process::id();
         let wait = self.wait != Some(Duration::ZERO);
-        channel.compose(&CtlReq::Lock { path, pid, wait }, 0, None, &[])?;
-        channel.flush_blocking()?;
+        connection.compose(&CtlReq::Lock { path, pid, wait }, 0, None, &[])?;
+        connection.flush_blocking()?;
         let limit = match wait {
             true => self.wait,
-            false => Some(ANSWER_MAX),
+            false => Some(REPLY_TIMEOUT),
         };
         let until = limit.map(|limit| Instant::now() + limit);
         loop {
-            if let Some(imsg) = channel.get()? {
+            if let Some(imsg) = connection.get()? {
                 return Ok(match imsg.msg {
                     CtlRep::Locked(fence) => Ok(fence),
                     CtlRep::Result(result) => Err(result),
@@ -200,112 +178,111 @@ impl Lock {
                 });
             }
             let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-            if !channel.wait_readable(left)? {
+            if !connection.wait_readable(left)? {
                 return Ok(Err(match wait {
                     true => CtlResult::Lock(FsError::WouldBlock),
                     false => CtlResult::Lock(FsError::NoQuorum),
                 }));
             }
-            if channel.read()? == ReadStatus::Closed {
+            if connection.read()? == ReadStatus::Closed {
                 return Ok(Err(CtlResult::Failed));
             }
         }
     }
 }
 
-/// The command, and whether it is told everything by us.
+/// The command while it runs.
 struct Running {
     child: Child,
-    /// In a process group of its own; not at a terminal, where that would be
-    /// in the background and stopped when it reads.
-    apart: bool,
-    lost: bool,
+    /// The command has its own process group, so that signals reach its children too.  Not
+    /// at a terminal, where it would be a background job and stop when it reads.
+    has_own_group: bool,
+    lock_lost: bool,
 }
 
 impl Running {
-    fn start(words: &[String], fence: u64) -> std::io::Result<Running> {
+    fn start(words: &[OsString], fence: u64) -> std::io::Result<Running> {
         let (stdin, stdout, stderr) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
-        let apart = !(stdin.is_terminal() || stdout.is_terminal() || stderr.is_terminal());
+        let has_own_group = !(stdin.is_terminal() || stdout.is_terminal() || stderr.is_terminal());
         let (name, args) = words.split_first().ok_or(std::io::ErrorKind::NotFound)?;
         let mut command = Command::new(name);
         command.args(args).env(FENCE, fence.to_string());
-        if apart {
+        if has_own_group {
             command.process_group(0);
         }
         let child = command.spawn()?;
-        let lost = false;
-        Ok(Running { child, apart, lost })
+        let lock_lost = false;
+        Ok(Running {
+            child,
+            has_own_group,
+            lock_lost,
+        })
     }
 
     fn signal(&self, signal: Signal) {
         let pid = self.child.id() as i32;
-        let to = if self.apart { -pid } else { pid };
-        // One that is stopped hears nothing.  It may have ended.
+        let to = if self.has_own_group { -pid } else { pid };
+        // SIGCONT lets a stopped process act on the signal.  The process may have exited.
         for signal in [signal, Signal::SIGCONT] {
             let _ = proc::kill(Pid::from_raw(to), signal);
         }
     }
 
+    /// Waits for the command, forwarding signals.  Terminates it if the lock is lost.
     fn wait(
         &mut self,
         signals: &mut Signals,
-        channel: &mut Channel,
-        stream: &UnixStream,
-        path: &str,
-    ) -> ExitCode {
+        connection: &mut Connection,
+        path: &Path,
+    ) -> Result<u8, Failure> {
         loop {
-            match self.child.try_wait() {
-                Ok(Some(status)) => return self.exit_code(status),
-                Ok(None) => {}
-                Err(e) => {
-                    log_warnx!("dfsctl: wait: {}", common::log::reason(&e));
-                    return ExitCode::from(EX_OSERR);
-                }
+            if let Some(status) = self.child.try_wait().map_err(fail(EX_OSERR, "wait"))? {
+                return Ok(self.exit_code(status));
             }
-            if !self.lost && is_lost(channel) {
-                self.lost = true;
-                log_warnx!("dfsctl: {path}: lock lost");
+            if !self.lock_lost && is_lost(connection) {
+                self.lock_lost = true;
+                log_warnx!("dfsctl: {}: lock lost", path.display());
                 self.signal(Signal::SIGTERM);
             }
             let mut fds = vec![PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
-            if !self.lost {
-                fds.push(PollFd::new(stream.as_fd(), PollFlags::POLLIN));
+            if !self.lock_lost {
+                fds.push(PollFd::new(connection.as_fd(), PollFlags::POLLIN));
             }
             if let Err(e) = poll::poll(&mut fds, None) {
-                log_warnx!("dfsctl: poll: {}", common::log::reason(&e));
+                log_warn!(e, "dfsctl: poll");
             }
             drop(fds);
             for signal in signals.take() {
                 match signal {
                     Signal::SIGCHLD => {}
-                    // The terminal has told the command itself.
-                    Signal::SIGINT if !self.apart => {}
+                    // The terminal has already sent it to the command.
+                    Signal::SIGINT if !self.has_own_group => {}
                     signal => self.signal(signal),
                 }
             }
         }
     }
 
-    fn exit_code(&self, status: ExitStatus) -> ExitCode {
-        if self.lost {
-            return ExitCode::from(EX_SOFTWARE);
+    fn exit_code(&self, status: ExitStatus) -> u8 {
+        if self.lock_lost {
+            return EX_SOFTWARE;
         }
         let code = match (status.code(), status.signal()) {
             (Some(code), _) => code,
             (None, Some(signal)) => 128 + signal,
             (None, None) => EX_SOFTWARE.into(),
         };
-        ExitCode::from(code as u8)
+        code as u8
     }
 }
 
-/// Whatever raftd says now, and its end, means that.
-fn is_lost(channel: &mut Channel) -> bool {
-    let said = |channel: &mut Channel| !matches!(channel.get(), Ok(None));
-    said(channel)
-        || match channel.read() {
+/// Once the lock is granted, any further message from raftd, or a disconnect, means loss.
+fn is_lost(connection: &mut Connection) -> bool {
+    let has_message = |connection: &mut Connection| !matches!(connection.get(), Ok(None));
+    has_message(connection)
+        || match connection.read() {
             Ok(ReadStatus::Closed) | Err(_) => true,
-            Ok(_) => said(channel),
+            Ok(_) => has_message(connection),
         }
 }
 
@@ -315,8 +292,8 @@ mod tests {
     use common::conf::MountId;
     use common::ctl::MountState;
 
-    fn words(words: &[&str]) -> Vec<String> {
-        words.iter().map(|w| w.to_string()).collect()
+    fn words(words: &[&str]) -> Vec<OsString> {
+        words.iter().map(OsString::from).collect()
     }
 
     #[test]
@@ -353,7 +330,7 @@ mod tests {
             ("/var/www/./a/../c", "/var/www/c"),
             ("/../..", "/"),
         ] {
-            let path = absolute(Path::new(path)).unwrap();
+            let path = normalize(Path::new(path)).unwrap();
             assert_eq!(path, Path::new(want));
         }
         for (real, want) in [
@@ -361,9 +338,9 @@ mod tests {
             (Some("/datax"), "/words"),
             (None, "/words"),
         ] {
-            let found = wanted("/words".into(), real.map(PathBuf::from), &mounts);
+            let found = target("/words".into(), real.map(PathBuf::from), &mounts);
             assert_eq!(found, Path::new(want));
         }
-        assert!(absolute(Path::new("x")).unwrap().is_absolute());
+        assert!(normalize(Path::new("x")).unwrap().is_absolute());
     }
 }

@@ -12,41 +12,25 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What dfsctl(8) prints: columns for people, JSON for programs, both from
-//! the records that raftd sent.  Runs in dfsctl; it only makes text, and never
-//! trusts a record to be free of what a terminal would obey.
+//! The text output of dfsctl: tables and progress lines.  Scripts may parse the tables.
+//! Every string from raftd goes through `visible`.
 
-#![forbid(unsafe_code)]
-
+use crate::client::Records;
 use common::conf::DEFAULTS;
 use common::ctl::{
-    CtlDifference, CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource,
-    CtlSummary, CtlSync, CtlVerified, MemberRole, PeerState, Role,
+    CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource, CtlSummary,
+    CtlSync, CtlVerified, MemberRole, Role,
 };
+use common::fatal;
 use common::fs::NodeId;
-use common::lock::{LockKind, LockRange};
-use std::fmt::{self, Write};
+use common::lock::LockRange;
+use common::text::is_unprintable;
+use std::fmt;
+use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
 
-/// The answer to one request, sorted by kind.
-#[derive(Default)]
-pub struct Records {
-    pub summary: Option<CtlSummary>,
-    pub peers: Vec<CtlPeer>,
-    pub mounts: Vec<CtlMount>,
-    pub log: Option<CtlLog>,
-    pub quotas: Vec<CtlQuota>,
-    pub locks: Vec<CtlLock>,
-    /// Each with a path of its file, if it has one.
-    pub differing: Vec<(CtlDifference, Option<String>)>,
-    pub verified: Option<CtlVerified>,
-    pub syncs: Vec<CtlSync>,
-    pub recoveries: Vec<CtlRecovery>,
-    pub sources: Vec<CtlSource>,
-}
-
-/// With the newline of the last line; empty when there is nothing to show.
+/// Formats the reply to `req` as complete lines.
 pub fn columns(req: &CtlReq, records: &Records) -> String {
     match req {
         CtlReq::ShowPeers => peers(&records.peers),
@@ -70,6 +54,15 @@ pub fn columns(req: &CtlReq, records: &Records) -> String {
 }
 
 fn summary(s: &CtlSummary) -> String {
+    let alarm = s
+        .alarm
+        .as_ref()
+        .map(|alarm| format!("alarm: {}\n", visible(alarm)));
+    let alarm = alarm.unwrap_or_default();
+    // Before init or join the node has no Raft state worth showing.
+    if s.node == NodeId(0) {
+        return alarm;
+    }
     let mut out = format!("node {}, ", s.node);
     out += &match (s.role, s.leader) {
         (Role::Unknown, _) => "stopping".into(),
@@ -77,9 +70,7 @@ fn summary(s: &CtlSummary) -> String {
         (role, _) => role.to_string(),
     };
     out += &format!(", term {}, applied {}", s.term, s.applied);
-    // A node that waits for init or join has no cluster to be compared with.
-    let is_member = s.node != NodeId(0);
-    if is_member && !s.quorum {
+    if !s.quorum {
         out += ", no quorum";
     }
     match (s.current, s.age) {
@@ -87,23 +78,24 @@ fn summary(s: &CtlSummary) -> String {
         (false, Some(age)) => out += &format!(", not current for {}", Age(age)),
         (false, None) => out += ", not current since its start",
     }
-    if is_member && s.version < s.newest_version {
+    if s.version < s.newest_version {
         out += &format!(", version {} of {}", s.version, s.newest_version);
     }
-    if let Some(alarm) = &s.alarm {
-        out += &format!("\nalarm: {}", visible(alarm));
-    }
-    out + "\n"
+    out + "\n" + &alarm
 }
 
 fn peers(peers: &[CtlPeer]) -> String {
-    let mut out = peer_row(
-        ' ', "Node", "Address", "Role", "Match", "Lag", "RTT", "Up/Down", "State",
-    );
+    let row = |star: char, cells: [String; 8]| {
+        let [node, addr, role, matched, lag, rtt, age, state] = cells;
+        format!("{star}{node:>5} {addr:<21} {role:<9} {matched:>8} {lag:>6} {rtt:>5} {age:>8}  {state}\n")
+    };
+    let names = [
+        "Node", "Address", "Role", "Match", "Lag", "RTT", "Up/Down", "State",
+    ];
+    let mut out = row(' ', names.map(String::from));
     for p in peers {
-        out += &peer_row(
-            if p.role == Role::Leader { '*' } else { ' ' },
-            p.id,
+        let cells = [
+            p.id.to_string(),
             visible(&address(&p.addr)),
             match (p.role, p.member) {
                 (Role::Follower, Some(MemberRole::Witness)) => MemberRole::Witness.to_string(),
@@ -112,33 +104,15 @@ fn peers(peers: &[CtlPeer]) -> String {
             or_dash(p.matched),
             or_dash(p.lag),
             milliseconds(p.round_trip),
-            Age(p.since),
-            &p.state,
-        );
+            Age(p.since).to_string(),
+            p.state.to_string(),
+        ];
+        out += &row(if p.role == Role::Leader { '*' } else { ' ' }, cells);
     }
     out
 }
 
-#[allow(clippy::too_many_arguments)]
-fn peer_row(
-    star: char,
-    node: impl fmt::Display,
-    addr: impl fmt::Display,
-    role: impl fmt::Display,
-    matched: impl fmt::Display,
-    lag: impl fmt::Display,
-    round_trip: impl fmt::Display,
-    age: impl fmt::Display,
-    state: impl fmt::Display,
-) -> String {
-    format!(
-        "{star}{node:>5} {addr:<21} {role:<9} {matched:>8} {lag:>6} {round_trip:>5} {age:>8}  {state}\n",
-        node = node.to_string(),
-        age = age.to_string(),
-    )
-}
-
-/// The port only where it is not the usual one.
+/// Omits the port if it is the default.
 fn address(addr: &str) -> String {
     match addr.parse::<SocketAddr>() {
         Ok(addr) if addr.port() == DEFAULTS.port => addr.ip().to_string(),
@@ -159,33 +133,28 @@ fn or_dash(n: Option<u64>) -> String {
 }
 
 fn mounts(mounts: &[CtlMount]) -> String {
-    let mut out = mount_row("Mount", "Subtree", "Mode", "Open", "State");
+    let row = |cells: [String; 5]| {
+        let [point, subtree, mode, open, state] = cells;
+        format!("{point:<20} {subtree:<16} {mode:<4} {open:>5}  {state}\n")
+    };
+    let mut out = row(["Mount", "Subtree", "Mode", "Open", "State"].map(String::from));
     for m in mounts {
-        out += &mount_row(
-            &visible(&m.point),
-            &visible(&m.subtree),
-            if m.read_only { "ro" } else { "rw" },
-            m.open,
-            m.state,
-        );
+        out += &row([
+            visible(&m.point),
+            visible(&m.subtree),
+            if m.read_only { "ro" } else { "rw" }.into(),
+            m.open.to_string(),
+            m.state.to_string(),
+        ]);
     }
     out
 }
 
-fn mount_row(
-    point: &str,
-    subtree: &str,
-    mode: &str,
-    open: impl fmt::Display,
-    state: impl fmt::Display,
-) -> String {
-    format!("{point:<20} {subtree:<16} {mode:<4} {open:>5}  {state}\n")
-}
-
 fn quotas(quotas: &[CtlQuota]) -> String {
     let row = |cells: [String; 6]| {
-        let [path, used, limit, inodes, most, state] = cells;
-        let row = format!("{path:<32} {used:>6} {limit:>6} {inodes:>10} {most:>10}  {state}");
+        let [path, used, limit, inodes, inode_limit, state] = cells;
+        let row =
+            format!("{path:<32} {used:>6} {limit:>6} {inodes:>10} {inode_limit:>10}  {state}");
         row.trim_end().to_string() + "\n"
     };
     let limit = |limit: u64, text: String| if limit == 0 { "-".into() } else { text };
@@ -221,7 +190,7 @@ fn locks(locks: &[CtlLock]) -> String {
             l.ino.to_string(),
             l.node.to_string(),
             l.pid.to_string(),
-            lock_kind(l.kind).into(),
+            l.kind.name().into(),
             format!("{}-{end}", l.range.start),
             if l.held { "held" } else { "waits" }.into(),
         ]);
@@ -229,10 +198,10 @@ fn locks(locks: &[CtlLock]) -> String {
     out
 }
 
-/// How far a node has come, in words.
+/// Describes the progress of a resync in one line.
 pub fn progress(s: &CtlSync) -> String {
     if s.all_files == 0 {
-        return "takes the names".into();
+        return "copying metadata".into();
     }
     let (files, all) = (s.files, s.all_files);
     let (done, of, rate) = (size(s.bytes), size(s.all_bytes), size(rate(s)));
@@ -240,12 +209,12 @@ pub fn progress(s: &CtlSync) -> String {
     format!("{files} of {all} files, {done} of {of}, {rate}/s, {left} left")
 }
 
-/// Bytes in a second.
+/// The average bytes per second so far.
 fn rate(s: &CtlSync) -> u64 {
     s.bytes / s.seconds.max(1)
 }
 
-/// Seconds, if it goes on like that.
+/// The seconds remaining at the average rate.
 fn left(s: &CtlSync) -> Option<u64> {
     s.all_bytes.saturating_sub(s.bytes).checked_div(rate(s))
 }
@@ -281,7 +250,7 @@ fn recoveries(recoveries: &[CtlRecovery]) -> String {
         } else {
             ", without node "
         };
-        format!("{ago} ago node {node} went on alone from entry {index}{without}{lost}\n")
+        format!("{ago} ago node {node} was recovered as a one-node cluster at entry {index}{without}{lost}\n")
     };
     recoveries.iter().map(line).collect()
 }
@@ -314,15 +283,18 @@ fn verify(records: &Records) -> String {
         out += &format!("node {}: not compared\n", nodes(&v.missing));
     }
     if v.changing > 0 {
-        out += &format!("{} changed all the time\n", v.changing);
+        out += &format!(
+            "{} skipped: kept changing during the comparison\n",
+            v.changing
+        );
     }
     let differing = match records.differing.len() {
         0 => "nothing differs".into(),
         1 => "1 difference".into(),
         n => format!("{n} differences"),
     };
-    let broken_off = if v.complete { "" } else { ", broken off" };
-    out + &format!("{}: {differing}{broken_off}\n", compared(v))
+    let incomplete = if v.complete { "" } else { ", incomplete" };
+    out + &format!("{}: {differing}{incomplete}\n", compared(v))
 }
 
 pub fn compared(v: &CtlVerified) -> String {
@@ -336,47 +308,6 @@ pub fn compared(v: &CtlVerified) -> String {
 fn nodes(nodes: &[NodeId]) -> String {
     let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     nodes.join(", ")
-}
-
-fn json_verify(o: &mut Object, records: &Records) {
-    let numbers = |nodes: &[NodeId]| format!("[{}]", self::nodes(nodes).replace(' ', ""));
-    let differing = records.differing.iter().map(|(d, path)| {
-        let mut o = Object::default();
-        o.field("nodes", &numbers(&d.nodes));
-        o.string("what", Some(&d.what));
-        if let Some(path) = path {
-            o.string("path", Some(path));
-        }
-        o.close()
-    });
-    let differing: Vec<String> = differing.collect();
-    o.field("differing", &format!("[{}]", differing.join(",")));
-    if let Some(v) = &records.verified {
-        o.field("nodes", &numbers(&v.nodes));
-        o.field("missing", &numbers(&v.missing));
-        o.plain("records", v.records);
-        o.plain("bytes", v.bytes);
-        o.plain("changing", v.changing);
-        o.plain("complete", v.complete);
-    }
-}
-
-fn lock_kind(kind: LockKind) -> &'static str {
-    match kind {
-        LockKind::Shared => "shared",
-        LockKind::Exclusive => "exclusive",
-    }
-}
-
-fn json_lock(o: &mut Object, l: &CtlLock) {
-    o.plain("number", l.id);
-    o.plain("inode", l.ino);
-    o.plain("node", l.node);
-    o.plain("pid", l.pid);
-    o.string("kind", Some(lock_kind(l.kind)));
-    o.plain("start", l.range.start);
-    o.plain("end", l.range.end);
-    o.plain("held", l.held);
 }
 
 fn log(l: &CtlLog) -> String {
@@ -419,7 +350,7 @@ fn log(l: &CtlLog) -> String {
     out
 }
 
-/// Three digits and a unit.
+/// Formats a size with at inode_limit three digits and a unit.
 fn size(bytes: u64) -> String {
     let mut unit = 0;
     let mut rest = bytes as f64;
@@ -452,208 +383,28 @@ impl fmt::Display for Age {
     }
 }
 
-/// A name must not move the cursor of who looks at it.
-fn visible(text: &str) -> String {
-    if text.chars().any(char::is_control) {
+/// Escapes the whole of `text` if a terminal could act on any of it.
+pub fn visible(text: &str) -> String {
+    if text.chars().any(is_unprintable) {
         text.escape_default().to_string()
     } else {
         text.into()
     }
 }
 
-/// One line, one object: the records under the names of their fields.
-pub fn json(req: &CtlReq, records: &Records) -> String {
-    let mut object = Object::default();
-    match req {
-        CtlReq::ShowPeers => object.list("peers", &records.peers, json_peer),
-        CtlReq::ShowMounts => object.list("mounts", &records.mounts, json_mount),
-        CtlReq::ShowQuota(_) => object.list("quotas", &records.quotas, json_quota),
-        CtlReq::ShowLocks => object.list("locks", &records.locks, json_lock),
-        CtlReq::Verify => json_verify(&mut object, records),
-        CtlReq::ShowSync => object.list("syncs", &records.syncs, json_sync),
-        CtlReq::ShowRecoveries => {
-            object.list("recoveries", &records.recoveries, json_recovery);
-        }
-        CtlReq::ShowDiscovery => object.list("sources", &records.sources, json_source),
-        CtlReq::ShowLog => {
-            if let Some(l) = &records.log {
-                json_log(&mut object, l);
-            }
-        }
-        _ => {
-            if let Some(s) = &records.summary {
-                json_summary(&mut object, s);
-            }
-            object.list("peers", &records.peers, json_peer);
-            object.list("mounts", &records.mounts, json_mount);
-        }
-    }
-    object.close() + "\n"
-}
-
-fn json_summary(o: &mut Object, s: &CtlSummary) {
-    o.string("cluster", Some(&s.cluster));
-    o.plain("node", s.node);
-    o.string("role", role(s.role));
-    o.number("leader", s.leader.map(|id| id.0));
-    o.plain("term", s.term);
-    o.plain("applied", s.applied);
-    o.plain("committed", s.committed);
-    o.plain("quorum", s.quorum);
-    o.plain("current", s.current);
-    o.number("age", s.age);
-    o.string("alarm", s.alarm.as_deref());
-    o.plain("version", s.version);
-    o.plain("newest_version", s.newest_version);
-    o.plain("bytes", s.bytes);
-    o.plain("bytes_free", s.bytes_free);
-    o.plain("inodes", s.inodes);
-    o.plain("inodes_free", s.inodes_free);
-}
-
-fn json_peer(o: &mut Object, p: &CtlPeer) {
-    o.plain("id", p.id);
-    o.string("addr", Some(&p.addr));
-    o.string("descr", p.descr.as_deref());
-    o.string("role", role(p.role));
-    o.number("matched", p.matched);
-    o.number("lag", p.lag);
-    o.number("round_trip", p.round_trip);
-    o.plain("since", p.since);
-    o.plain("this_node", p.state == PeerState::ThisNode);
-    o.string("state", Some(&p.state.to_string()));
-    o.string("member", p.member.map(|role| role.to_string()).as_deref());
-}
-
-fn json_sync(o: &mut Object, s: &CtlSync) {
-    o.plain("node", s.node);
-    o.plain("files", s.files);
-    o.plain("all_files", s.all_files);
-    o.plain("bytes", s.bytes);
-    o.plain("all_bytes", s.all_bytes);
-    o.plain("seconds", s.seconds);
-}
-
-fn json_recovery(o: &mut Object, r: &CtlRecovery) {
-    o.plain("time", r.time);
-    o.plain("node", r.node);
-    o.plain("index", r.index);
-    o.field("lost", &format!("[{}]", nodes(&r.lost).replace(' ', "")));
-}
-
-fn json_source(o: &mut Object, s: &CtlSource) {
-    o.string("source", Some(&s.source));
-    let found: Vec<String> = s
-        .found
-        .iter()
-        .map(|addr| quoted(&addr.to_string()))
-        .collect();
-    o.field("found", &format!("[{}]", found.join(",")));
-    o.string("error", s.error.as_deref());
-}
-
-fn json_mount(o: &mut Object, m: &CtlMount) {
-    o.plain("id", m.id);
-    o.string("point", Some(&m.point));
-    o.string("subtree", Some(&m.subtree));
-    o.plain("read_only", m.read_only);
-    o.plain("open", m.open);
-    o.string("state", Some(&m.state.to_string()));
-}
-
-fn json_quota(o: &mut Object, q: &CtlQuota) {
-    o.string("path", Some(&q.path));
-    o.plain("used_bytes", q.used_bytes);
-    o.number("limit_bytes", Some(q.limit_bytes).filter(|n| *n != 0));
-    o.plain("used_inodes", q.used_inodes);
-    o.number("limit_inodes", Some(q.limit_inodes).filter(|n| *n != 0));
-    o.plain("counting", q.counting);
-}
-
-fn json_log(o: &mut Object, l: &CtlLog) {
-    o.plain("first", l.first);
-    o.plain("last", l.last);
-    o.plain("flushed", l.flushed);
-    o.plain("committed", l.committed);
-    o.plain("applied", l.applied);
-    o.plain("checkpoint", l.checkpoint);
-    o.plain("floor", l.floor);
-    o.plain("segments", l.segments);
-    o.plain("spare", l.spare);
-    o.plain("bytes", l.bytes);
-    o.plain("limit", l.limit);
-    o.plain("groups", l.groups);
-    o.plain("flushes", l.flushes);
-    o.plain("written", l.written);
-    o.plain("checkpoints", l.checkpoints);
-    o.plain("ahead", l.ahead);
-    o.plain("recalls", l.recalls);
-    o.plain("unasked", l.unasked);
-}
-
-fn role(role: Role) -> Option<&'static str> {
-    Some(match role {
-        Role::Leader => "leader",
-        Role::Follower => "follower",
-        Role::Candidate => "candidate",
-        Role::Learner => "learner",
-        Role::Unknown => return None,
-    })
-}
-
-/// A JSON object being written.
-#[derive(Default)]
-struct Object(String);
-
-impl Object {
-    fn field(&mut self, name: &str, value: &str) {
-        self.0.push(if self.0.is_empty() { '{' } else { ',' });
-        let _ = write!(self.0, "\"{name}\":{value}");
-    }
-
-    /// A number, true or false.
-    fn plain(&mut self, name: &str, value: impl fmt::Display) {
-        self.field(name, &value.to_string());
-    }
-
-    fn number(&mut self, name: &str, value: Option<u64>) {
-        self.field(name, &value.map_or("null".into(), |n| n.to_string()));
-    }
-
-    fn string(&mut self, name: &str, value: Option<&str>) {
-        self.field(name, &value.map_or("null".into(), quoted));
-    }
-
-    fn list<T>(&mut self, name: &str, records: &[T], fields: fn(&mut Object, &T)) {
-        let objects: Vec<String> = records
-            .iter()
-            .map(|record| {
-                let mut object = Object::default();
-                fields(&mut object, record);
-                object.close()
-            })
-            .collect();
-        self.field(name, &format!("[{}]", objects.join(",")));
-    }
-
-    fn close(mut self) -> String {
-        if self.0.is_empty() {
-            self.0.push('{');
-        }
-        self.0 + "}"
+/// Shows a progress line in place of the previous one, if stderr is a terminal.
+pub fn show_progress(text: &str) {
+    let mut err = io::stderr();
+    if err.is_terminal() {
+        let _ = write!(err, "\r\x1b[K{text}");
     }
 }
 
-fn quoted(text: &str) -> String {
-    let mut out = String::from("\"");
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => out.extend(['\\', c]),
-            c if c.is_control() => {
-                let _ = write!(out, "\\u{:04x}", u32::from(c));
-            }
-            c => out.push(c),
-        }
+/// Writes to stdout.  A closed pipe, as with head(1), is not an error.
+pub fn print(text: &str) {
+    let mut out = io::stdout().lock();
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Err(e) if e.kind() != io::ErrorKind::BrokenPipe => fatal!(e, "stdout"),
+        _ => (),
     }
-    out + "\""
 }

@@ -12,138 +12,152 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The commands of dfsctl(8): tables, and the one function that matches words
-//! against them.  Runs in dfsctl; it never prints, connects or exits.
+//! The commands of dfsctl(8): their tables, their help, and the parsing of their arguments.
 
-#![forbid(unsafe_code)]
-
-use crate::getopt::getopt;
-use common::conf::{parse_size, DEFAULTS};
-use common::ctl::{CtlReq, MemberRole};
+use common::conf::DEFAULTS;
+use common::ctl::{CtlPath, CtlReq, MemberRole};
 use common::fs::NodeId;
+use common::getopt::getopt;
 use common::log::reason;
-use std::ffi::OsString;
-use std::fmt;
+use common::text::{escape, parse_size};
+use std::ffi::{OsStr, OsString};
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Component, PathBuf};
+use std::num::NonZeroU16;
+use std::path::{Component, Path, PathBuf};
+use std::str::FromStr;
+use std::{fmt, io};
 
-/// What fits a request.
+/// The longest path in a request, in bytes.
 const PATH_MAX: usize = 4096;
 
-/// One word of a command: what to ask when it is the last, or the words that
-/// may follow.
-struct Token {
-    word: &'static str,
-    then: Then,
+#[derive(Debug, PartialEq, Eq)]
+pub enum Command<'a> {
+    Request(CtlReq),
+    Help,
+    /// With the arguments, which lock.rs parses.
+    Lock(&'a [OsString]),
+    Recover,
 }
 
-/// The words that may stand at one position, in one group for each release that added
-/// any, oldest first.  A released group never changes, so that its abbreviations last.
-type Table = &'static [&'static [Token]];
+struct Keyword {
+    /// The keyword, then its arguments as help shows them.
+    synopsis: &'static str,
+    about: &'static str,
+    action: Action,
+}
 
-enum Then {
-    Ask(CtlReq),
-    /// Options and operands of its own.
-    Parse(fn(&[String]) -> Result<CtlReq, Invalid>),
+/// The keywords of one position, in one group for each release that added any, oldest
+/// first.  A released group never changes, so that its abbreviations keep their meaning.
+type Table = &'static [&'static [Keyword]];
+
+enum Action {
+    /// Takes no arguments.
+    Send(CtlReq),
+    Parse(fn(&[OsString]) -> Result<CtlReq, Invalid>),
+    /// Another keyword follows.
     Next(Table),
-    /// The words behind it are no words of ours.
+    Help,
     Lock,
     Recover,
 }
 
-/// What is to be done.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Parsed<'a> {
-    Ask(CtlReq),
-    /// The arguments of dfsctl lock.
-    Lock(&'a [String]),
-    /// Somebody has to type what for.
-    Recover,
-}
+use Action::{Help, Lock, Next, Parse, Recover, Send};
 
-const fn ask(word: &'static str, req: CtlReq) -> Token {
-    Token {
-        word,
-        then: Then::Ask(req),
+const fn keyword(synopsis: &'static str, about: &'static str, action: Action) -> Keyword {
+    Keyword {
+        synopsis,
+        about,
+        action,
     }
 }
 
-const fn parsed(word: &'static str, by: fn(&[String]) -> Result<CtlReq, Invalid>) -> Token {
-    Token {
-        word,
-        then: Then::Parse(by),
+impl Keyword {
+    fn word(&self) -> &'static str {
+        self.synopsis.split(' ').next().unwrap_or_default()
     }
 }
 
-const fn next(word: &'static str, table: Table) -> Token {
-    Token {
-        word,
-        then: Then::Next(table),
-    }
-}
-
+#[rustfmt::skip]
 const MAIN: Table = &[
     &[
-        parsed("cancel", cancel),
-        Token {
-            word: "lock",
-            then: Then::Lock,
-        },
-        next("log", LOG),
-        parsed("quota", quota),
-        ask("reload", CtlReq::Reload),
-        next("show", SHOW),
-        ask("status", CtlReq::ShowSummary),
-        ask("stop", CtlReq::Stop),
+        keyword("cancel number", "end a wait that show locks lists", Parse(cancel)),
+        keyword("lock [-w seconds] path command ...", "run a command under a file lock", Lock),
+        keyword("log", "", Next(LOG)),
+        keyword(QUOTA, "show, set or delete a quota", Parse(quota)),
+        keyword("reload", "reread dfsd.conf", Send(CtlReq::Reload)),
+        keyword("show", "", Next(SHOW)),
+        keyword("status", "show this node, peers and mounts", Send(CtlReq::ShowSummary)),
+        keyword("stop", "unmount and stop dfsd", Send(CtlReq::Stop)),
     ],
     &[
-        parsed("address", address),
-        parsed("demote", |words| {
-            let votes = false;
-            number(words).map(|node| CtlReq::SetVoter { node, votes })
-        }),
-        parsed("init", init),
-        parsed("join", join),
-        ask("leave", CtlReq::Leave),
-        parsed("promote", |words| {
-            let votes = true;
-            number(words).map(|node| CtlReq::SetVoter { node, votes })
-        }),
-        Token {
-            word: "recover",
-            then: Then::Recover,
-        },
-        parsed("remove", |words| number(words).map(CtlReq::Remove)),
-        parsed("replace", |words| number(words).map(CtlReq::Replace)),
-        parsed("token", |words| optional(words).map(CtlReq::CreateToken)),
-        parsed("transfer", |words| optional(words).map(CtlReq::Transfer)),
-        ask("verify", CtlReq::Verify),
+        keyword("address node address [port]", "change the address of a node", Parse(address)),
+        keyword("demote node", "make a voter a learner", Parse(|w| set_voter(w, false))),
+        keyword("init name [address]", "create a cluster on this node", Parse(init)),
+        keyword(JOIN, "join (-l: learner, -w: witness)", Parse(join)),
+        keyword("leave", "remove this node from the cluster", Send(CtlReq::Leave)),
+        keyword("promote node", "make a learner a voter", Parse(|w| set_voter(w, true))),
+        keyword("recover", "continue alone after loss of quorum", Recover),
+        keyword("remove node", "remove a node that is down",
+            Parse(|w| node(w).map(CtlReq::Remove))),
+        keyword("replace node", "readmit a peer that lost its disk",
+            Parse(|w| node(w).map(CtlReq::Replace))),
+        keyword("token [node]", "print a join token (replacing node)",
+            Parse(|w| optional_node(w).map(CtlReq::CreateToken))),
+        keyword("transfer [node]", "move leadership to another node",
+            Parse(|w| optional_node(w).map(CtlReq::Transfer))),
+        keyword("verify", "compare the data of all nodes", Send(CtlReq::Verify)),
     ],
     // Not released yet: new commands go here.
-    &[],
+    &[keyword("help", "show this list", Help)],
 ];
 
+const JOIN: &str = "join [-l | -w] token";
+const QUOTA: &str = "quota [-d] [-b bytes] [-i inodes] [path]";
+
+#[rustfmt::skip]
 const LOG: Table = &[&[
-    ask("brief", CtlReq::LogVerbose(false)),
-    ask("verbose", CtlReq::LogVerbose(true)),
+    keyword("brief", "log state changes only", Send(CtlReq::LogVerbose(false))),
+    keyword("verbose", "log debug messages too", Send(CtlReq::LogVerbose(true))),
 ]];
 
+#[rustfmt::skip]
 const SHOW: Table = &[
     &[
-        ask("locks", CtlReq::ShowLocks),
-        ask("log", CtlReq::ShowLog),
-        ask("mounts", CtlReq::ShowMounts),
-        ask("peers", CtlReq::ShowPeers),
-        ask("summary", CtlReq::ShowSummary),
+        keyword("locks", "list file locks and waiters", Send(CtlReq::ShowLocks)),
+        keyword("log", "show the state of the Raft log", Send(CtlReq::ShowLog)),
+        keyword("mounts", "list the mounts of this node", Send(CtlReq::ShowMounts)),
+        keyword("peers", "list the nodes of the cluster", Send(CtlReq::ShowPeers)),
+        keyword("summary", "the same as status", Send(CtlReq::ShowSummary)),
     ],
     &[
-        ask("discovery", CtlReq::ShowDiscovery),
-        ask("recoveries", CtlReq::ShowRecoveries),
-        ask("sync", CtlReq::ShowSync),
+        keyword("discovery", "query the discovery sources", Send(CtlReq::ShowDiscovery)),
+        keyword("recoveries", "list past uses of recover", Send(CtlReq::ShowRecoveries)),
+        keyword("sync", "show the progress of resyncs", Send(CtlReq::ShowSync)),
     ],
 ];
 
-/// Why words are no command, and the words that would have been one here.
+fn keywords(table: Table) -> impl Iterator<Item = &'static Keyword> {
+    table.iter().copied().flatten()
+}
+
+/// One line for each command, in alphabetical order.
+pub fn help() -> String {
+    let line = |synopsis: &str, about| format!("  {synopsis:<40}  {about}\n");
+    let mut lines = Vec::new();
+    for first in keywords(MAIN) {
+        match first.action {
+            Next(table) => lines.extend(
+                keywords(table)
+                    .map(|k| line(&format!("{} {}", first.synopsis, k.synopsis), k.about)),
+            ),
+            _ => lines.push(line(first.synopsis, first.about)),
+        }
+    }
+    lines.sort();
+    lines.concat()
+}
+
+/// A usage error, with the keywords that are valid at its position.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Invalid {
     error: String,
@@ -152,7 +166,7 @@ pub struct Invalid {
 
 impl fmt::Display for Invalid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.error)?;
+        f.write_str(&escape(&self.error))?;
         if !self.valid.is_empty() {
             f.write_str("\nvalid commands/args:")?;
         }
@@ -164,23 +178,22 @@ impl fmt::Display for Invalid {
 }
 
 fn invalid(error: String, table: Table) -> Invalid {
-    let tokens = table.iter().copied().flatten();
-    let mut valid: Vec<_> = tokens.map(|token| token.word).collect();
+    let mut valid: Vec<_> = keywords(table).map(Keyword::word).collect();
     valid.sort_unstable();
     Invalid { error, valid }
 }
 
 /// The oldest group in which `word` is a word, or the prefix of exactly one, decides.
 /// A prefix that is ambiguous in one group can only be a whole word of a later one.
-fn match_token(word: &str, table: Table) -> Result<&'static Token, Invalid> {
+fn match_keyword(word: &str, table: Table) -> Result<&'static Keyword, Invalid> {
     let mut is_ambiguous = false;
     for group in table {
-        if let Some(token) = group.iter().find(|token| token.word == word) {
-            return Ok(token);
+        if let Some(keyword) = group.iter().find(|k| k.word() == word) {
+            return Ok(keyword);
         }
-        let mut found = group.iter().filter(|token| token.word.starts_with(word));
+        let mut found = group.iter().filter(|k| k.word().starts_with(word));
         match (found.next(), found.next()) {
-            (Some(token), None) if !is_ambiguous => return Ok(token),
+            (Some(keyword), None) if !is_ambiguous => return Ok(keyword),
             (Some(_), _) => is_ambiguous = true,
             (None, _) => {}
         }
@@ -191,107 +204,99 @@ fn match_token(word: &str, table: Table) -> Result<&'static Token, Invalid> {
     })
 }
 
-pub fn parse(words: &[String]) -> Result<Parsed<'_>, Invalid> {
+pub fn parse(mut words: &[OsString]) -> Result<Command<'_>, Invalid> {
     let mut table = MAIN;
-    let mut words = words;
     loop {
-        let (word, rest) = match words.split_first() {
-            Some((word, rest)) if !word.is_empty() => (word, rest),
-            _ => return Err(invalid("missing argument:".into(), table)),
+        let Some(word) = words.split_off_first().filter(|word| !word.is_empty()) else {
+            return Err(invalid("missing argument:".into(), table));
         };
-        match &match_token(word, table)?.then {
-            Then::Next(next) => table = next,
-            Then::Parse(by) => return by(rest).map(Parsed::Ask),
-            Then::Ask(req) => {
-                return match rest {
-                    [] => Ok(Parsed::Ask(req.clone())),
-                    [word, ..] => Err(superfluous(word)),
-                }
-            }
-            Then::Lock => return Ok(Parsed::Lock(rest)),
-            Then::Recover => {
-                return match rest {
-                    [] => Ok(Parsed::Recover),
-                    [word, ..] => Err(superfluous(word)),
-                }
-            }
+        match (
+            &match_keyword(&word.to_string_lossy(), table)?.action,
+            words,
+        ) {
+            (Next(next), _) => table = next,
+            (Parse(parse), _) => return parse(words).map(Command::Request),
+            (Help, _) => return Ok(Command::Help),
+            (Lock, _) => return Ok(Command::Lock(words)),
+            (Send(req), []) => return Ok(Command::Request(req.clone())),
+            (Recover, []) => return Ok(Command::Recover),
+            (Send(_) | Recover, [word, ..]) => return Err(superfluous(word)),
         }
-        words = rest;
     }
 }
 
-fn superfluous(word: &str) -> Invalid {
-    invalid(format!("superfluous argument: {word}"), &[])
+fn missing(what: &str) -> Invalid {
+    invalid(format!("missing argument: {what}"), &[])
 }
 
-/// The words behind `cancel`.
-fn cancel(words: &[String]) -> Result<CtlReq, Invalid> {
+fn superfluous(word: &OsStr) -> Invalid {
+    invalid(format!("superfluous argument: {}", word.display()), &[])
+}
+
+fn bad(word: &OsStr, why: &str) -> Invalid {
+    invalid(format!("{}: {why}", word.display()), &[])
+}
+
+fn value<T: FromStr>(word: &OsStr, why: &str) -> Result<T, Invalid> {
+    word.to_string_lossy().parse().map_err(|_| bad(word, why))
+}
+
+fn ip(word: &OsStr) -> Result<IpAddr, Invalid> {
+    value(word, "not an IP address: a numeric address is required")
+}
+
+/// Parses `words` as exactly one number.
+fn number(words: &[OsString]) -> Result<u64, Invalid> {
     match words {
-        [] => Err(invalid("missing argument: number".into(), &[])),
-        [number] => match number.parse() {
-            Ok(number) => Ok(CtlReq::CancelLock(number)),
-            Err(_) => Err(invalid(format!("no number: {number}"), &[])),
-        },
+        [] => Err(missing("number")),
+        [word] => value(word, "not a number"),
         [_, word, ..] => Err(superfluous(word)),
     }
 }
 
-/// A node or none.
-fn optional(words: &[String]) -> Result<Option<NodeId>, Invalid> {
-    match words {
-        [] => Ok(None),
-        _ => number(words).map(Some),
-    }
+fn node(words: &[OsString]) -> Result<NodeId, Invalid> {
+    number(words).map(NodeId)
 }
 
-/// The number of a node, and nothing else.
-fn number(words: &[String]) -> Result<NodeId, Invalid> {
-    match words {
-        [] => Err(invalid("missing argument: number".into(), &[])),
-        [node] => match node.parse() {
-            Ok(node) => Ok(NodeId(node)),
-            Err(_) => Err(invalid(format!("no number: {node}"), &[])),
-        },
-        [_, word, ..] => Err(superfluous(word)),
-    }
+fn optional_node(words: &[OsString]) -> Result<Option<NodeId>, Invalid> {
+    words.first().map(|_| node(words)).transpose()
 }
 
-fn ip(text: &str) -> Result<IpAddr, Invalid> {
-    let ip = text.parse::<IpAddr>();
-    ip.map_err(|_| invalid(format!("no address: {text}"), &[]))
+fn cancel(words: &[OsString]) -> Result<CtlReq, Invalid> {
+    number(words).map(CtlReq::CancelLock)
 }
 
-/// The words behind `address`: a node, its address, and maybe the port.
-fn address(words: &[String]) -> Result<CtlReq, Invalid> {
-    let (node, words) = words.split_at(words.len().min(1));
-    let node = number(node)?;
-    let (ip, port) = match words {
-        [] => return Err(invalid("missing argument: address".into(), &[])),
-        [addr] => (ip(addr)?, Some(DEFAULTS.port)),
-        [addr, port] => (ip(addr)?, port.parse().ok().filter(|port| *port > 0)),
+fn set_voter(words: &[OsString], votes: bool) -> Result<CtlReq, Invalid> {
+    node(words).map(|node| CtlReq::SetVoter { node, votes })
+}
+
+fn address(words: &[OsString]) -> Result<CtlReq, Invalid> {
+    let (first, words) = words.split_at(words.len().min(1));
+    let node = node(first)?;
+    let parse_port = |word| value(word, "not a port number").map(NonZeroU16::get);
+    let addr = match words {
+        [] => return Err(missing("address")),
+        [addr] => SocketAddr::new(ip(addr)?, DEFAULTS.port),
+        [addr, port] => SocketAddr::new(ip(addr)?, parse_port(port)?),
         [_, _, word, ..] => return Err(superfluous(word)),
     };
-    let port = port.ok_or_else(|| invalid("not a port".into(), &[]))?;
-    let addr = SocketAddr::new(ip, port);
     Ok(CtlReq::SetAddress { node, addr })
 }
 
-/// The words behind `init`.
-fn init(words: &[String]) -> Result<CtlReq, Invalid> {
+fn init(words: &[OsString]) -> Result<CtlReq, Invalid> {
     let (cluster, addr) = match words {
-        [] => return Err(invalid("missing argument: name of the cluster".into(), &[])),
+        [] => return Err(missing("name of the cluster")),
         [cluster] => (cluster, None),
         [cluster, addr] => (cluster, Some(ip(addr)?)),
         [_, _, word, ..] => return Err(superfluous(word)),
     };
-    let cluster = cluster.clone();
+    let cluster = cluster.to_string_lossy().into();
     Ok(CtlReq::Init { cluster, addr })
 }
 
-/// The words behind `join`.
-fn join(words: &[String]) -> Result<CtlReq, Invalid> {
-    let usage = || invalid("usage: dfsctl join [-l | -w] token".into(), &[]);
-    let args = getopt(words.iter().map(OsString::from), "lw").ok_or_else(usage)?;
+fn join(words: &[OsString]) -> Result<CtlReq, Invalid> {
+    let usage = || invalid(format!("usage: dfsctl {JOIN}"), &[]);
+    let args = getopt(words.to_vec(), "lw").ok_or_else(usage)?;
     let role = match args.options[..] {
         [] => MemberRole::Voter,
         [('l', _)] => MemberRole::Learner,
@@ -300,27 +305,22 @@ fn join(words: &[String]) -> Result<CtlReq, Invalid> {
     };
     match args.operands.as_slice() {
         [token] => Ok(CtlReq::Join {
-            token: token.clone(),
+            token: token.to_string_lossy().into(),
             role,
         }),
         _ => Err(usage()),
     }
 }
 
-/// The words behind `quota`.
-fn quota(words: &[String]) -> Result<CtlReq, Invalid> {
-    let usage = || {
-        invalid(
-            "usage: dfsctl quota [-d] [-b bytes] [-i inodes] [path]".into(),
-            &[],
-        )
-    };
-    let args = getopt(words.iter().map(OsString::from), "b:di:").ok_or_else(usage)?;
+fn quota(words: &[OsString]) -> Result<CtlReq, Invalid> {
+    let usage = || invalid(format!("usage: dfsctl {QUOTA}"), &[]);
+    let args = getopt(words.to_vec(), "b:di:").ok_or_else(usage)?;
     let (mut bytes, mut inodes, mut drops) = (None, None, false);
     for (option, value) in args.options {
-        let limit = || match parse_size(&value) {
+        let limit = || match parse_size(&value.to_string_lossy()) {
             Some(Some(n)) => Ok(Some(n)),
-            _ => Err(invalid(format!("not a size: {value}"), &[])),
+            Some(None) => Err(bad(&value, "too large")),
+            None => Err(bad(&value, "not a size such as 256M or 1.5G")),
         };
         match option {
             'b' => bytes = limit()?,
@@ -332,7 +332,7 @@ fn quota(words: &[String]) -> Result<CtlReq, Invalid> {
     let path = match args.operands.as_slice() {
         [] if sets || drops => return Err(usage()),
         [] => return Ok(CtlReq::ShowQuota(None)),
-        [path] => absolute(path)?.into(),
+        [path] => quota_path(path)?,
         [_, word, ..] => return Err(superfluous(word)),
     };
     match (sets, drops) {
@@ -347,22 +347,24 @@ fn quota(words: &[String]) -> Result<CtlReq, Invalid> {
     }
 }
 
-/// A path without `.` and `..`; symbolic links are raftd's to refuse.
-fn absolute(path: &str) -> Result<String, Invalid> {
-    let bad = |why: &str| invalid(format!("{path}: {why}"), &[]);
-    if path.len() > PATH_MAX {
-        return Err(bad("path too long"));
+fn quota_path(word: &OsStr) -> Result<CtlPath, Invalid> {
+    if word.len() > PATH_MAX {
+        return Err(bad(word, "path too long"));
     }
-    let whole = std::path::absolute(path).map_err(|e| bad(&reason(&e)))?;
-    let mut plain = PathBuf::new();
-    for part in whole.components() {
+    let path = normalize(Path::new(word)).map_err(|e| bad(word, &reason(&e)))?;
+    Ok(path.into())
+}
+
+/// Makes `path` absolute and removes "." and "..", without following symbolic links.
+pub fn normalize(path: &Path) -> io::Result<PathBuf> {
+    let mut normal = PathBuf::new();
+    for part in std::path::absolute(path)?.components() {
         match part {
-            Component::ParentDir => drop(plain.pop()),
-            part => plain.push(part),
+            Component::ParentDir => drop(normal.pop()),
+            part => normal.push(part),
         }
     }
-    let plain = plain.into_os_string().into_string();
-    plain.map_err(|_| bad("not a text"))
+    Ok(normal)
 }
 
 #[cfg(test)]
@@ -389,7 +391,7 @@ mod tests {
     ];
 
     fn meaning(word: &str, table: Table) -> Option<&'static str> {
-        match_token(word, table).ok().map(|token| token.word)
+        match_keyword(word, table).ok().map(Keyword::word)
     }
 
     #[test]
@@ -410,8 +412,8 @@ mod tests {
     #[test]
     fn every_word_can_be_typed() {
         for (table, _) in RELEASED {
-            for token in table.iter().copied().flatten() {
-                assert_eq!(meaning(token.word, table), Some(token.word));
+            for word in keywords(table).map(Keyword::word) {
+                assert_eq!(meaning(word, table), Some(word));
             }
         }
     }
@@ -419,9 +421,9 @@ mod tests {
     #[test]
     fn later_words_take_only_free_prefixes() {
         const TABLE: Table = &[
-            &[ask("status", CtlReq::Stop), ask("stop", CtlReq::Stop)],
-            &[ask("stash", CtlReq::Stop), ask("st", CtlReq::Stop)],
-            &[ask("salvage", CtlReq::Stop)],
+            &[keyword("status", "", Help), keyword("stop", "", Help)],
+            &[keyword("stash", "", Help), keyword("st", "", Help)],
+            &[keyword("salvage", "", Help)],
         ];
         for (word, want) in [
             ("s", None),

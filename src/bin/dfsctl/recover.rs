@@ -12,48 +12,42 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl recover: says what nobody can know, and goes on when somebody has typed the name
-//! of the cluster.
+//! dfsctl recover: shows the status and a warning, and asks for the name of the cluster as
+//! confirmation.
 
-#![forbid(unsafe_code)]
-
-use crate::output::columns;
-use crate::{ask as ask_raftd, print, Answer, Channel};
-use common::ctl::{CtlReq, CTL_FRAME_MAX};
+use crate::client::{self, Reply};
+use crate::output::{columns, print};
+use common::ctl::CtlReq;
 use common::{fatal, fatalx};
-use std::io;
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
+use std::io::{self, BufRead};
+use std::path::Path;
 
 const WARNING: &str = "
-This is for a cluster that has lost a majority of its nodes for good.  This node
-goes on alone, from the last entry that it has:
+Use this only if a majority of the nodes is permanently lost.  This node becomes
+a one-node cluster and continues from the last log entry that it has:
 
-- What others had acknowledged, and this node did not get, is lost.  Nobody can
-  tell whether there is anything of that kind.
-- What this node had and the others had not agreed on counts as done from now on.
-- The others can never come back as what they were.  If any of them still runs,
-  there are two clusters of that name until it reaches this node and stops.
+- Acknowledged changes that did not reach this node are lost.  There is no way
+  to tell whether there are any.
+- Entries in this node's log that were not committed become committed.
+- The other nodes can return only as new members.  If one is still running,
+  there are two clusters of this name until it reaches this node and stops.
 
 Type the name of the cluster to go on: ";
 
-pub fn ask(socket: &str) -> CtlReq {
-    let stream = match UnixStream::connect(socket) {
-        Ok(stream) => stream,
-        Err(e) => fatal!(e, "connect: {socket}"),
-    };
-    let mut channel = Channel::new(OwnedFd::from(stream), CTL_FRAME_MAX);
-    let req = CtlReq::ShowSummary;
-    match ask_raftd(&mut channel, &req) {
-        Ok(Answer::Records(records)) => print(&columns(&req, &records)),
-        Ok(_) => fatalx!("{socket}: closed"),
-        Err(e) => fatal!(e, "{socket}"),
+/// Returns the request to send.  raftd checks the name.
+pub fn confirm(socket: &Path) -> CtlReq {
+    let (name, req) = (socket.display(), CtlReq::ShowSummary);
+    let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
+    match client::request(&mut connection, &req, |_| ()) {
+        Ok(Reply::Records(records)) => print(&columns(&req, &records)),
+        Ok(_) => fatalx!("{name}: closed by dfsd: see the log"),
+        Err(e) => fatal!(e, "{name}"),
     }
-    drop(channel);
+    drop(connection);
     print(WARNING);
-    let mut name = String::new();
-    if let Err(e) = io::stdin().read_line(&mut name) {
+    let mut line = Vec::new();
+    if let Err(e) = io::stdin().lock().read_until(b'\n', &mut line) {
         fatal!(e, "stdin");
     }
-    CtlReq::Recover(name.trim().into())
+    CtlReq::Recover(String::from_utf8_lossy(&line).trim().into())
 }

@@ -15,12 +15,12 @@
 //! A new configuration while dfsd runs.  Runs in dfsd, the parent.  It is taken
 //! as a whole or not at all.
 
-#![forbid(unsafe_code)]
-
-use crate::fused::Slot;
-use crate::{parse, Parent, Stop};
+use super::mounts::Slot;
+use super::{Parent, Stop};
+use crate::config;
 use common::conf::{Conf, Mount, MountId};
 use common::ctl::CtlResult;
+use common::msg::ParentToRaftd;
 use common::{log_info, log_warnx};
 
 impl Parent {
@@ -29,12 +29,18 @@ impl Parent {
         if !matches!(self.stop, Stop::No) {
             return;
         }
-        let Some(conf) = self.new_config() else {
-            log_warnx!("reload: configuration not changed");
-            if let Some(client) = client {
-                self.answer(client, CtlResult::ConfigError);
+        let conf = match self.new_config() {
+            Ok(conf) => conf,
+            Err(why) => {
+                log_warnx!("reload: configuration not changed");
+                if let Some(client) = client {
+                    // The error may quote a word of any length, and must fit a frame.
+                    let text = format!("configuration not changed: {why:.1024}");
+                    self.raftd
+                        .send(ParentToRaftd::CtlError { client, text }, None);
+                }
+                return;
             }
-            return;
         };
         let old = std::mem::replace(&mut self.conf, conf);
         self.send_config();
@@ -42,15 +48,16 @@ impl Parent {
         self.reload_mounts(&old.mounts);
     }
 
-    fn new_config(&mut self) -> Option<Conf> {
+    fn new_config(&mut self) -> Result<Conf, String> {
         let (file, macros) = (&self.options.file, &self.options.macros);
-        let mut conf = parse::parse_config(file, macros).ok()?;
-        if let Some(what) = fixed(&self.conf, &conf) {
-            log_warnx!("reload: {what} cannot change: restart dfsd");
-            return None;
+        let mut conf = config::load(file, macros)?;
+        if let Some(what) = needs_restart(&self.conf, &conf) {
+            let why = format!("{what} cannot change: restart dfsd");
+            log_warnx!("reload: {why}");
+            return Err(why);
         }
         keep_ids(&self.conf.mounts, &mut conf.mounts, &mut self.next_mount);
-        Some(conf)
+        Ok(conf)
     }
 
     /// A mount that has other options is detached and attached again, if it
@@ -76,10 +83,10 @@ impl Parent {
             let Some(m) = self.conf.mount(id) else {
                 continue;
             };
-            let in_the_way = |(other, slot): (&MountId, &Slot)| {
-                *other != id && !slot.is_detached() && slot.overlaps(&m.point)
+            let blocks_it = |(other, slot): (&MountId, &Slot)| {
+                *other != id && !slot.is_detached() && slot.overlaps(m)
             };
-            if self.mounts.iter().any(in_the_way) {
+            if self.mounts.iter().any(blocks_it) {
                 self.added.push(id);
             } else if self.mounts.get(&id).is_none_or(Slot::is_detached) {
                 // A failure is in the log.
@@ -102,7 +109,7 @@ impl Parent {
 }
 
 /// What differs and cannot change while dfsd runs.
-fn fixed(old: &Conf, new: &Conf) -> Option<&'static str> {
+fn needs_restart(old: &Conf, new: &Conf) -> Option<&'static str> {
     let peers = |conf: &Conf| {
         let mut peers: Vec<_> = conf.peers.iter().map(|p| (p.id, p.addr)).collect();
         peers.sort();
@@ -149,27 +156,9 @@ fn keep_ids(old: &[Mount], new: &mut [Mount], next: &mut u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use common::conf::DEFAULTS;
 
     fn mount(id: u32, point: &str) -> Mount {
-        Mount {
-            id: MountId(id),
-            point: point.into(),
-            subtree: DEFAULTS.subtree.into(),
-            read_only: false,
-            timeout: DEFAULTS.timeout,
-            nosuid: true,
-            nodev: true,
-            noexec: false,
-            noatime: false,
-            strict: false,
-            dirty: false,
-            maxage: None,
-            local_lock: false,
-            async_close: false,
-            ahead: false,
-            auto: true,
-        }
+        Mount::new(MountId(id), point.into())
     }
 
     #[test]

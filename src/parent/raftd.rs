@@ -17,10 +17,7 @@
 //! checked; it names mounts by number, and what a number means is looked up
 //! here.
 
-#![forbid(unsafe_code)]
-
-use crate::Parent;
-use crate::Stop;
+use super::{Parent, Stop};
 use common::conf::Conf;
 use common::ctl::CtlResult;
 use common::imsg::Message;

@@ -12,10 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Prints a configuration so that it parses back to the same.  Runs in dfsd,
-//! the parent; writes nothing itself.
-
-#![forbid(unsafe_code)]
+//! Formats a configuration for `dfsd -nv`, in a form that parses back to the same.
 
 use common::conf::{Conf, Mount, Peer, Source};
 use std::net::SocketAddr;
@@ -33,7 +30,7 @@ pub fn print_config(conf: &Conf) -> String {
     out += &format!("data {}\n", path(&conf.data));
     out += &format!("socket {}\n", path(&conf.socket));
     out += &format!("lock lease {}\n", conf.lock_lease.as_secs());
-    // The defaults have no size of their own.
+    // 0 stands for the default, which depends on the disk.
     for (name, bytes) in [("log limit", conf.log_limit), ("reserve", conf.reserve)] {
         if bytes != 0 {
             out += &format!("{name} {}\n", size(bytes));
@@ -101,12 +98,12 @@ fn print_mount(mount: &Mount) -> String {
     out + "}\n"
 }
 
-/// An address and its port as the file has them.
+/// Formats an address in the syntax of dfsd.conf.
 pub fn addr(addr: SocketAddr) -> String {
     format!("{} port {}", addr.ip(), addr.port())
 }
 
-/// A number of bytes with the largest suffix that loses nothing.
+/// Formats a size with the largest unit that divides it.
 pub fn size(bytes: u64) -> String {
     for (suffix, shift) in [("T", 40), ("G", 30), ("M", 20), ("K", 10)] {
         if bytes != 0 && bytes.is_multiple_of(1 << shift) {
@@ -124,12 +121,23 @@ fn yesno(value: bool) -> &'static str {
     }
 }
 
-/// Paths come from a file that is UTF-8, so nothing is lost.
+/// The lexer accepts only UTF-8, so the conversion is exact.
 fn path(path: &Path) -> String {
     quote(&path.to_string_lossy())
 }
 
-/// A string that reads back as itself, whatever is in it.
+/// Quotes a string so that the lexer reads it back unchanged.
 pub fn quote(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn sizes_parse_back() {
+        let sizes = [0, 1, 1023, 1 << 10, 1025, 3 << 20, 5 << 30, 7 << 40];
+        for n in sizes.into_iter().chain([1 << 63, u64::MAX]) {
+            assert_eq!(common::text::parse_size(&super::size(n)), Some(Some(n)));
+        }
+    }
 }

@@ -43,13 +43,11 @@
 //! each kill goes with an abort of the mount, which frees both, and each fused
 //! is looked at now and then.
 
-#![forbid(unsafe_code)]
-
+use super::{Parent, Stop};
 use crate::child::Child;
 use crate::covered::Covered;
-use crate::mount::{self, Found};
-use crate::parse::overlap;
-use crate::{lookup, Parent, Stop};
+use crate::lookup;
+use crate::mount::{self, Mounted};
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlAttach, CtlResult};
 use common::log::reason;
@@ -73,9 +71,9 @@ const LINGER: Duration = Duration::from_secs(2);
 /// say that it never returns.
 const UNMOUNT_LIMIT: Duration = Duration::from_secs(4);
 /// How often that is said again.
-const HANGS: Duration = Duration::from_secs(3600);
+const HANG_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// How often it is seen to that a fused has not died unnoticed.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
@@ -87,7 +85,7 @@ pub struct Slot {
     state: State,
     backoff: Duration,
     /// Dead mounts that the one of this fused is on top of.
-    below: usize,
+    dead_below: usize,
     covered: Covered,
     /// Clients who wait for the end of the start or the stop.
     clients: Vec<u32>,
@@ -99,7 +97,7 @@ enum State {
         fused: Fused,
         since: Instant,
         serving: bool,
-        look_at: Instant,
+        check_at: Instant,
     },
     Stopping {
         /// None once it has ended.
@@ -109,7 +107,7 @@ enum State {
         kill_at: Instant,
         /// At `kill_at` the mount is only aborted, so that the fused can end in order.
         abort_first: bool,
-        start_again: bool,
+        remount: bool,
     },
     Lost {
         retry_at: Instant,
@@ -126,7 +124,7 @@ impl Slot {
             point: point.into(),
             state: State::Detached,
             backoff: BACKOFF_MIN,
-            below: 0,
+            dead_below: 0,
             covered: Covered::Protected,
             clients: Vec::new(),
         }
@@ -164,14 +162,14 @@ impl Slot {
         matches!(self.state, State::Running { serving: false, .. })
     }
 
-    pub fn overlaps(&self, point: &Path) -> bool {
-        overlap(&self.point, point)
+    pub fn overlaps(&self, other: &Mount) -> bool {
+        other.overlaps(&self.point)
     }
 
     /// When `mount_timers` wants to be called.
     pub fn deadline(&self) -> Option<Instant> {
         match &self.state {
-            State::Running { look_at, .. } => Some(*look_at),
+            State::Running { check_at, .. } => Some(*check_at),
             State::Stopping { kill_at, .. } => Some(*kill_at),
             State::Lost { retry_at, .. } => Some(*retry_at),
             State::Detached => None,
@@ -187,7 +185,7 @@ impl Slot {
     }
 
     /// What follows from a kill or an abort comes with the end of the fused.
-    fn look(&mut self, now: Instant) {
+    fn check_alive(&mut self, now: Instant) {
         let State::Running {
             fused,
             since,
@@ -202,35 +200,35 @@ impl Slot {
         } else if !*serving && *since + START_LIMIT <= now {
             *since = now;
             let point = self.point.display();
-            log_warnx!("mount {point}: fused does not start: killed");
+            log_warnx!("mount {point}: fused did not start in time: killing it");
             self.kill();
         }
     }
 
     fn abort(&self) {
-        self.say("abort", mount::abort(&self.point));
+        self.log_error("abort", mount::abort(&self.point));
     }
 
     fn detach(&self) {
-        self.say("unmount", mount::detach(&self.point));
+        self.log_error("unmount", mount::detach(&self.point));
     }
 
     fn begin_detach(&self) -> Option<Pid> {
         let begun = mount::begin_detach(&self.point);
         begun.unwrap_or_else(|e| {
-            self.say("unmount", Err(e));
+            self.log_error("unmount", Err(e));
             None
         })
     }
 
-    fn say(&self, what: &str, result: io::Result<()>) {
+    fn log_error(&self, what: &str, result: io::Result<()>) {
         if let Err(e) = result {
             log_warnx!("mount {}: {what}: {}", self.point.display(), reason(&e));
         }
     }
 
     /// After `since` a start failed or a fused was lost.
-    fn lost(&mut self, since: Instant) {
+    fn schedule_retry(&mut self, since: Instant) {
         if since.elapsed() > 2 * BACKOFF_MAX {
             self.backoff = BACKOFF_MIN;
         }
@@ -247,7 +245,7 @@ impl Slot {
     }
 
     /// It was lost with raftd, which is there again.
-    pub fn hurry(&mut self) {
+    pub fn retry_now(&mut self) {
         self.backoff = BACKOFF_MIN;
         if let State::Lost { retry_at, .. } = &mut self.state {
             *retry_at = Instant::now();
@@ -273,7 +271,7 @@ impl Parent {
             return Err(CtlResult::NoSuchMount);
         };
         let device = self.mounts.get_mut(&id).and_then(Slot::take_device);
-        let below = match mount::detaches_dead() {
+        let dead_below = match mount::detaches_dead() {
             true => 0,
             false => mount::stacked(&m.point).unwrap_or(0),
         };
@@ -283,20 +281,20 @@ impl Parent {
             Ok((fused, covered)) => {
                 slot.covered = covered;
                 slot.point = m.point;
-                slot.below = below;
+                slot.dead_below = dead_below;
                 let since = Instant::now();
                 slot.state = State::Running {
                     fused,
                     since,
                     serving: false,
-                    look_at: since + LOOK,
+                    check_at: since + CHECK_INTERVAL,
                 };
                 Ok(())
             }
             Err(e) => {
                 log_warnx!("mount {}: {e}", slot.point.display());
                 if let State::Lost { .. } = slot.state {
-                    slot.lost(Instant::now());
+                    slot.schedule_retry(Instant::now());
                 }
                 Err(CtlResult::MountFailed)
             }
@@ -309,11 +307,11 @@ impl Parent {
         m: &Mount,
         device: Option<OwnedFd>,
     ) -> Result<(Fused, Covered), String> {
-        let say = |what: &'static str| move |e: io::Error| format!("{what}: {}", reason(&e));
+        let context = |what: &'static str| move |e: io::Error| format!("{what}: {}", reason(&e));
         let found = mount::check(&m.point)?;
         let device = match device {
             Some(device) => device,
-            None => mount::open_device().map_err(say("FUSE device"))?,
+            None => mount::open_device().map_err(context("FUSE device"))?,
         };
         let mut fused = Fused::start("fused", self.options.debug)?;
         fused.send(ParentToFused::ReconfMount(m.clone()), None);
@@ -321,26 +319,26 @@ impl Parent {
             (ChannelKind::Control, CONTROL_BUF),
             (ChannelKind::Bulk, BULK_BUF),
         ] {
-            let (ours, theirs) = lane_pair(bytes).map_err(say("socketpair"))?;
+            let (ours, theirs) = channel_pair(bytes).map_err(context("socketpair"))?;
             fused.send(ParentToFused::SocketIpc { channel }, Some(ours));
-            self.lanes.push((m.id, channel, theirs));
+            self.pending_channels.push((m.id, channel, theirs));
         }
         if self.restart.is_none() {
-            self.pass_lanes();
+            self.pass_channels();
         }
         let cluster = match self.conf.cluster.as_str() {
             "" => UNNAMED,
             cluster => cluster,
         };
         if LOSES_PARENTS {
-            let lookups = lookup::start(&m.point).map_err(say("fork"))?;
+            let lookups = lookup::start(&m.point).map_err(context("fork"))?;
             fused.send(ParentToFused::LookupFd, Some(lookups));
         }
-        let covered = if found == Found::Dfsd {
+        let covered = if found == Mounted::Dfsd {
             log_info!("mount {}: replacing a dead mount", m.point.display());
             mount::replace(device.as_fd(), cluster, m)?
         } else {
-            mount::attach(device.as_fd(), cluster, m).map_err(say("mount"))?
+            mount::attach(device.as_fd(), cluster, m).map_err(context("mount"))?
         };
         fused.send(ParentToFused::FuseFd, Some(device));
         fused.send(ParentToFused::Startup, None);
@@ -348,8 +346,8 @@ impl Parent {
     }
 
     /// Gives raftd its ends of the channels to new fused processes.
-    pub fn pass_lanes(&mut self) {
-        for (mount, channel, socket) in std::mem::take(&mut self.lanes) {
+    pub fn pass_channels(&mut self) {
+        for (mount, channel, socket) in std::mem::take(&mut self.pending_channels) {
             // A reload during a restart may have removed it.
             if self.conf.mount(mount).is_some() {
                 let msg = ParentToRaftd::SocketIpc { mount, channel };
@@ -361,8 +359,8 @@ impl Parent {
     /// On behalf of mount_dfs(8), which is answered when the mount serves.
     pub fn ctl_mount(&mut self, client: u32, attach: CtlAttach) {
         let id = attach.mount;
-        if let Some(narrow) = self.conf.mount(id).and_then(|m| attach.wider(m)) {
-            return self.answer(client, CtlResult::NotRestricted(narrow));
+        if let Some(unmet) = self.conf.mount(id).and_then(|m| attach.unmet(m)) {
+            return self.answer(client, CtlResult::NotRestricted(unmet));
         }
         let slot = self.mounts.get_mut(&id);
         let result = match slot.as_ref().map(|slot| &slot.state) {
@@ -395,16 +393,13 @@ impl Parent {
     /// Detaches a mount and ends its fused, which then may start again with
     /// another configuration.  One in use stays attached until its fused is
     /// killed: without the name there is no way to abort it.
-    pub fn mount_stop(&mut self, id: MountId, start_again: bool) {
-        let is_replaced = self.is_replaced_in_place(start_again);
+    pub fn mount_stop(&mut self, id: MountId, remount: bool) {
+        let is_replaced = self.is_replaced_in_place(remount);
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
-        if let State::Stopping {
-            start_again: again, ..
-        } = &mut slot.state
-        {
-            *again = start_again;
+        if let State::Stopping { remount: again, .. } = &mut slot.state {
+            *again = remount;
             return;
         }
         match std::mem::replace(&mut slot.state, State::Detached) {
@@ -420,25 +415,25 @@ impl Parent {
                     unmount,
                     kill_at: Instant::now() + limit,
                     abort_first: stays,
-                    start_again,
+                    remount,
                 };
                 // Who waits for the start waits no longer.
-                self.mount_answer(id, CtlResult::Failed);
+                self.answer_waiting(id, CtlResult::Failed);
             }
-            State::Lost { .. } => self.mount_stopped(id, start_again),
+            State::Lost { .. } => self.mount_stopped(id, remount),
             State::Detached | State::Stopping { .. } => self.forget_removed(id),
         }
     }
 
     /// Whether a stopping mount is aborted at once and left for its successor to replace,
     /// which exposes the covered directory for the shortest time.
-    fn is_replaced_in_place(&self, start_again: bool) -> bool {
-        start_again && self.restart.is_some() && mount::detaches_dead()
+    fn is_replaced_in_place(&self, remount: bool) -> bool {
+        remount && self.restart.is_some() && mount::detaches_dead()
     }
 
     /// The end of a process that has unmounted, or could not; false when it was
     /// none.
-    pub fn unmount_ended(&mut self, pid: Pid, exit: Exit) -> bool {
+    pub fn unmount_exited(&mut self, pid: Pid, exit: Exit) -> bool {
         for (&id, slot) in &mut self.mounts {
             let State::Stopping {
                 unmount, kill_at, ..
@@ -459,29 +454,29 @@ impl Parent {
                 *kill_at = (*kill_at).min(Instant::now() + LINGER);
             } else if exit != Exit::Exited(0) {
                 *kill_at = Instant::now();
-                slot.say("unmount", Err(error));
+                slot.log_error("unmount", Err(error));
             }
-            self.stop_goes_on(id);
+            self.finish_stop_if_done(id);
             return true;
         }
         false
     }
 
     /// It is over when the fused and whoever unmounts have ended.
-    fn stop_goes_on(&mut self, id: MountId) {
+    fn finish_stop_if_done(&mut self, id: MountId) {
         if let Some(State::Stopping {
             fused: None,
             unmount: None,
-            start_again,
+            remount,
             ..
         }) = self.mounts.get(&id).map(|slot| &slot.state)
         {
-            self.mount_stopped(id, *start_again);
+            self.mount_stopped(id, *remount);
         }
     }
 
-    fn mount_stopped(&mut self, id: MountId, start_again: bool) {
-        let is_replaced = self.is_replaced_in_place(start_again) && self.conf.mount(id).is_some();
+    fn mount_stopped(&mut self, id: MountId, remount: bool) {
+        let is_replaced = self.is_replaced_in_place(remount) && self.conf.mount(id).is_some();
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
@@ -495,9 +490,9 @@ impl Parent {
             _ => "",
         };
         log_info!("mount {}: detached{left}", slot.point.display());
-        self.mount_answer(id, CtlResult::Ok);
+        self.answer_waiting(id, CtlResult::Ok);
         self.forget_removed(id);
-        if start_again && self.mounts.contains_key(&id) {
+        if remount && self.mounts.contains_key(&id) {
             // A failure is in the log.  If it leaves the old mount attached, try again.
             let has_failed = self.mount_start(id).is_err();
             if let Some(slot) = self
@@ -505,7 +500,7 @@ impl Parent {
                 .get_mut(&id)
                 .filter(|_| has_failed && is_replaced)
             {
-                slot.lost(Instant::now());
+                slot.schedule_retry(Instant::now());
             }
         }
         self.start_added();
@@ -525,7 +520,7 @@ impl Parent {
         }
     }
 
-    fn mount_answer(&mut self, id: MountId, result: CtlResult) {
+    fn answer_waiting(&mut self, id: MountId, result: CtlResult) {
         let clients = match self.mounts.get_mut(&id) {
             Some(slot) => std::mem::take(&mut slot.clients),
             None => return,
@@ -550,9 +545,9 @@ impl Parent {
             };
             match &mut slot.state {
                 State::Detached => (),
-                State::Running { look_at, .. } => {
-                    *look_at = now + LOOK;
-                    slot.look(now);
+                State::Running { check_at, .. } => {
+                    *check_at = now + CHECK_INTERVAL;
+                    slot.check_alive(now);
                 }
                 State::Stopping {
                     abort_first: abort_first @ true,
@@ -571,10 +566,10 @@ impl Parent {
                     slot.kill();
                 }
                 State::Stopping { kill_at, .. } => {
-                    *kill_at = now + HANGS;
+                    *kill_at = now + HANG_WARNING_INTERVAL;
                     let point = slot.point.display();
-                    log_warnx!("mount {point}: unmount does not return: restart the machine");
-                    self.mount_answer(id, CtlResult::Failed);
+                    log_warnx!("mount {point}: unmount does not return: reboot the machine");
+                    self.answer_waiting(id, CtlResult::Failed);
                 }
                 State::Lost { .. } => {
                     let _ = self.mount_start(id);
@@ -584,7 +579,7 @@ impl Parent {
     }
 
     /// False when it was no fused.
-    pub fn fused_ended(&mut self, pid: Pid, exit: Exit) -> bool {
+    pub fn fused_exited(&mut self, pid: Pid, exit: Exit) -> bool {
         let is_it = |slot: &Slot| slot.fused().is_some_and(|fused| fused.pid == pid);
         let Some((&id, slot)) = self.mounts.iter_mut().find(|(_, slot)| is_it(slot)) else {
             return false;
@@ -592,7 +587,7 @@ impl Parent {
         match &mut slot.state {
             State::Stopping { fused, .. } => {
                 *fused = None;
-                self.stop_goes_on(id);
+                self.finish_stop_if_done(id);
             }
             State::Running { since, .. } => {
                 let since = *since;
@@ -612,22 +607,22 @@ impl Parent {
         let point = slot.point.display();
         // Who cannot tell tries to replace it, and says why that fails.
         let stacked = mount::stacked(&slot.point);
-        let mounted = stacked.map_or(true, |count| count > slot.below);
+        let mounted = stacked.map_or(true, |count| count > slot.dead_below);
         if !mounted && exit == Exit::Exited(0) {
             log_info!("mount {point}: detached");
         } else {
             log_warnx!("lost child: fused {point} {exit}");
         }
         if !mounted {
-            return self.mount_answer(id, CtlResult::MountFailed);
+            return self.answer_waiting(id, CtlResult::MountFailed);
         }
         if slot.clients.is_empty() {
-            return slot.lost(since);
+            return slot.schedule_retry(since);
         }
         // Somebody waits for the start and is told: then nothing goes on
         // behind his back.
         slot.detach();
-        self.mount_answer(id, CtlResult::MountFailed);
+        self.answer_waiting(id, CtlResult::MountFailed);
     }
 
     pub fn dispatch_fused(&mut self, id: MountId) {
@@ -651,15 +646,15 @@ impl Parent {
         if let State::Running { serving, .. } = &mut slot.state {
             *serving = true;
             log_info!("mount {}: serving", slot.point.display());
-            if let Err(e) = mount::read_ahead(&slot.point) {
+            if let Err(e) = mount::raise_read_ahead(&slot.point) {
                 log_debug!("mount {}: read-ahead: {e}", slot.point.display());
             }
-            self.mount_answer(id, CtlResult::Ok);
+            self.answer_waiting(id, CtlResult::Ok);
         }
     }
 }
 
-fn lane_pair(bytes: usize) -> io::Result<(OwnedFd, OwnedFd)> {
+fn channel_pair(bytes: usize) -> io::Result<(OwnedFd, OwnedFd)> {
     let (a, b) = socketpair()?;
     set_bufs(a.as_fd(), bytes)?;
     set_bufs(b.as_fd(), bytes)?;

@@ -1,0 +1,353 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The receiving half of a channel: splits the stream into frames and decodes them.
+
+use super::{Header, Imsg, ImsgError, Message, IMSG_HEADER_SIZE, IMSG_VERSION, TYPE_VERSION};
+use crate::sys::poll::{wait, PollFlags};
+use crate::sys::socket;
+use std::collections::VecDeque;
+use std::io::{self, IoSliceMut};
+use std::marker::PhantomData;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Taken from the socket at once, besides the rest of a large frame.
+const READ_SIZE: usize = 65536;
+
+/// A frame, its payload not yet looked into.
+#[derive(Debug)]
+struct Frame {
+    header: Header,
+    fd: Option<OwnedFd>,
+    bytes: Vec<u8>,
+    /// Bytes received so far.
+    got: usize,
+}
+
+/// Cuts a stream into frames.  Does no I/O.
+#[derive(Debug)]
+struct Decoder {
+    max_frame: usize,
+    fdpass: bool,
+    /// The beginning of a header, and the descriptor that came with it.
+    head: Vec<u8>,
+    head_fd: Option<OwnedFd>,
+    partial: Option<Frame>,
+    ready: VecDeque<Frame>,
+    broken: Option<ImsgError>,
+}
+
+impl Decoder {
+    fn new(max_frame: usize) -> Decoder {
+        Decoder {
+            max_frame,
+            fdpass: false,
+            head: Vec::with_capacity(IMSG_HEADER_SIZE),
+            head_fd: None,
+            partial: None,
+            ready: VecDeque::new(),
+            broken: None,
+        }
+    }
+
+    /// Where the bytes which are missing from the current frame belong.
+    fn missing(&mut self) -> &mut [u8] {
+        match &mut self.partial {
+            Some(frame) => frame.bytes.get_mut(frame.got..).unwrap_or(&mut []),
+            None => &mut [],
+        }
+    }
+
+    /// Takes what one receive gave: `direct` bytes already in `missing()`,
+    /// then `rest`, and the descriptor that came with any of them.
+    fn received(&mut self, direct: usize, rest: &[u8], mut fd: Option<OwnedFd>) {
+        if let Some(frame) = &mut self.partial {
+            frame.got += direct;
+        }
+        self.finish_partial();
+        let mut rest = rest;
+        while !rest.is_empty() && self.broken.is_none() {
+            rest = if self.partial.is_some() {
+                self.fill(rest)
+            } else {
+                self.take_head(rest, &mut fd)
+            };
+        }
+        if self.broken.is_some() {
+            self.partial = None;
+            self.head_fd = None;
+        }
+    }
+
+    /// Copies into the current frame; returns what belongs to later ones.
+    fn fill<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        let missing = self.missing();
+        let n = missing.len().min(bytes.len());
+        let (now, later) = bytes.split_at(n);
+        if let Some(to) = missing.get_mut(..n) {
+            to.copy_from_slice(now);
+        }
+        if let Some(frame) = &mut self.partial {
+            frame.got += n;
+        }
+        self.finish_partial();
+        later
+    }
+
+    fn finish_partial(&mut self) {
+        if let Some(frame) = self.partial.take_if(|f| f.got >= f.bytes.len()) {
+            self.ready.push_back(frame);
+        }
+    }
+
+    /// Collects a header; with its last byte begins a frame.  `fd` came with
+    /// the receive that `bytes` belong to.
+    fn take_head<'a>(&mut self, bytes: &'a [u8], fd: &mut Option<OwnedFd>) -> &'a [u8] {
+        let begins_here = self.head.is_empty();
+        let n = (IMSG_HEADER_SIZE - self.head.len()).min(bytes.len());
+        let (now, later) = bytes.split_at(n);
+        self.head.extend_from_slice(now);
+        let Some(head) = self.head.first_chunk().copied() else {
+            if begins_here {
+                self.head_fd = fd.take();
+            }
+            return later;
+        };
+        self.head.clear();
+        let header = Header::decode(&head);
+        let own = match begins_here {
+            true if header.fd_mark => fd.take(),
+            true => None,
+            // Dropped, thus closed, when this frame does not claim it.
+            false => self.head_fd.take().filter(|_| header.fd_mark),
+        };
+        self.begin(header, head, own);
+        later
+    }
+
+    fn begin(&mut self, header: Header, head: [u8; IMSG_HEADER_SIZE], fd: Option<OwnedFd>) {
+        if header.len < IMSG_HEADER_SIZE || header.len > self.max_frame {
+            self.broken = Some(ImsgError::Length {
+                len: header.len,
+                max: self.max_frame,
+            });
+            return;
+        }
+        if header.fd_mark && !self.fdpass {
+            self.broken = Some(ImsgError::FdNotAllowed);
+            return;
+        }
+        let mut bytes = vec![0; header.len];
+        if let Some(to) = bytes.first_chunk_mut() {
+            *to = head;
+        }
+        self.partial = Some(Frame {
+            header,
+            fd,
+            bytes,
+            got: IMSG_HEADER_SIZE,
+        });
+        self.finish_partial();
+    }
+
+    /// The other end closed.
+    fn end(&mut self) {
+        let inside = self.partial.is_some() || !self.head.is_empty();
+        if inside && self.broken.is_none() {
+            self.broken = Some(ImsgError::Truncated);
+        }
+    }
+}
+
+fn check_version(frame: &Frame) -> Result<(), ImsgError> {
+    let payload = frame.bytes.get(IMSG_HEADER_SIZE..).unwrap_or(&[]);
+    let Ok(bytes) = <[u8; 4]>::try_from(payload) else {
+        return Err(ImsgError::NoVersion);
+    };
+    if frame.header.typ != TYPE_VERSION || frame.header.fd_mark {
+        return Err(ImsgError::NoVersion);
+    }
+    let (ours, theirs) = (IMSG_VERSION, u32::from_le_bytes(bytes));
+    if theirs != ours {
+        return Err(ImsgError::Version { ours, theirs });
+    }
+    Ok(())
+}
+
+fn decode<M: Message>(frame: Frame) -> Result<Imsg<M>, ImsgError> {
+    let header = frame.header;
+    if header.typ != M::CHANNEL {
+        return Err(ImsgError::Type {
+            got: header.typ,
+            want: M::CHANNEL,
+        });
+    }
+    let payload = frame.bytes.get(IMSG_HEADER_SIZE..).unwrap_or(&[]);
+    let (msg, bulk) = postcard::take_from_bytes::<M>(payload).map_err(ImsgError::Payload)?;
+    let (name, want, got) = (msg.name(), msg.bulk_len(), bulk.len());
+    if got != want {
+        return Err(ImsgError::Bulk { name, got, want });
+    }
+    if header.fd_mark && !msg.wants_fd() {
+        return Err(ImsgError::FdUnexpected { name });
+    }
+    Ok(Imsg {
+        msg,
+        peerid: header.peerid,
+        pid: header.pid,
+        fd_lost: header.fd_mark && frame.fd.is_none(),
+        fd: frame.fd,
+        bulk_at: frame.bytes.len() - got,
+        frame: frame.bytes,
+    })
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadStatus {
+    /// Something arrived: call `get` until it says None.
+    Data,
+    WouldBlock,
+    /// The other end is gone; `get` says whether in the middle of a frame.
+    Closed,
+}
+
+/// The receiving half.
+pub struct ImsgReader<Rx> {
+    socket: Arc<OwnedFd>,
+    decoder: Decoder,
+    versioned: bool,
+    buf: Vec<u8>,
+    rx: PhantomData<fn() -> Rx>,
+}
+
+impl<Rx: Message> ImsgReader<Rx> {
+    pub(super) fn new(socket: Arc<OwnedFd>, max_frame: usize) -> Self {
+        ImsgReader {
+            socket,
+            decoder: Decoder::new(max_frame),
+            versioned: false,
+            buf: vec![0; max_frame.clamp(IMSG_HEADER_SIZE, READ_SIZE)],
+            rx: PhantomData,
+        }
+    }
+
+    /// One recvmsg(2).  The rest of a begun frame goes right to its place.
+    /// Call `get` until None before the next `read`: what is not taken stays
+    /// in memory.
+    pub fn read(&mut self) -> io::Result<ReadStatus> {
+        self.read_some(false)
+    }
+
+    fn read_some(&mut self, wait: bool) -> io::Result<ReadStatus> {
+        if self.decoder.broken.is_some() {
+            return Ok(ReadStatus::Data);
+        }
+        let fdpass = self.decoder.fdpass;
+        let missing = self.decoder.missing();
+        let room = missing.len();
+        let mut iov = [IoSliceMut::new(missing), IoSliceMut::new(&mut self.buf)];
+        let (n, fd) = loop {
+            match socket::recv(self.socket.as_fd(), &mut iov, fdpass, wait) {
+                Ok(got) => break got,
+                Err(err) => match err.kind() {
+                    io::ErrorKind::Interrupted => (),
+                    io::ErrorKind::WouldBlock => return Ok(ReadStatus::WouldBlock),
+                    // It died with messages of ours unread.
+                    io::ErrorKind::ConnectionReset => break (0, None),
+                    // OpenBSD has no room for the descriptor, and drops it.  The
+                    // bytes come with the next call: `fd_lost`.
+                    _ if err.raw_os_error() == Some(libc::EMSGSIZE) => (),
+                    _ => return Err(err),
+                },
+            }
+        };
+        if n == 0 {
+            self.decoder.end();
+            return Ok(ReadStatus::Closed);
+        }
+        let direct = n.min(room);
+        let rest = self.buf.get(..n - direct).unwrap_or(&[]);
+        self.decoder.received(direct, rest, fd);
+        Ok(ReadStatus::Data)
+    }
+
+    /// The next complete message.  After an error nothing more will come.
+    pub fn get(&mut self) -> Result<Option<Imsg<Rx>>, ImsgError> {
+        let result = self.next_imsg();
+        if result.is_err() {
+            self.decoder.ready.clear();
+            self.decoder.broken = Some(ImsgError::Truncated);
+        }
+        result
+    }
+
+    fn next_imsg(&mut self) -> Result<Option<Imsg<Rx>>, ImsgError> {
+        loop {
+            let Some(frame) = self.decoder.ready.pop_front() else {
+                return self.decoder.broken.take().map_or(Ok(None), Err);
+            };
+            if self.versioned {
+                return decode(frame).map(Some);
+            }
+            check_version(&frame)?;
+            self.versioned = true;
+        }
+    }
+
+    /// Waits for a message; None when the other end closed.
+    pub fn recv_blocking(&mut self) -> Result<Option<Imsg<Rx>>, ImsgError> {
+        loop {
+            if let Some(imsg) = self.get()? {
+                return Ok(Some(imsg));
+            }
+            match self.read_some(true)? {
+                ReadStatus::Data => (),
+                ReadStatus::WouldBlock => {
+                    self.wait_readable(None)?;
+                }
+                ReadStatus::Closed => return self.get(),
+            }
+        }
+    }
+
+    /// For a thread that does nothing but `recv_blocking`: it waits in recvmsg(2), which
+    /// is one system call for a message in place of three.
+    pub fn set_blocking(&self) -> io::Result<()> {
+        socket::set_blocking(self.socket.as_fd())
+    }
+
+    /// Waits until `read` has something to say; false on timeout.
+    pub fn wait_readable(&self, timeout: Option<Duration>) -> io::Result<bool> {
+        wait(self.socket.as_fd(), PollFlags::POLLIN, timeout)
+    }
+
+    /// The socket, to register for readiness (one registration serves both
+    /// halves).
+    pub fn socket(&self) -> Arc<OwnedFd> {
+        Arc::clone(&self.socket)
+    }
+
+    /// See [`super::Imsgbuf::allow_fdpass`].
+    pub fn allow_fdpass(&mut self) {
+        self.decoder.fdpass = true;
+    }
+}
+
+impl<Rx> AsFd for ImsgReader<Rx> {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+}

@@ -1,0 +1,300 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The sending half of a channel: encodes messages and queues them for the socket.
+
+use super::{Header, ImsgError, Message, IMSG_HEADER_SIZE, IMSG_VERSION, TYPE_VERSION};
+use crate::sys::poll::{wait, PollFlags};
+use crate::sys::socket;
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::marker::PhantomData;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Below every system's IOV_MAX.
+const WRITE_IOVS: usize = 64;
+
+/// A frame to send.  Owned bulk bytes are a segment of their own.
+struct Out {
+    head: Vec<u8>,
+    bulk: Option<Box<dyn AsRef<[u8]> + Send + Sync>>,
+    bulk_len: usize,
+    fd: Option<OwnedFd>,
+}
+
+impl Out {
+    fn len(&self) -> usize {
+        self.head.len() + self.bulk_len
+    }
+
+    fn bulk(&self) -> &[u8] {
+        match &self.bulk {
+            Some(bulk) => (**bulk).as_ref().get(..self.bulk_len).unwrap_or(&[]),
+            None => &[],
+        }
+    }
+}
+
+/// The sending half.
+pub struct ImsgWriter<Tx> {
+    socket: Arc<OwnedFd>,
+    max_frame: usize,
+    fdpass: bool,
+    pid: u32,
+    queue: VecDeque<Out>,
+    /// Bytes of the first frame which are sent.
+    sent: usize,
+    queued: usize,
+    tx: PhantomData<fn(Tx)>,
+}
+
+impl<Tx: Message> ImsgWriter<Tx> {
+    /// Queues the version frame.
+    pub(super) fn new(socket: Arc<OwnedFd>, max_frame: usize) -> Self {
+        let mut writer = ImsgWriter {
+            socket,
+            max_frame,
+            fdpass: false,
+            pid: std::process::id(),
+            queue: VecDeque::new(),
+            sent: 0,
+            queued: 0,
+            tx: PhantomData,
+        };
+        writer.send_version();
+        writer
+    }
+
+    /// Queues a message.  The bulk bytes are copied behind it.  After an error
+    /// nothing is queued.
+    pub fn compose(
+        &mut self,
+        msg: &Tx,
+        peerid: u32,
+        fd: Option<OwnedFd>,
+        bulk: &[u8],
+    ) -> Result<(), ImsgError> {
+        let mut head = self.encode(msg, peerid, fd.is_some(), bulk.len(), bulk.len())?;
+        head.extend_from_slice(bulk);
+        self.enqueue(head, None, 0, fd);
+        Ok(())
+    }
+
+    /// Queues a message whose bulk bytes stay where they are until sent (a
+    /// Vec, an Arc, a Bytes: anything that always gives the same slice).
+    pub fn compose_owned<B>(
+        &mut self,
+        msg: &Tx,
+        peerid: u32,
+        fd: Option<OwnedFd>,
+        bulk: B,
+    ) -> Result<(), ImsgError>
+    where
+        B: AsRef<[u8]> + Send + Sync + 'static,
+    {
+        let len = bulk.as_ref().len();
+        let head = self.encode(msg, peerid, fd.is_some(), len, 0)?;
+        self.enqueue(head, Some(Box::new(bulk)), len, fd);
+        Ok(())
+    }
+
+    /// Header and message; there is room for `spare` bytes more.
+    fn encode(
+        &self,
+        msg: &Tx,
+        peerid: u32,
+        fd_mark: bool,
+        bulk_len: usize,
+        spare: usize,
+    ) -> Result<Vec<u8>, ImsgError> {
+        let (name, want, got) = (msg.name(), msg.bulk_len(), bulk_len);
+        if got != want {
+            return Err(ImsgError::Bulk { name, got, want });
+        }
+        if fd_mark && !msg.wants_fd() {
+            return Err(ImsgError::FdUnexpected { name });
+        }
+        if fd_mark && !self.fdpass {
+            return Err(ImsgError::FdNotAllowed);
+        }
+        let mut head = Vec::with_capacity(IMSG_HEADER_SIZE + 112 + spare);
+        head.extend_from_slice(&[0; IMSG_HEADER_SIZE]);
+        let mut head = postcard::to_extend(msg, head).map_err(ImsgError::Payload)?;
+        let (len, max) = (head.len().saturating_add(bulk_len), self.max_frame);
+        if len > max {
+            return Err(ImsgError::Length { len, max });
+        }
+        let header = Header {
+            typ: Tx::CHANNEL,
+            len,
+            fd_mark,
+            peerid,
+            pid: self.pid,
+        };
+        if let Some(to) = head.first_chunk_mut() {
+            *to = header.encode();
+        }
+        Ok(head)
+    }
+
+    fn enqueue(
+        &mut self,
+        head: Vec<u8>,
+        bulk: Option<Box<dyn AsRef<[u8]> + Send + Sync>>,
+        bulk_len: usize,
+        fd: Option<OwnedFd>,
+    ) {
+        let out = Out {
+            head,
+            bulk,
+            bulk_len,
+            fd,
+        };
+        self.queued += out.len();
+        self.queue.push_back(out);
+    }
+
+    fn send_version(&mut self) {
+        let header = Header {
+            typ: TYPE_VERSION,
+            len: IMSG_HEADER_SIZE + 4,
+            fd_mark: false,
+            peerid: 0,
+            pid: self.pid,
+        };
+        let mut head = header.encode().to_vec();
+        head.extend_from_slice(&IMSG_VERSION.to_le_bytes());
+        self.enqueue(head, None, 0, None);
+    }
+
+    /// Sends until nothing is queued (true) or the socket is full (false).
+    pub fn write(&mut self) -> io::Result<bool> {
+        while !self.queue.is_empty() {
+            match self.send_some() {
+                Ok(n) => self.drain(n),
+                Err(err) => match err.raw_os_error() {
+                    Some(libc::EINTR) => (),
+                    Some(libc::EAGAIN | libc::ENOBUFS) => return Ok(false),
+                    // Too many descriptors in flight: without it the message
+                    // arrives as fd_lost, and the receiver decides.
+                    // OpenBSD calls that EMFILE.
+                    Some(libc::ETOOMANYREFS | libc::EMFILE) if self.drop_fd() => (),
+                    _ => return Err(err),
+                },
+            }
+        }
+        Ok(true)
+    }
+
+    /// One sendmsg(2): the first frame, and those behind it up to the next
+    /// one with a descriptor.
+    fn send_some(&self) -> io::Result<usize> {
+        let mut iov = [IoSlice::new(&[]); WRITE_IOVS];
+        let mut slots = iov.iter_mut();
+        let mut used = 0;
+        let mut fd = None;
+        let mut skip = self.sent;
+        'frames: for (i, out) in self.queue.iter().enumerate() {
+            if let Some(own) = &out.fd {
+                if i > 0 {
+                    break;
+                }
+                fd = Some(own.as_fd());
+            }
+            for part in [out.head.as_slice(), out.bulk()] {
+                let unsent = part.get(skip..).unwrap_or(&[]);
+                skip = skip.saturating_sub(part.len());
+                if unsent.is_empty() {
+                    continue;
+                }
+                let Some(slot) = slots.next() else {
+                    break 'frames;
+                };
+                *slot = IoSlice::new(unsent);
+                used += 1;
+            }
+        }
+        if used == 0 {
+            // Owned bulk bytes have become fewer since they were queued.
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        socket::send(self.socket.as_fd(), iov.get(..used).unwrap_or(&[]), fd)
+    }
+
+    /// Forgets `n` bytes which are sent.
+    fn drain(&mut self, n: usize) {
+        self.drop_fd();
+        self.queued = self.queued.saturating_sub(n);
+        self.sent += n;
+        while let Some(len) = self.queue.front().map(Out::len) {
+            if self.sent < len {
+                break;
+            }
+            self.sent -= len;
+            self.queue.pop_front();
+        }
+    }
+
+    /// Closes the first frame's descriptor: it has left with the first byte.
+    fn drop_fd(&mut self) -> bool {
+        match self.queue.front_mut() {
+            Some(first) => first.fd.take().is_some(),
+            None => false,
+        }
+    }
+
+    /// Bytes not yet sent; the measure for back-pressure.
+    pub fn queued_bytes(&self) -> usize {
+        self.queued
+    }
+
+    /// Sends all that is queued, waiting for room.
+    pub fn flush_blocking(&mut self) -> io::Result<()> {
+        while !self.write()? {
+            self.wait_writable(None)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until `write` can go on; false on timeout.
+    pub fn wait_writable(&self, timeout: Option<Duration>) -> io::Result<bool> {
+        wait(self.socket.as_fd(), PollFlags::POLLOUT, timeout)
+    }
+
+    /// The socket, to register for readiness (one registration serves both
+    /// halves).
+    pub fn socket(&self) -> Arc<OwnedFd> {
+        Arc::clone(&self.socket)
+    }
+
+    /// See [`super::Imsgbuf::allow_fdpass`].
+    pub fn allow_fdpass(&mut self) {
+        self.fdpass = true;
+    }
+
+    /// Ends the channel in both directions: whoever waits on the other half
+    /// sees it closed.
+    pub fn shutdown(&self) -> io::Result<()> {
+        use nix::sys::socket::{shutdown, Shutdown};
+        Ok(shutdown(self.socket.as_raw_fd(), Shutdown::Both)?)
+    }
+}
+
+impl<Tx> AsFd for ImsgWriter<Tx> {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+}

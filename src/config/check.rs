@@ -1,0 +1,204 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Checks that statements agree with each other, and fills in the defaults.
+
+use super::parser::{Location, Parser};
+use super::print;
+use common::conf::{self, Conf, Mount, Peer, Source, DEFAULTS};
+use common::fs::NodeId;
+use common::log_warnx;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The statements parsed so far, with the locations that later errors refer to.
+#[derive(Default)]
+pub struct Draft {
+    pub cluster: String,
+    pub node: Option<(NodeId, Location)>,
+    pub listen: Option<(IpAddr, Option<u16>)>,
+    pub data: Option<(PathBuf, Location)>,
+    pub socket: Option<(PathBuf, Location)>,
+    pub lock_lease: Option<Duration>,
+    pub log_limit: Option<u64>,
+    pub reserve: Option<u64>,
+    pub scrub: Option<(u64, Option<(u64, u64)>)>,
+    pub discover: Vec<Source>,
+    pub peers: Vec<(Peer, Location)>,
+    pub mounts: Vec<(Mount, Location)>,
+}
+
+pub fn add_peer(p: &mut Parser, draft: &mut Draft, peer: Peer, at: &Location) {
+    if peer.addr.ip().is_unspecified() {
+        p.error(
+            at,
+            format!("peer {}: not the address of a node", peer.addr.ip()),
+        );
+    }
+    if let Some((_, first)) = draft.peers.iter().find(|(other, _)| other.id == peer.id) {
+        let line = first.relative_to(at);
+        p.error(at, format!("peer id {} already used at {line}", peer.id));
+    }
+    if let Some((_, first)) = draft
+        .peers
+        .iter()
+        .find(|(other, _)| other.addr == peer.addr)
+    {
+        let (addr, line) = (print::addr(peer.addr), first.relative_to(at));
+        p.error(at, format!("peer {addr} already used at {line}"));
+    }
+    if draft.peers.len() == conf::VOTERS_MAX {
+        p.error(at, format!("more than {} peers", conf::VOTERS_MAX));
+    }
+    draft.peers.push((peer, at.clone()));
+}
+
+/// Mounts must not nest: dfsd would have to reach the inner mount point through the outer
+/// mount, which blocks until the cluster answers.
+pub fn add_mount(p: &mut Parser, draft: &mut Draft, mount: Mount, at: &Location) {
+    let point = mount.point.display();
+    if mount.strict && mount.dirty {
+        p.error(at, format!("mount {point}: strict and dirty: choose one"));
+    }
+    if mount.ahead && (mount.strict || mount.dirty) {
+        let other = if mount.strict { "strict" } else { "dirty" };
+        p.error(at, format!("mount {point}: ahead and {other}: choose one"));
+    }
+    if mount.maxage.is_some() && !mount.dirty {
+        p.error(
+            at,
+            format!("mount {point}: maxage without dirty: add \"dirty yes\""),
+        );
+    }
+    if mount.point == Path::new("/") {
+        p.error(at, "mount /: the root directory cannot be a mount point");
+        return;
+    }
+    let other = draft.mounts.iter().find(|(m, _)| m.overlaps(&mount.point));
+    if let Some((other, first)) = other {
+        let line = first.relative_to(at);
+        let text = if other.point == mount.point {
+            format!("mount point {point} already used at {line}")
+        } else {
+            format!(
+                "mount point {point} overlaps {} at {line}",
+                other.point.display()
+            )
+        };
+        p.error(at, text);
+    }
+    if draft.mounts.len() == conf::MOUNTS_MAX {
+        p.error(at, format!("more than {} mounts", conf::MOUNTS_MAX));
+    }
+    draft.mounts.push((mount, at.clone()));
+}
+
+/// The default listen address of a node without peer statements.
+const ANYWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), DEFAULTS.port);
+
+/// Runs the checks that need the whole file.  Returns None if there was any error.
+pub fn finish(p: &mut Parser, file: &Path, draft: Draft) -> Option<Conf> {
+    // Without peer statements, the data directory holds the cluster name and node ID.
+    let has_peers = p.has_statement("peer");
+    for name in ["cluster", "node"] {
+        if has_peers && !p.has_statement(name) {
+            p.errors
+                .push(format!("{}: no {name} statement", file.display()));
+        }
+    }
+    if let Some((_, at)) = draft.node.as_ref().filter(|_| !has_peers) {
+        p.error(at, "node without any peer");
+    }
+    let (data, socket) = check_paths(p, &draft);
+    // After an error the node's own peer statement may be the one that failed.
+    if !p.errors.is_empty() {
+        return None;
+    }
+    let (node, addr) = match &draft.node {
+        None => (NodeId::default(), ANYWHERE),
+        Some((node, at)) => {
+            let Some((own, _)) = draft.peers.iter().find(|(peer, _)| peer.id == *node) else {
+                p.error(at, format!("node {node}: no peer has this id"));
+                return None;
+            };
+            (*node, own.addr)
+        }
+    };
+    let listen = match draft.listen {
+        Some((ip, port)) => SocketAddr::new(ip, port.unwrap_or(addr.port())),
+        None => addr,
+    };
+    let (scrub_rate, scrub_hours) = draft.scrub.unwrap_or((DEFAULTS.scrub_rate, None));
+    Some(Conf {
+        cluster: draft.cluster,
+        node,
+        listen,
+        data,
+        socket,
+        lock_lease: draft.lock_lease.unwrap_or(DEFAULTS.lock_lease),
+        log_limit: draft.log_limit.unwrap_or(DEFAULTS.log_limit),
+        reserve: draft.reserve.unwrap_or(DEFAULTS.reserve),
+        scrub_rate,
+        scrub_hours,
+        discover: draft.discover,
+        peers: draft.peers.into_iter().map(|(peer, _)| peer).collect(),
+        mounts: draft.mounts.into_iter().map(|(mount, _)| mount).collect(),
+    })
+}
+
+/// Returns the data directory and the control socket.  Neither may lie in a mount: raftd
+/// needs the first to serve it, and dfsctl needs the second while it hangs.
+fn check_paths(p: &mut Parser, draft: &Draft) -> (PathBuf, PathBuf) {
+    let (data, data_at) = draft.data.clone().unzip();
+    let (socket, socket_at) = draft.socket.clone().unzip();
+    let data = data.unwrap_or_else(|| DEFAULTS.data.into());
+    let socket = socket.unwrap_or_else(|| DEFAULTS.socket.into());
+    let (data_name, socket_name) = (data.display(), socket.display());
+    if let Some(at) = data_at.as_ref().filter(|_| data == Path::new("/")) {
+        p.error(at, "data /: dfsd needs a directory of its own");
+    }
+    if let Some(at) = socket_at.or(data_at).filter(|_| socket.starts_with(&data)) {
+        p.error(&at, format!("socket {socket_name} is in {data_name}"));
+    }
+    for (mount, at) in &draft.mounts {
+        let point = mount.point.display();
+        if mount.overlaps(&data) {
+            p.error(at, format!("mount point {point} overlaps data {data_name}"));
+        }
+        if socket.starts_with(&mount.point) {
+            p.error(
+                at,
+                format!("mount point {point} hides socket {socket_name}"),
+            );
+        }
+    }
+    (data, socket)
+}
+
+/// Logs settings that are valid but probably unintended.
+pub fn warn(conf: &Conf) {
+    let voters = conf.peers.len();
+    if voters > 0 && voters.is_multiple_of(2) {
+        let odd = voters - 1;
+        log_warnx!("warning: {voters} voters tolerate no more failures than {odd}");
+    }
+    let local = conf.peers.iter().filter(|p| p.addr.ip().is_loopback());
+    if local.clone().count() < voters {
+        for peer in local {
+            let (id, ip) = (peer.id, peer.addr.ip());
+            log_warnx!("warning: peer {id}: other nodes cannot reach {ip}");
+        }
+    }
+}

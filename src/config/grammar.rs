@@ -1,0 +1,215 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The statements and options of dfsd.conf(5).
+
+use super::check::{add_mount, add_peer, Draft};
+use super::lex::Kind;
+use super::parser::{lookup, many, one, Keywords, Location, Parsed, Parser, Rule};
+use super::print;
+use super::value::show;
+use common::conf::{self, Mount, MountId, Peer, Source, DEFAULTS};
+use common::fs::NodeId;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+pub const STATEMENTS: &[Rule<Draft>] = &[
+    one("cluster", cluster),
+    one("data", |p, draft, at| {
+        draft.data = Some((p.directory("data", at)?, at.clone()));
+        Ok(())
+    }),
+    many("discover", discover),
+    many("include", include),
+    one("listen on", |p, draft, at| {
+        draft.listen = Some((p.address("listen on", at)?, p.port(at)?));
+        Ok(())
+    }),
+    one("lock lease", |p, draft, at| {
+        let seconds = p.number("lock lease", conf::LOCK_LEASE_RANGE, at)?;
+        draft.lock_lease = Some(Duration::from_secs(seconds));
+        Ok(())
+    }),
+    one("log limit", |p, draft, at| {
+        draft.log_limit = Some(p.size("log limit", conf::LOG_LIMIT_RANGE, at)?);
+        Ok(())
+    }),
+    many("mount", mount),
+    one("node", |p, draft, at| {
+        draft.node = Some((NodeId(p.number("node", conf::NODE_RANGE, at)?), at.clone()));
+        Ok(())
+    }),
+    many("peer", peer),
+    one("reserve", |p, draft, at| {
+        draft.reserve = Some(p.size("reserve", conf::RESERVE_RANGE, at)?);
+        Ok(())
+    }),
+    one("scrub", scrub),
+    one("socket", |p, draft, at| {
+        draft.socket = Some((p.path("socket", conf::SOCKET_PATH_MAX, at)?, at.clone()));
+        Ok(())
+    }),
+];
+
+#[derive(Default)]
+struct PeerOptions {
+    id: Option<NodeId>,
+    descr: Option<String>,
+}
+
+const PEER_OPTIONS: &[Rule<PeerOptions>] = &[
+    one("descr", |p, peer, at| {
+        peer.descr = Some(p.text("descr", conf::LABEL_MAX, at)?);
+        Ok(())
+    }),
+    one("id", |p, peer, at| {
+        peer.id = Some(NodeId(p.number("id", conf::NODE_RANGE, at)?));
+        Ok(())
+    }),
+];
+
+const MOUNT_OPTIONS: &[Rule<Mount>] = &[
+    one("ahead", |p, mount, _| p.yesno("ahead", &mut mount.ahead)),
+    one("async close", |p, mount, _| {
+        p.yesno("async close", &mut mount.async_close)
+    }),
+    one("auto", |p, mount, _| p.yesno("auto", &mut mount.auto)),
+    one("dirty", |p, mount, _| p.yesno("dirty", &mut mount.dirty)),
+    one("local lock", |p, mount, _| {
+        p.yesno("local lock", &mut mount.local_lock)
+    }),
+    one("maxage", |p, mount, at| {
+        let seconds = p.number("maxage", conf::MAXAGE_RANGE, at)?;
+        mount.maxage = Some(Duration::from_secs(seconds));
+        Ok(())
+    }),
+    one("noatime", |p, mount, _| {
+        p.yesno("noatime", &mut mount.noatime)
+    }),
+    one("nodev", |p, mount, _| p.yesno("nodev", &mut mount.nodev)),
+    one("noexec", |p, mount, _| p.yesno("noexec", &mut mount.noexec)),
+    one("nosuid", |p, mount, _| p.yesno("nosuid", &mut mount.nosuid)),
+    one("read only", |p, mount, _| {
+        p.yesno("read only", &mut mount.read_only)
+    }),
+    one("strict", |p, mount, _| p.yesno("strict", &mut mount.strict)),
+    one("subtree", |p, mount, at| {
+        mount.subtree = p.directory("subtree", at)?;
+        Ok(())
+    }),
+    one("timeout", |p, mount, at| {
+        mount.timeout = Duration::from_secs(p.number("timeout", conf::TIMEOUT_RANGE, at)?);
+        Ok(())
+    }),
+];
+
+pub const KEYWORDS: Keywords = Keywords {
+    is_statement: |word| lookup(STATEMENTS, word).is_some(),
+    is_statement_or_option: |word| {
+        lookup(STATEMENTS, word).is_some()
+            || lookup(PEER_OPTIONS, word).is_some()
+            || lookup(MOUNT_OPTIONS, word).is_some()
+    },
+};
+
+/// A relative name is looked up beside the including file.
+fn include(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
+    let name = p.string("a file name")?;
+    let path = p.file.parent().unwrap_or(Path::new("")).join(&name);
+    let result = p.parse_file(&path, STATEMENTS, draft);
+    result.map_err(|e| p.error(at, format!("include {}: {e}", show(&name))))
+}
+
+fn cluster(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
+    let name = p.text("cluster", conf::LABEL_MAX, at)?;
+    if !conf::is_cluster_name(&name) {
+        let rule = "may contain only letters, digits, \".\", \"_\" and \"-\"";
+        return Err(p.error(at, format!("cluster {}: {rule}", show(&name))));
+    }
+    draft.cluster = name;
+    Ok(())
+}
+
+fn scrub(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
+    let rate = p.size("scrub", conf::SCRUB_RANGE, at)?;
+    let mut hours = None;
+    if p.take_word("from") {
+        let from = p.number("hour", conf::HOUR_RANGE, at)?;
+        if !p.take_word("to") {
+            return Err(p.expected("\"to\""));
+        }
+        hours = Some((from, p.number("hour", conf::HOUR_RANGE, at)?));
+    }
+    draft.scrub = Some((rate, hours));
+    Ok(())
+}
+
+fn discover(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
+    let kind = p.word("a source")?;
+    let source = match kind.as_str() {
+        "command" => Source::Command(p.text("command", conf::PATH_MAX, at)?),
+        "dns" => {
+            let name = p.host_name("dns", at)?;
+            Source::Dns(name, p.port(at)?.unwrap_or(DEFAULTS.port))
+        }
+        "file" => Source::File(p.path("file", conf::PATH_MAX, at)?),
+        "multicast" if p.peek() == Kind::Newline => Source::Multicast(DEFAULTS.multicast.into()),
+        "multicast" => Source::Multicast(p.multicast_group(at)?),
+        "srv" => Source::Srv(p.host_name("srv", at)?),
+        _ => {
+            let text = format!("discover {kind}: not command, dns, file, multicast or srv");
+            return Err(p.error(at, text));
+        }
+    };
+    if draft.discover.len() == conf::SOURCES_MAX {
+        p.error(at, format!("more than {} sources", conf::SOURCES_MAX));
+    }
+    draft.discover.push(source);
+    Ok(())
+}
+
+fn peer(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
+    let ip = p.address("peer", at)?;
+    let port = p.port(at)?.unwrap_or(DEFAULTS.port);
+    let before = p.errors.len();
+    let mut options = PeerOptions::default();
+    p.block("peer", PEER_OPTIONS, &mut options)?;
+    let addr = SocketAddr::new(ip, port);
+    match options.id {
+        Some(id) => {
+            let peer = Peer {
+                id,
+                addr,
+                descr: options.descr,
+            };
+            add_peer(p, draft, peer, at);
+        }
+        None if p.errors.len() == before => {
+            p.error(at, format!("peer {}: no id", print::addr(addr)));
+        }
+        None => (),
+    }
+    Ok(())
+}
+
+fn mount(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
+    let id = MountId(u32::try_from(draft.mounts.len()).unwrap_or(u32::MAX));
+    let mut mount = Mount::new(id, p.directory("mount", at)?);
+    if p.peek() == Kind::Open {
+        p.block("mount", MOUNT_OPTIONS, &mut mount)?;
+    }
+    add_mount(p, draft, mount, at);
+    Ok(())
+}

@@ -1,0 +1,58 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Reads dfsd.conf(5) into a `Conf`, and reports every error in it rather than the first.
+//! Apart from reading files and resolving host names it has no side effects.
+//!
+//! The text passes through `file`, `lex`, `parser` with the tables of `grammar`, and `check`.
+
+mod check;
+mod file;
+mod grammar;
+mod lex;
+mod parser;
+mod print;
+mod value;
+
+pub use file::read_secret;
+pub use print::print_config;
+
+use common::conf::Conf;
+use common::{log, log_warnx};
+use std::path::Path;
+
+/// Reads the configuration, with the `macros` from the command line.  Logs all errors, and
+/// returns the first.
+pub fn load(path: &Path, macros: &[(String, String)]) -> Result<Conf, String> {
+    let mut parser = parser::Parser::new(grammar::KEYWORDS, macros);
+    let mut draft = check::Draft::default();
+    let conf = match parser.parse_file(path, grammar::STATEMENTS, &mut draft) {
+        Ok(()) => {
+            parser.check_unused_macros(grammar::STATEMENTS);
+            check::finish(&mut parser, path, draft)
+        }
+        Err(e) => {
+            parser.errors.push(format!("{}: {e}", path.display()));
+            None
+        }
+    };
+    for error in &parser.errors {
+        log_warnx!("{error}");
+    }
+    let conf = conf.ok_or_else(|| parser.errors.first().cloned().unwrap_or_default())?;
+    if log::log_verbose() {
+        check::warn(&conf);
+    }
+    Ok(conf)
+}

@@ -1,0 +1,355 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! The parent's state and event loop: starts raftd and the mounts, restarts raftd when it
+//! asks, and shuts down in order.
+
+mod mounts;
+mod raftd;
+mod reload;
+
+use crate::child::Child;
+use crate::setup::{self, EMPTY};
+use crate::{config, discover, mount};
+use common::conf::{Conf, Mount, MountId, Secret};
+use common::log::reason;
+use common::msg::{ChannelKind, ParentToRaftd, RaftdToParent};
+use common::proc::{self, Exit};
+use common::sys::daemon;
+use common::sys::poll::{poll, PollFd, PollFlags};
+use common::sys::privilege::User;
+use common::sys::signal::{Signal, Signals};
+use common::{fatal, log_info, log_warn, log_warnx};
+use mounts::Slot;
+use std::collections::{BTreeMap, VecDeque};
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+/// For all of a clean stop, in which raftd hands over the leadership and makes
+/// its last checkpoint; rc.subr kills everything after 30 seconds.
+const STOP_LIMIT: Duration = Duration::from_secs(25);
+/// What the mounts have of it.
+const STOP_MOUNTS_LIMIT: Duration = Duration::from_secs(5);
+
+/// The command-line options that matter after startup.
+pub struct Options {
+    pub debug: bool,
+    pub file: PathBuf,
+    pub macros: Vec<(String, String)>,
+}
+
+/// How far a clean stop has come.
+enum Stop {
+    No,
+    /// The mounts are detached, their fused end.
+    Mounts {
+        since: Instant,
+    },
+    /// raftd knows.
+    Raftd {
+        kill_at: Instant,
+    },
+}
+
+pub struct Parent {
+    options: Options,
+    conf: Conf,
+    raftd: Child<ParentToRaftd, RaftdToParent>,
+    /// As it was at the start; its file may go.
+    secret: Option<Secret>,
+    /// The ways to those who may know where others are, for the next raftd.
+    sources: Vec<OwnedFd>,
+    ready: bool,
+    /// Whoever has started dfsd waits until it serves.
+    starter_waits: bool,
+    mounts: BTreeMap<MountId, Slot>,
+    /// Those that a reload has added and that are not started yet.
+    added: Vec<MountId>,
+    /// The number of the next mount that a reload adds; none is used again.
+    next_mount: u32,
+    /// Configurations that raftd has not confirmed, and who waits for each.
+    reloads: VecDeque<Option<u32>>,
+    stop: Stop,
+    /// raftd ends to start anew, and is killed if it has not by then.
+    restart: Option<Instant>,
+    /// Channels of the mounts started during a restart, for the next raftd.
+    pending_channels: Vec<(MountId, ChannelKind, OwnedFd)>,
+}
+
+/// What raftd is resources and cannot have by itself.
+struct RaftdResources {
+    secret: Option<Secret>,
+    listener: OwnedFd,
+    control: OwnedFd,
+    sources: Vec<OwnedFd>,
+}
+
+impl RaftdResources {
+    fn new(
+        conf: &Conf,
+        secret: Option<Secret>,
+        sources: &[OwnedFd],
+    ) -> Result<RaftdResources, String> {
+        let sources: io::Result<_> = sources.iter().map(OwnedFd::try_clone).collect();
+        Ok(RaftdResources {
+            secret,
+            listener: setup::listener(conf.listen)?,
+            control: setup::control_socket(&conf.socket)?,
+            sources: sources.map_err(|e| format!("dup: {}", reason(&e)))?,
+        })
+    }
+}
+
+fn remove_socket(conf: &Conf) {
+    if let Err(e) = fs::remove_file(&conf.socket) {
+        log_warnx!("unlink: {}: {}", conf.socket.display(), reason(&e));
+    }
+}
+
+impl Parent {
+    /// All that root is needed for.  raftd starts before anything is mounted, so
+    /// that nobody waits at a mount which has nothing behind it.
+    pub fn start(options: Options, conf: Conf, user: User) -> Result<Parent, String> {
+        setup::check_running(&conf.socket)?;
+        setup::empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
+        setup::data_dir(&conf.data, user).map_err(|e| format!("{}: {e}", conf.data.display()))?;
+        for m in conf.mounts.iter().filter(|m| m.auto) {
+            mount::check(&m.point).map_err(|e| format!("mount {}: {e}", m.point.display()))?;
+        }
+        let sources = discover::start(&conf).map_err(|e| format!("discover: {}", reason(&e)))?;
+        // A node that is alone has nobody to prove itself to, and those that have come by a
+        // token are known by it.
+        let secret = match conf.peers.len() {
+            0 | 1 => None,
+            _ => config::read_secret(&options.file, &conf.data)?,
+        };
+        let resources = RaftdResources::new(&conf, secret.clone(), &sources)?;
+        setup::restrict(&conf, options.debug).map_err(|e| format!("unveil: {}", reason(&e)))?;
+
+        let raftd = Child::start("raftd", options.debug).inspect_err(|_| remove_socket(&conf))?;
+        let slot = |m: &Mount| (m.id, Slot::new(&m.point));
+        let mut parent = Parent {
+            raftd,
+            secret,
+            sources,
+            ready: false,
+            starter_waits: !options.debug,
+            mounts: conf.mounts.iter().map(slot).collect(),
+            added: Vec::new(),
+            next_mount: conf.mounts.iter().map(|m| m.id.0 + 1).max().unwrap_or(0),
+            reloads: VecDeque::new(),
+            stop: Stop::No,
+            restart: None,
+            pending_channels: Vec::new(),
+            options,
+            conf,
+        };
+        parent.send_startup(resources);
+        let auto = |m: &Mount| m.auto.then_some(m.id);
+        let ids: Vec<MountId> = parent.conf.mounts.iter().filter_map(auto).collect();
+        for id in ids {
+            // A failure is in the log; the other mounts are served.
+            let _ = parent.mount_start(id);
+        }
+        Ok(parent)
+    }
+
+    pub fn run(mut self, mut signals: Signals) -> ! {
+        loop {
+            self.wait(&signals);
+            for signal in signals.take() {
+                match signal {
+                    Signal::SIGCHLD => self.reap(),
+                    Signal::SIGHUP => self.reload(None),
+                    _ => self.stop(),
+                }
+            }
+            self.dispatch_raftd();
+            let ids: Vec<MountId> = self.mounts.keys().copied().collect();
+            for id in ids {
+                self.dispatch_fused(id);
+            }
+            self.report_started();
+            self.flush();
+            self.run_timers();
+        }
+    }
+
+    /// Tells whoever has started dfsd, once: raftd answers, and a fused for each
+    /// mount, unless that has failed.  None of it takes another node.
+    fn report_started(&mut self) {
+        if self.starter_waits && self.ready && !self.mounts.values().any(Slot::is_starting) {
+            self.starter_waits = false;
+            if let Err(e) = daemon::serving() {
+                log_warn!(e, "stderr");
+            }
+        }
+    }
+
+    fn wait(&self, signals: &Signals) {
+        let fused = self.mounts.values().filter_map(Slot::fused);
+        let mut fds = vec![PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
+        fds.extend(self.raftd.poll_fd());
+        fds.extend(fused.filter_map(Child::poll_fd));
+        let timeout = self
+            .deadline()
+            .map(|at| at.saturating_duration_since(Instant::now()));
+        if let Err(e) = poll(&mut fds, timeout) {
+            fatal!(e, "poll");
+        }
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let stop = match self.stop {
+            Stop::No => None,
+            Stop::Mounts { since } => Some(since + STOP_MOUNTS_LIMIT),
+            Stop::Raftd { kill_at } => Some(kill_at),
+        };
+        let mounts = self.mounts.values().filter_map(Slot::deadline);
+        mounts.chain(stop).chain(self.restart).min()
+    }
+
+    fn flush(&mut self) {
+        self.raftd.flush();
+        for fused in self.mounts.values_mut().filter_map(Slot::fused_mut) {
+            fused.flush();
+        }
+    }
+
+    fn run_timers(&mut self) {
+        let now = Instant::now();
+        self.mount_timers(now);
+        if self.restart.is_some() && !self.mounts.values().any(Slot::is_stopping) {
+            self.raftd.close();
+        }
+        if let Some(kill_at) = self.restart.as_mut().filter(|at| **at <= now) {
+            *kill_at = now + STOP_LIMIT;
+            log_warnx!("raftd: did not exit in time: killing it");
+            self.raftd.kill();
+        }
+        match &mut self.stop {
+            Stop::No => (),
+            Stop::Mounts { since } => {
+                let detached = self.mounts.values().all(Slot::is_detached);
+                if detached || *since + STOP_MOUNTS_LIMIT <= now {
+                    if !detached {
+                        log_warnx!("mounts: not detached in time: stopping without them");
+                    }
+                    self.raftd.close();
+                    let kill_at = *since + STOP_LIMIT;
+                    self.stop = Stop::Raftd { kill_at };
+                }
+            }
+            Stop::Raftd { kill_at } => {
+                if *kill_at <= now {
+                    log_warnx!("raftd: did not exit in time: killing it");
+                    self.raftd.kill();
+                    *kill_at = now + STOP_LIMIT;
+                }
+            }
+        }
+    }
+
+    fn reap(&mut self) {
+        while let Some((pid, exit)) = proc::reap() {
+            if pid == self.raftd.pid {
+                self.raftd_exited(exit);
+            }
+            let _ = self.fused_exited(pid, exit) || self.unmount_exited(pid, exit);
+        }
+    }
+
+    /// Tells raftd all that it needs to start.
+    fn send_startup(&mut self, resources: RaftdResources) {
+        self.send_config();
+        if let Some(secret) = resources.secret {
+            self.raftd.send(ParentToRaftd::Secret(secret), None);
+        }
+        let raftd = &mut self.raftd;
+        raftd.send(ParentToRaftd::Listener, Some(resources.listener));
+        raftd.send(ParentToRaftd::ControlFd, Some(resources.control));
+        for source in resources.sources {
+            raftd.send(ParentToRaftd::SourceFd, Some(source));
+        }
+        raftd.send(ParentToRaftd::Startup, None);
+    }
+
+    /// On behalf of raftd, which has another tree then.  The mounts are replaced first, so
+    /// that no fused loses its raftd; `timers` closes raftd when the old ones have ended.
+    fn restart(&mut self) {
+        self.restart = Some(Instant::now() + STOP_LIMIT);
+        let running = self.mounts.iter().filter(|(_, slot)| slot.is_running());
+        for id in running.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.mount_stop(id, true);
+        }
+    }
+
+    fn respawn_raftd(&mut self) -> Result<(), String> {
+        let resources = RaftdResources::new(&self.conf, self.secret.clone(), &self.sources)?;
+        self.raftd = Child::start("raftd", self.options.debug)?;
+        (self.ready, self.restart) = (false, None);
+        // Who has waited for one was a client of the old one.
+        self.reloads.clear();
+        self.send_startup(resources);
+        self.pass_channels();
+        self.mounts.values_mut().for_each(Slot::retry_now);
+        Ok(())
+    }
+
+    /// Without raftd no mount can be served.  The dead mounts stay, so that
+    /// nobody writes into the bare directories; the next start replaces them.
+    fn raftd_exited(&mut self, exit: Exit) {
+        if let Stop::Raftd { .. } = self.stop {
+            if exit != Exit::Exited(0) {
+                log_warnx!("raftd {exit}");
+            }
+            self.exit(0);
+        }
+        // Otherwise each fused sees it by itself, and ends in order.
+        if mount::detaches_dead() && self.restart.is_none() {
+            self.mounts.values().for_each(Slot::kill);
+        }
+        if self.restart.is_some() || exit == Exit::Exited(proc::RESTART) {
+            match self.respawn_raftd() {
+                Ok(()) => return log_info!("raftd: restarting"),
+                Err(e) => log_warnx!("{e}"),
+            }
+        }
+        log_warnx!("lost child: raftd {exit}");
+        self.exit(1)
+    }
+
+    fn exit(&self, code: i32) -> ! {
+        remove_socket(&self.conf);
+        log_info!("terminating");
+        std::process::exit(code)
+    }
+
+    /// Mounts first, while raftd can still take what their fused bring.
+    fn stop(&mut self) {
+        if !matches!(self.stop, Stop::No) {
+            return;
+        }
+        self.stop = Stop::Mounts {
+            since: Instant::now(),
+        };
+        self.added.clear();
+        let ids: Vec<MountId> = self.mounts.keys().copied().collect();
+        for id in ids {
+            self.mount_stop(id, false);
+        }
+    }
+}

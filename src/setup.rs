@@ -1,0 +1,127 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! What only root can prepare at startup: directories, the sockets that raftd serves, and
+//! the parent's own unveil(2).
+
+use common::conf::Conf;
+use common::log::reason;
+use common::proc;
+use common::sys::mount::FUSE_DEVICE;
+use common::sys::privilege::User;
+use common::sys::unveil::{unveil, unveil_lock};
+use common::sys::{bind, socket};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{chown, DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+/// The chroot of each fused.
+pub const EMPTY: &str = "/var/empty";
+
+/// Group wheel, which Linux calls root.
+const WHEEL: u32 = 0;
+
+/// Where peers reach this node; raftd listens when it is time.
+pub fn listener(addr: SocketAddr) -> Result<OwnedFd, String> {
+    bind::tcp(addr).map_err(|e| format!("bind: {addr}: {}", reason(&e)))
+}
+
+/// Whether another dfsd answers there.
+pub fn check_running(path: &Path) -> Result<(), String> {
+    match UnixStream::connect(path) {
+        Ok(_) => Err(format!("{}: already running", path.display())),
+        Err(_) => Ok(()),
+    }
+}
+
+/// The socket of dfsctl(8), in place of one that nobody answers at any more.
+/// It listens from here on: who connects early waits for raftd, and a second
+/// dfsd sees at once that there is a first.
+pub fn control_socket(path: &Path) -> Result<OwnedFd, String> {
+    check_running(path)?;
+    let say = |what: &str, e: io::Error| format!("{what}: {}: {}", path.display(), reason(&e));
+    match fs::symlink_metadata(path) {
+        Ok(meta) if meta.file_type().is_socket() => {
+            fs::remove_file(path).map_err(|e| say("unlink", e))?;
+        }
+        Ok(_) => return Err(format!("{}: not a socket", path.display())),
+        // bind(2) will tell.
+        Err(_) => (),
+    }
+    let fd = bind::unix(path, 0o600).map_err(|e| say("bind", e))?;
+    chown(path, Some(0), Some(WHEEL)).map_err(|e| say("chown", e))?;
+    let mode = fs::Permissions::from_mode(0o660);
+    fs::set_permissions(path, mode).map_err(|e| say("chmod", e))?;
+    socket::listen(&fd).map_err(|e| say("listen", e))?;
+    Ok(fd)
+}
+
+/// Not all systems have it.  What runs in it must find nothing there.
+pub fn empty_dir() -> Result<(), String> {
+    match DirBuilder::new().mode(0o755).create(EMPTY) {
+        Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(reason(&e)),
+        _ => (),
+    }
+    let meta = fs::symlink_metadata(EMPTY).map_err(|e| reason(&e))?;
+    if !meta.is_dir() || meta.uid() != 0 || meta.mode() & 0o022 != 0 {
+        return Err("must be a directory that only root can write".into());
+    }
+    Ok(())
+}
+
+/// Makes the data directory, or sees to it that it is raftd's alone.
+pub fn data_dir(path: &Path, user: User) -> Result<(), String> {
+    let made = DirBuilder::new().mode(0o700).create(path);
+    match made {
+        Ok(()) => return chown(path, Some(user.uid), Some(user.gid)).map_err(|e| reason(&e)),
+        Err(e) if e.kind() == io::ErrorKind::AlreadyExists => (),
+        Err(e) => return Err(reason(&e)),
+    }
+    let meta = fs::metadata(path).map_err(|e| reason(&e))?;
+    if !meta.is_dir() {
+        return Err("not a directory".into());
+    }
+    if meta.uid() != user.uid {
+        return Err(format!(
+            "not owned by {0}: run chown -R {0}",
+            proc::DFSD_USER
+        ));
+    }
+    match meta.mode() & 0o7777 {
+        0o700 => Ok(()),
+        mode => Err(format!("mode {mode:04o}, not 0700: run chmod 700")),
+    }
+}
+
+/// There is no pledge(2) for this process: no promise covers mount(2) and
+/// unmount(2), which it needs whenever a fused is lost or a mount is asked for.
+/// What it can write and execute is narrowed instead.
+pub fn restrict(conf: &Conf, debug: bool) -> io::Result<()> {
+    // The configuration with its includes, names to resolve, mount points: a
+    // reload may name any.
+    unveil(Path::new("/"), "r")?;
+    // To remove it.
+    unveil(&conf.socket, "rwc")?;
+    for device in [FUSE_DEVICE, "/dev/null"] {
+        unveil(Path::new(device), "rw")?;
+    }
+    for program in ["raftd", "fused"] {
+        unveil(&crate::libexec::path(program, debug), "rx")?;
+    }
+    unveil_lock()
+}

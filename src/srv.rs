@@ -1,0 +1,117 @@
+// Copyright (c) 2026 The dfsd authors
+//
+// Permission to use, copy, modify, and distribute this software for any
+// purpose with or without fee is hereby granted, provided that the above
+// copyright notice and this permission notice appear in all copies.
+//
+// THE SOFTWARE IS PROVIDED "AS IS" AND THE AUTHOR DISCLAIMS ALL WARRANTIES
+// WITH REGARD TO THIS SOFTWARE INCLUDING ALL IMPLIED WARRANTIES OF
+// MERCHANTABILITY AND FITNESS. IN NO EVENT SHALL THE AUTHOR BE LIABLE FOR
+// ANY SPECIAL, DIRECT, INDIRECT, OR CONSEQUENTIAL DAMAGES OR ANY DAMAGES
+// WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
+// ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
+// OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
+
+//! Looks up DNS SRV records (RFC 2782).
+
+use common::sys::resolver;
+use std::io;
+
+/// The record type.
+const SRV: u16 = 33;
+
+/// Returns the host and port of each SRV record of `name`.
+pub fn query(name: &str) -> io::Result<Vec<(String, u16)>> {
+    Ok(decode(&resolver::query(name, SRV)?).ok_or(io::ErrorKind::InvalidData)?)
+}
+
+fn decode(answer: &[u8]) -> Option<Vec<(String, u16)>> {
+    let mut cursor = Cursor { answer, at: 4 };
+    let (questions, answers) = (cursor.number()?, cursor.number()?);
+    cursor.at = 12;
+    for _ in 0..questions {
+        cursor.name()?;
+        cursor.at += 4;
+    }
+    let mut found = Vec::new();
+    for _ in 0..answers {
+        cursor.name()?;
+        let kind = cursor.number()?;
+        // Class and time to live.
+        cursor.at += 6;
+        let len = usize::from(cursor.number()?);
+        let next = cursor.at + len;
+        if kind == SRV {
+            // Priority and weight: all are tried.
+            cursor.at += 4;
+            let port = cursor.number()?;
+            found.push((cursor.name()?, port));
+        }
+        cursor.at = next;
+    }
+    Some(found)
+}
+
+struct Cursor<'a> {
+    answer: &'a [u8],
+    at: usize,
+}
+
+impl Cursor<'_> {
+    fn number(&mut self) -> Option<u16> {
+        let bytes = self.answer.get(self.at..)?.first_chunk()?;
+        self.at += 2;
+        Some(u16::from_be_bytes(*bytes))
+    }
+
+    /// With a dot at its end.  What follows may stand at another place.
+    fn name(&mut self) -> Option<String> {
+        let (mut name, mut at, mut end) = (String::new(), self.at, None);
+        // No name has more labels, but a wrong answer may lead in circles.
+        for _ in 0..128 {
+            let len = usize::from(*self.answer.get(at)?);
+            at += 1;
+            match len {
+                0 => {
+                    self.at = end.unwrap_or(at);
+                    return Some(name);
+                }
+                1..=63 => {
+                    let label = self.answer.get(at..at + len)?;
+                    name += std::str::from_utf8(label).ok()?;
+                    name.push('.');
+                    at += len;
+                }
+                192.. => {
+                    let low = usize::from(*self.answer.get(at)?);
+                    end.get_or_insert(at + 1);
+                    at = (len - 192) << 8 | low;
+                }
+                _ => return None,
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compressed_truncated_and_looping_answers() {
+        let mut answer = vec![0, 1, 0x81, 0x80, 0, 1, 0, 2, 0, 0, 0, 0];
+        answer.extend(b"\x04_dfs\x04_tcp\x01a\x00\x00\x21\x00\x01");
+        // An alias, and then the record, with a name that ends as the one asked for.
+        answer.extend(b"\xc0\x0c\x00\x05\x00\x01\x00\x00\x00\x00\x00\x02\xc0\x0c");
+        answer.extend(b"\xc0\x0c\x00\x21\x00\x01\x00\x00\x00\x00\x00\x0b");
+        answer.extend(b"\x00\x01\x00\x02\x1c\xe8\x02n1\xc0\x16");
+        assert_eq!(decode(&answer), Some(vec![("n1.a.".into(), 7400)]));
+        for len in 0..answer.len() {
+            assert_eq!(decode(&answer[..len]), None, "{len}");
+        }
+        let last = answer.len() - 1;
+        answer[last] = last as u8 - 1;
+        assert_eq!(decode(&answer), None);
+    }
+}
