@@ -44,7 +44,7 @@ must_trees_equal .
 ctl kill 1 || fail "kill"
 rm -rf "$CLUSTER"/n1/db/wal/* || fail "rm"
 back 1
-says 1 "waits to be taken in again" || fail "node 1: has not seen it"
+says 1 "are lost: waiting to rejoin" || fail "node 1: has not seen it"
 
 # --- all that it had
 ctl kill 2 || fail "kill"
@@ -57,7 +57,7 @@ back 2
 ctl stop 3 || fail "stop"
 echo begun >"$CLUSTER/n3/db/resync" && rm -rf "$CLUSTER"/n3/db/wal/* || fail "rm"
 back 3
-says 3 "the log is gone" || fail "node 3: votes, and has forgotten for whom it did"
+says 3 "Raft log is missing" || fail "node 3: votes, and has forgotten for whom it did"
 
 # --- the database, when the log has no longer all that was in it
 first() { dfsctl "$1" show log | awk 'NR == 2 { print $1 }'; }

@@ -187,7 +187,7 @@ for segment in "$CLUSTER/n$victim"/db/wal/0*; do
 	    fail "dd"
 done
 ctl start "$victim" || fail "start without a log"
-waits() { grep -q "waits to be taken in again" "$(ctl log "$victim")"; }
+waits() { grep -q "are lost: waiting to rejoin" "$(ctl log "$victim")"; }
 must_within "$LIMIT" waits
 rm "$filler" || fail "rm filler"
 ctl wait "$victim" || fail "not current after that"

@@ -49,7 +49,7 @@ done
 echo last >"$one/last" || fail "write"
 
 # It is killed again and again while it takes in what it has missed.
-stood=$(count "stands still")
+stood=$(count "stalled until space")
 kills=0
 while made=$(count "checkpoint Some"); [ $kills -lt 3 ]; do
 	ctl start "$victim" || fail "start"
@@ -60,7 +60,7 @@ while made=$(count "checkpoint Some"); [ $kills -lt 3 ]; do
 done
 ctl start "$victim" || fail "start"
 must_within "$LIMIT" is_current
-stood=$(($(count "stands still") - stood))
+stood=$(($(count "stalled until space") - stood))
 echo "killed $kills times, its log stood still $stood times"
 for n in $NODE_LIST; do
 	cmp "$CLUSTER/data" "$(mnt "$n")/data" || fail "node $n: data"

@@ -104,7 +104,7 @@ make_file large unnamed
 ctl kill 2 || fail "kill"
 rm -r "$(db 2)/wal" || fail "rm"
 ctl start 2 2>/dev/null
-must_within "$LIMIT" grep -q "the log is gone: see" "$(ctl log 2)"
+must_within "$LIMIT" grep -q "Raft log is missing: see" "$(ctl log 2)"
 must_within "$LIMIT" salvage 2 -S test
 cat "$CLUSTER/report.2"
 restart 2

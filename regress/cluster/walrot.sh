@@ -126,7 +126,7 @@ must_trees_equal .
 # healed N WHAT: node N has said what is wrong, and is as good as new.
 healed() {
 	ctl wait "$1" || fail "$2: node $1: not current"
-	grep -q "the disk has changed\|though it was durable" "$(ctl log "$1")" || fail "$2: not in the log"
+	grep -q "wal: corrupt\|corrupt record at" "$(ctl log "$1")" || fail "$2: not in the log"
 	grep -qi panicked "$(ctl log "$1")" && fail "$2: panic"
 	for n in $NODE_LIST; do
 		must_within "$LIMIT" all_vote "$n"
@@ -163,7 +163,7 @@ echo "node $was: a bit flipped in segment ${rot% *} at ${rot#* }, which it uses"
 # It sends the log, also if another one leads by now.
 must_within "$LIMIT" dfsctl "$was" transfer "$was"
 ctl start "$1" && ctl wait "$1" || fail "in use: node $1"
-must_within "$LIMIT" grep -q "the disk has changed the log" "$(ctl log "$was")"
+must_within "$LIMIT" grep -q "wal: corrupt" "$(ctl log "$was")"
 healed "$was" "in use"
 
 # --- while it runs, where nobody reads
@@ -172,5 +172,5 @@ set -- $(others "$was")
 : >"$(ctl log "$1")"
 rot=$(wal "$1" rot) || fail "unread"
 echo "node $1: a bit flipped in segment ${rot% *} at ${rot#* }, while it runs"
-must_within 120 grep -q "the disk has changed the log" "$(ctl log "$1")"
+must_within 120 grep -q "wal: corrupt" "$(ctl log "$1")"
 healed "$1" unread

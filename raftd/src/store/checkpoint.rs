@@ -277,7 +277,7 @@ fn checkpoint(store: &Store) -> bool {
     let dirty = store.data.take_dirty();
     put_dead(&store.meta, &dirty.dead).unwrap_or_else(|e| fatal!(e, "checkpoint"));
     if !store.meta.freeze() {
-        fatalx!("checkpoint: the last one is not committed");
+        fatalx!("checkpoint: the previous checkpoint is not committed");
     }
     store.trigger.reset();
     drop(at);
@@ -347,7 +347,7 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
     }
     if is_logged {
         store.set_alarm(None);
-        log_info!("checkpoint goes on");
+        log_info!("checkpoint: space available: resumed");
     }
     true
 }

@@ -168,7 +168,7 @@ impl Store {
         let needs_file = !matches!(op, DataOp::Spill { .. } | DataOp::Remove { .. });
         if needs_file && !self.data.exists(op.ino()) {
             if let Err(e) = self.recreate_missing(op.ino()) {
-                log_warn!(e, "inode {}", op.ino());
+                log_warn!(e, "inode {}: cannot recreate the backing file", op.ino());
             }
         }
         let (ino, from, to) = match op {
@@ -213,7 +213,7 @@ impl Store {
             Ok(bytes) => checksum::verify_blocks(&bytes, &known),
             Err(e) if is_unreadable(&e) => {
                 if let Err(e) = self.data.zero_block(ino, block * BLOCK) {
-                    log_warn!(e, "inode {ino}");
+                    log_warn!(e, "inode {ino}: cannot overwrite unreadable block {block}");
                 }
                 return Some(BAD);
             }

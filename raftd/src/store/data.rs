@@ -290,12 +290,12 @@ impl Data {
         let has = file.metadata()?.blocks().saturating_mul(512);
         let missing = blocks.saturating_mul(BLOCK).saturating_sub(has);
         if missing > 0 && self.free_space()?.bytes < missing {
-            log_warnx!("inode {ino}: no room to reserve {missing} bytes");
+            log_warnx!("inode {ino}: disk full: {missing} bytes not preallocated");
             return Ok(());
         }
         match preallocate(&*file, offset, len) {
             Some(Err(e)) if e.kind() == io::ErrorKind::StorageFull => {
-                log_warn!(e, "inode {ino}: reserve");
+                log_warn!(e, "inode {ino}: cannot preallocate");
                 Ok(())
             }
             done => done.unwrap_or(Ok(())),
@@ -674,7 +674,7 @@ impl Data {
 fn reserve_reached() -> io::Error {
     io::Error::new(
         io::ErrorKind::StorageFull,
-        "only the reserve is left on the disk",
+        "disk full: only the reserve is left",
     )
 }
 

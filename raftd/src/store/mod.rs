@@ -132,7 +132,7 @@ impl fmt::Display for StoreError {
             StoreError::Cloned(dir) => {
                 write!(
                     f,
-                    "{}: the copy of a node that runs: empty it, and join anew",
+                    "{}: clone of a running node: empty it and join again",
                     dir.display()
                 )
             }
@@ -145,7 +145,7 @@ impl fmt::Display for StoreError {
                 write!(f, "{}: belongs to cluster \"{found}\"", dir.display())
             }
             StoreError::Node(dir, found) => write!(f, "{}: belongs to node {found}", dir.display()),
-            StoreError::LogGone(path) => write!(f, "{}: the log is gone", path.display()),
+            StoreError::LogGone(path) => write!(f, "{}: Raft log is missing", path.display()),
             StoreError::Meta(e) => e.fmt(f),
             StoreError::Log(e) => write!(f, "log: {e}"),
             StoreError::TooSmall(e) => e.fmt(f),
@@ -279,7 +279,7 @@ impl Store {
         match checkpoint::load_dead(&meta) {
             Ok(dead) => data.queue_unlink(dead),
             // Their room is found again when the tree is taken.
-            Err(e) => log_warn!(e, "dead files"),
+            Err(e) => log_warn!(e, "metadata: cannot read the list of removed files"),
         }
         let Markers {
             owner,
@@ -375,10 +375,10 @@ impl Store {
         if !self.log.is_damaged() || !self.can_rejoin() {
             return;
         }
-        log_warnx!("the disk has changed the log");
+        log_warnx!("wal: corrupt: quarantining it and restarting");
         match quarantine::begin(&self.dir).and_then(|_| quarantine::set_aside(&self.dir, "wal")) {
             Ok(()) => exit::restart(),
-            Err(e) => log_warn!(e, "log"),
+            Err(e) => log_warn!(e, "wal: cannot quarantine"),
         }
     }
 
@@ -481,7 +481,7 @@ impl Store {
     /// Restarts raftd to replace damaged metadata with a peer's.
     fn restart_to_resync(&self) -> ! {
         if let Err(e) = self.begin_resync() {
-            fatal!(e, "resync");
+            fatal!(e, "resync: cannot write the marker");
         }
         exit::restart()
     }
@@ -552,7 +552,7 @@ impl Store {
             match resync::end(&self.dir) {
                 Ok(()) => *self.resync.lock() = None,
                 // The next one tries again.
-                Err(e) => log_warn!(e, "resync"),
+                Err(e) => log_warn!(e, "resync: cannot remove the marker"),
             }
         }
     }

@@ -221,7 +221,7 @@ impl Markers {
             self.resync = Some(Resync::Begun);
             if is_static {
                 // It comes like one whose disk was replaced, and the others see that.
-                log_warnx!("log or metadata are lost: waits to be taken in again");
+                log_warnx!("data directory: log or metadata are lost: waiting to rejoin");
                 self.owner.store = store;
                 self.owner.save(dir).map_err(at(dir))?;
                 self.rejoin_id = None;

@@ -196,7 +196,7 @@ impl Applier {
         }
         match self.flushed.wait_for(|upto| *upto >= index).await {
             Ok(_) => Ok(()),
-            Err(_) => Err(io::Error::other("apply: the log has ended")),
+            Err(_) => Err(io::Error::other("apply: the log is closed")),
         }
     }
 
@@ -410,7 +410,7 @@ impl Applier {
             store.set_alarm(None);
             // Who has read half of it can look again.
             store.damage.repaired.notify_waiters();
-            log_info!("apply goes on at entry {index}");
+            log_info!("apply resumed at entry {index}");
         }
         cursor
     }
@@ -592,7 +592,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, _: &CheckpointMeta, _: CheckpointMark) -> io::Result<()> {
         Err(io::Error::new(
             io::ErrorKind::Unsupported,
-            "install snapshot: nobody sends any",
+            "install snapshot: not supported: resync transfers snapshots",
         ))
     }
 

@@ -27,7 +27,7 @@ impl Store {
     pub fn sweep(&self) {
         let indirect = self.log.indirect();
         if let Err(e) = indirect.remove_copies() {
-            log_warn!(e, "log");
+            log_warn!(e, "wal: cannot remove unused copies");
         }
         // Until then files are as later entries, or other nodes, have left them.
         if self.is_resyncing() || self.committed() < self.known_committed() {
@@ -58,7 +58,7 @@ impl Store {
         drop((guard, between));
         // Also what apply has cleared: without the mark a replay would not.
         if let Some(Err(e)) = changed.map(|changed| changed.sync_all()) {
-            fatal!(e, "inode {ino}");
+            fatal!(e, "inode {ino}: fsync");
         }
         self.log.indirect().lock_file(ino).end_sweep()
     }

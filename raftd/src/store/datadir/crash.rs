@@ -66,7 +66,7 @@ pub fn found(dir: &Path) -> io::Result<DatabaseHealth> {
                 rename(dir.join(FAULT), dir.join(READING))?;
                 file::sync_dir(dir)?;
             }
-            log_warnx!("raftd has died by a signal: reads all of the database");
+            log_warnx!("raftd has died by a signal: verifying the metadata database");
             Ok(DatabaseHealth::Suspect)
         }
     }

@@ -56,7 +56,7 @@ pub fn set_aside(dir: &Path, part: &str) -> io::Result<()> {
     if part == "wal" {
         // On a full disk there is no other room for a new log.
         if let Err(e) = remove_spares(&is) {
-            log_warn!(e, "log");
+            log_warn!(e, "wal: cannot remove spare segments");
         }
     }
     match bad.exists() {

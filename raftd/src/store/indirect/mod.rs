@@ -203,7 +203,7 @@ impl IndirectWrites {
             return Ok(Vec::new());
         };
         let refused = |e: io::Error| {
-            log_debug!("inode {ino}: nothing is placed: {e}");
+            log_debug!("inode {ino}: indirect write skipped: {e}");
             Ok(Vec::new())
         };
         let (file, dirs) = match self.mark(ino) {

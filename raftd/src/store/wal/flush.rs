@@ -323,7 +323,7 @@ impl Flusher {
             }
             if no_space && !counters.stalled.swap(true, Ordering::Relaxed) {
                 drop(queue);
-                log_warnx!("wal: no segment left; the log stands still until there is room");
+                log_warnx!("wal: no space for a new segment: stalled until space is freed");
                 continue;
             }
             if queue.records.is_empty() {

@@ -167,10 +167,9 @@ impl fmt::Display for WalError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             WalError::Io(err) => write!(f, "{err}"),
-            WalError::BitRot { segment, offset } => write!(
-                f,
-                "segment {segment}: invalid record at offset {offset}, though it was durable"
-            ),
+            WalError::BitRot { segment, offset } => {
+                write!(f, "segment {segment}: corrupt record at offset {offset}")
+            }
             WalError::Unknown { segment, offset } => write!(
                 f,
                 "segment {segment}: the record at offset {offset} is of a newer version"

@@ -63,7 +63,7 @@ impl Segment {
                 Some(head) if cursor.body(at, &head)?.is_some() => head,
                 _ => {
                     self.note_damage();
-                    let text = format!("{self}: wrong record at offset {at}");
+                    let text = format!("{self}: checksum mismatch at offset {at}");
                     return Err(invalid(text));
                 }
             };

@@ -438,7 +438,7 @@ impl SegmentPool {
     fn wait_for_space(&self, err: &io::Error) {
         let mut spares = self.spares.lock();
         if !spares.no_space && !spares.closed {
-            log_warn!(err, "wal: spare segment");
+            log_warn!(err, "wal: cannot create a spare segment");
         }
         spares.no_space = true;
         while !spares.closed && spares.free.is_empty() {
@@ -474,7 +474,7 @@ impl SegmentPool {
         };
         let mut spares = self.spares.lock();
         if spares.no_space {
-            log_info!("wal: there is room for segments again");
+            log_info!("wal: space available: creating segments again");
         }
         spares.no_space = false;
         spares.next += 1;
