@@ -16,6 +16,7 @@
 //! raftd binary and the tests use it.
 
 #![deny(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod cluster;
 pub mod env;

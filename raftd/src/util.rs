@@ -17,6 +17,7 @@
 //! raftd aborts on a panic, so no thread ever sees a poisoned lock.
 
 #![forbid(unsafe_code)]
+#![allow(clippy::disallowed_types)]
 
 use std::error::Error;
 use std::io;

@@ -19,6 +19,7 @@
 //! library and tokio, so that the sources of nondeterminism are listed in one place.
 
 #![forbid(unsafe_code)]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod clock;
 pub mod exit;

@@ -274,6 +274,10 @@ fn checkpoint(store: &Store) -> bool {
         store.trigger.reset();
         return true;
     }
+    debug_assert!(
+        is_same || position.index() <= Some(*store.log.flushed().borrow()),
+        "a checkpoint covers only entries that are durable in the local log"
+    );
     let dirty = store.data.take_dirty();
     put_dead(&store.meta, &dirty.dead).unwrap_or_else(|e| fatal!(e, "checkpoint"));
     if !store.meta.freeze() {

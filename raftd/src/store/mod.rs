@@ -558,6 +558,10 @@ impl Store {
     }
 
     fn publish(&self, position: Position) {
+        debug_assert!(
+            position.index() >= self.checkpointed().index(),
+            "checkpoints never go back"
+        );
         self.finish_resync_at(&position);
         self.checkpoints.fetch_add(1, Ordering::Relaxed);
         self.published.send_replace(position);

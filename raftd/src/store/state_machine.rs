@@ -210,6 +210,7 @@ impl Applier {
         }
         // What was in the log at the start may have had its room before.
         store.data.keep_reserve(Some(index) > self.tail);
+        debug_assert!(!cursor.unfinished, "the previous entry is fully applied");
         let mut applied = Applied {
             index,
             opened: None,

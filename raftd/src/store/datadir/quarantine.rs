@@ -81,7 +81,7 @@ pub fn make(dir: &Path) -> io::Result<()> {
 /// Others have taken it in.
 pub fn end(dir: &Path) -> io::Result<()> {
     for part in ["wal.bad", "meta.bad"] {
-        ignore_missing(remove_dir_all(&dir.join(part)))?;
+        ignore_missing(remove_dir_all(dir.join(part)))?;
     }
     remove_file(dir.join(NAME))?;
     file::sync_dir(dir)

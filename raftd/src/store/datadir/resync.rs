@@ -104,7 +104,7 @@ pub(crate) fn new_meta(dir: &Path) -> io::Result<PathBuf> {
 fn replace_meta(dir: &Path) -> io::Result<()> {
     let new = dir.join(META_NEW);
     if new.exists() {
-        ignore_missing(remove_dir_all(&dir.join(META)))?;
+        ignore_missing(remove_dir_all(dir.join(META)))?;
         rename(&new, dir.join(META))?;
         sync_dir(dir)?;
     }

@@ -70,6 +70,7 @@ impl IndirectRange {
         append: &Append<'_>,
     ) -> io::Result<Arc<IndirectRange>> {
         let at = append.blocks();
+        debug_assert!(!at.is_empty(), "an indirect write has a whole block");
         Ok(indirect.register(IndirectRange {
             id: random_u64()?,
             indirect: indirect.clone(),

@@ -245,6 +245,7 @@ impl LogIndex {
             }
         }
         self.starts_range = false;
+        debug_assert!(index < self.next, "only appended entries are flushed");
         self.flushed = Some(index);
     }
 

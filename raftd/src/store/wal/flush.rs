@@ -406,6 +406,7 @@ impl Flusher {
             segment: self.segment.id(),
             offset: self.offset,
         };
+        debug_assert_eq!(prev, self.durable, "a base refers only to durable records");
         self.segment = next.segment;
         self.file = next.file;
         self.ring.push_back(LiveSegment {
@@ -455,6 +456,8 @@ impl Flusher {
             self.append_payload(kind, record.index, payload, record.payload_crc);
         }
         if record.kind == Kind::Entry {
+            let next = self.state.live.map_or(record.index, |(_, last)| last + 1);
+            debug_assert_eq!(record.index, next, "the log has no holes");
             self.indirect_ranges.push(record.indirect_range.as_ref());
             self.written.push(WrittenEntry {
                 index: record.index,
@@ -584,6 +587,10 @@ impl Flusher {
 
     /// Tells everyone who waits for the group.
     fn acknowledge(&mut self) {
+        debug_assert_eq!(
+            self.durable.offset, self.offset,
+            "acknowledged before the sync"
+        );
         self.index.flushed(&self.written);
         self.written.clear();
         for done in self.callbacks.drain(..) {
