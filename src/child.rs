@@ -12,9 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A child process of the parent, and the channel to it.  Runs in dfsd, the
-//! parent.  What comes from a child is decoded here and judged by the caller;
-//! what does not decode ends dfsd.
+//! A child process and the imsg channel to it.  A message that does not decode is fatal.
 
 use common::fatal;
 use common::imsg::{Imsgbuf, Message, ReadStatus};
@@ -30,14 +28,13 @@ use std::os::fd::{AsFd, OwnedFd};
 pub struct Child<Tx, Rx> {
     pub program: &'static str,
     pub pid: Pid,
-    /// None once either side has closed it.  The descriptors in its queue are
-    /// closed with it: a copy of a FUSE device that stayed here would keep
-    /// everybody waiting for a dead fused.
+    /// None once either side has closed it.  That also closes the descriptors in its queue: a
+    /// leftover copy of the FUSE device would keep programs waiting for a dead fused.
     chan: Option<Imsgbuf<Tx, Rx>>,
 }
 
 impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
-    /// fork+exec.  All but this comes to the child as messages.
+    /// Forks and executes `program`.  Apart from -d and -v, its settings are sent as messages.
     pub fn start(program: &'static str, debug: bool) -> Result<Self, String> {
         let path = crate::libexec::path(program, debug);
         let (ours, theirs) = socketpair().map_err(|e| format!("socketpair: {}", reason(&e)))?;
@@ -59,7 +56,8 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         })
     }
 
-    /// To a child that has gone nothing is sent; its end is learned by wait(2).
+    /// Queues a message and tries to send it.  It is dropped if the channel is closed: wait(2)
+    /// reports the child's exit.
     pub fn send(&mut self, msg: Tx, fd: Option<OwnedFd>) {
         let Some(chan) = &mut self.chan else {
             return;
@@ -70,7 +68,7 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         self.flush();
     }
 
-    /// As much as the socket takes now.
+    /// Sends as much as the socket accepts without blocking.
     pub fn flush(&mut self) {
         if let Some(chan) = &mut self.chan {
             if chan.write().is_err() {
@@ -79,7 +77,7 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         }
     }
 
-    /// All that has come.
+    /// Returns all messages that have arrived, without blocking.
     pub fn receive(&mut self) -> Vec<Rx> {
         let mut msgs = Vec::new();
         while let Some(chan) = &mut self.chan {
@@ -103,17 +101,17 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         msgs
     }
 
-    /// The child sees it and exits.
+    /// Closes the channel, which tells the child to exit.
     pub fn close(&mut self) {
         self.chan = None;
     }
 
     pub fn kill(&self) {
-        // It fails only if there is no such child any more.
+        // This fails only if the child no longer exists.
         let _ = proc::kill(self.pid, Signal::SIGKILL);
     }
 
-    /// It has ended, or is about to, and wait(2) may never tell.
+    /// Whether the main thread has exited.  wait(2) may not report that while other threads block.
     pub fn is_zombie(&self) -> bool {
         process::is_zombie(self.pid.as_raw())
     }

@@ -12,9 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Protects the directory that a mount covers.  Runs in dfsd, the parent.  A file created
-//! there while nothing is mounted would be hidden by the next mount and never replicated,
-//! so the directory is made immutable.  The flag outlasts dfsd and a reboot.
+//! Protects the directory that a mount covers.  A file created there while nothing is mounted would
+//! be hidden by the next mount and never replicated, so the directory is made immutable.  The flag
+//! outlasts dfsd and a reboot.
 //!
 //! Both functions open the mount point, so nothing may be mounted on it.
 
@@ -35,7 +35,7 @@ pub enum Covered {
     Writable,
 }
 
-/// Sets the flag, and warns of whatever remains writable.
+/// Sets the immutable flag, and warns if anything remains writable.
 pub fn protect(point: &Path) -> Covered {
     let (name, mut covered) = (point.display(), Covered::Protected);
     match set_flag(point, true) {

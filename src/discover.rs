@@ -12,18 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Who may know where the other nodes are by now: a child of the parent for each source
-//! of dfsd.conf, which asks it whenever raftd wants to know.  It proposes addresses, and
-//! raftd finds out who is there (raftd/src/cluster/discovery.rs); so it needs no trust, and is
-//! nobody.  It ends when the parent does.
+//! The discovery sources of dfsd.conf.  Each has a child process that queries it when raftd asks.
+//! A source only proposes addresses, and raftd authenticates whatever answers there
+//! (raftd/src/cluster/discovery.rs).  So the child is untrusted and runs as nobody.  It exits with
+//! the parent.
 //!
 //! ```text
-//! raftd sends a byte, and gets a line:
-//!   ADDR:PORT ...       perhaps none
-//!   !TEXT               why there is no answer
+//! raftd sends any byte, and receives one line:
+//!   ADDR:PORT ...       zero or more addresses
+//!   !TEXT               the reason why the query failed
 //! ```
 //!
-//! For a group of nodes there is no child: raftd has a socket of that group.
+//! A multicast source has no child: raftd gets a socket that has joined the group.
 
 use crate::srv;
 use common::conf::{Conf, Source, DEFAULTS};
@@ -47,16 +47,16 @@ use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// Of what a file or a command says.
+/// The most bytes read from a file or a command.
 const TEXT_MAX: usize = 1 << 20;
 const ADDRESSES_MAX: usize = 16;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often a command that has closed its output is checked for its exit.
 const EXIT_POLL: Duration = Duration::from_millis(5);
 
-/// The way to each source, in the order of dfsd.conf.  To be called before the parent
-/// knows any secret, of which the children had a copy.  One that cannot be asked keeps
-/// nobody from starting.
+/// Returns a socket for each source, in the order of dfsd.conf.  A source that cannot be set up is
+/// logged and skipped.  Call this before reading the secret, or the children would inherit a copy
+/// of it.
 pub fn start(conf: &Conf) -> io::Result<Vec<OwnedFd>> {
     let own = conf.listen.ip();
     let open = |source: &Source| {
@@ -66,7 +66,7 @@ pub fn start(conf: &Conf) -> io::Result<Vec<OwnedFd>> {
         };
         open.or_else(|e| {
             log_warn!(e, "discover {source}");
-            // Closed at the other end.
+            // A socket whose other end is closed keeps the positions of the rest.
             Ok(socketpair()?.0)
         })
     };
@@ -89,10 +89,10 @@ fn serve(source: &Source) -> io::Result<()> {
     for handled in [Signal::SIGCHLD, Signal::SIGINT, Signal::SIGTERM] {
         signal::default(handled)?;
     }
-    // Meant for the parent.
+    // SIGHUP is meant for the parent.
     signal::ignore(Signal::SIGHUP)?;
-    // Standard output and error, which a command would take something else for.
-    // They are opened now because pledge(2) forbids opening /dev/null for writing.
+    // Occupy descriptors 1 and 2, or a command would write to whatever is opened next.  This comes
+    // first because pledge(2) forbids opening /dev/null for writing.
     for _ in 1..=2 {
         let null = File::options().read(true).write(true).open("/dev/null")?;
         let _ = null.into_raw_fd();
@@ -135,7 +135,7 @@ fn query(source: &Source) -> io::Result<Vec<SocketAddr>> {
         }
         Source::Srv(name) => {
             let hosts = srv::query(name)?;
-            // One host that has no address hides no other.
+            // Skip a host that does not resolve.
             let found = hosts.iter().filter_map(|host| host.to_socket_addrs().ok());
             Ok(found.flatten().collect())
         }
@@ -162,7 +162,7 @@ fn run_command(command: &str) -> io::Result<Vec<u8>> {
         }
     };
     let result = finish();
-    // The command if it is late, and any process that it has left behind.
+    // Kill the command if it is late, and any process that it has left behind.
     let group = Pid::from_raw(-(child.id() as i32));
     let _ = proc::kill(group, Signal::SIGKILL);
     child.wait()?;

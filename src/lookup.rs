@@ -12,12 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The process for lookups of a mount: a child of the parent that looks at the
-//! paths which fused names, for no other reason than that the kernel then knows
-//! them (fused/src/state/dotdot.rs).  It keeps the last ones open, for what is open the
-//! kernel does not lose.  It is root, since any directory may be on the path, but has
-//! promised to do nothing but read; it tells only that it is done, not what it sees,
-//! and ends when its fused does.  Only the kernel of OpenBSD needs it.
+//! The lookup process of a mount, needed only on OpenBSD.  It opens the directories that fused
+//! names, so that the kernel caches their vnodes (fused/src/state/dotdot.rs), and keeps the latest
+//! ones open, so that they stay cached.
+//!
+//! It runs as root in order to traverse any directory, but is pledged to reading.  It reports only
+//! that it is done, never what it saw, and exits with its fused.
 
 use common::proc::setproctitle;
 use common::sys::pledge::pledge;
@@ -37,15 +37,16 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-/// The kernel takes no longer path.
+/// The kernel's limit for a path.
 const PATH_MAX: u64 = 1024;
-/// All that fused sends before it waits: a path that is cut would end the process.
+/// Holds all that fused sends before it waits.  A truncated path would end this process.
 const SOCKET_BUF: usize = 128 << 10;
-/// fused counts on a few less, and on half of that time.
+/// fused relies on slightly fewer open directories, and on half of the idle time.
 const OPEN_MAX: usize = 64;
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Returns where the paths go, below `point` and a line each.
+/// Starts the process.  Returns a socket that takes one path on each line, relative to `point`, and
+/// answers each with an empty line.
 pub fn start(point: &Path) -> io::Result<OwnedFd> {
     let (ours, theirs) = socketpair()?;
     set_bufs(ours.as_fd(), SOCKET_BUF)?;
@@ -71,7 +72,8 @@ fn serve(point: &Path) -> i32 {
         return 1;
     };
     let mut paths = BufReader::new(UnixStream::from(socket));
-    // close(2) waits for whoever has locked the directory, and he for the next path.
+    // close(2) blocks while a program has the directory locked, and that program may be waiting for
+    // the next lookup.  So another thread closes.
     let (closed, closes) = mpsc::channel::<File>();
     thread::spawn(move || closes.into_iter().for_each(drop));
     let mut open = VecDeque::new();
@@ -80,14 +82,14 @@ fn serve(point: &Path) -> i32 {
         match paths.by_ref().take(PATH_MAX).read_until(b'\n', &mut path) {
             Ok(0) => return 0,
             Ok(_) if path.pop() == Some(b'\n') && is_inode_path(&path) => (),
-            // Or the mount would be in use for ever.
+            // Close everything when idle, or the mount would stay busy.
             Err(e) if e.kind() == ErrorKind::WouldBlock && path.is_empty() => {
                 open.drain(..).for_each(|dir| drop(closed.send(dir)));
                 continue;
             }
             _ => return 1,
         }
-        // No device or FIFO, should fused have answered with a link to one.
+        // The flags prevent opening a device or FIFO if fused answers with a symbolic link.
         let dir = OpenOptions::new()
             .read(true)
             .custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW)
@@ -102,8 +104,9 @@ fn serve(point: &Path) -> i32 {
     }
 }
 
-/// Numbers of inodes and nothing else: fused cannot name another path.  It could
-/// answer with a symbolic link to one, but not even hears whether that is there.
+/// Whether every component is the byte 1 followed by an inode number.  This keeps a compromised
+/// fused from naming other paths.  It could still answer with a symbolic link, but does not learn
+/// whether the target exists.
 fn is_inode_path(path: &[u8]) -> bool {
     let is_number = |name: &[u8]| {
         let digits = name.strip_prefix(&[1]);

@@ -12,10 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Mount points: what is there, attaching, detaching.  Runs in dfsd, the
-//! parent; nothing else calls mount(2) and unmount(2).  A point where something
-//! is mounted is never touched, not even by stat(2), which would wait for the
-//! process that serves it: the table of mounts says what is there.
+//! Inspects mount points, and attaches and detaches mounts.  A mounted point is never accessed, not
+//! even with stat(2), which would wait for its fused: the mount table says what is there.
 
 use crate::covered::{self, Covered};
 use common::conf::Mount;
@@ -31,18 +29,18 @@ use std::path::{Path, PathBuf};
 
 pub use common::sys::mount::detaches_dead;
 
-/// More are never stacked on one point, unless somebody wants to see us loop.
+/// The most mounts that `detach` removes from one point, so that it always terminates.
 const STACKED_MAX: u32 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mounted {
     Nothing,
-    /// A mount of dfsd, by this one or an earlier one.
+    /// A mount made by this dfsd or an earlier one.
     Dfsd,
     Other,
 }
 
-/// What the table of mounts has on top at that point.
+/// Returns the kind of the topmost mount at `point`.
 fn top_mount(point: &Path) -> io::Result<Mounted> {
     let point = resolve_parent(point)?;
     let table = mount::mounts()?;
@@ -54,7 +52,7 @@ fn top_mount(point: &Path) -> io::Result<Mounted> {
     })
 }
 
-/// How many mounts of dfsd are there, one on top of the other.
+/// Returns the number of dfsd mounts stacked at `point`.
 pub fn stacked(point: &Path) -> io::Result<usize> {
     let point = resolve_parent(point)?;
     let table = mount::mounts()?;
@@ -62,7 +60,7 @@ pub fn stacked(point: &Path) -> io::Result<usize> {
     Ok(table.iter().filter(is_ours).count())
 }
 
-/// The table has no symbolic links.  The last component is not touched.
+/// Resolves symbolic links, as the mount table does, without accessing the last component.
 fn resolve_parent(point: &Path) -> io::Result<PathBuf> {
     match (point.parent(), point.file_name()) {
         (Some(parent), Some(name)) => Ok(parent.canonicalize()?.join(name)),
@@ -70,8 +68,7 @@ fn resolve_parent(point: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Whether something can be attached there, in place of a mount of dfsd if
-/// there is one.
+/// Checks that `point` is a directory without a mount, or with one of dfsd that can be replaced.
 pub fn check(point: &Path) -> Result<Mounted, String> {
     let found = top_mount(point).map_err(|e| reason(&e))?;
     match found {
@@ -94,7 +91,7 @@ pub fn open_device() -> io::Result<OwnedFd> {
     mount::fuse_open()
 }
 
-/// Protects the directory, on which nothing is mounted, and mounts on it.
+/// Protects the covered directory and mounts on it.  Nothing may be mounted there yet.
 pub fn attach(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<Covered> {
     let covered = covered::protect(&m.point);
     mount_on(device, cluster, m)?;
@@ -110,23 +107,23 @@ fn mount_on(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<()> 
         noatime: m.noatime,
     };
     let source = format!("{cluster}:{}", m.subtree.display());
-    // OpenBSD's table has the path as it was given.
+    // OpenBSD records the path as given, and `top_mount` searches for the resolved one.
     let point = resolve_parent(&m.point)?;
     mount::fuse_mount(device, &source, &point, flags, IO_MAX as u32)
 }
 
-/// Mounts in the place of a dead mount of dfsd, or on top of it where that has to stay.
+/// Replaces a dead mount of dfsd, or mounts on top of it if it cannot be detached.
 ///
-/// In between the covered directory is visible.  The kernel takes tens of milliseconds
-/// to free a mount, so the dead one is held until the new one is attached.
+/// The covered directory is exposed between the unmount and the mount.  The kernel takes tens of
+/// milliseconds to free a mount, so the dead one is pinned until the new one is attached.
 pub fn replace(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> Result<Covered, String> {
     let context = |what: &'static str| move |e: io::Error| format!("{what}: {}", reason(&e));
     if !detaches_dead() {
         mount_on(device, cluster, m).map_err(context("mount"))?;
-        // By the dead mount.
+        // The dead mount protects the directory.
         return Ok(Covered::Protected);
     }
-    // Without it all takes longer, and that is all.
+    // If this fails, the directory is merely exposed for longer.
     let pinned = mount::pin(&m.point);
     detach(&m.point).map_err(context("unmount"))?;
     let covered = attach(device, cluster, m).map_err(context("mount"))?;
@@ -134,7 +131,7 @@ pub fn replace(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> Result<Cover
     Ok(covered)
 }
 
-/// Gives a former mount point back to its users, unless something is mounted on it.
+/// Makes a former mount point writable again, unless something is still mounted on it.
 pub fn release(point: &Path) {
     match top_mount(point) {
         Ok(Mounted::Nothing) => covered::release(point),
@@ -146,15 +143,14 @@ pub fn release(point: &Path) {
     }
 }
 
-/// The kernel reads ahead of its own accord no more than 128 KiB, an eighth of what one
-/// READ can bring.  Not before the fused has begun, for that sets it.
+/// Raises the kernel's readahead from its default of 128 KiB to the size of one READ.  Call this
+/// after fused has answered INIT, which sets the limit.
 pub fn raise_read_ahead(point: &Path) -> io::Result<()> {
     mount::set_read_ahead(&resolve_parent(point)?, IO_MAX)
 }
 
-/// Detaches what dfsd has mounted there, in use or not; nothing is no error.
-/// What its fused has not answered fails.  Where dead mounts have to stay, so do
-/// these.
+/// Detaches all dfsd mounts at `point`, even if they are in use; their pending requests fail.  Does
+/// nothing on a system where dead mounts cannot be detached.
 pub fn detach(point: &Path) -> io::Result<()> {
     for _ in 0..STACKED_MAX {
         if !detaches_dead() || top_mount(point)? != Mounted::Dfsd {
@@ -165,8 +161,8 @@ pub fn detach(point: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Begins to detach what a fused serves; None when it is detached already.  The
-/// process ends with 0 or an errno, EBUSY for a mount in use.
+/// Starts a helper process that unmounts a live mount, or returns None if there is no mount.  The
+/// helper exits with 0 or an errno, which is EBUSY for a mount in use.
 pub fn begin_detach(point: &Path) -> io::Result<Option<Pid>> {
     if top_mount(point)? != Mounted::Dfsd {
         return Ok(None);
@@ -175,7 +171,7 @@ pub fn begin_detach(point: &Path) -> io::Result<Option<Pid>> {
     Ok(Some(Pid::from_raw(pid)))
 }
 
-/// Leaves a dead mount: nothing below it is answered any more.
+/// Turns the mount at `point` into a dead mount: it stays attached, and every request fails.
 pub fn abort(point: &Path) -> io::Result<()> {
     match top_mount(point)? {
         Mounted::Dfsd => mount::abort(point),

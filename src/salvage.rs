@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsd -s and -S: runs raftd on the data directory alone, and waits for it.  Runs in dfsd,
-//! the parent, which reads nothing of that directory.
+//! dfsd -s and -S: runs raftd offline on the data directory, and waits for it.  The parent itself
+//! reads nothing in that directory.
 
 use crate::setup;
 use common::conf::Conf;
@@ -21,7 +21,7 @@ use common::proc::{self, Exit};
 use common::sys::socket::socketpair;
 use common::{fatal, fatalx};
 
-/// Without the name of the cluster, raftd only reports what a salvage would give.
+/// Exits with 0 if raftd succeeds.  Without `cluster`, raftd only reports what it would salvage.
 pub fn run(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
     if let Err(e) = setup::check_running(&conf.socket) {
         fatalx!("{e}");
@@ -31,7 +31,7 @@ pub fn run(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
     };
     let args: Vec<&str> = ["-s", data].into_iter().chain(cluster).collect();
     let raftd = crate::libexec::path("raftd", debug);
-    // Every child gets a channel; this one has nothing to say on it.
+    // Every child expects a channel, although this one does not use it.
     let child = socketpair().and_then(|(_, channel)| proc::spawn(&raftd, &args, channel, true));
     match child.and_then(proc::wait) {
         Ok(Exit::Exited(code)) => std::process::exit(i32::from(code != 0)),

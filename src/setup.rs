@@ -36,12 +36,12 @@ pub const EMPTY: &str = "/var/empty";
 /// Group wheel, which Linux calls root.
 const WHEEL: u32 = 0;
 
-/// Where peers reach this node; raftd listens when it is time.
+/// Binds the socket for peers.  raftd calls listen(2) when it is ready.
 pub fn listener(addr: SocketAddr) -> Result<OwnedFd, String> {
     bind::tcp(addr).map_err(|e| format!("bind: {addr}: {}", reason(&e)))
 }
 
-/// Whether another dfsd answers there.
+/// Fails if another dfsd accepts connections on the control socket at `path`.
 pub fn check_running(path: &Path) -> Result<(), String> {
     match UnixStream::connect(path) {
         Ok(_) => Err(format!("{}: already running", path.display())),
@@ -49,9 +49,8 @@ pub fn check_running(path: &Path) -> Result<(), String> {
     }
 }
 
-/// The socket of dfsctl(8), in place of one that nobody answers at any more.
-/// It listens from here on: who connects early waits for raftd, and a second
-/// dfsd sees at once that there is a first.
+/// Creates the control socket, replacing a stale one.  It listens at once, so that an early client
+/// waits for raftd and a second dfsd detects the first.
 pub fn control_socket(path: &Path) -> Result<OwnedFd, String> {
     check_running(path)?;
     let say = |what: &str, e: io::Error| format!("{what}: {}: {}", path.display(), reason(&e));
@@ -60,7 +59,7 @@ pub fn control_socket(path: &Path) -> Result<OwnedFd, String> {
             fs::remove_file(path).map_err(|e| say("unlink", e))?;
         }
         Ok(_) => return Err(format!("{}: not a socket", path.display())),
-        // bind(2) will tell.
+        // bind(2) reports any real problem.
         Err(_) => (),
     }
     let fd = bind::unix(path, 0o600).map_err(|e| say("bind", e))?;
@@ -71,7 +70,7 @@ pub fn control_socket(path: &Path) -> Result<OwnedFd, String> {
     Ok(fd)
 }
 
-/// Not all systems have it.  What runs in it must find nothing there.
+/// Creates EMPTY, which not every system has, or checks that only root can put files there.
 pub fn empty_dir() -> Result<(), String> {
     match DirBuilder::new().mode(0o755).create(EMPTY) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(reason(&e)),
@@ -84,7 +83,7 @@ pub fn empty_dir() -> Result<(), String> {
     Ok(())
 }
 
-/// Makes the data directory, or sees to it that it is raftd's alone.
+/// Creates the data directory, or checks that only raftd's user can access it.
 pub fn data_dir(path: &Path, user: User) -> Result<(), String> {
     let made = DirBuilder::new().mode(0o700).create(path);
     match made {
@@ -108,14 +107,12 @@ pub fn data_dir(path: &Path, user: User) -> Result<(), String> {
     }
 }
 
-/// There is no pledge(2) for this process: no promise covers mount(2) and
-/// unmount(2), which it needs whenever a fused is lost or a mount is asked for.
-/// What it can write and execute is narrowed instead.
+/// Limits what the parent can write and execute, with unveil(2).  It cannot use pledge(2): no
+/// promise covers mount(2) and unmount(2), which it may need at any time.
 pub fn restrict(conf: &Conf, debug: bool) -> io::Result<()> {
-    // The configuration with its includes, names to resolve, mount points: a
-    // reload may name any.
+    // A reload may name any include file or mount point, and resolve host names.
     unveil(Path::new("/"), "r")?;
-    // To remove it.
+    // The socket is removed at exit.
     unveil(&conf.socket, "rwc")?;
     for device in [FUSE_DEVICE, "/dev/null"] {
         unveil(Path::new(device), "rw")?;

@@ -42,7 +42,7 @@ fn decode(answer: &[u8]) -> Option<Vec<(String, u16)>> {
         let len = usize::from(cursor.number()?);
         let next = cursor.at + len;
         if kind == SRV {
-            // Priority and weight: all are tried.
+            // Priority and weight are ignored: every host is tried.
             cursor.at += 4;
             let port = cursor.number()?;
             found.push((cursor.name()?, port));
@@ -64,10 +64,10 @@ impl Cursor<'_> {
         Some(u16::from_be_bytes(*bytes))
     }
 
-    /// With a dot at its end.  What follows may stand at another place.
+    /// Reads a domain name, following compression pointers.  The result ends in a dot.
     fn name(&mut self) -> Option<String> {
         let (mut name, mut at, mut end) = (String::new(), self.at, None);
-        // No name has more labels, but a wrong answer may lead in circles.
+        // No valid name has more labels; the limit ends pointer loops.
         for _ in 0..128 {
             let len = usize::from(*self.answer.get(at)?);
             at += 1;
@@ -102,7 +102,7 @@ mod tests {
     fn compressed_truncated_and_looping_answers() {
         let mut answer = vec![0, 1, 0x81, 0x80, 0, 1, 0, 2, 0, 0, 0, 0];
         answer.extend(b"\x04_dfs\x04_tcp\x01a\x00\x00\x21\x00\x01");
-        // An alias, and then the record, with a name that ends as the one asked for.
+        // A CNAME record, then an SRV record whose target points into the question.
         answer.extend(b"\xc0\x0c\x00\x05\x00\x01\x00\x00\x00\x00\x00\x02\xc0\x0c");
         answer.extend(b"\xc0\x0c\x00\x21\x00\x01\x00\x00\x00\x00\x00\x0b");
         answer.extend(b"\x00\x01\x00\x02\x1c\xe8\x02n1\xc0\x16");

@@ -12,31 +12,30 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Checksums of what is in files, one for each block of BLOCK bytes.  raftd makes them
-//! and keeps them beside the contents, fused looks whether they are those of what it
-//! reads.  Pure.
+//! Checksums of file data: one CRC-32C for each block of BLOCK bytes.  raftd computes and stores
+//! them, and both raftd and fused verify what they read.  The values 0 to 2 are markers.
 
 use crate::fs::BLOCK;
 use crc32c::{crc32c, crc32c_append};
 
-/// Nobody has made it yet, or the block is a hole.
+/// No checksum has been computed, or the block is a hole.
 pub const UNKNOWN: u32 = 0;
-/// The block was changed when it was wrong already.
+/// The block was corrupt before a write changed it.
 pub const BAD: u32 = 1;
-/// The block was changed in part when it was not what the last checksum says, and that may
-/// be right: after a crash it can be as later entries have left it.
+/// The block did not match its checksum before a write changed part of it.  It may still be intact:
+/// after a crash, a block can already hold the data of later log entries.
 pub const UNVERIFIED: u32 = 2;
 
 static ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
 
-/// Of a block, or of the last one of a file, as if zeros came behind it.
+/// Returns the checksum of a block.  A short block is padded with zeros.
 pub fn block_checksum(block: &[u8]) -> u32 {
     let rest = ZEROS.get(block.len()..).unwrap_or_default();
     crc32c_append(crc32c(block), rest).max(UNVERIFIED + 1)
 }
 
-/// Whether these bytes, which begin with a block, are what was written, by the checksums
-/// of all blocks that were wanted.  Of what has none nobody knows better.
+/// Whether `bytes`, which start at a block boundary, match `sums`.  UNKNOWN matches anything.  Any
+/// other checksum for which the block is missing is a mismatch.
 pub fn verify_blocks(bytes: &[u8], sums: &[u32]) -> bool {
     let mut blocks = bytes.chunks(BLOCK as usize);
     sums.iter().all(|known| match (blocks.next(), *known) {
@@ -46,8 +45,7 @@ pub fn verify_blocks(bytes: &[u8], sums: &[u32]) -> bool {
     })
 }
 
-/// As they go from one process to another: the size of their file in 8 bytes, then 4 bytes
-/// each, little-endian.
+/// Encodes checksums for fused: the file size in 8 bytes, then 4 bytes each, little-endian.
 pub fn encode(size: u64, sums: &[u32]) -> Vec<u8> {
     let sums = sums.iter().flat_map(|sum| sum.to_le_bytes());
     size.to_le_bytes().into_iter().chain(sums).collect()
@@ -78,7 +76,7 @@ mod tests {
             assert!(verify_blocks(&bytes, &unsure));
             bytes[at] ^= 1;
         }
-        // Whoever reads behind the end sees zeros.
+        // Zeros after the end of the file do not change the checksum.
         bytes.resize(3 * BLOCK as usize, 0);
         assert!(verify_blocks(&bytes, &sums));
         assert!(!verify_blocks(&bytes, &[sums[0], BAD, sums[2]]));

@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The configuration as data: what dfsd.conf says after parsing, and the
-//! defaults and limits of its options.  Read by dfsd, raftd and fused, sent in
-//! pieces over imsg.  Never parses, never touches a file or a socket.
+//! The parsed configuration, with the defaults and limits of its options.  The parent parses
+//! dfsd.conf and sends these types to raftd and fused.
 
 use crate::fs::NodeId;
 use serde::{Deserialize, Serialize};
@@ -24,7 +23,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// What an option is when dfsd.conf does not say.
+/// The values of the statements that dfsd.conf omits.  See `Mount::new` for mount options.
 pub struct Defaults {
     pub port: u16,
     pub data: &'static str,
@@ -33,11 +32,11 @@ pub struct Defaults {
     pub log_limit: u64,
     pub reserve: u64,
     pub scrub_rate: u64,
-    /// In the range that never leaves a site (RFC 2365).
+    /// A group in the local scope of RFC 2365.
     pub multicast: Ipv4Addr,
 }
 
-/// The one place that knows them; dfsd.conf(5) is tested against it.
+/// dfsd.conf(5) is tested against these.
 pub const DEFAULTS: Defaults = Defaults {
     port: 7400,
     data: "/var/db/dfsd",
@@ -49,7 +48,7 @@ pub const DEFAULTS: Defaults = Defaults {
     multicast: Ipv4Addr::new(239, 255, 74, 0),
 };
 
-/// The configuration file, when no other is named.
+/// The default configuration file.
 pub const CONF_FILE: &str = "/etc/dfsd.conf";
 
 pub const NODE_RANGE: RangeInclusive<u64> = 1..=65535;
@@ -58,13 +57,13 @@ pub const PORT_RANGE: RangeInclusive<u64> = 1..=65535;
 pub const TIMEOUT_RANGE: RangeInclusive<u64> = 1..=3600;
 /// Seconds.
 pub const MAXAGE_RANGE: RangeInclusive<u64> = 1..=31536000;
-/// Seconds.  The least outlives the choice of a new leader.
+/// Seconds.  The minimum outlasts a leader election.
 pub const LOCK_LEASE_RANGE: RangeInclusive<u64> = 5..=3600;
-/// Bytes.  The least leaves room for a few segments of the log.
+/// Bytes.  The minimum leaves room for a few log segments.
 pub const LOG_LIMIT_RANGE: RangeInclusive<u64> = 256 << 20..=16 << 40;
-/// Bytes.  The least holds what a node must still write to free its log.
+/// Bytes.  The minimum covers what a node must write in order to free its log.
 pub const RESERVE_RANGE: RangeInclusive<u64> = 64 << 20..=1 << 40;
-/// Bytes in a second.
+/// Bytes per second.
 pub const SCRUB_RANGE: RangeInclusive<u64> = 0..=1 << 40;
 pub const HOUR_RANGE: RangeInclusive<u64> = 0..=24;
 pub const VOTERS_MAX: usize = 7;
@@ -77,7 +76,7 @@ pub const PATH_MAX: usize = 1023;
 /// Longest socket path in bytes; sun_path of OpenBSD without its NUL.
 pub const SOCKET_PATH_MAX: usize = 103;
 
-/// The number of a mount: its place among the mounts of dfsd.conf, from 0.
+/// Identifies a mount while dfsd runs.  At startup it is the position in dfsd.conf, from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MountId(pub u32);
 
@@ -87,34 +86,31 @@ impl fmt::Display for MountId {
     }
 }
 
-/// All of dfsd.conf.  The parser guarantees what the fields say here; peers and
-/// mounts travel in messages of their own and are then empty in this one.
+/// The whole configuration.  In ReconfConf, `peers` and `mounts` are empty and follow separately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conf {
     pub cluster: String,
-    /// This node; one of `peers`, or 0 without any.
+    /// The ID of this node, which is one of `peers`; 0 if there are no peer statements.
     pub node: NodeId,
     /// Where peers reach this node; may be the unspecified address.
     pub listen: SocketAddr,
     pub data: PathBuf,
     pub socket: PathBuf,
-    /// For how long this node has its locks without an answer of the leader;
-    /// whole seconds.
+    /// How long this node keeps its file locks without hearing from the leader; whole seconds.
     pub lock_lease: Duration,
-    /// Bytes of log kept for a dead peer before it is given up; 0: as suits the
-    /// disks.
+    /// Bytes of Raft log retained for a peer that is down; 0: derived from the disk sizes.
     pub log_limit: u64,
-    /// Bytes on the disk of `data` that are never used; 0: as suits the disk.
+    /// Bytes to leave free on the disk of `data`; 0: derived from the disk size.
     pub reserve: u64,
-    /// Bytes in a second that are read to see whether they are right; 0: none.
+    /// Bytes per second that the scrub reads and verifies; 0: no scrub.
     pub scrub_rate: u64,
-    /// From when to when, in hours of the day, UTC; None: always.
+    /// The hours of the day, in UTC, between which the scrub runs; None: always.
     pub scrub_hours: Option<(u64, u64)>,
-    /// Who may know where the other nodes are by now.
+    /// The sources of candidate addresses for peers that have moved.
     pub discover: Vec<Source>,
-    /// Those that dfsd.conf has, this node too; ids and addresses are unique.
+    /// The peer statements, including this node's.  IDs and addresses are unique.
     pub peers: Vec<Peer>,
-    /// In the order of their ids; no point is inside another.
+    /// Sorted by ID.  No mount point is inside another.
     pub mounts: Vec<Mount>,
 }
 
@@ -128,8 +124,7 @@ impl Conf {
     }
 }
 
-/// What all nodes of a cluster have beside dfsd.conf, and nobody else has; the file
-/// has it in hexadecimal.
+/// The cluster secret from dfsd.key, which static peers share.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Secret(pub [u8; 32]);
 
@@ -147,18 +142,18 @@ pub struct Peer {
     pub descr: Option<String>,
 }
 
-/// What proposes addresses at which members may be.
+/// A discovery source, which proposes addresses at which members may be found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Source {
-    /// Of sh(1), which prints them.
+    /// A shell command that prints addresses.
     Command(String),
-    /// All addresses of a host name, and the port there.
+    /// A host name, all of whose addresses are used, and a port.
     Dns(String, u16),
-    /// In the manner of hosts(5).
+    /// A file in the style of hosts(5).
     File(PathBuf),
-    /// The group where members say where they are.
+    /// A multicast group in which members announce their addresses.
     Multicast(IpAddr),
-    /// The name of a service in the DNS (SRV), which tells ports as well.
+    /// The name of DNS SRV records, which give hosts and ports.
     Srv(String),
 }
 
@@ -174,36 +169,35 @@ impl fmt::Display for Source {
     }
 }
 
-/// Where the tree, or a directory of it, is attached on this node.
+/// A mount of the replicated file system, or of one of its directories, on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
     pub id: MountId,
-    /// The directory of this machine that it covers.
+    /// The local directory that it covers.
     pub point: PathBuf,
-    /// The directory of the tree that is seen there.
+    /// The directory of the replicated file system that appears there.
     pub subtree: PathBuf,
     pub read_only: bool,
-    /// Within this every request is answered, if only by an error.
+    /// Every request is answered within this time, if only with an error.
     pub timeout: Duration,
     pub nosuid: bool,
     pub nodev: bool,
     pub noexec: bool,
-    /// Reading leaves no trace.
+    /// Reads do not update the access time.
     pub noatime: bool,
-    /// Whatever is looked at is as new as the cluster; nothing is cached.
+    /// Every read is linearizable; nothing is cached.
     pub strict: bool,
-    /// Whatever is looked at is what this node has, also without a quorum.
+    /// Reads use this node's state, which may be stale, and work without a quorum.
     pub dirty: bool,
-    /// With `dirty`: so long after this node last heard of the others.  None:
-    /// however long.
+    /// With `dirty`: reads fail once this node has not been current for this long.
     pub maxage: Option<Duration>,
-    /// Locks are those of this machine alone.
+    /// File locks apply to this machine only.
     pub local_lock: bool,
-    /// close(2) does not wait.
+    /// close(2) does not wait for pending writes.
     pub async_close: bool,
-    /// Changes are answered before they are agreed, where that cannot go wrong.
+    /// Mutations may be acknowledged before they are committed, under a write delegation.
     pub ahead: bool,
-    /// Attached at start, not only when mount_dfs(8) asks.
+    /// Attached at startup, rather than only on request of mount_dfs(8).
     pub auto: bool,
 }
 
@@ -236,7 +230,7 @@ impl Mount {
     }
 }
 
-/// Two digits for each byte.
+/// Decodes hexadecimal text, two digits for each byte.
 pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
     let digit = |b: &u8| char::from(*b).to_digit(16);
     let digits: Option<Vec<u32>> = text.as_bytes().iter().map(digit).collect();

@@ -12,11 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What goes over the control socket: requests of dfsctl(8) and mount_dfs(8),
-//! and records made for them; never internal state.  raftd answers; only root
-//! may ask for more than is shown.
+//! The protocol of the control socket, between raftd and dfsctl(8) or mount_dfs(8).
 //!
-//! A request is answered by records of its kind and End, or by Result alone.
+//! A Show request, which any user may send, is answered with records and then End.  All other
+//! requests need root, and are answered with Result or Error unless stated otherwise.
 
 use crate::conf::{Mount, MountId};
 use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
@@ -35,68 +34,65 @@ pub const CTL_FRAME_MAX: usize = 16384;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CtlReq {
-    /// Summary, Peer for each node, Mount for each mount.
+    /// Answered with Summary, a Peer for each node and a Mount for each mount.
     ShowSummary,
     ShowPeers,
     ShowMounts,
     ShowLog,
     ShowLocks,
-    // Those below are for root.
     LogVerbose(bool),
     Reload,
     Stop,
     Mount(CtlAttach),
     Umount(MountId),
-    /// Quota for the tree that the path lies in, or for each that has one.
-    /// Anybody may ask.
+    /// Shows the quota that applies to the path, or all quotas.
     ShowQuota(Option<CtlPath>),
-    /// Limits of a directory tree, or of the whole for "/"; None stays as it
-    /// is, 0 is no limit.
+    /// Sets the limits of a directory tree, or for "/" of the entire file system.  None leaves a
+    /// limit unchanged, and 0 removes it.
     SetQuota {
         path: CtlPath,
         bytes: Option<u64>,
         inodes: Option<u64>,
     },
     DropQuota(CtlPath),
-    /// An exclusive lock of the whole file of that path of the tree, held until
-    /// the client closes its end: Locked or Result, then LockLost if it is.
+    /// Takes an exclusive lock on the whole file, held until the client disconnects.  Answered with
+    /// Locked or Result, and later with LockLost if the lock expires.
     Lock {
         path: CtlPath,
-        /// The client's, to be shown.
+        /// The client's process ID, for display only.
         pid: u32,
         wait: bool,
     },
-    /// The waiter with that number gets an error instead of his lock.
+    /// Makes the waiting lock request with this number fail.
     CancelLock(u64),
-    /// The leader hands over to that node, or to any that is fit.
+    /// Transfers leadership to this node, or to any eligible one.
     Transfer(Option<NodeId>),
-    /// Difference for whatever differs between nodes, and again and again Verified,
-    /// until it is over or the client has gone.
+    /// Compares the nodes.  Answered with a Difference for each finding and with Verified as
+    /// progress, then End.  It stops if the client disconnects.
     Verify,
-    /// The data of that node are lost: it may come back with an empty directory.
+    /// Allows a static peer that has lost its data to return with an empty data directory.
     Replace(NodeId),
-    /// How far are members with the tree that they take from others?  Anybody may ask.
+    /// Shows the progress of each member that is resyncing.
     ShowSync,
-    /// Anybody may ask.
     ShowRecoveries,
-    /// Source for each that dfsd.conf has, which is asked now.  Anybody may ask.
+    /// Queries each discovery source now, and answers with a Source for each.
     ShowDiscovery,
-    /// Make a cluster of that name of this node, which others reach there.
+    /// Creates a one-node cluster.  `addr` is where peers will reach this node.
     Init {
         cluster: String,
         addr: Option<IpAddr>,
     },
-    /// Let one more node join, in place of that one, which is down for good: Token.
+    /// Answered with a Token that lets one node join, optionally replacing the given lost node.
     CreateToken(Option<NodeId>),
     Join {
         token: String,
         role: MemberRole,
     },
-    /// This node shall be no member any more, and stop.
+    /// Removes this node from the cluster and stops it.
     Leave,
-    /// The same of one that is down.
+    /// Removes a node that is down.
     Remove(NodeId),
-    /// Whether a member votes.
+    /// Promotes a member to voter, or demotes it to learner.
     SetVoter {
         node: NodeId,
         votes: bool,
@@ -105,7 +101,7 @@ pub enum CtlReq {
         node: NodeId,
         addr: SocketAddr,
     },
-    /// This node goes on alone, in the cluster of that name.
+    /// Forces recovery as a one-node cluster.  The cluster name serves as confirmation.
     Recover(String),
 }
 
@@ -127,16 +123,16 @@ impl Deref for CtlPath {
     }
 }
 
-/// What a member of the cluster is there for.
+/// The role of a node in the replicated member table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRole {
     Voter,
-    /// Has all and never votes.
+    /// Has a full replica, but does not vote.
     Learner,
-    /// Votes and has no contents of files.
+    /// Votes, but stores no file data.
     Witness,
     Leaving,
-    /// Was a member once.
+    /// A former member, whose ID is never reused.
     Removed,
 }
 
@@ -153,7 +149,7 @@ impl fmt::Display for MemberRole {
 }
 
 impl CtlReq {
-    /// Whether anybody who can connect may ask.
+    /// Whether this is a Show request, which needs no privileges.
     pub fn is_show(&self) -> bool {
         matches!(
             self,
@@ -170,9 +166,8 @@ impl CtlReq {
     }
 }
 
-/// A mount of dfsd.conf to attach, and what the client takes for granted of
-/// it.  It is held against dfsd.conf and changes nothing: a mount that was
-/// narrowed at run time would be a wider one after the loss of its fused.
+/// A request to attach a mount, with the restrictions that the client expects.  They are only
+/// checked against dfsd.conf: one applied at run time would be lost when fused is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CtlAttach {
     pub mount: MountId,
@@ -184,7 +179,7 @@ pub struct CtlAttach {
 }
 
 impl CtlAttach {
-    /// As dfsd.conf has it, whatever that is.
+    /// A request that expects no restrictions.
     pub fn as_is(mount: MountId) -> CtlAttach {
         CtlAttach {
             mount,
@@ -196,7 +191,7 @@ impl CtlAttach {
         }
     }
 
-    /// The first that is taken for granted and not so.
+    /// Returns the first expected restriction that `conf` does not have.
     pub fn unmet(&self, conf: &Mount) -> Option<Restriction> {
         [
             (self.read_only, conf.read_only, Restriction::ReadOnly),
@@ -210,7 +205,7 @@ impl CtlAttach {
     }
 }
 
-/// What makes a mount narrower; prints as dfsd.conf has it.
+/// A mount option that restricts access.  It prints as in dfsd.conf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Restriction {
     ReadOnly,
@@ -239,7 +234,7 @@ pub enum CtlRep {
     Mount(CtlMount),
     Log(CtlLog),
     Lock(CtlLock),
-    /// With the fencing number.
+    /// The lock is granted, with this fencing token.
     Locked(u64),
     LockLost,
     /// No more records.
@@ -252,63 +247,63 @@ pub enum CtlRep {
     Recovery(CtlRecovery),
     Source(CtlSource),
     Token(String),
-    /// Why it was not done, for people.
+    /// The request failed, with a message for the user.
     Error(String),
     /// A path of the file that the preceding Difference is about.
     Path(String),
 }
 
-/// How far a node has come with the tree that it takes from others.
+/// The progress of a node's resync (snapshot transfer).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CtlSync {
     pub node: NodeId,
     pub files: u64,
-    /// 0: it does not know yet.
+    /// The total; 0 while it is not known yet.
     pub all_files: u64,
     pub bytes: u64,
     pub all_bytes: u64,
-    /// Since it has begun.
+    /// The time since the resync began.
     pub seconds: u64,
 }
 
-/// A majority was lost, and a node has gone on alone.
+/// A past forced recovery, in which `node` continued without the `lost` nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CtlRecovery {
     /// Seconds since 1970.
     pub time: i64,
     pub node: NodeId,
-    /// The first entry after it.
+    /// The index of the first log entry after the recovery.
     pub index: u64,
     pub lost: Vec<NodeId>,
 }
 
-/// What proposes addresses where members may be.
+/// The result of querying a discovery source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CtlSource {
-    /// As dfsd.conf has it.
+    /// The source, as written in dfsd.conf.
     pub source: String,
     pub found: Vec<SocketAddr>,
-    /// Why nothing has come now; then these are of before.
+    /// Why the query failed.  `found` is then from an earlier query.
     pub error: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CtlDifference {
-    /// Those that are not as a majority is, or all if there is none.
+    /// The nodes that differ from the majority, or all nodes if there is no majority.
     pub nodes: Vec<NodeId>,
     pub what: String,
 }
 
-/// What has been compared so far.
+/// The progress of a verify, or its final totals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CtlVerified {
     pub nodes: Vec<NodeId>,
     /// Members that gave no answer.
     pub missing: Vec<NodeId>,
     pub records: u64,
-    /// Of files.
+    /// Bytes of file data compared.
     pub bytes: u64,
-    /// Records and parts of files that changed all the time.
+    /// Records and file ranges that were skipped because they kept changing.
     pub changing: u64,
     pub complete: bool,
 }
@@ -319,7 +314,7 @@ pub enum Role {
     Follower,
     Candidate,
     Learner,
-    /// Nothing is known of it.
+    /// The Raft role is not known.
     Unknown,
 }
 
@@ -345,18 +340,18 @@ pub struct CtlSummary {
     /// Log indexes on this node.
     pub applied: u64,
     pub committed: u64,
-    /// A majority answers the leader, and this node hears it.
+    /// This node hears from a leader that a majority acknowledges.
     pub quorum: bool,
     /// This node has applied all that the cluster had committed when asked.
     pub current: bool,
-    /// Seconds since this node last knew that it was; None: not since it started.
+    /// Seconds since this node was last known to be current; None if never since its start.
     pub age: Option<u64>,
-    /// Why apply has stopped, if it has.
+    /// The most urgent problem of this node, as a message for the operator.
     pub alarm: Option<String>,
-    /// The version that all members know, and the newest that this one does.
+    /// The cluster version, and the newest version that this node supports.
     pub version: u16,
     pub newest_version: u16,
-    /// Room of the tree in bytes and inodes, as all nodes agree.
+    /// The capacity of the file system in bytes and inodes, which is the same on all nodes.
     pub bytes: u64,
     pub bytes_free: u64,
     pub inodes: u64,
@@ -368,11 +363,11 @@ pub enum PeerState {
     ThisNode,
     Up,
     Down,
-    /// The log it needs is gone.
+    /// The log entries that it needs have been purged.
     NeedsResync,
     /// In dfsd.conf, but not in the cluster.
     NotMember,
-    /// It does not have all yet, and does not vote.
+    /// It is still catching up, and does not vote.
     Joining,
     Leaving,
 }
@@ -401,13 +396,12 @@ pub struct CtlPeer {
     /// Highest index known to be in its log; None when this node cannot know.
     pub matched: Option<u64>,
     pub lag: Option<u64>,
-    /// Microseconds that a ping took lately; None for this node, and one that
-    /// is down.
+    /// The recent ping time in microseconds; None for this node and for one that is down.
     pub round_trip: Option<u64>,
     /// Seconds in its present state.
     pub since: u64,
     pub state: PeerState,
-    /// What the tree has of it.
+    /// Its role in the member table, if it has an entry there.
     pub member: Option<MemberRole>,
 }
 
@@ -448,86 +442,86 @@ pub struct CtlLog {
     pub committed: u64,
     pub applied: u64,
     pub checkpoint: u64,
-    /// No live peer needs what is below.
+    /// The compaction index: no live peer needs the entries below it.
     pub floor: u64,
     pub segments: u64,
     pub spare: u64,
-    /// Bytes of log in use, and the cap of dfsd.conf.
+    /// Bytes of log in use, and the log limit.
     pub bytes: u64,
     pub limit: u64,
-    /// Since the start of raftd.
+    /// Group commits.  This counter and all that follow count from the start of raftd.
     pub groups: u64,
     pub flushes: u64,
     pub written: u64,
     pub checkpoints: u64,
-    /// Changes of this node that were answered before they were agreed.
+    /// Mutations that this node acknowledged before they were committed.
     pub ahead: u64,
-    /// How often other nodes have waited for those to be agreed.
+    /// How often another node has had to wait for such mutations to be committed.
     pub recalls: u64,
-    /// Looks of this node for which it has not asked the leader.
+    /// Reads served without a ReadIndex request to the leader.
     pub unasked: u64,
 }
 
-/// What a directory tree takes, and may; 0 is no limit.
+/// The usage and limits of a directory tree.  A limit of 0 means none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CtlQuota {
-    /// The directory, as a path of the tree.
+    /// The directory, as a path from the root of the replicated file system.
     pub path: String,
     pub used_bytes: u64,
     pub limit_bytes: u64,
     pub used_inodes: u64,
     pub limit_inodes: u64,
-    /// Some of what was there before the quota is not counted yet.
+    /// Files that existed before the quota was set are still being counted.
     pub counting: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CtlLock {
-    /// The fencing number of one that is held; of a waiter what cancels it.
+    /// For a held lock, its fencing token.  For a waiter, the number that CancelLock takes.
     pub id: u64,
     pub ino: InodeNo,
     pub node: NodeId,
-    /// On that node.
+    /// The process ID on `node`.
     pub pid: u32,
     pub range: LockRange,
     pub kind: LockKind,
     pub held: bool,
 }
 
-/// How an action ended.
+/// The outcome of a request.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CtlResult {
     Ok,
-    /// Only root may.
+    /// The request needs root.
     Permission,
     /// The new dfsd.conf has errors; the old one stays.
     ConfigError,
     NoSuchMount,
     AlreadyMounted,
     NotMounted,
-    /// Not as the client takes for granted.
+    /// The mount lacks a restriction that the client expects.
     NotRestricted(Restriction),
-    /// The mount(2) or the start of fused failed; the log says how.
+    /// mount(2) or the start of fused failed.  The log has the reason.
     MountFailed,
     Failed,
-    /// The tree says no, or no quorum answers.
+    /// The file system refused the operation, or there is no quorum.
     Refused(FsError),
     /// One quota would be beneath another.
     NestedQuota,
     NoQuota,
-    /// The lock was not given; why.
+    /// The lock was not granted, for this reason.
     Lock(FsError),
     NoSuchWaiter,
-    /// One is running.
+    /// Another request of this kind is running.
     Busy,
-    /// No other node, or not that one, can lead now.
+    /// The requested node, or every other node, cannot lead now.
     NoEligibleLeader,
     NoSuchNode,
-    /// So its data are not lost.
+    /// The node to be replaced answers, so it has not lost its data.
     NodeIsUp,
     UnknownPeer,
-    /// It has come by a token.
+    /// The node to be replaced joined with a token, so it is not a static peer.
     NotInConf,
 }
 

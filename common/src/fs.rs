@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The vocabulary of the file system: ids, attributes, errors and the limits
-//! that all processes must agree on.  Pure data; does no I/O.
+//! The IDs, attributes, errors and limits of the file system, which all processes share.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -36,28 +35,29 @@ macro_rules! id {
 }
 
 id!(
-    /// A member of the cluster, as named in dfsd.conf.  Never reused.
+    /// A member of the cluster.  Never reused.
     NodeId(u64)
 );
 id!(
-    /// An inode of the tree.  Never reused; the root is 1, as in FUSE.
+    /// An inode number.  Never reused; the root is 1, as in FUSE.
     InodeNo(u64)
 );
 id!(
-    /// One run of one node's raftd: the log index of the entry that opened it.
+    /// A session, which is one incarnation of one node's raftd: the index of the log entry that
+    /// opened it.
     SessionId(u64)
 );
 id!(
-    /// An open file of one fused.
+    /// A file handle within one fused.
     Fh(u64)
 );
 id!(
-    /// One request of one fused to raftd.
+    /// A request from one fused to raftd.
     ReqId(u64)
 );
 id!(
-    /// A directory tree that is counted by itself, because it has a quota: the
-    /// log index of the entry that made it.  Never reused.
+    /// A directory tree with its own quota: the index of the log entry that created it.  Never
+    /// reused.
     TreeNo(u64)
 );
 id!(
@@ -70,7 +70,7 @@ impl InodeNo {
 }
 
 impl TreeNo {
-    /// Counted with the whole only.
+    /// Outside every such tree: counted only towards the entire file system.
     pub const NONE: TreeNo = TreeNo(0);
 }
 
@@ -80,14 +80,14 @@ pub const NAME_MAX: usize = 255;
 pub const SYMLINK_MAX: usize = 4095;
 /// Most links to one inode.
 pub const LINK_MAX: u32 = 65000;
-/// Largest size of a file: what every file system below can hold (ext4 ends
-/// at 16 TiB), so that no node refuses what the log allows.
+/// The largest file size.  Every supported local file system can hold it (ext4 ends at 16 TiB), so
+/// no node fails to apply a committed write.
 pub const FILE_MAX: u64 = 1 << 43;
-/// Most bytes that one operation reserves: it is done in one step, on all nodes.
+/// The most bytes that one fallocate may reserve, since every node applies it in one step.
 pub const RESERVE_MAX: u64 = 64 << 30;
 /// Most bytes in one WRITE or READ.
 pub const IO_MAX: usize = 1 << 20;
-/// Contents up to this size live in the inode record, not in a backing file.
+/// File data up to this size is stored in the inode record, not in a backing file.
 pub const INLINE_MAX: usize = 1536;
 /// Unit of accounting and of checksums, in bytes.
 pub const BLOCK: u64 = 4096;
@@ -108,7 +108,7 @@ pub struct Time {
     pub nsec: u32,
 }
 
-/// What stat(2) tells.
+/// The attributes of an inode, as for stat(2).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attr {
     pub ino: InodeNo,
@@ -124,9 +124,9 @@ pub struct Attr {
     pub atime: Time,
     pub mtime: Time,
     pub ctime: Time,
-    /// Moves with every change of the contents; equal means same bytes.
+    /// Changes with every change of the file data, so equal versions mean equal data.
     pub data_version: u64,
-    /// There are extended attributes.
+    /// Whether the inode has extended attributes.
     pub xattrs: bool,
 }
 
@@ -144,11 +144,11 @@ impl Attr {
     }
 }
 
-/// After so many seconds the time of access moves in any case.
+/// The age at which the access time is updated even if the inode has not changed.
 const ATIME_SECONDS: i64 = 86400;
 
-/// The second from which on an access must be noted: at once if the last one
-/// that was is not after the last change.
+/// Returns the time in seconds from which a read must update the access time.  As with relatime,
+/// that is immediately if the inode has changed since the last recorded access.
 pub fn atime_due(attr: &Attr) -> i64 {
     match attr.atime <= attr.mtime || attr.atime <= attr.ctime {
         true => i64::MIN,
@@ -156,21 +156,21 @@ pub fn atime_due(attr: &Attr) -> i64 {
     }
 }
 
-/// What readdir(2) tells, and with `attr` what readdirplus does.
+/// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dirent {
     pub ino: InodeNo,
-    /// Where to go on after this entry.
+    /// The position at which to continue after this entry.
     pub next: Cookie,
     /// S_IFMT bits.
     pub kind: u32,
     #[serde(with = "as_bytes")]
     pub name: Vec<u8>,
-    /// Most have none, and a listing has thousands.
+    /// Present for readdirplus.  Boxed, because most entries of a long listing have none.
     pub attr: Option<Box<Attr>>,
 }
 
-/// What statfs(2) tells; sizes in bytes.
+/// The capacity and free space, as for statfs(2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Statfs {
     pub bytes: u64,
@@ -179,14 +179,14 @@ pub struct Statfs {
     pub inodes_free: u64,
 }
 
-/// Who asks: the caller's file system ids, as the kernel tells them.
+/// The file system user and group ID of the calling process, as the kernel reports them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cred {
     pub uid: u32,
     pub gid: u32,
 }
 
-/// One attribute time of a setattr.
+/// The new value of a timestamp in `SetAttr`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetTime {
     /// The leader's clock when the operation is proposed.
@@ -194,8 +194,8 @@ pub enum SetTime {
     At(Time),
 }
 
-/// What a change takes from a file because who makes it could abuse it.  Logs of
-/// before have a truth value there, which reads as the first or the second.
+/// The privileges that a modification removes from a file.  Older logs have a boolean here, which
+/// decodes as the first or second variant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KillPriv {
     #[default]
@@ -203,7 +203,7 @@ pub enum KillPriv {
     /// Capabilities, the set-user-id bit and, of group executables, the
     /// set-group-id bit.
     Program,
-    /// The set-group-id bit in any case, since he is not in the group.
+    /// As Program, but the set-group-id bit always, because the caller is not in the file's group.
     NotInGroup,
 }
 
@@ -221,8 +221,8 @@ pub struct SetAttr {
 }
 
 impl SetAttr {
-    /// What it will make of the attributes, but for times that only the leader's clock can
-    /// tell, and bits that go with an owner.
+    /// Applies the change to `attr` ahead of its commit.  This omits times that come from the
+    /// leader's clock, and the mode bits that a change of owner clears.
     pub fn preview(&self, attr: &mut Attr) {
         let mode = self.mode.unwrap_or(attr.mode);
         attr.mode = (attr.mode & S_IFMT) | (mode & !S_IFMT);
@@ -238,28 +238,28 @@ impl SetAttr {
     }
 }
 
-/// What fallocate(2) does to a range of a file.
+/// The arguments of fallocate(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fallocate {
     pub how: FallocateMode,
     pub offset: u64,
     pub len: u64,
-    /// The size stays, also where the range goes beyond it.
+    /// The file size stays the same, even if the range extends beyond it.
     pub keep_size: bool,
     pub kill_priv: KillPriv,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FallocateMode {
-    /// Takes room for the range; no bytes change.
+    /// Allocates space for the range, without changing any data.
     Reserve,
-    /// Zeros, and the room is given back.
+    /// Zeroes the range and frees its space.
     Punch,
-    /// Zeros, with room for them.
+    /// Zeroes the range and allocates space for it.
     Zero,
 }
 
-/// Why the file system refuses.  Errno is chosen by fused alone.
+/// The errors of file system operations.  Only fused maps them to errno values.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FsError {
@@ -280,35 +280,33 @@ pub enum FsError {
     NoPermission,
     NotOwner,
     ReadOnly,
-    /// The operation is not there.
     Unsupported,
-    /// No quorum, so nothing can be agreed on.
+    /// There is no quorum, so nothing can be committed.
     NoQuorum,
-    /// Not answered within the bound; it may still happen.
+    /// The deadline has passed.  The operation may still take effect.
     TimedOut,
     /// The session that held the handle has ended, or the store has failed.
     Io,
-    /// The limit of the directory tree or of the cluster is reached.
+    /// A quota of the directory tree or of the entire file system is exceeded.
     Quota,
     /// No such extended attribute.
     NoAttr,
     /// The buffer is too small for the answer.
     Range,
-    /// A value is too long.
+    /// An attribute value is too long.
     TooLong,
-    /// Somebody else has a lock that is in the way.
+    /// Another owner holds a conflicting lock.
     WouldBlock,
-    /// To wait for the lock would be to wait for oneself.
+    /// Waiting for the lock would deadlock.
     Deadlock,
-    /// The two names belong to trees that are counted apart.
+    /// The two names are in different quota trees.
     CrossTree,
-    /// Nothing of that kind from the offset on.
+    /// Seek found no data, or no hole, at or after the offset.
     NoOffset,
-    /// In use in a way that forbids it.
     Busy,
-    /// There are as many locks as there may be.
+    /// The limit on the number of locks is reached.
     NoLocks,
-    /// A path that led to what is to be changed may lead elsewhere by now.
+    /// The path by which the caller reached the inode may now lead to another one.
     Moved,
 }
 
@@ -351,7 +349,7 @@ impl fmt::Display for FsError {
 
 impl std::error::Error for FsError {}
 
-/// A name is 1 to 255 bytes without `/` and NUL, and neither `.` nor `..`.
+/// Checks that a name is 1 to 255 bytes without `/` and NUL, and neither `.` nor `..`.
 pub fn check_name(name: &[u8]) -> Result<(), FsError> {
     if name.len() > NAME_MAX {
         return Err(FsError::NameTooLong);
@@ -363,7 +361,7 @@ pub fn check_name(name: &[u8]) -> Result<(), FsError> {
     Ok(())
 }
 
-/// Byte strings in one piece; serde takes a Vec<u8> byte by byte.
+/// Encodes a Vec<u8> as one byte string, which is much faster than serde's element by element.
 pub mod as_bytes {
     use serde::de::{Deserializer, Error, Visitor};
     use serde::Serializer;

@@ -12,32 +12,27 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! imsg: messages between our processes, with libutil's contract.  Every
-//! process runs it, one channel end per unix stream socket; it never panics on
-//! what it receives and never blocks unless asked to by name (`*_blocking`).
+//! Typed messages over a Unix stream socket, modelled on OpenBSD's imsg_init(3).  No input causes a
+//! panic, and only the `*_blocking` and `wait_*` functions block.
 //!
-//! A frame, all integers little-endian:
+//! A frame, with all integers little-endian:
 //!
-//! | offset | size | field                                                 |
-//! | ------ | ---- | ----------------------------------------------------- |
-//! |      0 |    4 | type: 0 version, else the channel direction           |
-//! |      4 |    4 | length of the frame with this header; top bit: a      |
-//! |        |      | descriptor travels with this frame                    |
-//! |      8 |    4 | peerid: request, mount or client number               |
-//! |     12 |    4 | pid of the sender (a hint; nothing may depend on it)  |
-//! |     16 |    . | the message in postcard                               |
-//! |      . |    . | bulk bytes, exactly as many as the message announces  |
+//! | offset | size | field                                                          |
+//! | ------ | ---- | -------------------------------------------------------------- |
+//! |      0 |    4 | type: 0 for the version frame, otherwise `Message::CHANNEL`    |
+//! |      4 |    4 | length, including this header; top bit: carries a descriptor   |
+//! |      8 |    4 | peerid: request, mount or client number                        |
+//! |     12 |    4 | pid of the sender (a hint; nothing may depend on it)           |
+//! |     16 |    . | the message in postcard                                        |
+//! |      . |    . | bulk bytes, exactly as many as the message announces           |
 //!
-//! The first frame in each direction has type 0 and four bytes of payload, the
-//! sender's IMSG_VERSION.  Every later frame has the type of its direction.
+//! The first frame in each direction has type 0, and the sender's IMSG_VERSION in four bytes.
 //!
-//! Descriptors.  A descriptor leaves with the first byte of its own frame, and
-//! the kernel ends a receive after data that carried one.  So the descriptor
-//! that came with the bytes [a, b) belongs to the first marked frame whose
-//! header begins in [a, b), and can never attach itself to a neighbour.  One
-//! that no frame claims is closed, and so are all but the first.  A marked
-//! frame whose descriptor the kernel could not deliver (no free slot here, too
-//! many in flight there) arrives with `fd_lost`: the receiver decides.
+//! A descriptor is sent with the first byte of its frame, and the kernel ends a receive after data
+//! that carried one.  So a descriptor received with the bytes [a, b) belongs to the first marked
+//! frame whose header begins in [a, b).  Unclaimed and surplus descriptors are closed.  If the
+//! kernel cannot deliver a descriptor, because the receiver has no free slot or too many are in
+//! flight, the frame arrives with `fd_lost`.
 
 mod reader;
 mod writer;
@@ -53,8 +48,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bump when any message enum or anything inside one changes: a parent and a
-/// child from two builds must not talk.
+/// Increment this when any message type changes, so that programs of different builds refuse each
+/// other.
 pub const IMSG_VERSION: u32 = 15;
 
 pub const IMSG_HEADER_SIZE: usize = 16;
@@ -64,27 +59,26 @@ pub const MAX_IMSGSIZE: usize = 16384;
 const FD_MARK: u32 = 0x8000_0000;
 const TYPE_VERSION: u32 = 0;
 
-/// One direction of a channel.
+/// The messages of one direction of a channel.
 pub trait Message: Serialize + DeserializeOwned {
-    /// The header's type, not 0 and different for each direction.
+    /// The frame type: not 0, and different for each direction.
     const CHANNEL: u32;
 
-    /// For logs, as `IMSG_FS_REQ`.
+    /// The name for logs, such as `IMSG_FS_REQ`.
     fn name(&self) -> &'static str;
 
-    /// How many raw bytes follow this message, exactly.
+    /// The exact number of bulk bytes that follow this message.
     fn bulk_len(&self) -> usize {
         0
     }
 
-    /// Whether a descriptor may travel with this message.  With any other
-    /// message one is an error; who needs one asks `take_fd`.
+    /// Whether this message may carry a descriptor.  `Imsg::take_fd` makes it mandatory.
     fn wants_fd(&self) -> bool {
         false
     }
 }
 
-/// A message as it arrived.
+/// A received message.
 #[derive(Debug)]
 pub struct Imsg<M> {
     pub msg: M,
@@ -100,7 +94,7 @@ pub struct Imsg<M> {
 }
 
 impl<M: Message> Imsg<M> {
-    /// The descriptor, of a message that is nothing without it.
+    /// Takes the descriptor, or fails if there is none.
     pub fn take_fd(&mut self) -> Result<OwnedFd, ImsgError> {
         let name = self.msg.name();
         self.fd.take().ok_or(ImsgError::FdMissing { name })
@@ -116,8 +110,8 @@ impl<M: Message> Imsg<M> {
     }
 }
 
-/// What is wrong with a channel.  When receiving each is final: the stream has
-/// lost its frame boundaries or the other end is not what it should be.
+/// A channel error.  On receiving, every error is final: the frame boundaries are lost, or the
+/// other end is the wrong program.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ImsgError {
@@ -127,7 +121,7 @@ pub enum ImsgError {
         ours: u32,
         theirs: u32,
     },
-    /// The first frame was no version frame.
+    /// The first frame was not a version frame.
     NoVersion,
     /// A frame's length is not between a header and the maximum.
     Length {
@@ -152,7 +146,7 @@ pub enum ImsgError {
     FdMissing {
         name: &'static str,
     },
-    /// A descriptor where passing them was not allowed.
+    /// A descriptor was passed without `allow_fdpass`.
     FdNotAllowed,
     /// The stream ended inside a frame.
     Truncated,
@@ -241,8 +235,8 @@ pub struct Imsgbuf<Tx, Rx> {
 }
 
 impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
-    /// Takes a connected stream socket and queues the version frame.  No frame
-    /// is longer than `max_frame`.
+    /// Takes a connected stream socket and queues the version frame.  `max_frame` limits the frames
+    /// of both directions.
     pub fn new(fd: OwnedFd, max_frame: usize) -> Self {
         let socket = Arc::new(fd);
         let max_frame = max_frame.min(!FD_MARK as usize);
@@ -251,7 +245,7 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         Imsgbuf { r, w }
     }
 
-    /// Lets descriptors pass, in both directions; until then one is an error.
+    /// Allows descriptor passing in both directions.
     pub fn allow_fdpass(&mut self) {
         self.r.allow_fdpass();
         self.w.allow_fdpass();
@@ -318,8 +312,8 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         self.w.wait_writable(timeout)
     }
 
-    /// The two halves, which share the socket: one thread or task reads,
-    /// others write.  The socket is closed with the last of them.
+    /// Splits the channel, so that different threads can read and write.  The socket is closed when
+    /// both halves are dropped.
     pub fn into_split(self) -> (ImsgReader<Rx>, ImsgWriter<Tx>) {
         (self.r, self.w)
     }

@@ -12,11 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The vocabulary of file locks.  Pure data; does no I/O.
+//! The types that describe file locks.
 
 use serde::{Deserialize, Serialize};
 
-/// Bytes of a file, both ends within.
+/// A byte range.  Both ends are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockRange {
     pub start: u64,
@@ -24,7 +24,7 @@ pub struct LockRange {
 }
 
 impl LockRange {
-    /// As flock(2) locks a file, and fcntl(2) with length 0.
+    /// The whole file, as locked by flock(2), or by fcntl(2) with length 0.
     pub const WHOLE: LockRange = LockRange {
         start: 0,
         end: i64::MAX as u64,
@@ -38,12 +38,12 @@ impl LockRange {
         self.start <= other.end && other.start <= self.end
     }
 
-    /// Whether the two are one range together.
+    /// Whether the two ranges overlap or are adjacent.
     pub fn touches(&self, other: &LockRange) -> bool {
         self.start <= other.end.saturating_add(1) && other.start <= self.end.saturating_add(1)
     }
 
-    /// What of this one is outside of the other: before it, and behind it.
+    /// Returns the parts of this range that lie before and after `other`.
     pub fn without(&self, other: &LockRange) -> [Option<LockRange>; 2] {
         let before = other.start.checked_sub(1).filter(|end| *end >= self.start);
         let behind = other.end.checked_add(1).filter(|start| *start <= self.end);
@@ -75,7 +75,7 @@ impl LockKind {
     }
 }
 
-/// A lock that is in the way of another.
+/// A conflicting lock, as F_GETLK reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockInfo {
     pub range: LockRange,

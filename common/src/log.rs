@@ -12,19 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Log lines as every daemon of the family writes them: to stderr without
-//! decoration when in the foreground (`-d`), otherwise to syslog(3), facility
-//! daemon, with the pid, and errors to stderr as well: that leads to whoever
-//! starts dfsd, and to /dev/null as soon as it serves.  Runs in all processes
-//! and from any thread; it never fails and never blocks on anything but the log
-//! itself.
+//! Logging in the style of OpenBSD's daemons, from any process and thread.  With -d, lines go to
+//! stderr.  Otherwise they go to syslog(3), and errors also to stderr, which leads to the command
+//! that started dfsd until it serves, and to /dev/null afterwards.
 //!
-//! | macro                   | level | when                                   |
-//! | ----------------------- | ----- | -------------------------------------- |
-//! | `fatal!`, `fatalx!`     | crit  | the process cannot go on; exits 1      |
-//! | `log_warn!`, `log_warnx!` | err | with and without an error as reason    |
-//! | `log_info!`             | info  | a change of state the operator wants   |
-//! | `log_debug!`            | debug | only when verbose                      |
+//! | macro                     | level | use                                  |
+//! | ------------------------- | ----- | ------------------------------------ |
+//! | `fatal!`, `fatalx!`       | crit  | the process cannot continue; exits 1 |
+//! | `log_warn!`, `log_warnx!` | err   | with and without an error appended   |
+//! | `log_info!`               | info  | a state change worth knowing         |
+//! | `log_debug!`              | debug | only when verbose                    |
 
 use crate::sys::syslog::{self, Priority};
 use crate::text::escape;
@@ -38,8 +35,8 @@ static VERBOSE: AtomicBool = AtomicBool::new(false);
 static IDENT: OnceLock<&'static str> = OnceLock::new();
 static PROCNAME: RwLock<Option<String>> = RwLock::new(None);
 
-/// Chooses stderr (`debug`) or syslog.  A daemon calls it twice: with `debug`
-/// while it reads its arguments, and again before it detaches.
+/// Chooses stderr (`debug`) or syslog.  A daemon calls it twice: with `debug` while it reads its
+/// arguments, and again before it detaches.
 pub fn log_init(ident: &'static str, debug: bool, verbose: bool) {
     let _ = IDENT.set(ident);
     if !debug {
@@ -57,15 +54,14 @@ pub fn log_verbose() -> bool {
     VERBOSE.load(Ordering::Relaxed)
 }
 
-/// What this process is, for `fatal in <process>: ...`, when one program runs
-/// as several processes (`/mnt/home`, `raft engine`).
+/// Sets the name in `fatal in <name>: ...`, such as `/mnt/home` or `raft engine`.
 pub fn log_procname(name: String) {
     if let Ok(mut procname) = PROCNAME.write() {
         *procname = Some(name);
     }
 }
 
-/// An error's text without the number that std appends, as strerror(3) has it.
+/// Returns the text of an error without the " (os error N)" that std appends.
 pub fn reason(err: &dyn fmt::Display) -> String {
     let mut text = err.to_string();
     if let Some((before, after)) = text.rsplit_once(" (os error ") {

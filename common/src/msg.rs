@@ -12,17 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The messages between the processes: one enum per direction of each
-//! channel, so that a process cannot spell what is not its to ask.  Shared by
-//! all; pure data.  A change here is a change of IMSG_VERSION in imsg.rs.
+//! The messages between the processes.  Each direction of each channel has its own enum, so a
+//! process cannot express a request that it may not make.  "[fd]" marks a message that carries a
+//! descriptor.  Any change here needs a new IMSG_VERSION.
 //!
 //! ```text
 //!   dfsd --ParentToRaftd--> raftd     dfsd --ParentToFused--> fused
 //!   dfsd <--RaftdToParent-- raftd     dfsd <--FusedToParent-- fused
 //!
-//!   fused --FusedToRaftd--> raftd     twice: a socket pair for requests and
-//!   fused <--RaftdToFused-- raftd     one for bulk, so that a long WRITE or
-//!                                     READ does not hold up a small request
+//!   fused --FusedToRaftd--> raftd     over two channels, control and bulk, so that a
+//!   fused <--RaftdToFused-- raftd     large WRITE or READ does not delay a small request
 //!
 //!   dfsctl, mount_dfs --CtlReq--> raftd --CtlRep--> (ctl.rs)
 //! ```
@@ -38,39 +37,37 @@ use crate::lock::{LockInfo, LockKind, LockRange};
 use crate::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
 
-/// Which of the two socket pairs between a fused and raftd.
+/// One of the two channels between a fused and raftd.  Messages are ordered within a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChannelKind {
-    /// Everything but what goes over Bulk, and small WRITEs.  raftd takes what
-    /// comes over one lane in its order.
+    /// All messages that do not use Bulk, including small writes.
     Control,
-    /// Large WRITEs with their bytes from fused, Data replies with theirs from
-    /// raftd.
+    /// Large writes from fused, and Data replies from raftd.
     Bulk,
 }
 
 /// Largest frame between parent and children.
 pub const PARENT_FRAME_MAX: usize = 16384;
-/// Largest frame on either channel: a full WRITE or READ and its header.
+/// Largest frame between fused and raftd: a full WRITE or READ and its header.
 pub const FUSED_FRAME_MAX: usize = IO_MAX + 16384;
-/// Blocks in a window of checksums, and those whose checksums come with Opened.
+/// The number of block checksums that one request fetches, and that come with Opened.
 pub const CHECKSUM_WINDOW: u64 = 4096;
 pub const CHECKSUMS_AT_OPEN: u64 = 256;
-/// Socket buffers of the lanes, in bytes.
+/// The socket buffer sizes of the two channels, in bytes.
 pub const CONTROL_BUF: usize = 1 << 20;
 pub const BULK_BUF: usize = 4 << 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ParentToRaftd {
-    /// The configuration in pieces, swapped in at ReconfEnd.  `peers` and
-    /// `mounts` of the Conf are empty.
+    /// Begins a configuration, which takes effect at ReconfEnd.  Its `peers` and `mounts` are
+    /// empty, and follow as messages of their own.
     ReconfConf(Conf),
     ReconfPeer(Peer),
     ReconfMount(Mount),
     ReconfEnd,
-    /// Of a cluster with peers, before Startup.
+    /// Sent before Startup, if the cluster has static peers.
     Secret(Secret),
-    /// One end of a socket pair to the fused of that mount.  [fd]
+    /// raftd's end of a channel to the fused of this mount.  [fd]
     SocketIpc {
         mount: MountId,
         channel: ChannelKind,
@@ -79,13 +76,12 @@ pub enum ParentToRaftd {
     Listener,
     /// The bound control socket; raftd listens.  [fd]
     ControlFd,
-    /// The way to the next source of dfsd.conf: a socket for its group, or to the child
-    /// that asks it.  [fd]
+    /// The socket of the next discovery source: a multicast socket, or one to its process.  [fd]
     SourceFd,
-    /// Begin.
+    /// Everything has been sent: start serving.
     Startup,
     LogVerbose(bool),
-    /// The answer to a Ctl* message on behalf of that client.
+    /// The answer to a Ctl* message, for raftd to pass to that control client.
     CtlResult {
         client: u32,
         result: CtlResult,
@@ -103,7 +99,7 @@ pub enum RaftdToParent {
     Ready,
     /// The new configuration is in force.
     ReconfDone,
-    /// It must start anew, and all mounts with it.
+    /// Asks the parent to restart raftd and all mounts.
     Restart,
     CtlReload {
         client: u32,
@@ -128,13 +124,13 @@ pub enum RaftdToParent {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ParentToFused {
     ReconfMount(Mount),
-    /// One end of a socket pair to raftd.  [fd]
+    /// fused's end of a channel to raftd.  [fd]
     SocketIpc {
         channel: ChannelKind,
     },
     /// The FUSE device, mounted.  [fd]
     FuseFd,
-    /// The way to the mount's process for lookups.  [fd]
+    /// The socket to the mount's lookup process.  [fd]
     LookupFd,
     Startup,
     LogVerbose(bool),
@@ -148,46 +144,43 @@ pub enum FusedToParent {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum FusedToRaftd {
-    /// One request; every one but Release and Accessed is answered with Rep
-    /// once.
+    /// A request.  Every operation except Release and Accessed gets exactly one Rep.
     Req { id: ReqId, cred: Cred, op: FsOp },
-    /// The same for a change of what a program has named by a path, behind a
-    /// barrier.  It is not made but answered with Moved if others have taken a
-    /// name away meanwhile: if more than `seen` InvalEntry with `lost` were sent.
+    /// Like Req, for a mutation of an inode that a program named by a path.  After a read barrier,
+    /// it fails with Moved if another mount has removed a name meanwhile: that is, if raftd has
+    /// sent more than `seen` InvalEntry messages with `lost` set.
     ReqByPath {
         id: ReqId,
         cred: Cred,
         op: FsOp,
         seen: u64,
     },
-    /// The descriptor of that inode's backing file is closed.
+    /// Answers Revoke: fused has closed the inode's backing file.
     RevokeAck { ino: InodeNo },
-    /// After LockLost: nothing that was written under these locks is still on
-    /// its way.
+    /// Answers LockLost: no write made under the lost locks is still in flight.
     LockLostAck { ino: InodeNo, owner: u64 },
-    /// The kernel has dropped all that it was to before that Fence.
+    /// Answers Fence: the kernel has processed all invalidations sent before it.
     Fenced { number: u64 },
-    /// The request shall not wait for its lock any longer; it is answered as
-    /// ever.
+    /// Stops the Lock request `id` from waiting.  That request still gets its Rep.
     CancelLock { id: ReqId, ino: InodeNo },
 }
 
-/// Inode numbers are those of the mount: its subtree's root is always 1.
+/// A file system operation.  Inode numbers are mount-local: the root of the subtree is 1.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FsOp {
-    /// Also for "." and "..".
+    /// Looks up a name, which may be "." or "..".
     Lookup {
         parent: InodeNo,
         name: Vec<u8>,
     },
-    /// The same, of no "." or "..", with a barrier before; and the inode
-    /// outlives its names until a Release more.
+    /// Looks up a name other than "." and ".." after a read barrier, and pins the inode: it
+    /// survives being unlinked until a matching Release.
     LookupPin {
         parent: InodeNo,
         name: Vec<u8>,
     },
-    /// Names below each other, as one state has them: what the last one means, or
-    /// the first symbolic link.
+    /// Resolves a path against one state of the file system.  Answered with the inode of the last
+    /// name, or of the first symbolic link.
     Walk {
         dir: InodeNo,
         names: Vec<Vec<u8>>,
@@ -198,27 +191,26 @@ pub enum FsOp {
     Setattr {
         ino: InodeNo,
         set: SetAttr,
-        /// It may be answered when it is queued: who made the file, and has not
-        /// closed it yet, asks, and hears of a failure when he does.
+        /// raftd may send Accepted as soon as this is queued.  The caller created the file and
+        /// still has it open, so a failure can be reported at close.
         early: bool,
-        /// For whose file the kernel took it, if it judged by that.
+        /// The owner on which the kernel based its permission check, if it did so.
         owner: Option<u32>,
     },
     Readlink {
         ino: InodeNo,
     },
-    /// Makes the file and opens it.  A file that is there already is Stale
-    /// unless `excl`: the kernel then looks it up and opens it, with all that
-    /// OPEN asks.
+    /// Creates a file and opens it.  Without `excl` an existing file gives Stale, so that the
+    /// kernel looks it up and opens it with the usual checks.
     Create {
         parent: InodeNo,
         name: Vec<u8>,
         mode: u32,
-        /// Taken from `mode`, unless the directory has a default ACL.
+        /// Masked out of `mode`, unless the directory has a default ACL.
         umask: u32,
         excl: bool,
     },
-    /// `mode` with its type.
+    /// `mode` includes the file type.
     Mknod {
         parent: InodeNo,
         name: Vec<u8>,
@@ -259,14 +251,14 @@ pub enum FsOp {
         no_replace: bool,
         exchange: bool,
     },
-    /// Counted: the inode outlives its names until as many Release.
+    /// Opens the inode and pins it: it survives being unlinked until a matching Release.
     Open {
         ino: InodeNo,
         write: bool,
-        /// By a LookupPin of the same call: no name need lead to it any more.
+        /// A LookupPin of the same system call has pinned it, so it may already be unlinked.
         held: bool,
     },
-    /// Not answered.
+    /// Drops one pin of the inode.  Not answered.
     Release {
         ino: InodeNo,
     },
@@ -275,35 +267,35 @@ pub enum FsOp {
         offset: u64,
         size: u32,
     },
-    /// Checksums of so many blocks from that one on, or of fewer, and the size of the file,
-    /// answered by Data as sums.rs encodes them.
+    /// Fetches the file size and up to `count` checksums, starting at `block`.  Answered with Data
+    /// in the encoding of checksum.rs.
     Checksums {
         ino: InodeNo,
         block: u64,
         count: u32,
     },
-    /// The bytes ride behind, `len` of them.  Over the bulk lane it is answered
-    /// by Accepted once raftd has it; then, over either, by Rep once it is
-    /// applied.
+    /// Writes the `len` bulk bytes that follow.  On the bulk channel, raftd sends Accepted when it
+    /// has received them.  On either channel, it sends Rep when the write is applied.
     Write {
         ino: InodeNo,
         offset: u64,
         len: u32,
-        /// Ignore `offset`; apply chooses the end of the file.
+        /// Ignore `offset`, and write at the end of the file as it is when applied.
         append: bool,
         kill_priv: KillPriv,
         /// The caller waits for Rep.
         sync: bool,
     },
-    /// Answered when all that this node has queued for the inode is applied.
+    /// Answered when all of this node's pending changes to the inode are applied.
     WaitPending {
         ino: InodeNo,
     },
-    /// The same for who closes it; or at once, with Speculative.
+    /// Like WaitPending, for close(2).  Under a delegation it is answered at once, with
+    /// Speculative.
     Close {
         ino: InodeNo,
     },
-    /// The same, and when its name is on the disks as well.
+    /// Like WaitPending, but also waits until the file's directory entry is durable.
     Fsync {
         ino: InodeNo,
     },
@@ -311,9 +303,9 @@ pub enum FsOp {
         ino: InodeNo,
         /// 0, or the `next` of the last entry seen.
         after: Cookie,
-        /// Bytes of the kernel's buffer.
+        /// The size of the kernel's buffer, in bytes.
         size: u32,
-        /// With attributes; each entry with some counts as a lookup.
+        /// Include attributes.  Each entry that has them counts as a lookup.
         plus: bool,
     },
     Statfs,
@@ -322,48 +314,45 @@ pub enum FsOp {
         ino: InodeNo,
         name: Vec<u8>,
     },
-    /// Answered with Data: the names, each with a NUL behind it.
+    /// Answered with Data: the names, each terminated by a NUL.
     Listxattr {
         ino: InodeNo,
     },
-    /// The value rides behind, `len` bytes of it.  Answered with Attr.
+    /// The value follows as `len` bulk bytes.  Answered with Attr.
     Setxattr {
         ino: InodeNo,
         name: Vec<u8>,
         len: u32,
         how: XattrMode,
-        /// As Setattr has it.
+        /// See Setattr.
         owner: Option<u32>,
     },
     /// Answered with Attr.
     Removexattr {
         ino: InodeNo,
         name: Vec<u8>,
-        /// As Setattr has it.
+        /// See Setattr.
         owner: Option<u32>,
     },
     Fallocate {
         ino: InodeNo,
         what: Fallocate,
     },
-    /// From `offset` on, the first byte that is data or, with `hole`, that is
-    /// not; what is behind the end is a hole.
+    /// SEEK_DATA, or with `hole` SEEK_HOLE.  The end of the file counts as a hole.
     Seek {
         ino: InodeNo,
         offset: u64,
         hole: bool,
     },
-    /// How the file ends, by what is applied: changes that this node has queued do
-    /// not count.
+    /// Fetches the file's size and last byte as applied, ignoring this node's pending writes.
     LastByte {
         ino: InodeNo,
     },
-    /// Not answered: the inode was read, and its time of access may be due.
+    /// Reports a read of the inode, whose access time may need an update.  Not answered.
     Accessed {
         ino: InodeNo,
     },
-    /// Answered with Done when the lock is held: at once or with `wait` when
-    /// the last one in its way is gone, however long that takes.
+    /// Answered with Done when the lock is granted.  With `wait`, there is no deadline.
     Lock {
         ino: InodeNo,
         owner: u64,
@@ -377,7 +366,7 @@ pub enum FsOp {
         owner: u64,
         range: LockRange,
     },
-    /// What is in the way of such a lock.
+    /// Finds a lock that would conflict with this one, as F_GETLK does.
     TestLock {
         ino: InodeNo,
         owner: u64,
@@ -387,7 +376,7 @@ pub enum FsOp {
 }
 
 impl FsOp {
-    /// Whether it is answered from what this node has, and changes nothing.
+    /// Whether the operation is answered from this node's state and needs no log entry.
     pub fn is_read_only(&self) -> bool {
         matches!(
             self,
@@ -409,57 +398,54 @@ impl FsOp {
     }
 }
 
-/// The whole is at most FUSED_FRAME_MAX.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum RaftdToFused {
-    /// A large WRITE, or a SETATTR that may be answered early, is queued
-    /// and will be applied in order; `attr` as it will be, for a SETATTR.
-    /// Rep follows.
+    /// A large Write or an `early` Setattr is queued, and will be applied in order; Rep follows.
+    /// For a Setattr, `attr` holds the expected attributes.
     Accepted { id: ReqId, attr: Option<Attr> },
-    /// The result, true as of the applied index `index`.  [fd with Opened]
+    /// The result of a request, valid as of the applied log index `index`.  [fd with Opened]
     Rep {
         id: ReqId,
         index: u64,
         result: Result<FsRep, FsError>,
-        /// The directories in which names were made or taken away, as they are now.
+        /// The new attributes of the directories whose entries the request changed.
         dirs: Vec<Attr>,
     },
-    /// Drop cached attributes of the inode and, with `data`, its bytes from
-    /// there on; a change of `index`.
+    /// Invalidates the inode's cached attributes, and its data from the offset `data` on.  `index`
+    /// is the log entry that changed them.
     InvalInode {
         ino: InodeNo,
         data: Option<u64>,
         index: u64,
     },
-    /// Drop the cached entry of that name.  `lost` is the inode that it named
-    /// before: an OPEN of it that the kernel decided on by the old entry must
-    /// be answered as stale, so that the kernel looks up again.
+    /// Invalidates a cached directory entry.  `lost` is the inode that the name referred to before.
+    /// An OPEN of it that relied on the old entry must fail as stale, so that the kernel repeats
+    /// the lookup.
     InvalEntry {
         parent: InodeNo,
         name: Vec<u8>,
         lost: Option<InodeNo>,
         index: u64,
     },
-    /// The inode has another owner.  The kernel judges by the one that it knows,
-    /// without asking, until it looks the name up: it must do that.
+    /// The inode has a new owner.  The kernel checks permissions against its cached owner until it
+    /// looks the name up again, so fused must force that lookup.
     InvalOwner { ino: InodeNo },
-    /// The directory is removed, and counts as open: Release, once the kernel has
-    /// forgotten it.  Programs may work in it or have it open.
+    /// The directory was removed, but programs may still be in it or have it open.  raftd has
+    /// pinned it; fused sends Release when the kernel forgets it.
     Orphan { ino: InodeNo },
-    /// Drop everything.
+    /// Invalidates all cached state.
     InvalAll { index: u64 },
-    /// To be answered with Fenced when the kernel has dropped all that it was to.
+    /// Asks for Fenced once the kernel has processed all earlier invalidations.
     Fence { number: u64 },
-    /// The inode's contents now are in this backing file, read-only.  [fd]
+    /// The inode's data is now in this backing file, which is open read-only.  [fd]
     Backing { ino: InodeNo },
-    /// Close the descriptor of the inode's backing file, then RevokeAck.
+    /// Asks fused to close the inode's backing file and answer with RevokeAck.
     Revoke { ino: InodeNo },
-    /// Whether a quorum answers: without one, fail at once what needs it.
+    /// Whether there is a quorum.  Without one, fused fails requests that need it at once.
     Quorum(bool),
-    /// Whether little room is left in some directory tree: who writes is answered
-    /// by raftd.
+    /// Whether space is low in some quota tree.  If so, a write must wait for raftd's answer.
     LowSpace(bool),
-    /// The owner's locks of the inode are lost; then LockLostAck.
+    /// The owner's locks on the inode have expired.  fused answers with LockLostAck.
     LockLost { ino: InodeNo, owner: u64 },
     /// An acknowledged change to this open file is lost: its writers are to be told EIO.
     Lost { ino: InodeNo },
@@ -469,20 +455,20 @@ pub enum RaftdToFused {
 pub enum FsRep {
     Done,
     Attr(Attr),
-    /// Create, with the open counted; and everything else that makes a name.
+    /// Answers every operation that creates a name.  After Create, the inode is also pinned.
     Entry {
         attr: Attr,
         created: bool,
     },
-    /// The barrier has passed.  With a descriptor unless the contents are
-    /// inline, the cap on descriptors is reached, or it is not a file.
+    /// Answers Open, after its read barrier.  It carries the backing file's descriptor, unless the
+    /// data is inline, the descriptor limit is reached, or the inode is not a regular file.
     Opened {
         attr: Attr,
-        /// Of the first blocks, if there is a descriptor with it (sums.rs).
+        /// The checksums of the first blocks, if there is a descriptor.
         sums: Vec<u32>,
     },
     Target(Vec<u8>),
-    /// The bytes ride behind, `len` of them; fewer than asked only at the end.
+    /// `len` bulk bytes follow.  A read is short only at the end of the file.
     Data {
         len: u32,
     },
@@ -492,23 +478,25 @@ pub enum FsRep {
     },
     Dirents {
         entries: Vec<Dirent>,
-        /// The directory's last entry as of now, which need not be among them.
+        /// The position of the directory's last entry, which need not be in `entries`.
         last: Cookie,
     },
     Statfs(Statfs),
-    /// What Seek has found.
+    /// The offset that Seek found.
     Offset(u64),
-    /// Its size and the last byte, 0 if there is none.
+    /// The file's size and its last byte, which is 0 for an empty file.
     LastByte {
         size: u64,
         last: u8,
     },
     Lock(Option<LockInfo>),
-    /// What is queued will come to what was told, and others see it before that.
+    /// Answers Close under a delegation.  The pending changes are not applied yet, but they will
+    /// have the acknowledged results, and other nodes wait for them before reading.
     Speculative,
 }
 
-/// Names of the variants as logs print them.
+/// Implements `Message`: the channel number, each variant's name for logs, and the variants that
+/// carry a descriptor or bulk bytes.
 macro_rules! message {
     ($enum:ident, $channel:literal, { $($pat:pat => $name:literal),+ $(,)? }
      $(, fd: $fd:pat)? $(, bulk: $bulk:pat => $len:expr)?) => {

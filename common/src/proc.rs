@@ -12,17 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Processes: how the parent starts a child and learns of its end, and how a
-//! child becomes what it is.  The order is that of the whole family:
+//! Starts and reaps child processes, and drops a child's privileges.  The sequence is:
 //!
-//! | parent                         | child                                   |
-//! | ------------------------------ | --------------------------------------- |
-//! | socketpair, `spawn`            | `child_init`: log, descriptor 3, room   |
-//! | (before it has any thread)     | for the title, signals                  |
-//! | sends config and descriptors   | `drop_privileges`: user lookup, chroot, |
-//! |                                | chdir, groups, gid, uid                 |
-//! | STARTUP, its loop, `reap`      | title, pledge, `child_ready`, its loop; |
-//! |                                | descriptor 3 closed means exit          |
+//! | parent                           | child                                          |
+//! | -------------------------------- | ---------------------------------------------- |
+//! | socketpair, `spawn`              | `child_init`: log, descriptor 3, signals       |
+//! | sends configuration, descriptors | `drop_privileges`: chroot, groups, gid, uid    |
+//! | sends Startup; its loop, `reap`  | title, pledge, `child_ready`, its loop         |
+//! | closes the channel               | sees the end of descriptor 3, and exits        |
 
 use crate::sys::privilege::{self, User};
 use crate::sys::signal::{self, Signal};
@@ -37,16 +34,15 @@ use std::path::Path;
 
 pub use nix::unistd::Pid;
 
-/// With this raftd ends that wants to be started anew.
+/// The exit status with which raftd asks to be started again.
 pub const RESTART: i32 = 75;
 
 /// The user that raftd and fused run as.
 pub const DFSD_USER: &str = "_dfsd";
 
-/// Starts a program with `chan` as its descriptor 3 and everything else
-/// closed; without `debug` standard input and output are /dev/null.  The caller
-/// must have one thread only.  A program that cannot be executed is an error
-/// here, not a lost child.
+/// Executes a program with `chan` as descriptor 3 and all higher ones closed.  Without `debug`,
+/// standard input and output are /dev/null.  A failed exec is returned as an error.  The caller
+/// must be single-threaded.
 pub fn spawn(path: &Path, args: &[&str], chan: OwnedFd, debug: bool) -> io::Result<Pid> {
     let mut argv = vec![CString::new(path.as_os_str().as_bytes())?];
     for arg in args {
@@ -56,7 +52,7 @@ pub fn spawn(path: &Path, args: &[&str], chan: OwnedFd, debug: bool) -> io::Resu
     Ok(Pid::from_raw(pid))
 }
 
-/// How a process ended; prints as in `lost child: raftd: terminated; signal 9`.
+/// How a process ended.  It prints as in `lost child: raftd terminated; signal 9`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     Exited(i32),
@@ -81,15 +77,15 @@ fn wait_once(pid: Option<Pid>, flags: WaitPidFlag) -> io::Result<Option<(Pid, Ex
                 return Ok(Some((pid, Exit::Signaled(signal as i32))))
             }
             Ok(WaitStatus::StillAlive) => return Ok(None),
-            // Stopped or continued, or a signal to us: not what we wait for.
+            // The child stopped or continued, or a signal interrupted the wait.
             Ok(_) | Err(nix::Error::EINTR) => (),
             Err(err) => return Err(err.into()),
         }
     }
 }
 
-/// A child that has ended, if there is one.  Ask until None: several ends can
-/// share one SIGCHLD.
+/// Returns a child that has exited, if any.  Call it until it returns None, because several exits
+/// can share one SIGCHLD.
 pub fn reap() -> Option<(Pid, Exit)> {
     // The only error left is that there are no children.
     wait_once(None, WaitPidFlag::WNOHANG).unwrap_or_default()
@@ -107,10 +103,9 @@ pub fn kill(pid: Pid, signal: Signal) -> io::Result<()> {
     Ok(nix::sys::signal::kill(pid, signal)?)
 }
 
-/// The beginning of a child: log, descriptor 3, room for the title.  HUP, INT
-/// and TERM are the parent's business (a terminal or a shutdown sends them to
-/// all at once); a child ends when descriptor 3 closes.  Fatal when it was not
-/// started by the parent.
+/// Sets up a new child and returns its channel to the parent, or exits if there is none.  The child
+/// ignores SIGHUP, SIGINT and SIGTERM, which a terminal or a shutdown sends to all processes at
+/// once; it exits when the channel closes.
 pub fn child_init(name: &'static str, debug: bool, verbose: bool) -> OwnedFd {
     crate::log::log_init(name, debug, verbose);
     let chan = match process::take_channel() {
@@ -128,8 +123,8 @@ pub fn child_init(name: &'static str, debug: bool, verbose: bool) -> OwnedFd {
     chan
 }
 
-/// The end of the beginning: without `debug` errors go to the log alone from
-/// here on, and no more to whoever has started dfsd.
+/// Ends a child's startup.  Without `debug`, errors no longer go to the stderr of the command that
+/// started dfsd, only to syslog.
 pub fn child_ready(debug: bool) {
     if !debug {
         if let Err(err) = daemon::release_stderr() {
@@ -138,13 +133,13 @@ pub fn child_ready(debug: bool) {
     }
 }
 
-/// What ps(1) shows behind the program's name, and `fatal` behind `in`.
+/// Sets the title that ps(1) shows, which is also the name in `fatal in <name>`.
 pub fn setproctitle(text: &str) {
     title::set(text);
     crate::log::log_procname(text.to_string());
 }
 
-/// Why privileges cannot be dropped, in the family's words.
+/// Why privileges cannot be dropped.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum PrivilegeError {
@@ -174,7 +169,7 @@ fn call<T>(what: impl Into<String>, result: io::Result<T>) -> Result<T, Privileg
     })
 }
 
-/// The parent's checks: are we root, and does the children's user exist?
+/// Checks that this process is root, and returns the user that the children run as.
 pub fn check_privileges() -> Result<User, PrivilegeError> {
     if !privilege::is_root() {
         return Err(PrivilegeError::NeedRoot);
@@ -185,11 +180,8 @@ pub fn check_privileges() -> Result<User, PrivilegeError> {
     }
 }
 
-/// Makes a child `_dfsd` in a file system that begins at `dir`, for good.
-/// Afterwards the current directory is `dir`.
-///
-/// With `allow_unprivileged` (tests) a process which is not root only changes
-/// to `dir`, and says so; otherwise that is an error.
+/// Changes root to `dir` and permanently becomes `_dfsd`.  With `allow_unprivileged`, for tests, a
+/// process that is not root only changes directory and logs a warning.
 pub fn drop_privileges(dir: &Path, allow_unprivileged: bool) -> Result<(), PrivilegeError> {
     if allow_unprivileged && !privilege::is_root() {
         crate::log_warnx!("need root privileges: running without chroot or change of user");

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The names and limits of extended attributes, as Linux has them.  Pure data;
-//! does no I/O.
+//! The names and limits of extended attributes, which follow Linux.
 
 use crate::fs::FsError;
 use serde::{Deserialize, Serialize};
@@ -22,19 +21,19 @@ use serde::{Deserialize, Serialize};
 pub const XATTR_NAME_MAX: usize = 255;
 /// Longest value.
 pub const XATTR_SIZE_MAX: usize = 64 << 10;
-/// Most bytes of all names of an inode, each with a NUL behind it.
+/// The most bytes of all names of one inode, each with its terminating NUL.
 pub const XATTR_LIST_MAX: usize = 64 << 10;
 /// Most bytes of all names and values of an inode.
 pub const XATTRS_MAX: u32 = 1 << 20;
-/// Longest ACL: kernels ask for them with a buffer of one page.
+/// The longest ACL: the kernel reads ACLs into a buffer of one page.
 pub const ACL_SIZE_MAX: usize = 4096;
 
 pub const ACL_ACCESS: &[u8] = b"system.posix_acl_access";
 pub const ACL_DEFAULT: &[u8] = b"system.posix_acl_default";
-/// Privileges that a program file gives; lost when somebody changes it.
+/// File capabilities, which are removed when the file is modified.
 pub const CAPABILITY: &[u8] = b"security.capability";
 
-/// What a name is of; the kernel judges who may use it.
+/// The namespace of an attribute.  The kernel checks who may use it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Namespace {
     User,
@@ -44,7 +43,7 @@ pub enum Namespace {
     AclDefault,
 }
 
-/// Whether an attribute must or must not be there when it is set.
+/// Whether setxattr(2) requires that the attribute is absent or present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum XattrMode {
     Any,
@@ -52,7 +51,7 @@ pub enum XattrMode {
     Replace,
 }
 
-/// The namespace of a name that can be one.
+/// Validates an attribute name and returns its namespace.
 pub fn namespace(name: &[u8]) -> Result<Namespace, FsError> {
     if name.is_empty() || name.len() > XATTR_NAME_MAX {
         return Err(FsError::Range);

@@ -12,11 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! mount_dfs(8): asks the running dfsd to attach or detach one mount of
-//! dfsd.conf, by hand or as the helper of mount(8).  It never mounts anything
-//! itself, sends nothing but the number of the mount and what it takes for
-//! granted of it, and never looks at a mount point: behind it may be a mount
-//! that does not answer.
+//! mount_dfs(8): asks the running dfsd to attach or detach one mount of dfsd.conf.  It is run by
+//! hand or as the helper of mount(8).  It sends only the mount's ID and the restrictions that the
+//! caller expects.  It never accesses a mount point, where a mount may hang.
 
 #![forbid(unsafe_code)]
 
@@ -37,16 +35,13 @@ use std::time::{Duration, Instant};
 
 type Connection = Imsgbuf<CtlReq, CtlRep>;
 
-/// At boot mount(8) may come a moment before dfsd has made its socket.
+/// How long to wait for the control socket: at boot, mount(8) may run just before dfsd.
 const SOCKET_WAIT: Duration = Duration::from_secs(5);
 
-/// Linux's mount(8) looks for the helper of a type by this name, and has its
-/// own idea of the arguments.
+/// The name under which Linux's mount(8) runs this program, with another argument syntax.
 const LINUX_NAME: &str = "mount.dfs";
 
-/// What fstab(5) can say that is so in any case, or is meant for mount(8) and
-/// those who read fstab(5).  What dfsd.conf says can only be narrowed, so that
-/// the opposite of a narrowing option is among these.
+/// fstab(5) options that have no effect here: they always hold, or are meant for other programs.
 const IGNORED: [&str; 16] = [
     "",
     "_netdev",
@@ -72,7 +67,7 @@ struct Options {
     fake: bool,
     sloppy: bool,
     socket: PathBuf,
-    /// What mount(8) says is mounted there; None when it was not mount(8).
+    /// The first field of fstab(5), which mount(8) passes; None when run by hand.
     spec: Option<String>,
     unmount: bool,
     verbose: bool,
@@ -101,8 +96,7 @@ fn main() {
         .file_name()
         .is_some_and(|n| n == LINUX_NAME);
     log::log_init(if linux { LINUX_NAME } else { "mount_dfs" }, true, false);
-    // stdio: arguments and errors.  unix: the control socket.  rpath: what
-    // the directories above a mount point are really called.
+    // unix: the control socket.  rpath: resolving symbolic links above a mount point.
     restrict("stdio unix rpath");
     let options = match linux {
         true => options_linux(args),
@@ -129,7 +123,6 @@ fn main() {
             fatalx!("{spec}: {e}");
         }
     }
-    // All that is left is the socket.
     restrict("stdio");
     if options.fake {
         return;
@@ -144,7 +137,7 @@ fn main() {
     };
     match action(&mut connection, &req) {
         Ok(CtlResult::Ok) => (),
-        // mount(8) wants it mounted, and it is.
+        // For mount(8), a mount that is already attached is a success.
         Ok(result @ CtlResult::AlreadyMounted) if options.spec.is_some() => {
             if options.verbose {
                 println!("{}: {result}", escape(&directory.to_string()));
@@ -169,7 +162,7 @@ impl Options {
         }
     }
 
-    /// The options of one -o, as fstab(5) has them.
+    /// Parses the comma-separated list of one -o.
     fn mount_options(&mut self, list: &str) {
         for word in list.split(',') {
             let known = match word.split_once('=') {
@@ -188,7 +181,7 @@ impl Options {
         }
     }
 
-    /// Of an option and its opposite the last one counts.
+    /// Applies a restriction or its opposite; the last one wins.  Returns false for other words.
     fn attach_option(&mut self, word: &str) -> bool {
         let (option, value) = match word {
             "ro" | "rdonly" => (&mut self.attach.read_only, true),
@@ -208,13 +201,13 @@ impl Options {
     }
 }
 
-/// What a program that reads fstab(5) keeps there for itself as well.
+/// Also accepts the options that other readers of fstab(5) keep there.
 fn is_ignored(word: &str) -> bool {
     let prefixes = ["x-", "X-", "comment="];
     IGNORED.contains(&word) || prefixes.iter().any(|prefix| word.starts_with(prefix))
 }
 
-/// As a command, and as the mount(8) of BSD runs it: options first.
+/// Parses the arguments as typed by hand or passed by BSD's mount(8): options first.
 fn options_bsd(args: impl Iterator<Item = OsString>) -> Options {
     let Some(args) = getopt(args, "o:s:uv") else {
         usage(false);
@@ -239,7 +232,7 @@ fn options_bsd(args: impl Iterator<Item = OsString>) -> Options {
     options
 }
 
-/// As the mount(8) of Linux runs it: the operands first, then the options.
+/// Parses the arguments as Linux's mount(8) passes them: options may follow operands.
 fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
     let mut options = Options::new();
     let (mut operands, mut lists) = (Vec::new(), Vec::new());
@@ -258,7 +251,7 @@ fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
                 't' if value != "dfs" => fatalx!("-t: {}: not dfs", value.display()),
                 'v' => options.verbose = true,
                 'w' => lists.push("rw".into()),
-                // There is no other table of mounts than the kernel's.
+                // -n: there is no mtab to update.
                 _ => (),
             }
         }
@@ -277,7 +270,7 @@ fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
     options
 }
 
-/// On behalf of mount(8) it waits for dfsd a little.
+/// Connects to the control socket.  When run by mount(8), retries for SOCKET_WAIT.
 fn connect(options: &Options) -> io::Result<UnixStream> {
     let begun = Instant::now();
     loop {
@@ -313,8 +306,7 @@ struct Status {
     mounts: Vec<CtlMount>,
 }
 
-/// The mounts; with the summary, which has the name of the cluster, it can
-/// take a moment.
+/// Fetches the mounts.  With `summary` it also fetches the cluster name, which is slower.
 fn show(connection: &mut Connection, summary: bool) -> Result<Status, ImsgError> {
     let req = match summary {
         true => CtlReq::ShowSummary,
@@ -342,12 +334,12 @@ fn action(connection: &mut Connection, req: &CtlReq) -> Result<CtlResult, ImsgEr
     }
 }
 
-/// Whether a spec, which is `cluster` or `cluster:/subtree`, means that mount.
+/// Checks that `spec`, of the form `cluster` or `cluster:/subtree`, describes `mount`.
 fn check_spec(spec: &str, cluster: &str, mount: &CtlMount) -> Result<(), String> {
     if spec == cluster {
         return Ok(());
     }
-    // The name of a cluster may have a colon as well.
+    // Compare the prefix rather than split, as the name itself may contain a colon.
     let subtree = spec.strip_prefix(cluster).and_then(|s| s.strip_prefix(':'));
     let Some(subtree) = subtree.filter(|subtree| subtree.starts_with('/')) else {
         return Err(format!("the cluster of this node is \"{cluster}\""));
@@ -361,7 +353,7 @@ fn check_spec(spec: &str, cluster: &str, mount: &CtlMount) -> Result<(), String>
     Ok(())
 }
 
-/// By the name that dfsd.conf has, or else by what both names really are.
+/// Finds the mount at `wanted`, by its configured path or else with symbolic links resolved.
 fn find<'a>(mounts: &'a [CtlMount], wanted: &Path) -> Option<&'a CtlMount> {
     let by = |same: &dyn Fn(&Path) -> bool| mounts.iter().find(|m| same(Path::new(&m.point)));
     by(&|point| point == wanted).or_else(|| {
@@ -370,7 +362,7 @@ fn find<'a>(mounts: &'a [CtlMount], wanted: &Path) -> Option<&'a CtlMount> {
     })
 }
 
-/// Without "." and slashes too many, which mean nothing.
+/// Makes the path absolute, and removes "." and repeated slashes.
 fn absolute(directory: &Path) -> PathBuf {
     let path = match std::env::current_dir() {
         Ok(cwd) => cwd.join(directory),
@@ -381,7 +373,7 @@ fn absolute(directory: &Path) -> PathBuf {
         .collect()
 }
 
-/// Symbolic links resolved, but for the last component, which is not touched.
+/// Resolves symbolic links without accessing the last component.
 fn resolve_parent(path: &Path) -> Option<PathBuf> {
     let parent = path.parent()?.canonicalize().ok()?;
     Some(parent.join(path.file_name()?))
@@ -413,7 +405,7 @@ mod tests {
         let o = options_bsd(args("-s /sock -u /mnt"));
         assert_eq!((o.socket, o.unmount), ("/sock".into(), true));
         assert_eq!((o.spec, o.directory), (None, "/mnt".into()));
-        // Each option comes with an -o of its own.
+        // BSD's mount(8) passes each option with its own -o.
         let o = options_bsd(args("-o rw -o nodev -o noauto prod /dfs"));
         assert_eq!(restrictions(&o), "nodev ");
         assert_eq!(o.spec.as_deref(), Some("prod"));

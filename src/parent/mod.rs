@@ -38,10 +38,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// For all of a clean stop, in which raftd hands over the leadership and makes
-/// its last checkpoint; rc.subr kills everything after 30 seconds.
+/// The limit for a whole shutdown, in which raftd transfers leadership and writes a last
+/// checkpoint.  rc.subr kills everything after 30 seconds.
 const STOP_LIMIT: Duration = Duration::from_secs(25);
-/// What the mounts have of it.
+/// The part of STOP_LIMIT that unmounting may take.
 const STOP_MOUNTS_LIMIT: Duration = Duration::from_secs(5);
 
 /// The command-line options that matter after startup.
@@ -51,14 +51,14 @@ pub struct Options {
     pub macros: Vec<(String, String)>,
 }
 
-/// How far a clean stop has come.
+/// The phase of a shutdown.
 enum Stop {
     No,
-    /// The mounts are detached, their fused end.
+    /// Waiting for the mounts to be detached and their fused processes to exit.
     Mounts {
         since: Instant,
     },
-    /// raftd knows.
+    /// Waiting for raftd to exit; its channel is closed.
     Raftd {
         kill_at: Instant,
     },
@@ -68,28 +68,28 @@ pub struct Parent {
     options: Options,
     conf: Conf,
     raftd: Child<ParentToRaftd, RaftdToParent>,
-    /// As it was at the start; its file may go.
+    /// The cluster secret as read at startup, kept for a restart of raftd.
     secret: Option<Secret>,
-    /// The ways to those who may know where others are, for the next raftd.
+    /// The sockets of the discovery sources, kept for a restart of raftd.
     sources: Vec<OwnedFd>,
     ready: bool,
-    /// Whoever has started dfsd waits until it serves.
+    /// The command that started dfsd is still waiting to hear that it serves.
     starter_waits: bool,
     mounts: BTreeMap<MountId, Slot>,
-    /// Those that a reload has added and that are not started yet.
+    /// Mounts that a reload has added and that have not been started yet.
     added: Vec<MountId>,
-    /// The number of the next mount that a reload adds; none is used again.
+    /// The ID for the next mount that a reload adds.  IDs are never reused.
     next_mount: u32,
-    /// Configurations that raftd has not confirmed, and who waits for each.
+    /// The reloads that raftd has not confirmed, each with its control client, if any.
     reloads: VecDeque<Option<u32>>,
     stop: Stop,
-    /// raftd ends to start anew, and is killed if it has not by then.
+    /// Set while raftd is exiting for a restart: the time at which it is killed.
     restart: Option<Instant>,
-    /// Channels of the mounts started during a restart, for the next raftd.
+    /// raftd's ends of the channels to mounts started during a restart, for the next raftd.
     pending_channels: Vec<(MountId, ChannelKind, OwnedFd)>,
 }
 
-/// What raftd is resources and cannot have by itself.
+/// The secret and sockets that raftd cannot obtain without root.
 struct RaftdResources {
     secret: Option<Secret>,
     listener: OwnedFd,
@@ -120,8 +120,8 @@ fn remove_socket(conf: &Conf) {
 }
 
 impl Parent {
-    /// All that root is needed for.  raftd starts before anything is mounted, so
-    /// that nobody waits at a mount which has nothing behind it.
+    /// Prepares directories and sockets, then starts raftd and the automatic mounts.  raftd comes
+    /// first, so that no mount is attached if it cannot be executed.
     pub fn start(options: Options, conf: Conf, user: User) -> Result<Parent, String> {
         setup::check_running(&conf.socket)?;
         setup::empty_dir().map_err(|e| format!("{EMPTY}: {e}"))?;
@@ -130,8 +130,7 @@ impl Parent {
             mount::check(&m.point).map_err(|e| format!("mount {}: {e}", m.point.display()))?;
         }
         let sources = discover::start(&conf).map_err(|e| format!("discover: {}", reason(&e)))?;
-        // A node that is alone has nobody to prove itself to, and those that have come by a
-        // token are known by it.
+        // The secret is only for static peers: nodes that join authenticate with a token.
         let secret = match conf.peers.len() {
             0 | 1 => None,
             _ => config::read_secret(&options.file, &conf.data)?,
@@ -161,7 +160,7 @@ impl Parent {
         let auto = |m: &Mount| m.auto.then_some(m.id);
         let ids: Vec<MountId> = parent.conf.mounts.iter().filter_map(auto).collect();
         for id in ids {
-            // A failure is in the log; the other mounts are served.
+            // A failure is logged, and does not affect the other mounts.
             let _ = parent.mount_start(id);
         }
         Ok(parent)
@@ -188,8 +187,8 @@ impl Parent {
         }
     }
 
-    /// Tells whoever has started dfsd, once: raftd answers, and a fused for each
-    /// mount, unless that has failed.  None of it takes another node.
+    /// Lets the command that started dfsd return, once raftd is ready and every mount either serves
+    /// or has failed.  This does not wait for a quorum.
     fn report_started(&mut self) {
         if self.starter_waits && self.ready && !self.mounts.values().any(Slot::is_starting) {
             self.starter_waits = false;
@@ -272,7 +271,7 @@ impl Parent {
         }
     }
 
-    /// Tells raftd all that it needs to start.
+    /// Sends a new raftd its configuration and sockets, and tells it to start.
     fn send_startup(&mut self, resources: RaftdResources) {
         self.send_config();
         if let Some(secret) = resources.secret {
@@ -287,8 +286,9 @@ impl Parent {
         raftd.send(ParentToRaftd::Startup, None);
     }
 
-    /// On behalf of raftd, which has another tree then.  The mounts are replaced first, so
-    /// that no fused loses its raftd; `timers` closes raftd when the old ones have ended.
+    /// Begins a restart that raftd has requested, for example after init, join or a resync.  The
+    /// mounts are replaced first, so that no fused sees raftd disappear.  `run_timers` closes the
+    /// channel to raftd once the old fused processes have exited.
     fn restart(&mut self) {
         self.restart = Some(Instant::now() + STOP_LIMIT);
         let running = self.mounts.iter().filter(|(_, slot)| slot.is_running());
@@ -301,7 +301,7 @@ impl Parent {
         let resources = RaftdResources::new(&self.conf, self.secret.clone(), &self.sources)?;
         self.raftd = Child::start("raftd", self.options.debug)?;
         (self.ready, self.restart) = (false, None);
-        // Who has waited for one was a client of the old one.
+        // Their clients were connected to the old raftd.
         self.reloads.clear();
         self.send_startup(resources);
         self.pass_channels();
@@ -309,8 +309,8 @@ impl Parent {
         Ok(())
     }
 
-    /// Without raftd no mount can be served.  The dead mounts stay, so that
-    /// nobody writes into the bare directories; the next start replaces them.
+    /// Starts raftd again if its exit was a restart, and otherwise exits.  The dead mounts stay
+    /// attached, so that nothing writes to the covered directories; the next dfsd replaces them.
     fn raftd_exited(&mut self, exit: Exit) {
         if let Stop::Raftd { .. } = self.stop {
             if exit != Exit::Exited(0) {
@@ -318,7 +318,7 @@ impl Parent {
             }
             self.exit(0);
         }
-        // Otherwise each fused sees it by itself, and ends in order.
+        // In the other cases each fused notices the closed channel and exits cleanly.
         if mount::detaches_dead() && self.restart.is_none() {
             self.mounts.values().for_each(Slot::kill);
         }
@@ -338,7 +338,7 @@ impl Parent {
         std::process::exit(code)
     }
 
-    /// Mounts first, while raftd can still take what their fused bring.
+    /// Begins a shutdown.  The mounts stop first, while raftd can still accept their writes.
     fn stop(&mut self) {
         if !matches!(self.stop, Stop::No) {
             return;

@@ -12,9 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The mounts and their processes: a fused for each one that is attached, what
-//! comes from it, and what becomes of its end.  Runs in dfsd, the parent; it
-//! never touches a mounted point.
+//! The life cycle of each mount and of the fused process that serves it.
 //!
 //! ```text
 //!              start            Ready
@@ -26,22 +24,17 @@
 //!                stop   v
 //! ```
 //!
-//! In Lost the dead mount stays, so that nobody writes into the bare
-//! directory; a successor takes its place between two system calls, or is
-//! mounted on top of it (`mount::detaches_dead`).
+//! In Lost the dead mount stays attached, so that nothing writes to the covered directory.  The
+//! next mount replaces it, or goes on top of it (`mount::detaches_dead`).  At shutdown, a mount
+//! whose covered directory is writable (covered.rs) also stays: it is aborted after LINGER.
 //!
-//! When dfsd stops, a mount whose directory would be writable (covered.rs) is not
-//! unmounted but aborted after LINGER, and stays as a dead mount too.
+//! unmount(2) is called while fused still serves, and can block as long as fused does.  So it runs
+//! in a helper process, and a stop is complete when both have exited.
 //!
-//! unmount(2) comes while the fused still answers, and can take as long as that
-//! does: it runs in a process of its own, and a stop is over when both have
-//! ended.
-//!
-//! A fused that is killed, or exits, may not end by itself: a thread of it can
-//! wait in the kernel for a directory's lock, held by a program that waits for
-//! this very fused, and wait(2) tells nothing until that thread has gone.  So
-//! each kill goes with an abort of the mount, which frees both, and each fused
-//! is looked at now and then.
+//! A fused that is killed or exits can deadlock: one of its threads waits in the kernel for a
+//! directory lock, held by a program that waits for this fused.  wait(2) reports nothing until that
+//! thread ends.  So every kill also aborts the mount, which releases both, and every fused is
+//! checked periodically.
 
 use super::{Parent, Stop};
 use crate::child::Child;
@@ -63,31 +56,29 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// A fused that has not answered the kernel's first request by then will not.
+/// How long a new fused may take to answer the kernel's INIT request.
 const START_LIMIT: Duration = Duration::from_secs(15);
-/// How long a fused may go on for those who use a mount that is stopped.
+/// How long a stopping mount keeps serving programs that still use it.
 const LINGER: Duration = Duration::from_secs(2);
-/// How long unmount(2) may take before the fused is killed, and then before we
-/// say that it never returns.
+/// How long unmount(2) may take before fused is killed, and again before a hang is logged.
 const UNMOUNT_LIMIT: Duration = Duration::from_secs(4);
-/// How often that is said again.
 const HANG_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
-/// How often it is seen to that a fused has not died unnoticed.
+/// How often each fused is checked for an exit that wait(2) has not reported.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 type Fused = Child<ParentToFused, FusedToParent>;
 
-/// One mount of dfsd.conf.
+/// The runtime state of one configured mount.
 pub struct Slot {
     point: PathBuf,
     state: State,
     backoff: Duration,
-    /// Dead mounts that the one of this fused is on top of.
+    /// The number of dead mounts underneath the current one.
     dead_below: usize,
     covered: Covered,
-    /// Clients who wait for the end of the start or the stop.
+    /// The control clients that wait for the current start or stop to finish.
     clients: Vec<u32>,
 }
 
@@ -100,20 +91,20 @@ enum State {
         check_at: Instant,
     },
     Stopping {
-        /// None once it has ended.
+        /// None once it has exited.
         fused: Option<Fused>,
-        /// The process that waits for unmount(2), until it has ended.
+        /// The helper process that calls unmount(2); None once it has exited.
         unmount: Option<Pid>,
         kill_at: Instant,
-        /// At `kill_at` the mount is only aborted, so that the fused can end in order.
+        /// At `kill_at`, only abort the mount, so that fused can exit cleanly.
         abort_first: bool,
         remount: bool,
     },
     Lost {
         retry_at: Instant,
-        /// For the next fused, opened when the last one was lost.  On OpenBSD
-        /// a dead mount goes by the number of its device: whoever got that
-        /// number would be unmounted in its place.
+        /// The FUSE device for the next fused, opened right after the loss.  OpenBSD identifies a
+        /// dead mount by its device number, so another mount that got this number would be
+        /// unmounted in its place.
         device: Option<OwnedFd>,
     },
 }
@@ -166,7 +157,7 @@ impl Slot {
         other.overlaps(&self.point)
     }
 
-    /// When `mount_timers` wants to be called.
+    /// When `mount_timers` next has work for this mount.
     pub fn deadline(&self) -> Option<Instant> {
         match &self.state {
             State::Running { check_at, .. } => Some(*check_at),
@@ -176,7 +167,7 @@ impl Slot {
         }
     }
 
-    /// The mount stays, dead, and whoever waits for its fused is freed.
+    /// Kills fused and aborts the mount, which stays attached.  Blocked programs get an error.
     pub fn kill(&self) {
         if let Some(fused) = self.fused() {
             fused.kill();
@@ -184,7 +175,8 @@ impl Slot {
         }
     }
 
-    /// What follows from a kill or an abort comes with the end of the fused.
+    /// Aborts the mount if fused is a zombie, and kills a fused that is too slow to start.  The
+    /// state changes later, when the process is reaped.
     fn check_alive(&mut self, now: Instant) {
         let State::Running {
             fused,
@@ -227,24 +219,25 @@ impl Slot {
         }
     }
 
-    /// After `since` a start failed or a fused was lost.
+    /// Enters Lost, with exponential back-off.  `since` is when the failed attempt began.
     fn schedule_retry(&mut self, since: Instant) {
         if since.elapsed() > 2 * BACKOFF_MAX {
             self.backoff = BACKOFF_MIN;
         }
         let retry_at = Instant::now() + self.backoff;
         self.backoff = BACKOFF_MAX.min(2 * self.backoff);
-        // Without it the start tries again, and says why it fails.
+        // On failure, the next start opens it again and logs the error.
         let device = mount::open_device().ok();
         self.state = State::Lost { retry_at, device };
     }
 
-    /// Whether a dead mount has to take the place of this one in that state of dfsd.
+    /// Whether the mount must remain as a dead mount, because dfsd is shutting down and the covered
+    /// directory is writable.
     fn stays_attached(&self, stop: &Stop) -> bool {
         !matches!(stop, Stop::No) && self.covered == Covered::Writable && mount::detaches_dead()
     }
 
-    /// It was lost with raftd, which is there again.
+    /// Cancels the back-off after a restart of raftd, whose exit caused the loss.
     pub fn retry_now(&mut self) {
         self.backoff = BACKOFF_MIN;
         if let State::Lost { retry_at, .. } = &mut self.state {
@@ -260,16 +253,17 @@ impl Slot {
     }
 }
 
-/// Stands in the table of mounts for a cluster that dfsd.conf does not name.
+/// The name in the mount table if dfsd.conf has no cluster statement.
 const UNNAMED: &str = "dfs";
 
 impl Parent {
-    /// Starts a fused for a mount that has none.  A failure is logged, and
-    /// tried again if there was one before.
+    /// Starts fused and attaches the mount.  A failure is logged, and retried if the mount was
+    /// Lost.
     pub fn mount_start(&mut self, id: MountId) -> Result<(), CtlResult> {
         let Some(m) = self.conf.mount(id).cloned() else {
             return Err(CtlResult::NoSuchMount);
         };
+        debug_assert!(self.mounts.get(&id).and_then(Slot::fused).is_none());
         let device = self.mounts.get_mut(&id).and_then(Slot::take_device);
         let dead_below = match mount::detaches_dead() {
             true => 0,
@@ -301,7 +295,7 @@ impl Parent {
         }
     }
 
-    /// All that can fail comes before the old mount, if there is one, goes.
+    /// Does as much as possible before touching a dead mount, so that a failure leaves it there.
     fn start_fused(
         &mut self,
         m: &Mount,
@@ -356,7 +350,7 @@ impl Parent {
         }
     }
 
-    /// On behalf of mount_dfs(8), which is answered when the mount serves.
+    /// Handles a mount request of mount_dfs(8).  The client is answered when the mount serves.
     pub fn ctl_mount(&mut self, client: u32, attach: CtlAttach) {
         let id = attach.mount;
         if let Some(unmet) = self.conf.mount(id).and_then(|m| attach.unmet(m)) {
@@ -375,7 +369,7 @@ impl Parent {
         }
     }
 
-    /// Answered when the mount is detached and its fused has ended.
+    /// Handles an unmount request.  The client is answered when the stop is complete.
     pub fn ctl_umount(&mut self, client: u32, id: MountId) {
         if self.conf.mount(id).is_none() {
             return self.answer(client, CtlResult::NoSuchMount);
@@ -390,9 +384,9 @@ impl Parent {
         }
     }
 
-    /// Detaches a mount and ends its fused, which then may start again with
-    /// another configuration.  One in use stays attached until its fused is
-    /// killed: without the name there is no way to abort it.
+    /// Begins to detach a mount and end its fused.  With `remount` it is started again afterwards.
+    /// A mount in use stays attached until fused is killed, because only an attached mount can be
+    /// aborted.
     pub fn mount_stop(&mut self, id: MountId, remount: bool) {
         let is_replaced = self.is_replaced_in_place(remount);
         let Some(slot) = self.mounts.get_mut(&id) else {
@@ -417,7 +411,7 @@ impl Parent {
                     abort_first: stays,
                     remount,
                 };
-                // Who waits for the start waits no longer.
+                // Clients that were waiting for the start.
                 self.answer_waiting(id, CtlResult::Failed);
             }
             State::Lost { .. } => self.mount_stopped(id, remount),
@@ -431,8 +425,7 @@ impl Parent {
         remount && self.restart.is_some() && mount::detaches_dead()
     }
 
-    /// The end of a process that has unmounted, or could not; false when it was
-    /// none.
+    /// Handles the exit of an unmount helper.  Returns false if `pid` was not one.
     pub fn unmount_exited(&mut self, pid: Pid, exit: Exit) -> bool {
         for (&id, slot) in &mut self.mounts {
             let State::Stopping {
@@ -450,7 +443,7 @@ impl Parent {
                 Exit::Signaled(_) => io::ErrorKind::Interrupted.into(),
             };
             if error.kind() == io::ErrorKind::ResourceBusy {
-                // A stop that began long ago has no more time for it.
+                // The mount is in use: allow LINGER, but never extend the deadline.
                 *kill_at = (*kill_at).min(Instant::now() + LINGER);
             } else if exit != Exit::Exited(0) {
                 *kill_at = Instant::now();
@@ -462,7 +455,7 @@ impl Parent {
         false
     }
 
-    /// It is over when the fused and whoever unmounts have ended.
+    /// Completes a stop once both fused and the unmount helper have exited.
     fn finish_stop_if_done(&mut self, id: MountId) {
         if let Some(State::Stopping {
             fused: None,
@@ -493,7 +486,7 @@ impl Parent {
         self.answer_waiting(id, CtlResult::Ok);
         self.forget_removed(id);
         if remount && self.mounts.contains_key(&id) {
-            // A failure is in the log.  If it leaves the old mount attached, try again.
+            // A failure is logged.  If it leaves the old mount attached, try again.
             let has_failed = self.mount_start(id).is_err();
             if let Some(slot) = self
                 .mounts
@@ -506,7 +499,7 @@ impl Parent {
         self.start_added();
     }
 
-    /// A mount that a reload has taken away is gone when it is detached.
+    /// Drops the state of a detached mount if a reload has removed it from the configuration.
     fn forget_removed(&mut self, id: MountId) {
         if self.conf.mount(id).is_some() {
             return;
@@ -530,7 +523,7 @@ impl Parent {
         }
     }
 
-    /// Kills, starts and gives up what is due.
+    /// Acts on every mount whose deadline has passed.
     pub fn mount_timers(&mut self, now: Instant) {
         let due = |slot: &Slot| slot.deadline().is_some_and(|at| at <= now);
         let ids: Vec<MountId> = self
@@ -578,7 +571,7 @@ impl Parent {
         }
     }
 
-    /// False when it was no fused.
+    /// Handles the exit of a fused.  Returns false if `pid` was not one.
     pub fn fused_exited(&mut self, pid: Pid, exit: Exit) -> bool {
         let is_it = |slot: &Slot| slot.fused().is_some_and(|fused| fused.pid == pid);
         let Some((&id, slot)) = self.mounts.iter_mut().find(|(_, slot)| is_it(slot)) else {
@@ -599,13 +592,14 @@ impl Parent {
         true
     }
 
-    /// Not ordered.  When the mount has gone as well, umount(8) did it.
+    /// Handles an exit that the parent did not request: a crash, or umount(8) if the mount has gone
+    /// too.  `since` is when that fused started.
     fn fused_lost(&mut self, id: MountId, exit: Exit, since: Instant) {
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
         let point = slot.point.display();
-        // Who cannot tell tries to replace it, and says why that fails.
+        // If the mount table is unreadable, try to replace the mount, which logs the error.
         let stacked = mount::stacked(&slot.point);
         let mounted = stacked.map_or(true, |count| count > slot.dead_below);
         if !mounted && exit == Exit::Exited(0) {
@@ -619,8 +613,7 @@ impl Parent {
         if slot.clients.is_empty() {
             return slot.schedule_retry(since);
         }
-        // Somebody waits for the start and is told: then nothing goes on
-        // behind his back.
+        // A client is told that its mount failed, so do not retry in the background.
         slot.detach();
         self.answer_waiting(id, CtlResult::MountFailed);
     }

@@ -12,10 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What comes from raftd, and what it is told.  Runs in dfsd, the parent.
-//! raftd speaks for clients of the control socket, whose right to ask it has
-//! checked; it names mounts by number, and what a number means is looked up
-//! here.
+//! The parent's side of the channel to raftd.  raftd forwards requests of control clients, which it
+//! has already authorized.
 
 use super::{Parent, Stop};
 use common::conf::Conf;
@@ -25,7 +23,7 @@ use common::msg::{ParentToFused, ParentToRaftd, RaftdToParent};
 use common::{fatalx, log, log_info};
 
 impl Parent {
-    /// In pieces, which raftd swaps in at the end.
+    /// Sends the configuration in several messages.  raftd adopts it at ReconfEnd.
     pub fn send_config(&mut self) {
         let conf = Conf {
             peers: Vec::new(),

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A new configuration while dfsd runs.  Runs in dfsd, the parent.  It is taken
-//! as a whole or not at all.
+//! Reloads dfsd.conf while dfsd runs.  The new configuration is adopted entirely or not at all.
 
 use super::mounts::Slot;
 use super::{Parent, Stop};
@@ -24,7 +23,7 @@ use common::msg::ParentToRaftd;
 use common::{log_info, log_warnx};
 
 impl Parent {
-    /// After SIGHUP, or on behalf of a client of the control socket.
+    /// Handles SIGHUP, or a reload request of the control client `client`.
     pub fn reload(&mut self, client: Option<u32>) {
         if !matches!(self.stop, Stop::No) {
             return;
@@ -60,8 +59,8 @@ impl Parent {
         Ok(conf)
     }
 
-    /// A mount that has other options is detached and attached again, if it
-    /// was attached; the kernel and its fused have them from birth.
+    /// Stops removed mounts and starts added ones.  An attached mount whose options have changed is
+    /// remounted, because the kernel and fused take options only at mount time.
     fn reload_mounts(&mut self, old: &[Mount]) {
         let new = self.conf.mounts.clone();
         for was in old {
@@ -76,8 +75,8 @@ impl Parent {
         self.start_added();
     }
 
-    /// One in whose place, above or below, another is still being detached waits
-    /// for that: it would go with it.
+    /// Starts the mounts that a reload has added.  A mount that overlaps one still being detached
+    /// is deferred, because it would be detached along with it.
     pub fn start_added(&mut self) {
         for id in std::mem::take(&mut self.added) {
             let Some(m) = self.conf.mount(id) else {
@@ -89,15 +88,15 @@ impl Parent {
             if self.mounts.iter().any(blocks_it) {
                 self.added.push(id);
             } else if self.mounts.get(&id).is_none_or(Slot::is_detached) {
-                // A failure is in the log.
+                // A failure is logged.
                 let _ = self.mount_start(id);
             }
         }
     }
 
-    /// raftd confirms in the order that it was told.
+    /// Handles raftd's confirmation of the oldest pending configuration.
     pub fn reconf_done(&mut self) {
-        // The first configuration is nobody's reload.
+        // The configuration sent at startup is confirmed too, but is not a reload.
         let Some(client) = self.reloads.pop_front() else {
             return;
         };
@@ -108,7 +107,7 @@ impl Parent {
     }
 }
 
-/// What differs and cannot change while dfsd runs.
+/// Returns the first changed statement that cannot change while dfsd runs.
 fn needs_restart(old: &Conf, new: &Conf) -> Option<&'static str> {
     let peers = |conf: &Conf| {
         let mut peers: Vec<_> = conf.peers.iter().map(|p| (p.id, p.addr)).collect();
@@ -129,7 +128,7 @@ fn needs_restart(old: &Conf, new: &Conf) -> Option<&'static str> {
     Some(what)
 }
 
-/// But for what only matters at the start of dfsd.
+/// Compares all options except `auto`, which matters only at startup.
 fn same_mount(old: &Mount, new: &Mount) -> bool {
     let like_old = Mount {
         auto: old.auto,
@@ -138,8 +137,8 @@ fn same_mount(old: &Mount, new: &Mount) -> bool {
     like_old == *old
 }
 
-/// raftd and mount_dfs(8) know a mount by its number: it keeps it for as long
-/// as its point is in the configuration.
+/// Gives each mount in `new` the ID that its mount point had in `old`, or an unused one.  raftd and
+/// mount_dfs(8) refer to mounts by ID.
 fn keep_ids(old: &[Mount], new: &mut [Mount], next: &mut u32) {
     for m in new.iter_mut() {
         m.id = match old.iter().find(|was| was.point == m.point) {

@@ -24,10 +24,10 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Taken from the socket at once, besides the rest of a large frame.
+/// The most bytes read at once, in addition to the rest of a partial frame.
 const READ_SIZE: usize = 65536;
 
-/// A frame, its payload not yet looked into.
+/// A frame whose payload has not been decoded.
 #[derive(Debug)]
 struct Frame {
     header: Header,
@@ -42,7 +42,7 @@ struct Frame {
 struct Decoder {
     max_frame: usize,
     fdpass: bool,
-    /// The beginning of a header, and the descriptor that came with it.
+    /// The first bytes of an incomplete header, and the descriptor that came with them.
     head: Vec<u8>,
     head_fd: Option<OwnedFd>,
     partial: Option<Frame>,
@@ -63,7 +63,7 @@ impl Decoder {
         }
     }
 
-    /// Where the bytes which are missing from the current frame belong.
+    /// Returns the part of the partial frame's buffer that is still to be filled.
     fn missing(&mut self) -> &mut [u8] {
         match &mut self.partial {
             Some(frame) => frame.bytes.get_mut(frame.got..).unwrap_or(&mut []),
@@ -71,8 +71,8 @@ impl Decoder {
         }
     }
 
-    /// Takes what one receive gave: `direct` bytes already in `missing()`,
-    /// then `rest`, and the descriptor that came with any of them.
+    /// Processes one receive: `direct` bytes that went straight into `missing()`, then `rest`, and
+    /// the descriptor that came with either.
     fn received(&mut self, direct: usize, rest: &[u8], mut fd: Option<OwnedFd>) {
         if let Some(frame) = &mut self.partial {
             frame.got += direct;
@@ -92,7 +92,7 @@ impl Decoder {
         }
     }
 
-    /// Copies into the current frame; returns what belongs to later ones.
+    /// Copies bytes into the partial frame, and returns those that belong to later frames.
     fn fill<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
         let missing = self.missing();
         let n = missing.len().min(bytes.len());
@@ -113,8 +113,8 @@ impl Decoder {
         }
     }
 
-    /// Collects a header; with its last byte begins a frame.  `fd` came with
-    /// the receive that `bytes` belong to.
+    /// Accumulates a header, and begins a frame when it is complete.  Returns the remaining bytes.
+    /// `fd` came with the same receive as `bytes`.
     fn take_head<'a>(&mut self, bytes: &'a [u8], fd: &mut Option<OwnedFd>) -> &'a [u8] {
         let begins_here = self.head.is_empty();
         let n = (IMSG_HEADER_SIZE - self.head.len()).min(bytes.len());
@@ -131,7 +131,7 @@ impl Decoder {
         let own = match begins_here {
             true if header.fd_mark => fd.take(),
             true => None,
-            // Dropped, thus closed, when this frame does not claim it.
+            // The descriptor is closed if this frame does not claim it.
             false => self.head_fd.take().filter(|_| header.fd_mark),
         };
         self.begin(header, head, own);
@@ -163,7 +163,7 @@ impl Decoder {
         self.finish_partial();
     }
 
-    /// The other end closed.
+    /// Records the end of the stream, which is an error inside a frame.
     fn end(&mut self) {
         let inside = self.partial.is_some() || !self.head.is_empty();
         if inside && self.broken.is_none() {
@@ -217,10 +217,10 @@ fn decode<M: Message>(frame: Frame) -> Result<Imsg<M>, ImsgError> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadStatus {
-    /// Something arrived: call `get` until it says None.
+    /// Data has arrived: call `get` until it returns None.
     Data,
     WouldBlock,
-    /// The other end is gone; `get` says whether in the middle of a frame.
+    /// The other end has closed.  `get` fails if that happened inside a frame.
     Closed,
 }
 
@@ -244,9 +244,8 @@ impl<Rx: Message> ImsgReader<Rx> {
         }
     }
 
-    /// One recvmsg(2).  The rest of a begun frame goes right to its place.
-    /// Call `get` until None before the next `read`: what is not taken stays
-    /// in memory.
+    /// Calls recvmsg(2) once.  Call `get` until it returns None before the next `read`, or messages
+    /// accumulate in memory.
     pub fn read(&mut self) -> io::Result<ReadStatus> {
         self.read_some(false)
     }
@@ -265,10 +264,10 @@ impl<Rx: Message> ImsgReader<Rx> {
                 Err(err) => match err.kind() {
                     io::ErrorKind::Interrupted => (),
                     io::ErrorKind::WouldBlock => return Ok(ReadStatus::WouldBlock),
-                    // It died with messages of ours unread.
+                    // The other end closed with unread messages.
                     io::ErrorKind::ConnectionReset => break (0, None),
-                    // OpenBSD has no room for the descriptor, and drops it.  The
-                    // bytes come with the next call: `fd_lost`.
+                    // OpenBSD had no slot for the descriptor and dropped it.  The next call returns
+                    // the bytes, and the frame gets `fd_lost`.
                     _ if err.raw_os_error() == Some(libc::EMSGSIZE) => (),
                     _ => return Err(err),
                 },
@@ -284,7 +283,7 @@ impl<Rx: Message> ImsgReader<Rx> {
         Ok(ReadStatus::Data)
     }
 
-    /// The next complete message.  After an error nothing more will come.
+    /// Returns the next complete message, if any.  After an error no more will come.
     pub fn get(&mut self) -> Result<Option<Imsg<Rx>>, ImsgError> {
         let result = self.next_imsg();
         if result.is_err() {
@@ -323,13 +322,13 @@ impl<Rx: Message> ImsgReader<Rx> {
         }
     }
 
-    /// For a thread that does nothing but `recv_blocking`: it waits in recvmsg(2), which
-    /// is one system call for a message in place of three.
+    /// Makes `recv_blocking` wait in recvmsg(2), which takes one system call for each message
+    /// instead of three.  For a thread that does nothing else.
     pub fn set_blocking(&self) -> io::Result<()> {
         socket::set_blocking(self.socket.as_fd())
     }
 
-    /// Waits until `read` has something to say; false on timeout.
+    /// Waits until the socket is readable.  Returns false on timeout.
     pub fn wait_readable(&self, timeout: Option<Duration>) -> io::Result<bool> {
         wait(self.socket.as_fd(), PollFlags::POLLIN, timeout)
     }

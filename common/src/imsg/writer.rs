@@ -27,7 +27,7 @@ use std::time::Duration;
 /// Below every system's IOV_MAX.
 const WRITE_IOVS: usize = 64;
 
-/// A frame to send.  Owned bulk bytes are a segment of their own.
+/// A queued frame.  `head` has the header, the message and any copied bulk bytes.
 struct Out {
     head: Vec<u8>,
     bulk: Option<Box<dyn AsRef<[u8]> + Send + Sync>>,
@@ -55,7 +55,7 @@ pub struct ImsgWriter<Tx> {
     fdpass: bool,
     pid: u32,
     queue: VecDeque<Out>,
-    /// Bytes of the first frame which are sent.
+    /// The bytes of the first frame that have been sent.
     sent: usize,
     queued: usize,
     tx: PhantomData<fn(Tx)>,
@@ -78,8 +78,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         writer
     }
 
-    /// Queues a message.  The bulk bytes are copied behind it.  After an error
-    /// nothing is queued.
+    /// Queues a message, with a copy of its bulk bytes.  On error nothing is queued.
     pub fn compose(
         &mut self,
         msg: &Tx,
@@ -93,8 +92,8 @@ impl<Tx: Message> ImsgWriter<Tx> {
         Ok(())
     }
 
-    /// Queues a message whose bulk bytes stay where they are until sent (a
-    /// Vec, an Arc, a Bytes: anything that always gives the same slice).
+    /// Queues a message without copying its bulk bytes.  `bulk` must always return the same slice,
+    /// as a Vec, Arc or Bytes does.
     pub fn compose_owned<B>(
         &mut self,
         msg: &Tx,
@@ -111,7 +110,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         Ok(())
     }
 
-    /// Header and message; there is room for `spare` bytes more.
+    /// Encodes the header and the message into a buffer with capacity for `spare` more bytes.
     fn encode(
         &self,
         msg: &Tx,
@@ -188,9 +187,8 @@ impl<Tx: Message> ImsgWriter<Tx> {
                 Err(err) => match err.raw_os_error() {
                     Some(libc::EINTR) => (),
                     Some(libc::EAGAIN | libc::ENOBUFS) => return Ok(false),
-                    // Too many descriptors in flight: without it the message
-                    // arrives as fd_lost, and the receiver decides.
-                    // OpenBSD calls that EMFILE.
+                    // Too many descriptors are in flight (EMFILE on OpenBSD).  Send the frame
+                    // without its descriptor; it arrives with `fd_lost`.
                     Some(libc::ETOOMANYREFS | libc::EMFILE) if self.drop_fd() => (),
                     _ => return Err(err),
                 },
@@ -199,8 +197,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         Ok(true)
     }
 
-    /// One sendmsg(2): the first frame, and those behind it up to the next
-    /// one with a descriptor.
+    /// Calls sendmsg(2) once, for the queued frames up to the next one that has a descriptor.
     fn send_some(&self) -> io::Result<usize> {
         let mut iov = [IoSlice::new(&[]); WRITE_IOVS];
         let mut slots = iov.iter_mut();
@@ -228,13 +225,13 @@ impl<Tx: Message> ImsgWriter<Tx> {
             }
         }
         if used == 0 {
-            // Owned bulk bytes have become fewer since they were queued.
+            // An owned bulk buffer has shrunk since it was queued.
             return Err(io::ErrorKind::InvalidData.into());
         }
         socket::send(self.socket.as_fd(), iov.get(..used).unwrap_or(&[]), fd)
     }
 
-    /// Forgets `n` bytes which are sent.
+    /// Removes `n` sent bytes from the queue.
     fn drain(&mut self, n: usize) {
         self.drop_fd();
         self.queued = self.queued.saturating_sub(n);
@@ -248,7 +245,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         }
     }
 
-    /// Closes the first frame's descriptor: it has left with the first byte.
+    /// Closes the first frame's descriptor.  Returns whether it had one.
     fn drop_fd(&mut self) -> bool {
         match self.queue.front_mut() {
             Some(first) => first.fd.take().is_some(),
@@ -269,7 +266,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         Ok(())
     }
 
-    /// Waits until `write` can go on; false on timeout.
+    /// Waits until the socket is writable.  Returns false on timeout.
     pub fn wait_writable(&self, timeout: Option<Duration>) -> io::Result<bool> {
         wait(self.socket.as_fd(), PollFlags::POLLOUT, timeout)
     }
@@ -285,8 +282,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         self.fdpass = true;
     }
 
-    /// Ends the channel in both directions: whoever waits on the other half
-    /// sees it closed.
+    /// Shuts the socket down in both directions, which also wakes a blocked reader.
     pub fn shutdown(&self) -> io::Result<()> {
         use nix::sys::socket::{shutdown, Shutdown};
         Ok(shutdown(self.socket.as_raw_fd(), Shutdown::Both)?)

@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Sockets with a name that do not listen yet: the parent binds them, as root,
-//! and whoever gets them calls listen(2).  Close-on-exec and nonblocking from
-//! birth.
+//! Creates bound sockets, close-on-exec and nonblocking.  The parent binds them as root, and the
+//! process that receives one calls listen(2).
 
 use nix::ifaddrs::{getifaddrs, InterfaceAddress};
 use nix::net::if_::if_nametoindex;
@@ -32,8 +31,8 @@ fn stream(family: AddressFamily) -> io::Result<OwnedFd> {
     Ok(socket(family, SockType::Stream, flags, None)?)
 }
 
-/// An address that connections of an earlier run still use is free; one where
-/// somebody listens is not.
+/// Binds a TCP socket.  Lingering connections of an earlier process do not block the address; a
+/// listener does.
 pub fn tcp(addr: SocketAddr) -> io::Result<OwnedFd> {
     let fd = stream(match addr {
         SocketAddr::V4(_) => AddressFamily::Inet,
@@ -41,15 +40,15 @@ pub fn tcp(addr: SocketAddr) -> io::Result<OwnedFd> {
     })?;
     setsockopt(&fd, sockopt::ReuseAddr, &true)?;
     bind(fd.as_raw_fd(), &SockaddrStorage::from(addr))?;
-    // Until somebody listens Linux would let any user bind there as well, and listen first.
+    // Until listen(2), Linux would let any user bind the same address and listen first.
     #[cfg(target_os = "linux")]
     setsockopt(&fd, sockopt::ReuseAddr, &false)?;
     Ok(fd)
 }
 
-/// Hears what is sent to that group where the interface with address `own` is, and sends
-/// there; if that is any, where the kernel thinks best.  Several nodes of a machine can
-/// have one.
+/// Returns a UDP socket that has joined `group` on the interface with the address `own`, and sends
+/// from there.  If `own` is unspecified the kernel chooses.  Several nodes on one machine can share
+/// the port.
 pub fn multicast(group: IpAddr, port: u16, own: IpAddr) -> io::Result<OwnedFd> {
     let (family, any) = match group {
         IpAddr::V4(_) => (AddressFamily::Inet, IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
@@ -86,7 +85,7 @@ pub fn multicast(group: IpAddr, port: u16, own: IpAddr) -> io::Result<OwnedFd> {
     Ok(socket.into())
 }
 
-/// The number of the one with that address; 0: there is none.
+/// Returns the index of the interface with the IPv6 address `own`, or 0 if there is none.
 fn interface(own: IpAddr) -> io::Result<libc::c_uint> {
     let has_it = |found: &InterfaceAddress| {
         let addr = found.address.as_ref();
@@ -101,7 +100,7 @@ fn interface(own: IpAddr) -> io::Result<libc::c_uint> {
     }
 }
 
-/// `interface` is of the type that the option takes.
+/// Sets the outgoing multicast interface.  `T` must be the type that `option` takes.
 fn send_from<T>(
     socket: &UdpSocket,
     level: libc::c_int,
@@ -124,7 +123,7 @@ fn send_from<T>(
     }
 }
 
-/// The name has `mode` from the beginning.
+/// Binds a Unix socket, which has `mode` from its creation.
 pub fn unix(path: &Path, mode: u32) -> io::Result<OwnedFd> {
     let addr = UnixAddr::new(path)?;
     let fd = stream(AddressFamily::Unix)?;

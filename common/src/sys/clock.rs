@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The clock for leases: monotonic, and it goes on while the machine is
-//! suspended, which std's Instant does not on Linux.  Never compared between
-//! machines.
+//! The clock for leases.  It is monotonic and keeps running during suspend, which std's Instant
+//! does not on Linux.  Its values are never compared between machines.
 
 use nix::time::{clock_gettime, ClockId};
 use std::io;

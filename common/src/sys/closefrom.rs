@@ -17,20 +17,19 @@
 
 use std::ffi::c_int;
 
-/// Closes every descriptor from `low` on, whoever owns it.
+/// Closes every descriptor from `low` upward.
 ///
 /// # Safety
 ///
-/// No descriptor from `low` on may be used afterwards by what owns it.
+/// The owners of those descriptors must never use them again.
 pub unsafe fn closefrom(low: c_int) {
     #[cfg(target_os = "openbsd")]
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         libc::closefrom(low);
     }
     #[cfg(not(target_os = "openbsd"))]
-    // SAFETY: the caller's promise; the system call because old C libraries
-    // have no function for it.
+    // SAFETY: guaranteed by the caller.  Old C libraries have no wrapper for close_range.
     unsafe {
         let last = libc::c_uint::MAX;
         if libc::syscall(libc::SYS_close_range, low as libc::c_uint, last, 0) == 0 {

@@ -12,19 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What daemon(3) does, except that whoever starts dfsd learns how that goes.
-//! The parent runs it, before its children and before threads; the process that
-//! returns has another pid.
+//! Like daemon(3), but the original process stays until startup has succeeded or failed, and exits
+//! accordingly.  The parent calls it before it has children or threads.
 //!
 //! ```text
-//!   dfsd, started            dfsd, the parent         raftd, fused
-//!     reads <-- pipe ---------- stderr ---------------- stderr
-//!     copies it to its own      fatal errors, warnings  the same
+//!   original process         dfsd, the parent          raftd, fused
+//!     reads <-- pipe ---------- stderr ----------------- stderr
+//!     copies it to its stderr   fatal errors, warnings   fatal errors, warnings
 //!     exits 0  <-- NUL -------- serving()
-//!     exits 1  <-- end -------- all have exited
+//!     exits 1  <-- EOF -------- all have exited
 //! ```
 //!
-//! Each of them lets go of the pipe when it is ready.
+//! Each process closes its end of the pipe when it is ready.
 
 use super::poll::{self, PollFlags};
 use nix::fcntl::OFlag;
@@ -34,19 +33,19 @@ use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-/// How long the process that was started stays at most.  What takes longer is
-/// no error: a node has much log to apply after a crash.
+/// How long the original process waits.  A slower start is not an error: a node may have much log
+/// to replay after a crash.
 const START_LIMIT: Duration = Duration::from_secs(10);
 
-/// Detaches: new session, directory `/`, standard input and output to
-/// /dev/null, standard error to the process that was started.
+/// Forks, and returns in the child: with a new session, `/` as its directory, standard input and
+/// output on /dev/null, and standard error piped to the original process.
 pub fn daemon() -> io::Result<()> {
     let null = OpenOptions::new()
         .read(true)
         .write(true)
         .open("/dev/null")?;
     let (from, to) = unistd::pipe2(OFlag::O_CLOEXEC)?;
-    // SAFETY: there is one thread, so the child may do what the parent could.
+    // SAFETY: the process is single-threaded, so the child may run any code.
     if let ForkResult::Parent { .. } = unsafe { unistd::fork() }? {
         drop(to);
         std::process::exit(watch(from.into()));
@@ -58,14 +57,14 @@ pub fn daemon() -> io::Result<()> {
     Ok(unistd::dup2_stderr(to)?)
 }
 
-/// Passes on what the daemon has to say; the exit status.
+/// Copies the daemon's messages to stderr until it serves or exits.  Returns the exit status.
 fn watch(mut from: File) -> i32 {
     let start = Instant::now();
     let mut text = [0; 4096];
     loop {
         let left = START_LIMIT.saturating_sub(start.elapsed());
         let Ok(true) = poll::wait(from.as_fd(), PollFlags::POLLIN, Some(left)) else {
-            let text = b"dfsd: not ready yet, goes on in the background\n";
+            let text = b"dfsd: not ready yet: startup continues in the background\n";
             let _ = io::stderr().write_all(text);
             return 0;
         };
@@ -75,7 +74,7 @@ fn watch(mut from: File) -> i32 {
         };
         let serves = text.contains(&0);
         let errors: Vec<u8> = text.iter().copied().filter(|b| *b != 0).collect();
-        // Nobody may be there to read it.
+        // stderr may be closed.
         let _ = io::stderr().write_all(&errors);
         if serves || text.is_empty() {
             return i32::from(!serves);
@@ -83,14 +82,14 @@ fn watch(mut from: File) -> i32 {
     }
 }
 
-/// In the parent: whoever has started it need not wait any more.
+/// Tells the original process that startup has succeeded.
 pub fn serving() -> io::Result<()> {
-    // He may have gone.
+    // The original process may have timed out and exited.
     let _ = io::stderr().write_all(&[0]);
     release_stderr()
 }
 
-/// Standard error goes where standard output does, to /dev/null.
+/// Redirects standard error to standard output, which is /dev/null.
 pub fn release_stderr() -> io::Result<()> {
     Ok(unistd::dup2_stderr(io::stdout())?)
 }

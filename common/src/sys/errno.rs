@@ -12,11 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! An error that goes by different names.
+//! Error numbers that differ between systems.
 
 use nix::errno::Errno;
 
-/// That an extended attribute is not there: ENODATA, ENOATTR.
+/// The error for a missing extended attribute: ENODATA on Linux, ENOATTR on OpenBSD.
 pub fn no_attr() -> Errno {
     Errno::from_raw(if cfg!(target_os = "openbsd") { 83 } else { 61 })
 }

@@ -12,12 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What a disk has changed in a file that is mapped can lead its reader anywhere, and
-//! the system says so by a signal: there is no error to handle.  So the process notes
-//! for its next run that it has died, and how.
+//! Records a crash by a signal in a marker file, for the next start.  Corruption in a memory-mapped
+//! file causes a signal rather than an error that could be handled.
 //!
-//! A store through a map also ends in SIGBUS when the disk has no space for the page.  That
-//! is noted under another name.
+//! A store through a map also raises SIGBUS when the disk is full.  That gets another marker.
 
 use super::signal::{self, Signal};
 use nix::sys::signal::{sigaction, SaFlags, SigAction, SigHandler, SigSet};
@@ -27,10 +25,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::OnceLock;
 
-/// SIGABRT is what an assertion of C ends in.
+/// A failed assertion in C code raises SIGABRT.
 const SIGNALS: [Signal; 3] = [Signal::SIGBUS, Signal::SIGSEGV, Signal::SIGABRT];
 
-/// A disk that takes so many bytes had space for a page.
+/// If a write of this many bytes succeeds, a full disk was not the cause.
 const PROBE: usize = 64 << 10;
 static ZEROS: [u8; PROBE] = [0; PROBE];
 
@@ -49,7 +47,7 @@ extern "C" fn handler(signal: c_int) {
         let Some(note) = NOTE.get() else {
             libc::_exit(1)
         };
-        // Without the note the next run would not know, and end here again.
+        // Without a marker, a restart would crash here again, so exit with 1 instead.
         let create = |name: &CString| match libc::open(
             name.as_ptr(),
             libc::O_CREAT | libc::O_WRONLY | libc::O_APPEND,
@@ -70,8 +68,8 @@ extern "C" fn handler(signal: c_int) {
     }
 }
 
-/// From now on such a signal creates the file `fault`, or `no_space` if the disk is full,
-/// and the process exits with that code.  Once per process.
+/// Installs the handler, once for each process.  It creates the file `fault`, or `no_space` if the
+/// disk is full, and exits with `code`.
 pub fn note(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
     let name = |path: &Path| CString::new(path.as_os_str().as_bytes());
     let note = Note {
@@ -82,20 +80,20 @@ pub fn note(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
     if NOTE.set(note).is_err() {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
-    // On the stack that each thread has for the case that its own is at its end.
+    // Use the alternate signal stack, in case the thread's own has overflowed.
     let action = SigAction::new(
         SigHandler::Handler(handler),
         SaFlags::SA_ONSTACK,
         SigSet::empty(),
     );
     for signal in SIGNALS {
-        // SAFETY: the handler does only what a handler may do.
+        // SAFETY: the handler calls only async-signal-safe functions.
         unsafe { sigaction(signal, &action)? };
     }
     Ok(())
 }
 
-/// From now on the process dies of them.
+/// Restores the default action for these signals, which kills the process.
 pub fn die() -> io::Result<()> {
     SIGNALS.into_iter().try_for_each(signal::default)
 }

@@ -12,49 +12,45 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Open files: calls that std has not, which block, and what the system
-//! promises about a map.  raftd and fused.
+//! Blocking file system calls that std lacks, and the guarantees that differ between systems.
 
 use std::io;
 use std::os::fd::AsFd;
 
-/// Whether a map of a file shows what write(2) puts there, and read(2) what is
-/// stored through the map.  OpenBSD has no unified buffer cache: there, each
-/// file is either mapped or read and written, never both at a time.
+/// Whether memory maps are coherent with read(2) and write(2).  OpenBSD has no unified buffer
+/// cache, so there a file must be accessed in only one of the two ways at a time.
 pub const MAP_SHOWS_WRITES: bool = cfg!(not(target_os = "openbsd"));
 
 /// Whether the allocation of a block or an inode reaches the disk in order with what depends
 /// on it.  OpenBSD's FFS delays such writes independently.
 pub const ORDERS_ALLOCATION: bool = cfg!(not(target_os = "openbsd"));
 
-/// open(2): no pages between the program and the file.  No bit where there is no
-/// such thing.
+/// The open(2) flag that bypasses the page cache, or 0 if the system has none.
 #[cfg(target_os = "linux")]
 pub const O_DIRECT: i32 = nix::fcntl::OFlag::O_DIRECT.bits();
 #[cfg(not(target_os = "linux"))]
 pub const O_DIRECT: i32 = 0;
 
-/// What read(2) says of a place that the disk cannot read.  Where no page is between them
-/// Linux tells more.
+/// The errors of read(2) for an unreadable sector.  Linux is more specific with direct I/O.
 #[cfg(target_os = "linux")]
 pub const LOST: &[i32] = &[libc::EIO, libc::ENODATA, libc::EILSEQ];
 #[cfg(not(target_os = "linux"))]
 pub const LOST: &[i32] = &[libc::EIO];
 
-/// As pread(2), but what comes from the disk for this does not stay in the kernel's cache.
-/// None where the system, or the file system, cannot: Linux before 6.14.
+/// Like pread(2), but does not leave the data in the page cache.  Returns None if the kernel (Linux
+/// before 6.14) or the file system does not support that.
 #[cfg(target_os = "linux")]
 pub fn read_uncached(fd: impl AsFd, buf: &mut [u8], offset: u64) -> Option<io::Result<usize>> {
     use nix::errno::Errno;
     use std::os::fd::AsRawFd;
-    // Below zero would be the position of the descriptor.
+    // A negative offset would mean the current file position.
     let offset = libc::off_t::try_from(offset).ok()?;
     let iov = libc::iovec {
         iov_base: buf.as_mut_ptr().cast(),
         iov_len: buf.len(),
     };
     let fd = fd.as_fd().as_raw_fd();
-    // SAFETY: one vector, of a buffer that is ours to write for the time of the call.
+    // SAFETY: the one iovec describes `buf`, which is borrowed mutably for the call.
     let got = unsafe { libc::preadv2(fd, &iov, 1, offset, libc::RWF_DONTCACHE) };
     match Errno::result(got) {
         Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => None,
@@ -67,7 +63,7 @@ pub fn read_uncached(_fd: impl AsFd, _buf: &mut [u8], _offset: u64) -> Option<io
     None
 }
 
-/// The first offset from that one on that may be no hole.  None if only holes follow.
+/// Returns the first offset at or after `offset` that may hold data; None if only holes follow.
 #[cfg(target_os = "linux")]
 pub fn next_data(fd: impl AsFd, offset: u64) -> Option<u64> {
     match nix::unistd::lseek(fd, offset.try_into().ok()?, nix::unistd::Whence::SeekData) {
@@ -81,8 +77,8 @@ pub fn next_data(_fd: impl AsFd, offset: u64) -> Option<u64> {
     Some(offset)
 }
 
-/// Brings all of the file system of `fd` to the disk at once.  None where no
-/// call does that and also tells errors.
+/// Flushes the whole file system that contains `fd`.  Returns None on a system that has no such
+/// call that reports errors.
 #[cfg(target_os = "linux")]
 pub fn syncfs(fd: impl AsFd) -> Option<io::Result<()>> {
     Some(nix::unistd::syncfs(fd.as_fd()).map_err(io::Error::from))
@@ -93,8 +89,7 @@ pub fn syncfs(_fd: impl AsFd) -> Option<io::Result<()>> {
     None
 }
 
-/// Makes a hole; the size of the file stays.  None where the system, or the
-/// file system, makes none.
+/// Punches a hole without changing the file size.  Returns None if that is unsupported.
 #[cfg(target_os = "linux")]
 pub fn punch(fd: impl AsFd, offset: u64, len: u64) -> Option<io::Result<()>> {
     use nix::fcntl::FallocateFlags;
@@ -102,8 +97,8 @@ pub fn punch(fd: impl AsFd, offset: u64, len: u64) -> Option<io::Result<()>> {
     fallocate(fd, flags, offset, len)
 }
 
-/// Takes room on the disk for that range; the size of the file stays.  None
-/// where no room can be taken before it is written to.
+/// Allocates disk space for the range without changing the file size.  Returns None if that is
+/// unsupported.
 #[cfg(target_os = "linux")]
 pub fn preallocate(fd: impl AsFd, offset: u64, len: u64) -> Option<io::Result<()>> {
     fallocate(

@@ -18,8 +18,8 @@ use nix::errno::Errno;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-/// FS_IMMUTABLE_FL on Linux, UF_IMMUTABLE on OpenBSD.  The latter binds root as well, and
-/// unlike SF_IMMUTABLE it can be cleared at any securelevel.
+/// FS_IMMUTABLE_FL on Linux, UF_IMMUTABLE on OpenBSD.  The latter also applies to root, and unlike
+/// SF_IMMUTABLE it can be cleared at any securelevel.
 const IMMUTABLE: u32 = if cfg!(target_os = "linux") { 0x10 } else { 0x2 };
 /// FS_NOCOW_FL; OpenBSD has no such flag.
 const NOCOW: u32 = if cfg!(target_os = "linux") {
@@ -72,7 +72,7 @@ fn get(fd: BorrowedFd<'_>) -> io::Result<u32> {
     Ok(nix::sys::stat::fstat(fd)?.st_flags)
 }
 
-/// By descriptor, because unveil(2) leaves the parent no path that it may write.
+/// Uses the descriptor, because unveil(2) denies the parent write access by path.
 #[cfg(target_os = "openbsd")]
 fn set(fd: BorrowedFd<'_>, flags: u32) -> io::Result<()> {
     // SAFETY: the call takes no pointer.

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the file system under a directory does with space and with errors.
+//! Identifies the local file system, whose handling of space and write errors matters to raftd.
 
 use std::os::fd::BorrowedFd;
 

@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! landlock(7): what the kernel of Linux lets a child do with files, by the
-//! promises that it makes with pledge(2) on OpenBSD.  For good, and for all its
-//! threads to come.
+//! Enforces the file promises of pledge(2) on Linux, with landlock(7).  The restriction is
+//! permanent, and threads created later inherit it.
 
 use landlock::{
     Access, AccessFs, AccessNet, BitFlags, PathBeneath, PathFd, Ruleset, RulesetAttr,
@@ -24,16 +23,15 @@ use std::error::Error;
 use std::io;
 use std::os::fd::BorrowedFd;
 
-/// Holds this process, which has one thread, to its promises: they are for
-/// files below its root directory, and it executes none.  What is `below` that
-/// other directory it may read.  It takes no port, and reaches no process from
-/// here by signals or abstract sockets.  An error is what this system does not
-/// do of that.
+/// Limits this single-threaded process to the file access that `promises` allow, without execution.
+/// It may also read files under the directory `below`.  It cannot bind TCP ports, signal other
+/// processes or connect to abstract sockets.  An error means that the kernel enforces only part of
+/// this, or nothing.
 pub fn restrict(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<()> {
     match apply(promises, below) {
         Ok(RulesetStatus::FullyEnforced) => Ok(()),
-        Ok(RulesetStatus::PartiallyEnforced) => Err(io::Error::other("only in part")),
-        Ok(RulesetStatus::NotEnforced) => Err(io::Error::other("not on this system")),
+        Ok(RulesetStatus::PartiallyEnforced) => Err(io::Error::other("only partly enforced")),
+        Ok(RulesetStatus::NotEnforced) => Err(io::Error::other("not supported by this kernel")),
         Err(e) => Err(io::Error::other(e)),
     }
 }

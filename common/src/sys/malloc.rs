@@ -12,11 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The C library's allocator, where it must be told not to keep what a burst
-//! has needed.  OpenBSD's gives memory back by itself.
+//! Keeps glibc's allocator from retaining memory after a burst.  OpenBSD's returns it unasked.
 
-/// glibc has an arena for each thread that ever waited for another's, and
-/// what is freed in one is of no use to the rest.
+/// Limits the number of arenas.  glibc adds one whenever threads contend, and memory freed in one
+/// arena cannot be reused in another.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub fn limit_arenas() {
     const ARENAS: libc::c_int = 2;

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What files are mapped where, to take pages out of the process's memory
-//! that are in the system's cache anyway.  OpenBSD's maps stay as they are.
+//! Removes the pages of mapped files from this process's resident set; they stay in the page cache.
+//! Does nothing on OpenBSD.
 
 #[cfg(target_os = "linux")]
 mod os {
@@ -22,7 +22,7 @@ mod os {
     use std::os::raw::c_void;
     use std::sync::{Mutex, PoisonError};
 
-    /// Of this process; read again after the chroot, where it has no name.
+    /// /proc/self/maps, kept open because it cannot be reached after the chroot.
     static MAPS: Mutex<Option<File>> = Mutex::new(None);
 
     pub fn open() {
@@ -38,18 +38,17 @@ mod os {
             return;
         }
         for (start, end) in text.lines().filter_map(|line| shared(line, path)) {
-            // SAFETY: the range is a shared map of a file, as the kernel has
-            // just said, and stays one as long as the process lives, for LMDB
-            // unmaps only when it is closed.  Dropping its pages changes
-            // nothing of what is read there: the next access maps them again.
+            // SAFETY: the kernel has just listed the range as a shared file mapping, and it stays
+            // one, because LMDB unmaps only when it is closed.  Dropping its pages does not change
+            // their contents: the next access maps them again.
             unsafe {
                 libc::madvise(start as *mut c_void, end - start, libc::MADV_DONTNEED);
             }
         }
     }
 
-    /// The range that the line describes, if it is a shared map of that file:
-    /// "START-END rw-s OFFSET DEVICE INODE PATH".
+    /// Parses a line "START-END rw-s OFFSET DEVICE INODE PATH".  Returns the address range if it is
+    /// a shared mapping of a file whose name ends in `path`.
     fn shared(line: &str, path: &str) -> Option<(usize, usize)> {
         let mut fields = line.split_whitespace();
         let (start, end) = fields.next()?.split_once('-')?;
@@ -76,11 +75,11 @@ mod os {
     }
 }
 
-/// To be called before the chroot.
+/// Must be called before the chroot.
 #[cfg(target_os = "linux")]
 pub use os::open;
 
-/// Drops the pages of all shared maps of files whose path ends so.
+/// Drops the pages of all shared mappings of files whose name ends in the given path.
 #[cfg(target_os = "linux")]
 pub use os::release;
 

@@ -12,21 +12,20 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the operating systems do differently, one file per concern, with
-//! OpenBSD and Linux side by side.  The only place with `unsafe`; runs in all
-//! processes and decides nothing.
+//! The operating system interface: one file for each concern, with OpenBSD and Linux side by
+//! side.  It contains the unsafe code, and no policy.
 //!
-//! What else may ask for the system, and why; `regress/walls` reads this list:
+//! Only these other files may depend on the target system; `regress/walls` reads the list:
 //!
 //! | file                       | what differs                               |
 //! | -------------------------- | ------------------------------------------ |
 //! | fused/src/kernel/mod.rs    | how many threads may read the device       |
-//! | raftd/src/mount/write.rs   | whether the kernel judges ownership        |
+//! | raftd/src/mount/write.rs   | whether the kernel checks ownership        |
 //! | regress/dfsd/dir.rs        | umount(8), and how file flags are cleared  |
 //! | regress/fused/posix.rs     | calls that Linux alone has                 |
 //! | regress/imsg/proc.rs       | what can be seen of another process        |
 //!
-//! And raftd/Cargo.toml: which semaphores LMDB has.
+//! raftd/Cargo.toml also does, to choose the semaphores of LMDB.
 
 pub mod bind;
 pub mod clock;

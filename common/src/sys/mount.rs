@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The FUSE device, mount(2), unmount(2) and the table of mounts.  Only the
-//! parent runs it.  It never touches a mounted point: a stat would wait for
-//! the process that serves it.
+//! The FUSE device, mount(2), unmount(2) and the mount table, for the parent.  Nothing here sends a
+//! request to a mount, which would block on its fused.
 
 #[cfg(target_os = "openbsd")]
 use std::ffi::CString;
@@ -25,8 +24,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// The type which our mounts have in the table.  OpenBSD does not let a
-/// mount have its own.
+/// The type of dfsd's mounts in the mount table.  OpenBSD has no subtypes.
 pub const FSTYPE: &str = if cfg!(target_os = "openbsd") {
     "fuse"
 } else {
@@ -39,18 +37,16 @@ pub const FUSE_DEVICE: &str = if cfg!(target_os = "openbsd") {
     "/dev/fuse"
 };
 
-/// Whether a mount can be detached when the process that served it is dead.
-/// OpenBSD 8.0 leaves an inode locked whose attributes it was asking for in that
-/// moment: then unmount(2) never returns, not even to be killed, and takes one
-/// lock after the other with it, up to that of the root directory.  There the
-/// next mount goes on top, and no fused is killed that can still be asked.  The
-/// tests have it so elsewhere as well.
+/// Whether a mount can be unmounted after its fused has died.  OpenBSD 8.0 leaves an inode locked
+/// if fused dies during a getattr.  unmount(2) then hangs unkillably, and the hang spreads lock by
+/// lock up to the root directory.  So there the next mount goes on top, and a fused that still
+/// answers is never killed.  Tests get the same with DFSD_LEAVES_DEAD.
 pub fn detaches_dead() -> bool {
     cfg!(not(target_os = "openbsd")) && std::env::var_os("DFSD_LEAVES_DEAD").is_none()
 }
 
-/// Whether the kernel has to be kept from losing the directories above those in
-/// use, see fused/src/state/dotdot.rs.
+/// Whether the kernel may evict the ancestors of a directory in use, so that the lookup process is
+/// needed.  See fused/src/state/dotdot.rs.
 pub const LOSES_PARENTS: bool = cfg!(target_os = "openbsd");
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,7 +58,7 @@ pub struct MountFlags {
     pub noatime: bool,
 }
 
-/// A line of the table of mounts.
+/// An entry of the mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountEntry {
     pub point: PathBuf,
@@ -70,8 +66,8 @@ pub struct MountEntry {
     pub source: String,
 }
 
-/// A new instance of the device.  Whoever serves it must hold the only copy,
-/// or its death goes unnoticed.
+/// Opens a new instance of the FUSE device.  fused must end up with the only descriptor, or the
+/// kernel does not notice when it dies.
 pub fn fuse_open() -> io::Result<OwnedFd> {
     let device = OpenOptions::new()
         .read(true)
@@ -85,10 +81,9 @@ fn c_path(path: &Path) -> io::Result<CString> {
     Ok(CString::new(path.as_os_str().as_bytes())?)
 }
 
-/// Attaches an instance of the device at `point`, for all users.  The table of
-/// mounts names it `source`, where the system lets it.  `max_read` bounds one
-/// read request.  The caller has made sure that `point` is a
-/// directory and not mounted already: the kernel would stack.
+/// Mounts `device` at `point`, for all users.  `source` is its name in the mount table, except on
+/// OpenBSD.  `max_read` limits one read request.  The caller must check what is mounted at `point`,
+/// because the kernel stacks mounts.
 #[cfg(not(target_os = "openbsd"))]
 pub fn fuse_mount(
     device: BorrowedFd<'_>,
@@ -119,9 +114,8 @@ fn umount(point: &Path, flags: nix::mount::MntFlags) -> nix::Result<()> {
     umount2(point, flags | MntFlags::UMOUNT_NOFOLLOW)
 }
 
-/// Begins to detach `point`, unless somebody uses it: EBUSY.  This can take as
-/// long as the process that serves it, and so has one of its own, which ends
-/// with the errno.  The caller has one thread.
+/// Forks a helper that unmounts `point`, which can block as long as fused does.  The helper exits
+/// with 0 or the errno: EBUSY if the mount is in use.  The caller must be single-threaded.
 #[cfg(not(target_os = "openbsd"))]
 pub fn spawn_unmount(point: &Path) -> io::Result<libc::pid_t> {
     super::process::fork_call(None, || {
@@ -131,16 +125,14 @@ pub fn spawn_unmount(point: &Path) -> io::Result<libc::pid_t> {
     })
 }
 
-/// Detaches `point`, also when it is busy.  Whoever waits for the process that
-/// serves it, or will ask it anything, gets an error.
+/// Unmounts `point` even if it is in use.  Pending and later requests fail.
 #[cfg(not(target_os = "openbsd"))]
 pub fn unmount(point: &Path) -> io::Result<()> {
     use nix::mount::MntFlags;
     Ok(umount(point, MntFlags::MNT_FORCE | MntFlags::MNT_DETACH)?)
 }
 
-/// The root of what is mounted there, which stays busy as long as this lives.
-/// The file system is not asked.
+/// Keeps the mount at `point` busy until the descriptor is dropped, without sending it a request.
 #[cfg(not(target_os = "openbsd"))]
 pub fn pin(point: &Path) -> io::Result<OwnedFd> {
     use nix::fcntl::{open, OFlag};
@@ -149,8 +141,8 @@ pub fn pin(point: &Path) -> io::Result<OwnedFd> {
     Ok(open(point, flags, Mode::empty())?)
 }
 
-/// Like `unmount`, but `point` stays attached.  To kill the process is not enough
-/// where it waits, in a notification, for a lock of somebody who waits for it.
+/// Fails all requests as `unmount` does, but leaves the mount attached.  Killing fused is not
+/// enough if it is blocked in a notification, on a lock held by a program that waits for fused.
 #[cfg(not(target_os = "openbsd"))]
 pub fn abort(point: &Path) -> io::Result<()> {
     use nix::mount::MntFlags;
@@ -161,14 +153,13 @@ pub fn abort(point: &Path) -> io::Result<()> {
     }
 }
 
-/// What is mounted in this process's view.  Asks no file system.
+/// Returns the mount table of this process, without querying any file system.
 #[cfg(not(target_os = "openbsd"))]
 pub fn mounts() -> io::Result<Vec<MountEntry>> {
     Ok(mountinfo()?.into_iter().map(|(_, entry)| entry).collect())
 }
 
-/// Has the kernel read so many bytes ahead of who reads a file there from its beginning
-/// to its end.  Asks no file system.
+/// Sets the kernel's readahead for sequential reads on the dfsd mount at `point`.
 #[cfg(not(target_os = "openbsd"))]
 pub fn set_read_ahead(point: &Path, bytes: usize) -> io::Result<()> {
     let table = mountinfo()?;
@@ -179,7 +170,7 @@ pub fn set_read_ahead(point: &Path, bytes: usize) -> io::Result<()> {
     std::fs::write(setting, (bytes >> 10).to_string())
 }
 
-/// Each with its device, as major:minor.
+/// Returns each entry of the mount table with its device, as major:minor.
 #[cfg(not(target_os = "openbsd"))]
 fn mountinfo() -> io::Result<Vec<(String, MountEntry)>> {
     let table = std::fs::read("/proc/self/mountinfo")?;
@@ -205,7 +196,7 @@ fn parse_mountinfo(line: &[u8]) -> Option<(String, MountEntry)> {
     Some((text(device), entry))
 }
 
-/// Blank, tab, newline and backslash stand there as `\ooo`.
+/// Decodes `\ooo`, with which the kernel escapes space, tab, newline and backslash.
 #[cfg(not(target_os = "openbsd"))]
 fn unescape(field: &[u8]) -> Vec<u8> {
     let octal = |digits: &[u8; 3]| {
@@ -290,13 +281,13 @@ pub fn fuse_mount(
     Ok(())
 }
 
-/// Nothing: see `detaches_dead`.
+/// Does nothing: see `detaches_dead`.
 #[cfg(target_os = "openbsd")]
 pub fn unmount(_point: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Also when it is busy.  The kernel asks whoever serves it to the end.
+/// Unmounts even a busy mount.  fused must keep answering until the helper has exited.
 #[cfg(target_os = "openbsd")]
 pub fn spawn_unmount(point: &Path) -> io::Result<libc::pid_t> {
     let point = c_path(point)?;
@@ -310,13 +301,13 @@ pub fn spawn_unmount(point: &Path) -> io::Result<libc::pid_t> {
     })
 }
 
-/// Nothing can be opened here without asking the file system.
+/// Does nothing: OpenBSD cannot open a mount without sending it a request.
 #[cfg(target_os = "openbsd")]
 pub fn pin(_point: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Nothing to do: there are no notifications, and a killed process ends.
+/// Does nothing: OpenBSD has no notifications, so a killed fused always exits.
 #[cfg(target_os = "openbsd")]
 pub fn abort(_point: &Path) -> io::Result<()> {
     Ok(())
@@ -328,7 +319,7 @@ pub fn set_read_ahead(_point: &Path, _bytes: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// What is mounted.  MNT_NOWAIT: asks no file system.
+/// Returns the mount table.  With MNT_NOWAIT no file system is queried.
 #[cfg(target_os = "openbsd")]
 pub fn mounts() -> io::Result<Vec<MountEntry>> {
     // SAFETY: without a buffer the call only counts.
@@ -336,7 +327,7 @@ pub fn mounts() -> io::Result<Vec<MountEntry>> {
     if count < 0 {
         return Err(io::Error::last_os_error());
     }
-    // A few more, in case somebody mounts meanwhile.
+    // Leave room for mounts that are made in the meantime.
     let mut table: Vec<libc::statfs> = Vec::with_capacity(count as usize + 8);
     let size = table.capacity() * std::mem::size_of::<libc::statfs>();
     // SAFETY: the buffer has `size` bytes; the kernel fills whole entries and

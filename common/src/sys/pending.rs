@@ -12,13 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the kernel's requests do not tell of who waits for the answer: signals
-//! that he has not taken, because the kernel lets none end that wait, and his
-//! groups.  Only for Linux, see fused.
+//! Reads from /proc what a FUSE request does not say about the calling thread: its pending signals
+//! and its supplementary groups.  Linux only.
 
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// Where the processes of this system can be seen.
+/// A private, read-only mount of /proc.
 #[cfg(not(target_os = "openbsd"))]
 pub struct Processes(std::os::fd::OwnedFd);
 
@@ -27,12 +26,12 @@ pub enum Processes {}
 
 #[cfg(not(target_os = "openbsd"))]
 impl Processes {
-    /// To be called as root, before chroot(2); None where there is no /proc of
-    /// the own processes, or before Linux 5.14.
+    /// Must be called as root, before chroot(2).  Returns None if /proc belongs to another PID
+    /// namespace, or before Linux 5.14.
     ///
-    /// It is a mount of its own and nowhere, since a directory of the usual
-    /// tree would lead out of the new root; so would its links, and back to
-    /// files that were passed to be read only.
+    /// It is a detached mount, because ".." of an ordinary descriptor would lead out of the chroot.
+    /// Symbolic links are disabled, because they would too, and could reopen read-only descriptors
+    /// for writing.
     pub fn open() -> Option<Processes> {
         use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
         const OPEN_TREE_CLONE: libc::c_uint = 1;
@@ -47,11 +46,11 @@ impl Processes {
         // SAFETY: the path is a C string, and nothing else is pointed to.
         let fd = unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, proc, flags) };
         let fd = i32::try_from(fd).ok().filter(|fd| *fd >= 0)?;
-        // SAFETY: the kernel has just made it, for nobody else.
+        // SAFETY: the kernel has just returned this descriptor, and nothing else owns it.
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
         // struct mount_attr: set, clear, propagation, user namespace.
         let attributes = [ATTRIBUTES, 0, 0, 0_u64];
-        // SAFETY: an empty C string, and a structure of the size that is said.
+        // SAFETY: the path is an empty C string, and the size passed is that of the structure.
         let done = unsafe {
             libc::syscall(
                 libc::SYS_mount_setattr,
@@ -65,14 +64,13 @@ impl Processes {
         (done == 0).then_some(Processes(fd))
     }
 
-    /// Whether this thread would take a signal now; false if that cannot be
-    /// seen, as where /proc hides it.
+    /// Whether the thread has a pending signal that it does not block; false if /proc hides it.
     pub fn has_signal(&self, thread: u32) -> bool {
         self.status(thread)
             .is_some_and(|status| has_signal(&status))
     }
 
-    /// The groups of this thread beside its first; None if they cannot be seen.
+    /// Returns the thread's supplementary groups; None if /proc hides them.
     pub fn groups(&self, thread: u32) -> Option<Vec<u32>> {
         groups(&self.status(thread)?)
     }
@@ -114,7 +112,7 @@ impl Processes {
     }
 }
 
-/// A line of proc_pid_status(5).
+/// Returns the value of a field of proc_pid_status(5).
 #[cfg(not(target_os = "openbsd"))]
 fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     let mut lines = status.lines();
@@ -127,8 +125,8 @@ fn groups(status: &str) -> Option<Vec<u32>> {
     groups.map(|group| group.parse().ok()).collect()
 }
 
-/// What is sent to a process of several threads may be for
-/// another one, unless it ends them all: then each has a SIGKILL.
+/// A process-wide signal counts only for a single-threaded process, since another thread may take
+/// it.  A fatal signal is still seen: the kernel then gives every thread a SIGKILL.
 #[cfg(not(target_os = "openbsd"))]
 fn has_signal(status: &str) -> bool {
     let signals = |name| field(status, name).and_then(|v| u64::from_str_radix(v, 16).ok());

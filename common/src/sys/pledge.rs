@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! pledge(2), where there is one, and what holds raftd and fused to their
-//! promises on Linux.  Off OpenBSD dfsd and the tools are held to nothing.
+//! pledge(2) on OpenBSD.  On Linux, `pledge` does nothing, and `pledge_child` enforces the promises
+//! of raftd and fused with landlock and seccomp.
 
 use pledge::Error;
 use std::io;
@@ -27,9 +27,9 @@ pub fn pledge(promises: &str, execpromises: Option<&str>) -> io::Result<()> {
     }
 }
 
-/// The same for raftd and fused, which execute nothing: on any system, in their
-/// chroot and before they have threads.  What is `below` that directory they
-/// may read.  Answers what this system does not do, and why.
+/// Restricts raftd or fused to `promises` on any system.  Call it in the chroot, before creating
+/// threads.  On Linux, files under the directory `below` stay readable.  Returns each mechanism
+/// that could not be fully enabled, with the reason.
 pub fn pledge_child(
     promises: &str,
     below: Option<BorrowedFd<'_>>,
@@ -57,14 +57,14 @@ mod os {
         promises: &str,
         below: Option<BorrowedFd<'_>>,
     ) -> Vec<(&'static str, io::Error)> {
-        // In this order: the second refuses the calls of both.
+        // landlock comes first, because the seccomp filter blocks the calls that set it up.
         let done = [
             ("landlock", landlock::restrict(promises, below)),
             ("seccomp", seccomp::restrict(promises, below)),
         ];
         let missing = done.into_iter();
         missing
-            .filter_map(|(wall, done)| Some((wall, done.err()?)))
+            .filter_map(|(name, done)| Some((name, done.err()?)))
             .collect()
     }
 }

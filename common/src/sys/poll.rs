@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! poll(2), for processes whose loop waits for a few descriptors.  Runs in
-//! all processes; the only thing here that is meant to block.
+//! poll(2), for event loops with few descriptors.
 
 use nix::poll::PollTimeout;
 use std::io;
@@ -22,12 +21,12 @@ use std::time::{Duration, Instant};
 
 pub use nix::poll::{PollFd, PollFlags};
 
-/// Waits until one is ready or the time is over; says how many are.  0 also
-/// when a signal came: whoever has a limit looks at its clock again.
+/// Waits until a descriptor is ready, and returns how many are.  Returns 0 on timeout and also when
+/// interrupted by a signal.
 pub fn poll(fds: &mut [PollFd<'_>], timeout: Option<Duration>) -> io::Result<usize> {
     let timeout = match timeout {
         None => PollTimeout::NONE,
-        // Rounded up, or a rest below a millisecond would make callers spin.
+        // Round up, or a remainder below a millisecond would make callers spin.
         Some(left) => PollTimeout::try_from(left.saturating_add(Duration::from_nanos(999_999)))
             .unwrap_or(PollTimeout::MAX),
     };
@@ -47,7 +46,7 @@ pub fn wait(fd: BorrowedFd<'_>, events: PollFlags, timeout: Option<Duration>) ->
         if poll(&mut [PollFd::new(fd, events)], left)? > 0 {
             return Ok(true);
         }
-        // Else it was a signal.
+        // With time left, the poll was interrupted by a signal.
         if left.is_some_and(|left| left.is_zero()) {
             return Ok(false);
         }

@@ -12,14 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Who a process is, and becoming somebody else for good.  Runs at the start
-//! of every process, before threads; the order of the calls is in `proc.rs`.
+//! The system calls that drop privileges.  proc.rs calls them in order, before there are threads.
 
 use nix::unistd::{Gid, Uid};
 use std::io;
 use std::path::Path;
 
-/// A user that a process may become.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct User {
     pub uid: u32,
@@ -39,14 +37,14 @@ pub fn user(name: &str) -> io::Result<Option<User>> {
     }))
 }
 
-/// chroot(2) and chdir(2): one without the other is no wall.
+/// chroot(2), then chdir(2), or the working directory would stay outside the new root.
 pub fn chroot(dir: &Path) -> io::Result<()> {
     nix::unistd::chroot(dir)?;
     nix::unistd::chdir("/")?;
     Ok(())
 }
 
-/// Groups first, user last: after that there is no way back.
+/// Permanently switches to `user`.  The groups come first, because changing them needs root.
 pub fn become_user(user: User) -> io::Result<()> {
     let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
     nix::unistd::setgroups(&[gid])?;
@@ -55,7 +53,7 @@ pub fn become_user(user: User) -> io::Result<()> {
     Ok(())
 }
 
-/// No exec from here on can gain anything.  OpenBSD has pledge(2) for this.
+/// Prevents a later exec from gaining privileges.  On OpenBSD, pledge(2) does that.
 pub fn no_new_privs() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_no_new_privs()?;

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! fork(2) and exec(2) for `proc.rs`, and what a child does with the
-//! descriptor it is born with.  The parent forks before it has threads.
+//! fork(2) and exec(2), and the channel that a child inherits.
 
 use super::closefrom::closefrom;
 use nix::fcntl::{fcntl, FcntlArg, OFlag};
@@ -28,9 +27,9 @@ const CHANNEL_FD: RawFd = 3;
 /// Where the new child reports a failed exec.
 const ERROR_FD: RawFd = 4;
 
-/// Runs `argv[0]` with `chan` as descriptor 3 and no other but the standard
-/// ones, of which input and output are /dev/null unless `keep_stdio`.  An exec
-/// that fails is an error here.  The caller has one thread.
+/// Executes `argv[0]` with `chan` as descriptor 3 and all higher ones closed.  Standard input and
+/// output are /dev/null unless `keep_stdio`.  A failed exec is returned as an error.  The caller
+/// must be single-threaded.
 pub fn fork_exec(argv: &[CString], chan: OwnedFd, keep_stdio: bool) -> io::Result<libc::pid_t> {
     let Some(path) = argv.first() else {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -42,15 +41,15 @@ pub fn fork_exec(argv: &[CString], chan: OwnedFd, keep_stdio: bool) -> io::Resul
         .write(true)
         .open("/dev/null")?;
     let (report, error) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
-    // Out of the way of the numbers that the child uses.
+    // Move them above the descriptor numbers that the child assigns.
     let (chan, null, error) = (move_up(chan)?, move_up(null.into())?, move_up(error)?);
     let fds = ChildFds {
         chan: chan.as_raw_fd(),
         error: error.as_raw_fd(),
         null: (!keep_stdio).then_some(null.as_raw_fd()),
     };
-    // SAFETY: one thread, so the child may do what the parent could; it only
-    // makes system calls on memory prepared above, and ends in exec or _exit.
+    // SAFETY: the process is single-threaded.  The child only makes system calls on memory prepared
+    // above, and ends in exec or _exit.
     let pid = unsafe {
         match libc::fork() {
             0 => child(&fds, path.as_ptr(), ptrs.as_ptr()),
@@ -65,13 +64,12 @@ pub fn fork_exec(argv: &[CString], chan: OwnedFd, keep_stdio: bool) -> io::Resul
     Ok(pid)
 }
 
-/// System calls that may never return, in a process of its own that ends with
-/// the number returned.  It has no descriptors but `stdin`: a copy of a channel
-/// would keep the other end from seeing that this process has gone.  The caller
-/// has one thread.
+/// Runs `call` in a forked child, which exits with its result.  All descriptors but `stdin` are
+/// closed there, because a copy of a channel would hide the parent's exit from the other end.  The
+/// caller must be single-threaded.
 pub fn fork_call(stdin: Option<OwnedFd>, call: impl FnOnce() -> c_int) -> io::Result<libc::pid_t> {
-    // SAFETY: one thread, so the child may do what the parent could; it uses no
-    // descriptor after they are closed, and ends in _exit.
+    // SAFETY: the process is single-threaded.  The child uses no descriptor that it has closed, and
+    // ends in _exit.
     unsafe {
         match libc::fork() {
             0 => {
@@ -87,7 +85,7 @@ pub fn fork_call(stdin: Option<OwnedFd>, call: impl FnOnce() -> c_int) -> io::Re
 
 fn move_up(fd: OwnedFd) -> io::Result<OwnedFd> {
     let moved = fcntl(&fd, FcntlArg::F_DUPFD_CLOEXEC(ERROR_FD + 6))?;
-    // SAFETY: fcntl has just made it.
+    // SAFETY: fcntl has just returned this descriptor, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(moved) })
 }
 
@@ -99,7 +97,7 @@ struct ChildFds {
 
 /// # Safety
 ///
-/// Only in a new child; `path` and `argv` are as execv(3) wants them.
+/// Call only in a newly forked child, with `path` and `argv` valid for execv(3).
 unsafe fn child(fds: &ChildFds, path: *const c_char, argv: *const *const c_char) -> ! {
     // SAFETY: system calls that may be made after fork, on valid memory; the
     // descriptors closed are never used again, because this ends in exec or
@@ -126,7 +124,7 @@ unsafe fn child(fds: &ChildFds, path: *const c_char, argv: *const *const c_char)
     }
 }
 
-/// The pipe closes at exec; before that, it brings the reason of a failure.
+/// Reads the error pipe, which closes on a successful exec and otherwise delivers the errno.
 fn exec_result(pid: libc::pid_t, report: OwnedFd) -> io::Result<()> {
     let mut errno = Vec::new();
     File::from(report).read_to_end(&mut errno)?;
@@ -142,8 +140,8 @@ fn exec_result(pid: libc::pid_t, report: OwnedFd) -> io::Result<()> {
     Err(io::Error::from_raw_os_error(c_int::from_ne_bytes(errno)))
 }
 
-/// Whether the process has ended, be it that a thread of it has not and keeps
-/// the parent from learning of it.
+/// Whether the main thread of the process has exited.  wait(2) does not report that while another
+/// thread is still blocked.
 #[cfg(target_os = "linux")]
 pub fn is_zombie(pid: libc::pid_t) -> bool {
     let Ok(stat) = std::fs::read(format!("/proc/{pid}/stat")) else {
@@ -154,24 +152,24 @@ pub fn is_zombie(pid: libc::pid_t) -> bool {
     name_end.is_some_and(|at| stat.get(at..).is_some_and(|rest| rest.starts_with(b") Z")))
 }
 
-/// Here threads do not outlive their process.
+/// On this system no thread outlives its process.
 #[cfg(not(target_os = "linux"))]
 pub fn is_zombie(_pid: libc::pid_t) -> bool {
     false
 }
 
-/// In a child: the channel to the parent, close-on-exec from now on.  To be
-/// called once, before anything else is opened.
+/// In a child, returns the channel to the parent, set to close-on-exec and nonblocking.  Call it
+/// once, before opening anything else.
 pub fn take_channel() -> io::Result<OwnedFd> {
     // SAFETY: fcntl on a number is harmless whether or not it is open.
     if unsafe { libc::fcntl(CHANNEL_FD, libc::F_SETFD, libc::FD_CLOEXEC) } < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: it is open, and by the contract of fork_exec the child's own.
+    // SAFETY: the descriptor is open, and fork_exec passed it for this purpose.
     let fd = unsafe { OwnedFd::from_raw_fd(CHANNEL_FD) };
     let mode = SFlag::from_bits_truncate(fstat(&fd)?.st_mode);
     if mode & SFlag::S_IFMT != SFlag::S_IFSOCK {
-        // Somebody else's file: leave it open.
+        // It is not a channel, so it is not ours to close.
         std::mem::forget(fd);
         return Err(io::Error::from_raw_os_error(libc::ENOTSOCK));
     }

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Random bytes from the kernel, for session ids and the like.  Any process;
-//! never used where the replicated state is decided.
+//! Random bytes from the kernel.  The replicated state machine must never use them.
 
 use std::io;
 
@@ -41,7 +40,6 @@ pub fn fill(mut buf: &mut [u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// A random number.
 pub fn random_u64() -> io::Result<u64> {
     let mut bytes = [0; 8];
     fill(&mut bytes)?;

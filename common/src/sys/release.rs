@@ -12,25 +12,23 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! uname(3): which release of the system this is.  The parent asks, before it
-//! mounts.
+//! Checks that the kernel's release supports dfsd's mounts.
 
-/// OpenBSD's FUSE device speaks the protocol of Linux since this release.
-/// Before, it had messages of its own, and whoever answers those in the wrong
-/// way hangs everybody who looks at the mount.
+/// The first OpenBSD release with the FUSE protocol of Linux.  On an older one, every access to the
+/// mount would hang.
 const OPENBSD_MIN: (u32, u32) = (8, 0);
 
-/// Whether this release can mount, or why not.
+/// Fails with a message if this release is too old.
 pub fn check() -> Result<(), String> {
     if !cfg!(target_os = "openbsd") {
-        // Linux has had all of it for longer than Rust runs there.
+        // Linux has no check here.
         return Ok(());
     }
     let name = nix::sys::utsname::uname().map_err(|e| format!("uname: {}", e.desc()))?;
-    judge(&name.release().to_string_lossy())
+    check_openbsd(&name.release().to_string_lossy())
 }
 
-fn judge(release: &str) -> Result<(), String> {
+fn check_openbsd(release: &str) -> Result<(), String> {
     let (major, minor) = OPENBSD_MIN;
     match parse(release) {
         Some(found) if found >= OPENBSD_MIN => Ok(()),
@@ -40,10 +38,10 @@ fn judge(release: &str) -> Result<(), String> {
     }
 }
 
-/// `8.0`: two numbers, be they of more than one digit.
+/// Parses `major.minor`.
 fn parse(release: &str) -> Option<(u32, u32)> {
     let (major, minor) = release.split_once('.')?;
-    // Digits alone: parse() would take a sign.
+    // parse() alone would accept a sign.
     let number = |s: &str| {
         s.bytes()
             .all(|b| b.is_ascii_digit())
@@ -71,10 +69,12 @@ mod tests {
     #[test]
     fn old_ones_are_refused() {
         for new in ["8.0", "8.1", "9.0", "10.0"] {
-            assert_eq!(judge(new), Ok(()));
+            assert_eq!(check_openbsd(new), Ok(()));
         }
         for old in ["7.8", "7.9", "6.10", "", "eight"] {
-            assert!(judge(old).unwrap_err().contains("need 8.0 or newer"));
+            assert!(check_openbsd(old)
+                .unwrap_err()
+                .contains("need 8.0 or newer"));
         }
     }
 

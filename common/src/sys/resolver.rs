@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! res_query(3), for what getaddrinfo(3) does not ask.  Used by a child of the parent
-//! that is nobody; on Linux it takes glibc 2.34, before which the function was in
-//! another library, or musl.
+//! res_query(3), for record types that getaddrinfo(3) cannot fetch.  On Linux it needs musl or
+//! glibc 2.34, before which the function was in another library.
 
 use std::ffi::{c_char, c_int, CString};
 use std::io;
@@ -32,12 +31,11 @@ extern "C" {
     ) -> c_int;
 }
 
-/// The answer of the DNS to a question for records of that kind, as it came (RFC 1035).
+/// Queries the DNS for records of the type `kind`, and returns the raw answer (RFC 1035).
 pub fn query(name: &str, kind: u16) -> io::Result<Vec<u8>> {
     let name = CString::new(name)?;
     let mut answer = vec![0; ANSWER_MAX];
-    // SAFETY: the name ends in a NUL, the answer is as long as it says, and both outlive
-    // the call.
+    // SAFETY: the name ends in a NUL, the buffer has the length passed, and both outlive the call.
     let len = unsafe {
         res_query(
             name.as_ptr(),
@@ -47,7 +45,7 @@ pub fn query(name: &str, kind: u16) -> io::Result<Vec<u8>> {
             ANSWER_MAX as c_int,
         )
     };
-    // What did not fit is counted, and not there.
+    // The length may exceed the buffer; truncate() then does nothing.
     match usize::try_from(len) {
         Ok(len) => answer.truncate(len),
         Err(_) => return Err(io::Error::new(io::ErrorKind::NotFound, "no answer")),

@@ -12,16 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The limit of open files: raftd holds the backing files, fused what it was
-//! passed.  Called before privileges are dropped.
+//! Raises the limit on open files, before privileges are dropped.
 
 use nix::sys::resource::{getrlimit, setrlimit, Resource};
 use std::io;
 
-/// The most that one process takes: on OpenBSD an eighth of kern.maxfiles, which
-/// is for the whole system.  So raftd and three mounts leave half of it.
+/// The highest limit for one process.  On OpenBSD it is an eighth of the system-wide kern.maxfiles,
+/// so that raftd and three mounts leave half of that free.
 #[cfg(target_os = "openbsd")]
-fn most() -> io::Result<u64> {
+fn ceiling() -> io::Result<u64> {
     let name = [libc::CTL_KERN, libc::KERN_MAXFILES];
     let mut max: libc::c_int = 0;
     let mut len = size_of_val(&max);
@@ -44,26 +43,26 @@ fn most() -> io::Result<u64> {
 }
 
 #[cfg(not(target_os = "openbsd"))]
-fn most() -> io::Result<u64> {
+fn ceiling() -> io::Result<u64> {
     Ok(u64::MAX)
 }
 
-/// Raises the limit to `want`, or as far as it goes; returns what is in force.
+/// Raises the limit to `want`, or as far as possible.  Returns the limit now in force.
 pub fn raise_nofile(want: u64) -> io::Result<u64> {
-    raise(want, most()?)
+    raise(want, ceiling()?)
 }
 
-fn raise(want: u64, most: u64) -> io::Result<u64> {
-    let want = want.min(most);
+fn raise(want: u64, ceiling: u64) -> io::Result<u64> {
+    let want = want.min(ceiling);
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    if (want..=most).contains(&soft) {
+    if (want..=ceiling).contains(&soft) {
         return Ok(soft);
     }
     let raised = hard < want && setrlimit(Resource::RLIMIT_NOFILE, want, want).is_ok();
     if !raised {
         setrlimit(Resource::RLIMIT_NOFILE, want.min(hard), hard)?;
     }
-    // OpenBSD cuts what is too much, and says nothing.
+    // OpenBSD silently caps the value.
     Ok(getrlimit(Resource::RLIMIT_NOFILE)?.0)
 }
 
@@ -75,7 +74,7 @@ mod tests {
     fn no_more_than_its_share() {
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
         let free = |n| setrlimit(Resource::RLIMIT_NOFILE, n, hard);
-        // What the login class gives may be more than that, or less.
+        // The login class may grant more than the share, or less.
         for given in [200, 100] {
             free(given).unwrap();
             assert_eq!(raise(4096, 125).unwrap(), 125);

@@ -12,18 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! seccomp(2): what the kernel of Linux does for a child, by the promises that
-//! it makes with pledge(2) on OpenBSD.  For good, and for all its threads to
-//! come.
+//! Enforces the promises of pledge(2) on Linux, with seccomp(2).  The filters are permanent, and
+//! threads created later inherit them.
 //!
-//! | system call   | answer                                                  |
-//! | ------------- | ------------------------------------------------------- |
-//! | promised      | as ever                                                 |
-//! | any other     | ENOSYS, as from a kernel that is older.  A C library    |
-//! |               | tries new calls and does without them; and where        |
-//! |               | strace(1) injects an error there is no call at all      |
-//! | `NEVER`       | the end of the process by SIGSYS, which the log of the  |
-//! |               | system tells: only who has broken in makes these        |
+//! | system call | result                                                                  |
+//! | ----------- | ----------------------------------------------------------------------- |
+//! | promised    | allowed                                                                 |
+//! | in `NEVER`  | SIGSYS kills the process: only an attacker would make the call          |
+//! | any other   | ENOSYS, as on an older kernel, so that a C library that probes for new  |
+//! |             | calls falls back, and strace(1) can inject errors                       |
 
 use libc::{c_int, c_long};
 use seccompiler::SeccompCmpArgLen::{self, Dword, Qword};
@@ -35,13 +32,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-/// By number, each with the arguments that it may have; any, if none are listed.
+/// System calls by number, each with rules for its arguments.  No rules means any arguments.
 type Calls = BTreeMap<i64, Vec<SeccompRule>>;
 
 const NO_SUCH_CALL: SeccompAction = SeccompAction::Errno(libc::ENOSYS as u32);
 
-/// Memory, threads, clocks, signals, and descriptors that are open already.
-/// Those of x86_64 alone are older ways to say the same, which libraries go there.
+/// Memory, threads, clocks, signals, and descriptors that are already open.  The calls for x86_64
+/// only are legacy equivalents that libraries use there.
 const STDIO: &[c_long] = &[
     libc::SYS_brk,
     libc::SYS_munmap,
@@ -49,7 +46,7 @@ const STDIO: &[c_long] = &[
     libc::SYS_madvise,
     libc::SYS_msync,
     libc::SYS_futex,
-    // A thread of glibc's does not start without.
+    // glibc needs this to start a thread.
     libc::SYS_rseq,
     libc::SYS_set_robust_list,
     libc::SYS_sched_yield,
@@ -65,7 +62,7 @@ const STDIO: &[c_long] = &[
     libc::SYS_getrandom,
     libc::SYS_sysinfo,
     libc::SYS_uname,
-    // Clocks; most of the time these are no calls at all.
+    // Clocks, which the vDSO usually handles.
     libc::SYS_clock_gettime,
     libc::SYS_clock_getres,
     libc::SYS_clock_nanosleep,
@@ -73,10 +70,10 @@ const STDIO: &[c_long] = &[
     libc::SYS_gettimeofday,
     #[cfg(target_arch = "x86_64")]
     libc::SYS_time,
-    // A thread that finds another one ending the process.
+    // Used by a thread that finds another one exiting the process.
     #[cfg(target_arch = "x86_64")]
     libc::SYS_pause,
-    // What was interrupted by SIGSTOP goes on with it.
+    // Resumes a call that SIGSTOP interrupted.
     libc::SYS_restart_syscall,
     libc::SYS_rt_sigaction,
     libc::SYS_rt_sigprocmask,
@@ -123,7 +120,7 @@ const STDIO: &[c_long] = &[
     libc::SYS_getpeername,
 ];
 
-/// Which files, and whether to be written, is landlock's business.
+/// landlock decides which files may be opened, and whether for writing.
 const RPATH: &[c_long] = &[
     libc::SYS_openat,
     libc::SYS_getdents64,
@@ -168,11 +165,11 @@ const CPATH: &[c_long] = &[
     libc::SYS_rename,
 ];
 
-/// The sockets to listen on were bound by the parent.
+/// The parent has already bound the listening sockets.
 const ACCEPT: &[c_long] = &[libc::SYS_listen, libc::SYS_accept4];
 const INET: &[c_long] = &[libc::SYS_listen, libc::SYS_accept4, libc::SYS_connect];
 
-/// No library tries these to see whether they are there.
+/// Calls that no library probes for, so that killing the process is safe.
 const NEVER: &[c_long] = &[
     libc::SYS_execve,
     libc::SYS_execveat,
@@ -197,9 +194,8 @@ const NEVER: &[c_long] = &[
     libc::SYS_reboot,
 ];
 
-/// Holds this process, which has one thread, to its promises.  With `below` it
-/// may also open what is below that directory, to read it.  An error says why
-/// this system does not do that.
+/// Limits this single-threaded process to `promises`.  It may also open files under the directory
+/// `below` for reading.  Fails if the filters cannot be installed.
 pub fn restrict(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<()> {
     filters(promises, below)?.iter().try_for_each(install)
 }
@@ -211,7 +207,7 @@ fn install(filter: &BpfProgram) -> io::Result<()> {
     })
 }
 
-/// In the order in which they can be installed: the second refuses a third.
+/// Returns the filters in the order of installation.  The second blocks installing any more.
 fn filters(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<[BpfProgram; 2]> {
     let mut promised = Promised::default();
     if let Some(dir) = below {
@@ -232,7 +228,7 @@ fn program(calls: Calls, others: SeccompAction, these: SeccompAction) -> io::Res
         .map_err(io::Error::other)
 }
 
-/// With whatever arguments.
+/// Matches these calls with any arguments.
 fn all(calls: &[c_long]) -> Calls {
     calls.iter().map(|call| (*call, Vec::new())).collect()
 }
@@ -261,7 +257,7 @@ impl Promised {
                 INET
             }
             "unix" => ACCEPT,
-            // As any other message.
+            // Descriptors travel with sendmsg and recvmsg, which stdio allows.
             "recvfd" | "sendfd" => &[],
             _ => return Err(io::ErrorKind::InvalidInput.into()),
         };
@@ -269,7 +265,8 @@ impl Promised {
         Ok(())
     }
 
-    /// What is for the process itself, and does not make code of data.
+    /// Allows the calls that stdio limits by argument: no executable mappings, no new processes,
+    /// and no signals to other processes.
     fn add_stdio(&mut self) -> io::Result<()> {
         for call in [libc::SYS_mmap, libc::SYS_mprotect] {
             self.add_if(call, [bits(2, libc::PROT_EXEC, 0)])?;
@@ -323,7 +320,7 @@ impl Promised {
     }
 }
 
-/// The number of an argument, its size, and what it is to be.
+/// An argument's index and width, a comparison, and the value to compare with.
 type Condition = (u8, SeccompCmpArgLen, SeccompCmpOp, u64);
 
 fn is(arg: u8, value: u32) -> Condition {
@@ -342,7 +339,7 @@ mod tests {
     use nix::sys::wait::{waitpid, WaitStatus};
     use nix::unistd::Pid;
 
-    /// What becomes of a process that makes this call: its end, or the error.
+    /// Makes `call` in a child under `filters`.  Returns the errno, or the signal that killed it.
     fn end(filters: &[BpfProgram], call: c_long) -> Result<i32, Signal> {
         // SAFETY: the child only makes system calls, with no memory but that of
         // the filters, and ends in _exit.
@@ -379,7 +376,7 @@ mod tests {
             libc::SYS_clone3,
             libc::SYS_seccomp,
             libc::SYS_landlock_create_ruleset,
-            // None yet.
+            // An unassigned number.
             100_000,
         ] {
             assert_eq!(end(&stdio, call), Ok(libc::ENOSYS), "{call}");

@@ -12,9 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Signals for a poll loop: a handler that only notes the signal and wakes the
-//! loop through a pipe.  The parent runs it; a child ignores what is meant for
-//! the parent.
+//! Signal handling for a poll loop: the handler sets a flag and wakes the loop through a pipe.
 
 use nix::fcntl::OFlag;
 use nix::sys::signal::{sigaction, SaFlags, SigAction, SigHandler, SigSet};
@@ -38,8 +36,8 @@ extern "C" fn handler(signal: libc::c_int) {
         pending.store(true, Ordering::SeqCst);
     }
     let errno = nix::Error::last_raw();
-    // SAFETY: write(2) may be called in a handler; one byte of a constant.  A
-    // full pipe is as good: the loop is awake.
+    // SAFETY: write(2) is async-signal-safe, and reads one byte of a constant.  If the pipe is
+    // full, the loop wakes anyway.
     unsafe {
         libc::write(WAKE_FD.load(Ordering::SeqCst), [0u8].as_ptr().cast(), 1);
     }
@@ -54,7 +52,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Once per process.
+    /// Installs the handler for `signals`.  Fails if called twice in a process.
     pub fn new(signals: &[Signal]) -> io::Result<Signals> {
         let (wake, tx) = nix::unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
         let tx_fd = tx.as_raw_fd();
@@ -65,7 +63,7 @@ impl Signals {
         let handler = SigHandler::Handler(handler);
         let action = SigAction::new(handler, SaFlags::SA_RESTART, SigSet::empty());
         for signal in signals {
-            // SAFETY: the handler does only what a handler may do.
+            // SAFETY: the handler calls only async-signal-safe functions.
             unsafe { sigaction(*signal, &action)? };
         }
         Ok(Signals {
@@ -74,7 +72,7 @@ impl Signals {
         })
     }
 
-    /// What came since the last call, each once.
+    /// Returns the signals that have arrived since the last call, each once.
     pub fn take(&mut self) -> Vec<Signal> {
         let mut buf = [0; 64];
         while matches!(nix::unistd::read(&self.wake, &mut buf), Ok(n) if n > 0) {}
@@ -86,15 +84,15 @@ impl Signals {
     }
 }
 
-/// Readable when a signal came.
+/// Readable when a signal has arrived.
 impl AsFd for Signals {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.wake.as_fd()
     }
 }
 
-/// Also in a child that goes on without exec: the handler would write into a descriptor
-/// that is another one by now.
+/// Restores the default action.  A forked child must do this unless it execs, or the handler would
+/// write to a descriptor number that has been reused.
 pub fn default(signal: Signal) -> io::Result<()> {
     let action = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
     // SAFETY: no handler is installed.

@@ -12,16 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Unix sockets between our processes: pairs, one descriptor per message, the
-//! peer's credentials.  Used by all processes; it blocks only where that is asked
-//! for, and no descriptor that arrives here is inherited by a child.
+//! Unix sockets between dfsd's processes: socket pairs, descriptor passing and peer credentials.
+//! Received descriptors are close-on-exec.
 
 use nix::fcntl::{fcntl, FcntlArg, OFlag};
 use nix::sys::socket::{self, sockopt, AddressFamily, SockFlag, SockType};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
-/// Two connected stream sockets, close-on-exec and nonblocking from birth.
+/// Returns two connected stream sockets, close-on-exec and nonblocking.
 pub fn socketpair() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(socket::socketpair(
         AddressFamily::Unix,
@@ -31,16 +30,16 @@ pub fn socketpair() -> io::Result<(OwnedFd, OwnedFd)> {
     )?)
 }
 
-/// From now on `recv` can wait; `send` never does.
+/// Lets `recv` block when asked to.  `send` never blocks.
 pub fn set_blocking(fd: BorrowedFd<'_>) -> io::Result<()> {
     let flags = OFlag::from_bits_retain(fcntl(fd, FcntlArg::F_GETFL)?);
     fcntl(fd, FcntlArg::F_SETFL(flags & !OFlag::O_NONBLOCK))?;
     Ok(())
 }
 
-/// Makes room for `bytes` in the socket's buffers, or as much as the system
-/// allows: root may exceed its maximum on Linux, others get that maximum;
-/// OpenBSD refuses what is above its own, so ask for less and less.
+/// Sets both socket buffers to `bytes`, or to as much as the system allows.  Linux lets root exceed
+/// its maximum and caps others.  OpenBSD fails above its maximum, so the size is halved until it is
+/// accepted.
 pub fn set_bufs(fd: BorrowedFd<'_>, bytes: usize) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {
@@ -99,7 +98,7 @@ fn cmsg_space() -> usize {
     unsafe { libc::CMSG_SPACE(FD_LEN) as usize }
 }
 
-/// sendmsg(2), once.  The descriptor travels with the first byte.
+/// Calls sendmsg(2) once.  The descriptor travels with the first byte.
 pub fn send(
     socket: BorrowedFd<'_>,
     iov: &[IoSlice<'_>],
@@ -137,9 +136,9 @@ pub fn send(
     Ok(n as usize)
 }
 
-/// recvmsg(2), once; 0 is the end.  With `want_fd` the first descriptor that
-/// came with these bytes is returned and any other is closed; without, the
-/// kernel drops them.  `wait` does so only after `set_blocking`.
+/// Calls recvmsg(2) once; 0 bytes means end of stream.  With `want_fd`, the first descriptor
+/// received is returned and any others are closed; without it, the kernel drops them.  `wait` has
+/// an effect only after `set_blocking`.
 pub fn recv(
     socket: BorrowedFd<'_>,
     iov: &mut [IoSliceMut<'_>],

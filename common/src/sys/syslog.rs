@@ -12,9 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! syslog(3) for `log.rs`: the connection is opened before chroot(2) and
-//! kept.  Any process runs it.  It never interprets what it is given as a
-//! format.
+//! syslog(3) for log.rs.  The connection is opened before chroot(2) and kept.
 
 use std::ffi::CString;
 use std::sync::OnceLock;
@@ -28,7 +26,7 @@ pub enum Priority {
     Debug,
 }
 
-/// openlog(3) keeps the pointer it is given, so the name lives for ever.
+/// Static, because openlog(3) keeps the pointer.
 static IDENT: OnceLock<CString> = OnceLock::new();
 
 extern "C" {
@@ -58,7 +56,7 @@ pub fn write(priority: Priority, line: &str) {
         Priority::Info => libc::LOG_INFO,
         Priority::Debug => libc::LOG_DEBUG,
     };
-    // log.rs has made control characters visible: there is no NUL in it.
+    // log.rs has escaped control characters, so there is no NUL.
     let Ok(line) = CString::new(line) else {
         return;
     };

@@ -12,20 +12,17 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! setproctitle(3): what ps(1) shows, `program: title`.  Children call it; the
-//! parent never does, because rc.subr finds it by its command line.  On Linux
-//! the title takes the memory of arguments and environment, so read the
-//! arguments first: after `set`, `std::env::args` gives nonsense.
+//! setproctitle(3), for children only: rc.subr finds the parent by its command line.  On Linux the
+//! title overwrites the arguments and environment, so `std::env::args` is useless after `set`.
 
 use std::io;
 
-/// Finds the room.  Before chroot and before there are threads.
+/// Locates the memory for the title.  Call it before chroot and before creating threads.
 pub fn init() -> io::Result<()> {
     os::init()
 }
 
-/// A title that does not fit is cut.  Without `init`, nothing happens on
-/// Linux.
+/// Sets the title, truncated if necessary.  On Linux it does nothing without `init`.
 pub fn set(title: &str) {
     os::set(title)
 }
@@ -89,9 +86,9 @@ mod os {
         Ok(())
     }
 
-    /// Fields 48 to 51 of proc_pid_stat(5): begin and end of the arguments,
-    /// begin and end of the environment.  The name, field 2, may contain
-    /// anything, so count from its closing parenthesis.
+    /// Returns the address range for the title, from fields 48 to 51 of proc_pid_stat(5): the start
+    /// and end of the arguments and of the environment.  Field 2, the name, may contain anything,
+    /// so counting starts at its closing parenthesis.
     fn bounds(stat: &[u8]) -> Option<(usize, usize)> {
         let name_end = stat.iter().rposition(|b| *b == b')')?;
         let rest = std::str::from_utf8(stat.get(name_end + 1..)?).ok()?;
@@ -107,7 +104,7 @@ mod os {
         (start != 0 && start < end).then_some((start, end))
     }
 
-    /// Copies the environment elsewhere, for good.
+    /// Moves the environment to the heap, so that the title can overwrite the original.
     fn move_environ() {
         let mut copy: Vec<*const c_char> = Vec::new();
         // SAFETY: environ is null or a null-terminated array of C strings;

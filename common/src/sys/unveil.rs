@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! unveil(2), where there is one: the parent shows itself only the files it
-//! needs.  Off OpenBSD it succeeds and does nothing.
+//! unveil(2) on OpenBSD.  On other systems these functions succeed and do nothing.
 
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -22,14 +21,14 @@ use unveil::Error;
 
 /// Leaves `path` visible, for the operations in `permissions` (of `rwxc`).
 pub fn unveil(path: &Path, permissions: &str) -> io::Result<()> {
-    // The empty path would lock; see below.
+    // The crate takes an empty path to mean `unveil_lock`.
     if path.as_os_str().is_empty() {
         return Err(io::ErrorKind::NotFound.into());
     }
     call(path.as_os_str().as_bytes(), permissions)
 }
 
-/// No more calls of `unveil` from here on.
+/// Forbids any further call of `unveil`.
 pub fn unveil_lock() -> io::Result<()> {
     call(b"", "")
 }
