@@ -31,17 +31,17 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-/// Bytes that are looked at at a time where no hole can be made.
+/// Bytes that `write_zeros` handles at a time.
 pub const ZERO_STEP: usize = 64 << 10;
 
-/// For how long a file is tried to open when there are too many.
+/// How long `open_retrying` waits for a free file descriptor.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 const OPEN_RETRY: Duration = Duration::from_millis(20);
-/// For how long the disk is asked for what it cannot read.
+/// How long `read_retrying` retries a read error.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_RETRY: Duration = Duration::from_secs(1);
 
-/// Bytes of a file system: what is free for us, and all.
+/// The size of a local file system, in bytes: available to raftd, and total.
 #[derive(Clone, Copy, Debug)]
 pub struct Disk {
     pub free: u64,
@@ -51,7 +51,7 @@ pub struct Disk {
 impl Disk {
     pub fn of(dir: &Path) -> io::Result<Disk> {
         let st = statvfs(dir)?;
-        // The widths of these differ between systems.
+        // The widths of these fields differ between systems.
         #[allow(clippy::unnecessary_cast)]
         let (unit, free, all) = (
             st.fragment_size() as u64,
@@ -65,18 +65,18 @@ impl Disk {
     }
 }
 
-/// Bytes that the files of a directory take.
+/// Disk space allocated to the files in a directory, in bytes.
 pub fn allocated_bytes(dir: &Path) -> io::Result<u64> {
     let mut blocks = 0;
     for entry in read_dir(dir)? {
-        // One may just have gone.
+        // A file may have been removed since it was listed.
         blocks += entry?.metadata().map_or(0, |file| file.blocks());
     }
     Ok(512 * blocks)
 }
 
-/// Opens what apply and checkpoints cannot do without.  While this process or
-/// the system has too many open files it waits: an error would be the end.
+/// Opens a file, and retries while the process or the system is out of file descriptors.  For
+/// callers such as apply and checkpoints, where an error would stop the node.
 pub fn open_retrying(options: &OpenOptions, path: &Path) -> io::Result<File> {
     let mut since = None;
     loop {
@@ -94,8 +94,8 @@ pub fn open_retrying(options: &OpenOptions, path: &Path) -> io::Result<File> {
     }
 }
 
-/// Fills the buffer; answers how much of it, which is less only at the end of the
-/// file.  Who got no whole number of units was there.
+/// Reads until `buf` is full or the file ends, and returns the number of bytes read.  A read that
+/// is not a multiple of `unit` counts as the end of the file, as with direct I/O.
 pub fn read_full(file: &File, buf: &mut [u8], offset: u64, unit: usize) -> io::Result<usize> {
     let mut got = 0;
     while let Some(rest) = buf.get_mut(got..).filter(|r| !r.is_empty()) {
@@ -114,7 +114,8 @@ pub fn read_full(file: &File, buf: &mut [u8], offset: u64, unit: usize) -> io::R
     Ok(got)
 }
 
-/// For where no hole can be made.  What is a hole already remains one.
+/// Zeroes a range where holes cannot be punched.  Parts that are already zero are not written, so
+/// existing holes remain.
 pub fn write_zeros(file: &File, offset: u64, len: u64) -> io::Result<()> {
     let end = offset.saturating_add(len).min(file.metadata()?.len());
     let (mut buf, zeros) = (vec![0; ZERO_STEP], vec![0; ZERO_STEP]);
@@ -134,13 +135,13 @@ pub fn write_zeros(file: &File, offset: u64, len: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// The disk says itself that it cannot read what was there.
+/// Whether the error means that the disk cannot read the stored data.
 pub fn is_unreadable(e: &io::Error) -> bool {
     e.raw_os_error().is_some_and(|errno| LOST.contains(&errno))
 }
 
-/// A place of the log that the disk cannot read is InvalidData, but not at once: the disk
-/// may be one for all nodes, and gone for a moment, and they must not all forget.
+/// Runs `read`, retries media errors for READ_TIMEOUT, and then reports them as InvalidData.  All
+/// nodes may share a storage device that is briefly away; they must not all discard their logs.
 pub fn read_retrying<T>(
     what: impl fmt::Display,
     mut read: impl FnMut() -> io::Result<T>,
@@ -166,14 +167,14 @@ pub fn read_retrying<T>(
     }
 }
 
-/// As many bytes, or less at the end of the file, from the disk itself where the system
-/// can, and not from memory.
+/// Reads up to `len` bytes, bypassing the page cache where the system allows it.  Returns fewer
+/// only at the end of the file.
 pub fn read_direct(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     const ALIGN: usize = BLOCK as usize;
     let mut options = OpenOptions::new();
     let direct = options.read(true).custom_flags(O_DIRECT);
     let file = match open_retrying(direct, path) {
-        // There are file systems that are all memory.
+        // Memory file systems may not support direct I/O.
         Err(e) if e.kind() == io::ErrorKind::InvalidInput => File::open(path)?,
         file => file?,
     };
@@ -189,9 +190,9 @@ pub fn read_direct(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> 
     Ok(buf)
 }
 
-/// Puts these bytes in the place of a file, all or nothing.  Durable when this returns.
+/// Replaces the file `name` in `dir` atomically and durably.
 pub fn replace(dir: &Path, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
-    // Two threads can find the same damage, and would have one file for what is new.
+    // Two threads can find the same damage at once, and would share the temporary file.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _guard = ONE_AT_A_TIME.lock();
     let new = dir.join(format!("{name}.new"));
@@ -207,8 +208,8 @@ pub fn replace(dir: &Path, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()
     sync_dir(dir)
 }
 
-/// The same with some lines.  A full disk has room in the old file, for bytes that are of
-/// one sector and so never half there.
+/// Like `replace`, for contents that fit in one sector.  On a full disk it overwrites the old file
+/// in place, which is atomic for one sector.
 pub fn replace_small(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     match replace(dir, name, 0o644, bytes) {
         Err(e) if e.kind() == io::ErrorKind::StorageFull => {
@@ -221,7 +222,7 @@ pub fn replace_small(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// What was made, renamed or removed in that directory is on the disk then.
+/// Makes creations, renames and removals in a directory durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     let here = Path::new(".");
     let dir = if dir == Path::new("") { here } else { dir };

@@ -12,60 +12,49 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Checkpoints: a thread of raftd that brings what apply has changed to the
-//! disk, so that the log up to there is no longer needed.  Apply and readers
-//! go on meanwhile; only the freeze happens between two entries.  An error
-//! ends the process: after a failed sync nobody knows what is on the disk, but
-//! the last checkpoint and the log from there on are.  Only when LMDB finds no
-//! room has nothing happened, and step 3 is tried again until there is some.
+//! The checkpoint thread makes applied state durable, so that the log up to it can be purged.
 //!
-//! The sequence, and what a crash right after each step leaves.  "Replay" is
-//! openraft giving apply the log again from the last committed checkpoint.
+//! Apply and readers continue during a checkpoint, except in step 1.  An I/O error is fatal: after
+//! a failed sync the disk's contents are unknown, but the previous checkpoint and the log after it
+//! are intact.  The exception is a full disk in step 3, which changes nothing and is retried.
 //!
-//! 1. Between two entries: the overlay is frozen, the set of dirty files taken,
-//!    the list of dead ones put into the frozen overlay, C is the last entry
-//!    applied.  The local log has C on disk, for apply waits for that.
-//!    Crash: nothing has happened; all of this was memory.
-//! 2. Every dirty backing file is synced, then the directories with new or
-//!    removed entries.  Apply may write to these files again meanwhile, so that
-//!    what arrives is C or later.
-//!    Crash: metadata is of the checkpoint before, files are of any time since.
-//!    Replay does every operation since again, in order, and the last one that
-//!    touched a byte decides about it, however much of them was there before.
-//! 3. LMDB commits the frozen overlay, in one transaction, with C in it.
-//!    Crash before the end: as 2.  Crash after it: metadata is C, and all files
-//!    of its inodes are there, at C or later.  Replay begins at C + 1.
-//! 4. Files whose inodes were gone at C are unlinked.  Replay cannot name them:
-//!    inode numbers are never used again.
-//!    Crash: the list is in LMDB; the next start reads it and the checkpoint
-//!    after that unlinks what is left.  An unlinked file that comes back since
-//!    its directory was not synced is on that list as well, or its directory is
-//!    synced with the next checkpoint, before the list is replaced.
-//! 5. C is published.
-//!    Crash: the log is longer than it needs to be.
-//! 6. Step 4 for the files in which the log has pieces (placed.rs).  Mostly it lets go of
-//!    them a moment after step 5, and they need not be copied.
+//! The steps follow, each with the result of a crash right after it.  "Replay" applies the log
+//! again from the last committed checkpoint.  A "dead" file is the backing file of a removed inode.
 //!
-//! What the owner of the Raft does when C has been published, so that the log
-//! is freed (to openraft a checkpoint is a snapshot, and it purges nothing
-//! beyond its last one):
+//! 1. Between two entries, freeze the overlay, take the set of dirty files, and put the list of
+//!    dead files into the frozen overlay.  C is the last applied entry; it is durable in the
+//!    local log, because apply waits for that.
+//!    Crash: nothing on disk has changed.
+//! 2. Sync every dirty backing file, then the directories with new or removed entries.  Apply may
+//!    write to these files meanwhile, so their contents are as of C or later.
+//!    Crash: the metadata is at the previous checkpoint, and files are at any later state.  Replay
+//!    redoes every operation in order, and the last one to touch a byte determines it.
+//! 3. Commit the frozen overlay, together with C, in one LMDB transaction.
+//!    Crash before the commit: as in step 2.  After it: the metadata is at C, and the backing
+//!    files of all its inodes exist, at C or later.  Replay begins at C + 1.
+//! 4. Unlink the dead files.  Replay cannot refer to them: inode numbers are never reused.
+//!    Crash: the list is in LMDB, so the first checkpoint after the restart unlinks the rest.  A
+//!    file that reappears because its directory was not synced is still on the list: the next
+//!    checkpoint syncs the directory before it replaces the list.
+//! 5. Publish C.
+//!    Crash: the log is longer than necessary.
+//! 6. Unlink the dead files that hold indirect writes (indirect/).  The purge that follows step 5
+//!    usually releases those writes, so that they need not be copied first.
 //!
-//! 1. `raft.trigger().snapshot()`: openraft asks the state machine for its
-//!    snapshot, and gets the checkpoint as it is then.  Lost if it is already
-//!    asking for one, so it is repeated with the next checkpoint.
-//! 2. Wait until `metrics().snapshot` has reached C.  A purge that comes before
-//!    is cut down to the snapshot that openraft knows.
-//! 3. `raft.trigger().purge_log(min(C, floor))`.  A leader puts it off while a
-//!    replication stream is using these entries.  When the floor moves later,
-//!    this step alone.
+//! To openraft a checkpoint is a snapshot, and it purges nothing beyond its last snapshot.  When C
+//! is published, space/compaction.rs therefore frees the log as follows:
 //!
-//! When the log stands still on a full disk, apply waits for it and openraft
-//! for apply, so that it cannot take notice of anything.  The log is freed
-//! behind its back then; it comes to know by the same steps when the log goes
-//! on.
+//! 1. `raft.trigger().snapshot()` makes openraft fetch the current checkpoint.  The trigger is
+//!    lost if a snapshot is already being built, so it is repeated at the next checkpoint.
+//! 2. Wait until `metrics().snapshot` reaches C.  An earlier purge would stop at the snapshot that
+//!    openraft knows.
+//! 3. `raft.trigger().purge_log(min(C, compaction index))`.  A leader defers this while a
+//!    replication stream uses the entries.  Only this step is repeated when the compaction index
+//!    advances.
 //!
-//! openraft's own purging must be off: `max_in_snapshot_log_to_keep` is
-//! u64::MAX, and `snapshot_policy` is Never.
+//! When the log is stalled on a full disk, apply waits for the log and openraft waits for apply.
+//! The log is then purged directly (`LogStore::release`), and openraft catches up by the same steps
+//! later.  Its automatic snapshots and purging must be off (raft/config.rs).
 
 use super::Store;
 use crate::env::clock::{sleep_blocking, Instant};
@@ -82,28 +71,28 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Log since the last checkpoint, in bytes and entries.  A segment that comes
-/// back soon is still in the page cache, and new ones cost a write of zeros.
+/// A checkpoint is due after this much log, in bytes or entries.  A segment that is recycled soon
+/// is still in the page cache, whereas a new one must first be filled with zeros.
 const LOG_BYTES: u64 = 256 << 20;
 const LOG_ENTRIES: u64 = 500_000;
-/// What the log has placed in backing files.  That is on the disk already, and has to be
-/// copied if it is changed before the log is freed.
+/// A checkpoint is due after this many bytes of indirect writes.  They must be copied if they are
+/// overwritten before the log is purged.
 const INDIRECT_BYTES: u64 = 32 << 20;
-/// For so long a dead file waits for that, and is looked at so often.
+/// How long step 6 waits for the purge, and how often it checks.
 const PURGE_MAX: Duration = Duration::from_secs(2);
 const PURGE_POLL: Duration = Duration::from_millis(20);
-/// Memory of the overlay; while it is committed there is another one, and LMDB
-/// has its changed pages in memory.
+/// A checkpoint is due at this size of the overlay.  A commit also needs memory for a second
+/// overlay and for LMDB's dirty pages.
 const OVERLAY_BYTES: usize = 8 << 20;
-/// Whatever there is to do waits no longer than this.
+/// The longest time that an applied entry waits for a checkpoint.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// Between two attempts when the disk is full.
+/// Delay between commit attempts on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Files whose inodes are gone with this checkpoint, to be unlinked after it.
+/// Key of the list of dead files, which are unlinked after the checkpoint that commits it.
 const DEAD: &[u8] = b"!dead";
 
-/// What is asked of the thread.
+/// Decides when the next checkpoint is due, and wakes the thread.
 #[derive(Default)]
 pub(super) struct Trigger {
     state: Mutex<TriggerState>,
@@ -122,7 +111,7 @@ struct TriggerState {
 }
 
 impl Trigger {
-    /// One more entry has been applied.
+    /// Counts an applied entry of `bytes` bytes.  `overlay` is the current size of the overlay.
     pub(super) fn count(&self, bytes: u64, overlay: usize) {
         let mut state = self.state.lock();
         state.entries += 1;
@@ -137,18 +126,18 @@ impl Trigger {
         }
     }
 
-    /// Apply has found so much of the next one in its place.
+    /// Counts bytes that apply found already in place because of an indirect write.
     pub(super) fn count_indirect(&self, bytes: u64) {
         self.state.lock().indirect += bytes;
     }
 
-    /// One is due, however little there is for it.
+    /// Makes a checkpoint due, however little has changed.
     pub(super) fn set_due(&self) {
         self.state.lock().due = true;
         self.wake.notify_one();
     }
 
-    /// Somebody wants one and waits; false if nobody makes any.
+    /// Requests a checkpoint whose outcome is sent to `done`.  False if the thread is not running.
     fn add_waiter(&self, done: oneshot::Sender<bool>) -> bool {
         let mut state = self.state.lock();
         if state.running {
@@ -158,14 +147,14 @@ impl Trigger {
         state.running
     }
 
-    /// The thread ends, and who came too late is told so.
+    /// Marks the thread as stopped, and fails the remaining waiters.
     fn end(&self) {
         let mut state = self.state.lock();
         state.running = false;
         state.waiting.clear();
     }
 
-    /// Between two entries: what comes now is for the next checkpoint.
+    /// Resets the counters for the next checkpoint.  Called between two entries.
     fn reset(&self) {
         let mut state = self.state.lock();
         state.entries = 0;
@@ -174,20 +163,19 @@ impl Trigger {
         state.due = false;
     }
 
-    /// It cannot be now; the next entry asks again.
+    /// Cancels the due checkpoint.  The next applied entry makes it due again.
     fn postpone(&self) {
         self.state.lock().due = false;
     }
 
-    /// Sleeps a while; true if it is the end.
+    /// Sleeps for RETRY.  Returns true if the thread must stop.
     fn pause(&self) -> bool {
         let state = self.state.lock();
         let woken = self.wake.wait_timeout_while(state, RETRY, |s| !s.stop);
         woken.0.stop
     }
 
-    /// Sleeps until there is something to do.  Answers who waits for it, and
-    /// whether it is the last time.
+    /// Sleeps until a checkpoint is due.  Returns its waiters, and whether it is the final one.
     fn wait(&self) -> (Vec<oneshot::Sender<bool>>, bool) {
         let mut end = Instant::now() + INTERVAL;
         let mut state = self.state.lock();
@@ -206,7 +194,7 @@ impl Trigger {
     }
 }
 
-/// The running thread.
+/// Handle of the checkpoint thread.
 pub struct Checkpoint {
     store: Arc<Store>,
     thread: JoinHandle<()>,
@@ -226,9 +214,8 @@ impl Checkpoint {
         Ok(Checkpoint { store, thread })
     }
 
-    /// Makes one now, with all that is applied so far, and waits for it.
-    /// False if apply is in the middle of an entry that the disk refuses, or
-    /// the thread has ended.
+    /// Checkpoints everything applied so far, and waits for completion.  False if apply is stalled
+    /// in the middle of an entry, or the thread has stopped.
     pub async fn request(&self) -> bool {
         let (done, wait) = oneshot::channel();
         if !self.store.trigger.add_waiter(done) {
@@ -237,7 +224,7 @@ impl Checkpoint {
         wait.await.unwrap_or(false)
     }
 
-    /// The last one, after openraft has stopped.  Blocks until it is made.
+    /// Makes a final checkpoint and joins the thread.  Call it after openraft has stopped.
     pub fn shutdown(self) {
         self.store.trigger.state.lock().stop = true;
         self.store.trigger.wake.notify_one();
@@ -267,7 +254,7 @@ fn checkpoint(store: &Store) -> bool {
         return false;
     }
     let position = at.position.clone();
-    // Checksums of contents are made without an entry.
+    // The overlay can change without an entry: repair and scrub store checksums in it.
     let is_same = position.last_applied == store.checkpointed().last_applied;
     if is_same && store.meta.overlay_bytes() == 0 {
         store.finish_resync_at(&position);
@@ -309,15 +296,14 @@ fn checkpoint(store: &Store) -> bool {
     }
     left.extend(store.data.unlink(&needed));
     store.data.queue_unlink(left);
-    // The overlay was large and in small pieces, and is gone now; and LMDB has
-    // looked at pages that nobody will want for a while.
+    // Return the freed overlay and LMDB's mapped pages to the system.
     common::sys::malloc::trim();
     common::sys::maps::release(meta::MAP_PATH);
     true
 }
 
-/// Step 3.  A full disk is waited for; false if that is at the end, when the
-/// log has all of it.
+/// Step 3.  Retries while the disk is full.  Returns false if raftd stops meanwhile; the log still
+/// has every change.
 fn commit(store: &Store, dead: &[InodeNo]) -> bool {
     let mut is_logged = false;
     loop {
@@ -341,7 +327,7 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
                     return false;
                 }
             }
-            // What the disk has changed others have as it was.
+            // Peers have an intact copy of the metadata.
             Err(e) if e.is_damage() && store.can_rejoin() => {
                 log_warn!(e, "checkpoint");
                 store.restart_to_resync()
@@ -356,7 +342,7 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
     true
 }
 
-/// A list in one value, written only when it or the last one says something.
+/// Stores the list of dead files as one record, or deletes the record if the list is empty.
 fn put_dead(meta: &Meta, dead: &[InodeNo]) -> Result<(), MetaError> {
     let mut tx = meta.write();
     if dead.is_empty() && tx.get(DEAD)?.is_none() {
@@ -368,7 +354,7 @@ fn put_dead(meta: &Meta, dead: &[InodeNo]) -> Result<(), MetaError> {
     }
 }
 
-/// What the last checkpoint may have left to unlink.
+/// The dead files that the last checkpoint may not have unlinked.
 pub(super) fn load_dead(meta: &Meta) -> Result<Vec<InodeNo>, MetaError> {
     match meta.get_checkpointed(DEAD)? {
         Some(value) => meta::decode(&value, "dead files"),

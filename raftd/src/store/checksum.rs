@@ -12,23 +12,22 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Checksums of the contents of backing files on this node's disk, and which of them are
-//! wrong.  Runs in raftd.  They are no part of the tree: apply makes them from what it
-//! has written, after it has, and so does a replay.
+//! Block checksums of this node's backing files.
+//!
+//! Checksums are local, not replicated state: apply and replay compute them after each write.
 //!
 //! ```text
-//! of the blocks of a file    where
-//!  0 to 15                   record `!c ino:8` of the metadata, 4 bytes each, big-endian
-//! 16 on                      data/XX/N.sums, 4 bytes each, big-endian, from the start
+//! blocks of a file    stored in
+//! 0 to 15             the metadata record `!c ino:8`, 4 bytes each, big-endian
+//! from 16             data/XX/N.sums, 4 bytes each, big-endian, starting at offset 0
 //! ```
 //!
-//! A block without one has not been written since the directory has checksums, or is a
-//! hole.  ../repair.rs makes those that are missing, and gets from other nodes what is
-//! wrong.
+//! A block has no checksum if it is a hole or predates checksums.  repair/scrub.rs adds missing
+//! checksums, and repair/blocks.rs fetches corrupt blocks from peers.
 //!
-//! A replay comes upon blocks that are as later entries have left them, or as the disk
-//! has since the crash.  If it changes such a block in part nobody reads it until another
-//! node has the same there, or for some time none can tell.
+//! During replay a block may hold the result of later entries, or may have been corrupted since the
+//! crash.  If replay changes part of a block that fails its checksum, the block is marked
+//! UNVERIFIED.  It is not served until a peer confirms it, or no peer could check it for some time.
 
 use super::data::Data;
 use super::data_path::checksum_file;
@@ -43,7 +42,7 @@ use common::fs::{InodeNo, BLOCK};
 use common::{log_warn, log_warnx};
 use std::io;
 
-/// Blocks whose checksums are in the record.
+/// Number of leading blocks whose checksums are in the metadata record.
 pub const IN_RECORD: u64 = 16;
 const SUM_LEN: usize = 4;
 
@@ -51,7 +50,7 @@ fn key(ino: InodeNo) -> Vec<u8> {
     [BLOCK_CHECKSUMS, &ino.0.to_be_bytes()].concat()
 }
 
-/// One that the disk has changed is as good as none: it is made anew.
+/// The checksum record of an inode.  A damaged record counts as missing, and is rebuilt.
 fn record<'v>(v: &'v View<'_>, ino: InodeNo) -> io::Result<Option<&'v [u8]>> {
     match v.get(&key(ino)) {
         Err(MetaError::Damaged { .. }) => Ok(None),
@@ -63,15 +62,15 @@ fn decode_sum(bytes: &[u8]) -> u32 {
     bytes.try_into().map_or(UNKNOWN, u32::from_be_bytes)
 }
 
-/// What an operation changes of a file, and which of the blocks at its ends were wrong
-/// before: what it leaves of them still is.
+/// The byte range that an operation changes, and the state of the partly overwritten blocks at its
+/// two ends.  A block that was corrupt before a partial overwrite is still corrupt after it.
 #[derive(Clone, Copy)]
 pub(super) struct Edges {
     from: u64,
     to: u64,
-    /// BAD or UNVERIFIED.
+    /// For each end that failed verification: the block number, and BAD or UNVERIFIED.
     markers: [Option<(u64, u32)>; 2],
-    /// That one is BAD was not known.
+    /// One of the blocks is BAD and was not recorded as such before.
     is_new_damage: bool,
 }
 
@@ -81,7 +80,8 @@ impl Store {
         ChecksumTable { meta, data }
     }
 
-    /// Of so many blocks from that one on; fewer where the rest are not known.
+    /// The checksums of `count` blocks, starting at block `from`.  Unknown ones at the end may be
+    /// omitted.
     pub fn checksums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
         self.checksum_table().checksums(ino, from, count)
     }
@@ -90,7 +90,7 @@ impl Store {
         self.put_checksums(&self.meta, ino, from, sums)
     }
 
-    /// The same with the records in another database than that in use.
+    /// Like `set_checksums`, but stores the records in `meta`, the new database of a resync.
     pub fn put_checksums(
         &self,
         meta: &Meta,
@@ -102,8 +102,8 @@ impl Store {
         ChecksumTable { meta, data }.put_checksums(ino, from, sums)
     }
 
-    /// What there is of a file from there on, which begins with a block, unless it is
-    /// not what was written, as far as that can be told.
+    /// Reads up to `len` bytes of a file and verifies their blocks.  None if a block is corrupt or
+    /// unreadable, or the backing file is missing.
     pub fn read_verified(
         &self,
         ino: InodeNo,
@@ -154,7 +154,7 @@ impl Store {
             self.set_checksums(ino, first, &sums)?;
             self.damage.report((ino, extent));
         }
-        // After a power cut the hole must not exist without these marks.
+        // After a power cut the hole must not exist without these markers.
         self.data.sync_checksums(ino)?;
         self.data.truncate(ino, size)?;
         self.trigger_checkpoint();
@@ -162,7 +162,8 @@ impl Store {
         Ok(())
     }
 
-    /// To be called before the operation.
+    /// Verifies the blocks that `op` will partly overwrite, and recreates a missing backing file.
+    /// Call it before the operation; `len` is the payload length.  None if no data will change.
     pub(super) fn edges(&self, op: &DataOp, len: u64, is_replay: bool) -> Option<Edges> {
         // Every backing file begins with a spill, also in a replay.
         let needs_file = !matches!(op, DataOp::Spill { .. } | DataOp::Remove { .. });
@@ -182,7 +183,7 @@ impl Store {
             return None;
         }
         let is_part = |at: u64| !at.is_multiple_of(BLOCK) && at < u64::MAX;
-        // Behind the end of the file nothing is left of the old block.
+        // If the write reaches the end of the file, nothing of the old block remains after it.
         let has_rest = || !self.data.read(ino, to, 1).is_ok_and(|rest| rest.is_empty());
         let first = is_part(from).then_some(from / BLOCK);
         let last = Some(to / BLOCK).filter(|last| Some(*last) != first);
@@ -204,9 +205,9 @@ impl Store {
         })
     }
 
-    /// What has to stand in place of the checksum of a block that is changed in part, if
-    /// it is not what was written.  One that the disk cannot read it cannot write in part
-    /// either: it becomes zeros.
+    /// Verifies a block before a partial overwrite.  On a mismatch, returns the marker to store in
+    /// place of its checksum.  An unreadable block cannot be partly written either, so it is
+    /// zeroed.
     fn damage_marker(&self, ino: InodeNo, block: u64, is_replay: bool) -> Option<u32> {
         let known = self.checksums(ino, block, 1).unwrap_or_default();
         let is_intact = match self.data.read(ino, block * BLOCK, BLOCK as usize) {
@@ -228,7 +229,7 @@ impl Store {
         }
     }
 
-    /// To be called after it.
+    /// Updates the checksums after `op` has been applied.  `edges` was taken before it.
     pub(super) fn update_checksums(
         &self,
         op: &DataOp,
@@ -277,13 +278,13 @@ impl Store {
             self.damage.report((ino, block * BLOCK / EXTENT_BYTES));
         }
         if is_new_damage {
-            // A replay knows it only from there.
+            // Persist the marker: replay could not tell this corruption from a later write.
             self.trigger_checkpoint();
         }
         Ok(())
     }
 
-    /// These bytes have been written there.
+    /// Updates the checksums of the blocks touched by a write of `bytes` at `offset`.
     fn checksum_write(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
         let blocks = offset / BLOCK..end.div_ceil(BLOCK);
@@ -302,7 +303,8 @@ impl Store {
         self.set_checksums(ino, blocks.start, &sums)
     }
 
-    /// The block of that byte has been changed from there on, or up to there.
+    /// Recomputes the checksum of the block that contains offset `at`, after a truncation or hole
+    /// that begins or ends there.
     fn checksum_edge(&self, ino: InodeNo, at: u64) -> io::Result<()> {
         let block = at / BLOCK;
         let is_known =
@@ -315,14 +317,15 @@ impl Store {
     }
 }
 
-/// The checksums in a database and beside the backing files.
+/// Access to the checksums in one database and in the checksum files.
 pub(super) struct ChecksumTable<'a> {
     pub meta: &'a Meta,
     pub data: &'a Data,
 }
 
 impl ChecksumTable<'_> {
-    /// Of so many blocks from that one on; fewer where the rest are not known.
+    /// The checksums of `count` blocks, starting at block `from`.  Unknown ones at the end may be
+    /// omitted.
     pub fn checksums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
         let mut found = Vec::new();
         if from < IN_RECORD {
@@ -382,7 +385,7 @@ impl ChecksumTable<'_> {
         Ok(())
     }
 
-    /// The file has that size.
+    /// Drops the checksums of the blocks beyond `size` bytes.
     pub fn truncate_checksums(&self, ino: InodeNo, size: u64) -> io::Result<()> {
         let blocks = size.div_ceil(BLOCK);
         self.clear_checksums(ino, blocks, u64::MAX)?;
@@ -395,7 +398,7 @@ impl ChecksumTable<'_> {
         Ok(())
     }
 
-    /// Of blocks that have become holes.
+    /// Drops the checksums of blocks `from..to`, which have become holes.
     pub fn clear_checksums(&self, ino: InodeNo, from: u64, to: u64) -> io::Result<()> {
         if from >= to {
             return Ok(());
@@ -423,8 +426,8 @@ impl ChecksumTable<'_> {
         Ok(())
     }
 
-    /// Changes a file of checksums, also where the disk cannot read the blocks in which
-    /// that begins and ends: then these are zeros, which say nothing.
+    /// Runs `change` on a checksum file.  If the disk cannot read the blocks at the offsets
+    /// `edges`, zeroes them, which makes their checksums unknown, and tries again.
     fn retry_unreadable(
         &self,
         ino: InodeNo,

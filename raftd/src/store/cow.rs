@@ -12,12 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A data directory on a copy-on-write file system.  Runs in raftd.
+//! Support for a data directory on a copy-on-write file system.
 //!
-//! Such a file system writes changed blocks to a new place, and btrfs frees an old extent
-//! only when none of it is in use.  On btrfs new files are therefore created with the
-//! no-copy attribute.  Overwrites still take space after a snapshot and in files that were
-//! created without it, so the cluster also limits them (fs/overwrite.rs).
+//! Such a file system writes changed blocks to a new place, and btrfs frees an old extent only when
+//! none of it is in use.  On btrfs new files are therefore created with the no-copy attribute.
+//! Overwrites still take space after a snapshot and in files that were created without it, so the
+//! cluster also limits them (fs/overwrite.rs).
 
 use crate::env::file::Disk;
 use common::log_warn;
@@ -29,9 +29,9 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 
-/// Below so many free bytes the exact figure is worth a transaction commit.
+/// Below this many free bytes, an exact figure is worth a btrfs transaction commit.
 const LOW: u64 = 1 << 30;
-/// LMDB's lock file is replaced only if so many bytes are free.
+/// LMDB's lock file is replaced only if this many bytes are free.
 const LOCK_SPACE: u64 = 4 << 20;
 
 /// Sets the no-copy attribute on all directories, from which new files inherit it.  To be
@@ -72,7 +72,7 @@ pub(super) fn lacks_nocow(file: &File, dir: &Path) -> bool {
 /// btrfs counts space as used or free only when a transaction commits, by default every
 /// 30 seconds.  Forces a commit if space is low, and returns whether it did.
 pub(super) fn commit_if_low(dir: &Path) -> bool {
-    // A descriptor of its own, so that the checkpoint's still reports a failed write.
+    // Use a separate descriptor, so that the checkpoint's still reports a failed write.
     let commit = |file: File| matches!(syncfs(&file), Some(Ok(())));
     is_cow(dir)
         && Disk::of(dir).is_ok_and(|disk| disk.free < LOW)

@@ -23,14 +23,14 @@ use std::ops::{Bound, RangeInclusive};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Between two attempts to repair one extent.
+/// Bounds of the delay between two attempts to repair one extent.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// An extent of a file.
+/// An inode, and the number of an extent (EXTENT_BYTES) within it.
 pub type ExtentId = (InodeNo, u64);
 
-/// Those of an extent that have been written, a bit each.
+/// A bitmap of the blocks of an extent that apply has written.
 #[derive(Clone, Copy, Default)]
 pub struct WrittenBlocks([u64; 4]);
 
@@ -52,7 +52,7 @@ impl WrittenBlocks {
 
 #[derive(Clone, Copy)]
 struct SuspectExtent {
-    /// Since somebody repairs it.
+    /// Blocks written since the current repair attempt began.
     written: WrittenBlocks,
     /// Repair has read it and found a checksum mismatch.
     is_corrupt: bool,
@@ -75,14 +75,14 @@ impl SuspectExtent {
     }
 }
 
-/// Extents that are wrong, or may be, and who waits for them.
+/// The repair queue.  It also tracks writes that race with a repair or the scrub.
 #[derive(Default)]
 pub struct DamageMap {
     extents: Mutex<BTreeMap<ExtentId, SuspectExtent>>,
-    /// One that is looked at, and whether something was written there since.
+    /// The extent that is being scrubbed, and whether apply has written to it meanwhile.
     scrubbed: Mutex<Option<(ExtentId, bool)>>,
     pub reported: Notify,
-    /// Some are right again.
+    /// Notified when an extent leaves the queue, so that waiting reads can retry.
     pub repaired: Notify,
 }
 
@@ -96,7 +96,8 @@ impl DamageMap {
         self.reported.notify_one();
     }
 
-    /// The next extent that is due, round robin.  Otherwise when the first one will be.
+    /// The next extent after `after` that is due, round robin.  If none is, the error has the time
+    /// at which the first will be.
     pub fn next(&self, after: Option<ExtentId>) -> Result<ExtentId, Option<Instant>> {
         let (extents, now) = (self.extents.lock(), Instant::now());
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -109,7 +110,8 @@ impl DamageMap {
         }
     }
 
-    /// Repair has failed.  The longer nobody has asked for the extent, the later it retries.
+    /// Delays the next attempt after a failed repair.  The delay grows with the time since the
+    /// extent was last reported.
     pub fn postpone(&self, at: ExtentId) {
         if let Some(extent) = self.extents.lock().get_mut(&at) {
             let pause = (extent.reported.elapsed() / 16).clamp(RETRY_MIN, RETRY_MAX);
@@ -130,7 +132,7 @@ impl DamageMap {
         extents.values().filter(|extent| extent.is_corrupt).count()
     }
 
-    /// What is written there from now on is to be noticed.
+    /// Starts recording which blocks of the extent apply writes; see `written`.
     pub fn watch(&self, at: ExtentId) {
         let mut extents = self.extents.lock();
         extents.entry(at).or_insert_with(SuspectExtent::new).written = WrittenBlocks::default();
@@ -142,7 +144,7 @@ impl DamageMap {
         extent.map_or_else(WrittenBlocks::default, |extent| extent.written)
     }
 
-    /// For how long it has been so.
+    /// Time since the extent was queued.
     pub fn age(&self, at: ExtentId) -> Duration {
         let extents = self.extents.lock();
         let extent = extents.get(&at);
@@ -154,18 +156,18 @@ impl DamageMap {
         self.repaired.notify_waiters();
     }
 
-    /// The same of one that nothing is known against, one at a time.
+    /// Starts watching an extent for writes while the scrub reads it.  One extent at a time.
     pub fn begin_scrub(&self, at: ExtentId) {
         *self.scrubbed.lock() = Some((at, false));
     }
 
-    /// Whether nothing was written there.
+    /// Stops watching.  Returns true if the extent was not written since `begin_scrub`.
     pub fn end_scrub(&self) -> bool {
         let scrubbed = self.scrubbed.lock().take();
         scrubbed.is_some_and(|(_, is_written)| !is_written)
     }
 
-    /// All from that byte on, up to another one.
+    /// Records that apply has changed the bytes of `ino` from offset `from` to offset `to`.
     pub(super) fn touch(&self, ino: InodeNo, from: u64, to: u64) {
         let touched = (ino, from / EXTENT_BYTES)..=(ino, to / EXTENT_BYTES);
         if let Some((_, is)) = self

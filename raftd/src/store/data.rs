@@ -12,28 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The backing files: the contents of each inode that is not inline, one
-//! plain file per inode.  Runs in raftd; apply writes them in place and never
-//! syncs, since the log is their journal; a checkpoint syncs what was written
-//! since the last one.  They are never mapped, only read and written with
-//! pread(2) and pwrite(2).  Nothing here may decide the result of an
-//! operation: an error means that this node cannot follow.
+//! Backing files: one plain file for the data of each inode that is not inline.
 //!
-//! ```text
-//! data/XX/N     contents of inode N
-//! data/XX/N.sums
-//!               checksums of those of larger files           (sums.rs)
-//!               N   inode number, hexadecimal without leading zeros
-//!               XX  low byte of N, two hexadecimal digits
-//! ```
+//! Apply writes them in place without syncing, because the log is their redo journal.  A checkpoint
+//! syncs what was written since the previous one.  The files are never mapped.  Nothing here
+//! decides the result of an operation: an error means that this node cannot apply the log.
 //!
-//! All operations are physical redo, and may be repeated over a file that has
-//! already seen later ones: a replay that goes on to the last of them leaves
-//! the same bytes.  So a missing file is made by whatever comes first.
+//! Every operation is physical redo, and may be repeated on a file that already has later changes:
+//! a replay that reaches the last change leaves the same bytes.  Any operation therefore creates
+//! its file if that is missing.
 //!
-//! What is written reaches the disk twice, in the log and here; but for large appends,
-//! which the log puts here itself.  So a file may be longer than its inode says, and is
-//! changed only in turn with the log (placed.rs).
+//! Data normally reaches the disk twice, in the log and here.  Large appends are the exception: the
+//! log writes them directly into the backing file (indirect/).  A file may therefore be longer than
+//! its inode says, and is changed only under its `FileGuard`.
 
 mod ffs;
 
@@ -58,37 +49,35 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::{io, mem};
 
-/// The disk is asked for its room after so many bytes, a file counting as
-/// one block more.
+/// Free space is checked after this many written bytes.  A new file counts as one more block.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// XFS reserves up to the size of a growing file behind its end.  With fewer free bytes than
 /// this that is prevented, because the cluster counts on the space.
 const XFS_LOW: u64 = 1 << 30;
-/// From this many files on, syncing the whole file system is cheaper than
-/// one flush for each of them.
+/// From this many dirty files on, one syncfs(2) is cheaper than a sync of each file.
 const SYNC_ALL: usize = 16;
 
-/// What the next checkpoint has to see to.
+/// The changes that the next checkpoint must make durable.
 #[derive(Debug, Default)]
 pub struct Dirty {
-    /// Written since the last checkpoint.
+    /// Files written since the last checkpoint.
     files: BTreeSet<InodeNo>,
-    /// Created since, so that a replay rewrites all of them.  Only kept for ffs.rs.
+    /// Files created since then, which a replay rewrites completely.  Only kept for ffs.rs.
     spilled: BTreeSet<InodeNo>,
-    /// Directories with entries made or removed since.
+    /// Subdirectories in which files were created or unlinked since then.
     dirs: BTreeSet<u8>,
-    /// Files whose inode is gone.
+    /// Files of removed inodes, to be unlinked after the checkpoint.
     pub dead: Vec<InodeNo>,
 }
 
-/// What the disk can still take, the reserve left out.
+/// Free space on the local disk, not counting the reserve of apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreeSpace {
     pub bytes: u64,
-    /// What is missing of the reserve.
+    /// Bytes by which the disk's free space falls short of the reserve.
     pub reserve_deficit: u64,
     pub inodes: u64,
-    /// Of the whole file system, in use or not.
+    /// Total size of the local file system, in bytes.
     pub all: u64,
 }
 
@@ -100,19 +89,19 @@ struct OpenFile {
 #[derive(Default)]
 struct FileTable {
     open: HashMap<InodeNo, OpenFile>,
-    /// Counts uses, to find the file that was not used for longest.
+    /// A use counter, to find the least recently used file.
     uses: u64,
     dirty: Dirty,
     /// A checkpoint is about to unlink files.
     is_unlinking: bool,
-    /// Bytes written since the disk was asked for its room.
+    /// Bytes written since free space was last checked.
     unchecked: u64,
 }
 
 pub struct Data {
     dir: PathBuf,
-    /// The directory itself, open for as long as errors of the file system
-    /// are to be told to us.
+    /// The data/ directory.  It stays open, so that syncfs(2) reports all write errors since the
+    /// start.
     root: File,
     kind: FsKind,
     /// Bytes written since the start.
@@ -121,16 +110,16 @@ pub struct Data {
     counted: AtomicU64,
     /// Appends allocate exactly their own range first; see XFS_LOW.
     allocates: AtomicBool,
-    /// So many backing files are kept open.
+    /// The most backing files that are kept open.
     open_max: usize,
-    /// Writes stop before the disk is full.
+    /// Whether writes fail when only the reserve is left.
     keep_reserve: AtomicBool,
     files: Mutex<FileTable>,
     indirect: Arc<IndirectWrites>,
 }
 
 impl Data {
-    /// Makes those of the directories that are missing, durably.
+    /// Creates any of the 256 subdirectories that are missing, durably.
     pub fn create(dir: &Path) -> io::Result<()> {
         let all = (0..=u8::MAX).map(|n| dir.join(format!("{n:02x}")));
         let mut missing = all.filter(|sub| !sub.is_dir());
@@ -154,7 +143,7 @@ impl Data {
         })
     }
 
-    /// Read-only, for fused; closed on exec.
+    /// Opens a backing file read-only, for passing to fused.
     pub fn open_read(&self, ino: InodeNo) -> io::Result<OwnedFd> {
         Ok(File::open(self.path(ino))?.into())
     }
@@ -175,16 +164,16 @@ impl Data {
         Ok(buf)
     }
 
-    /// As many bytes, from the disk itself where the system can, and not from memory;
-    /// zeros where the file has none.
+    /// Reads exactly `len` bytes, bypassing the page cache where possible.  Pads with zeros beyond
+    /// the end of the file.
     pub fn read_direct(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = file::read_direct(&self.path(ino), offset, len)?;
         bytes.resize(len, 0);
         Ok(bytes)
     }
 
-    /// Does that to a file whose inode had that size before the entry.  Answers how many
-    /// of the bytes the log had placed there.
+    /// Applies `op` to its backing file.  `old_size` is the inode's size before the entry.  Returns
+    /// how many of `bytes` an indirect write had already put in place.
     pub fn apply(&self, op: &DataOp, old_size: u64, bytes: &[u8]) -> io::Result<u64> {
         match *op {
             DataOp::Write { ino, offset } => {
@@ -193,7 +182,7 @@ impl Data {
                 guard.grow(&file, old_size, offset..offset + bytes.len() as u64)?;
                 let len = bytes.len() as u64;
                 if offset + len > old_size && self.allocates.load(Ordering::Relaxed) {
-                    // The write reports what is wrong.
+                    // If this fails, the write reports the error.
                     let _ = preallocate(&*file, offset, len);
                 }
                 let range = offset..offset + len;
@@ -212,7 +201,8 @@ impl Data {
                 len,
                 blocks,
             } => {
-                // Not only with the Truncate behind this: a cut would take the room away.
+                // Grow now rather than in the Truncate that follows: growing may cut the file,
+                // which would free the reserved blocks.
                 let (file, end) = (self.writable(ino)?, offset + len);
                 self.indirect
                     .lock_file(ino)
@@ -235,7 +225,7 @@ impl Data {
         })
     }
 
-    /// The same with what should have been there all along.
+    /// Overwrites corrupt data with the correct bytes.
     pub fn repair(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.account_write(bytes.len() as u64)?;
         let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
@@ -243,8 +233,8 @@ impl Data {
         self.change(ino, &file, range, || guard.repair(&file, offset, bytes))
     }
 
-    /// Writes zeros over the whole block there, which can be done where the disk cannot
-    /// read it.  The size stays.
+    /// Zeroes the whole block at `offset`, which works even if the disk cannot read it.  The file's
+    /// size does not change.
     pub fn zero_block(&self, ino: InodeNo, offset: u64) -> io::Result<()> {
         let (_guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
         let size = file.metadata()?.len();
@@ -255,13 +245,13 @@ impl Data {
         }
     }
 
-    /// Gives the file this size; what is new is a hole.
+    /// Sets the size of the file.  An extension is a hole.
     pub fn truncate(&self, ino: InodeNo, size: u64) -> io::Result<()> {
         let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
         self.change(ino, &file, size..size, || guard.truncate(&file, size))
     }
 
-    /// The same, if the file is longer.
+    /// Truncates the file to `size` if it is longer.
     pub fn shorten(&self, ino: InodeNo, size: u64) -> io::Result<()> {
         match fs::metadata(self.path(ino))?.len() > size {
             true => self.truncate(ino, size),
@@ -269,7 +259,7 @@ impl Data {
         }
     }
 
-    /// Makes these bytes zeros, as far as the file has them.
+    /// Zeroes a range, as far as it lies within the file, by punching a hole if possible.
     pub fn zero(&self, ino: InodeNo, offset: u64, len: u64) -> io::Result<()> {
         let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
         guard.save_ranges(&file, offset..offset.saturating_add(len))?;
@@ -279,14 +269,12 @@ impl Data {
         }
     }
 
-    /// Makes sure that the range of a file, which then has so many blocks, can
-    /// be written; where the disk can promise no such thing, nothing happens.
-    /// Nor does it when there is no room, for apply must not stand still for a
-    /// promise: in a replay a file may get back here what it has given to
-    /// others since.
+    /// Preallocates a range, after which the file should have `blocks` blocks.  Does nothing if the
+    /// disk does not support that, or lacks the space.  Apply must not stall here: a replay may
+    /// reserve space that the file has since released to other files.
     pub fn reserve(&self, ino: InodeNo, offset: u64, len: u64, blocks: u64) -> io::Result<()> {
         let file = self.writable(ino)?;
-        // In a replay it may all be there, and no room for it once more.
+        // In a replay the blocks may be allocated already, and must not be counted twice.
         let has = file.metadata()?.blocks().saturating_mul(512);
         let missing = blocks.saturating_mul(BLOCK).saturating_sub(has);
         if missing > 0 && self.free_space()?.bytes < missing {
@@ -302,7 +290,7 @@ impl Data {
         }
     }
 
-    /// Makes these bytes all that the file contains.
+    /// Makes `contents` the entire file, when an inode's inline data moves to a backing file.
     pub fn spill(&self, ino: InodeNo, contents: &[u8]) -> io::Result<()> {
         self.account_write(contents.len() as u64)?;
         let (guard, file) = (self.indirect.lock_file(ino), self.writable_new(ino)?);
@@ -314,16 +302,15 @@ impl Data {
                 .extend([ino, checksum_file(ino)]);
         }
         guard.write(&file, 0, contents)?;
-        // Mostly it is new, and ext4 would bring one that is cut to nothing to the disk
-        // when it is closed.
+        // Truncate only if needed: ext4 flushes a file on close after it was truncated to zero.
         match file.metadata()?.len() > contents.len() as u64 {
             true => guard.truncate(&file, contents.len() as u64),
             false => Ok(()),
         }
     }
 
-    /// The inode is gone.  The file stays until a checkpoint has committed
-    /// that, so that each checkpoint finds the files of its inodes.
+    /// Queues the files of a removed inode for unlinking.  They stay until a checkpoint has
+    /// committed the removal, so that every checkpoint finds the files of its inodes.
     pub fn remove(&self, ino: InodeNo) {
         let sums = Some(checksum_file(ino)).filter(|sums| self.exists(*sums));
         let mut files = self.files.lock();
@@ -334,7 +321,7 @@ impl Data {
         }
     }
 
-    /// Its contents change, and not by the log.
+    /// Empties the checksum file of `ino`, before a resync replaces the file's data.
     pub fn clear_checksums(&self, ino: InodeNo) -> io::Result<()> {
         match self.exists(checksum_file(ino)) {
             true => self.truncate(checksum_file(ino), 0),
@@ -342,14 +329,14 @@ impl Data {
         }
     }
 
-    /// Frees what removed files occupy before their time, when the disk is
-    /// full.  Only a replay could miss the bytes, and it ends with the removal.
+    /// Frees the space of removed files before their checkpoint, when the disk is full.  Only a
+    /// replay could need their data, and it ends by removing them.
     pub fn truncate_dead(&self) {
         let dead = self.files.lock().dirty.dead.clone();
         self.truncate_all(&dead);
     }
 
-    /// The same with those that a checkpoint is about to unlink.
+    /// Truncates the given dead files to zero length, ignoring errors.
     pub fn truncate_all(&self, dead: &[InodeNo]) {
         for ino in dead {
             let guard = self.indirect.lock_file(*ino);
@@ -357,7 +344,7 @@ impl Data {
         }
     }
 
-    /// Takes away what is behind that size.  Answers the file, to be synced.
+    /// Truncates the file to `size` if it is longer.  Returns the file, for the caller to sync.
     pub(super) fn trim(&self, guard: &FileGuard<'_>, ino: InodeNo, size: u64) -> io::Result<File> {
         let file = self.open_write(ino, false)?;
         if file.metadata()?.len() > size {
@@ -366,8 +353,8 @@ impl Data {
         Ok(file)
     }
 
-    /// Unlinks a file that no inode has, unless the next checkpoint will.  Answers its
-    /// directory then, to be synced.
+    /// Unlinks a backing file that has no inode, and returns its directory for the caller to sync.
+    /// None if the next checkpoint will unlink it anyway.
     pub(super) fn discard(&self, guard: &FileGuard<'_>, ino: InodeNo) -> io::Result<Option<File>> {
         if self.files.lock().dirty.dead.contains(&ino) {
             return Ok(None);
@@ -378,15 +365,15 @@ impl Data {
         }
     }
 
-    /// What has changed since the last call.  To be called between two
-    /// entries, together with the freeze of the metadata.
+    /// Takes the changes since the last call.  Call it between two entries, together with the
+    /// freeze of the metadata.
     pub fn take_dirty(&self) -> Dirty {
         let mut files = self.files.lock();
         files.is_unlinking |= !files.dirty.dead.is_empty();
         mem::take(&mut files.dirty)
     }
 
-    /// Whether the disk has all room back that the tree has given back.
+    /// Whether the files of all removed inodes have been unlinked.
     pub fn is_reclaimed(&self) -> bool {
         let files = self.files.lock();
         !files.is_unlinking && files.dirty.dead.is_empty()
@@ -397,15 +384,14 @@ impl Data {
         self.files.lock().is_unlinking
     }
 
-    /// Brings files and directories to the disk.  They may be written to
-    /// meanwhile.  After an error the process must end: what was not written
-    /// may already be forgotten by the kernel.
+    /// Makes the dirty files and directories durable.  They may be written meanwhile.  After an
+    /// error the process must exit, because the kernel may have dropped the unwritten data.
     pub fn sync(&self, dirty: &Dirty) -> io::Result<()> {
-        // A copy-on-write file system also brings its free space up to date by it.
+        // On a copy-on-write file system, syncfs(2) also updates the count of free space.
         if dirty.files.len() >= SYNC_ALL || self.is_cow() {
             let written = self.written();
-            // It takes other files along, but their bytes have to go to the
-            // disk anyway, while a flush for each would hold up the log.
+            // This also flushes unrelated files, but those must reach the disk anyway, whereas one
+            // flush for each file would delay the log.
             if let Some(result) = syncfs(&self.root) {
                 result.map_err(|e| with_path(e, &self.dir))?;
                 self.counted.fetch_max(written, Ordering::Relaxed);
@@ -418,8 +404,8 @@ impl Data {
             file::inodes::register()?;
         }
         for ino in &dirty.files {
-            // An error of a write that happened while the file was not open
-            // here is still told to the first descriptor that syncs it.
+            // A write error that occurred while the file was closed is still reported to the first
+            // descriptor that syncs it.
             let cached = self.cached(&mut self.files.lock(), *ino);
             let synced = match cached {
                 Some(file) => file.sync_data(),
@@ -444,13 +430,13 @@ impl Data {
         })
     }
 
-    /// Unlinks files whose removal is committed.  One that cannot be is
-    /// answered, to be tried again with the next checkpoint.
+    /// Unlinks files whose removal is committed.  Returns those that could not be unlinked, to be
+    /// retried after the next checkpoint.
     pub fn unlink(&self, dead: &[InodeNo]) -> Vec<InodeNo> {
         let mut left = Vec::new();
         for ino in dead {
             match self.indirect.lock_file(*ino).unlink() {
-                // The entry must not come back: the next checkpoint forgets it.
+                // The next checkpoint drops the file from its list, so it must sync the directory.
                 Ok(()) => {
                     self.files.lock().dirty.dirs.insert(dir_of(*ino));
                 }
@@ -464,7 +450,7 @@ impl Data {
         left
     }
 
-    /// Files whose removal is committed, found or left after a checkpoint.
+    /// Queues dead files for the next checkpoint: those found at startup, or left by `unlink`.
     pub fn queue_unlink(&self, dead: Vec<InodeNo>) {
         let mut files = self.files.lock();
         files.is_unlinking = false;
@@ -487,7 +473,7 @@ impl Data {
         is_missing
     }
 
-    /// Those that have a file in one of the 256 directories.
+    /// The inodes that have a backing file in one of the 256 subdirectories.
     pub fn inodes(&self, dir: u8) -> io::Result<impl Iterator<Item = io::Result<InodeNo>>> {
         let files = fs::read_dir(self.dir.join(format!("{dir:02x}")))?;
         Ok(files.filter_map(|file| match file {
@@ -509,8 +495,8 @@ impl Data {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// Like `room`, but exact on a nearly full copy-on-write file system too.  It may wait
-    /// for the disk.
+    /// Like `free_space`, but exact on a nearly full copy-on-write file system too.  May block on
+    /// the disk.
     pub fn exact_free_space(&self) -> io::Result<FreeSpace> {
         let written = self.written();
         if self.is_cow() && cow::commit_if_low(&self.dir) {
@@ -519,10 +505,11 @@ impl Data {
         self.free_space()
     }
 
-    /// On a copy-on-write file system, assumes that all recent writes take new space.
+    /// The current free space.  On a copy-on-write file system, assumes that all recent writes take
+    /// new space.
     pub fn free_space(&self) -> io::Result<FreeSpace> {
         let st = nix::sys::statvfs::fstatvfs(&self.root)?;
-        // The widths of these differ between systems.
+        // The widths of these fields differ between systems.
         #[allow(clippy::unnecessary_cast)]
         let (unit, blocks, free) = (
             st.fragment_size() as u64,
@@ -541,18 +528,19 @@ impl Data {
         Ok(FreeSpace {
             bytes: free.saturating_sub(reserve),
             reserve_deficit: reserve.saturating_sub(free),
-            // Some file systems make inodes as they go, and say 0.
+            // File systems that allocate inodes on demand report 0.
             inodes: if files == 0 { 1 << 32 } else { files_free },
             all,
         })
     }
 
-    /// A replay must not stand still for room that it only has had before.
+    /// Sets whether writes respect the reserve.  A replay does not: it must not stall for space
+    /// that its entries may already occupy.
     pub fn keep_reserve(&self, keep: bool) {
         self.keep_reserve.store(keep, Ordering::Relaxed);
     }
 
-    /// To be called before so many bytes are written.
+    /// Accounts for a write of `len` bytes.  Fails if it would use the reserve.
     fn account_write(&self, len: u64) -> io::Result<()> {
         self.check_reserve(len)?;
         self.written.fetch_add(len, Ordering::Relaxed);
@@ -602,12 +590,12 @@ impl Data {
         Ok(result)
     }
 
-    /// The file, made if it is not there, and taken down as dirty.
+    /// Opens the file for writing, creating it if necessary, and marks it dirty.
     fn writable(&self, ino: InodeNo) -> io::Result<Arc<File>> {
         self.open_dirty(ino, false)
     }
 
-    /// The same of one that mostly is not there.
+    /// Like `writable`, for a file that probably does not exist yet.
     fn writable_new(&self, ino: InodeNo) -> io::Result<Arc<File>> {
         self.open_dirty(ino, true)
     }
@@ -618,7 +606,7 @@ impl Data {
         if let Some(file) = self.cached(&mut files, ino) {
             return Ok(file);
         }
-        // First, for it may be the descriptor that is wanted.
+        // Close first: the open below may need this descriptor.
         if files.open.len() >= self.open_max {
             let oldest = files.open.iter().min_by_key(|(_, open)| open.used);
             if let Some(ino) = oldest.map(|(ino, _)| *ino) {
@@ -723,7 +711,7 @@ mod tests {
         data.zero(ino, 3 * ZERO_STEP as u64 - 1, 1 << 40).unwrap();
         data.reserve(ino, 0, 4 * ZERO_STEP as u64, ZERO_STEP as u64 / 1024)
             .unwrap();
-        // A promise that the disk cannot make stops nobody.
+        // A reservation that does not fit is not an error.
         data.reserve(ino, 0, 1 << 50, 1 << 38).unwrap();
         let mut want = vec![1; 3 * ZERO_STEP];
         want[10..15].fill(0);

@@ -24,15 +24,16 @@
 use common::fs::InodeNo;
 use std::path::{Path, PathBuf};
 
-/// No inode has that bit in its number: with it is meant the file of checksums.
+/// This bit, which no inode number has, selects the inode's checksum file.
 const SUMS: u64 = 1 << 63;
 
-/// The file that has the checksums of that one; it is written and synced like it.
+/// The pseudo inode number of the checksum file of `ino`.  `Data` writes and syncs that file like
+/// any backing file.
 pub(super) fn checksum_file(ino: InodeNo) -> InodeNo {
     InodeNo(ino.0 | SUMS)
 }
 
-/// Of the backing file of an inode, below that directory.
+/// The path of a backing file or checksum file.  `dir` is the data/ directory.
 pub(super) fn backing_path(dir: &Path, ino: InodeNo) -> PathBuf {
     let kind = if ino.0 & SUMS == 0 { "" } else { ".sums" };
     let (sub, ino) = (dir_of(ino), ino.0 & !SUMS);

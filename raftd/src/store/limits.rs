@@ -20,13 +20,12 @@ use crate::env::file::Disk;
 use std::fmt;
 
 const MIB: u64 = 1 << 20;
-/// What the log comes to between two checkpoints when there is much to do, with
-/// its spare segments.
+/// The size that the log reaches between two checkpoints under load, with its spare segments.
 const LOG: u64 = 384 * MIB;
 const RESERVE: (u64, u64) = (64 * MIB, 256 * MIB);
 const RESERVE_SHARE: u64 = 8;
-/// With fewer free bytes than this, or a 32nd of a small disk, writes stop.
-/// What is left is for the checkpoint, the log and whoever comes to help.
+/// Apply stops writing below this many free bytes, or a 32nd of a small disk.  The rest is for
+/// checkpoints, the log and the administrator.
 const APPLY_RESERVE: u64 = 64 << 20;
 const LOG_LIMIT: (u64, u64) = (256 * MIB, 4096 * MIB);
 const LOG_LIMIT_SHARE: u64 = 4;
@@ -34,9 +33,9 @@ const LOG_LIMIT_SHARE: u64 = 4;
 /// Why a disk is too small, in megabytes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TooSmall {
-    /// For a new data directory.
+    /// Too little is free for a new data directory.
     Free { free: u64, need: u64 },
-    /// For what dfsd.conf says.
+    /// The disk is smaller than the log limit and reserve of dfsd.conf.
     Conf { all: u64, need: u64 },
 }
 
@@ -61,7 +60,7 @@ fn share(of: u64, share: u64, (least, most): (u64, u64)) -> u64 {
 }
 
 impl Disk {
-    /// Whether a node can begin there.
+    /// Checks that enough space is free for a new node.
     pub fn check_new(&self, reserve: u64) -> Result<(), TooSmall> {
         let need = LOG.saturating_add(reserve);
         match self.free < need {
@@ -73,8 +72,8 @@ impl Disk {
         }
     }
 
-    /// Whether there could ever be room for what dfsd.conf says; what it does
-    /// not is 0.
+    /// Checks that the disk is large enough for the configured log limit and reserve.  An
+    /// unconfigured value is 0.
     pub fn check_conf(&self, log_limit: u64, reserve: u64) -> Result<(), TooSmall> {
         let need = log_limit.saturating_add(reserve);
         match self.all < need {
@@ -87,7 +86,7 @@ impl Disk {
     }
 }
 
-/// The reserve on a disk of that size.
+/// The reserve in bytes: `conf`, or if that is 0 the default for a disk of `all` bytes.
 pub fn reserve(conf: u64, all: u64) -> u64 {
     match conf {
         0 => share(all, RESERVE_SHARE, RESERVE),
@@ -95,8 +94,9 @@ pub fn reserve(conf: u64, all: u64) -> u64 {
     }
 }
 
-/// The limit of the log where the smallest disk can hold so much, log and tree:
-/// its share, and what the tree has not taken but for as much again.
+/// The log limit in bytes: `conf`, or if that is 0 a default.  `holds` is the smallest node's
+/// capacity for log and file system together, and `tree` the part that the file system uses.  The
+/// default is all unused capacity beyond a quarter, and at least a quarter, within LOG_LIMIT.
 pub fn log_limit(conf: u64, holds: u64, tree: u64) -> u64 {
     let share = holds / LOG_LIMIT_SHARE;
     let (least, most) = LOG_LIMIT;
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn shares() {
-        // What a node took before it looked at its disk, where there is room.
+        // Large disks get the upper bounds.
         for all in [16 * GIB, 1 << 50] {
             assert_eq!(reserve(0, all), 256 * MIB);
             assert_eq!(log_limit(0, all, all), 4 * GIB);

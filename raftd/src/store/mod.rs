@@ -12,37 +12,43 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The store of one node: its log, its metadata, the contents of its files.
-//! Runs in raftd, which alone may touch the data directory.  It never decides
-//! what the tree looks like; the log does, by fs/apply.rs.
+//! The persistent state of one node: its Raft log, its metadata and its file data.
+//!
+//! The store never decides the result of an operation; fs/ does, from the log alone.  An entry
+//! passes through these modules:
+//!
+//! 1. `log_store` appends it to the write-ahead log (`wal`), which syncs it.  The blocks of a large
+//!    append go straight to their backing file (`indirect`).
+//! 2. Once the entry is committed, `state_machine` applies it: to the metadata in memory, and to
+//!    the backing files (`data`) and their checksums (`checksum`) in the page cache.
+//! 3. `checkpoint` makes both durable up to an index C, after which the log up to C can be purged.
+//!
+//! Two invariants make this safe.  An entry is durable in the local log before it is applied, and
+//! the log is purged only up to the last checkpoint.  After a crash the metadata is at C and the
+//! backing files are at C or later, so replaying the log from C + 1 makes them consistent.  `open`
+//! handles a log or database that is damaged, and `salvage` a node that has no peer to recover
+//! from.
+//!
+//! Only raftd accesses the data directory; dfsd sets its owner and mode.
 //!
 //! ```text
-//! DIR/          mode and owner are the parent's affair
-//!   identity    whose directory this is; made last, so that what stands in a
-//!               directory without it was never in use    (identity.rs)
-//!   lock        flock(2) of the raftd that uses the directory; empty
-//!   runs        seconds since 1970 at the last start of raftd on it, or more if there
-//!               were several in one, decimal
-//!   key         the key pair that proves to others whose directory it is (key.rs)
-//!   peers       the peers it has met, their stores and keys        (met.rs)
-//!   wal/        segments of the log                              (wal.rs)
-//!               and what it knows of large appends in data/    (placed.rs)
-//!   meta/       LMDB: data.mdb, lock.mdb                         (meta.rs)
-//!   data/XX/N   contents of inode N, 256 directories             (data.rs)
-//!   tmp/        /tmp of the chroot: OpenBSD keeps LMDB's semaphores there
-//!   resync      the tree is being taken from other nodes       (resync.rs)
-//!   forgot      this node has lost its log or its database     (forgot.rs)
-//!   recover     this node shall go on alone                   (recover.rs)
-//!   expelled    another node has gone on without this one     (recover.rs)
-//!   salvage     a damaged log or database is being replaced   (salvage/install.rs)
-//!   fault       raftd has died by a signal                      (fault.rs)
-//!   copy        another node has it, or had what this is a copy of; empty
+//! identity    cluster, node and store ID; created last             datadir/identity.rs
+//! lock        empty; raftd holds flock(2) on it
+//! runs        the last incarnation number, decimal: the start time in seconds since 1970, or higher
+//! key         the node's key pair                                  datadir/key.rs
+//! peers       pinned store ID and key of each peer                 datadir/known_peers.rs
+//! wal/        log segments; markers and copies of indirect writes  wal/, indirect/
+//! meta/       LMDB: data.mdb, lock.mdb                             ../meta/
+//! data/XX/N   backing file of inode N                              data_path.rs
+//! tmp/        /tmp of the chroot: OpenBSD keeps LMDB's semaphores there
+//! resync      a resync is in progress                              datadir/resync.rs
+//! forgot      the log or the database was lost                     datadir/quarantine.rs
+//! recover     forced recovery as a one-node cluster is pending     datadir/recover.rs
+//! expelled    a peer's forced recovery has excluded this node      datadir/recover.rs
+//! salvage     a damaged log or database is being replaced          salvage/install.rs
+//! fault       raftd died by a signal                               datadir/crash.rs
+//! copy        empty; this directory is a clone of a running node's, and must not be used
 //! ```
-//!
-//! How they work together: an entry is on disk in `wal` before it is applied;
-//! apply changes `meta` in memory and `data` in the page cache; a checkpoint
-//! brings both to the disk, up to one index C.  After a crash `meta` is at C,
-//! `data` at C or anywhere later, and the log from C on makes both whole.
 
 #![forbid(unsafe_code)]
 
@@ -102,15 +108,15 @@ const CLONE_MARKER: &str = "copy";
 pub enum StoreError {
     Io(PathBuf, io::Error),
     InUse(PathBuf),
-    /// It is not empty, and not a data directory.
+    /// The directory is neither empty nor a data directory.
     Foreign(PathBuf),
-    /// The identity file is not one.
+    /// The identity file cannot be parsed.
     Damaged(PathBuf),
     Format(PathBuf, u32),
     Cluster(PathBuf, String),
     Node(PathBuf, NodeId),
     Cloned(PathBuf),
-    /// What this node has promised and acknowledged was in it.
+    /// The log is empty, although this node may have voted or acknowledged entries.
     LogGone(PathBuf),
     Meta(MetaError),
     Log(WalError),
@@ -174,24 +180,24 @@ impl From<TooSmall> for StoreError {
     }
 }
 
-/// What a store takes of the machine.
+/// Resource limits of a store.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What the map of the metadata may grow to.
+    /// The largest size of LMDB's memory map, in bytes.
     pub map_size: usize,
-    /// Backing files that are kept open.
+    /// The most backing files that are kept open.
     pub open_files: usize,
     pub log: log_store::Options,
 }
 
 impl Options {
-    /// What suits the disk of that directory, if it is not too small for a
-    /// node, or for what dfsd.conf says.
+    /// The default options.  Fails if `dir` is a new data directory on a disk that is too small for
+    /// a node, or for the limits in `conf`.
     pub fn new(dir: &Path, conf: &Conf, open_files: usize) -> Result<Options, StoreError> {
         let disk = Disk::of(dir).map_err(at(dir))?;
         let fits = disk.check_conf(conf.log_limit, conf.reserve);
         if dir.join(identity::IDENTITY).exists() {
-            // It has worked so far, and may for long.
+            // An existing node has worked so far, so only warn.
             if let Err(e) = fits {
                 log_warnx!("{}: {e}", dir.display());
             }
@@ -208,7 +214,7 @@ impl Options {
     }
 }
 
-/// For map_err: which path it was.
+/// For `map_err`: attaches a path to an I/O error.
 fn at(path: &Path) -> impl FnOnce(io::Error) -> StoreError + '_ {
     move |e| StoreError::Io(path.to_owned(), e)
 }
@@ -216,13 +222,13 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> StoreError + '_ {
 pub struct Store {
     dir: PathBuf,
     owner: StoreIdentity,
-    /// That of the tree, as fs/member.rs has it.
+    /// Cached from the metadata (fs/member.rs).
     cluster_version: AtomicU16,
     known_peers: KnownPeers,
     meta: Meta,
-    /// The last entry of which the metadata show anything; moved before they do.
+    /// Advanced before the changes of an entry become readable.
     visible_index: AtomicU64,
-    /// That of the tree's counters, for those who cannot wait for apply.
+    /// Cached from the metadata, for callers that cannot wait for apply.
     compaction_index: AtomicU64,
     digests: DigestHistory,
     data: Data,
@@ -231,25 +237,24 @@ pub struct Store {
     trigger: Trigger,
     published: watch::Sender<Position>,
     checkpoints: AtomicU64,
-    /// A checkpoint is bringing files to the disk.
+    /// A checkpoint is syncing backing files.
     syncing: AtomicBool,
     resync: Mutex<Option<Resync>>,
-    /// What is wrong in files.
+    /// The extents of file data that await repair.
     pub damage: DamageMap,
-    /// This node has lost its log, and will have a store with this id.
+    /// The store ID with which this node will rejoin, if it has lost its log.
     rejoin_id: Option<StoreId>,
-    /// Without these this node goes on alone, and the tree has not heard of it.
+    /// The peers that a forced recovery excludes, until their removal is committed.
     lost_peers: Mutex<Option<Vec<(NodeId, StoreId)>>>,
     is_expelled: bool,
     map_size: usize,
     alarm: Mutex<Option<String>>,
-    /// Held as long as the store is used.
+    /// The lock on the data directory.
     _lock: Flock<File>,
 }
 
 impl Store {
-    /// Opens the data directory of this node, and makes it if it is empty.
-    /// Starts nothing but the log's own threads.
+    /// Opens the data directory, and initializes it if it is empty.  Starts only the WAL's threads.
     pub fn open(
         dir: &Path,
         cluster: &str,
@@ -272,13 +277,13 @@ impl Store {
         found.finish(!cluster.is_empty())?;
         let data = dir.join("data");
         let data = Data::open(&data, opts.open_files, log.indirect().clone()).map_err(at(&data))?;
-        // One that takes the tree of others leaves no piece for later.
+        // A resync overwrites the files, so it keeps no indirect write in place for apply.
         if found.resync != Some(Resync::Begun) {
             log.indirect().set_applied(position.index().unwrap_or(0));
         }
         match checkpoint::load_dead(&meta) {
             Ok(dead) => data.queue_unlink(dead),
-            // Their room is found again when the tree is taken.
+            // The next resync reclaims their space.
             Err(e) => log_warn!(e, "metadata: cannot read the list of removed files"),
         }
         let Markers {
@@ -319,19 +324,19 @@ impl Store {
         })
     }
 
-    /// Nobody shall use this directory any more.  Durably.
+    /// Durably marks this directory as a clone, so that raftd refuses to open it again.
     pub fn mark_as_clone(&self) -> io::Result<()> {
         file::replace(&self.dir, CLONE_MARKER, 0o644, b"")
     }
 
-    /// A number for this run of raftd, higher than those before, durably: the log tells a
-    /// session from an older one of this node by that.
+    /// Returns a number for this run of raftd that is higher than all earlier ones, and records it
+    /// durably.  It distinguishes the node's new session from its older ones.
     pub fn next_incarnation(&self) -> io::Result<u64> {
         let last: u64 = match file::read_optional(&self.dir.join(RUNS))? {
             Some(text) => text.trim().parse().map_err(io::Error::other)?,
             None => 0,
         };
-        // There may have been runs of which this directory, or a copy, does not know.
+        // Use the clock too: a restored copy of the directory does not know of later runs.
         let now = unix_time().as_secs();
         let run = now.max(last) + 1;
         let text = format!("{run}\n");
@@ -339,7 +344,7 @@ impl Store {
         Ok(run)
     }
 
-    /// Whether the disk could hold what a new dfsd.conf says.
+    /// Checks that the disk is large enough for a reloaded configuration.
     pub fn check_conf(&self, conf: &Conf) -> Result<(), StoreError> {
         let disk = Disk::of(&self.dir).map_err(at(&self.dir))?;
         Ok(disk.check_conf(conf.log_limit, conf.reserve)?)
@@ -353,24 +358,25 @@ impl Store {
         &self.owner
     }
 
-    /// Contents of files are none of this node's business.
+    /// Whether this node is a witness, which stores no file data.
     pub fn is_witness(&self) -> bool {
         self.owner.is_witness
     }
 
-    /// It has forgotten what it was told: others must not count on it.
+    /// The store ID with which this node will rejoin, if it has lost its log and vote.  Until it
+    /// has rejoined, peers must not count on it.
     pub fn rejoin_id(&self) -> Option<StoreId> {
         self.rejoin_id
     }
 
-    /// Whether others could take this node in without all that it has.
+    /// Whether this node could discard its log and rejoin through another voter.
     pub fn can_rejoin(&self) -> bool {
         let node = self.owner.node;
         node != NodeId(0) && self.lost_peers().is_none() && self.known_peers.has_other_voter(node)
     }
 
-    /// raftd starts anew without a log that is damaged.  Returns if nobody would take
-    /// this node in again.
+    /// If the log is damaged and this node can rejoin, sets the log aside and restarts raftd.
+    /// Otherwise returns.
     pub fn quarantine_wal(&self) {
         if !self.log.is_damaged() || !self.can_rejoin() {
             return;
@@ -382,7 +388,8 @@ impl Store {
         }
     }
 
-    /// From the next start on it is another member, with an empty log.
+    /// Durably records the node ID under which this node has rejoined.  Takes effect at the next
+    /// start.
     pub fn set_node_id(&self, node: NodeId) -> io::Result<()> {
         let store = self.rejoin_id.unwrap_or(self.owner.store);
         let owner = StoreIdentity {
@@ -393,7 +400,7 @@ impl Store {
         owner.save(&self.dir)
     }
 
-    /// From the next start on it is in that cluster.  Durable when this returns.
+    /// Durably records the cluster and the node's ID and role.  Takes effect at the next start.
     pub fn set_cluster(&self, cluster: &str, node: NodeId, is_witness: bool) -> io::Result<()> {
         let owner = StoreIdentity {
             node,
@@ -404,13 +411,13 @@ impl Store {
         owner.save(&self.dir)
     }
 
-    /// The version that all members know.
+    /// The cluster version: the highest protocol version that all members support.
     pub fn cluster_version(&self) -> u16 {
         self.cluster_version.load(Ordering::Relaxed)
     }
 
-    /// All members know this one: from now on an older release would not know what is
-    /// in the directory.
+    /// Records the cluster version and enables the disk formats that depend on it.  An older
+    /// release may be unable to open the directory afterwards.
     pub fn set_cluster_version(&self, cluster_version: u16) -> io::Result<()> {
         self.cluster_version
             .store(cluster_version, Ordering::Relaxed);
@@ -424,12 +431,11 @@ impl Store {
         Ok(())
     }
 
-    /// The key pair of the directory, as key.rs has it.
+    /// The node's key pair, in PKCS #8.
     pub fn key(&self) -> io::Result<Vec<u8>> {
         key::load(&self.dir)
     }
 
-    /// The peers that this node has met.
     pub fn known_peers(&self) -> &KnownPeers {
         &self.known_peers
     }
@@ -446,26 +452,28 @@ impl Store {
         &self.log
     }
 
-    /// Keeps apply between two entries, where metadata and disk agree; None
-    /// while it stands in the middle of one.
+    /// Pauses apply between two entries, where metadata and backing files agree, until the guard is
+    /// dropped.  None if apply is stalled in the middle of an entry.
     pub async fn between_entries(&self) -> Option<impl Drop + '_> {
         let cursor = self.cursor.lock().await;
         (!cursor.unfinished).then_some(cursor)
     }
 
-    /// The same where a thread may block.
+    /// Blocking form of `between_entries`: pauses apply between two entries.  None if an entry is
+    /// partly applied.
     pub fn between_entries_blocking(&self) -> Option<impl Drop + '_> {
         let cursor = self.cursor.blocking_lock();
         (!cursor.unfinished).then_some(cursor)
     }
 
-    /// Since the start: the tree is being taken from other nodes, neither shown nor
-    /// changed by the log.
+    /// Whether this run of raftd performs a resync.  It then neither applies the log nor serves
+    /// reads.
     pub fn is_resyncing(&self) -> bool {
         *self.resync.lock() == Some(Resync::Begun)
     }
 
-    /// What was taken from others may have contents as of that entry.
+    /// After a resync: the highest entry whose effects the copied file data may contain.  0 once a
+    /// checkpoint has reached that entry.
     pub fn resync_upto(&self) -> u64 {
         match *self.resync.lock() {
             Some(Resync::Upto(upto)) => upto,
@@ -473,7 +481,7 @@ impl Store {
         }
     }
 
-    /// It will be from the next start on.  Durable when this returns.
+    /// Durably schedules a resync for the next start.
     pub fn begin_resync(&self) -> io::Result<()> {
         Resync::Begun.mark(&self.dir)
     }
@@ -486,24 +494,24 @@ impl Store {
         exit::restart()
     }
 
-    /// The metadata that will take the place of these, empty.
+    /// Creates the empty database that receives a peer's metadata during a resync.
     pub fn new_meta(&self) -> Result<Meta, MetaError> {
         let dir = resync::new_meta(&self.dir)?;
         Meta::open(&dir, self.map_size)
     }
 
-    /// All has come and is on the disk, with contents up to that entry; the next start
-    /// goes on from there.
+    /// Durably marks the resync as complete, with file data as of at most entry `upto`.  The next
+    /// start installs the new database.
     pub fn end_resync(&self, upto: u64) -> io::Result<()> {
         Resync::Whole(upto).mark(&self.dir)
     }
 
-    /// From the next start on this node goes on without these.  Durable when this returns.
+    /// Durably schedules a forced recovery without `lost_peers` for the next start.
     pub fn force_single_node(&self, lost_peers: &[(NodeId, StoreId)]) -> io::Result<()> {
         recover::save(&self.dir, lost_peers)
     }
 
-    /// Those without which it does, until the tree has heard of it.
+    /// The peers that a pending forced recovery excludes.  None if there is no such recovery.
     pub fn lost_peers(&self) -> Option<Vec<(NodeId, StoreId)>> {
         let lost_peers = self.lost_peers.lock();
         lost_peers.clone()
@@ -520,12 +528,12 @@ impl Store {
         self.published.borrow().clone()
     }
 
-    /// The same, to wait for the next one.
+    /// Subscribes to the position of the last committed checkpoint.
     pub fn checkpoints(&self) -> watch::Receiver<Position> {
         self.published.subscribe()
     }
 
-    /// Has one made soon, without waiting for it.
+    /// Requests a checkpoint without waiting for it.
     pub fn trigger_checkpoint(&self) {
         self.trigger.set_due();
     }
@@ -535,7 +543,7 @@ impl Store {
         self.checkpoints.load(Ordering::Relaxed)
     }
 
-    /// Bytes of the disk that log and metadata take.
+    /// Disk space used by the log and the metadata, in bytes.
     pub fn log_and_meta_bytes(&self) -> io::Result<u64> {
         let parts = ["wal", "meta"].map(|part| file::allocated_bytes(&self.dir.join(part)));
         parts.into_iter().sum()
@@ -545,13 +553,13 @@ impl Store {
         self.syncing.load(Ordering::Relaxed)
     }
 
-    /// What was taken from others is as of that checkpoint, or of one before it.
+    /// Removes the resync marker once the checkpoint at `position` covers all copied file data.
     fn finish_resync_at(&self, position: &Position) {
         let upto = self.resync_upto();
         if upto > 0 && position.index() >= Some(upto) {
             match resync::end(&self.dir) {
                 Ok(()) => *self.resync.lock() = None,
-                // The next one tries again.
+                // The next checkpoint tries again.
                 Err(e) => log_warn!(e, "resync: cannot remove the marker"),
             }
         }
@@ -567,38 +575,37 @@ impl Store {
         self.published.send_replace(position);
     }
 
-    /// The last entry of which a reader of the metadata may have seen anything,
-    /// when they have been read.
+    /// The highest entry whose effects a completed read of the metadata may have seen.
     pub fn visible_index(&self) -> u64 {
         self.visible_index.load(Ordering::SeqCst)
     }
 
-    /// No live peer needs the log up to and including this index, as the log
-    /// says.
+    /// The replicated compaction index: no live peer needs the log up to and including it.
     pub fn compaction_index(&self) -> u64 {
         self.compaction_index.load(Ordering::SeqCst)
     }
 
-    /// Of the tree as of the last entries.
+    /// The state digests after the most recent entries.
     pub fn digests(&self) -> &DigestHistory {
         &self.digests
     }
 
-    /// Every entry up to there is agreed, and in this node's log or tree on its
-    /// disk: apply waits for that before it begins.
+    /// An index up to which all entries are committed and durable on this node, in its log or in a
+    /// checkpoint.
     pub fn committed(&self) -> u64 {
         self.visible_index()
             .max(self.checkpointed().index().unwrap_or(0))
     }
 
-    /// The same, or what was known before the start, which may not be applied anew yet.
+    /// The highest index known to be committed.  Unlike `committed`, it includes the commit index
+    /// recovered from the log, which replay may not have reached yet.
     pub fn known_committed(&self) -> u64 {
         let recovered = self.log.recovered().committed;
         self.committed().max(recovered.map_or(0, |id| id.index))
     }
 
-    /// Why apply stands still, if this node's disk makes it.  Damaged records
-    /// are another matter: see Meta::alarm.
+    /// Why this node's disk has stalled apply or a checkpoint, if it has.  `Meta::alarm` reports
+    /// damaged records.
     pub fn alarm(&self) -> Option<String> {
         let alarm = self.alarm.lock();
         alarm.clone()
@@ -608,7 +615,7 @@ impl Store {
         *self.alarm.lock() = text;
     }
 
-    /// An entry that took so much of the log has been applied.
+    /// Counts an applied entry of `bytes` bytes toward the next checkpoint.
     fn count_applied(&self, bytes: u64) {
         self.trigger.count(bytes, self.meta.overlay_bytes());
     }

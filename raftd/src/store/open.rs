@@ -12,15 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Opens the log and the database of a data directory, whatever the last run and the
-//! disk have left of them.  Runs in raftd.
+//! Opens the log and the database of a data directory, in whatever state they were left.
 //!
-//! What is damaged is set aside, and this node goes on as one that has forgotten
-//! (forgot.rs): but only if others have the same, or it would be the last that there is.
-//! The only voter rebuilds a damaged log if that loses nothing (salvage/install.rs).
+//! A damaged log or database is quarantined and the node rejoins (datadir/quarantine.rs), but only
+//! if a peer can supply the state: otherwise this copy may be the last.  A sole voter rebuilds a
+//! damaged log if that loses nothing (salvage/install.rs).
 //!
-//! An empty log is right only for a node that has said nothing yet: one that is new, and
-//! has met no voter, or one that has forgotten, until it has the tree of others.
+//! An empty log is valid only for a node that has not voted or acknowledged anything: a new node
+//! that knows no voter, or one that is rejoining and has not finished its resync.
 
 use super::data::Data;
 use super::datadir::crash::{self, DatabaseHealth};
@@ -37,22 +36,22 @@ use common::fs::NodeId;
 use common::log_warnx;
 use std::path::{Path, PathBuf};
 
-/// What files in the directory say, before log and database are opened.
+/// The contents of the data directory's small files, read before the log and the database.
 pub(super) struct Markers {
     dir: PathBuf,
     pub owner: StoreIdentity,
     pub known_peers: KnownPeers,
     pub resync: Option<Resync>,
-    /// Without these this node goes on alone.
+    /// The peers that a pending forced recovery excludes.
     pub lost_peers: Option<Vec<(NodeId, StoreId)>>,
-    /// The id that its store will have, since it has forgotten.
+    /// The store ID with which this node will rejoin.
     pub rejoin_id: Option<StoreId>,
-    /// It has forgotten, and said nothing since.
+    /// The log was quarantined, so an empty one is expected.
     lost_state: bool,
     database: DatabaseHealth,
 }
 
-/// The log and the database, and what the latter says first.
+/// The open log and database, and the values that the store caches from the database.
 pub(super) struct OpenedStore {
     pub log: LogStore,
     pub meta: Meta,
@@ -66,7 +65,7 @@ impl Markers {
         salvage::finish(dir).map_err(at(dir))?;
         Data::create(&dir.join("data")).map_err(at(dir))?;
         let resync = match owner.node {
-            // It wanted to be in a cluster, and has not heard of it.
+            // A join was interrupted before the node got its ID.
             NodeId(0) => resync::end(dir).map(|()| None),
             _ => Resync::of(dir),
         };
@@ -77,7 +76,7 @@ impl Markers {
         }
         let has_state = matches!(resync, None | Some(Resync::Upto(_)));
         if rejoin_id == Some(owner.store) && has_state {
-            // What it had may be the last that there is, until it has the tree of others.
+            // The resync is complete, so the quarantined files cannot be the last copy.
             quarantine::end(dir).map_err(at(dir))?;
             rejoin_id = None;
         }
@@ -93,7 +92,7 @@ impl Markers {
         })
     }
 
-    /// Whether there are others that can take it in again, or already give it their tree.
+    /// Whether another voter can readmit this node, or a resync is already under way.
     fn may_rejoin(&self) -> bool {
         let node = self.owner.node;
         let has_source =
@@ -130,7 +129,7 @@ impl Markers {
 
     fn try_open(&self, opts: &Options) -> Result<OpenedStore, StoreError> {
         let meta = self.open_meta(opts.map_size)?;
-        // On a store that is not empty it does nothing.
+        // Does nothing if the database is already initialized.
         fs::apply::init(&mut meta.write())?;
         let compaction_index = fs::superblock::compaction_index(&meta.read())?;
         let cluster_version = fs::member::cluster_version(&meta.read())?;
@@ -138,7 +137,7 @@ impl Markers {
         let log = self.open_log(opts, &position)?;
         let purged = log.purged().map(|id| id.index);
         if purged > position.index() {
-            // The log only goes when a checkpoint has it.
+            // The log is never purged beyond a checkpoint, so the database was rolled back.
             return Err(MetaError::Corrupt("database: older than the log").into());
         }
         Ok(OpenedStore {
@@ -196,18 +195,18 @@ impl Markers {
         let Some(applied) = snapshot else {
             return Ok(log);
         };
-        // What this node alone had is no part of that.
+        // Continue after the snapshot, and drop entries that conflict with it.
         log.follow(applied).map_err(at(&wal))?;
         drop(log);
         open()
     }
 
-    /// When log and database are open: notes from where this node goes on.  One that others
-    /// know by dfsd.conf has its number for ever.
+    /// Updates the marker files once the log and the database are open.  `is_static` means that
+    /// peers know this node from dfsd.conf, so that it keeps its node ID when it rejoins.
     pub fn finish(&mut self, is_static: bool) -> Result<(), StoreError> {
         let dir = &self.dir;
         if let Some(Resync::Whole(upto)) = self.resync {
-            // From now on the log must be there.
+            // From now on a missing log is an error.
             let upto = Resync::Upto(upto);
             upto.mark(dir).map_err(at(dir))?;
             self.resync = Some(upto);
@@ -216,11 +215,11 @@ impl Markers {
             }
         }
         if let Some(store) = self.rejoin_id {
-            // If it was interrupted before.
+            // An earlier start may have been interrupted before it wrote this marker.
             Resync::Begun.mark(dir).map_err(at(dir))?;
             self.resync = Some(Resync::Begun);
             if is_static {
-                // It comes like one whose disk was replaced, and the others see that.
+                // Peers recognize the new store ID, as after a disk replacement.
                 log_warnx!("data directory: log or metadata are lost: waiting to rejoin");
                 self.owner.store = store;
                 self.owner.save(dir).map_err(at(dir))?;
@@ -231,7 +230,7 @@ impl Markers {
     }
 }
 
-/// Which parts are of no use then.
+/// The subdirectories that must be quarantined because of this error.
 pub(super) fn damaged_parts(e: &StoreError) -> &'static [&'static str] {
     match e {
         StoreError::Meta(e) if e.is_damage() => &["wal", "meta"],

@@ -17,21 +17,21 @@
 use super::types::{Entry, EntryPayload, LogId, StoredMembership};
 use crate::meta::{self, MetaError, View};
 
-/// Up to where the log has been applied, or checkpointed.
+/// The last entry that was applied or checkpointed, and the membership as of that entry.
 #[derive(Clone, Debug, Default)]
 pub struct Position {
     pub last_applied: Option<LogId>,
     pub membership: StoredMembership,
 }
 
-/// The index as of which this is the state.
+/// The index of the last entry that is applied in this view.
 pub fn last_applied(v: &View<'_>) -> Result<u64, MetaError> {
     let id: Option<LogId> = v.load(meta::LAST_APPLIED, "last applied")?;
     Ok(id.map_or(0, |id| id.index))
 }
 
 impl Position {
-    /// What the last checkpoint committed.
+    /// Loads the position of the last checkpoint.
     pub(super) fn load(meta: &meta::Meta) -> Result<Position, MetaError> {
         let mut position = Position::default();
         if let Some(value) = meta.get_checkpointed(meta::LAST_APPLIED)? {
@@ -47,7 +47,7 @@ impl Position {
         self.last_applied.as_ref().map(|id| id.index)
     }
 
-    /// As it is with that entry.
+    /// Advances the position over `entry`.
     pub(super) fn follow(&mut self, entry: Entry) {
         self.last_applied = Some(entry.log_id);
         if let EntryPayload::Membership(membership) = entry.payload {
@@ -60,10 +60,10 @@ impl Position {
     }
 }
 
-/// Where apply is; locked from the beginning of an entry to its end.
+/// The progress of apply.  Its lock is held while an entry is being applied.
 #[derive(Default)]
 pub(super) struct ApplyCursor {
     pub position: Position,
-    /// In the middle of the next entry, waiting for the disk.
+    /// The next entry is partly applied, and apply has released the lock to wait for the disk.
     pub unfinished: bool,
 }

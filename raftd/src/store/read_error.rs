@@ -19,8 +19,8 @@ use crate::meta::MetaError;
 use common::fatal;
 use common::fs::FsError;
 
-/// For who only reads.  A record that its disk has changed harms nobody else;
-/// otherwise a broken store must not answer anything any more.
+/// Converts the error of a read for the client.  A damaged record fails only this read; any other
+/// error of the store is fatal.
 pub fn fs_error(e: impl Into<OpError>) -> FsError {
     match e.into() {
         OpError::Fs(e) => e,

@@ -12,32 +12,27 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Applies the entries of the log, for openraft.  Runs in raftd.  It never
-//! decides a result: fs/apply.rs does, from the log alone, and what this
-//! node's disk refuses is tried again until it accepts.
+//! openraft's state machine: applies committed entries to the metadata and the backing files.
 //!
-//! One entry, between two others:
+//! fs/apply.rs decides every result, from the log alone.  A local disk error is never a result: the
+//! operation is retried until it succeeds.  Each entry takes these steps:
 //!
-//! 1. The local log has it on disk (an entry may be committed by the others
-//!    before that), or a checkpoint could hold what the log does not.
-//! 2. fs/apply.rs changes the metadata, under the exclusive lock, with it the
-//!    index of the entry.  That lock is held for no I/O on contents.
-//! 3. The backing files follow.  A write, spill or zeroing, and a truncate
-//!    that makes the file longer, must be there before anybody sees the new
-//!    size and version, so in step 2 the inode's record was put back as it
-//!    was, and now the new one is put.  Nobody else can tell: of what else a
-//!    write touches only the blocks are looked at, to find holes, where those
-//!    of the next moment are as good, and a checkpoint waits for the end of
-//!    the entry.  Another truncate or a removal follows after it is visible: a
-//!    file that is longer than its size shows nothing.
-//! 4. The rest of raftd is told, then openraft.
+//! 1. Wait until the entry is durable in the local log.  The peers may have committed it earlier,
+//!    but a checkpoint must never contain an entry that the log lacks.
+//! 2. Change the metadata and the applied index, under the exclusive lock.  No file data is read
+//!    or written under that lock.
+//! 3. Change the backing files.  A write, spill, zeroing or extension must be in the file before a
+//!    reader sees the new size and version, so step 2 leaves the old inode record in place and
+//!    this step publishes the new one.  Of a write's other records, readers use only the block
+//!    bitmaps, to find holes, where newer ones are harmless; checkpoints wait for the whole entry.
+//!    A shrinking truncation or a removal is visible first, since data beyond the size is not read.
+//! 4. Notify the rest of raftd, then openraft.
 //!
-//! One with many operations (fs/run.rs) takes steps 2 and 3 for each.
+//! A batch (fs/batch.rs) takes steps 2 and 3 once for each of its operations.
 //!
-//! After a start the entries that the log knew to be committed come first.  To
-//! openraft they are applied as soon as it has read them, or it would not begin
-//! before the last one is: with a full disk that may take days, and the others
-//! need this node's vote.
+//! After a start, the entries that the log knows to be committed are replayed first.  openraft is
+//! told that they are applied as soon as it has read them, because it would not start before that.
+//! On a full disk replay may stall for days, and the peers need this node's vote.
 
 use super::checksum::Edges;
 use super::position::{ApplyCursor, Position};
@@ -67,40 +62,39 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{watch, MutexGuard};
 
-/// Payloads above this are written with the runtime's other tasks moved away
-/// from this thread; that costs some microseconds, a stalled heartbeat more.
+/// Larger payloads are written in `block_in_place`.  That costs microseconds, which is less than a
+/// delayed heartbeat.
 const HEAVY: usize = 64 << 10;
-/// The disk is slow now: what comes next is heavy, too.  So it is while a
-/// checkpoint syncs, when the file system may make anybody wait for its journal.
+/// After a file operation that took longer than this, the next one runs in `block_in_place`.  So do
+/// all while a checkpoint syncs, when any write may wait for the local file system's journal.
 const SLOW: Duration = Duration::from_millis(2);
-/// Between two attempts when this node's disk refuses.
+/// Delay between attempts after a disk error.
 const RETRY: Duration = Duration::from_secs(1);
-/// What an entry takes of the log beside its payload, about.
+/// Approximate size of an entry in the log, without its payload.
 const ENTRY_COST: u64 = 128;
 
-/// What the rest of raftd learns of each entry, in the order of the log and
-/// after it can be read.
+/// The outcome of one entry.  Delivered in log order, after its changes are readable.
 #[derive(Debug)]
 pub struct Applied {
     pub index: u64,
-    /// A raftd's node and nonce, if the entry opened its session.
+    /// The node and nonce of the session that the entry opened, if any.
     pub opened: Option<(NodeId, u64)>,
     pub origin: Option<Origin>,
-    /// The leader's clock when it took the proposal.
+    /// The leader's clock when it accepted the proposal.
     pub time: Time,
-    /// Of the operations in it, whose seqs follow each other.
+    /// One for each operation of the entry; their sequence numbers are consecutive.
     pub verdicts: Vec<Verdict>,
     pub changes: Vec<Change>,
 }
 
-/// Called by apply; it must never block.
+/// Receives the outcome of each entry.  It must never block.
 pub type Sink = Box<dyn Fn(Applied) + Send + Sync>;
 
 pub struct StateMachine {
     store: Arc<Store>,
     applier: Arc<tokio::sync::Mutex<Applier>>,
-    /// What was known to be committed at the start, and what openraft believes
-    /// that it has seen applied of that.
+    /// The commit index found at startup.  Entries up to it only advance `reported`, the position
+    /// that openraft is told; `Applier::replay` applies them.
     recovered_commit: Option<u64>,
     reported: Position,
 }
@@ -126,8 +120,8 @@ impl StateMachine {
         }
     }
 
-    /// Applies what was known to be committed at the start.  Without a task that
-    /// does, it waits for the first entry after that.
+    /// Returns a future that applies the entries known to be committed at startup.  If nobody runs
+    /// it, they are applied before the first new entry.
     pub fn replay(&self) -> impl Future<Output = io::Result<()>> + Send + 'static {
         let applier = self.applier.clone();
         let is_resyncing = self.store.is_resyncing();
@@ -140,19 +134,20 @@ impl StateMachine {
     }
 }
 
-/// One after the other, whoever brings the entries.
+/// Applies entries one at a time, whether they come from replay or from openraft.
 struct Applier {
     store: Arc<Store>,
-    /// Up to where the local log is on disk.
+    /// The highest index that is durable in the local log.
     flushed: watch::Receiver<u64>,
-    /// Up to here the entries are taken from the log, before any other.
+    /// The last entry to replay before any other is applied.  None once replay is complete.
     replay: Option<u64>,
-    /// The end of the log at the start.
+    /// The last index of the log at startup.
     tail: Option<u64>,
     sink: Sink,
     slow: bool,
-    /// Entries are applied off the runtime's thread then.  Otherwise the first write to a
-    /// stalled disk would silence this node, and the leader would revoke the delegation.
+    /// This node holds a delegation, so entries are applied in `block_in_place`.  Otherwise the
+    /// first write to a stalled disk would silence this node, and the leader would revoke the
+    /// delegation.
     has_delegation: bool,
 }
 
@@ -189,7 +184,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Step 1.
+    /// Step 1: waits until the entry at `index` is durable in the local log.
     async fn wait_flushed(&mut self, index: u64) -> io::Result<()> {
         if *self.flushed.borrow() >= index {
             return Ok(());
@@ -208,7 +203,7 @@ impl Applier {
             let text = format!("apply: entry {index} after {:?}", cursor.position.index());
             return Err(invalid(text));
         }
-        // What was in the log at the start may have had its room before.
+        // An entry that was in the log at startup may already occupy its disk space.
         store.data.keep_reserve(Some(index) > self.tail);
         debug_assert!(!cursor.unfinished, "the previous entry is fully applied");
         let mut applied = Applied {
@@ -241,7 +236,7 @@ impl Applier {
         Ok(applied)
     }
 
-    /// Steps 2 and 3, for each of its operations.
+    /// Steps 2 and 3 for each operation of a command: changes the metadata, then the backing files.
     async fn apply_command<'s>(
         &mut self,
         mut cursor: MutexGuard<'s, ApplyCursor>,
@@ -265,7 +260,7 @@ impl Applier {
             let ends = (i == last).then_some(log_id);
             let (verdict, effects, deferred) =
                 self.apply_metadata(index, &step, ends, is_only_voter);
-            // Only a file whose record is held back grows.
+            // A file can grow only if its inode record is deferred.
             let old_size = deferred
                 .as_ref()
                 .map_or(u64::MAX, |deferred| deferred.old_size);
@@ -288,7 +283,7 @@ impl Applier {
         cursor
     }
 
-    /// An entry of openraft's own changes nothing but where we are.
+    /// Records the log ID, and the membership if given, of an entry that has no operation.
     fn save_position(&self, log_id: LogId, membership: Option<&StoredMembership>) {
         let mut tx = self.store.meta.write();
         let kept = match membership {
@@ -300,8 +295,8 @@ impl Applier {
         }
     }
 
-    /// Step 2: answers also the record that is to be put when the bytes are
-    /// there.
+    /// Step 2: applies one operation to the metadata.  `ends` is the entry's log ID if this is its
+    /// last operation.  Also returns the inode record to publish after the data is written, if any.
     fn apply_metadata(
         &self,
         index: u64,
@@ -309,8 +304,7 @@ impl Applier {
         ends: Option<LogId>,
         is_only_voter: bool,
     ) -> (Verdict, Effects, Option<DeferredInode>) {
-        // Many extents, or what a session has held; before the first Trim entry
-        // all that a terabyte has.
+        // These may touch many records: all extents of a file, or everything that a session held.
         let is_long = match &step.0.op {
             Op::Setattr { set, .. } => set.size.is_some(),
             Op::Fallocate { .. } | Op::ReleaseOrphans { .. } | Op::OpenSession { .. } => true,
@@ -319,8 +313,8 @@ impl Applier {
         };
         match blocking(is_long, || self.try_apply_metadata(index, step, ends)) {
             Ok(done) => done,
-            // Half an entry may be in the overlay; only a new start gets rid of it.
-            // A record that cannot be was made so on all nodes: their tree is no help.
+            // The overlay may hold half an entry, which only a restart discards.  A resync fixes
+            // local damage, but not a record that is inconsistent on all nodes.
             Err(e @ (MetaError::Damaged { .. } | MetaError::Lmdb(_)))
                 if e.is_damage() && !is_only_voter =>
             {
@@ -382,8 +376,8 @@ impl Applier {
         Ok((verdict, effects, deferred))
     }
 
-    /// Step 3.  While the disk refuses, the entry is unfinished, and whoever
-    /// wants the state between two entries is told so.
+    /// Step 3: applies `ops` to the backing files, retrying until the disk accepts them.  While it
+    /// waits, the cursor is unlocked and marked unfinished.
     async fn apply_data<'s>(
         &mut self,
         mut cursor: MutexGuard<'s, ApplyCursor>,
@@ -396,7 +390,7 @@ impl Applier {
         let bytes = self.payload_bytes(index, ops, payload);
         let is_replay = Some(index) <= self.tail;
         for op in ops {
-            // Before the first attempt, which may get half-way.
+            // Verify before the first attempt, which may write partly.
             let edges = blocking(self.slow, || store.edges(op, bytes.len() as u64, is_replay));
             while let Err((ino, e)) = self.data_op(op, old_size, &bytes, edges) {
                 self.report_stall(index, ino, e);
@@ -409,7 +403,7 @@ impl Applier {
         if cursor.unfinished {
             cursor.unfinished = false;
             store.set_alarm(None);
-            // Who has read half of it can look again.
+            // Reads that saw the partial write can retry now.
             store.damage.repaired.notify_waiters();
             log_info!("apply resumed at entry {index}");
         }
@@ -427,7 +421,7 @@ impl Applier {
         }
     }
 
-    /// The entry is committed, and this node has lost its bytes.
+    /// Restarts or exits, because the payload of a committed entry cannot be read from the log.
     fn lost_payload(&self, index: u64, e: io::Error) -> ! {
         self.store.quarantine_wal();
         fatal!(e, "apply {index}")
@@ -442,7 +436,7 @@ impl Applier {
     ) -> Result<(), (InodeNo, io::Error)> {
         let store = &self.store;
         let began = Instant::now();
-        // To free, take or copy many blocks takes a while.
+        // Freeing, allocating or copying many blocks takes a while.
         let is_long = matches!(
             op,
             DataOp::Zero { .. } | DataOp::Reserve { .. } | DataOp::Truncate { .. }
@@ -462,8 +456,8 @@ impl Applier {
         result.map_err(|e| (op.ino(), e))
     }
 
-    /// The cluster has agreed on the operation, and this node's disk cannot
-    /// follow.  It falls behind until the disk can; it never answers this.
+    /// Raises the alarm for a committed operation that failed on this node's disk, and tries to
+    /// free space.  The node lags until the operation succeeds; no client sees the error.
     fn report_stall(&self, index: u64, ino: InodeNo, e: io::Error) {
         block_in_place(|| self.store.data.truncate_dead());
         if self.store.alarm().is_none() {
@@ -475,8 +469,7 @@ impl Applier {
     }
 }
 
-/// Runs what may block, when it may block for long, without the runtime's
-/// thread.
+/// Runs `f`, in `block_in_place` if it is `heavy` and may block for long.
 fn blocking<T>(heavy: bool, f: impl FnOnce() -> T) -> T {
     if heavy {
         block_in_place(f)
@@ -485,13 +478,13 @@ fn blocking<T>(heavy: bool, f: impl FnOnce() -> T) -> T {
     }
 }
 
-/// What an inode is when its bytes are there, and the size that it has until then.
+/// An inode's new record, held back until its data is written, and its size until then.
 struct DeferredInode {
     record: InodeRecord,
     old_size: u64,
 }
 
-/// The record of an inode as it is stored, or that there is none.
+/// The encoded record of an inode.  `value` is None if the inode does not exist.
 struct InodeRecord {
     ino: InodeNo,
     value: Option<Vec<u8>>,
@@ -503,7 +496,7 @@ impl InodeRecord {
         Ok(InodeRecord { ino, value })
     }
 
-    /// The bytes are there.
+    /// Makes the record visible, once the data of entry `index` is in the backing file.
     fn publish(self, store: &Store, index: u64) {
         let ino = self.ino;
         let mut tx = store.meta.write();
@@ -522,8 +515,8 @@ impl InodeRecord {
     }
 }
 
-/// Stands where openraft expects the bytes of a snapshot: to it a checkpoint
-/// is one, so that the log may be purged.  It is never sent: see ../resync.rs.
+/// Placeholder for the data of a snapshot.  openraft treats a checkpoint as a snapshot, which
+/// allows it to purge the log, but never sends one: repair/resync.rs transfers the state.
 #[derive(Clone, Debug)]
 pub struct CheckpointMark;
 
@@ -540,9 +533,8 @@ fn snapshot(position: Position) -> CheckpointSnapshot {
     }
 }
 
-/// The checkpoint as it was when openraft asked.  One that is published later
-/// may cover entries of which openraft does not know yet that they are
-/// applied.
+/// The checkpoint at the time when openraft asked for a snapshot.  A later one might cover entries
+/// that openraft does not yet know to be applied.
 pub struct SnapshotBuilder(Position);
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -597,7 +589,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         ))
     }
 
-    /// As of where the log begins: who has that, or more, goes on with the log.
+    /// Reports the snapshot at the last purged entry, so that any peer that has that entry catches
+    /// up from the log.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<CheckpointSnapshot>> {
         let mut position = self.store.checkpointed();
         position.last_applied = self.store.log.purged().or(position.last_applied);

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Takes away what the log has placed in backing files and no entry has come to want
-//! (placed.rs).  Runs in raftd.  The mark of a file goes last, so that all is done again
+//! Removes the leftovers of indirect writes (indirect/): data beyond the end of a file that no
+//! entry has claimed, and unused copies.  A file's marker is removed last, so a sweep is repeated
 //! after a crash.
 
 use super::Store;
@@ -23,13 +23,13 @@ use common::{fatal, log_debug, log_warn};
 use std::io;
 
 impl Store {
-    /// Blocks for the disk, and for the end of an entry.
+    /// Sweeps all marked files that the log no longer needs.  Blocks on the disk and on apply.
     pub fn sweep(&self) {
         let indirect = self.log.indirect();
         if let Err(e) = indirect.remove_copies() {
             log_warn!(e, "wal: cannot remove unused copies");
         }
-        // Until then files are as later entries, or other nodes, have left them.
+        // Until replay or resync is complete, files may be ahead of their inodes.
         if self.is_resyncing() || self.committed() < self.known_committed() {
             return;
         }
@@ -51,12 +51,12 @@ impl Store {
         }
         let changed = match inode.map(|inode| inode.contents) {
             Some(Contents::Backing { size, .. }) => Some(self.data.trim(&guard, ino, size)?),
-            // Its removal may not be committed yet.
+            // The inode's removal may not be checkpointed yet.
             _ if self.data.is_unlinking() => return Ok(()),
             _ => self.data.discard(&guard, ino)?,
         };
         drop((guard, between));
-        // Also what apply has cleared: without the mark a replay would not.
+        // This also syncs what apply has zeroed, which a replay would skip without the marker.
         if let Some(Err(e)) = changed.map(|changed| changed.sync_all()) {
             fatal!(e, "inode {ino}: fsync");
         }

@@ -21,11 +21,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 openraft::declare_raft_types!(
-    /// What openraft must know of our types.
+    /// The types that dfsd plugs into openraft.
     pub TypeConfig:
         D = Command,
-        // Results reach the asking node through its own apply, not through
-        // the leader's.
+        // The proposing node learns the result from its own apply, not from the leader.
         R = (),
         NodeId = NodeId,
         Node = PeerNode,

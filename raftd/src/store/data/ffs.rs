@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Keeps backing files replayable on a file system that does not write a new block before
-//! the inode that points to it: OpenBSD's FFS.  Runs in raftd.
+//! the inode that points to it: OpenBSD's FFS.
 //!
 //! After a power cut, a block that was allocated since the last fsync(2) can hold whatever
 //! the disk had there before.  Replay rewrites only the bytes that are in the log, so it

@@ -12,14 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Runs in raftd.  LMDB trusts its file: a page that the disk has changed can lead it
-//! out of the map, and raftd dies by a signal.  Then the next run reads all of the
-//! database before it uses any; if it dies of that as well, the database is of no use.
-//! If not, it is raftd that has an error, and the next signal is its end.
+//! Marker files that detect a database which crashes raftd.
+//!
+//! LMDB trusts its file, so a corrupt page can make it access memory outside the map, and raftd
+//! dies by a signal.  The next run then reads the entire database before using it.  If that run
+//! dies too, the database is unusable.  If not, the cause was a bug in raftd, and the next signal
+//! is fatal.
 //!
 //! ```text
-//! fault     raftd has died by a signal; empty           (common/src/sys/fault.rs)
-//! reading   the database is being read for that reason; empty
+//! fault     empty; raftd died by a signal                    (common/src/sys/fault.rs)
+//! reading   empty; the database is being verified because of that
 //! nospace   the signal came on a full disk, and says nothing about the database
 //! ```
 
@@ -45,19 +47,19 @@ const SPACE_WAIT_SECONDS: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DatabaseHealth {
-    /// As far as anybody knows.
+    /// No crash casts doubt on it.
     Good,
     Suspect,
     Broken,
 }
 
-/// What the last runs have come to.
+/// Determines the health of the database from the markers that earlier runs have left.
 pub fn found(dir: &Path) -> io::Result<DatabaseHealth> {
     wait_for_space(dir)?;
     match (dir.join(FAULT).exists(), dir.join(READING).exists()) {
         (false, false) => Ok(DatabaseHealth::Good),
         (true, true) => {
-            // Nobody may be able to help; then the next start looks again.
+            // If no peer can supply a resync, the next start verifies the database again.
             remove_file(dir.join(FAULT))?;
             Ok(DatabaseHealth::Broken)
         }
@@ -87,12 +89,12 @@ fn wait_for_space(dir: &Path) -> io::Result<()> {
     remove_file(dir.join(NO_SPACE))
 }
 
-/// raftd notes in that data directory when it dies, and is started anew.
+/// Installs signal handlers that leave a marker in `dir` and make dfsd restart raftd.
 pub fn watch(dir: &Path) -> io::Result<()> {
     fault::note(&dir.join(FAULT), &dir.join(NO_SPACE), RESTART)
 }
 
-/// The database was read, or is a new one.
+/// Removes the markers, after the database was verified or replaced.
 pub fn end(dir: &Path, found: DatabaseHealth) -> io::Result<()> {
     if found == DatabaseHealth::Good {
         return Ok(());

@@ -12,27 +12,27 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Whose data directory it is, and how it comes to be one.  Runs in raftd.
+//! Creates and locks a data directory, and records which node it belongs to.
 //!
 //! ```text
 //! identity, a text file:
 //!   dfsd data directory
-//!   format F    FORMAT, decimal
-//!   node N      id of the node, decimal; 0 as long as it is in no cluster
-//!   store ID    random, 16 hexadecimal digits: another one for each directory
-//!   cluster C   name of the cluster, to the end of the line; none without one
-//!   witness     if it keeps no contents of files
+//!   format F    format version, decimal
+//!   node N      node ID, decimal; 0 while the node is in no cluster
+//!   store ID    random, 16 hexadecimal digits; differs for each directory
+//!   cluster C   cluster name, to the end of the line; empty while there is none
+//!   witness     only if the node stores no file data
 //! ```
 //!
-//! Formats 5 and 12 were released; regress/formats has a sample of each, and every format
-//! from 5 on is opened (identity/migrate.rs).  11 has what fs/run.rs puts into the log, 12
-//! what placed.rs does, and 13 a log that replays by the rules of fs/hold.rs at version 16.
+//! Formats 5 and 12 were released; regress/formats has a sample of each.  Every format from 5 on
+//! can be opened (identity/migrate.rs).  Format 11 adds batches to the log (fs/batch.rs), 12 adds
+//! indirect writes, and 13 has a log that replays by the delegation rules of cluster version 16.
 //!
-//! A directory gets FORMAT only when the cluster version says that all members know it.
+//! A directory is raised to FORMAT only when the cluster version shows that all members support it.
 //! Until then the previous release can still open it.
 //!
-//! While the directory is made the text of `identity` stands in `identity.new`.  What
-//! an interrupted first start has left is removed by the next.
+//! While the directory is being created, the file is named `identity.new`.  A directory without
+//! `identity` has therefore never been used, and the next start initializes it again.
 
 mod migrate;
 
@@ -53,32 +53,32 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::Duration;
 
-/// Version of the directory; moves when an old raftd could not use it.
+/// The newest directory format.  It increases when an older raftd could not use the directory.
 pub const FORMAT: u32 = 13;
-/// The cluster version (peer/hello.rs) from which a directory has FORMAT.
+/// The cluster version (peer/handshake.rs) from which a directory has FORMAT.
 pub const FORMAT_SINCE: u16 = 16;
-/// The format until then, that of the last release.
+/// The format below that version: that of the previous release.
 const LAST_FORMAT: u32 = 12;
 const TITLE: &str = "dfsd data directory";
 pub(crate) const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";
 const LOCK: &str = "lock";
-/// A raftd whose parent was killed ends by itself, and the next may be there before.
+/// How long to wait for the lock.  A raftd whose parent was killed may still be exiting.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_POLL: Duration = Duration::from_millis(20);
 const PARTS: [&str; 4] = ["wal", "meta", "data", "tmp"];
-/// Longest identity file that is looked at.
+/// The most bytes that are read of an identity file.
 const IDENTITY_MAX: u64 = 4096;
 
-/// What the file says.
+/// The contents of the identity file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreIdentity {
     pub format: u32,
-    /// 0 as long as it is in no cluster.
+    /// 0 while the node is in no cluster.
     pub node: NodeId,
     pub store: StoreId,
     pub cluster: String,
-    /// It keeps no contents of files.
+    /// The node stores no file data.
     pub is_witness: bool,
 }
 
@@ -125,20 +125,20 @@ impl StoreIdentity {
         })
     }
 
-    /// From now on, durably.
+    /// Replaces the identity file durably.
     pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
         file::replace_small(dir, IDENTITY, self.to_string().as_bytes())
     }
 }
 
-/// Locks a directory that is ours, or becomes so now.  A name for the cluster and a
-/// number for the node say whose it must be.
+/// Locks the data directory, initializes it if it is empty, and returns its identity.  Unless
+/// `cluster` is empty, the directory must belong to that cluster and to `node`.
 pub(crate) fn claim(
     dir: &Path,
     cluster: &str,
     node: NodeId,
 ) -> Result<(Flock<File>, StoreIdentity), StoreError> {
-    // Nothing is put into a directory of others, not even a lock.
+    // Check first: not even the lock file is created in a foreign directory.
     names(dir)?;
     let lock = lock(dir)?;
     let names = names(dir)?;
@@ -149,7 +149,7 @@ pub(crate) fn claim(
     Ok((lock, owner))
 }
 
-/// What is in the directory, if it is a data directory or can become one.
+/// Lists the directory.  Fails unless it is a data directory or empty.
 fn names(dir: &Path) -> Result<Vec<String>, StoreError> {
     let mut names = Vec::new();
     for entry in read_dir(dir).map_err(at(dir))? {
@@ -159,7 +159,7 @@ fn names(dir: &Path) -> Result<Vec<String>, StoreError> {
     let ours = [IDENTITY, IDENTITY_NEW]
         .iter()
         .any(|i| names.iter().any(|n| n == i));
-    // Some file systems put a directory of their own into their root.
+    // Some file systems create lost+found in their root.
     let empty = names.iter().all(|n| n == LOCK || n == "lost+found");
     match ours || empty {
         true => Ok(names),
@@ -184,10 +184,10 @@ fn lock(dir: &Path) -> Result<Flock<File>, StoreError> {
     }
 }
 
-/// Makes the directory, and removes what an attempt before has left.
+/// Initializes the data directory, removing whatever an interrupted attempt has left.
 fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     let owner = StoreIdentity {
-        // The others may still have the last release.
+        // Peers may still run the previous release.
         format: LAST_FORMAT,
         node,
         store: StoreId(random_u64().map_err(at(dir))?.max(1)),
@@ -233,7 +233,7 @@ fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, Store
         ..found.clone()
     };
     if found.node == NodeId(0) {
-        // Nothing is in it yet.
+        // The directory is unused, so it takes the configured identity.
         (owner.cluster, owner.node) = (cluster.to_owned(), node);
     }
     if !cluster.is_empty() && owner.cluster != cluster {

@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The key pair of a data directory.  Runs in raftd.  Whoever has the private
-//! half is this node to all that have met it, see peer/hello.rs; it never leaves
-//! the directory.
+//! The node's key pair, with which it authenticates to peers (peer/handshake.rs).  Anyone who has
+//! the private key can impersonate the node, so it never leaves the data directory.
 //!
 //! ```text
 //! key, mode 0600: the Ed25519 key pair, PKCS #8 (RFC 5958) in DER
@@ -29,7 +28,7 @@ use std::{fmt, io};
 
 const NAME: &str = "key";
 
-/// Of Ed25519 (RFC 8032).
+/// An Ed25519 public key (RFC 8032).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PublicKey(pub [u8; 32]);
 
@@ -51,7 +50,7 @@ impl PublicKey {
     }
 }
 
-/// Makes it, durably, if there is none yet.
+/// Durably creates the key pair, unless it exists.
 pub fn make(dir: &Path) -> io::Result<()> {
     if dir.join(NAME).exists() {
         return Ok(());
@@ -70,12 +69,12 @@ fn pair(pkcs8: &[u8]) -> io::Result<Ed25519KeyPair> {
     pair.map_err(|e| io::Error::other(e.to_string()))
 }
 
-/// 64 bytes.
+/// Returns the 64-byte signature of `text`.
 pub fn sign(pkcs8: &[u8], text: &[u8]) -> io::Result<Vec<u8>> {
     Ok(pair(pkcs8)?.sign(text).as_ref().to_vec())
 }
 
-/// What others know of it.
+/// The public key of a key pair.
 pub fn public(pkcs8: &[u8]) -> io::Result<PublicKey> {
     let pair = pair(pkcs8)?;
     let key = pair.public_key().as_ref().try_into();

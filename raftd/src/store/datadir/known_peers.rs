@@ -12,24 +12,24 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The peers that this node has met, and which key and data directory each had then.
-//! Runs in raftd.  A node whose directory was lost and made anew under its old
-//! id would have forgotten what it acknowledged and for whom it voted; and anybody
-//! could say that he is a node.  So the others know the directory, not just the
-//! node, by a number which names it and a key which proves it.
+//! The pinned store ID and public key of every peer that this node knows.
+//!
+//! A node ID alone is not enough.  A node whose data directory was recreated has lost its votes and
+//! acknowledged entries, and anyone can claim an ID.  Each peer is therefore pinned to its
+//! directory, which the store ID names and the key authenticates.
 //!
 //! ```text
-//! peers, a text file, a line for each peer ever met:
-//!   N ID KEY ADDR voter
-//!               id of the node, decimal; id of its store, 16 hexadecimal digits;
-//!               its public key, 64 of them, missing if the two have not met since
-//!               a version without keys; its address and port, if the tree has it;
-//!               and that word if it votes and has contents, as far as is known
+//! peers, a text file with one line for each peer:  N ID KEY ADDR voter
+//!   N      node ID, decimal
+//!   ID     store ID, 16 hexadecimal digits
+//!   KEY    public key, 64 hexadecimal digits; missing if the last handshake predates keys
+//!   ADDR   address and port, if the member table has them
+//!   voter  this word, if the peer was last known to vote and to store file data
 //! ```
 //!
-//! It only grows, but for nodes that were replaced or have left, and a line is on disk
-//! before the peer is talked to, so that whatever that peer acknowledges it acknowledges
-//! with this directory.
+//! A line is durable before any message is exchanged with the peer, so everything that the peer
+//! acknowledges is tied to that directory.  Lines are removed only for nodes that were replaced or
+//! have left.
 
 use super::key::PublicKey;
 use crate::env::file;
@@ -43,8 +43,7 @@ use std::{fmt, io};
 
 const NAME: &str = "peers";
 
-/// Tells a data directory from any other, also of the same node.  Random, and
-/// never 0.
+/// Identifies a data directory, even among those of one node.  Random, and never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreId(pub u64);
 
@@ -61,18 +60,18 @@ impl StoreId {
     }
 }
 
-/// What a meeting comes to.
+/// The result of checking a peer's store ID and key against the pinned ones.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PinResult {
     Pinned,
     Matches,
-    /// It had another store when it was met first.
+    /// The peer has a different store ID and key.
     StoreMismatch,
-    /// The same, but it still has its key: it has lost its log (forgot.rs).
+    /// The peer has a new store ID but the same key: it has quarantined its log (quarantine.rs).
     LostState,
-    /// The same store and not its key.
+    /// The peer has the pinned store ID but a different key.
     KeyMismatch,
-    /// The store is one that was lost.
+    /// The store was retired, or the node was removed.
     Retired,
 }
 
@@ -87,11 +86,11 @@ struct KnownPeer {
 pub struct KnownPeers {
     dir: PathBuf,
     peers: Mutex<BTreeMap<NodeId, KnownPeer>>,
-    /// Those that were given up, as the tree has it (fs/replace.rs).
+    /// Data directories that the cluster has retired (fs/replace.rs).
     retired: Mutex<Vec<(NodeId, StoreId)>>,
-    /// Nodes that can come back with no directory at all (fs/member.rs).
+    /// Nodes that were removed from the cluster, and cannot return (fs/member.rs).
     removed: Mutex<BTreeSet<NodeId>>,
-    /// Nodes that have come without their logs, and not with them since.
+    /// Nodes whose last handshake showed that they have lost their log.
     awaiting_rejoin: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -116,7 +115,7 @@ impl KnownPeers {
         self.peers.lock().get(&node).map(|peer| peer.store)
     }
 
-    /// All that it has met, with their stores.
+    /// All known peers, with their store IDs.
     pub fn all(&self) -> Vec<(NodeId, StoreId)> {
         let peers = self.peers.lock();
         peers
@@ -129,8 +128,8 @@ impl KnownPeers {
         self.peers.lock().get(&node)?.key
     }
 
-    /// That directory is lost: its node will come with another one, which counts as
-    /// met for the first time then.  Durably.
+    /// Retires a lost data directory and durably unpins it.  The node's next directory is then
+    /// pinned like a new peer's.
     pub fn retire_store(&self, node: NodeId, store: StoreId) -> io::Result<()> {
         {
             let mut retired = self.retired.lock();
@@ -147,7 +146,7 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// It is no member any more, and its number is nobody's.
+    /// Records that a node was removed, so that its ID is refused from now on.
     pub fn mark_removed(&self, node: NodeId) {
         self.removed.lock().insert(node);
     }
@@ -156,7 +155,7 @@ impl KnownPeers {
         self.removed.lock().contains(&node)
     }
 
-    /// Who waits to be taken in again under its number.
+    /// The nodes that have lost their log and wait to be readmitted under the same ID.
     pub fn awaiting_rejoin(&self) -> Vec<NodeId> {
         self.awaiting_rejoin.lock().iter().copied().collect()
     }
@@ -168,7 +167,7 @@ impl KnownPeers {
             .any(|(_, retired)| *retired == store)
     }
 
-    /// Whether the node has another data directory than at first, and all know.
+    /// Whether the cluster has retired a data directory of `node`.
     pub fn is_replaced(&self, node: NodeId) -> bool {
         self.retired
             .lock()
@@ -176,27 +175,27 @@ impl KnownPeers {
             .any(|(retired, _)| *retired == node)
     }
 
-    /// Where the members are that the tree knows.
+    /// The peers' addresses, as recorded from the member table.
     pub fn addresses(&self) -> Vec<(NodeId, SocketAddr)> {
         let peers = self.peers.lock();
         let known = peers.iter().filter_map(|(node, p)| Some((*node, p.addr?)));
         known.collect()
     }
 
-    /// Whether another node can take in one that has lost all.
+    /// Whether a voter other than `node` is known, with an address through which to rejoin.
     pub fn has_other_voter(&self, node: NodeId) -> bool {
         let peers = self.peers.lock();
         let mut others = peers.iter().filter(|(other, _)| **other != node);
         others.any(|(_, peer)| peer.is_voter && peer.addr.is_some())
     }
 
-    /// Whether it is noted that these vote, and no others.
+    /// Whether the recorded voter flags match `voters`.
     pub fn has_voters(&self, voters: &BTreeSet<NodeId>) -> bool {
         let is_so = |(node, peer): (&NodeId, &KnownPeer)| peer.is_voter == voters.contains(node);
         self.peers.lock().iter().all(is_so)
     }
 
-    /// Those that vote by now, and have contents.  Durably.
+    /// Durably records which peers vote and store file data.
     pub fn set_voters(&self, voters: &BTreeSet<NodeId>) -> io::Result<()> {
         let mut peers = self.peers.lock();
         let mut all = peers.clone();
@@ -208,7 +207,8 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// As the tree has it, which knows whom the members have met.  Durably.
+    /// Durably pins a member's identity as the replicated member table has it, replacing any
+    /// earlier pin.  Ignores a retired store.
     pub fn pin_member(&self, node: NodeId, identity: &Identity) -> io::Result<()> {
         let store = StoreId(identity.store);
         if self.is_retired(store) {
@@ -232,7 +232,8 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// Durably; may wait for the disk while the key is not known.
+    /// Checks a peer's store ID and key against the pinned ones.  On first contact pins them
+    /// durably, which blocks on the disk.
     pub fn verify_or_pin(
         &self,
         node: NodeId,
@@ -305,7 +306,7 @@ fn parse(line: &str) -> Option<(NodeId, KnownPeer)> {
     let addr = words.next().map(|addr| addr.parse().ok());
     let peer = KnownPeer {
         store,
-        // Either there is none, or it is one.
+        // Key and address are optional, but must be valid if present.
         key: key.map_or(Some(None), |key| key.map(Some))?,
         addr: addr.map_or(Some(None), |addr: Option<_>| addr.map(Some))?,
         is_voter: match words.next() {

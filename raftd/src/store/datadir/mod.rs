@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The small files of the data directory.
+//! The small files of the data directory: the node's identity and keys, and the markers that carry
+//! a recovery across restarts.  ../mod.rs lists the files.
 
 pub mod crash;
 pub mod identity;

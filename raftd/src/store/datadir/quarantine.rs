@@ -12,13 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Runs in raftd.  A disk has changed the log of this node, or its database beyond use:
-//! it has forgotten what it acknowledged and for whom it voted.  So it is as good as new,
-//! but for the contents of its files, and comes back under another number: ../rejoin.rs.
+//! Sets a corrupt log or database aside.
+//!
+//! The node thereby loses its vote and the entries that it has acknowledged.  It keeps its file
+//! data, but must rejoin the cluster with a new store ID (cluster/rejoin.rs).
 //!
 //! ```text
-//! forgot     text, one line: the id that its store will have then, 16 hexadecimal digits
-//! wal.bad/   the log as it was, until others have taken the node in
+//! forgot     text, one line: the new store ID, 16 hexadecimal digits
+//! wal.bad/   the damaged log, kept until the node has rejoined
 //! meta.bad/  the database, if it cannot be opened
 //! ```
 
@@ -40,7 +41,7 @@ pub fn load(dir: &Path) -> io::Result<Option<StoreId>> {
     Ok(text.map(parse).transpose()?)
 }
 
-/// From now on, durably.
+/// Durably marks the node as having lost its log, unless it is marked.  Returns the new store ID.
 pub fn begin(dir: &Path) -> io::Result<StoreId> {
     if let Some(id) = load(dir)? {
         return Ok(id);
@@ -50,11 +51,12 @@ pub fn begin(dir: &Path) -> io::Result<StoreId> {
     Ok(id)
 }
 
-/// Puts an empty directory in the place of that one.  What was there first is kept.
+/// Replaces the subdirectory `part` by an empty one.  The old one becomes `part.bad`, unless an
+/// earlier one has that name.
 pub fn set_aside(dir: &Path, part: &str) -> io::Result<()> {
     let (is, bad) = (dir.join(part), dir.join(format!("{part}.bad")));
     if part == "wal" {
-        // On a full disk there is no other room for a new log.
+        // On a full disk the new log needs the space of the spares.
         if let Err(e) = remove_spares(&is) {
             log_warn!(e, "wal: cannot remove spare segments");
         }
@@ -67,7 +69,7 @@ pub fn set_aside(dir: &Path, part: &str) -> io::Result<()> {
     make(dir)
 }
 
-/// What is missing after it was interrupted.
+/// Creates the subdirectories that an interrupted `set_aside` has left missing.
 pub fn make(dir: &Path) -> io::Result<()> {
     for part in ["wal", "meta"] {
         match create_dir(dir.join(part)) {
@@ -78,7 +80,7 @@ pub fn make(dir: &Path) -> io::Result<()> {
     file::sync_dir(dir)
 }
 
-/// Others have taken it in.
+/// Removes the marker and the quarantined files, after the node has rejoined.
 pub fn end(dir: &Path) -> io::Result<()> {
     for part in ["wal.bad", "meta.bad"] {
         ignore_missing(remove_dir_all(dir.join(part)))?;

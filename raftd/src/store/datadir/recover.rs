@@ -12,18 +12,20 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Runs in raftd.  A majority of the nodes is lost for good, and this one goes on alone
-//! (dfsctl recover): with all that its log has, agreed or not.
+//! Marker files of a forced recovery (dfsctl recover).
+//!
+//! After the permanent loss of a majority, one node continues as a one-node cluster with all
+//! entries of its log, committed or not.
 //!
 //! ```text
-//! recover    text, a line for each other node that this one has met:
-//!              N ID    id of the node, decimal; id of its store, 16 hexadecimal digits
-//! expelled   empty: another node has gone on without this one    (../expelled.rs)
+//! recover    text, one line for each excluded peer:
+//!              N ID    node ID, decimal; store ID, 16 hexadecimal digits
+//! expelled   empty; a peer's recovery has excluded this node    (cluster/expelled.rs)
 //! ```
 //!
-//! With `recover` the log gets an entry at the start, by which this node is all members,
-//! and none of those stores is talked to any more.  The tree hears of it when this node
-//! leads (../members.rs); then the file goes.  Until then all of that is done again.
+//! While `recover` exists, every start appends a membership with this node alone, and refuses the
+//! listed stores.  Once this node leads, it commits their removal and deletes the file
+//! (cluster/recover.rs).
 
 use super::known_peers::StoreId;
 use crate::env::file;
@@ -36,7 +38,7 @@ use std::path::Path;
 const NAME: &str = "recover";
 const EXPELLED: &str = "expelled";
 
-/// The lost ones; none: nothing is to be done.
+/// The peers that a pending recovery excludes.  None if no recovery is pending.
 pub fn load(dir: &Path) -> io::Result<Option<Vec<(NodeId, StoreId)>>> {
     let Some(text) = file::read_optional(&dir.join(NAME))? else {
         return Ok(None);
@@ -62,13 +64,13 @@ impl Store {
         self.is_expelled
     }
 
-    /// Takes effect at the next start.  Durable when this returns.
+    /// Durably marks this node as expelled.  Takes effect at the next start.
     pub fn expel(&self) -> io::Result<()> {
         file::replace(&self.dir, EXPELLED, 0o644, b"")
     }
 }
 
-/// Whether the node is expelled.  A recovery on this node ends that.
+/// Whether the node is expelled.  A recovery on this node clears that.
 pub fn is_expelled(dir: &Path) -> io::Result<bool> {
     let is_expelled = dir.join(EXPELLED).try_exists()?;
     if is_expelled && dir.join(NAME).exists() {

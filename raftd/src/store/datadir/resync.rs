@@ -12,23 +12,20 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! On the disk of a node that takes the tree of others (../resync.rs).
+//! The on-disk state of a resync, in which the node copies a peer's state (repair/resync.rs).
 //!
 //! ```text
 //! resync     text, one line:
-//!              begun     files may have contents of other entries than the metadata:
-//!                        the log is not applied, and nothing is shown
-//!              whole N   meta.new takes the place of meta at the next start, and the
-//!                        log goes on from there
-//!              upto N    they do; contents may be as of entry N, until a checkpoint is
-//! meta.new/  metadata of another node as of one of its checkpoints
+//!              begun     file data may not match the metadata: nothing is applied or served
+//!              whole N   the copy is complete; the next start replaces meta by meta.new
+//!              upto N    it has done so; file data may be as of entry N, until a checkpoint is too
+//! meta.new/  the peer's metadata, as of one of its checkpoints
 //! ```
 //!
-//! While it has begun, `meta` stays as it was and tells which files are to be
-//! looked at: those of which it has another version than `meta.new`.  Versions only
-//! grow, so that this is right however often it begins anew.  What has come when it
-//! is whole is like the remains of a crash: the metadata as of one entry, contents as
-//! of that or of later ones, and the log from there on makes both agree.
+//! In the state `begun`, `meta` does not change.  The files to compare are those whose version
+//! differs between `meta` and `meta.new`.  Versions only grow, so that holds however often the
+//! resync restarts.  The finished copy resembles the state after a crash: metadata as of one entry,
+//! and file data as of that or later ones.  Replaying the log makes them consistent.
 
 use crate::env::file::{self, sync_dir};
 use crate::util::ignore_missing;
@@ -68,7 +65,8 @@ impl Resync {
         }
     }
 
-    /// None: there is none.  Whole: what has come is in its place.
+    /// Reads the marker; None if there is none.  If the copy is complete, also installs the new
+    /// metadata.
     pub fn of(dir: &Path) -> io::Result<Option<Resync>> {
         let Some(text) = file::read_optional(&dir.join(MARK))? else {
             return Ok(None);
@@ -80,19 +78,19 @@ impl Resync {
         Ok(Some(found))
     }
 
-    /// From now on, durably.
+    /// Writes the marker durably.
     pub fn mark(self, dir: &Path) -> io::Result<()> {
         file::replace(dir, MARK, 0o644, format!("{self}\n").as_bytes())
     }
 }
 
-/// Whether `meta.new`, if it exists, has all metadata of another node.
+/// Whether `meta.new`, if it exists, is a complete copy of a peer's metadata.
 pub(crate) fn is_whole(dir: &Path) -> bool {
     let text = fs::read_to_string(dir.join(MARK)).unwrap_or_default();
     matches!(Resync::parse(&text), Some(Resync::Whole(_)))
 }
 
-/// An empty directory for the metadata of another node.
+/// Creates an empty directory for a peer's metadata.
 pub(crate) fn new_meta(dir: &Path) -> io::Result<PathBuf> {
     let new = dir.join(META_NEW);
     ignore_missing(remove_dir_all(&new))?;
@@ -100,7 +98,7 @@ pub(crate) fn new_meta(dir: &Path) -> io::Result<PathBuf> {
     Ok(new)
 }
 
-/// Does what is left of that.
+/// Replaces `meta` by `meta.new`.  Safe to repeat after a crash.
 fn replace_meta(dir: &Path) -> io::Result<()> {
     let new = dir.join(META_NEW);
     if new.exists() {
@@ -111,7 +109,7 @@ fn replace_meta(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A checkpoint has all that may have been in the files, or there was nothing to take.
+/// Removes the marker durably.
 pub(crate) fn end(dir: &Path) -> io::Result<()> {
     match remove_file(dir.join(MARK)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),

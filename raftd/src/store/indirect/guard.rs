@@ -12,9 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Changes of a backing file in which the log may have pieces: rules 3 and 4 of
-//! ../placed.rs.  Runs in raftd.  Apply, the log, checkpoints and repairs take turns at each
-//! file.  With one that is not marked all of this is the plain system call.
+//! The per-file lock under which backing files change, and the changes themselves.
+//!
+//! Apply, the flush thread, checkpoints and repair all take this lock.  Its methods enforce rules 3
+//! and 4 of mod.rs.  On a file that is not marked, each is a plain system call.
 
 use super::range::{IndirectRange, SavedCopy, COPY_MAX};
 use super::{IndirectWrites, BYTES_MAX, GAP_MAX, LOCK_TIMEOUT};
@@ -28,12 +29,12 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-/// Who writes over one piece mostly goes on with the next: so much is copied at once.
+/// An overwrite of one range usually continues into the next, so this many bytes are saved at once.
 const COPY_AHEAD: u64 = 2 << 20;
-/// So much is compared at a time.
+/// Bytes that `file_contains` compares at a time.
 const COMPARE: usize = 64 << 10;
 
-/// Nobody else changes the file until this is dropped.
+/// Exclusive permission to change one backing file.
 pub struct FileGuard<'a> {
     indirect: &'a IndirectWrites,
     ino: InodeNo,
@@ -49,7 +50,7 @@ impl IndirectWrites {
         }
     }
 
-    /// None if somebody else has it for long.
+    /// Locks a file.  None if it stays locked for LOCK_TIMEOUT.
     pub(super) fn try_lock_file(&self, ino: InodeNo) -> Option<FileGuard<'_>> {
         let mut state = self.state.lock();
         if state.locked.contains(&ino) {
@@ -82,7 +83,7 @@ impl Drop for FileGuard<'_> {
 }
 
 impl FileGuard<'_> {
-    /// Those that are in place there, by their offsets.
+    /// The ranges that overlap `within` and have no saved copy, sorted by offset.
     fn ranges(&self, within: Range<u64>) -> Vec<Arc<IndirectRange>> {
         let mut ranges = Vec::new();
         if self.is_marked {
@@ -94,7 +95,7 @@ impl FileGuard<'_> {
         ranges
     }
 
-    /// Whether apply is not done with its entry.
+    /// Whether the entry of `range` has not been completely applied yet.
     fn is_unapplied(&self, range: &IndirectRange) -> bool {
         range.index > self.indirect.applied.load(Ordering::Relaxed)
     }
@@ -104,12 +105,13 @@ impl FileGuard<'_> {
         some.try_for_each(|some| SavedCopy::make(self.indirect, file, some))
     }
 
-    /// From now on anything may be done with these bytes.
+    /// Saves copies of the ranges that overlap `bytes`, so that those bytes may be changed.
     pub fn save_ranges(&self, file: &File, bytes: Range<u64>) -> io::Result<()> {
         self.copy(file, &self.ranges(bytes))
     }
 
-    /// Writes what no piece has there already; answers how much they had.
+    /// Writes `bytes`, skipping the parts that an indirect write has already put there.  Ranges
+    /// with other contents are saved first.  Returns the number of bytes skipped.
     pub fn write(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<u64> {
         let end = offset + bytes.len() as u64;
         let part = |at: Range<u64>| {
@@ -138,8 +140,8 @@ impl FileGuard<'_> {
         Ok(found)
     }
 
-    /// Puts back what the tree has there.  A piece that apply has left in place had the
-    /// same, and is mended with it.
+    /// Overwrites corrupt data.  Ranges of applied entries should hold these same bytes, so they
+    /// are repaired too; those of unapplied entries are saved first.
     pub fn repair(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut ranges = self.ranges(offset..offset + bytes.len() as u64);
         ranges.retain(|range| self.is_unapplied(range));
@@ -147,8 +149,8 @@ impl FileGuard<'_> {
         file.write_all_at(bytes, offset)
     }
 
-    /// The file had that size, and these bytes, which may be none, are about to be written:
-    /// all else of its new blocks becomes zeros.
+    /// Prepares a file of `size` bytes for a write to `bytes`, which may be empty: zeroes the rest
+    /// of the blocks that the file gains (rule 4).
     pub fn grow(&self, file: &File, size: u64, bytes: Range<u64>) -> io::Result<()> {
         if !self.is_marked || bytes.end.div_ceil(BLOCK) <= size.div_ceil(BLOCK) {
             return Ok(());
@@ -156,7 +158,7 @@ impl FileGuard<'_> {
         let len = file.metadata()?.len();
         let gap = size.next_multiple_of(BLOCK)..bytes.start.min(len);
         if gap.end > gap.start + GAP_MAX {
-            // Too much to read; and a hole would lose room that is reserved.
+            // The gap is too large to read, and punching a hole would lose reserved space.
             return self.cut(file, size);
         }
         self.clear(file, gap)?;
@@ -171,8 +173,8 @@ impl FileGuard<'_> {
         write_zeros(file, bytes.start, bytes.end - bytes.start)
     }
 
-    /// The inode has that size now.  The file stays longer for the pieces of later entries,
-    /// but not by much: the tree has that room back.
+    /// Truncates the file for an inode that now has `size` bytes.  Ranges of unapplied entries stay
+    /// in place if they end within BYTES_MAX of that size; the cluster counts the space as free.
     pub fn truncate(&self, file: &File, size: u64) -> io::Result<()> {
         let whole = size.next_multiple_of(BLOCK);
         let behind = self.ranges(whole..u64::MAX).into_iter();
@@ -187,8 +189,8 @@ impl FileGuard<'_> {
         }
     }
 
-    /// The file has that length then.  From its end on, so that it gives the room which the
-    /// copies take.
+    /// Sets the file's length to `len`, saving the ranges beyond it.  Works backward, so that each
+    /// step frees the space that its copies took.
     pub fn cut(&self, file: &File, len: u64) -> io::Result<()> {
         for some in self.ranges(len..u64::MAX).rchunks(COPY_MAX) {
             self.copy(file, some)?;
@@ -208,15 +210,15 @@ impl FileGuard<'_> {
         fs::remove_file(path)
     }
 
-    /// False if the log needs the file.
+    /// Starts a sweep of this file.  False if the log still needs it.
     pub fn begin_sweep(&self) -> bool {
         let mut state = self.indirect.state.lock();
         let idle = state.marked.get_mut(&self.ino).filter(|m| m.is_idle());
         idle.map(|marked| marked.ranges.clear()).is_some()
     }
 
-    /// The file on the disk was as long as its inode says, then.  It loses its mark, unless
-    /// more has been placed since.
+    /// Removes the file's marker, unless there has been an indirect write since `begin_sweep`.  The
+    /// file must have been durably truncated to its inode's size.
     pub fn end_sweep(&self) -> io::Result<()> {
         let mut state = self.indirect.state.lock();
         if (state.marked.get(&self.ino)).is_some_and(|marked| !marked.ranges.is_empty()) {
@@ -228,7 +230,8 @@ impl FileGuard<'_> {
     }
 }
 
-/// Byte by byte: blocks that end in their own crc32c all have the same.
+/// Whether the file has `bytes` at `offset`.  Checksums would not do: all blocks that end in their
+/// own crc32c have the same one.
 fn file_contains(file: &File, offset: u64, bytes: &[u8]) -> bool {
     let mut buf = vec![0; bytes.len().min(COMPARE)];
     let mut parts = bytes.chunks(COMPARE).zip((offset..).step_by(COMPARE));

@@ -12,28 +12,30 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Large appends reach the disk once: the log places their blocks behind the end of the
-//! backing file, where apply will want them, and keeps a record that says so.  Runs in
-//! raftd.  It is this node's own affair, and a guess: the entry is not agreed on yet, may
-//! never be, or fail, or come to another offset.  What a file does not take goes into the
-//! segment, as all does when the disk is nearly full; only a sync that fails ends the log.
+//! Indirect writes: the data of a large append reaches the disk only once.
+//!
+//! The flush thread writes the append's whole blocks (an `IndirectRange`) beyond the end of the
+//! backing file, where apply will need them, and logs only a reference.  This is local and
+//! speculative: the entry is not yet committed, and may be truncated, fail, or end up at another
+//! offset.  If an indirect write is not possible, or the disk is nearly full, the data goes into
+//! the segment as usual.  Only a failed sync stops the log.
 //!
 //! ```text
-//! wal/file.N    empty: data/XX/N may be longer than its inode says
-//! wal/copy.ID   pieces whose place was needed                    (placed/piece.rs)
+//! wal/file.N    empty marker: data/XX/N may be longer than its inode says
+//! wal/copy.ID   saved copies of ranges whose place was needed          (range.rs)
 //! ```
 //!
-//! The rules, of which placed/turn.rs keeps the last two:
+//! These rules keep it safe; guard.rs enforces the last two.
 //!
-//! 1. A piece is of whole blocks, and goes where its file has nothing yet.
-//! 2. First `file.N` and the name of the backing file are on the disk, then the piece,
-//!    then its record.  A crash in between leaves bytes behind the end of a marked file.
-//! 3. As long as the log on the disk or a reader has a piece, nothing changes its bytes
-//!    before a copy is on the disk: a replay needs them, and so does a node that lags.
-//! 4. What is behind the end of a marked file is no part of the tree.  Nobody is shown it,
-//!    and it is zeros when the file grows over it.
+//! 1. A range consists of whole blocks, and is written only beyond the end of its file.
+//! 2. The marker and the backing file's name are durable before the range, and the range before its
+//!    record.  A crash in between leaves only unused bytes beyond the end of a marked file.
+//! 3. While the durable log or a reader refers to a range, its bytes change only after a copy is
+//!    durable.  Replay and lagging peers need them.
+//! 4. Bytes beyond the inode's size are not file data.  They are never served, and are zeroed when
+//!    the file grows over them.
 //!
-//! When a file has no pieces left it is cut to its size, and loses its mark (sweep.rs).
+//! When a file has no ranges left, ../sweep.rs truncates it to its size and removes the marker.
 
 mod guard;
 mod range;
@@ -58,24 +60,25 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// The version from which on all members can read such a log.
+/// The cluster version from which all members can read a log with indirect records.
 pub const SINCE: u16 = 15;
-/// No smaller write becomes a piece.
+/// The smallest write that may be indirect, in bytes.
 pub const WRITE_MIN: usize = 60 << 10;
-/// So much for one file in one group is worth its flush: a megabyte, less the ends that
-/// the kernel may send apart.
+/// The least bytes for one file in one group that justify an extra sync: a megabyte, less the ends
+/// that the kernel may send separately.
 const GROUP_MIN: u64 = 960 << 10;
-/// All pieces together.  So much apply may have to copy before it can cut a file.
+/// The limit of all ranges together.  Apply may have to copy this much before it can truncate a
+/// file.
 const BYTES_MAX: u64 = 256 << 20;
-/// With less on the disk there might be no room for that.
+/// With less free space there might be none for those copies.
 const FREE_MIN: u64 = 4 * BYTES_MAX;
-/// No piece is further behind the end of its file.
+/// The largest gap between the end of a file and a new range.
 const GAP_MAX: u64 = 64 << 20;
-/// The log waits no longer for a file that is being changed.
+/// The longest that the flush thread waits for a file's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 pub(super) const MARK: &str = "file.";
 
-/// The payload of an entry, and where in its file it is expected.
+/// The payload of entry `index`, and the file offset at which it is expected.
 pub(super) struct Append<'a> {
     pub index: u64,
     pub offset: u64,
@@ -83,21 +86,21 @@ pub(super) struct Append<'a> {
 }
 
 impl Append<'_> {
-    /// Its whole blocks.
+    /// The file offsets of the whole blocks that the append covers.
     fn blocks(&self) -> Range<u64> {
         let end = self.offset + self.bytes.len() as u64;
         self.offset.next_multiple_of(BLOCK)..end - end % BLOCK
     }
 }
 
-/// The pieces of one log.
+/// Tracks the indirect writes of one log.
 pub struct IndirectWrites {
     wal: PathBuf,
     data: PathBuf,
     is_allowed: AtomicBool,
-    /// The last entry that apply is done with.
+    /// The index of the last completely applied entry.
     applied: AtomicU64,
-    /// Of all pieces, those that are copied as well.
+    /// Total size of all ranges, including those that have a saved copy.
     bytes: AtomicU64,
     state: Mutex<IndirectState>,
     unlocked: Condvar,
@@ -107,21 +110,21 @@ pub struct IndirectWrites {
 struct IndirectState {
     marked: BTreeMap<InodeNo, MarkedFile>,
     copies: Vec<(PathBuf, Weak<SavedCopy>)>,
-    /// The files of which somebody has the turn, and how many wait for one.
+    /// The files that have a `FileGuard`, and the number of threads that wait for one.
     locked: Vec<InodeNo>,
     waiting: usize,
 }
 
 #[derive(Default)]
 struct MarkedFile {
-    /// Empty only while nothing was placed since the start, or the last sweep.
+    /// Empty only if there has been no indirect write since the start or the last sweep.
     ranges: Vec<(Range<u64>, Weak<IndirectRange>)>,
-    /// Its name and its mark are known to be on the disk.
+    /// The marker and the backing file's name are known to be durable.
     is_durable: bool,
 }
 
 impl MarkedFile {
-    /// Those of which the file has the only bytes, some of them in that range.
+    /// The ranges that overlap `within` and exist only in the backing file.
     fn ranges(&self, within: Range<u64>) -> impl Iterator<Item = Arc<IndirectRange>> + '_ {
         let all = self.ranges.iter();
         all.filter(move |(at, _)| at.start.max(within.start) < at.end.min(within.end))
@@ -135,8 +138,8 @@ impl MarkedFile {
 }
 
 impl IndirectWrites {
-    /// Of the log in one directory, with backing files in the other.  Nothing is placed
-    /// until that is allowed.
+    /// Takes the directories of the log and of the backing files.  Indirect writes are off until
+    /// `allow` is called.
     pub(super) fn new(wal: &Path, data: &Path) -> Arc<IndirectWrites> {
         Arc::new(IndirectWrites {
             wal: wal.to_owned(),
@@ -149,7 +152,7 @@ impl IndirectWrites {
         })
     }
 
-    /// Recovery has found all pieces: finds their copies, and the marks.
+    /// Loads the markers and saved copies, after recovery has decoded all ranges.
     pub(super) fn recovered(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         let ranges = state.marked.values().flat_map(|m| m.ranges(0..u64::MAX));
@@ -171,7 +174,7 @@ impl IndirectWrites {
         }
         match state.copies.is_empty() {
             true => Ok(()),
-            // The last run may have been killed before it did.
+            // The last run may have been killed before it synced the copies' names.
             false => sync_dir(&self.wal),
         }
     }
@@ -180,13 +183,14 @@ impl IndirectWrites {
         self.is_allowed.store(true, Ordering::Relaxed);
     }
 
-    /// The pieces of later entries than that are still to be wanted where they are.
+    /// Records the last applied entry.  Ranges of later entries should stay in place for apply.
     pub(super) fn set_applied(&self, index: u64) {
         self.applied.store(index, Ordering::Relaxed);
     }
 
-    /// Brings those to the disk that can be placed; answers a piece or none for each, or for
-    /// the first of them.  An error is that of a sync, after which the process must end.
+    /// Durably writes those `appends` to their backing file that qualify.  Returns a range or None
+    /// for each, or an empty vector if none qualifies.  An error is a failed sync, after which the
+    /// process must exit.
     pub(super) fn write_appends(
         self: &Arc<Self>,
         ino: InodeNo,
@@ -212,7 +216,7 @@ impl IndirectWrites {
         };
         dirs.iter().try_for_each(File::sync_all)?;
         self.state.lock().marked.entry(ino).or_default().is_durable = true;
-        // Once more: only now nobody else changes the file.
+        // Check again, now that the file is locked.
         let fitting = appends.iter().zip(self.fitting(ino, appends));
         let ranges = fitting.map(|(append, fits)| fits.then(|| self.write(ino, &file, append)));
         let ranges: io::Result<_> = ranges.map(Option::transpose).collect();
@@ -221,20 +225,21 @@ impl IndirectWrites {
         ranges.or_else(refused)
     }
 
-    /// The room that copies can come to take.
+    /// The most disk space that saved copies could take, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether pieces of it had to be copied lately.  So may the next, which is slower than
-    /// to have them in a segment.
+    /// Whether ranges of this file had to be saved recently.  New ones probably would be too, which
+    /// is slower than writing the data to a segment.
     fn is_rewritten(&self, ino: InodeNo) -> bool {
         let state = self.state.lock();
         let mut copies = state.copies.iter().filter_map(|(_, copy)| copy.upgrade());
         copies.any(|copy| copy.of == Some(ino))
     }
 
-    /// For each whether it is behind the end of the file; nothing if too few are.
+    /// For each append, whether it lies beyond the end of the file.  Empty if those that do total
+    /// less than GROUP_MIN.
     fn fitting(&self, ino: InodeNo, appends: &[Append<'_>]) -> Vec<bool> {
         let mut end = match fs::metadata(self.path(ino)) {
             Ok(file) => file.len(),
@@ -257,7 +262,8 @@ impl IndirectWrites {
         fitting
     }
 
-    /// The backing file, and the directories to be synced before anything is put there.
+    /// Creates the marker and opens the backing file.  Also returns the directories that must be
+    /// synced before the file is written.
     fn mark(&self, ino: InodeNo) -> io::Result<(File, Vec<File>)> {
         let (path, mut dirs) = (self.path(ino), Vec::new());
         let is_durable = self.state.lock().marked.entry(ino).or_default().is_durable;
@@ -288,7 +294,7 @@ impl IndirectWrites {
         Ok(range)
     }
 
-    /// Rule 3 is for that one, until it is dropped.
+    /// Protects a range under rule 3 until it is dropped.
     fn register(&self, range: IndirectRange) -> Arc<IndirectRange> {
         self.bytes.fetch_add(range.size() as u64, Ordering::Relaxed);
         let (range, mut state) = (Arc::new(range), self.state.lock());
@@ -300,12 +306,12 @@ impl IndirectWrites {
         range
     }
 
-    /// Whether that file may be longer than its inode says.
+    /// Whether the backing file of `ino` may be longer than its inode says.
     pub fn is_marked(&self, ino: InodeNo) -> bool {
         self.state.lock().marked.contains_key(&ino)
     }
 
-    /// Whether the log needs that file.
+    /// Whether the log needs data that is only in the backing file of `ino`.
     pub(super) fn has_ranges(&self, ino: InodeNo) -> bool {
         self.state
             .lock()
@@ -314,21 +320,21 @@ impl IndirectWrites {
             .is_some_and(|m| !m.is_idle())
     }
 
-    /// Marked files of which it needs nothing.
+    /// The marked files that the log no longer needs.
     pub(super) fn idle(&self) -> Vec<InodeNo> {
         let state = self.state.lock();
         let idle = state.marked.iter().filter(|(_, marked)| marked.is_idle());
         idle.map(|(ino, _)| *ino).collect()
     }
 
-    /// Whether there is nothing to sweep, now or later.
+    /// Whether there are no marked files and no saved copies to sweep.
     pub fn is_empty(&self) -> bool {
         let state = self.state.lock();
         state.marked.is_empty() && state.copies.is_empty()
     }
 
-    /// Those of which no piece is left.  What a crash or an error leaves the next start
-    /// finds.
+    /// Removes the saved copies that no range uses.  The next start finds any that a crash or an
+    /// error leaves.
     pub(super) fn remove_copies(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         let (kept, dead): (_, Vec<_>) = std::mem::take(&mut state.copies)

@@ -12,25 +12,25 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The whole blocks of a payload, which the log has in a backing file, or in a copy.  Runs
-//! in raftd.  Whoever reads them holds them against the checksum in their entry.  Integers
-//! are little-endian.
+//! The block range of one indirect write, and its saved copy.
+//!
+//! Readers verify the data against the checksum in its log entry.  Integers are little-endian.
 //!
 //! ```text
 //! body of the record:  offset  size
-//!                           0     8  id, random
+//!                           0     8  ID, random
 //!                           8     8  inode
-//!                          16     8  offset in its file
+//!                          16     8  offset in the backing file
 //!                          24     4  length
-//!                          28     4  how much of the payload is before it
-//!                          32        that, and what is behind it
+//!                          28     4  length of the head: the payload bytes before the range
+//!                          32        the head, then the payload bytes after the range
 //!
-//! wal/copy.ID:              0     8  how many pieces
-//!                           8    16  for each its id, and its offset here
-//!                                    their bytes
+//! wal/copy.ID:              0     8  number of ranges
+//!                           8    16  for each range: its ID, and its offset in this file
+//!                                    the data of the ranges
 //! ```
 //!
-//! A copy has `.new` behind its name until it is on the disk.
+//! A copy's name ends in `.new` until its contents are durable.
 
 use super::{Append, IndirectWrites};
 use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir};
@@ -46,20 +46,20 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 
 pub(super) const COPY: &str = "copy.";
-/// Most pieces in one copy.
+/// The most ranges in one saved copy.
 pub(super) const COPY_MAX: usize = 16;
 const NEW: &str = "new";
 
 pub struct IndirectRange {
     indirect: Arc<IndirectWrites>,
     pub(super) id: u64,
-    /// Of its entry.
+    /// The index of the log entry.
     pub(super) index: u64,
     pub(super) ino: InodeNo,
     pub(super) at: Range<u64>,
-    /// Bytes of the payload before it.
+    /// Payload bytes before the range.
     head: usize,
-    /// With the offset there.  From then on the backing file may have anything.
+    /// The saved copy and the range's offset in it.  Once set, the backing file may be overwritten.
     copy: OnceLock<(Arc<SavedCopy>, u64)>,
 }
 
@@ -82,7 +82,7 @@ impl IndirectRange {
         }))
     }
 
-    /// The body of its record.
+    /// The body of the WAL record that replaces `payload`.
     pub fn encode(&self, payload: &[u8]) -> Vec<u8> {
         let (head, _, tail) = self.split(payload);
         let words = [self.id, self.ino.0, self.at.start].map(u64::to_le_bytes);
@@ -90,7 +90,8 @@ impl IndirectRange {
         [&words.concat(), &lengths.concat(), head, tail].concat()
     }
 
-    /// The piece of a record, and the length of all of its payload.
+    /// Decodes and registers the range of a WAL record.  Also returns the length of the entire
+    /// payload.
     pub fn decode(
         indirect: &Arc<IndirectWrites>,
         index: u64,
@@ -114,7 +115,7 @@ impl IndirectRange {
         Some((range, all))
     }
 
-    /// In bytes.
+    /// The length of the range, in bytes.
     pub fn size(&self) -> usize {
         (self.at.end - self.at.start) as usize
     }
@@ -123,14 +124,15 @@ impl IndirectRange {
         self.copy.get().is_some()
     }
 
-    /// What its payload has before it, in it and behind it.
+    /// Splits a payload into the parts before, in and after the range.
     pub(super) fn split<'a>(&self, payload: &'a [u8]) -> (&'a [u8], &'a [u8], &'a [u8]) {
         let (head, rest) = payload.split_at_checked(self.head).unwrap_or_default();
         let (own, tail) = rest.split_at_checked(self.size()).unwrap_or_default();
         (head, own, tail)
     }
 
-    /// Its payload, from what the record has of it.  InvalidData: a file is gone or short.
+    /// Reads the range and joins it with `ends`, the payload bytes from the WAL record.  Fails with
+    /// InvalidData if the file is missing or too short.
     pub fn join(&self, ends: &[u8]) -> io::Result<Vec<u8>> {
         let (head, tail) = ends.split_at_checked(self.head).unwrap_or_default();
         let mut payload = Vec::with_capacity(ends.len() + self.size());
@@ -141,7 +143,7 @@ impl IndirectRange {
             true => Ok(()),
             false => read(&self.indirect.path(self.ino), own, self.at.start),
         };
-        // It may have been copied meanwhile, and written over.
+        // The range may have been saved and overwritten during the read.
         match self.copy.get() {
             Some((copy, at)) => read(&copy.path, own, *at)?,
             None => in_place?,
@@ -158,7 +160,7 @@ impl Drop for IndirectRange {
     }
 }
 
-/// Those of a log, in the order of their entries.
+/// The ranges of a log, sorted by entry index.
 #[derive(Default)]
 pub struct IndirectRanges(VecDeque<Arc<IndirectRange>>);
 
@@ -185,12 +187,12 @@ impl IndirectRanges {
         )
     }
 
-    /// Takes out those from that entry on.
+    /// Removes and returns the ranges of the entries from `first` on.
     pub fn truncate(&mut self, first: u64) -> Vec<Arc<IndirectRange>> {
         self.0.drain(self.before(first)..).collect()
     }
 
-    /// Takes out those up to that entry.
+    /// Removes and returns the ranges of the entries up to and including `last`.
     pub fn purge(&mut self, last: u64) -> Vec<Arc<IndirectRange>> {
         self.0
             .drain(..self.before(last.saturating_add(1)))
@@ -210,8 +212,8 @@ fn read(path: &Path, buf: &mut [u8], offset: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Zeros where the disk has lost them: whoever needs them finds that by their checksum,
-/// and mostly nobody does.
+/// Reads a range for saving, with zeros where the disk cannot read it.  Most copies are never used,
+/// and a reader would detect the loss by the checksum.
 fn read_or_zeros(file: &File, range: &IndirectRange) -> io::Result<Vec<u8>> {
     let (mut bytes, what) = (vec![0; range.size()], format!("inode {}", range.ino));
     match read_retrying(what, || read_full(file, &mut bytes, range.at.start, 1)) {
@@ -220,15 +222,15 @@ fn read_or_zeros(file: &File, range: &IndirectRange) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Its file is there as long as a piece has it.
+/// A file with copies of ranges.  It is kept as long as a range refers to it.
 pub(super) struct SavedCopy {
     path: PathBuf,
-    /// From which file, if it was made since the start.
+    /// The inode that the ranges belong to, if this run made the copy.
     pub of: Option<InodeNo>,
 }
 
 impl SavedCopy {
-    /// Of up to COPY_MAX pieces of that backing file.  Durable when this returns.
+    /// Durably saves up to COPY_MAX ranges of the backing file `from`.
     pub fn make(
         indirect: &IndirectWrites,
         from: &File,
@@ -271,7 +273,7 @@ impl SavedCopy {
         Ok(())
     }
 
-    /// Gives one that was found at the start to those of these, by their ids, that it has.
+    /// Attaches a copy found at startup to the ranges that it contains.  `ranges` is keyed by ID.
     pub fn recover(
         path: &Path,
         ranges: &HashMap<u64, Arc<IndirectRange>>,

@@ -23,10 +23,10 @@ use serde::de::DeserializeOwned;
 use serde::Serialize;
 use std::io;
 
-/// What an entry takes in memory beside its body and payload.
+/// Approximate memory of an entry without its body and payload, in bytes.
 const ENTRY_COST: usize = 256;
 
-/// What an entry takes in memory.
+/// Approximate memory of an entry, in bytes, given the lengths of its body and payload.
 pub(super) fn cost(body: usize, payload: usize) -> usize {
     body + payload + ENTRY_COST
 }
@@ -59,7 +59,7 @@ pub(super) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     postcard::to_stdvec(value).map_err(io::Error::other)
 }
 
-/// None unless the bytes are one value and nothing else.
+/// Decodes one value.  None if that fails, or bytes are left over.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Some(value),

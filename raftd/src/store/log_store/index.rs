@@ -27,28 +27,29 @@ use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Of so much log one place is known; what is wanted of it is found from there.
+/// The index keeps one offset for this many bytes of log.  Other entries are found by scanning from
+/// there.
 pub(super) const SPARSE: u64 = 64 << 10;
 
-/// What the log held at start.
+/// The state of the log at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
     pub first: Option<u64>,
-    /// Up to here the cluster must have committed before reads are right.
+    /// Reads are not served until commit and apply have passed this entry.
     pub last: Option<LogId>,
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
 }
 
-/// Entries that follow each other in one segment, with none between them that
-/// was truncated: a walk from any of them finds the next.
+/// Consecutive entries in one segment, with no truncated entry between them, so that a scan from
+/// any of them finds the next.
 pub(super) struct EntryRange {
     pub segment: Arc<Segment>,
     first: u64,
-    /// One beyond the last.
+    /// One beyond the last index.
     end: u64,
-    /// The first one and some others: how many are before it, and the offset of
-    /// its record; segments are shorter than 4 GiB.
+    /// The first entry and a sparse sample of the others, each as its index relative to `first` and
+    /// the offset of its record.  Segments are shorter than 4 GiB.
     pub samples: Vec<(u32, u32)>,
 }
 
@@ -77,7 +78,7 @@ impl EntryRange {
         self.samples.retain(|(before, _)| u64::from(*before) < left);
     }
 
-    /// What is there of a range.
+    /// The read that fetches the entries of `range` that are in here, if there are any.
     fn disk_read(&self, range: &Range<u64>, indirect_ranges: &IndirectRanges) -> Option<DiskRead> {
         let range = range.start.max(self.first)..range.end.min(self.end);
         if range.is_empty() {
@@ -102,7 +103,7 @@ impl EntryRange {
 #[derive(Clone)]
 pub(super) struct CachedEntry {
     pub entry: Entry,
-    /// Of the append that brought it: an index can come again.
+    /// Identifies the append, because an index can be appended again after a truncation.
     pub tag: u64,
     pub cost: usize,
 }
@@ -110,7 +111,7 @@ pub(super) struct CachedEntry {
 /// Entries to read from disk.
 pub(super) struct DiskRead {
     pub segment: Arc<Segment>,
-    /// Of one that is not behind the first of them.
+    /// Where the scan starts: at or before the first entry of `range`.
     pub from: EntryPos,
     pub range: Range<u64>,
     pub indirect_ranges: IndirectRanges,
@@ -119,22 +120,23 @@ pub(super) struct DiskRead {
 #[derive(Default)]
 pub(super) struct LogIndex {
     first: u64,
-    /// The next one to come.
+    /// One beyond the last index.
     pub next: u64,
-    /// Each with the first entry that is its.
+    /// The leader IDs in the log, each with the index of its first entry.
     pub leaders: VecDeque<(u64, LeaderIdOf<TypeConfig>)>,
-    /// Where those are that were written.
+    /// The locations of the durable entries.
     pub ranges: VecDeque<EntryRange>,
     pub indirect_ranges: IndirectRanges,
-    /// What is written next does not follow the last run.
+    /// A truncation or a dropped entry precedes the next written entry, which so starts a new
+    /// range.
     starts_range: bool,
-    /// The last entries.
+    /// The cache: the newest entries, including all that are not yet durable.
     pub recent: VecDeque<CachedEntry>,
     pub recent_cost: usize,
     pub purged: Option<LogId>,
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
-    /// Highest index on disk.
+    /// The highest durable index.
     pub flushed: Option<u64>,
     pub tag: u64,
 }
@@ -160,13 +162,13 @@ impl LogIndex {
         })
     }
 
-    /// The run of that entry, or the next there is, and those after it.
+    /// The ranges that end after `index`, in order.
     fn ranges_from(&self, index: u64) -> impl Iterator<Item = &EntryRange> {
         let before = self.ranges.partition_point(|span| span.end <= index);
         self.ranges.range(before..)
     }
 
-    /// That entry, if the first one is of an earlier segment than the next.
+    /// The log ID at `upto`, if purging up to it would free at least one segment.
     pub fn worth_freeing(&self, upto: u64) -> Option<LogId> {
         let segment = |index| {
             let span = self.ranges_from(index).next()?;
@@ -186,7 +188,7 @@ impl LogIndex {
         }
     }
 
-    /// Whether an entry of that index can come next.
+    /// Whether appending an entry at `index` keeps the log contiguous.
     pub fn continues(&self, index: u64) -> bool {
         match (&self.purged, self.is_empty()) {
             (_, false) => index == self.next,
@@ -206,12 +208,12 @@ impl LogIndex {
         self.next = id.index + 1;
     }
 
-    /// The first entry that is in memory.
+    /// The index of the oldest cached entry.
     fn recent_first(&self) -> u64 {
         self.next - self.recent.len() as u64
     }
 
-    /// An entry has been written, unless it was truncated or purged since.
+    /// Records the location of a durable entry, unless it was truncated or purged meanwhile.
     pub fn written(&mut self, written: &WrittenEntry) {
         let at = written.index.checked_sub(self.recent_first());
         let recent = at.and_then(|at| self.recent.get(at as usize));
@@ -249,7 +251,8 @@ impl LogIndex {
         self.flushed = Some(index);
     }
 
-    /// Drops entries from memory, oldest first, if the disk has them.
+    /// Shrinks the cache to `cache_bytes`, oldest entry first.  Keeps entries that are not yet
+    /// durable.
     pub fn evict(&mut self, cache_bytes: usize) {
         while self.recent_cost > cache_bytes && self.flushed >= Some(self.recent_first()) {
             self.evict_first();
@@ -261,7 +264,7 @@ impl LogIndex {
         self.recent_cost -= recent.map_or(0, |recent| recent.cost);
     }
 
-    /// Removes the entries from that index on.
+    /// Removes the entries from index `from` on.
     pub fn truncate(&mut self, from: u64) {
         while self.recent_first() < self.next && self.next > from {
             let recent = self.recent.pop_back();
@@ -285,7 +288,7 @@ impl LogIndex {
         self.flushed = self.flushed.min(last).max(purged);
     }
 
-    /// Removes the entries up to that one; it need not be there.
+    /// Removes the entries up to and including `id`, which may be beyond the end of the log.
     pub fn purge(&mut self, id: LogId) {
         let first = self.first.max(id.index + 1);
         while !self.recent.is_empty() && self.recent_first() < first {
@@ -296,7 +299,7 @@ impl LogIndex {
         while self.leaders.get(1).is_some_and(|(next, _)| *next <= first) {
             self.leaders.pop_front();
         }
-        // Their segments are wanted for what comes.
+        // Release their segments for recycling.
         while self.ranges.front().is_some_and(|span| span.end <= first) {
             self.ranges.pop_front();
         }
@@ -305,13 +308,13 @@ impl LogIndex {
         self.flushed = self.flushed.max(Some(id.index));
     }
 
-    /// The entries of a range: those to be read, and those at hand that follow
-    /// them, of which there are up to so many bytes, or one.
+    /// Splits a read of `range` into disk reads and the cached entries that follow them.  The
+    /// cached entries are limited to `budget` bytes, but include at least one.
     pub fn take(&self, range: Range<u64>, budget: usize) -> (Vec<DiskRead>, Vec<Entry>) {
         let range = range.start.max(self.first)..range.end.min(self.next);
         let recent = self.recent_first();
         let on_disk = range.start..range.end.min(recent);
-        // A batch need not go on in the next segment.
+        // A limited batch may end with its first range.
         let most = if budget == usize::MAX { budget } else { 1 };
         let ranges = self.ranges_from(on_disk.start).take(most);
         let disk_reads = ranges
@@ -332,7 +335,7 @@ impl LogIndex {
         (disk_reads, entries)
     }
 
-    /// Takes in a record found at start.
+    /// Adds a record that recovery has found.
     pub fn replay(&mut self, record: &ReplayedRecord<'_>) -> Result<(), ReplayError> {
         match record.kind {
             Kind::Entry => self.replay_entry(record)?,
@@ -366,8 +369,8 @@ impl LogIndex {
         Ok(())
     }
 
-    /// A commit index may have been saved that is beyond the entries which
-    /// were.
+    /// Returns the state after recovery.  Clamps the commit index, which may have been saved ahead
+    /// of the entries.
     pub fn recovered(&mut self) -> Recovered {
         let last = self.last();
         self.committed = match self.committed {

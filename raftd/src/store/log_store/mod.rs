@@ -12,15 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! openraft's log storage on the write-ahead log.  Runs in raftd.  Knows
-//! where some of the entries are, from which the others are found, and keeps the
-//! most recent ones in memory; an entry that is in memory only is never dropped,
-//! and a payload is never held twice.  Nothing here waits for the disk but
-//! `save_vote` and reading what the memory does not hold.
+//! openraft's log storage, on top of the write-ahead log.
+//!
+//! `index` locates entries on disk and caches the newest ones, `reader` serves them, and `codec`
+//! converts them to and from WAL records.  An entry is never evicted before it is durable, and its
+//! payload is never held twice.  Of openraft's calls, only `save_vote` and reads of uncached
+//! entries wait for the disk.
 //!
 //! ```text
 //!  purged | first ................................ flushed ..... next
-//!         |  runs: segment, and an offset for each 64 KiB
+//!         |  ranges: segment, and an offset for each 64 KiB
 //!         |                   recent: decoded, payload in memory ....
 //! ```
 
@@ -67,7 +68,7 @@ impl Default for Options {
     }
 }
 
-/// The log of this node; its clones are the same log.
+/// This node's Raft log.  Clones share the same log.
 #[derive(Clone)]
 pub struct LogStore {
     shared: Arc<LogShared>,
@@ -82,7 +83,7 @@ struct LogShared {
 }
 
 impl LogStore {
-    /// Opens the log in that directory, and makes it if there is none.
+    /// Opens the log in `dir` with default options, creating it if necessary.
     pub fn open(dir: &Path) -> io::Result<LogStore> {
         Ok(LogStore::open_with(dir, &Options::default())?)
     }
@@ -103,8 +104,8 @@ impl LogStore {
         })
     }
 
-    /// Goes on from that entry, if this log does not have it: what is there in its place or
-    /// behind is no part of the log which has.
+    /// Makes the log continue after `applied`, the last entry of an installed snapshot.  If the log
+    /// lacks that entry, all its entries are discarded.
     pub fn follow(&self, applied: LogId) -> io::Result<()> {
         let has = |table: &LogIndex| {
             table.purged >= Some(applied) || table.log_id(applied.index) == Some(applied)
@@ -116,8 +117,8 @@ impl LogStore {
         self.shared.purge(&self.wal, applied)
     }
 
-    /// From the next start on this node is all members, by an entry behind all that
-    /// there is, which counts as agreed then.
+    /// Durably appends a membership with `node` as the only voter, in a new term, and marks the
+    /// whole log as committed.  The caller must reopen the log.
     pub fn force_single_node(&self, node: NodeId) -> io::Result<()> {
         let (last, vote) = {
             let table = self.shared.lock();
@@ -152,27 +153,27 @@ impl LogStore {
         &self.recovered
     }
 
-    /// The vote that is on the disk.
+    /// The last durable vote.
     pub fn vote(&self) -> Option<Vote> {
         self.shared.lock().vote
     }
 
-    /// The highest index that is on this node's disk; 0 before the first.
+    /// Subscribes to the highest durable index, which is 0 for an empty log.
     pub fn flushed(&self) -> watch::Receiver<u64> {
         self.shared.flushed.subscribe()
     }
 
-    /// What has been appended and is not on disk.
+    /// Bytes that are appended but not yet durable.
     pub fn queued_bytes(&self) -> usize {
         self.wal.queued_bytes()
     }
 
-    /// Longest body of an entry together with its payload.
+    /// The most bytes that an entry and its payload can take.
     pub fn entry_max(&self) -> usize {
         self.wal.entry_max()
     }
 
-    /// Room on disk that the log takes.
+    /// Disk space used by the log, without spare segments.
     pub fn bytes(&self) -> u64 {
         self.wal.bytes()
     }
@@ -185,14 +186,13 @@ impl LogStore {
         self.wal.stats()
     }
 
-    /// Whether the disk has changed some of it, as far as anybody has read.
+    /// Whether a reader has found the log corrupt or unreadable.
     pub fn is_damaged(&self) -> bool {
         self.wal.is_damaged()
     }
 
-    /// Frees the log up to there without openraft, which comes to know later
-    /// that it need not keep it; nothing, if that is less than a segment, for
-    /// there is not room for many records that say so.
+    /// Purges the log up to `upto` directly, while openraft is blocked by a full disk.  Does
+    /// nothing unless that frees a segment, because there is space for only a few purge records.
     pub fn release(&self, upto: u64) -> io::Result<()> {
         let id = self.shared.lock().worth_freeing(upto);
         match id {
@@ -201,13 +201,13 @@ impl LogStore {
         }
     }
 
-    /// The last entry that is there.
+    /// The ID of the last entry, or of the last purged one if the log is empty.
     pub fn last(&self) -> Option<LogId> {
         self.shared.lock().last()
     }
 
-    /// The first segment behind that one with entries that are on the disk, and where one
-    /// of the last of them begins.  It is not used again before it is dropped.
+    /// For the scrub: the first segment after `after` that has durable entries, and the offset of
+    /// one of its last entries.  The segment is not recycled while the caller holds it.
     pub fn next_segment(&self, after: SegmentId) -> Option<(Arc<Segment>, u64)> {
         let table = self.shared.lock();
         let mut ranges = table.ranges.iter().filter(|span| !span.samples.is_empty());
@@ -220,12 +220,12 @@ impl LogStore {
         Some((segment, u64::from(*last)))
     }
 
-    /// The entry before the first that can be there.
+    /// The ID of the last purged entry.
     pub fn purged(&self) -> Option<LogId> {
         self.shared.lock().purged
     }
 
-    /// The oldest index that is there, or the next one to come.
+    /// The index of the oldest entry, or of the next one if the log is empty.
     pub fn first_index(&self) -> u64 {
         self.shared.lock().first_index()
     }
@@ -236,7 +236,7 @@ impl LogShared {
         self.table.lock()
     }
 
-    /// Tells what is on disk, while the table can not change.
+    /// Publishes the highest durable index.  The caller holds the lock of `table`.
     fn publish(&self, table: &LogIndex) {
         let now = table.flushed.unwrap_or(0);
         self.flushed
@@ -269,7 +269,7 @@ impl LogShared {
             table.recent_cost += cost;
             table.recent.push_back(CachedEntry { entry, tag, cost });
         }
-        // Under the lock, so that the log has the order of the table.
+        // Push under the lock, so that the WAL has the same order as the index.
         wal.push(records)
     }
 
@@ -378,7 +378,7 @@ mod tests {
 
     const ENTRIES: u64 = 60_000;
 
-    /// What is known of a log that is all on disk goes by its bytes.
+    /// Asserts that the index of a durable log grows with its bytes, not with its entries.
     fn is_sparse(log: &LogStore) {
         let table = log.shared.lock();
         assert!(table.recent.is_empty());

@@ -33,7 +33,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::{io, vec};
 
-/// What one batch of entries may hold, of payloads and the rest.
+/// The memory budget of one batch of entries, in bytes.
 const BATCH: usize = 1 << 20;
 
 #[derive(Clone)]
@@ -49,7 +49,7 @@ impl LogShared {
         }
         let read = move || read(&disk_reads, budget);
         let mut entries = spawn_blocking(read).await??;
-        // Unless the budget was too small for them.
+        // Add the cached entries, unless the budget ended the disk reads before them.
         let next = entries.last().map(|entry| entry.log_id.index + 1);
         if recent.first().map(|entry| entry.log_id.index) == next {
             entries.extend(recent);
@@ -58,7 +58,7 @@ impl LogShared {
     }
 }
 
-/// The entries from disk, up to so many bytes, or one.
+/// Reads entries from the WAL, up to `budget` bytes but at least one.
 fn read(disk_reads: &[DiskRead], budget: usize) -> io::Result<Vec<Entry>> {
     let (mut entries, mut taken) = (Vec::new(), 0);
     for disk_read in disk_reads {
@@ -115,13 +115,13 @@ fn bounds<R: RangeBounds<u64>>(range: &R) -> Range<u64> {
     start..end.max(start)
 }
 
-/// A walk over a range of entries, batch by batch.
+/// Yields a range of entries, which it reads in batches.
 struct EntryStream {
     shared: Arc<LogShared>,
     range: Range<u64>,
     begun: bool,
     batch: vec::IntoIter<Entry>,
-    /// Only as long as this leader's vote is the saved one.
+    /// If set, the stream fails once the saved vote is no longer this leader's committed vote.
     leader: Option<LeaderIdOf<TypeConfig>>,
 }
 
@@ -157,7 +157,7 @@ impl EntryStream {
             return Ok(None);
         };
         let index = entry.log_id.index;
-        // What was purged may be missing at the beginning, and only there.
+        // Entries may be missing at the start of the range because of a purge, but nowhere else.
         if self.begun && index != self.range.start {
             let text = format!("entry {} is missing", self.range.start);
             return Err(invalid(text).into());
@@ -183,9 +183,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
         self.shared.read(bounds(&range), usize::MAX).await
     }
 
-    /// Empty if the first of them has been freed: these are for a peer, and a
-    /// hole before them would not be seen there.  openraft sends a heartbeat
-    /// instead.
+    /// Reads one batch for replication.  Empty if `start` has been purged, because the peer would
+    /// not notice the hole; openraft then sends a heartbeat instead.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let mut entries = self.shared.read(start..end, BATCH).await?;
         if entries.first().map(|entry| entry.log_id.index) != Some(start) {

@@ -12,9 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The entries that are left of a damaged log (wal/scan.rs), and a new log made of some of
-//! them.  Runs in raftd.  Purged entries count as long as their segment exists: a database
-//! that is older than the log may need them.
+//! The readable entries of a damaged log (wal/scan.rs), from which a salvage builds a new log.
+//! Purged entries are included while their segment exists: a database that is older than the log
+//! may need them.
 
 use super::codec::{decode, encode, payload};
 use super::{LogStore, Options};
@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{mpsc, Arc};
 use std::time::Duration;
 
-/// Bytes that wait in memory while a new log is written.
+/// The most bytes that are queued in memory while a new log is written.
 const QUEUE_MAX: usize = 16 << 20;
 
 /// Where the payload of an entry is.
@@ -89,7 +89,8 @@ impl DamagedLog {
         Ok(log)
     }
 
-    /// Takes in an item, given the payload before it.  Returns the item if it is a payload.
+    /// Processes one item of the scan.  `stored` is the payload directly before it.  Returns the
+    /// item's position if it is a payload itself.
     fn take(
         &mut self,
         segment: SegmentId,
@@ -127,7 +128,7 @@ impl DamagedLog {
             Kind::Payload => return Some(here),
             Kind::Indirect => {
                 let (indirect_range, len) = IndirectRange::decode(&self.indirect, index, body)?;
-                // What the piece does not have of the payload ends the record.
+                // The record ends with the payload bytes that are not in the backing file.
                 here.len = len as usize - indirect_range.size();
                 here.offset += (body.len() - here.len) as u64;
                 here.indirect_range = Some(indirect_range);
@@ -151,7 +152,8 @@ impl DamagedLog {
         self.next = self.next.min(from);
     }
 
-    /// An entry replaces all from its index on, also if the truncate record is lost.
+    /// Adds an entry, or an unreadable one.  It replaces all entries from its index on, even if the
+    /// truncate record is lost.
     fn push(&mut self, index: u64, entry: Option<Entry>, stored: Option<PayloadPos>) {
         if index < self.next {
             self.truncate(index);
@@ -205,11 +207,11 @@ impl DamagedLog {
         Ok(entry)
     }
 
-    /// The last of the whole entries that follow `after` without a hole, or else `after`.
+    /// The last intact entry that follows `after` without a hole, or `after` if there is none.
     pub fn reach(&self, after: Option<LogId>) -> Option<LogId> {
         let same = after.and_then(|id| self.entries.get(&id.index));
         if same.is_some_and(|(entry, _)| Some(entry.log_id) != after) {
-            // This log is of another history than the database.
+            // This log conflicts with the database.
             return after;
         }
         let mut last = after;
@@ -228,8 +230,8 @@ impl DamagedLog {
         paths.try_for_each(remove_file)
     }
 
-    /// Makes a log in the empty directory `dir`, durably.  It has that vote, begins behind
-    /// `purged`, and has the entries of this one up to `last`.
+    /// Durably creates a log in the empty directory `dir`, with `vote` and with this log's entries
+    /// after `purged` and up to `last`.
     pub fn write(
         &self,
         dir: &Path,
@@ -243,7 +245,7 @@ impl DamagedLog {
             let mut record = Record::new(Kind::Vote, 0, encode(&vote)?);
             record.done = Some(Box::new(move |result| drop(sender.send(result))));
             log.wal.push(vec![record])?;
-            // On a full disk the log waits for room, and nobody would make any.
+            // Fail on a full disk: the log would wait for space that nothing frees.
             loop {
                 match receiver.recv_timeout(Duration::from_secs(1)) {
                     Ok(result) => return result,
@@ -268,7 +270,7 @@ impl DamagedLog {
         flush()
     }
 
-    /// Tells the log in `dir` which backing files may be longer than their inodes say.
+    /// Copies the markers of indirect writes to the log in `dir`.
     pub fn copy_marks(&self, dir: &Path) -> io::Result<()> {
         for entry in read_dir(&self.dir)? {
             let name = entry?.file_name();

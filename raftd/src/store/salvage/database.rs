@@ -12,11 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Chooses the database to salvage, and copies what is left of it.  Runs in raftd.
+//! Chooses the database to salvage, and copies what is left of it.
 //!
-//! The candidates are the commits that each database in the directory still has, and the
-//! empty state from which a log begins.  An older one that is whole is preferred if the log
-//! reaches as far from there.  A database is whole if its records add up to its digest.
+//! The candidates are the commits that each database in the directory still has, and the empty
+//! state from which a log begins.  A candidate is whole if its records add up to its digest.  An
+//! older one that is whole is preferred if the log reaches as far from there.
 
 use super::next;
 use crate::fs::fsck::{import_stray, Notes, Subject};
@@ -32,17 +32,17 @@ use std::{fmt, io};
 
 /// Bytes of records that are committed at a time.
 const LOAD: usize = 16 << 20;
-/// Behind the keys of this node alone, which are not needed.
+/// The lowest replicated key.  Keys below it are local to this node, and not needed.
 const SHARED: &[u8] = b"\"";
 
 #[derive(Default)]
 pub struct Database {
-    /// The directory, its file and the root of the records.
+    /// The directory's name, its database file, and the root page of the chosen commit.
     source: Option<(&'static str, Rc<Pages>, Option<usize>)>,
     walked: WalkResult,
     /// It has every record of the file system.
     pub is_whole: bool,
-    /// The last entry in it, and the last that the log can add.
+    /// The last entry applied to this database, and the last one that the log can add.
     pub position: Option<LogId>,
     pub reach: Option<LogId>,
 }
@@ -79,13 +79,13 @@ impl Database {
     }
 
     fn rank(&self) -> (u64, bool, u64) {
-        // Without any entry, a few records are more than the empty state.
+        // If no entry can be applied, a few records rank above the empty state.
         let has_records = self.source.is_some() && !self.is_whole;
         let reach = next(self.reach).max(u64::from(has_records));
         (reach, self.is_whole, next(self.position))
     }
 
-    /// None if it has no record of the file system.
+    /// Examines the commit at `root` as a candidate.  None if it has no record of the file system.
     fn survey(
         name: &'static str,
         pages: Rc<Pages>,
@@ -116,7 +116,7 @@ impl Database {
         let mut position = applied.as_deref().and_then(id);
         let is_located = walked.lost.intersects(SHARED, b"");
         let is_whole = position.is_some() && is_right.unwrap_or(!is_located);
-        // Entries can be applied only if it is known where they would miss a record.
+        // Entries can be applied only if the key ranges of all lost records are known.
         let can_replay = position.is_some() && (is_whole || is_located);
         if is_whole {
             walked.lost = LostKeys::default();
@@ -147,7 +147,7 @@ impl Database {
         &self.walked.lost
     }
 
-    /// Commits the valid records of the tree to another database.
+    /// Commits the valid records of this candidate's B-tree to `meta`.
     pub fn copy_to(&self, meta: &Meta) -> Result<(), MetaError> {
         let Some((_, pages, root)) = &self.source else {
             return Ok(());
@@ -173,7 +173,7 @@ impl Database {
         done.and_then(|()| load(batch))
     }
 
-    /// Fills in lost records from pages outside the tree.
+    /// Fills in lost records from pages that are not in the B-tree.
     pub fn add_strays(&self, meta: &Meta, notes: &mut Notes) -> Result<(), MetaError> {
         let Some((_, pages, _)) = &self.source else {
             return Ok(());

@@ -12,11 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Makes the inodes of a salvage agree with the backing files.  Runs in raftd.
+//! Makes the inodes of a salvage agree with the backing files.
 //!
-//! Backing files are written in place, so they can be newer than the salvaged metadata, and
-//! their earlier bytes are gone.  They are kept as they are found, with new checksums, and
-//! listed.  One that has no inode gets one.
+//! Backing files are written in place, so they can be newer than the salvaged metadata, and their
+//! earlier bytes are gone.  Such files are kept as found, get new checksums, and are listed in the
+//! report.  A file without an inode gets one.
 
 use super::Salvage;
 use crate::env::file::is_unreadable;
@@ -34,7 +34,8 @@ use std::io;
 const DIFFERS: &str = "data is newer or corrupt, kept as found";
 
 impl Salvage<'_> {
-    /// Returns the highest number of a backing file.
+    /// Reconciles all backing files with their inodes.  Returns the highest inode number that has
+    /// or had one.
     pub(super) fn match_files(&mut self) -> Result<InodeNo, MetaError> {
         let mut highest = self.dead.last().copied().unwrap_or(InodeNo::ROOT);
         for dir in 0..=u8::MAX {
@@ -60,12 +61,13 @@ impl Salvage<'_> {
         Ok((file, len))
     }
 
-    /// Whether what a file has beyond its size is known to be of no committed write.
+    /// Whether any data beyond the file's size is known to be only a leftover of indirect writes.
     fn has_surplus(&self, ino: InodeNo) -> bool {
         self.is_complete && self.log.indirect.is_marked(ino)
     }
 
-    /// Takes in a backing file that the metadata do not know.
+    /// Gives a backing file an inode, or makes its inline inode use it.  Does nothing if the inode
+    /// already does.
     fn adopt(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         let inode = inode::get(&self.meta.read(), ino)?;
         let what = match inode.map(|inode| inode.contents) {

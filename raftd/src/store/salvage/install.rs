@@ -12,18 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Puts a salvaged log and database in the place of the damaged ones, atomically across
-//! crashes.  Runs in raftd.  The damaged ones are renamed, never removed.
+//! Replaces a damaged log and database by salvaged ones, atomically across crashes.  The damaged
+//! ones are renamed, never removed.
 //!
 //! ```text
 //! salvage          text, one line:
-//!                    begun    backing files are being changed: only a salvage may go on
-//!                    log N    wal.salvaged is complete and takes the place of wal
-//!                    all N    so are meta.salvaged and the report
+//!                    begun    backing files are being changed: only a salvage may run
+//!                    log N    wal.salvaged is complete and replaces wal
+//!                    all N    meta.salvaged and the report are complete too
 //! wal.salvaged/    the new log
 //! meta.salvaged/   the new database
 //! salvage.N        the report of the Nth salvage
-//! PART.damaged.N/  what PART was before it: wal, meta, wal.bad, meta.bad, meta.new
+//! PART.damaged.N/  PART before that salvage: wal, meta, wal.bad, meta.bad or meta.new
 //! ```
 
 use super::next;
@@ -40,7 +40,7 @@ use std::path::{Path, PathBuf};
 
 const MARK: &str = "salvage";
 const BEGUN: &str = "begun\n";
-/// What a salvage replaces, and what else it keeps.
+/// The subdirectories that a salvage replaces, and those that it only renames.
 const PARTS: [&str; 2] = ["wal", "meta"];
 const ASIDE: [&str; 3] = ["wal.bad", "meta.bad", "meta.new"];
 /// Files that describe the old log and database.
@@ -58,7 +58,7 @@ fn report_name(number: u32) -> String {
     format!("{MARK}.{number}")
 }
 
-/// The new log and database while they are made.
+/// The staging directories of the new log and database.
 pub struct Stage<'a>(&'a Path);
 
 impl Stage<'_> {
@@ -84,7 +84,7 @@ impl Stage<'_> {
         PARTS.into_iter().try_for_each(remove)
     }
 
-    /// From now on the node does not start before a salvage is complete.
+    /// Writes the marker that keeps the node from starting until a salvage is complete.
     pub fn begin(&self) -> io::Result<()> {
         file::replace(self.0, MARK, 0o644, BEGUN.as_bytes())
     }
@@ -96,7 +96,7 @@ impl Stage<'_> {
         self.install("all", number)
     }
 
-    /// The first that no damaged part has.
+    /// The lowest salvage number that no renamed directory has.
     fn number(&self) -> u32 {
         let is_free = |number: &u32| {
             let mut parts = PARTS.iter().chain(&ASIDE);
@@ -106,7 +106,7 @@ impl Stage<'_> {
     }
 
     fn install(&self, what: &str, number: u32) -> io::Result<()> {
-        // The staged directories must not be lost behind the mark.
+        // The staging directories must be durable before the marker.
         sync_dir(self.0)?;
         file::replace(self.0, MARK, 0o644, format!("{what} {number}\n").as_bytes())?;
         finish(self.0)
@@ -131,7 +131,7 @@ pub fn resume(dir: &Path) -> io::Result<Option<String>> {
     }
 }
 
-/// Whether the database is replaced too, and the number.
+/// Parses the marker into whether the database is replaced too, and the salvage number.
 fn parse(text: &str) -> io::Result<(bool, u32)> {
     match text
         .trim_end()
@@ -145,7 +145,8 @@ fn parse(text: &str) -> io::Result<(bool, u32)> {
     }
 }
 
-/// Does what is left of an installation.  Fails if a salvage has not come that far.
+/// Completes the installation that the marker describes, if any.  Fails if a salvage was
+/// interrupted before its installation.
 pub fn finish(dir: &Path) -> io::Result<()> {
     let Some(text) = mark(dir)? else {
         return Ok(());
@@ -170,9 +171,9 @@ pub fn finish(dir: &Path) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Replaces the damaged log of the only voter if that loses nothing: every entry behind the
-/// checkpoint is whole.  The membership is in the checkpoint and in those entries.  A lost
-/// vote was for this node, which votes again in a later term.  Returns whether it did.
+/// Rebuilds the damaged log of a sole voter, if every entry after the checkpoint is intact.
+/// Returns whether it did.  The checkpoint and those entries determine the membership.  A lost vote
+/// can only have been for this node, which votes again in a later term.
 pub fn rebuild_log(dir: &Path, node: NodeId, at: &Position, opts: &Options) -> io::Result<bool> {
     let from = at.index().unwrap_or(0);
     let log = DamagedLog::read(&dir.join("wal"), &dir.join("data"), from)?;

@@ -12,20 +12,20 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsd -s and -S: makes the newest consistent state of a damaged data directory the state
-//! of a new one-node cluster.  Runs in raftd, which serves nobody meanwhile.
+//! dfsd -s and -S: turns the newest consistent state of a damaged data directory into a new
+//! one-node cluster.  raftd serves nothing meanwhile.
 //!
-//! 1. The log and the database are chosen that reach furthest together, among those in use
-//!    and those that were set aside (forgot.rs).             (salvage/database.rs)
-//! 2. The valid records are copied to a new database.
-//! 3. Entries are applied up to the first that is damaged or needs a lost record.  No later
-//!    one can be: its inode numbers could mean other files.  (salvage/replay.rs)
-//! 4. Inodes are made to agree with the backing files.       (salvage/files.rs)
-//! 5. Names and counts are made consistent.                  (fs/check.rs)
-//! 6. The new database and an empty log are installed.       (salvage/install.rs)
+//! 1. Choose the log and the database that reach furthest together, among the current and the
+//!    quarantined ones (database.rs).
+//! 2. Copy the valid records to a new database.
+//! 3. Apply entries up to the first that is damaged or needs a lost record (replay.rs).  Later
+//!    entries are unsafe: their inode numbers could mean other files.
+//! 4. Make the inodes agree with the backing files (files.rs).
+//! 5. Make directory entries and counters consistent (fs/fsck.rs).
+//! 6. Install the new database and an empty log (install.rs).
 //!
-//! The next start goes on as after dfsctl recover (recover.rs).  Steps 3 and 4 change
-//! backing files in ways that can be repeated, and only with -S.
+//! The next start continues as after dfsctl recover (datadir/recover.rs).  Steps 3 and 4 change
+//! backing files only with -S, and in ways that can be repeated.
 
 mod database;
 mod files;
@@ -58,7 +58,7 @@ use std::path::Path;
 /// indexes, and must not repeat.
 const SKIP: u64 = 1 << 32;
 
-/// One beyond that entry.
+/// The index after `id`, or 0 for None.
 fn next(id: Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }
@@ -78,7 +78,7 @@ struct Salvage<'a> {
     is_complete: bool,
     time: Time,
     notes: Notes,
-    /// Inodes that are removed, and those that have got a backing file in the replay.
+    /// The inodes that are removed, and those that got a backing file during the replay.
     dead: BTreeSet<InodeNo>,
     spilled: BTreeSet<InodeNo>,
 }
@@ -92,8 +92,8 @@ impl Salvage<'_> {
     }
 }
 
-/// Returns the report.  With the name of the cluster it salvages; without, it only finds
-/// out what that would give.
+/// Salvages the data directory and returns the report.  `cluster` confirms the cluster's name;
+/// without it, this is a dry run.
 pub fn run(dir: &Path, cluster: Option<&str>, opts: &Options) -> Result<String, StoreError> {
     if !dir.join(identity::IDENTITY).exists() {
         return Err(refused(dir, "not a dfsd data directory"));
@@ -216,7 +216,7 @@ fn build(
     Ok(report)
 }
 
-/// Commits the database as of that entry, with this node as the only member.
+/// Commits the database as of entry `id`, with `node` as the only member.
 fn seal(meta: &Meta, node: NodeId, id: LogId) -> Result<(), MetaError> {
     let members = Membership::new(vec![[node].into()], types::members([node]));
     let members = StoredMembership::new(Some(id), members.map_err(io::Error::other)?);
@@ -228,7 +228,7 @@ fn seal(meta: &Meta, node: NodeId, id: LogId) -> Result<(), MetaError> {
     meta.commit_frozen()
 }
 
-/// The nodes that are refused from now on.
+/// All other known nodes, which the salvaged node refuses from now on.
 fn others(dir: &Path, meta: &Meta, node: NodeId) -> Result<Vec<(NodeId, StoreId)>, StoreError> {
     let mut others = BTreeMap::new();
     for (id, member) in member::list(&meta.read())? {
@@ -241,7 +241,7 @@ fn others(dir: &Path, meta: &Meta, node: NodeId) -> Result<Vec<(NodeId, StoreId)
     Ok(others.into_iter().collect())
 }
 
-/// The lines of the report about the log, of which the entries below `applied` are kept.
+/// The report's lines about the log.  The entries below index `applied` were kept.
 fn describe_log(name: &str, log: &DamagedLog, applied: u64) -> String {
     let mut text = String::new();
     for (segment, offset) in &log.damage {

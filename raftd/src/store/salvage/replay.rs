@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Applies the entries that a salvage keeps, and lists those that it cannot.  Runs in raftd.
+//! Applies the entries that a salvage keeps, and lists those that it cannot apply.
 
 use super::{next, Salvage};
 use crate::fs::fsck::Subject;
@@ -25,8 +25,8 @@ use common::fs::BLOCK;
 use std::io;
 use std::ops::Range;
 
-/// Applies an entry to the metadata.  `each` gets each change of a backing file, with the
-/// size that the file had and the payload.
+/// Applies an entry to the metadata.  Calls `each` for every change of a backing file, with the
+/// file's previous size and the payload.
 fn apply(
     meta: &Meta,
     log: &DamagedLog,
@@ -57,8 +57,8 @@ fn apply(
     Ok(entry.log_id)
 }
 
-/// The last entry behind `after`, up to `reach`, that can be applied.  The metadata must be
-/// discarded afterwards.
+/// Finds the last entry after `after`, up to `reach`, that can be applied.  The caller must discard
+/// `meta` afterwards.
 pub fn trial(
     meta: &Meta,
     log: &DamagedLog,
@@ -105,7 +105,7 @@ impl Salvage<'_> {
             return Ok(());
         }
         match op {
-            // All that the file has beyond is from later entries, which may be lost.
+            // Do not truncate: the rest of the file is from later entries, which may be lost.
             DataOp::Spill { contents, .. } if !self.is_complete => {
                 self.data.write(ino, 0, contents)?
             }
@@ -121,7 +121,7 @@ impl Salvage<'_> {
         }
     }
 
-    /// Notes what the readable entries from that index on have done.
+    /// Adds to the report what the readable entries from index `from` on would have changed.
     pub(super) fn note_lost_entries(&mut self, from: u64) {
         let commands = self
             .log

@@ -12,9 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The flush thread: takes all that is queued, writes it as one group, syncs
-//! once, tells everyone who waits.  Runs in raftd.  It alone writes to the
-//! log once that is open, and retries only a write that found no space.
+//! The flush thread: writes all queued records as one group, syncs once, and runs their callbacks.
+//! It is the only writer of an open log.  It retries a write only if the disk was full, and never
+//! retries a sync.
 
 use super::record::{
     pad, put, put_header, record_len, Base, Mark, SegmentId, WalPos, WalState, MARK, SEGMENT_HEADER,
@@ -38,23 +38,22 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Kept free at the end of a segment, for purges and votes while there is no
-/// other.
+/// Bytes kept free at the end of a segment, for purges and votes while there is no next segment.
 const RESERVE: u64 = 16 << 10;
-/// Of that, not for votes.
+/// The part of RESERVE that votes must leave for purges.
 const PURGES: u64 = 6 << 10;
-/// Of that, for marks, and for the larger base of a segment that takes over a
-/// tail.
+/// The part of RESERVE that is only for marks, and for the larger base of a segment to which
+/// recovery copies a tail.
 const MARKS: u64 = 1024;
-/// Groups are padded to whole pages, so that the kernel need not read one.
+/// Groups are padded to whole pages, so that the kernel need not read a page before writing it.
 const PAGE: u64 = 4096;
-/// Payloads below this size are copied beside their headers.
+/// Smaller payloads are copied into the buffer; larger ones get their own iovec.
 const COPY_MAX: usize = 1024;
-/// Buffer that is kept between groups.
+/// Capacity of the buffer that is kept between groups.
 const COPIED_MAX: usize = 1 << 20;
-/// Most pieces that one pwritev(2) takes.
+/// The most slices that one pwritev(2) accepts.
 const IOV_MAX: usize = 1024;
-/// Between two attempts to write on a full disk.
+/// Delay between write attempts on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
 
 enum Next {
@@ -72,30 +71,31 @@ pub(super) struct Flusher {
     syncs_left: Option<u64>,
 
     ring: VecDeque<LiveSegment>,
-    /// Of the entries that count, and of those that do until the group is on the disk.
+    /// The indirect writes of live entries.  Those of purged or truncated entries stay in
+    /// `dropped_ranges` until the group that drops them is durable.
     indirect_ranges: IndirectRanges,
     dropped_ranges: Vec<Arc<IndirectRange>>,
     segment: Arc<Segment>,
-    /// Of that segment.
+    /// The file of `segment`, the current segment.
     file: File,
-    /// Where the next record goes, and the chain value there.
+    /// The offset of the next record, and the chain checksum before it.
     offset: u64,
     chain: u32,
     state: WalState,
     durable: WalPos,
-    /// Segments before this one do not count once the next mark is on disk.
+    /// Segments before this one are retired once the next mark is durable.
     oldest: SegmentId,
     nonce: u64,
-    /// Since when no mark covers the last group, or has the last commit index.
+    /// Since when a mark has been owed, for the last group or for a new commit index.
     unmarked: Option<Instant>,
 
     pending: VecDeque<Record>,
     committed: Option<Vec<u8>>,
 
-    // The group in the making.
+    // The group that is being assembled.
     start: u64,
     copied: Vec<u8>,
-    /// Payloads not copied, each with the length of `copied` before it.
+    /// Large payloads, each with the offset in `copied` at which it belongs.
     payloads: Vec<(usize, Bytes)>,
     written: Vec<WrittenEntry>,
     callbacks: Vec<FlushCallback>,
@@ -143,7 +143,7 @@ impl Flusher {
             callbacks: Vec::new(),
             taken: 0,
         };
-        // A stop may have come between a purge and what it frees.
+        // The last run may have stopped between a purge and the retirement of its segments.
         if flusher.unmarked.is_none() {
             flusher.find_oldest();
         }
@@ -165,7 +165,8 @@ impl Flusher {
         }
     }
 
-    /// Takes all that is queued; sleeps while there is nothing to do.
+    /// Moves the queued records to `pending`.  Sleeps until there are any, a mark is due, or the
+    /// log is closed.
     fn take_queue(&mut self) -> Next {
         let shared = self.shared.clone();
         let mut queue = shared.queue.lock();
@@ -198,7 +199,7 @@ impl Flusher {
         }
     }
 
-    /// Writes and syncs as much of what is pending as one group takes.
+    /// Writes and syncs as many pending records as fit in one group.
     fn write_group(&mut self) -> io::Result<()> {
         self.write_indirect()?;
         let size = self.pending.front().map_or(0, Record::size);
@@ -220,8 +221,8 @@ impl Flusher {
         self.end_group()
     }
 
-    /// Large appends of the next group go to their files, and are on the disk there before
-    /// any record says so.
+    /// Writes the large appends of the next group to their backing files, and replaces their
+    /// payloads by references.  The data is durable before any record refers to it.
     fn write_indirect(&mut self) -> io::Result<()> {
         let (mut files, mut size) = (BTreeMap::<_, Vec<_>>::new(), 0);
         for record in &mut self.pending {
@@ -272,7 +273,8 @@ impl Flusher {
         Ok(())
     }
 
-    /// A stop must not leave a tail when there is no segment to write it anew.
+    /// Writes a mark at once if no spare segment is ready: recovery would need one to rewrite an
+    /// unmarked tail.
     fn mark_tail(&mut self) -> io::Result<()> {
         match self.unmarked.is_some() && self.pool.ready() == 0 && self.mark_fits() {
             true => self.mark(),
@@ -280,9 +282,9 @@ impl Flusher {
         }
     }
 
-    /// A mark of its own, and the commit index if there is a newer one.
+    /// Writes and syncs a standalone mark, with the commit index if that has changed.
     fn mark(&mut self) -> io::Result<()> {
-        // Only a segment that took over a tail can be so full.
+        // Only a segment to which recovery has copied a tail can be this full.
         if !self.mark_fits() {
             self.roll()?;
         }
@@ -301,7 +303,8 @@ impl Flusher {
         self.offset + MARKS <= self.segment.size()
     }
 
-    /// Waits for the next segment; purges do not.
+    /// Waits for a spare segment.  Meanwhile writes purges and votes into the current one's
+    /// reserve.
     fn wait_for_segment(&mut self) -> io::Result<Spare> {
         self.mark_and_retire()?;
         let shared = self.shared.clone();
@@ -312,7 +315,8 @@ impl Flusher {
             seen = self.pending.len();
             let no_space = counters.no_space.load(Ordering::Relaxed);
             let mut queue = shared.queue.lock();
-            // At the end a mark follows, and the next start can make another.
+            // On close, take even the spare kept for recovery: a final mark follows, so it is not
+            // needed.
             let left = if queue.closed && !no_space { 0 } else { KEPT };
             if let Some(spare) = self.pool.take(left) {
                 counters.stalled.store(false, Ordering::Relaxed);
@@ -335,8 +339,7 @@ impl Flusher {
         }
     }
 
-    /// Writes what can be written ahead of what else is pending; looks for it
-    /// from there on.
+    /// Writes the pending records that may overtake the others, searching from position `from`.
     fn write_ahead_of_queue(&mut self, from: usize) -> io::Result<()> {
         let (mut overtaking, mut size, mut at) = (Vec::new(), MARK, from);
         while let Some(record) = self.pending.get(at) {
@@ -349,7 +352,7 @@ impl Flusher {
             let end = self.offset + (size + record.size()) as u64 + kept;
             match end > self.segment.size() {
                 true if is_vote => at += 1,
-                // A later purge must not come before it.
+                // Purges must stay in order.
                 true => break,
                 false => {
                     size += record.size();
@@ -369,8 +372,8 @@ impl Flusher {
         self.mark_and_retire()
     }
 
-    /// Leaves no tail, and frees what can be: a purge does that only with a
-    /// mark behind it.
+    /// Writes marks until all records are covered and all purged segments are retired.  A purge
+    /// frees its segments only when a mark follows it.
     fn mark_and_retire(&mut self) -> io::Result<()> {
         let dead =
             |oldest, live: Option<&LiveSegment>| live.is_some_and(|l| l.segment.id() < oldest);
@@ -381,9 +384,9 @@ impl Flusher {
         Ok(())
     }
 
-    /// A purge says nothing of the entries that are pending, so that it is as
-    /// true before them.  A vote must wait for what is before it: that it is on
-    /// disk tells openraft that all which it has appended is.
+    /// Whether the pending record at position `at` may be written before the others.  A purge may,
+    /// if it covers no pending entry.  A vote must be first in the queue: its completion tells
+    /// openraft that all earlier appends are durable.
     fn can_overtake(&self, record: &Record, at: usize) -> bool {
         let entries = |other: &&Record| matches!(other.kind, Kind::Entry | Kind::Truncate);
         match record.kind {
@@ -396,7 +399,7 @@ impl Flusher {
         }
     }
 
-    /// Goes on in the next segment.  The old one is synced already.
+    /// Switches to the next segment and starts it with a base.  The old segment is already synced.
     fn roll(&mut self) -> io::Result<()> {
         let next = match self.pool.take(KEPT) {
             Some(spare) => spare,
@@ -486,7 +489,7 @@ impl Flusher {
         self.callbacks.extend(record.done);
     }
 
-    /// The bytes are written from where they are; their checksum is known.
+    /// Adds a payload record to the group.  `crc` is the payload's checksum.
     fn append_payload(&mut self, kind: Kind, index: u64, payload: Bytes, crc: u32) {
         let len = payload.len();
         let salt = self.segment.salt();
@@ -502,7 +505,7 @@ impl Flusher {
         add(&self.shared.counters.payload, len as u64);
     }
 
-    /// It may speak of entries that are pending.
+    /// Adds the commit index to the group, unless records are still pending: it may refer to them.
     fn append_committed(&mut self) {
         if !self.pending.is_empty() {
             return;
@@ -513,7 +516,7 @@ impl Flusher {
         }
     }
 
-    /// Writes what has been put together, and syncs it.
+    /// Writes the assembled group and syncs it.
     fn write(&mut self) -> io::Result<()> {
         let end = self.offset.next_multiple_of(PAGE);
         let padding = (end - self.offset) as usize;
@@ -559,8 +562,8 @@ impl Flusher {
         self.file.sync_data()
     }
 
-    /// Retires the segments that did not count when the last group was
-    /// written, as the mark of this one is on disk; finds the next ones.
+    /// Retires the segments that had no live entries after the previous group, which the mark just
+    /// written covers.  Then finds the segments to retire next time.
     fn retire(&mut self) {
         while let Some(live) = self.ring.pop_front() {
             if live.segment.id() >= self.oldest {
@@ -585,7 +588,7 @@ impl Flusher {
         self.oldest = oldest.map_or(self.segment.id(), |live| live.segment.id());
     }
 
-    /// Tells everyone who waits for the group.
+    /// Reports the durable group to the index, then runs its callbacks.
     fn acknowledge(&mut self) {
         debug_assert_eq!(
             self.durable.offset, self.offset,
@@ -601,11 +604,11 @@ impl Flusher {
         queued.fetch_sub(taken, Ordering::Relaxed);
     }
 
-    /// Nothing is known of what the disk has; all that wait are told, and
-    /// all that come.
+    /// Fails all queued and future records.  After an I/O error the disk's contents are unknown.
     fn fail(mut self, err: &io::Error) {
         log_warn!(err, "wal");
-        // The next start may find any of them, and apply goes on for a moment.
+        // Keep protecting all indirect writes: the next start may need any of them, and apply can
+        // still run for a moment.
         std::mem::forget((self.indirect_ranges, self.dropped_ranges));
         let failure = Failure {
             kind: err.kind(),
@@ -622,8 +625,9 @@ impl Flusher {
     }
 }
 
-/// On a copy-on-write file system even a segment that is filled with zeros may need space.
-/// A write that is refused has lost nothing, unlike a failed sync, and can be repeated.
+/// Writes all `slices` at offset `at`, waiting while the disk is full.  On a copy-on-write file
+/// system even a zero-filled segment may need space.  Unlike a failed sync, a refused write loses
+/// nothing.
 fn write_all(
     shared: &WalShared,
     file: &File,
@@ -631,7 +635,7 @@ fn write_all(
     mut at: u64,
 ) -> io::Result<()> {
     let (stalled, mut has_waited) = (&shared.counters.stalled, false);
-    // Empty pieces at the front would look like an end.
+    // Skip empty slices at the front, which would make pwritev(2) return 0.
     IoSlice::advance_slices(&mut slices, 0);
     while !slices.is_empty() {
         let some = slices.get(..IOV_MAX).unwrap_or(slices);

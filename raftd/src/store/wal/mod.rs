@@ -12,21 +12,21 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! raftd's write-ahead log: the redo journal of everything.  Runs in raftd;
-//! `push` only queues, one thread writes and syncs whatever is queued as one
-//! group, another one makes spare segments ready.  Never maps a file, never
-//! acknowledges before the sync, and never retries one.
+//! The write-ahead log (WAL), which holds the Raft log and is the redo journal of all other state.
 //!
-//! The log is a chain of segments, files of one size named by their id
-//! (000001, 000002, ...), written with zeros beforehand and recycled, so that
-//! a sync finds no metadata to write and costs one flush of the device.
-//! Integers are little-endian.
+//! `Wal::push` only queues records.  One thread writes and syncs them in groups (flush.rs), and
+//! another prepares spare segments (segment.rs).  No record is acknowledged before its sync, and a
+//! failed sync is never retried.  recovery.rs reopens the log; scan.rs reads a damaged one.
+//!
+//! The log is a chain of segments: files of one size, named by their ID (000001, 000002, ...).
+//! They are filled with zeros in advance and recycled, so that a sync writes no file system
+//! metadata and costs one device flush.  Integers are little-endian.
 //!
 //! ```text
 //! segment:  offset  size
 //!                0     8  "dfsdwal1"
-//!                8     8  id
-//!               16     8  salt, new with each life of the file
+//!                8     8  ID
+//!               16     8  salt, new each time the file is recycled
 //!               24     8  size of the file
 //!               32     4  crc32c of the above
 //!             4096        records: a base, then groups
@@ -35,53 +35,43 @@
 //!                4     1  kind
 //!                5     3  0
 //!                8     8  salt of the segment
-//!               16     8  log index, by kind
+//!               16     8  log index, see below
 //!               24     4  length of the body
 //!               28     4  crc32c of the body
-//!               32     4  chain: crc32c of the 32 bytes above, going on from
-//!                         the chain of the previous record
+//!               32     4  chain: crc32c of the 32 bytes above, seeded with the previous chain
 //!               36     4  0
 //!               40        body, then zeros to a multiple of 8
 //!
-//! kind              index            body
-//! 1 base            0                where the log before it ends (segment
-//!                                    id, offset, chain); first and last live
-//!                                    index; index of the last purge; the last
-//!                                    vote, committed and purge bodies, each
-//!                                    behind a byte of length
-//! 2 mark            0                position known durable (segment id,
-//!                                    offset), own offset, nonce
-//! 3 payload         of its entry     the bytes; right before the entry
-//! 4 entry           of the entry     opaque
-//! 5 vote            0                opaque
-//! 6 committed       0                opaque
-//! 7 truncate        first to go      empty
-//! 8 purge           last to go       opaque
-//! 9 placed          of its entry     in place of a payload: which backing file has
-//!                                    it (placed/piece.rs)
+//! kind         index          body
+//! 1 base       0              end of the previous segment (ID, offset, chain); first and last live
+//!                             index; index of the last purge; the bodies of the last vote,
+//!                             committed and purge records, each after a length byte
+//! 2 mark       0              position known to be durable (segment ID, offset); own offset; nonce
+//! 3 payload    of its entry   the data of a write; directly precedes the entry
+//! 4 entry      of the entry   opaque
+//! 5 vote       0              opaque
+//! 6 committed  0              opaque
+//! 7 truncate   first removed  empty
+//! 8 purge      last removed   opaque
+//! 9 indirect   of its entry   replaces a payload that is in a backing file (indirect/range.rs)
 //! ```
 //!
-//! A group is a mark and the records behind it, within one segment, and costs
-//! one fdatasync.  When a segment has no room for the next record, the log
-//! goes on in a spare one, whose base says where the old one ends; that one
-//! is wholly durable by then.  The mark of a group says how far the log was
-//! durable when the group was written; when no group follows within 100 ms,
-//! a mark of its own does.  Recovery is told in wal/recovery.rs.
+//! A mark is a durability marker: it records how far the log was durable when it was written, which
+//! lets recovery tell corruption from a torn write.  A group is a mark and the records that follow
+//! it, within one segment, and costs one fdatasync(2).  If no group follows within 100 ms, a
+//! standalone mark does.  When a segment is full, the log continues in a spare one, whose base
+//! record says where the old one ends; the old one is entirely durable by then.
 //!
-//! A segment at the old end of the chain is retired when none of its entries
-//! count any more (the base of the next one has all else of it), and when a
-//! mark covers the record that made it so, since recovery takes only what
-//! marks cover for granted.  Its file is recycled when the last reader has
-//! dropped it: a `Segment` goes back to the pool in its Drop.
+//! The oldest segment is retired when it has no live entries and a mark covers the purge or
+//! truncation that removed them, since recovery relies only on what marks cover.  The next base has
+//! the rest of its state.  The file is recycled when the last reader drops the `Segment`.
 //!
-//! On a full disk the log stands still at the end of a segment.  A purge frees
-//! segments only once it is written, so the end of each segment is kept for
-//! purges, and they are written ahead of the entries that wait; and for votes
-//! that nothing is before, or there would be no leader to help others on.  A
-//! crash at such a time may leave a tail, so one spare is kept for recovery.
-//! Where recovery has taken it, a mark follows each group before anybody is
-//! answered; a crash right before that mark leaves a log that does not open
-//! until there is room for a segment.
+//! On a full disk the log stalls at the end of a segment.  A purge frees segments only once it is
+//! written, so the end of each segment is reserved for purges, which overtake the waiting entries.
+//! Votes at the front of the queue may use that space too, or no leader could be elected.  One
+//! spare is kept for recovery, which needs it to rewrite an unmarked tail.  While there is none, a
+//! mark follows each group before it is acknowledged; a crash just before that mark leaves a log
+//! that cannot be opened until there is space for a segment.
 
 mod flush;
 mod reader;
@@ -111,18 +101,18 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use std::{fmt, io};
 
-/// Most bytes in one group, but for its last record.
+/// The most bytes in one group, unless it is a single record.
 const GROUP_MAX: usize = 16 << 20;
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// A multiple of 4096; also bounds an entry, to half of it.
+    /// Bytes per segment, a multiple of 4096.  An entry can take at most half of it.
     pub segment_size: u64,
-    /// How long after the last sync a mark of its own follows.
+    /// Idle time after which a standalone mark is written.
     pub idle: Duration,
     /// The directory of the backing files.
     pub data: PathBuf,
-    /// Syncs after this number fail: for tests.
+    /// For tests: syncs fail after this many.
     pub fail_sync_after: Option<u64>,
 }
 
@@ -140,12 +130,12 @@ impl Default for Options {
 #[derive(Debug)]
 pub enum WalError {
     Io(io::Error),
-    /// What was durable once is damaged there.
+    /// A record that was durable is corrupt.
     BitRot {
         segment: SegmentId,
         offset: u64,
     },
-    /// It is whole, and this version does not know what it means.
+    /// A record is intact, but this version cannot decode it.
     Unknown {
         segment: SegmentId,
         offset: u64,
@@ -153,7 +143,7 @@ pub enum WalError {
 }
 
 impl WalError {
-    /// Whether the disk has changed the log, or does not give it back.
+    /// Whether the log is corrupt or unreadable.
     pub fn is_damage(&self) -> bool {
         match self {
             WalError::Io(e) => e.kind() == io::ErrorKind::InvalidData,
@@ -195,22 +185,23 @@ impl From<io::Error> for WalError {
     }
 }
 
-/// Called once the record, and all before it, are on disk or never will be.
+/// Called once the record and all earlier ones are durable, or the log has failed.
 pub type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A record to write.
 pub struct Record {
     pub kind: Kind,
     pub index: u64,
-    /// Comes back with `Written`.
+    /// Passed back in `WrittenEntry`.
     pub tag: u64,
     pub body: Vec<u8>,
-    /// The bytes to stand before the record, and their crc32c.
+    /// The data that is written before the record, and its crc32c.
     pub payload: Bytes,
     pub payload_crc: u32,
-    /// In which file and where they are expected, until the flush thread has looked at that.
+    /// The inode and offset at which the payload is expected, if it may be written indirectly.  The
+    /// flush thread clears this when it has decided.
     pub target: Option<(InodeNo, u64)>,
-    /// It has put them there, and the payload says so.
+    /// Set after an indirect write; `payload` is then the body of the indirect record.
     indirect_range: Option<Arc<IndirectRange>>,
     pub done: Option<FlushCallback>,
 }
@@ -230,7 +221,7 @@ impl Record {
         }
     }
 
-    /// Room that it takes in the log.
+    /// Bytes that the record and its payload take in a segment.
     fn size(&self) -> usize {
         let payload = match self.payload.len() {
             0 => 0,
@@ -240,17 +231,17 @@ impl Record {
     }
 }
 
-/// An entry that has reached the disk.
+/// An entry that has become durable.
 pub struct WrittenEntry {
     pub index: u64,
     pub tag: u64,
     pub segment: Arc<Segment>,
-    /// Of the entry's record.
+    /// Offset of the entry's record in the segment.
     pub offset: u64,
     pub indirect_range: Option<Arc<IndirectRange>>,
 }
 
-/// A record found at start; a base passes on vote, committed and purge.
+/// A record found by recovery.  A base is replayed as its purge, vote and committed records.
 pub struct ReplayedRecord<'a> {
     pub kind: Kind,
     pub index: u64,
@@ -260,7 +251,7 @@ pub struct ReplayedRecord<'a> {
     pub payload: Option<ReplayedPayload>,
 }
 
-/// The payload right before an entry.
+/// The payload record that precedes a replayed entry.
 pub enum ReplayedPayload {
     Bytes {
         len: u32,
@@ -272,45 +263,45 @@ pub enum ReplayedPayload {
     },
 }
 
-/// Where a payload of that length stands, by its entry's offset.
+/// The offset of a payload of `len` bytes, given the offset of its entry's record.
 pub fn payload_offset(entry: u64, len: u32) -> u64 {
     entry.saturating_sub(record::align(len as usize) as u64)
 }
 
-/// What is wrong with a record that is whole.
+/// Why the index rejects a record that has a valid checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayError {
-    /// It cannot be decoded.
+    /// The body cannot be decoded.
     Unknown,
-    /// It does not belong where it is.
+    /// The record contradicts its position or its payload.
     Misplaced,
 }
 
-/// Whoever keeps the entries' places; told of each record in log order.
+/// Keeps track of where entries are.  The WAL calls it in log order.
 pub trait WalIndex: Send + Sync + 'static {
     fn recovered(&self, record: &ReplayedRecord<'_>) -> Result<(), ReplayError>;
-    /// Entries of a group, after its sync and before any `Done` of it.
+    /// Receives the entries of a group, after its sync and before its callbacks.
     fn flushed(&self, entries: &[WrittenEntry]);
 }
 
-/// Counts since start, and what there is now.
+/// Counters since the start, and the current state of the segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalStats {
     /// Calls of fdatasync(2).
     pub flushes: u64,
-    /// Groups of records; the other flushes were marks of their own.
+    /// Groups of records; the other flushes were standalone marks.
     pub groups: u64,
     /// Bytes written to segments, padding included.
     pub written: u64,
-    /// Those of them that are payload.
+    /// The payload bytes among `written`.
     pub payload: u64,
     /// Bytes written to backing files instead.
     pub indirect: u64,
     pub segments: u64,
     pub spare: u64,
-    /// The disk has no room for a spare segment.
+    /// The disk has no space for a spare segment.
     pub no_space: bool,
-    /// For that, the log stands still.
+    /// Writes are waiting for disk space.
     pub stalled: bool,
 }
 
@@ -331,8 +322,7 @@ fn add(counter: &AtomicU64, n: u64) {
     counter.fetch_add(n, Ordering::Relaxed);
 }
 
-/// The log, open.  Dropping it writes what is queued, if the disk has room for
-/// it, and a last mark.
+/// The open log.  Dropping it writes the queued records, if there is space, and a final mark.
 pub struct Wal {
     shared: Arc<WalShared>,
     pool: Arc<SegmentPool>,
@@ -350,7 +340,7 @@ struct WalShared {
 }
 
 impl WalShared {
-    /// Lets the flush thread look whether there is a segment.
+    /// Wakes the flush thread, which may be waiting for a segment.
     fn wake_up(&self) {
         let sleeping = std::mem::take(&mut self.queue.lock().sleeping);
         if sleeping {
@@ -362,16 +352,16 @@ impl WalShared {
 #[derive(Default)]
 struct Queue {
     records: VecDeque<Record>,
-    /// Written with the next group, or with a mark.
+    /// The body of a new commit index, to be written with the next group or mark.
     committed: Option<Vec<u8>>,
     sleeping: bool,
-    /// Sleeping, with no mark to come.
+    /// The flush thread sleeps without a timeout, because no mark is owed.
     idle: bool,
     closed: bool,
     failed: Option<Failure>,
 }
 
-/// Why nothing is written any more.
+/// The I/O error that has stopped the log.
 #[derive(Clone)]
 struct Failure {
     kind: io::ErrorKind,
@@ -414,13 +404,12 @@ impl Wal {
         &self.shared.indirect
     }
 
-    /// Longest entry with its payload.
+    /// The most bytes that an entry and its payload can take.
     pub fn entry_max(&self) -> usize {
         self.entry_max
     }
 
-    /// Queues records; they reach the disk in this order, but for purges on a
-    /// full disk.
+    /// Queues records.  They are written in order, except that purges may overtake on a full disk.
     pub fn push(&self, records: Vec<Record>) -> io::Result<()> {
         let mut size = 0;
         for record in &records {
@@ -447,9 +436,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Leaves a commit index to go with the next group; with a mark if none
-    /// comes, so that a node which stands still knows after a restart what it
-    /// knew before.
+    /// Queues the commit index for the next group, or for a standalone mark if no group comes.  An
+    /// idle node thus still knows its commit index after a restart.
     pub fn set_committed(&self, body: Vec<u8>) {
         let mut queue = self.shared.queue.lock();
         queue.committed = Some(body);
@@ -460,17 +448,17 @@ impl Wal {
         }
     }
 
-    /// Whether somebody has read what was not written.
+    /// Whether a reader has found a corrupt or unreadable segment.
     pub fn is_damaged(&self) -> bool {
         self.pool.is_damaged()
     }
 
-    /// What is queued or being written.
+    /// Bytes that are queued or being written.
     pub fn queued_bytes(&self) -> usize {
         self.shared.counters.queued.load(Ordering::Relaxed)
     }
 
-    /// Room on disk that the log takes, spares not counted.
+    /// Disk space used by the segments in the log, without spares.
     pub fn bytes(&self) -> u64 {
         self.stats().segments * self.segment_size
     }

@@ -20,25 +20,25 @@ use crate::util::invalid;
 use std::io;
 use std::ops::Range;
 
-/// Read-ahead of a cursor.
+/// Default read-ahead of a cursor, in bytes.
 const WINDOW: u64 = 1 << 20;
-/// They read so much at a time; payloads are left out.
+/// Read-ahead when reading entries, whose payloads are skipped.
 const READ_AHEAD: u64 = 64 << 10;
-/// What is looked at in one step.
+/// Bytes that one call of `Segment::check` verifies.
 const CHECK: u64 = 1 << 20;
 
-/// Of the record of an entry, within a segment.
+/// The index of an entry, and the offset of its record in a segment.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryPos {
     pub index: u64,
     pub offset: u64,
 }
 
-/// Up to where a segment was looked at.
+/// How far the scrub has verified a segment.
 #[derive(Clone, Copy)]
 pub struct ScrubPos {
     pub at: u64,
-    /// Of the record before it, if that is known.
+    /// The chain checksum of the previous record, if known.
     chain: Option<u32>,
 }
 
@@ -52,8 +52,8 @@ impl Default for ScrubPos {
 }
 
 impl Segment {
-    /// Looks at what the disk has of the records from there on, for some time, up to the
-    /// one that begins at `last`.  None: they are all as they were written.
+    /// Verifies about CHECK bytes of records on the disk, bypassing the page cache.  Returns where
+    /// to continue, or None when the record at offset `last` has been verified.
     pub fn check(&self, from: ScrubPos, last: u64) -> io::Result<Option<ScrubPos>> {
         let mut cursor = SegmentCursor::direct(self);
         let ScrubPos { mut at, mut chain } = from;
@@ -72,9 +72,9 @@ impl Segment {
         Ok((at <= last).then_some(ScrubPos { at, chain }))
     }
 
-    /// Hands on the entries of a range, verified, until it answers false.  They
-    /// are looked for from one that is not behind the first of them, and must
-    /// follow each other.
+    /// Passes the verified body of each entry in `range` to `each`, until that returns false.  The
+    /// search starts at `from`, which must not be after the first one; the entries must be
+    /// contiguous.
     pub fn entries(
         &self,
         from: EntryPos,
@@ -113,7 +113,7 @@ impl Segment {
     }
 }
 
-/// Reads one segment forward through a window.
+/// A buffered reader of one segment's records.
 pub(super) struct SegmentCursor<'a> {
     segment: &'a Segment,
     window: u64,
@@ -137,7 +137,7 @@ impl<'a> SegmentCursor<'a> {
         }
     }
 
-    /// What is on the disk, whatever is in memory.
+    /// A cursor that bypasses the page cache.
     pub fn direct(segment: &'a Segment) -> SegmentCursor<'a> {
         SegmentCursor {
             direct: true,
@@ -145,7 +145,7 @@ impl<'a> SegmentCursor<'a> {
         }
     }
 
-    /// The bytes there, or None if they are not within the segment.
+    /// `len` bytes at offset `at`, or None if they are not within the segment.
     pub fn get(&mut self, at: u64, len: usize) -> io::Result<Option<&[u8]>> {
         let size = self.segment.size();
         let end = match at.checked_add(len as u64) {
@@ -173,19 +173,19 @@ impl<'a> SegmentCursor<'a> {
             .and_then(|b| RecordHeader::decode(b, salt)))
     }
 
-    /// The body of the record there, if its checksum is right.
+    /// The body of the record at offset `at`, if its checksum matches.
     pub fn body(&mut self, at: u64, head: &RecordHeader) -> io::Result<Option<&[u8]>> {
         let body = self.get(at + HEADER_LEN as u64, head.len as usize)?;
         Ok(body.filter(|b| crc32c::crc32c(b) == head.crc))
     }
 
-    /// The record there, if it follows the one before it; that may not be known.
+    /// The record header at offset `at`, if it is valid and continues `chain`, where that is given.
     pub fn next(&mut self, at: u64, chain: Option<u32>) -> io::Result<Option<RecordHeader>> {
         let follows = |head: &RecordHeader| chain.is_none_or(|chain| head.follows(chain));
         Ok(self.head(at)?.filter(follows))
     }
 
-    /// The same, if it is whole.
+    /// The header of the record at offset `at`, if it continues `chain` and its body is intact.
     pub fn record(&mut self, at: u64, chain: u32) -> io::Result<Option<RecordHeader>> {
         match self.next(at, Some(chain))? {
             Some(head) => Ok(self.body(at, &head)?.is_some().then_some(head)),
@@ -206,7 +206,7 @@ impl<'a> SegmentCursor<'a> {
             .map(|base| (head, base)))
     }
 
-    /// The mark there, chained or not.
+    /// The mark at offset `at`, if there is one.  The chain is not checked.
     pub fn mark(&mut self, at: u64) -> io::Result<Option<Mark>> {
         let magic = MAGIC.to_le_bytes();
         if self.get(at, magic.len())? != Some(&magic[..]) {

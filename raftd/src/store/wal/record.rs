@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The records of the log: encoding, checking, and a cursor over a segment.
-//! Runs in raftd.  Trusts no byte that it reads.
+//! Encodes and decodes WAL records; mod.rs has the format.  Decoding trusts no input.
 
 use crate::util::ByteReader;
 use std::fmt;
@@ -22,9 +21,9 @@ use std::fmt;
 pub(super) const SEGMENT_HEADER: u64 = 4096;
 /// Length of a record header.
 pub(super) const HEADER_LEN: usize = 40;
-/// Longest entry with its payload, as stored.
+/// The most bytes that an entry and its payload can take in a segment.
 pub const ENTRY_MAX: usize = (1 << 20) + (64 << 10);
-/// Room that a mark takes.
+/// Bytes that a mark record takes.
 pub(super) const MARK: usize = HEADER_LEN + MARK_BODY;
 
 pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"dfWR");
@@ -70,7 +69,7 @@ impl fmt::Display for SegmentId {
     }
 }
 
-/// A place in the log, ordered as the log is.
+/// A position in the log.  Positions compare in log order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WalPos {
     pub segment: SegmentId,
@@ -97,7 +96,7 @@ pub(super) fn align(len: usize) -> usize {
     len.next_multiple_of(8)
 }
 
-/// Room that a record takes.
+/// Bytes that a record with a body of this length takes, with header and padding.
 pub(super) fn record_len(body: usize) -> usize {
     HEADER_LEN + align(body)
 }
@@ -106,7 +105,7 @@ pub(super) fn pad(out: &mut Vec<u8>, body: usize) {
     out.resize(out.len() + align(body) - body, 0);
 }
 
-/// A record header as read.
+/// A decoded record header.
 #[derive(Clone, Copy)]
 pub(super) struct RecordHeader {
     pub kind: Kind,
@@ -114,8 +113,7 @@ pub(super) struct RecordHeader {
     pub len: u32,
     pub crc: u32,
     pub chain: u32,
-    /// crc32c of what precedes the chain field, to go on from the previous
-    /// record's.
+    /// The header bytes that the chain checksum covers.
     raw: [u8; 32],
 }
 
@@ -141,18 +139,18 @@ impl RecordHeader {
         (head.len as usize <= ENTRY_MAX).then_some(head)
     }
 
-    /// Whether it follows the record whose chain value this is.
+    /// Whether this record directly follows the one whose chain checksum is `chain`.
     pub fn follows(&self, chain: u32) -> bool {
         crc32c::crc32c_append(chain, &self.raw) == self.chain
     }
 
-    /// Where the next record begins.
+    /// The offset of the next record, if this one is at offset `at`.
     pub fn next(&self, at: u64) -> u64 {
         at + record_len(self.len as usize) as u64
     }
 }
 
-/// Appends a record header; the chain moves on.
+/// Appends a record header to `out`, and advances `chain`.
 pub(super) fn put_header(
     out: &mut Vec<u8>,
     salt: u64,
@@ -174,7 +172,7 @@ pub(super) fn put_header(
     out.extend_from_slice(&[0; 4]);
 }
 
-/// Appends a whole record.
+/// Appends a record with header, body and padding to `out`, and advances `chain`.
 pub(super) fn put(
     out: &mut Vec<u8>,
     salt: u64,
@@ -189,13 +187,13 @@ pub(super) fn put(
     pad(out, body.len());
 }
 
-/// The body of a mark.  It can be told from user data and from a former life
-/// of the segment without the chain: by salt, place and checksum.
+/// The body of a durability marker.  Salt, offset and checksum distinguish it from user data and
+/// from an earlier use of the file, even where the chain is broken.
 pub(super) struct Mark {
     pub durable: WalPos,
-    /// Where the mark itself begins.
+    /// The offset of the mark itself.
     pub offset: u64,
-    /// Never the same twice.
+    /// Differs for every mark, so that a rewritten group never has the chain of the old one.
     pub nonce: u64,
 }
 
@@ -224,19 +222,19 @@ impl Mark {
     }
 }
 
-/// What recovery must know of the log before a segment.
+/// A summary of all records up to some position, as stored in a base.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WalState {
-    /// First and last index of the entries that count.
+    /// First and last index of the live entries: those neither purged nor truncated.
     pub live: Option<(u64, u64)>,
-    /// Bodies of the last such records; empty if there were none.
+    /// The bodies of the last records of these kinds; empty if there were none.
     pub vote: Vec<u8>,
     pub committed: Vec<u8>,
     pub purge: (u64, Vec<u8>),
 }
 
 impl WalState {
-    /// Takes in a record, in log order.
+    /// Updates the summary with the next record.
     pub fn note(&mut self, kind: Kind, index: u64, body: &[u8]) {
         match kind {
             Kind::Entry => {
@@ -255,8 +253,8 @@ impl WalState {
     }
 }
 
-/// What a truncate (first index to go) or purge (last index to go) leaves of
-/// a range of entries.
+/// Removes entries from an inclusive range: from `index` on for a truncate record, up to `index`
+/// for a purge record.
 pub(super) fn cut(range: &mut Option<(u64, u64)>, kind: Kind, index: u64) {
     let Some((first, last)) = *range else { return };
     *range = match kind {
@@ -268,7 +266,7 @@ pub(super) fn cut(range: &mut Option<(u64, u64)>, kind: Kind, index: u64) {
     };
 }
 
-/// The body of a base: what the segment follows, and the state there.
+/// The first record of a segment: where the previous segment ends, and the state at that point.
 pub(super) struct Base {
     pub prev: WalPos,
     pub prev_chain: u32,

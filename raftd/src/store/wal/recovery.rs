@@ -12,22 +12,22 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Finding the log again after a stop of any kind.  Runs in raftd, before
-//! openraft sees the log.  Never cuts what was once durable: an invalid
-//! record below the highest mark is bit rot, after which nothing of this log is
-//! used (../forgot.rs).
+//! Reopens the log after a clean stop or a crash, before openraft sees it.
+//!
+//! Recovery never discards a record that was durable.  An invalid record after the highest mark is
+//! a torn write, and ends the log.  One before it is corruption, and the entire log is rejected
+//! (datadir/quarantine.rs).
 //!
 //! ```text
-//!            durable for certain      only in the page cache, maybe
+//!            certainly durable        possibly only in the page cache
 //!  base ... records ... M | mark records ... | p  invalid
 //!                       ^                    ^
-//!                       highest durable      first invalid record
-//!                       position of a mark
+//!                       highest position     first invalid record
+//!                       that a mark covers
 //! ```
 //!
-//! The records between M and p are copied to a fresh segment and synced, and
-//! the old segment ends at M from then on: the base of the fresh one says so,
-//! and is written last.
+//! The tail, the records between M and p, is copied to a fresh segment and synced.  The base of
+//! that segment is written last, and makes the old segment end at M.
 
 use super::reader::SegmentCursor;
 use super::record::{
@@ -43,10 +43,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A segment of the chain.
+/// A segment that is part of the log.
 pub(super) struct LiveSegment {
     pub segment: Arc<Segment>,
-    /// Highest index of an entry in it, unless truncated.
+    /// An upper bound of the indexes of its entries that are not truncated.
     pub last_index: Option<u64>,
 }
 
@@ -59,7 +59,7 @@ impl LiveSegment {
     }
 }
 
-/// Where the flush thread goes on.
+/// The state in which the flush thread starts.
 pub(super) struct RecoveredWal {
     pub ring: VecDeque<LiveSegment>,
     pub indirect_ranges: IndirectRanges,
@@ -67,13 +67,13 @@ pub(super) struct RecoveredWal {
     pub chain: u32,
     pub state: WalState,
     pub durable: WalPos,
-    /// A commit index that stood above the highest mark; to be written again.
+    /// A commit index that was found after the highest mark, and must be written again.
     pub committed: Option<Vec<u8>>,
-    /// Records were rewritten that no mark covers yet.
+    /// A tail was rewritten, and no mark covers it yet.
     pub unmarked: bool,
 }
 
-/// A segment that has a base, so the log passes or passed through it.
+/// A segment that has a base record, so it is or was part of the log.
 struct ActiveSegment {
     segment: Arc<Segment>,
     head: RecordHeader,
@@ -85,25 +85,25 @@ impl ActiveSegment {
         self.head.next(SEGMENT_HEADER)
     }
 
-    /// The first segment ever names itself as its predecessor.
+    /// Whether this is the log's very first segment, which names itself as its predecessor.
     fn genesis(&self) -> bool {
         self.base.prev.segment == self.segment.id()
     }
 }
 
-/// One stretch of a segment to replay, or the tail beyond it.
+/// A segment to replay, and the offset at which its part of the log ends.
 struct Span {
     id: SegmentId,
     end: u64,
 }
 
-/// What a walk over the newest segment has found.
+/// The result of scanning the newest segment.
 struct TailScan {
-    /// M, if it is in this segment, and the chain value there.
+    /// The offset of M, if it is in this segment, and the chain checksum there.
     mark: Option<(u64, u32)>,
-    /// p
+    /// The offset of p, the first invalid record.
     end: u64,
-    /// Records between them that must not be lost.
+    /// The tail has records that must be kept.
     content: bool,
     committed: Option<Vec<u8>>,
 }
@@ -115,14 +115,13 @@ struct Recovery<'a> {
     active: BTreeMap<SegmentId, ActiveSegment>,
     /// Files beyond the newest segment: spares.
     free: Vec<SegmentId>,
-    /// Files before it that the log does not pass through; free once it is
-    /// certain that it does not need them.
+    /// Older files that are not part of the log.  They are released only after recovery succeeds.
     old: Vec<SegmentId>,
     ring: VecDeque<LiveSegment>,
     indirect_ranges: IndirectRanges,
     state: WalState,
-    /// Entries that counted before the first segment that is left; when all
-    /// is replayed none of them may count any more.
+    /// The entries that were live before the oldest remaining segment.  The replayed records must
+    /// purge or truncate them all.
     prior: Option<(u64, u64)>,
 }
 
@@ -150,7 +149,7 @@ pub(super) fn recover(
     }
 }
 
-/// Removes the segments at the end of a log in which nothing is.  It is given up.
+/// Removes the spare segments of a log that is about to be quarantined.
 pub fn remove_spares(dir: &Path) -> io::Result<()> {
     let pool = SegmentPool::new(dir, 0)?;
     for (id, found) in pool.list()?.into_iter().rev() {
@@ -171,8 +170,8 @@ pub fn remove_spares(dir: &Path) -> io::Result<()> {
 }
 
 impl Recovery<'_> {
-    /// Sorts the files into active and free ones, and refuses to take a
-    /// damaged active one for a spare.
+    /// Sorts the files into active, old and free ones.  Fails if a damaged segment might be the
+    /// newest part of the log rather than a spare.
     fn classify(&mut self) -> Result<(), WalError> {
         let mut blank = Vec::new();
         let mut bad = Vec::new();
@@ -209,7 +208,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// A log that is not there yet.
+    /// Starts a new, empty log.
     fn create(mut self) -> Result<RecoveredWal, WalError> {
         self.pool.start(SegmentId(1), self.free.drain(..));
         let Spare { segment, file } = self.pool.take_any()?;
@@ -228,7 +227,7 @@ impl Recovery<'_> {
         self.finish(offset, chain)
     }
 
-    /// A base for a segment, and the chain value after it.
+    /// Encodes the base record of a new segment.  Also returns the chain checksum after it.
     fn image(&self, segment: &Segment, prev: WalPos, prev_chain: u32) -> (Vec<u8>, u32) {
         let base = Base {
             prev,
@@ -246,7 +245,7 @@ impl Recovery<'_> {
             self.pool.release(id);
         }
         match self.pool.ensure() {
-            // The pool goes on trying; the log can still be read.
+            // The spare thread keeps trying, and the log can be read meanwhile.
             Err(err) if err.kind() == io::ErrorKind::StorageFull => {}
             other => other?,
         }
@@ -275,7 +274,7 @@ impl Recovery<'_> {
         if marked_beyond(&newest.segment, found.end)? {
             return Err(bit_rot(newest_id, found.end));
         }
-        // Where what is durable for certain ends, and the tail begins.
+        // The position M, and the offset and chain checksum at which the tail begins.
         let (durable, tail, tail_chain) = match found.mark {
             Some((offset, chain)) => (pos(newest_id, offset), offset, chain),
             None if newest.genesis() => {
@@ -292,8 +291,8 @@ impl Recovery<'_> {
         self.old
             .extend(self.active.keys().filter(|id| **id != newest_id));
         if !found.content {
-            // The next record goes to M.  A newest segment that begins above
-            // it would hide that record, so it loses its base first.
+            // The next record goes to M.  A newest segment that begins after M would hide that
+            // record, so it is recycled first, which invalidates its base.
             self.check_prior()?;
             let next = newest_id.0 + u64::from(!dropped);
             let newest = dropped.then_some(newest_id).into_iter();
@@ -323,9 +322,8 @@ impl Recovery<'_> {
         Ok(opened)
     }
 
-    /// The commit index that stood behind the last mark.  It is written anew;
-    /// it need not have been durable, for what it says stays true, and all that
-    /// it says it of is.
+    /// Replays the commit index found after the last mark.  That record need not have been durable:
+    /// a commit index stays true, and the tail has no entries.
     fn note_committed(
         &mut self,
         segment: &Arc<Segment>,
@@ -344,8 +342,8 @@ impl Recovery<'_> {
         taken.map_err(|e| replay_error(e, segment.id(), at))
     }
 
-    /// Replays the log from the first segment that is left up to a position;
-    /// the chain value there.
+    /// Replays the log from its oldest remaining segment up to `durable`.  Returns the chain
+    /// checksum there.
     fn replay_to(&mut self, durable: WalPos) -> Result<u32, WalError> {
         let mut spans = vec![Span {
             id: durable.segment,
@@ -380,11 +378,11 @@ impl Recovery<'_> {
         chain.ok_or(bit_rot(durable.segment, 0))
     }
 
-    /// Takes over the state before the first segment that is left.
+    /// Initializes the state from the base of the oldest remaining segment.
     fn begin(&mut self, oldest: &ActiveSegment) -> Result<(), WalError> {
         self.state = oldest.base.state.clone();
         self.prior = self.state.live;
-        // Entries are counted from here on; `prior` watches over the others.
+        // `live` tracks the replayed entries, and `prior` the earlier ones.
         self.state.live = None;
         let (purged, purge) = &self.state.purge;
         for (kind, index, body) in [
@@ -408,7 +406,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Replays records that must all be valid; the chain value at the end.
+    /// Replays the records between offsets `from` and `end`, which must all be valid.  Returns the
+    /// chain checksum at the end.
     fn replay(
         &mut self,
         segment: &Arc<Segment>,
@@ -432,7 +431,7 @@ impl Recovery<'_> {
             if head.kind == Kind::Payload {
                 payload = Some(ReplayedPayload::Bytes { len, crc });
             } else if head.kind == Kind::Indirect {
-                // Its bytes were on the disk before this record was written.
+                // The data was durable before this record was written.
                 let (indirect_range, len) =
                     IndirectRange::decode(self.indirect, head.index, body).ok_or(rot)?;
                 payload = Some(ReplayedPayload::Indirect {
@@ -464,14 +463,14 @@ impl Recovery<'_> {
         Ok(chain)
     }
 
-    /// False if the record makes no sense where it is.
+    /// Updates the recovered state with a record.  False if the record is invalid at this position.
     fn track(&mut self, record: &ReplayedRecord<'_>) -> bool {
         let (kind, index) = (record.kind, record.index);
         match kind {
             Kind::Mark => return true,
             Kind::Base | Kind::Payload | Kind::Indirect => return false,
             Kind::Entry => {
-                // A hole can not be.
+                // Entries must be contiguous.
                 if self.state.live.is_some_and(|(_, last)| index != last + 1) {
                     return false;
                 }
@@ -497,8 +496,8 @@ impl Recovery<'_> {
         true
     }
 
-    /// Copies the tail of the newest segment to a fresh one, makes that a
-    /// part of the log, and replays it; where it ends, and the chain there.
+    /// Copies the tail of the newest segment to a fresh one, links that into the log, and replays
+    /// it.  Returns the end offset and the chain checksum there.
     fn rewrite(
         &mut self,
         newest: &Segment,
@@ -530,7 +529,7 @@ impl Recovery<'_> {
         Ok((end, chain))
     }
 
-    /// A segment that is missing must have held nothing that counts.
+    /// Fails if a missing segment had entries that are still live.
     fn check_prior(&self) -> Result<(), WalError> {
         let oldest = self.ring.front().map(|live| live.segment.id());
         match (self.prior, oldest) {
@@ -566,7 +565,7 @@ fn copy_tail(
             let body = body.unwrap_or(&[]);
             put(image, salt, &mut new_chain, head.kind, head.index, body);
         }
-        // A payload whose entry was cut off goes with it.
+        // Drop a trailing payload whose entry was torn off.
         if !matches!(head.kind, Kind::Payload | Kind::Indirect) {
             whole = image.len();
         }
@@ -598,7 +597,7 @@ fn scan_tail(newest: &ActiveSegment) -> Result<TailScan, WalError> {
                 }
             }
             Kind::Committed => found.committed = body.map(<[u8]>::to_vec),
-            // A payload counts when its entry does.
+            // A payload matters only together with its entry.
             Kind::Payload | Kind::Indirect => {}
             _ => found.content = true,
         }
@@ -607,9 +606,8 @@ fn scan_tail(newest: &ActiveSegment) -> Result<TailScan, WalError> {
     Ok(found)
 }
 
-/// Whether a mark after that place says that more was durable than stands
-/// before it.  The invalid record there is of one group, and the next group
-/// begins with a mark.
+/// Whether a mark after offset `from` proves that the invalid record there was durable.  The search
+/// covers one group, since the next group begins with a mark.
 fn marked_beyond(segment: &Segment, from: u64) -> io::Result<bool> {
     let beyond = pos(segment.id(), from);
     let end = segment

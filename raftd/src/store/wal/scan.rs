@@ -12,13 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reads what is left of a damaged log, without changing it.  Runs in raftd.
+//! Reads what is left of a damaged log, without changing it.
 //!
-//! Where recovery.rs gives up, this goes on with the next record that has the salt of the
-//! segment and a valid checksum.  One flipped bit in a header is corrected, so that a
-//! damaged record is known by kind and index.  Invalid bytes that no mark and no later
-//! segment calls durable are the torn end of the segment, not damage, unless the file is
-//! too short or the disk cannot read it there.
+//! Where recovery.rs would fail, the scan continues with the next record that has the segment's
+//! salt and a valid checksum.  One flipped bit in a header is corrected, so that a damaged record
+//! is known by kind and index.  Invalid bytes that no mark and no later segment declares durable
+//! are a torn tail, not damage, unless the file is too short or unreadable there.
 
 use super::record::{Base, Kind, Mark, RecordHeader, SegmentId, HEADER_LEN, SEGMENT_HEADER};
 use super::segment::decode_header;
@@ -35,7 +34,7 @@ const SEGMENT_HEAD: usize = 36;
 const SEGMENT_MAX: u64 = 1 << 30;
 const PAGE: usize = 4096;
 static ZEROS: [u8; PAGE] = [0; PAGE];
-/// No base takes this much room, and a base with an entry behind it takes no less.
+/// A base is smaller than this; a base followed by an entry is not.
 const BASE_AND_ENTRY: usize = 144;
 
 pub enum Item<'a> {
@@ -46,7 +45,7 @@ pub enum Item<'a> {
     },
     /// A record of which only the kind and the index are known.
     Damaged { kind: Kind, index: u64 },
-    /// Any number of records of any kind.
+    /// An unreadable part, which may have held any number of records.
     Gap,
 }
 
@@ -84,7 +83,8 @@ pub fn scan(
             continue;
         };
         let mut items = items(&bytes, id, salt, ends.get(&id).copied());
-        // The marks that would prove later records durable can be gone with them.
+        // A truncated or unreadable file may also have lost the marks that prove the missing
+        // records durable.
         let is_short = header(&bytes).is_some_and(|(_, _, size)| (bytes.len() as u64) < size);
         let missing = is_short.then_some(bytes.len()).or(unreadable);
         let last = items.last().map_or(0, |(at, _)| *at);
@@ -147,8 +147,8 @@ fn header(bytes: &[u8]) -> Option<(SegmentId, u64, u64)> {
     corrected(bytes.get(..SEGMENT_HEAD)?, decode_header)
 }
 
-/// The salt of a segment.  Without a header it is that of a mark which names this segment;
-/// the marks of a former life of the file name another.
+/// The salt of a segment.  If the header is damaged, it is taken from a mark that names this
+/// segment; marks from an earlier use of the file name another.
 fn salt(bytes: &[u8], id: SegmentId) -> Option<u64> {
     if let Some((named, salt, _)) = header(bytes) {
         return (named == id).then_some(salt);
@@ -171,13 +171,13 @@ fn base(bytes: &[u8], salt: u64) -> Option<Base> {
     Base::decode(body(bytes, START, &head)?)
 }
 
-/// Up to where a record calls its own segment durable, if it is a mark.
+/// If the record is a mark that refers to its own segment, the offset up to which that is durable.
 fn durable(id: SegmentId, at: usize, kind: Kind, body: &[u8]) -> Option<usize> {
     let mark = Mark::decode(body).filter(|mark| mark.offset == at as u64)?;
     (kind == Kind::Mark && mark.durable.segment == id).then_some(mark.durable.offset as usize)
 }
 
-/// The items of one segment.  `end` is where the next segment says that it ends.
+/// The items of one segment.  `end` is its end according to the next segment's base.
 fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usize, Item<'_>)> {
     let (mut items, mut durable_to) = (Vec::new(), end.unwrap_or(0));
     let (mut at, mut chain) = (START, None);

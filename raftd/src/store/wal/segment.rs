@@ -12,13 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The files of the log and the pool that keeps spare ones ready.  Runs in
-//! raftd; preparation happens on a thread of its own, never in the way of an
-//! append.  A segment that readers still hold is never reused.  Open are the
-//! spares, the segment that is written, and those that were read last: a long log
-//! has more of them than a process may have files.  The last spare is for
-//! recovery, which needs it after a crash to write the tail of the log anew, when
-//! the disk may have no room for another.
+//! Segment files, and the pool that creates and recycles them.
+//!
+//! A separate thread prepares spare segments, so that appends do not wait for it.  A segment is
+//! never reused while a reader holds it.  Only the spares, the current segment and those read most
+//! recently are open, because a long log has more segments than a process may have descriptors.
+//! The last spare is kept for recovery, which must rewrite the log's tail even on a full disk.
 
 use super::record::{SegmentId, SEGMENT_HEADER};
 use super::WalShared;
@@ -41,32 +40,30 @@ use std::time::Duration;
 use std::{fmt, io};
 
 const SEGMENT_MAGIC: &[u8; 8] = b"dfsdwal1";
-/// What recovery finds ready.
+/// Spares that are kept for recovery.
 pub(super) const KEPT: usize = 1;
-/// Spares that the pool keeps ready at any time; one less on a small disk.
+/// Spares that are replaced at once; one fewer on a small disk.
 const SPARES_MIN: usize = 3;
-/// Spares that it comes to with time: what a stream of writes needs until the
-/// first segments come back.  One that is made in the middle of it costs the
-/// disk as much as what is then written to it.
+/// Spares that the pool builds up gradually: enough for a stream of writes until the first segments
+/// are recycled.  Creating a segment during such a stream would double its disk writes.
 const SPARES: usize = 7;
-/// They take no more of the disk than this part.
+/// Spares take at most one part in this many of the disk.
 const SPARES_SHARE: u64 = 16;
-/// Free files are removed beyond so many spares more.
+/// Freed files are recycled up to this many spares above the target, and removed beyond that.
 const SPARES_OVER: usize = 2;
-/// Between two spares that are not needed yet.
+/// Delay between creating two spares that are not needed yet.
 const REFILL_INTERVAL: Duration = Duration::from_secs(10);
-/// What such a spare must leave free on the disk.
+/// Bytes that such a spare must leave free.
 const REFILL_FREE_MIN: u64 = 1 << 30;
-/// Any spare must leave the reserve of apply free, and this part of its size beyond: if
-/// apply stopped in the middle of an entry, no checkpoint could free the log.  Where
-/// overwrites take space it leaves its whole size, for those that are already admitted.
+/// A new segment must leave free the reserve of apply plus one part in this many of its own size:
+/// if apply stalled within an entry, no checkpoint could free the log.  On a copy-on-write file
+/// system it leaves its whole size, for overwrites that are already admitted.
 const MARGIN_SHARE: u64 = 4;
-/// Between attempts to make a spare on a full disk.
+/// Delay between attempts to create a spare on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
-/// Segments that are kept open for readers: a peer that is behind reads one after
-/// the other.
+/// Segments that are kept open for readers.  A lagging peer reads them one after another.
 const READ_OPEN: usize = 12;
-/// A file in the making; no segment yet.
+/// The name of a segment file while it is being created.
 const NEW: &str = "new";
 
 /// One file of the log.
@@ -75,8 +72,7 @@ pub struct Segment {
     salt: u64,
     size: u64,
     files: Arc<ReadFiles>,
-    /// Nothing in it counts any more; with the last reference its file goes
-    /// back to the pool.
+    /// The segment is no longer part of the log.  Its file returns to the pool on drop.
     retired: AtomicBool,
     pool: Weak<SegmentPool>,
 }
@@ -109,7 +105,7 @@ impl Segment {
         self.read_retrying(|| file::read_direct(&self.files.path(self.id), offset, len))
     }
 
-    /// Reads something of the log; what is not there any more is damage.
+    /// Runs `read` with retries, and marks the log as damaged if the data is unreadable or missing.
     pub fn read_retrying<T>(&self, read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let read = file::read_retrying(self, read);
         if read
@@ -121,7 +117,7 @@ impl Segment {
         read
     }
 
-    /// The disk has changed what was written there.
+    /// Marks the log as damaged.
     pub fn note_damage(&self) {
         if let Some(pool) = self.pool.upgrade() {
             pool.damaged.store(true, Ordering::Relaxed);
@@ -151,13 +147,13 @@ impl Drop for Segment {
     }
 }
 
-/// A segment that can be written.
+/// A prepared segment, with its file open for writing.
 pub(super) struct Spare {
     pub segment: Arc<Segment>,
     pub file: File,
 }
 
-/// The files that readers have used last.
+/// An LRU cache of segment files that are open for reading.
 struct ReadFiles {
     dir: PathBuf,
     open: Mutex<VecDeque<(SegmentId, Arc<File>)>>,
@@ -176,7 +172,7 @@ impl ReadFiles {
         let found = take(&mut self.open.lock());
         let file = match found {
             Some((_, file)) => file,
-            // Others read on, however long it takes.
+            // Open without holding the lock, so that other readers are not delayed.
             None => Arc::new(open_retrying(
                 OpenOptions::new().read(true),
                 &self.path(id),
@@ -190,18 +186,18 @@ impl ReadFiles {
         Ok(file)
     }
 
-    /// The file gets another name, or goes.
+    /// Closes a file before it is renamed or removed.
     fn evict(&self, id: SegmentId) {
         self.open.lock().retain(|(of, _)| *of != id);
     }
 }
 
-/// A file of the log's directory, as found at start.
+/// The classification of a file in the log's directory at startup.
 pub(super) enum SegmentFile {
     Segment(Arc<Segment>),
-    /// Was being recycled.
+    /// Its header names another ID: recycling was interrupted.
     Free,
-    /// Named as a segment, and not a valid one.
+    /// Its header is invalid, or the file is too short.
     Bad,
 }
 
@@ -210,9 +206,9 @@ pub(super) struct SegmentPool {
     size: u64,
     spares: Mutex<Spares>,
     changed: Condvar,
-    /// How many spares it shall come to.
+    /// The target number of spares.
     wanted: usize,
-    /// The disk has changed some segment.
+    /// A reader has found a corrupt or unreadable segment.
     damaged: AtomicBool,
 }
 
@@ -221,7 +217,7 @@ struct Spares {
     ready: VecDeque<Spare>,
     /// Files that can be recycled.
     free: VecDeque<SegmentId>,
-    /// The id of the next segment that is made ready.
+    /// The ID of the next spare.
     next: u64,
     no_space: bool,
     closed: bool,
@@ -251,7 +247,7 @@ impl SegmentPool {
         self.damaged.load(Ordering::Relaxed)
     }
 
-    /// All files of the directory that are named as segments, by id.
+    /// All files in the directory that are named like segments, sorted by ID.
     pub fn list(self: &Arc<SegmentPool>) -> io::Result<Vec<(SegmentId, SegmentFile)>> {
         let mut found = Vec::new();
         for dirent in fs::read_dir(&self.files.dir)? {
@@ -299,28 +295,27 @@ impl SegmentPool {
         })
     }
 
-    /// The file of a segment, to write on in it.
+    /// Opens a segment's file for writing.
     pub fn open_write(&self, id: SegmentId) -> io::Result<File> {
         let mut options = OpenOptions::new();
         open_retrying(options.read(true).write(true), &self.files.path(id))
     }
 
-    /// Says where new ids begin and what files are free.  Those of higher ids
-    /// come first, ascending, so that a rename to a new id never meets a file
-    /// which still has that name.
+    /// Sets the next segment ID and the files to recycle.  `free` must list the files with IDs from
+    /// `next` on first, in ascending order, so that a rename never replaces an existing file.
     pub fn start(&self, next: SegmentId, free: impl IntoIterator<Item = SegmentId>) {
         let mut spares = self.spares.lock();
         spares.next = next.0;
         spares.free.extend(free);
     }
 
-    /// Nothing in that file counts and nobody reads it.
+    /// Queues a file for recycling.  It must have no live records and no readers.
     pub fn release(&self, id: SegmentId) {
         self.spares.lock().free.push_back(id);
         self.changed.notify_all();
     }
 
-    /// The next segment, if that leaves so many.
+    /// Takes the next spare, if `left` spares remain after that.
     pub fn take(&self, left: usize) -> Option<Spare> {
         let mut spares = self.spares.lock();
         if spares.ready.len() <= left {
@@ -331,14 +326,14 @@ impl SegmentPool {
         spare
     }
 
-    /// The next one for recovery, which may be the last.
+    /// Takes the next spare for recovery, even the last one.  Prepares one if necessary.
     pub fn take_any(self: &Arc<SegmentPool>) -> io::Result<Spare> {
         self.ensure()?;
         self.take(0)
             .ok_or_else(|| io::Error::other("no spare segment"))
     }
 
-    /// Makes one spare ready at once, if there is none.
+    /// Prepares a spare on the calling thread, if there is none.
     pub fn ensure(self: &Arc<SegmentPool>) -> io::Result<()> {
         // A free file that cannot be recycled is removed, and yields no spare.
         while self.ready() == 0 {
@@ -352,7 +347,7 @@ impl SegmentPool {
         self.changed.notify_all();
     }
 
-    /// The thread that makes spares, and wakes the one that waits for them.
+    /// The spare thread: prepares spares, and wakes the flush thread after each attempt.
     pub fn run(self: Arc<SegmentPool>, shared: &WalShared) {
         loop {
             if !self.wait_for_work() {
@@ -374,7 +369,7 @@ impl SegmentPool {
         }
     }
 
-    /// False when the pool is closed.
+    /// Sleeps until a spare should be prepared.  Returns false when the pool is closed.
     fn wait_for_work(&self) -> bool {
         let mut refill_at = Instant::now() + REFILL_INTERVAL;
         let mut spares = self.spares.lock();
@@ -407,8 +402,7 @@ impl SegmentPool {
         free >= REFILL_FREE_MIN.saturating_add(self.size)
     }
 
-    /// Whether a spare can be made that leaves the least room; one of a free
-    /// file takes none.
+    /// Whether there is a file to recycle, or enough space for a new segment.
     fn can_prepare(&self) -> bool {
         let has_free = !self.spares.lock().free.is_empty();
         has_free || self.has_space_for_new()
@@ -450,15 +444,15 @@ impl SegmentPool {
         }
     }
 
-    /// Turns a free file into a spare, or makes one, or removes a file that
-    /// is too many.  One caller at a time.
+    /// Recycles a free file, removes one if there are enough spares, or creates a new segment.
+    /// Must not be called concurrently.
     fn prepare(self: &Arc<SegmentPool>) -> io::Result<()> {
         let mut spares = self.spares.lock();
         let id = SegmentId(spares.next);
         let free = spares.free.pop_front();
         let ready = spares.ready.len();
         drop(spares);
-        // A file that is removed must be written with zeros again for the next burst.
+        // Keep more files if space allows: the next burst would have to zero-fill new ones.
         let many = ready >= SPARES + SPARES_OVER
             || ready >= self.wanted + SPARES_OVER && !self.has_space_to_refill();
         if let Some(old) = free {
@@ -487,8 +481,8 @@ impl SegmentPool {
         fs::remove_file(self.files.path(id))
     }
 
-    /// Gives a file a new id and a new salt.  None if it is of another size
-    /// or has a second name, and was removed.
+    /// Gives a file a new ID and a new salt.  If the file has another size or a second name,
+    /// removes it and returns None.
     fn recycle(
         self: &Arc<SegmentPool>,
         old: SegmentId,
@@ -501,7 +495,7 @@ impl SegmentPool {
             self.remove(old)?;
             return Ok(None);
         }
-        // Writes to a segment must need no space, and the attribute cannot be added later.
+        // Writes to a segment must not need space, and the no-copy attribute cannot be added later.
         if lacks_nocow(&file, &self.files.dir) && self.has_space_for_new() {
             self.remove(old)?;
             return self.create(id).map(Some);
@@ -517,8 +511,8 @@ impl SegmentPool {
         Ok(Some(Spare { segment, file }))
     }
 
-    /// Writes the zeros for real: blocks merely allocated would cost a journal
-    /// flush each when they are first written.
+    /// Creates a segment and fills it with zeros.  Blocks that are merely allocated would each cost
+    /// a journal flush when they are first written.
     fn create(self: &Arc<SegmentPool>, id: SegmentId) -> io::Result<Spare> {
         let new = self.files.dir.join(NEW);
         let made = self.create_as(&new, id);
@@ -536,7 +530,7 @@ impl SegmentPool {
             .truncate(true)
             .mode(0o600)
             .open(new)?;
-        // Otherwise XFS reserves up to as much again behind the growing file.
+        // Otherwise XFS speculatively reserves up to the same size again beyond the growing file.
         preallocate(&file, 0, self.size).unwrap_or(Ok(()))?;
         let zeros = vec![0; self.size.min(1 << 20) as usize];
         let mut at = 0;
@@ -559,7 +553,7 @@ impl SegmentPool {
     }
 }
 
-/// How many spares the disk has room for.
+/// The target number of spares for the disk that holds `dir`.
 fn wanted(dir: &Path, size: u64) -> io::Result<usize> {
     let share = usize::try_from(Disk::of(dir)?.all / SPARES_SHARE / size.max(1)).unwrap_or(SPARES);
     Ok(share.clamp(KEPT + 1, SPARES))
@@ -596,7 +590,7 @@ mod tests {
 
     #[test]
     fn a_read_error_is_damage() {
-        // Nothing is mapped at its beginning: the read fails with EIO.
+        // Address 0 is not mapped, so reading this file there fails with EIO.
         let unreadable = Path::new("/proc/self/mem");
         if !unreadable.exists() {
             return;

@@ -12,19 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Migrates a data directory of an older format, at the start.  Runs in raftd.
+//! Migrates a data directory of an older format at startup.
 //!
 //! ```text
 //! format 5 lacks            which is added
 //! the key pair              here
 //! checksums of records      by meta/migrate.rs
-//! the peers' public keys    at the next handshake with each      (peer/hello.rs)
-//! checksums of file data    when a block is written or scrubbed  (repair.rs)
-//! the list of members       by the next leader                   (members.rs)
+//! the peers' public keys    at the next handshake with each      (peer/handshake.rs)
+//! checksums of file data    when a block is written or scrubbed  (repair/scrub.rs)
+//! the member table          by the next leader                   (cluster/reconcile.rs)
 //! ```
 //!
-//! The log needs no conversion.  Each step is atomic and is skipped when already done, and
-//! the caller replaces `identity` last, so an interrupted migration is simply repeated.
+//! The log needs no conversion.  Each step is atomic and is skipped when already done, and the
+//! caller replaces `identity` last, so an interrupted migration is simply repeated.
 
 use crate::meta;
 use crate::store::datadir::key;
@@ -37,7 +37,7 @@ pub(super) const OLDEST_FORMAT: u32 = 5;
 /// From this format on, only the number in `identity` changes.
 const FIRST_COMPLETE_FORMAT: u32 = 10;
 
-/// Durable when it returns.
+/// Durably adds what a directory of the given format lacks.
 pub(super) fn run(dir: &Path, format: u32) -> Result<(), StoreError> {
     if format >= FIRST_COMPLETE_FORMAT {
         return Ok(());
