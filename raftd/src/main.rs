@@ -203,7 +203,7 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
         );
     }
     if owner.is_witness && !conf.mounts.is_empty() {
-        fatalx!("{data}: a witness has no contents to mount");
+        fatalx!("{data}: a witness has no file data to mount: remove the mounts from dfsd.conf");
     }
     Arc::new(store)
 }

@@ -47,7 +47,7 @@ ctl start "$rest" "$victim" || fail "start"
 
 must_within "$LIMIT" says "$rest" "its data directory has changed"
 must_within "$LIMIT" says "$victim" "this node's data directory has changed"
-must_within "$LIMIT" says "$victim" "no vote before node .* was met"
+must_within "$LIMIT" says "$victim" "not voting before first contact with node"
 for n in $rest $victim; do
 	must_within "$LIMIT" no_quorum "$n"
 	put "$CLUSTER/data" "$(mnt "$n")/more" >"$CLUSTER/says" &&
@@ -68,7 +68,7 @@ dfsctl "$victim" status >/dev/null && fail "node $victim is current"
 empty $NODE_LIST
 ctl start 1 2 || fail "start"
 for n in 1 2; do
-	must_within "$LIMIT" says "$n" "no vote before node 3 was met"
+	must_within "$LIMIT" says "$n" "not voting before first contact with node 3$"
 	dfsctl "$n" status >/dev/null && fail "node $n: current without node 3"
 done
 ctl start 3 || fail "start"

@@ -69,7 +69,7 @@ ctl wait $NODE_LIST || fail "node 3 far: not current"
 survives one 1
 
 # The far node declines to lead, but must when only it has all of the log.
-declines() { grep '\(does not\|may\) lead' "$CLUSTER/n3/log" | tail -n 1 | grep -q 'does not'; }
+declines() { grep '\(declining\|accepting\) leadership' "$CLUSTER/n3/log" | tail -n 1 | grep -q declining; }
 must_within "$LIMIT" declines
 must_within "$LIMIT" dfsctl 2 transfer 2
 ctl stop 1 || fail "stop"

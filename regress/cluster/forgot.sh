@@ -39,7 +39,7 @@ ctl start 2 || fail "start without a log"
 must_within "$LIMIT" votes 4
 must_within "$LIMIT" is_no_more 2
 ctl wait 2 || fail "not current without a log"
-says 2 "joins anew" || fail "$(tail "$CLUSTER/n2/log")"
+says 2 "rejoining with a new node ID" || fail "$(tail "$CLUSTER/n2/log")"
 
 # Nothing of its database can be read.
 ctl stop 3 || fail "stop"

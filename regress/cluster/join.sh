@@ -29,10 +29,13 @@ votes() { has_role "$1" "$2" follower || has_role "$1" "$2" leader; }
 ctl start 1 || fail "start"
 says 1 "in no cluster" || fail "$(dfsctl 1 status)"
 refused 1 "in no cluster" token
-refused 1 "not the name of a cluster" init "a b"
+refused 1 "in no cluster" leave
+refused 1 "in no cluster" remove 2
+refused 1 "in no cluster" quota
+refused 1 "invalid cluster name" init "a b"
 dfsctl 1 init prod || fail "init"
 ctl wait 1 || fail "not current"
-refused 1 "in cluster prod already" init other
+refused 1 "in cluster prod already: stop dfsd and empty" init other
 
 random_file "$CLUSTER/data" 300
 mkdir "$(mnt 1)/d" || fail "mkdir"
@@ -86,7 +89,7 @@ must_within "$LIMIT" dfsctl 1 promote 4
 must_within "$LIMIT" votes 2 4
 must_within "$LIMIT" dfsctl 2 demote 4
 must_within "$LIMIT" has_role 2 4 learner
-refused 1 "type dfsctl leave there" remove 4
+refused 1 "run dfsctl leave there" remove 4
 
 # One leaves; its directory is no way back, and its number is not used again.
 has_ended() { [ -z "$(ctl pids 2)" ]; }
@@ -113,7 +116,7 @@ ctl kill 3 || fail "kill"
 must_within "$LIMIT" sees_down 1 3
 removes() { dfsctl 1 remove 3 || ! has_role 1 3 .; }
 must_within "$LIMIT" removes
-refused 5 "has no contents to mount" join -w "$(token 1)"
+refused 5 "has no file data to mount" join -w "$(token 1)"
 ctl stop 5 || fail "stop"
 sed '/^mount/,$d' "$CLUSTER/n5/conf" >"$CLUSTER/conf" &&
     cat "$CLUSTER/conf" >"$CLUSTER/n5/conf" || fail "conf"
@@ -143,7 +146,7 @@ is_left() {
 }
 must_within "$LIMIT" is_left
 echo prod | dfsctl 1 recover >"$CLUSTER/says" 2>&1 && fail "recover without the last entry"
-grep -q "node 4 .* more than this one" "$CLUSTER/says" ||
+grep -q "node 4 .* a newer log" "$CLUSTER/says" ||
     fail "recover: $(cat "$CLUSTER/says")"
 echo prod | dfsctl 4 recover || fail "recover"
 ctl wait 4 || fail "not current alone"

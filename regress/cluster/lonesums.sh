@@ -74,7 +74,7 @@ dfsctl 1 verify >"$CLUSTER/said" && fail "verify finds nothing"
 grep -qx "    /4" "$CLUSTER/said" || fail "$(cat "$CLUSTER/said")"
 grep -q "1 difference\$" "$CLUSTER/said" || fail "$(cat "$CLUSTER/said")"
 dfsctl 1 status | grep -q "^alarm" || fail "no alarm"
-has_retried() { [ "$(logged 'no other node has it')" -ge 3 ]; }
+has_retried() { [ "$(logged 'no peer has a copy')" -ge 3 ]; }
 must_within "$LIMIT" has_retried
 [ "$(logged 'wrong checksum')" -eq 1 ] || fail "not logged exactly once"
 

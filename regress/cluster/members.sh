@@ -22,8 +22,8 @@ cluster_up 5 -f 0
 ctl start 1 2 3 4 5 || fail "start"
 dfsctl 1 init prod && ctl wait 1 || fail "init"
 echo kept >"$(mnt 1)/file" || fail "write"
-refused 1 "nobody else votes" leave
-refused 1 "type dfsctl leave there" remove 1
+refused 1 "no other node votes" leave
+refused 1 "run dfsctl leave there" remove 1
 refused 1 "no such node" remove 9
 
 # Two at the same time.
@@ -39,7 +39,7 @@ must_trees_equal .
 
 # A majority is there, whatever somebody thinks.
 echo prod | dfsctl 1 recover >"$CLUSTER/says" 2>&1 && fail "recover with a majority"
-grep -q "a majority is there" "$CLUSTER/says" || fail "$(cat "$CLUSTER/says")"
+grep -q "a majority is up" "$CLUSTER/says" || fail "$(cat "$CLUSTER/says")"
 
 # The others are told where one is that is down.  Either may have been first.
 three=$(dfsctl 3 status | sed -n '1s/^node \([0-9]*\),.*/\1/p')

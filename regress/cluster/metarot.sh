@@ -69,7 +69,7 @@ is_right() {
 }
 must_within "$LIMIT" is_right
 grep -q "$wrong" "$(ctl log "$victim")" || fail "not in the log"
-grep -q "takes the tree of others" "$(ctl log "$victim")" || fail "not mended"
+grep -q "starting a resync" "$(ctl log "$victim")" || fail "not mended"
 ctl wait "$victim" || fail "node $victim: not current again"
 no_alarm() { ! dfsctl "$victim" status | grep "^alarm"; }
 must_within "$LIMIT" no_alarm

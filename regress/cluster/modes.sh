@@ -124,7 +124,7 @@ must_within "$LIMIT" same_file "$at/mnt/e/f" kept
 same_file "$at/aged/e/f" kept || fail "aged"
 exec 5<"$at/aged/e/data"
 ctl kill 1 2 || fail "kill"
-same_file "$at/aged/e/f" kept || says "mount $at/aged: shows nothing" ||
+same_file "$at/aged/e/f" kept || says "mount $at/aged: maxage exceeded: refusing reads" ||
     fail "aged: not shown though it is young"
 echo go >&6
 exec 6>&-
@@ -154,8 +154,8 @@ same_file "$at/dirty/e/f" kept || fail "dirty: not read any more"
 dfsctl 3 status >"$CLUSTER/out" && fail "status: no failure"
 grep -q "^node 3.*, not current for 0" "$CLUSTER/out" ||
     fail "status: $(head -n 1 "$CLUSTER/out")"
-must_within "$LIMIT" says "mount $at/dirty: shows what this node has, [0-9]* s old"
-must_within "$LIMIT" says "mount $at/aged: shows nothing, [0-9]* s old"
+must_within "$LIMIT" says "mount $at/dirty: serving local state, [0-9]* s old"
+must_within "$LIMIT" says "mount $at/aged: maxage exceeded: refusing reads, [0-9]* s old"
 
 # --- started without a quorum: nothing is known of how old it is
 ctl kill 3 && ctl start 3 || fail "start"

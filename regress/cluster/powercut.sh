@@ -125,7 +125,7 @@ for round in $(count_to "$ROUNDS"); do
 done
 [ -n "$has_placed" ] || fail "all has gone through the log"
 dfsctl 1 verify || fail "see above"
-if grep -i 'panicked\|wal: corrupt\|takes the tree' "$CLUSTER"/n*/log; then
+if grep -i 'panicked\|wal: corrupt\|starting a resync' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi
 

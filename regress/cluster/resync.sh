@@ -38,7 +38,7 @@ truncate -s 30M "$dir/holes" && echo end >>"$dir/holes" || fail "truncate"
 must_trees_equal .
 
 is_gone() { grep -q 'needs resync' "$CLUSTER"/n*/log; }
-takes() { dfsctl "$away" status | grep -q "^alarm: tree: taken from other nodes"; }
+takes() { dfsctl "$away" status | grep -q "^alarm: resync: copying"; }
 received() { ctl exec "$away" cat /proc/net/dev | awk '$1 == "eth0:" { print $2 }'; }
 # One block in place, and what is not seen by its size.
 change() { dd if="$CLUSTER/random" of="$1" bs=4k count=1 seek="$2" conv=notrunc 2>/dev/null; }
@@ -89,7 +89,7 @@ done
 before=$(received)
 is_current || ctl start "$away" || fail "start"
 ctl wait "$away" || fail "not current"
-grep -q "has taken the tree of others" "$(ctl log "$away")" || fail "it had the log"
+grep -q "resync: complete" "$(ctl log "$away")" || fail "it had the log"
 echo "$(($(received) - before)) bytes received since it was killed $kills times"
 writer_goes_on busy 20
 writers_stop
@@ -102,6 +102,6 @@ ctl kill "$lead" || fail "kill"
 must_within "$LIMIT" put "$CLUSTER/random" "$(mnt "$away")/again"
 ctl start "$lead" && ctl wait "$lead" || fail "not current"
 must_trees_equal .
-if grep -i 'panicked\|diverged from this node\|wrong checksum\|wrong on all' "$CLUSTER"/n*/log; then
+if grep -i 'panicked\|diverged from this node\|wrong checksum\|corrupt on all' "$CLUSTER"/n*/log; then
 	fail "see above"
 fi

@@ -70,7 +70,7 @@ cmp "$CLUSTER/large" "$(mnt 2)/large" || fail "the last block is wrong"
 must_within "$LIMIT" is_mended 2 large
 cmp "$CLUSTER/large" - <&3 || fail "the file that was open"
 exec 3<&-
-grep -q "is right again" "$CLUSTER/n2/log" || fail "nobody has noticed"
+grep -q "megabyte [0-9]*: repaired" "$CLUSTER/n2/log" || fail "nobody has noticed"
 
 # Somebody writes into a block that is wrong beside that.
 for seek in 9000 8192; do

@@ -90,6 +90,6 @@ ctl start $NODE_LIST || fail "start"
 for n in $NODE_LIST; do
 	must_within "$LIMIT" says "$n" "cluster secrets differ"
 done
-must_within "$LIMIT" says 1 "no vote before node 3 was met"
+must_within "$LIMIT" says 1 "not voting before first contact with node 3$"
 ctl stop 3 && cp "$CLUSTER/key" "$CLUSTER/n3/dfsd.key" || fail "stop"
 all_start "with the same secret"

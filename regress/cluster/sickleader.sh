@@ -74,7 +74,7 @@ for n in $NODE_LIST; do
 done
 says_why() { dfsctl "$1" status | grep -q '^alarm: log: '; }
 # The alarm goes when it has caught up.
-has_said_why() { grep -q '^\(log: .*\|was late\): does not lead$' "$CLUSTER/n$1/log"; }
+has_said_why() { grep -q '^\(log: .*\|recently unhealthy\): declining leadership$' "$CLUSTER/n$1/log"; }
 # Only who has something to write can be late, and another may have been elected before.
 says_why_at_work() {
 	has_said_why "$1" || { put "$CLUSTER/data" "$(mnt "$2")/data.$2"; false; }
@@ -134,12 +134,12 @@ must_within "$LIMIT" all_current
 
 # One that does not lead for another reason already tells of its disk all the same.
 if grep -q '^net=netns' "$CLUSTER/cluster"; then
-	told() { grep -c "^$1.*: does not lead\$" "$CLUSTER/n$stuck/log"; }
+	told() { grep -c "^$1.*: declining leadership\$" "$CLUSTER/n$stuck/log"; }
 	told_more() { [ "$(told "$1")" -gt "$2" ]; }
 	ctl stop "$stuck" && ctl far 100 "$stuck" || fail "far"
-	far=$(told far) late=$(told log:)
+	far=$(told network:) late=$(told log:)
 	ctl start "$stuck" && ctl wait "$stuck" || fail "start"
-	must_within "$LIMIT" told_more far "$far"
+	must_within "$LIMIT" told_more network: "$far"
 	slow 60s "$stuck"
 	writer far "$(mnt "$was")"
 	must_within "$LIMIT" told_more log: "$late"

@@ -46,6 +46,7 @@ absent() {
 	is_there "$X/." && fail "a directory that is not there"
 	dfsctl 1 lock "$X/l" true 2>/dev/null && fail "a lock of nothing"
 	serving || fail "not serving"
+	dfsctl 1 status | grep -q "^alarm: mount $X: waiting for /web" || fail "no alarm"
 }
 
 absent

@@ -45,7 +45,7 @@ for n in $NODE_LIST; do
 done
 must_trees_equal .
 
-dfsctl 1 transfer 7 && fail "to a node that there is not"
+refused 1 "no such node" transfer 7
 # shellcheck disable=SC2046
 set -- $(others "$(leader)")
 ctl kill "$1" || fail "kill"

@@ -121,21 +121,21 @@ says "^node $odd: inode $ino\$"
 says "^    /d/small\$"
 dfsctl 1 status | grep -q "^alarm: verify: inode $ino: not repaired" || fail "no alarm"
 
-alarm() { dfsctl "$1" status | grep -q "^alarm: tree: not the same as $2"; }
+alarm() { dfsctl "$1" status | grep -q "^alarm: state: diverged from $2"; }
 for n in $NODE_LIST; do
-	dfsctl "$n" status | grep "^alarm: tree" && fail "node $n: alarm before it is used"
+	dfsctl "$n" status | grep "^alarm: state" && fail "node $n: alarm before it is used"
 done
 must_within "$LIMIT" dfsctl 2 transfer $odd
 chmod 600 "$dir/small" || fail "chmod"
 for n in $(others $odd); do
-	must_within "$LIMIT" alarm "$n" "that of node $odd"
+	must_within "$LIMIT" alarm "$n" "node $odd"
 	grep -q "diverged from this node" "$(ctl log "$n")" || fail "node $n: not in the log"
 done
-must_within "$LIMIT" alarm $odd "the others'"
+must_within "$LIMIT" alarm $odd "the majority"
 must_within "$LIMIT" is_not_leader $odd
 
 # It takes the tree of the others by itself.
-must_within "$LIMIT" grep -q "has taken the tree of others" "$(ctl log $odd)"
+must_within "$LIMIT" grep -q "resync: complete" "$(ctl log $odd)"
 for n in $NODE_LIST; do
 	must_within "$LIMIT" no_alarm "$n"
 done

@@ -27,7 +27,7 @@ use std::net::SocketAddr;
 
 pub(super) async fn is_current(consensus: &Consensus) -> Result<(), String> {
     let current = consensus.sync(LIMIT).await;
-    current.map_err(|e| e.to_string())
+    current.map_err(|e| format!("{e}: start the missing nodes, or see dfsctl recover"))
 }
 
 /// This node wants to be no member any more; it can stop when this returns.
@@ -49,11 +49,11 @@ pub async fn leave(consensus: &Consensus, ahead: &Delegations) -> Result<(), Str
 pub(super) fn check_rest(consensus: &Consensus, without: NodeId) -> Result<(), String> {
     let members = consensus.metrics().membership_config;
     if members.voter_ids().all(|id| id == without) {
-        return Err("nobody else votes".into());
+        return Err("no other node votes: promote or add one first".into());
     }
     match can_go(consensus, without) {
         true => Ok(()),
-        false => Err("the others would have no majority, or nobody with contents".into()),
+        false => Err("the other voters would have no majority, or no file data: start them".into()),
     }
 }
 
@@ -75,7 +75,7 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     is_current(consensus).await?;
     // One that was late for a ping is not down.
     if node == consensus.id() || consensus.peers.is_alive(node).await {
-        return Err("it is up: type dfsctl leave there".into());
+        return Err("the node is up: run dfsctl leave there".into());
     }
     let members = consensus.metrics().membership_config;
     if !members.nodes().any(|(id, _)| *id == node) {
@@ -84,7 +84,7 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     for (other, _) in members.nodes() {
         if is_heard_by(consensus, *other, node).await {
             return Err(format!(
-                "node {other} hears it: type dfsctl leave there, or stop it"
+                "still reachable from node {other}: run dfsctl leave there, or stop it"
             ));
         }
     }
@@ -116,13 +116,17 @@ pub async fn set_votes(consensus: &Consensus, node: NodeId, votes: bool) -> Resu
         (MemberRole::Voter | MemberRole::Learner, true) => MemberRole::Voter,
         (MemberRole::Voter | MemberRole::Learner, false) => MemberRole::Learner,
         (MemberRole::Witness, true) => return Ok(()),
-        (MemberRole::Witness, false) => return Err("a witness is there to vote".into()),
-        (MemberRole::Leaving | MemberRole::Removed, _) => return Err("it leaves".into()),
+        (MemberRole::Witness, false) => {
+            return Err("a witness cannot be demoted: remove it instead".into())
+        }
+        (MemberRole::Leaving | MemberRole::Removed, _) => {
+            return Err("the node is leaving the cluster".into())
+        }
     };
     if !votes {
         check_rest(consensus, node)?;
     } else if member.role == MemberRole::Learner && !has_room(consensus) {
-        return Err("seven nodes vote already".into());
+        return Err("cluster: has seven voters already: demote one first".into());
     }
     propose(consensus, Op::SetRole { node, role }).await?;
     until(|| is_voter(&consensus.metrics(), node) == votes).await

@@ -164,7 +164,10 @@ impl Asked {
         };
         let Err(e) = ended;
         loop {
-            let error = Some(format!("cannot be asked any more: {}", reason(&e)));
+            let error = Some(format!(
+                "source failed: {}: restart dfsd to use it again",
+                reason(&e)
+            ));
             self.answer.send_modify(|answer| answer.error = error);
             self.wanted.notified().await;
         }
@@ -244,7 +247,7 @@ impl Asked {
                 got = socket.recv_from(&mut datagram) => {
                     let (len, from) = got?;
                     match who(peers, datagram.get(..len).unwrap_or_default()) {
-                        None => log_debug!("{from}: not a member in group {group}"),
+                        None => log_debug!("multicast group {group}: {from} is not a member: ignored"),
                         Some((_, _, true, number)) if answered.elapsed() >= GROUP_MIN => {
                             answered = Instant::now();
                             let _ = say(false, number).await;

@@ -46,7 +46,7 @@ pub async fn watch(consensus: &Consensus) {
             _ => {}
         }
     };
-    log_warnx!("node {by}: has gone on without this node: stopping service");
+    log_warnx!("node {by}: reports that this node was removed: stopping service");
     if let Err(e) = block_in_place(|| store.expel()) {
         fatal!(e, "expelled");
     }

@@ -55,10 +55,10 @@ const KNOWN_AFTER: Duration = Duration::from_secs(3);
 const UNMET_POLL: Duration = Duration::from_millis(50);
 const UNMET_AFTER: Duration = Duration::from_secs(3);
 
-pub const NO_ROOM: &str = "log: no room for a segment";
-const CROWDED: &str = "disk: others have filled it; the tree may outgrow it";
-const ODD: &str = "tree: not the same as the others'";
-const WITNESS: &str = "a witness, which has no contents";
+pub const NO_ROOM: &str = "log: no room for a segment: free disk space";
+const CROWDED: &str = "disk: filled by other programs: free space, or this node falls behind";
+const ODD: &str = "state: diverged from the majority";
+const WITNESS: &str = "witness: stores no file data";
 
 /// The fault, if any, that keeps this node from leading.
 #[derive(Default)]
@@ -133,7 +133,10 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
         }
         if told != unmet && started.elapsed() > UNMET_AFTER {
             let nodes: Vec<String> = unmet.iter().map(NodeId::to_string).collect();
-            log_info!("no vote before node {} was met", nodes.join(", "));
+            log_info!(
+                "election: not voting before first contact with node {}",
+                nodes.join(", ")
+            );
             told = unmet;
         }
         sleep(UNMET_POLL).await;
@@ -161,12 +164,12 @@ async fn watch(consensus: &Consensus, health: &Health) {
         let flushed = *consensus.store.log().flushed().borrow();
         let is_old = consensus.peers.is_rolled_back();
         let why = match late.is_late(flushed, committed, now) {
-            _ if is_old => Some("an old copy of the data directory"),
-            true => Some("log: the disk is far behind the others'"),
+            _ if is_old => Some("rolled back to an old copy of the data directory"),
+            true => Some("log: disk is much slower than those of the peers"),
             false if consensus.store.log().stats().stalled => Some(NO_ROOM),
             // Who leads must have applied what there was before, or nobody reads.
             false if consensus.store.alarm().is_some() => {
-                Some("the disk refuses what was agreed on")
+                Some("disk: cannot apply committed entries")
             }
             false if is_odd => Some(ODD),
             false if consensus.store.is_witness() => Some(WITNESS),
@@ -174,7 +177,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
         };
         *health.0.lock() = why.filter(|why| *why != WITNESS);
         let is_far = distance.is_far(consensus.peers.has_high_latency(), frame::traffic(), now);
-        let why = why.or(is_far.then_some("far from the others"));
+        let why = why.or(is_far.then_some("network: high latency to the other voters"));
         if why.is_some() {
             sick = Some(now);
         }
@@ -206,7 +209,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
             // From then on its sum is that of what it has, and right when that is.
             // That can take a while in which it applies nothing.
             if let Err(e) = block_in_place(|| consensus.store.meta().recompute_digest()) {
-                log_warn!(e, "tree");
+                log_warn!(e, "state digest");
             }
             is_counted = true;
         }
@@ -222,13 +225,13 @@ fn is_crowded(consensus: &Consensus) -> bool {
 /// that lasts.  `told` has them, and is empty unless it steps back.
 fn tell(told: &mut Vec<&'static str>, steps_back: bool, why: Option<&'static str>) {
     if steps_back {
-        let why = why.or(told.is_empty().then_some("was late"));
+        let why = why.or(told.is_empty().then_some("recently unhealthy"));
         if let Some(why) = why.filter(|why| !told.contains(why)) {
-            log_warnx!("{why}: does not lead");
+            log_warnx!("{why}: declining leadership");
             told.push(why);
         }
     } else if !told.is_empty() {
-        log_info!("may lead again");
+        log_info!("healthy: accepting leadership again");
         told.clear();
     }
 }

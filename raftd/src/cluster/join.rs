@@ -98,6 +98,17 @@ fn fingerprint(key: &PublicKey) -> [u8; 16] {
     hash.first_chunk().copied().unwrap_or_default()
 }
 
+/// Fails if the data directory already belongs to a cluster.
+fn check_unused(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
+    let (cluster, data) = (&consensus.peers.me.cluster, conf.data.display());
+    match consensus.id() {
+        NO_NODE_ID => Ok(()),
+        _ => Err(format!(
+            "this node is in cluster {cluster} already: stop dfsd and empty {data} first"
+        )),
+    }
+}
+
 /// Makes a cluster of this node alone, from the next start on.
 pub fn init(
     consensus: &Consensus,
@@ -106,20 +117,23 @@ pub fn init(
     addr: Option<IpAddr>,
 ) -> Result<(), String> {
     let me = &consensus.peers.me;
-    if me.node != NO_NODE_ID {
-        return Err(format!("this node is in cluster {} already", me.cluster));
-    }
+    check_unused(consensus, conf)?;
     if !is_cluster_name(cluster) {
-        return Err(format!("{cluster}: not the name of a cluster"));
+        return Err(format!("{cluster}: invalid cluster name"));
     }
 
     if !conf.cluster.is_empty() && conf.cluster != cluster {
-        return Err(format!("dfsd.conf has cluster {}", conf.cluster));
+        return Err(format!(
+            "dfsd.conf: names cluster {}: use that name, or remove it",
+            conf.cluster
+        ));
     }
     let listen = conf.listen;
     let addr = SocketAddr::new(addr.unwrap_or(listen.ip()), listen.port());
     if addr.ip().is_unspecified() {
-        return Err("which address of this node do others reach?  Add it".into());
+        return Err(
+            "address required: dfsctl init name address (where peers reach this node)".into(),
+        );
     }
     let identity = Identity {
         store: me.store.id().0,
@@ -144,17 +158,16 @@ pub async fn invite(
         // With an empty directory it would begin another cluster of that name.
         return Err("remove cluster, node and peer from dfsd.conf first, and restart".into());
     }
-    if consensus.id() == NO_NODE_ID {
-        return Err("this node is in no cluster".into());
-    }
+
     let me = &consensus.peers.me;
-    let addr = own_addr(consensus, conf).ok_or("no address of this node")?;
+    let addr = own_addr(consensus, conf)
+        .ok_or("address of this node unknown: add \"listen on\" to dfsd.conf")?;
     if let Some(node) = lost.filter(|node| !me.store.known_peers().is_removed(*node)) {
         admin::remove(consensus, node).await?;
     }
     let halves = [random_u64(), random_u64()];
     let [Ok(one), Ok(other)] = halves else {
-        return Err("no random numbers".into());
+        return Err("token: cannot get random numbers".into());
     };
     let mut secret = [0; 16];
     secret[..8].copy_from_slice(&one.to_le_bytes());
@@ -175,7 +188,9 @@ pub async fn invite(
         addr,
         cluster: me.cluster.clone(),
     };
-    token.encode().ok_or_else(|| "no token".into())
+    token
+        .encode()
+        .ok_or_else(|| "token: cannot encode it".into())
 }
 
 /// Serves a new node that has connected from there.
@@ -196,7 +211,7 @@ pub async fn admit(
     reader.restrict();
     let asked = timeout(LIMIT, reader.read()).await?;
     let Some((id, PeerMsg::Join(wish))) = asked? else {
-        return Err(invalid("a new node that does not ask to join"));
+        return Err(invalid("expected a join request"));
     };
     let secret = proof.first_chunk::<16>().copied().unwrap_or_default();
     let identity = Identity {
@@ -206,7 +221,7 @@ pub async fn admit(
     };
     let joined = add_member(consensus, conf, &secret, identity, wish.role).await;
     if let Ok(joined) = &joined {
-        log_info!("node {} at {} joins", joined.node, identity.addr);
+        log_info!("node {}: joining from {}", joined.node, identity.addr);
     }
     writer.write(id, PeerMsg::JoinRep(joined)).await
 }
@@ -282,19 +297,17 @@ pub async fn join(
     role: MemberRole,
 ) -> Result<(), String> {
     let me = &consensus.peers.me;
-    if me.node != NO_NODE_ID {
-        return Err(format!("this node is in cluster {} already", me.cluster));
-    }
-    let token = Token::parse(token).ok_or("not a token, or not all of it")?;
+    check_unused(consensus, conf)?;
+    let token = Token::parse(token).ok_or("not a token, or an incomplete one")?;
 
     if !conf.cluster.is_empty() && conf.cluster != token.cluster {
         let (cluster, conf) = (token.cluster, &conf.cluster);
         return Err(format!(
-            "that is of cluster {cluster}, dfsd.conf has {conf}"
+            "token: is of cluster {cluster}, dfsd.conf has {conf}"
         ));
     }
     if conf.listen.ip().is_unspecified() && conf.listen.is_ipv4() && token.addr.is_ipv6() {
-        return Err("that cluster talks IPv6: add \"listen on ::\" to dfsd.conf".into());
+        return Err("cluster uses IPv6: add \"listen on ::\" to dfsd.conf".into());
     }
     if role == MemberRole::Witness {
         check_witness(consensus, conf)?;
@@ -320,7 +333,7 @@ pub async fn join(
 /// It keeps the log like all others, whatever the size of its disk.
 fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     if !conf.mounts.is_empty() {
-        return Err("a witness has no contents to mount: remove it from dfsd.conf".into());
+        return Err("a witness has no file data to mount: remove the mounts from dfsd.conf".into());
     }
     let room = consensus
         .store
@@ -359,9 +372,9 @@ async fn ask(
     conn.writer.write(RequestId(1), msg).await?;
     match timeout(2 * LIMIT, conn.reader.read()).await?? {
         Some((_, PeerMsg::JoinRep(joined))) => Ok(joined),
-        Some(_) => Err(invalid("another answer")),
+        Some(_) => Err(invalid("unexpected reply to the join request")),
         None => Err(invalid(
-            "refused: its log says why after dfsctl log verbose",
+            "refused: run dfsctl log verbose there, try again, and see its log",
         )),
     }
 }

@@ -158,7 +158,7 @@ pub(super) async fn until(is_so: impl Fn() -> bool) -> Result<(), String> {
     let end = Instant::now() + 2 * LIMIT;
     while !is_so() {
         if Instant::now() > end {
-            return Err("begun, and not done yet: see dfsctl status".into());
+            return Err("still in progress: see dfsctl status".into());
         }
         sleep(LOOK / 4).await;
     }

@@ -71,7 +71,7 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
         let why = match timeout(LIMIT, step(&consensus, own)).await {
             Ok(Ok(())) => String::new(),
             Ok(Err(e)) => e,
-            Err(_) => "not in time".into(),
+            Err(_) => "timed out".into(),
         };
         if why != told && !why.is_empty() {
             log_debug!("members: {why}");
@@ -163,7 +163,7 @@ pub(super) async fn step(consensus: &Consensus, own: Option<SocketAddr>) -> Resu
     }
     if let Some(level) = next_level(consensus, None) {
         propose(consensus, Op::SetClusterVersion(level)).await?;
-        log_info!("all members know version {level}");
+        log_info!("cluster version: raised to {level}");
     }
     if let Some(lost) = consensus.store.lost_peers() {
         return note_recovery(consensus, &lost).await;
@@ -236,14 +236,14 @@ pub(super) async fn follow(
     match role {
         MemberRole::Leaving | MemberRole::Removed | MemberRole::Learner if is_voter => {
             if !can_go(consensus, node) {
-                return Err(format!("node {node} stays: the others cannot go on alone"));
+                return Err(format!("node {node}: keeps its vote: needed for a quorum"));
             }
             if node == consensus.id() {
                 consensus.hand_over().await;
                 return Ok(());
             }
             change(consensus, ChangeMembers::RemoveVoters([node].into()), true).await?;
-            log_info!("node {node}: votes no more");
+            log_info!("node {node}: no longer a voter");
         }
         MemberRole::Leaving | MemberRole::Removed
             if is_member && !has_heard(consensus, &m, node) => {}
@@ -251,7 +251,7 @@ pub(super) async fn follow(
             change(consensus, ChangeMembers::RemoveNodes([node].into()), false).await?;
         }
         MemberRole::Leaving if has_locks(consensus, node) => {
-            return Err(format!("node {node} may still count on its locks"));
+            return Err(format!("node {node}: waiting for its locks to expire"));
         }
         MemberRole::Leaving => {
             let role = MemberRole::Removed;
@@ -267,7 +267,7 @@ pub(super) async fn follow(
             let is_room = members.voter_ids().count() < VOTERS_MAX;
             if is_room && is_nearly_current(consensus, node) {
                 change(consensus, ChangeMembers::AddVoterIds([node].into()), false).await?;
-                log_info!("node {node}: votes");
+                log_info!("node {node}: promoted to voter");
             }
         }
         MemberRole::Voter | MemberRole::Witness | MemberRole::Learner => {}

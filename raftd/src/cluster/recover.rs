@@ -34,7 +34,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
         return Err("not the name of this cluster".into());
     }
     if consensus.store.is_witness() {
-        return Err("a witness has no contents: recover on another node".into());
+        return Err("a witness has no file data: recover on another node".into());
     }
     let store = &consensus.store;
     if !store.is_resyncing() && store.resync_upto() > 0 {
@@ -43,12 +43,12 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
         let _ = until(|| store.resync_upto() == 0).await;
     }
     if store.is_resyncing() || store.resync_upto() > 0 {
-        return Err("this node does not have all of the tree: see \"Salvage\" in dfsd(8)".into());
+        return Err("this node's copy is incomplete: see \"Salvage\" in dfsd(8)".into());
     }
     let m = consensus.metrics();
     let members = &m.membership_config;
     if members.voter_ids().all(|id| id == me.node) {
-        return Err("nobody is missing".into());
+        return Err("this node is the only voter: nothing to recover".into());
     }
     // By then it has tried to reach them.
     sleep(HEARS_AFTER.saturating_sub(started.elapsed())).await;
@@ -59,11 +59,13 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     };
     let expels = |id: &&NodeId| **id != me.node && peers.reports_removal(**id);
     if let Some((node, _)) = members.nodes().find(|(id, _)| expels(id)) {
-        return Err(format!("node {node} is up: this one is no member any more"));
+        return Err(format!(
+            "node {node}: reports that this node is no member any more: join again"
+        ));
     }
     let voters: Vec<NodeId> = members.voter_ids().collect();
     if 2 * voters.iter().filter(|id| is_up(id)).count() > voters.len() {
-        return Err("a majority is there: use dfsctl remove, or stop it first".into());
+        return Err("a majority is up: use dfsctl remove, or stop those nodes first".into());
     }
     let all: Vec<NodeId> = members.nodes().map(|(id, _)| *id).collect();
     check_last(consensus, &all).await?;
@@ -97,12 +99,12 @@ pub(super) async fn check_last(consensus: &Consensus, nodes: &[NodeId]) -> Resul
         let link = peers.control(*node).map_err(|e| e.to_string())?;
         match link.call(PeerMsg::PreVote(ask), LIMIT / 5).await {
             Ok(PeerMsg::VoteRep(voted)) if order(voted.last) > order(own) => {
-                return Err(format!("node {node} has more than this one: recover there"));
+                return Err(format!("node {node} has a newer log: recover there"));
             }
             Ok(PeerMsg::VoteRep(_)) => {}
             _ => {
                 return Err(format!(
-                    "node {node} is up, and may have more than this one"
+                    "node {node} may have a newer log, and did not reply: try again"
                 ))
             }
         }

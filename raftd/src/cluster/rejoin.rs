@@ -37,7 +37,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// Until others have taken this node in; the next start goes on from there.
 pub async fn rejoin(consensus: &Consensus, store: u64) {
-    log_warnx!("log or metadata are lost: joins anew under another number");
+    log_warnx!("log or metadata are lost: rejoining with a new node ID");
     loop {
         for node in consensus.peers.nodes().into_keys() {
             let Ok(link) = consensus.peers.control(node) else {

@@ -83,7 +83,7 @@ pub async fn advance(
             return change(consensus, ChangeMembers::RemoveNodes([node].into()), false).await;
         }
         ReplaceStep::Leaving if membership::has_locks(consensus, node) => {
-            return Err(format!("node {node} may still count on its locks"));
+            return Err(format!("node {node}: waiting for its locks to expire"));
         }
         ReplaceStep::Leaving => ReplaceStep::Joining,
         ReplaceStep::Joining if is_voter => ReplaceStep::Member,
@@ -105,9 +105,9 @@ pub async fn advance(
     };
     propose(consensus, op).await?;
     match next {
-        ReplaceStep::Member => log_info!("node {node}: votes again"),
-        ReplaceStep::Alive => log_info!("node {node}: is up, and not replaced"),
-        _ => log_info!("node {node}: can come with an empty data directory"),
+        ReplaceStep::Member => log_info!("node {node}: replacement complete"),
+        ReplaceStep::Alive => log_info!("node {node}: is up: replacement cancelled"),
+        _ => log_info!("node {node}: ready for replacement: start it with an empty data directory"),
     }
     Ok(())
 }

@@ -48,11 +48,13 @@ impl Mounts {
             self.locks.changed(change, applied.index);
             match change {
                 Change::SessionEvicted { session } if self.proposer.session() == Some(*session) => {
-                    log_warnx!("was taken for dead: what is open without a name may be gone");
+                    log_warnx!(
+                        "session: evicted as presumed dead: unlinked open files may be lost"
+                    );
                     self.away.send_replace(true);
                 }
-                Change::Miscounted => log_warnx!("a counter was wrong: all are counted anew"),
-                Change::Recounted => log_info!("counted anew"),
+                Change::Miscounted => log_warnx!("metadata: a usage counter is wrong: recounting"),
+                Change::Recounted => log_info!("metadata: usage recounted"),
                 _ => {}
             }
             for fused in &all {
@@ -83,7 +85,10 @@ impl Mounts {
             let passed = fenced.wait_for(|last| *last >= number);
             let in_time = timeout_at(until, passed).await;
             if in_time.is_err() && !self.is_gone(fused) {
-                log_warnx!("mount {}: may show what is old", fused.conf.point.display());
+                log_warnx!(
+                    "mount {}: cache invalidation timed out: may serve stale data",
+                    fused.conf.point.display()
+                );
             }
         }
     }
@@ -137,12 +142,12 @@ impl Fused {
         let point = self.conf.point.display();
         let Dirty { age, .. } = &self.mounts.dirty;
         let shows = match age.is_within(self.conf.maxage) {
-            true => "shows what this node has",
-            false => "shows nothing",
+            true => "serving local state",
+            false => "maxage exceeded: refusing reads",
         };
         match age.get() {
             Some(age) => log_warnx!("mount {point}: {shows}, {} s old", age.as_secs()),
-            None => log_warnx!("mount {point}: {shows}, of before its start"),
+            None => log_warnx!("mount {point}: {shows}, age unknown"),
         }
     }
 

@@ -51,6 +51,7 @@ use atime::Accesses;
 use channel::Lane;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
+use common::fs::FsError;
 use common::fs::InodeNo;
 use common::msg::{ChannelKind, RaftdToFused};
 use loss::Losses;
@@ -279,6 +280,18 @@ impl Mounts {
                 dirent::walk(&self.store.meta().read(), InodeNo::ROOT, path)
             }
         }
+    }
+
+    /// Names a mount whose subtree does not exist.
+    pub fn subtree_alarm(&self) -> Option<String> {
+        let is_missing =
+            |conf: &Mount| matches!(self.root(conf), Err(OpError::Fs(FsError::NotFound)));
+        let clients = self.all().into_iter().filter(|_| *self.recovered.borrow());
+        let conf = clients.map(|client| client.conf.clone()).find(is_missing)?;
+        let (point, subtree) = (conf.point.display(), conf.subtree.display());
+        Some(format!(
+            "mount {point}: waiting for {subtree} to be created"
+        ))
     }
 
     pub fn show(&self, confs: &[Mount]) -> Vec<CtlMount> {

@@ -20,6 +20,7 @@
 
 use super::parent::{Parent, ACTION_MAX};
 use super::socket::{read_ready, readiness, write_ready};
+use super::status::NO_CLUSTER;
 use super::status::SHOW_TIMEOUT;
 use super::{quota, Node};
 use crate::cluster::discovery::Discovery;
@@ -27,6 +28,7 @@ use crate::cluster::{admin, join, recover, replace};
 use crate::env::clock::{sleep, timeout};
 use crate::env::task::spawn;
 use crate::fs::op::{LockRequest, Op};
+use crate::peer::handshake::NO_NODE_ID;
 use crate::raft::transfer;
 use crate::repair::verify::Verify;
 use common::ctl::{CtlPath, CtlRep, CtlReq, CtlResult, CTL_FRAME_MAX};
@@ -138,6 +140,9 @@ impl Control {
             let reps = match (uid == 0 || req.is_show(), req) {
                 (false, _) => vec![CtlRep::Result(CtlResult::Permission)],
                 (true, req) if has_own_way(&req) => return Ok(Some(req)),
+                (true, req) if needs_cluster(&req) && self.local.consensus.id() == NO_NODE_ID => {
+                    vec![CtlRep::Error(format!("this node is {NO_CLUSTER}"))]
+                }
                 (true, req) => self.answer(req).await,
             };
             client.send(reps).await?;
@@ -213,6 +218,9 @@ impl Control {
             }
             CtlReq::SetAddress { node, addr } => {
                 return done(admin::set_address(consensus, node, addr).await)
+            }
+            CtlReq::Transfer(Some(to)) if to != consensus.id() && !consensus.peers.knows(to) => {
+                CtlResult::NoSuchNode
             }
             CtlReq::Transfer(to) => match transfer::request_transfer(&local.consensus, to).await {
                 true => CtlResult::Ok,
@@ -364,6 +372,16 @@ fn has_own_way(req: &CtlReq) -> bool {
             | CtlReq::Join { .. }
             | CtlReq::Recover(_)
     )
+}
+
+/// Whether the request makes sense only after dfsctl init or join.
+fn needs_cluster(req: &CtlReq) -> bool {
+    use CtlReq::*;
+    matches!(
+        req,
+        CreateToken(_) | Leave | Remove(_) | Replace(_) | Transfer(_)
+    ) || matches!(req, SetVoter { .. } | SetAddress { .. })
+        || matches!(req, SetQuota { .. } | DropQuota(_) | ShowQuota(_))
 }
 
 fn done(done: Result<(), String>) -> Vec<CtlRep> {

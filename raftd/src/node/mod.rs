@@ -83,7 +83,10 @@ impl Node {
         let me = &self.consensus.peers.me;
         (conf.cluster, conf.node) = (me.cluster.clone(), me.node);
         if let Err(e) = self.consensus.store.check_conf(&conf) {
-            log_warnx!("{}: {e}; both stay as they were", conf.data.display());
+            log_warnx!(
+                "{}: {e}: keeping the old log limit and reserve",
+                conf.data.display()
+            );
             let old = self.conf();
             (conf.log_limit, conf.reserve) = (old.log_limit, old.reserve);
         }
@@ -93,7 +96,7 @@ impl Node {
     /// A fused is there to be served.
     pub fn attach(&self, mount: MountId, control: OwnedFd, bulk: OwnedFd) {
         let Some(conf) = self.conf().mount(mount).cloned() else {
-            log_warnx!("dispatch_parent: IMSG_SOCKET_IPC for mount {mount}, which is not there");
+            log_warnx!("dispatch_parent: IMSG_SOCKET_IPC for unknown mount {mount}");
             return;
         };
         if let Err(e) = self.mounts.attach(conf, control, bulk) {

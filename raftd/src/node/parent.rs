@@ -136,7 +136,7 @@ pub fn startup(channel: &mut Channel) -> Startup {
             sources,
             sockets,
         },
-        _ => fatalx!("dispatch_parent: IMSG_STARTUP before its time"),
+        _ => fatalx!("dispatch_parent: IMSG_STARTUP before configuration and sockets"),
     }
 }
 

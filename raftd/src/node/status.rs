@@ -36,9 +36,10 @@ use std::time::Duration;
 
 pub const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
 
-const ROT: &str = "log: the disk has changed it";
+pub const NO_CLUSTER: &str = "in no cluster: use dfsctl init or dfsctl join";
+const ROT: &str = "log: corrupt on disk: check the disk";
 
-const MISCOUNTED: &str = "metadata: counters are wrong";
+const MISCOUNTED: &str = "metadata: usage counters are wrong: waiting for a recount";
 
 impl Node {
     pub async fn show_summary(&self) -> CtlSummary {
@@ -79,10 +80,10 @@ impl Node {
     /// not kept.
     fn alarm(&self) -> Option<String> {
         if self.consensus.id() == NO_NODE_ID {
-            return Some("in no cluster: use dfsctl init or dfsctl join".into());
+            return Some(NO_CLUSTER.into());
         }
         if membership::has_left(&self.consensus) {
-            return Some("has left the cluster: begin with an empty data directory".into());
+            return Some("has left the cluster: stop dfsd and empty the data directory".into());
         }
         if self.consensus.store.is_expelled() {
             return Some(expelled::ALARM.into());
@@ -106,7 +107,9 @@ impl Node {
         let meta = self.consensus.store.meta().alarm().or(rot);
         let wrong = match self.consensus.store.damage.count() {
             0 => None,
-            n => Some(format!("contents: {n} megabytes wrong, not repaired yet")),
+            n => Some(format!(
+                "file data: {n} MB with corrupt blocks: not repaired yet"
+            )),
         };
         let alarm = self
             .consensus
@@ -118,14 +121,19 @@ impl Node {
             .or(wrong);
         let alarm = alarm.or_else(|| self.differing());
         let alarm = alarm.or_else(|| self.mounts.loss_alarm());
-        alarm.or_else(|| self.differences.alarm())
+        let alarm = alarm.or_else(|| self.differences.alarm());
+        alarm.or_else(|| self.mounts.subtree_alarm())
     }
 
     fn differing(&self) -> Option<String> {
         let nodes = self.consensus.peers.diverged_peers();
         let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-        (!nodes.is_empty())
-            .then(|| format!("tree: not the same as that of node {}", nodes.join(", ")))
+        (!nodes.is_empty()).then(|| {
+            format!(
+                "state: diverged from node {}: see dfsctl verify",
+                nodes.join(", ")
+            )
+        })
     }
 
     /// All members, and who else is in dfsd.conf.
@@ -152,6 +160,9 @@ impl Node {
         let last = m.last_log_index.unwrap_or(0);
         let is_member = m.membership_config.nodes().any(|(node, _)| *node == id);
         let is_voter = m.membership_config.voter_ids().any(|node| node == id);
+        // A joining node learns the Raft membership only with its first snapshot.
+        let is_joining =
+            self.consensus.store.is_resyncing() && m.membership_config.nodes().count() == 0;
         let matched = match &view {
             _ if is_this => Some(last),
             _ if !is_member => None,
@@ -186,7 +197,7 @@ impl Node {
                 _ if is_member && !is_voter && member != Some(MemberRole::Learner) => {
                     PeerState::Joining
                 }
-                _ if !is_member => PeerState::NotMember,
+                _ if !is_member && !is_joining => PeerState::NotMember,
                 Some(view) if view.needs_resync || view.resync.is_some() => PeerState::NeedsResync,
                 Some(view) if view.up => PeerState::Up,
                 _ => PeerState::Down,

@@ -100,7 +100,7 @@ pub async fn run(consensus: Consensus) {
             Ok(Mended::Was) => wrong.resolve(at),
             Ok(Mended::Is) => {
                 wrong.resolve(at);
-                log_info!("inode {ino}: megabyte {extent} is right again");
+                log_info!("inode {ino}: megabyte {extent}: repaired");
             }
             Ok(Mended::Not) => sleep(SOON).await,
             Err(e) => {
@@ -250,7 +250,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<Mended> {
     };
     let extents = vec![wanted];
     let fetch = Fetch { after, extents };
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "no other node has it");
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "no peer has a copy");
     for node in consensus.peers.sources() {
         let blocks = match ask(consensus, node, PeerMsg::Fetch(fetch.clone())).await {
             Ok(PeerMsg::FetchRep(blocks)) => blocks,
@@ -281,9 +281,9 @@ fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Resul
         return Ok(Mended::Not);
     }
     let mut rest = blocks.bytes.bytes()?;
-    let are = blocks.states.first().ok_or(invalid("nothing was given"))?;
+    let are = blocks.states.first().ok_or(invalid("reply has no blocks"))?;
     if are.len() != found.known.len() {
-        return Err(invalid("contents are shorter"));
+        return Err(invalid("reply is too short"));
     }
     let (data, written) = (store.data(), store.damage.written(at));
     let (mut is_mended, mut is_whole, mut failed) = (false, true, None);
@@ -292,7 +292,7 @@ fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Resul
         let size = (u64::from(found.len) - begin).min(BLOCK) as usize;
         let given = match is {
             Block::Included if size <= rest.len() => rest.split_to(size),
-            Block::Included => return Err(invalid("contents are shorter")),
+            Block::Included => return Err(invalid("reply is too short")),
             _ => bytes::Bytes::new(),
         };
         if !found.wrong.contains(&n) {
@@ -314,13 +314,13 @@ fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Resul
             // The other has changed its copy, and knows what that was.
             Block::Corrupt(was) if *was > UNVERIFIED && own().is_ok_and(|own| own == *was) => true,
             Block::Corrupt(_) => {
-                failed = Some("it is wrong there as well");
+                failed = Some("corrupt on the peer too");
                 continue;
             }
             // It was the checksum that was wrong, or nothing.
             Block::Same => true,
             _ if *known > UNVERIFIED && block_checksum(&given) != *known => {
-                failed = Some("it is not what was written here");
+                failed = Some("the peer's block fails the local checksum");
                 continue;
             }
             Block::Zeros | Block::Included => false,

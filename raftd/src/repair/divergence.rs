@@ -58,7 +58,7 @@ pub async fn watch_trees(consensus: Consensus) {
         let vote = consensus.metrics().vote.into();
         if let Ok(link) = peers.control(node) {
             if link.send(PeerMsg::Diverged(vote)).await.is_ok() {
-                log_warnx!("node {node}: is to take the tree of others");
+                log_warnx!("node {node}: diverged from the majority: requesting a resync");
                 told.insert(node, now);
             }
         }
@@ -73,7 +73,7 @@ pub(super) async fn differs(consensus: &Consensus) {
     loop {
         peers.differs.notified().await;
         if let Err(e) = block_in_place(|| meta.recompute_digest()) {
-            log_warn!(e, "tree");
+            log_warn!(e, "state digest");
         }
         // By then all have told their sums again.
         sleep(HEARD_AFTER).await;

@@ -64,11 +64,11 @@ pub async fn watch(consensus: &Consensus, progress: &Progress) {
         },
         false => {
             let why = tokio::select! {
-                () = left_behind(consensus) => "no log has all that this node lacks",
-                () = damage(consensus) => "the disk has changed the database",
-                () = differs(consensus) => "the tree of this node is another one",
+                () = left_behind(consensus) => "log: the missing entries were compacted",
+                () = damage(consensus) => "metadata: corrupt on disk",
+                () = differs(consensus) => "state: diverged from the majority",
             };
-            log_warnx!("{why}: takes the tree of others");
+            log_warnx!("{why}: starting a resync");
             until_done(|| consensus.store.begin_resync()).await;
         }
     }
@@ -127,7 +127,7 @@ async fn take_tree(consensus: &Consensus, progress: &Progress) {
         sleep(pause).await;
     };
     until_done(|| consensus.store.end_resync(upto)).await;
-    log_info!("has taken the tree of others");
+    log_info!("resync: complete");
 }
 
 /// First from the leader, who keeps the log, and another time from another.
@@ -138,7 +138,7 @@ async fn take_metadata(consensus: &Consensus, turn: usize) -> io::Result<Meta> {
     let Some(node) = sources.get(turn % sources.len().max(1)).copied() else {
         return Err(io::Error::new(
             io::ErrorKind::NotFound,
-            "no other node has it",
+            "no peer has a copy",
         ));
     };
     let new = block_in_place(|| consensus.store.new_meta()).map_err(io::Error::other)?;
@@ -153,7 +153,7 @@ async fn take_metadata(consensus: &Consensus, turn: usize) -> io::Result<Meta> {
             Ok(PeerMsg::SnapshotRep(part)) => part,
             Ok(_) => {
                 return Err(io::Error::other(format!(
-                    "node {node} is busy with another node"
+                    "node {node}: busy serving another resync"
                 )))
             }
             // The loan lasts longer than it takes to connect anew.
@@ -181,14 +181,16 @@ async fn take_metadata(consensus: &Consensus, turn: usize) -> io::Result<Meta> {
     }
     match block_in_place(|| new.matches_digest()).map_err(io::Error::other)? {
         true => Ok(new),
-        false => Err(invalid("metadata were damaged on the way: begins again")),
+        false => Err(invalid(
+            "metadata: digest mismatch after transfer: starting over",
+        )),
     }
 }
 
 fn load(new: &Meta, parts: &[Bytes]) -> io::Result<()> {
     let mut records = Vec::new();
     for part in parts {
-        records.extend(unpack(part).ok_or_else(|| invalid("no metadata"))?);
+        records.extend(unpack(part).ok_or_else(|| invalid("malformed metadata"))?);
     }
     new.import(&records).map_err(io::Error::other)
 }

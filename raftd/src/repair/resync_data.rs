@@ -93,10 +93,10 @@ impl fmt::Display for Progress {
         let at = |n: &AtomicU64| n.load(Ordering::Relaxed);
         let mib = |blocks: &AtomicU64| at(blocks).saturating_mul(BLOCK) >> 20;
         match at(&self.all_files) {
-            0 => f.write_str("tree: taken from other nodes: names"),
+            0 => f.write_str("resync: copying metadata"),
             all => write!(
                 f,
-                "tree: taken from other nodes: {} of {all} files, {} of {} MB",
+                "resync: copying: {} of {all} files, {} of {} MB",
                 at(&self.files),
                 mib(&self.blocks),
                 mib(&self.all_blocks)
@@ -168,7 +168,9 @@ impl<'a> Taking<'a> {
         self.at = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
         // One that lags behind may have less than this node had.
         if Some(self.at) < self.consensus.store.checkpointed().index() {
-            return Err(io::Error::other("another node has an older tree"));
+            return Err(io::Error::other(
+                "the snapshot is older than the local state",
+            ));
         }
         self.consensus.peers.set_resync_index(self.at);
         self.upto = self.at;
@@ -209,7 +211,9 @@ impl<'a> Taking<'a> {
                 None => break,
             }
             if self.consensus.peers.compaction_index() > self.at {
-                return Err(io::Error::other("the log behind it is gone by now"));
+                return Err(io::Error::other(
+                    "the log after the snapshot was compacted: starting over",
+                ));
             }
         }
         block_in_place(|| {
@@ -405,7 +409,7 @@ impl<'a> Taking<'a> {
     fn take(&mut self, asked: &[Asked], blocks: &Blocks) -> io::Result<()> {
         let mut bytes = blocks.bytes.bytes()?;
         if asked.len() != blocks.states.len() {
-            return Err(invalid("contents of other files"));
+            return Err(invalid("reply does not match the request"));
         }
         self.upto = self.upto.max(blocks.upto);
         for (asked, are) in asked.iter().zip(&blocks.states) {
@@ -421,7 +425,7 @@ impl<'a> Taking<'a> {
             self.unsynced_bytes += u64::from(asked.extent.len);
         }
         if !bytes.is_empty() {
-            return Err(invalid("contents are longer"));
+            return Err(invalid("reply is too long"));
         }
         let is_much = match self.is_busy {
             true => self.unsynced_bytes >= SYNC_BYTES_BUSY,
@@ -442,7 +446,7 @@ impl<'a> Taking<'a> {
         let (data, mut sums) = (store.data(), Vec::with_capacity(are.len()));
         let len = u64::from(asked.extent.len);
         if are.len() as u64 != len.div_ceil(BLOCK) {
-            return Err(invalid("contents are shorter"));
+            return Err(invalid("reply is too short"));
         }
         let mut at = 0;
         while let Some(is) = are.get(at as usize) {
@@ -464,7 +468,7 @@ impl<'a> Taking<'a> {
                     sums.resize(next as usize, block_checksum(&[]));
                 }
                 Block::Included if run > bytes.len() as u64 => {
-                    return Err(invalid("contents are shorter"))
+                    return Err(invalid("reply is too short"))
                 }
                 Block::Included => {
                     let given = bytes.split_to(run as usize);
@@ -494,7 +498,9 @@ impl<'a> Taking<'a> {
         let sums: Vec<u32> = (from..from + count).map(sum).collect();
         let lost = sums.iter().filter(|sum| **sum == BAD).count();
         if lost > 0 {
-            log_warnx!("inode {ino}: {lost} blocks from {from} on are wrong on all nodes");
+            log_warnx!(
+                "inode {ino}: {lost} blocks from {from} on: corrupt on all nodes: restore the file"
+            );
         }
         sums
     }

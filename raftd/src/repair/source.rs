@@ -195,7 +195,7 @@ fn read(store: &Store, extent: &ExtentRequest, bytes: &mut Vec<u8>) -> io::Resul
     if !verify_blocks(&found, &known) {
         // An entry that is being applied may do that.
         let between = store.between_entries_blocking();
-        let _between = between.ok_or(io::Error::other("half of an entry is applied"))?;
+        let _between = between.ok_or(io::Error::other("an entry is partly applied"))?;
         (found, known) = read()?;
         let inode = inode::get(&store.meta().read(), ino).map_err(io::Error::other)?;
         let contents = inode.map(|inode| inode.contents);

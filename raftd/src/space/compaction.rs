@@ -76,7 +76,7 @@ pub async fn move_floor(consensus: Consensus, log_limit: Arc<LogLimit>) {
             || (floor > now && bytes.saturating_sub(written) >= FLOOR_BYTES);
         if enough {
             written = bytes;
-            log_debug!("floor {floor}");
+            log_debug!("log: compaction index {floor}");
             proposed = floor;
             // Not later: what it was judged by may have changed.
             consensus

@@ -74,7 +74,7 @@ pub async fn run(consensus: Consensus) {
         match done {
             Ok(true) => continue,
             Ok(false) => {}
-            Err(e) => log_debug!("chores: {e}"),
+            Err(e) => log_debug!("garbage collection: {e}"),
         }
         tick(LOOK_INTERVAL).await;
     }
