@@ -23,7 +23,7 @@ use common::{fatal, fatalx, log_info, proc, sys};
 use raftd::cluster::discovery::Discovery;
 use raftd::env::file::inodes;
 use raftd::node::control::Control;
-use raftd::node::parent::{self, Channel, Parent, Startup};
+use raftd::node::parent::{self, Parent, ParentChannel, Startup};
 use raftd::node::Node;
 use raftd::peer::handshake::{LocalNode, NO_NODE_ID};
 use raftd::store::checkpoint::Checkpoint;
@@ -67,7 +67,7 @@ fn main() {
     if !sys::file::ORDERS_ALLOCATION {
         inodes::start().unwrap_or_else(|e| fatal!(e, "sync process"));
     }
-    let mut channel = Channel::new(fd, PARENT_FRAME_MAX);
+    let mut channel = ParentChannel::new(fd, PARENT_FRAME_MAX);
     channel.allow_fdpass();
     let mut startup = parent::startup(&mut channel);
 
@@ -208,7 +208,13 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     Arc::new(store)
 }
 
-async fn run(channel: Channel, startup: Startup, store: Arc<Store>, part: usize, debug: bool) {
+async fn run(
+    channel: ParentChannel,
+    startup: Startup,
+    store: Arc<Store>,
+    part: usize,
+    debug: bool,
+) {
     let Startup {
         conf,
         secret,
@@ -217,7 +223,7 @@ async fn run(channel: Channel, startup: Startup, store: Arc<Store>, part: usize,
         sources,
         sockets,
     } = startup;
-    let nonce = match store.next_incarnation() {
+    let incarnation = match store.next_incarnation() {
         Ok(run) => run,
         Err(e) => fatal!(e, "runs"),
     };
@@ -233,7 +239,7 @@ async fn run(channel: Channel, startup: Startup, store: Arc<Store>, part: usize,
         Ok(me) => me,
         Err(e) => fatal!(e, "key"),
     };
-    let node = Node::start(conf, me, nonce).await;
+    let node = Node::start(conf, me, incarnation).await;
     let discovery = Discovery::start(&node.consensus.peers, node.conf(), sources);
     let clients = Control::new(node.clone(), parent.clone(), discovery, part);
     if !node.consensus.store.is_expelled() {

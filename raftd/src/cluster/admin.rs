@@ -15,7 +15,8 @@
 //! dfsctl leave, remove, promote, demote and address.
 
 use super::membership::{
-    can_go, find, has_left, has_room, is_voter, next_level, propose, until, wanted, LIMIT,
+    can_spare, commit, find_member, has_left, has_voter_slot, is_voter, member_table,
+    next_cluster_version, wait_until, TIMEOUT,
 };
 use crate::fs::op::{Identity, Op};
 use crate::peer::wire::PeerMsg;
@@ -25,45 +26,45 @@ use common::ctl::MemberRole;
 use common::fs::NodeId;
 use std::net::SocketAddr;
 
-pub(super) async fn is_current(consensus: &Consensus) -> Result<(), String> {
-    let current = consensus.sync(LIMIT).await;
+pub(super) async fn sync(consensus: &Consensus) -> Result<(), String> {
+    let current = consensus.sync(TIMEOUT).await;
     current.map_err(|e| format!("{e}: start the missing nodes, or see dfsctl recover"))
 }
 
 /// This node wants to be no member any more; it can stop when this returns.
-pub async fn leave(consensus: &Consensus, ahead: &Delegations) -> Result<(), String> {
+pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(), String> {
     let node = consensus.id();
     if has_left(consensus) {
         return Ok(());
     }
-    is_current(consensus).await?;
-    find(consensus, node)?;
-    check_rest(consensus, node)?;
+    sync(consensus).await?;
+    find_member(consensus, node)?;
+    check_remaining(consensus, node)?;
     // What has been answered would be lost behind that.
-    ahead.stop().await;
+    delegations.stop().await;
     let role = MemberRole::Leaving;
-    propose(consensus, Op::SetRole { node, role }).await?;
-    until(|| has_left(consensus)).await
+    commit(consensus, Op::SetRole { node, role }).await?;
+    wait_until(|| has_left(consensus)).await
 }
 
-pub(super) fn check_rest(consensus: &Consensus, without: NodeId) -> Result<(), String> {
+pub(super) fn check_remaining(consensus: &Consensus, without: NodeId) -> Result<(), String> {
     let members = consensus.metrics().membership_config;
     if members.voter_ids().all(|id| id == without) {
         return Err("no other node votes: promote or add one first".into());
     }
-    match can_go(consensus, without) {
+    match can_spare(consensus, without) {
         true => Ok(()),
         false => Err("the other voters would have no majority, or no file data: start them".into()),
     }
 }
 
 /// Whether another member reaches the node that this one does not.
-pub(super) async fn is_heard_by(consensus: &Consensus, other: NodeId, node: NodeId) -> bool {
+pub(super) async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -> bool {
     let peers = &consensus.peers;
     let is_up = other != node && peers.view(other).is_some_and(|view| view.up);
     match peers.control(other) {
         Ok(link) if is_up => {
-            let answer = link.call(PeerMsg::CanReach(node), LIMIT / 2).await;
+            let answer = link.call(PeerMsg::CanReach(node), TIMEOUT / 2).await;
             matches!(answer, Ok(PeerMsg::CanReachRep(true)))
         }
         _ => false,
@@ -72,46 +73,46 @@ pub(super) async fn is_heard_by(consensus: &Consensus, other: NodeId, node: Node
 
 /// A node that is down shall be no member any more.
 pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
-    is_current(consensus).await?;
+    sync(consensus).await?;
     // One that was late for a ping is not down.
     if node == consensus.id() || consensus.peers.is_alive(node).await {
         return Err("the node is up: run dfsctl leave there".into());
     }
     let members = consensus.metrics().membership_config;
     if !members.nodes().any(|(id, _)| *id == node) {
-        find(consensus, node)?;
+        find_member(consensus, node)?;
     }
     for (other, _) in members.nodes() {
-        if is_heard_by(consensus, *other, node).await {
+        if is_reachable_from(consensus, *other, node).await {
             return Err(format!(
                 "still reachable from node {other}: run dfsctl leave there, or stop it"
             ));
         }
     }
-    check_rest(consensus, node)?;
-    if let Some(level) = next_level(consensus, Some(node)) {
+    check_remaining(consensus, node)?;
+    if let Some(version) = next_cluster_version(consensus, Some(node)) {
         // Nobody waits for it to be upgraded.
-        propose(consensus, Op::SetClusterVersion(level)).await?;
-        until(|| find(consensus, node).is_ok()).await?;
+        commit(consensus, Op::SetClusterVersion(version)).await?;
+        wait_until(|| find_member(consensus, node).is_ok()).await?;
     }
-    let member = find(consensus, node)?;
+    let member = find_member(consensus, node)?;
     let role = MemberRole::Leaving;
-    for (next, other) in wanted(consensus) {
+    for (next, other) in member_table(consensus) {
         // Under another number it is awaited, and as dead.
-        let is_it = other.identity.key == member.identity.key && next != node;
-        let is_there = !matches!(other.role, MemberRole::Leaving | MemberRole::Removed);
-        if is_it && is_there && !consensus.peers.is_alive(next).await {
-            propose(consensus, Op::SetRole { node: next, role }).await?;
+        let is_same_node = other.identity.key == member.identity.key && next != node;
+        let is_active = !matches!(other.role, MemberRole::Leaving | MemberRole::Removed);
+        if is_same_node && is_active && !consensus.peers.is_alive(next).await {
+            commit(consensus, Op::SetRole { node: next, role }).await?;
         }
     }
-    propose(consensus, Op::SetRole { node, role }).await?;
-    until(|| find(consensus, node).is_err()).await
+    commit(consensus, Op::SetRole { node, role }).await?;
+    wait_until(|| find_member(consensus, node).is_err()).await
 }
 
 /// Whether it shall vote.
-pub async fn set_votes(consensus: &Consensus, node: NodeId, votes: bool) -> Result<(), String> {
-    is_current(consensus).await?;
-    let member = find(consensus, node)?;
+pub async fn set_voter(consensus: &Consensus, node: NodeId, votes: bool) -> Result<(), String> {
+    sync(consensus).await?;
+    let member = find_member(consensus, node)?;
     let role = match (member.role, votes) {
         (MemberRole::Voter | MemberRole::Learner, true) => MemberRole::Voter,
         (MemberRole::Voter | MemberRole::Learner, false) => MemberRole::Learner,
@@ -124,12 +125,12 @@ pub async fn set_votes(consensus: &Consensus, node: NodeId, votes: bool) -> Resu
         }
     };
     if !votes {
-        check_rest(consensus, node)?;
-    } else if member.role == MemberRole::Learner && !has_room(consensus) {
+        check_remaining(consensus, node)?;
+    } else if member.role == MemberRole::Learner && !has_voter_slot(consensus) {
         return Err("cluster: has seven voters already: demote one first".into());
     }
-    propose(consensus, Op::SetRole { node, role }).await?;
-    until(|| is_voter(&consensus.metrics(), node) == votes).await
+    commit(consensus, Op::SetRole { node, role }).await?;
+    wait_until(|| is_voter(&consensus.metrics(), node) == votes).await
 }
 
 /// The others reach it there from now on.
@@ -138,11 +139,11 @@ pub async fn set_address(
     node: NodeId,
     addr: SocketAddr,
 ) -> Result<(), String> {
-    is_current(consensus).await?;
-    let member = find(consensus, node)?;
+    sync(consensus).await?;
+    let member = find_member(consensus, node)?;
     let identity = Identity {
         addr,
         ..member.identity
     };
-    propose(consensus, Op::UpdateMember { node, identity }).await
+    commit(consensus, Op::UpdateMember { node, identity }).await
 }

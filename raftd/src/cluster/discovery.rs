@@ -59,31 +59,31 @@ use tokio::sync::{watch, Notify};
 use tokio::task::JoinSet;
 
 /// Between looks for members that are missing, each time twice as long.
-const LOOK_MIN: Duration = Duration::from_secs(5);
-const LOOK_MAX: Duration = Duration::from_secs(60);
+const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
+const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// A source that takes longer has no answer now.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The members of a group have so long to answer, and do not answer more often.
-const GROUP_MAX: Duration = Duration::from_secs(1);
-const GROUP_MIN: Duration = Duration::from_millis(50);
+const MULTICAST_WAIT: Duration = Duration::from_secs(1);
+const REPLY_INTERVAL: Duration = Duration::from_millis(50);
 /// Addresses that are tried at a time.
-const AT_ONCE: usize = 16;
+const PARALLEL: usize = 16;
 const LINE_MAX: u64 = 65536;
 
 const MAGIC: &[u8; 8] = b"dfsdhere";
-const CLAIM_LEN: usize = 43;
-const HERE_LEN: usize = 107;
+const SIGNED_LEN: usize = 43;
+const DATAGRAM_LEN: usize = 107;
 
-pub struct Discovery(Vec<Arc<Asked>>);
+pub struct Discovery(Vec<Arc<SourceTask>>);
 
-struct Asked {
+struct SourceTask {
     source: Source,
-    wanted: Notify,
-    answer: watch::Sender<Answer>,
+    requested: Notify,
+    result: watch::Sender<QueryResult>,
 }
 
 #[derive(Default)]
-struct Answer {
+struct QueryResult {
     /// The last that there were.
     found: Vec<SocketAddr>,
     error: Option<String>,
@@ -91,64 +91,64 @@ struct Answer {
 
 impl Discovery {
     /// `ways` are to the sources, in the order of dfsd.conf.
-    pub fn start(peers: &Arc<Peers>, conf: Conf, ways: Vec<OwnedFd>) -> Arc<Discovery> {
-        let begin = |(source, way)| {
-            let asked = Arc::new(Asked {
+    pub fn start(peers: &Arc<Peers>, conf: Conf, sockets: Vec<OwnedFd>) -> Arc<Discovery> {
+        let begin = |(source, socket)| {
+            let task = Arc::new(SourceTask {
                 source,
-                wanted: Notify::new(),
-                answer: watch::Sender::default(),
+                requested: Notify::new(),
+                result: watch::Sender::default(),
             });
-            spawn(asked.clone().run(peers.clone(), conf.listen, way));
-            asked
+            spawn(task.clone().run(peers.clone(), conf.listen, socket));
+            task
         };
-        let sources: Vec<_> = conf.discover.into_iter().zip(ways).map(begin).collect();
+        let sources: Vec<_> = conf.discover.into_iter().zip(sockets).map(begin).collect();
         let has_sources = !sources.is_empty();
         let discovery = Arc::new(Discovery(sources));
         if has_sources {
-            spawn(discovery.clone().look(peers.clone()));
+            spawn(discovery.clone().search(peers.clone()));
         }
         discovery
     }
 
     /// Asks all sources.
-    pub async fn ask(&self) -> Vec<CtlSource> {
-        let until = Instant::now() + ANSWER_MAX;
-        let answers: Vec<_> = self.0.iter().map(|s| s.answer.subscribe()).collect();
-        self.0.iter().for_each(|s| s.wanted.notify_one());
+    pub async fn query(&self) -> Vec<CtlSource> {
+        let until = Instant::now() + QUERY_TIMEOUT;
+        let results: Vec<_> = self.0.iter().map(|s| s.result.subscribe()).collect();
+        self.0.iter().for_each(|s| s.requested.notify_one());
         let mut known = Vec::new();
-        for (asked, mut answer) in self.0.iter().zip(answers) {
-            let late = timeout_at(until, answer.changed()).await.is_err();
-            let answer = answer.borrow();
-            let error = answer.error.clone();
+        for (task, mut result) in self.0.iter().zip(results) {
+            let late = timeout_at(until, result.changed()).await.is_err();
+            let result = result.borrow();
+            let error = result.error.clone();
             known.push(CtlSource {
-                source: asked.source.to_string(),
-                found: answer.found.clone(),
+                source: task.source.to_string(),
+                found: result.found.clone(),
                 error: error.or_else(|| late.then(|| "no answer".into())),
             });
         }
         known
     }
 
-    async fn look(self: Arc<Self>, peers: Arc<Peers>) {
-        let mut pause = LOOK_MIN;
+    async fn search(self: Arc<Self>, peers: Arc<Peers>) {
+        let mut pause = SEARCH_INTERVAL_MIN;
         loop {
             sleep(pause).await;
             if peers.missing().is_empty() {
-                pause = LOOK_MIN;
+                pause = SEARCH_INTERVAL_MIN;
                 continue;
             }
-            pause = LOOK_MAX.min(2 * pause);
-            let known = self.ask().await.into_iter();
+            pause = SEARCH_INTERVAL_MAX.min(2 * pause);
+            let known = self.query().await.into_iter();
             let found: Vec<SocketAddr> = known.flat_map(|known| known.found).collect();
-            for some in found.chunks(AT_ONCE) {
-                let tries = some.iter().map(|addr| look_at(peers.clone(), *addr));
+            for some in found.chunks(PARALLEL) {
+                let tries = some.iter().map(|addr| try_address(peers.clone(), *addr));
                 tries.collect::<JoinSet<_>>().join_all().await;
             }
         }
     }
 }
 
-async fn look_at(peers: Arc<Peers>, addr: SocketAddr) {
+async fn try_address(peers: Arc<Peers>, addr: SocketAddr) {
     for node in peers.missing() {
         if peers.try_addr(node, addr).await {
             break;
@@ -156,11 +156,11 @@ async fn look_at(peers: Arc<Peers>, addr: SocketAddr) {
     }
 }
 
-impl Asked {
-    async fn run(self: Arc<Self>, peers: Arc<Peers>, own: SocketAddr, way: OwnedFd) {
+impl SourceTask {
+    async fn run(self: Arc<Self>, peers: Arc<Peers>, own: SocketAddr, socket: OwnedFd) {
         let ended = match self.source {
-            Source::Multicast(group) => self.ask_group(&peers, (group, own), way).await,
-            _ => self.ask_child(way).await,
+            Source::Multicast(group) => self.query_multicast(&peers, (group, own), socket).await,
+            _ => self.query_child(socket).await,
         };
         let Err(e) = ended;
         loop {
@@ -168,20 +168,20 @@ impl Asked {
                 "source failed: {}: restart dfsd to use it again",
                 reason(&e)
             ));
-            self.answer.send_modify(|answer| answer.error = error);
-            self.wanted.notified().await;
+            self.result.send_modify(|result| result.error = error);
+            self.requested.notified().await;
         }
     }
 
-    async fn ask_child(&self, way: OwnedFd) -> io::Result<Infallible> {
-        let (read, mut write) = UnixStream::from_std(way.into())?.into_split();
-        let (mut read, mut line, mut waits) = (BufReader::new(read), Vec::new(), false);
+    async fn query_child(&self, socket: OwnedFd) -> io::Result<Infallible> {
+        let (read, mut write) = UnixStream::from_std(socket.into())?.into_split();
+        let (mut read, mut line, mut is_waiting) = (BufReader::new(read), Vec::new(), false);
         loop {
             let mut rest = (&mut read).take(LINE_MAX);
             tokio::select! {
-                () = self.wanted.notified(), if !waits => {
+                () = self.requested.notified(), if !is_waiting => {
                     write.write_all(b"?").await?;
-                    waits = true;
+                    is_waiting = true;
                 }
                 // The first may be for the raftd before this one.
                 got = rest.read_until(b'\n', &mut line) => {
@@ -189,74 +189,74 @@ impl Asked {
                     if line.pop() != Some(b'\n') {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }
-                    self.take_in(&String::from_utf8_lossy(&line));
+                    self.parse_line(&String::from_utf8_lossy(&line));
                     line.clear();
-                    waits = false;
+                    is_waiting = false;
                 }
             }
         }
     }
 
-    fn take_in(&self, line: &str) {
+    fn parse_line(&self, line: &str) {
         match line.strip_prefix('!') {
             Some(why) => self
-                .answer
-                .send_modify(|answer| answer.error = Some(why.into())),
-            None => self.heard(line.split(' ').filter_map(|addr| addr.parse().ok())),
+                .result
+                .send_modify(|result| result.error = Some(why.into())),
+            None => self.publish(line.split(' ').filter_map(|addr| addr.parse().ok())),
         }
     }
 
-    fn heard(&self, found: impl Iterator<Item = SocketAddr>) {
+    fn publish(&self, found: impl Iterator<Item = SocketAddr>) {
         let found: Vec<SocketAddr> = found.collect();
-        self.answer.send_modify(|answer| {
-            answer.error = None;
+        self.result.send_modify(|result| {
+            result.error = None;
             if !found.is_empty() {
-                answer.found = found;
+                result.found = found;
             }
         });
     }
 
-    async fn ask_group(
+    async fn query_multicast(
         &self,
         peers: &Peers,
         (group, own): (IpAddr, SocketAddr),
-        way: OwnedFd,
+        socket: OwnedFd,
     ) -> io::Result<Infallible> {
-        let socket = UdpSocket::from_std(way.into())?;
+        let socket = UdpSocket::from_std(socket.into())?;
         let key = peers.me.store.key()?;
-        let say = async |asks, number| {
-            let here = here(peers.me.node, own, asks, number, &key)?;
-            socket.send_to(&here, (group, DEFAULTS.port)).await
+        let send = async |is_query, nonce| {
+            let datagram = encode_datagram(peers.me.node, own, is_query, nonce, &key)?;
+            socket.send_to(&datagram, (group, DEFAULTS.port)).await
         };
-        let (mut found, mut due, mut asked) = (BTreeMap::new(), None, 0);
+        let (mut found, mut due, mut sent_nonce) = (BTreeMap::new(), None, 0);
         let mut answered = Instant::now();
-        let mut datagram = [0; HERE_LEN + 1];
+        let mut datagram = [0; DATAGRAM_LEN + 1];
         loop {
             tokio::select! {
-                () = self.wanted.notified(), if due.is_none() => {
-                    asked = random_u64()?;
-                    match say(true, asked).await {
-                        Ok(_) => due = Some(Instant::now() + GROUP_MAX),
-                        Err(e) => self.answer.send_modify(|answer| answer.error = Some(reason(&e))),
+                () = self.requested.notified(), if due.is_none() => {
+                    sent_nonce = random_u64()?;
+                    match send(true, sent_nonce).await {
+                        Ok(_) => due = Some(Instant::now() + MULTICAST_WAIT),
+                        Err(e) => self.result.send_modify(|result| result.error = Some(reason(&e))),
                     }
                 }
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
                     due = None;
-                    self.heard(found.values().copied());
+                    self.publish(found.values().copied());
                 }
                 got = socket.recv_from(&mut datagram) => {
                     let (len, from) = got?;
-                    match who(peers, datagram.get(..len).unwrap_or_default()) {
+                    match verify_datagram(peers, datagram.get(..len).unwrap_or_default()) {
                         None => log_debug!("multicast group {group}: {from} is not a member: ignored"),
-                        Some((_, _, true, number)) if answered.elapsed() >= GROUP_MIN => {
+                        Some((_, _, true, nonce)) if answered.elapsed() >= REPLY_INTERVAL => {
                             answered = Instant::now();
-                            let _ = say(false, number).await;
+                            let _ = send(false, nonce).await;
                         }
-                        Some((node, mut there, false, number)) if number == asked => {
-                            if there.ip().is_unspecified() {
-                                there.set_ip(from.ip());
+                        Some((node, mut addr, false, nonce)) if nonce == sent_nonce => {
+                            if addr.ip().is_unspecified() {
+                                addr.set_ip(from.ip());
                             }
-                            found.insert(node, there);
+                            found.insert(node, addr);
                         }
                         Some(_) => {}
                     }
@@ -266,36 +266,42 @@ impl Asked {
     }
 }
 
-fn here(me: NodeId, own: SocketAddr, asks: bool, number: u64, key: &[u8]) -> io::Result<Vec<u8>> {
+fn encode_datagram(
+    me: NodeId,
+    own: SocketAddr,
+    is_query: bool,
+    nonce: u64,
+    key: &[u8],
+) -> io::Result<Vec<u8>> {
     let ip = match own.ip() {
         any if any.is_unspecified() => Ipv6Addr::UNSPECIFIED,
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),
         IpAddr::V6(ip) => ip,
     };
-    let mut here = MAGIC.to_vec();
-    here.extend(me.0.to_le_bytes());
-    here.extend(own.port().to_le_bytes());
-    here.extend(ip.octets());
-    here.push(asks.into());
-    here.extend(number.to_le_bytes());
-    let signature = key::sign(key, &here)?;
-    here.extend(signature);
-    Ok(here)
+    let mut datagram = MAGIC.to_vec();
+    datagram.extend(me.0.to_le_bytes());
+    datagram.extend(own.port().to_le_bytes());
+    datagram.extend(ip.octets());
+    datagram.push(is_query.into());
+    datagram.extend(nonce.to_le_bytes());
+    let signature = key::sign(key, &datagram)?;
+    datagram.extend(signature);
+    Ok(datagram)
 }
 
 /// Another member, as its key proves, where it accepts peers, whether it asks, and the
 /// number of the question.
-fn who(peers: &Peers, datagram: &[u8]) -> Option<(NodeId, SocketAddr, bool, u64)> {
-    let (mut claim, signature) = datagram.split_at_checked(CLAIM_LEN)?;
-    let signed = claim;
-    let (magic, node) = (claim.get_u64(), NodeId(claim.get_u64_le()));
+fn verify_datagram(peers: &Peers, datagram: &[u8]) -> Option<(NodeId, SocketAddr, bool, u64)> {
+    let (mut fields, signature) = datagram.split_at_checked(SIGNED_LEN)?;
+    let signed = fields;
+    let (magic, node) = (fields.get_u64(), NodeId(fields.get_u64_le()));
     let key = peers.me.store.known_peers().key_of(node)?;
     let is_other = magic == u64::from_be_bytes(*MAGIC) && peers.knows(node);
-    let is_it = is_other && key.has_signed(signed, signature);
-    is_it.then(|| {
-        let (port, ip) = (claim.get_u16_le(), Ipv6Addr::from(claim.get_u128()));
-        let there = SocketAddr::new(ip.to_canonical(), port);
-        (node, there, claim.get_u8() == 1, claim.get_u64_le())
+    let is_authentic = is_other && key.has_signed(signed, signature);
+    is_authentic.then(|| {
+        let (port, ip) = (fields.get_u16_le(), Ipv6Addr::from(fields.get_u128()));
+        let addr = SocketAddr::new(ip.to_canonical(), port);
+        (node, addr, fields.get_u8() == 1, fields.get_u64_le())
     })
 }
 
@@ -308,7 +314,7 @@ mod tests {
     fn golden_bytes() {
         let pkcs8 = format!("302e020100300506032b657004220420{}", "07".repeat(32));
         let pkcs8 = parse_hex(&pkcs8).unwrap();
-        for (addr, asks, ip_and_kind) in [
+        for (addr, is_query, ip_and_kind) in [
             ("192.0.2.1:7400", true, "00000000000000000000ffffc000020101"),
             (
                 "[2001:db8::1]:7400",
@@ -317,11 +323,12 @@ mod tests {
             ),
             ("0.0.0.0:7400", false, "0000000000000000000000000000000000"),
         ] {
-            let datagram = here(NodeId(3), addr.parse().unwrap(), asks, 9, &pkcs8).unwrap();
-            let (claim, signature) = datagram.split_at(43);
+            let datagram =
+                encode_datagram(NodeId(3), addr.parse().unwrap(), is_query, 9, &pkcs8).unwrap();
+            let (fields, signature) = datagram.split_at(43);
             let want = format!("64667364686572650300000000000000e81c{ip_and_kind}0900000000000000");
-            assert_eq!(claim, parse_hex(&want).unwrap());
-            assert!(key::public(&pkcs8).unwrap().has_signed(claim, signature));
+            assert_eq!(fields, parse_hex(&want).unwrap());
+            assert!(key::public(&pkcs8).unwrap().has_signed(fields, signature));
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::raft::Consensus;
 use common::{fatal, log_warnx};
 use std::time::Duration;
 
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub const ALARM: &str = "removed from the cluster: not serving, see dfsd(8)";
 
@@ -38,7 +38,7 @@ pub async fn watch(consensus: &Consensus) {
         return std::future::pending().await;
     }
     let by = loop {
-        tick(LOOK).await;
+        tick(POLL_INTERVAL).await;
         let mut nodes = peers.nodes().into_keys();
         // A node that has left on request is stopped by that request.
         match nodes.find(|node| peers.reports_removal(*node) && peers.knows(*node)) {

@@ -35,20 +35,20 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
 
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// What is committed must be in the leader's own log after so long.
-const LATE: Duration = Duration::from_secs(1);
-const WELL_AFTER: Duration = Duration::from_secs(10);
+const FLUSH_LAG_MAX: Duration = Duration::from_secs(1);
+const HEALTHY_AFTER: Duration = Duration::from_secs(10);
 /// Others have been elected by then, if they can be.
-const LEADERLESS: Duration = Duration::from_secs(2);
+const LEADERLESS_AFTER: Duration = Duration::from_secs(2);
 /// A way can be long for a moment.
 const FAR_AFTER: Duration = Duration::from_secs(5);
 /// So many bytes within a second are bulk traffic, which fills the queues of a slow link.
 const BULK: u64 = 256 << 10;
 /// Before a leader that was to hand over tries again.
-const AGAIN: Duration = Duration::from_secs(2);
+const TRANSFER_RETRY: Duration = Duration::from_secs(2);
 /// All others have heard by then that this node is sick.
-const KNOWN_AFTER: Duration = Duration::from_secs(3);
+const RECOMPUTE_AFTER: Duration = Duration::from_secs(3);
 
 /// A new node checks this often whether it has met all its peers, and logs the missing ones
 /// after `UNMET_AFTER`.
@@ -56,8 +56,8 @@ const UNMET_POLL: Duration = Duration::from_millis(50);
 const UNMET_AFTER: Duration = Duration::from_secs(3);
 
 pub const NO_ROOM: &str = "log: no room for a segment: free disk space";
-const CROWDED: &str = "disk: filled by other programs: free space, or this node falls behind";
-const ODD: &str = "state: diverged from the majority";
+const DISK_PRESSURE: &str = "disk: filled by other programs: free space, or this node falls behind";
+const DIVERGED: &str = "state: diverged from the majority";
 const WITNESS: &str = "witness: stores no file data";
 
 /// The fault, if any, that keeps this node from leading.
@@ -72,32 +72,32 @@ impl Health {
 
 /// How the log keeps up with what the others have committed.
 #[derive(Default)]
-struct Late {
+struct FlushLag {
     /// What it did not have at some time, and when that was.
     behind: Option<(u64, Instant)>,
 }
 
-impl Late {
-    fn is_late(&mut self, flushed: u64, committed: u64, now: Instant) -> bool {
+impl FlushLag {
+    fn is_lagging(&mut self, flushed: u64, committed: u64, now: Instant) -> bool {
         if self.behind.is_none_or(|(index, _)| flushed >= index) {
             self.behind = (flushed < committed).then_some((committed, now));
         }
         self.behind
-            .is_some_and(|(_, since)| now.duration_since(since) >= LATE)
+            .is_some_and(|(_, since)| now.duration_since(since) >= FLUSH_LAG_MAX)
     }
 }
 
 /// Whether this node is much farther from a quorum than another voter.
-struct Distance {
+struct Latency {
     near_at: Instant,
     /// `frame::traffic` at the start of the present second.
     sample: (u64, Instant),
     bulk_at: Option<Instant>,
 }
 
-impl Distance {
-    fn new(traffic: u64, now: Instant) -> Distance {
-        Distance {
+impl Latency {
+    fn new(traffic: u64, now: Instant) -> Latency {
+        Latency {
             near_at: now,
             sample: (traffic, now),
             bulk_at: None,
@@ -125,19 +125,19 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
     if consensus.store.is_resyncing() {
         return;
     }
-    let mut told = Vec::new();
+    let mut logged = Vec::new();
     loop {
         let unmet = vote_guard::unknown_voters(&consensus.raft, &consensus.peers);
         if unmet.is_empty() {
             break;
         }
-        if told != unmet && started.elapsed() > UNMET_AFTER {
+        if logged != unmet && started.elapsed() > UNMET_AFTER {
             let nodes: Vec<String> = unmet.iter().map(NodeId::to_string).collect();
             log_info!(
                 "election: not voting before first contact with node {}",
                 nodes.join(", ")
             );
-            told = unmet;
+            logged = unmet;
         }
         sleep(UNMET_POLL).await;
     }
@@ -150,96 +150,100 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
 
 /// The task, which looks for ever.
 async fn watch(consensus: &Consensus, health: &Health) {
-    let mut late = Late::default();
-    let mut sick = None;
-    let mut told = Vec::new();
-    let mut tried = None;
-    let (mut odd, mut is_counted) = (None, false);
-    let mut led = Instant::now();
-    let mut distance = Distance::new(frame::traffic(), led);
+    let mut lag = FlushLag::default();
+    let mut unhealthy_at = None;
+    let mut logged = Vec::new();
+    let mut transferred_at = None;
+    let (mut diverged_at, mut is_recomputed) = (None, false);
+    let mut led_at = Instant::now();
+    let mut latency = Latency::new(frame::traffic(), led_at);
     loop {
         let now = Instant::now();
-        let is_odd = consensus.peers.has_diverged();
+        let has_diverged = consensus.peers.has_diverged();
         let committed = consensus.metrics().local_committed.map_or(0, |id| id.index);
         let flushed = *consensus.store.log().flushed().borrow();
-        let is_old = consensus.peers.is_rolled_back();
-        let why = match late.is_late(flushed, committed, now) {
-            _ if is_old => Some("rolled back to an old copy of the data directory"),
+        let is_rolled_back = consensus.peers.is_rolled_back();
+        let why = match lag.is_lagging(flushed, committed, now) {
+            _ if is_rolled_back => Some("rolled back to an old copy of the data directory"),
             true => Some("log: disk is much slower than those of the peers"),
             false if consensus.store.log().stats().stalled => Some(NO_ROOM),
             // Who leads must have applied what there was before, or nobody reads.
             false if consensus.store.alarm().is_some() => {
                 Some("disk: cannot apply committed entries")
             }
-            false if is_odd => Some(ODD),
+            false if has_diverged => Some(DIVERGED),
             false if consensus.store.is_witness() => Some(WITNESS),
-            false => is_crowded(consensus).then_some(CROWDED),
+            false => has_disk_pressure(consensus).then_some(DISK_PRESSURE),
         };
         *health.0.lock() = why.filter(|why| *why != WITNESS);
-        let is_far = distance.is_far(consensus.peers.has_high_latency(), frame::traffic(), now);
+        let is_far = latency.is_far(consensus.peers.has_high_latency(), frame::traffic(), now);
         let why = why.or(is_far.then_some("network: high latency to the other voters"));
         if why.is_some() {
-            sick = Some(now);
+            unhealthy_at = Some(now);
         }
-        let is_sick = sick.is_some_and(|at| now.duration_since(at) < WELL_AFTER);
-        consensus.peers.set_unhealthy(is_sick);
+        let is_unhealthy = unhealthy_at.is_some_and(|at| now.duration_since(at) < HEALTHY_AFTER);
+        consensus.peers.set_unhealthy(is_unhealthy);
         if consensus.raft.is_leader() {
-            led = now;
+            led_at = now;
         }
         // Not by `current_leader`, which names a dead leader until the next election.
-        let has_leader = consensus.leases.since_leader_contact().min(now - led) < LEADERLESS;
+        let has_leader =
+            consensus.leases.since_leader_contact().min(now - led_at) < LEADERLESS_AFTER;
         // Whoever has what this one has forgotten must lead, and be it later.
-        let steps_back = is_old || is_sick && has_leader && consensus.peers.has_healthy_voter();
-        if steps_back == told.is_empty() {
-            consensus.raft.runtime_config().elect(!steps_back);
+        let declines =
+            is_rolled_back || is_unhealthy && has_leader && consensus.peers.has_healthy_voter();
+        if declines == logged.is_empty() {
+            consensus.raft.runtime_config().elect(!declines);
         }
-        tell(&mut told, steps_back, why);
-        let again = tried.is_none_or(|at| now.duration_since(at) >= AGAIN);
+        log_reason(&mut logged, declines, why);
+        let again = transferred_at.is_none_or(|at| now.duration_since(at) >= TRANSFER_RETRY);
         let has_handed_over = consensus
             .leases
             .began_transfer(consensus.metrics().current_term);
-        if (steps_back || has_handed_over) && again && consensus.raft.is_leader() {
-            tried = Some(now);
-            consensus.hand_over().await;
+        if (declines || has_handed_over) && again && consensus.raft.is_leader() {
+            transferred_at = Some(now);
+            consensus.transfer_leadership().await;
         }
-        odd = odd.filter(|_| is_odd).or(is_odd.then_some(now));
-        is_counted &= is_odd;
-        let is_known = odd.is_some_and(|since| now.duration_since(since) >= KNOWN_AFTER);
-        if is_known && !is_counted && !consensus.raft.is_leader() {
+        diverged_at = diverged_at
+            .filter(|_| has_diverged)
+            .or(has_diverged.then_some(now));
+        is_recomputed &= has_diverged;
+        let is_due = diverged_at.is_some_and(|since| now.duration_since(since) >= RECOMPUTE_AFTER);
+        if is_due && !is_recomputed && !consensus.raft.is_leader() {
             // From then on its sum is that of what it has, and right when that is.
             // That can take a while in which it applies nothing.
             if let Err(e) = block_in_place(|| consensus.store.meta().recompute_digest()) {
                 log_warn!(e, "state digest");
             }
-            is_counted = true;
+            is_recomputed = true;
         }
-        tick(LOOK).await;
+        tick(POLL_INTERVAL).await;
     }
 }
 
-fn is_crowded(consensus: &Consensus) -> bool {
+fn has_disk_pressure(consensus: &Consensus) -> bool {
     capacity::has_disk_pressure(&consensus.store.meta().read(), consensus.id()).unwrap_or(false)
 }
 
 /// Logs why this node steps back, each reason once, for the first need not be the one
 /// that lasts.  `told` has them, and is empty unless it steps back.
-fn tell(told: &mut Vec<&'static str>, steps_back: bool, why: Option<&'static str>) {
-    if steps_back {
-        let why = why.or(told.is_empty().then_some("recently unhealthy"));
-        if let Some(why) = why.filter(|why| !told.contains(why)) {
+fn log_reason(logged: &mut Vec<&'static str>, declines: bool, why: Option<&'static str>) {
+    if declines {
+        let why = why.or(logged.is_empty().then_some("recently unhealthy"));
+        if let Some(why) = why.filter(|why| !logged.contains(why)) {
             log_warnx!("{why}: declining leadership");
-            told.push(why);
+            logged.push(why);
         }
-    } else if !told.is_empty() {
+    } else if !logged.is_empty() {
         log_info!("healthy: accepting leadership again");
-        told.clear();
+        logged.clear();
     }
 }
 
 /// The task that sends the heartbeats of a leader, and lets openraft's clock stand as long
 /// as there is one: that wakes a node 50 times a second.  Without heartbeats it goes on
 /// before the shortest time is over after which somebody stands for election.
-pub async fn beat(consensus: Consensus) {
+pub async fn send_heartbeats(consensus: Consensus) {
     let raft = &consensus.raft;
     loop {
         tick(HEARTBEAT).await;
@@ -261,10 +265,10 @@ mod tests {
     /// The seconds in which a node that seems far all the time counts as far.
     fn far_from(bytes_in_second: impl Fn(u64) -> u64) -> Vec<u64> {
         let start = Instant::now();
-        let (mut distance, mut traffic) = (Distance::new(0, start), 0);
+        let (mut latency, mut traffic) = (Latency::new(0, start), 0);
         let is_far = |second: &u64| {
             traffic += bytes_in_second(*second);
-            distance.is_far(true, traffic, start + Duration::from_secs(*second))
+            latency.is_far(true, traffic, start + Duration::from_secs(*second))
         };
         (0..20).filter(is_far).collect()
     }
@@ -278,18 +282,18 @@ mod tests {
     }
 
     #[test]
-    fn late_is_what_was_committed_long_ago() {
-        let (mut late, start) = (Late::default(), Instant::now());
+    fn lag_counts_from_the_commit() {
+        let (mut lag, start) = (FlushLag::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
-        assert!(!late.is_late(7, 7, at(0)));
-        assert!(!late.is_late(7, 9, at(100)));
-        assert!(!late.is_late(8, 50, at(900)));
-        assert!(late.is_late(8, 90, at(1100)));
+        assert!(!lag.is_lagging(7, 7, at(0)));
+        assert!(!lag.is_lagging(7, 9, at(100)));
+        assert!(!lag.is_lagging(8, 50, at(900)));
+        assert!(lag.is_lagging(8, 90, at(1100)));
         // It goes on, always a little behind.
-        assert!(!late.is_late(9, 99, at(1200)));
-        assert!(!late.is_late(98, 200, at(2100)));
-        assert!(!late.is_late(150, 300, at(2190)));
-        assert!(late.is_late(150, 300, at(3190)));
-        assert!(!late.is_late(300, 300, at(3200)));
+        assert!(!lag.is_lagging(9, 99, at(1200)));
+        assert!(!lag.is_lagging(98, 200, at(2100)));
+        assert!(!lag.is_lagging(150, 300, at(2190)));
+        assert!(lag.is_lagging(150, 300, at(3190)));
+        assert!(!lag.is_lagging(300, 300, at(3200)));
     }
 }

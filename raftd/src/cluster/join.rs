@@ -55,12 +55,12 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(10);
-const REACH_MAX: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a token is good for, in seconds.
 const LIFETIME: i64 = 3600;
 /// What the log of the others may come to when dfsd.conf does not say.
-const WITNESS_ROOM: u64 = 4 << 30;
+const WITNESS_SPACE: u64 = 4 << 30;
 
 /// What a token tells to who has it.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,8 +82,8 @@ impl Token {
     fn parse(text: &str) -> Option<Token> {
         let bytes = parse_hex(text)?;
         let (token, crc) = bytes.split_last_chunk()?;
-        let is_whole = crc32c::crc32c(token) == u32::from_le_bytes(*crc);
-        let token: Token = postcard::from_bytes(token).ok().filter(|_| is_whole)?;
+        let is_intact = crc32c::crc32c(token) == u32::from_le_bytes(*crc);
+        let token: Token = postcard::from_bytes(token).ok().filter(|_| is_intact)?;
         is_cluster_name(&token.cluster).then_some(token)
     }
 }
@@ -149,7 +149,7 @@ pub fn init(
 }
 
 /// Lets another node join once, in place of that one if it is down.
-pub async fn invite(
+pub async fn create_token(
     consensus: &Consensus,
     conf: &Conf,
     lost: Option<NodeId>,
@@ -180,7 +180,7 @@ pub async fn invite(
             ..now
         },
     };
-    let invited = consensus.commit(op, LIMIT).await;
+    let invited = consensus.commit(op, TIMEOUT).await;
     invited.map_err(|e| e.to_string())?;
     let token = Token {
         secret,
@@ -209,17 +209,17 @@ pub async fn admit(
         ..
     } = conn;
     reader.restrict();
-    let asked = timeout(LIMIT, reader.read()).await?;
-    let Some((id, PeerMsg::Join(wish))) = asked? else {
+    let asked = timeout(TIMEOUT, reader.read()).await?;
+    let Some((id, PeerMsg::Join(request))) = asked? else {
         return Err(invalid("expected a join request"));
     };
     let secret = proof.first_chunk::<16>().copied().unwrap_or_default();
     let identity = Identity {
         store: store.0,
         key: key.0,
-        addr: SocketAddr::new(wish.addr.unwrap_or(from), wish.port),
+        addr: SocketAddr::new(request.addr.unwrap_or(from), request.port),
     };
-    let joined = add_member(consensus, conf, &secret, identity, wish.role).await;
+    let joined = add_member(consensus, conf, &secret, identity, request.role).await;
     if let Ok(joined) = &joined {
         log_info!("node {}: joining from {}", joined.node, identity.addr);
     }
@@ -248,11 +248,11 @@ async fn add_member(
     let members = member::list(&consensus.store.meta().read()).unwrap_or_default();
     // One that asks again is counted already.
     let is_known = members.iter().any(|(_, m)| m.identity.key == identity.key);
-    if role != MemberRole::Learner && !is_known && !membership::has_room(consensus) {
+    if role != MemberRole::Learner && !is_known && !membership::has_voter_slot(consensus) {
         return Err(Denied::Full);
     }
     // It would fill, and never vote.
-    match timeout(REACH_MAX, TcpStream::connect(identity.addr)).await {
+    match timeout(CONNECT_TIMEOUT, TcpStream::connect(identity.addr)).await {
         Ok(Ok(_)) => {}
         _ => return Err(Denied::Unreachable(identity.addr)),
     }
@@ -260,14 +260,14 @@ async fn add_member(
         token,
         identity,
         role,
-        min_id: least(consensus, conf),
+        min_id: min_new_id(consensus, conf),
     };
-    consensus.commit(op, LIMIT).await?;
-    Ok(joined(consensus, |other| other.key == identity.key)?)
+    consensus.commit(op, TIMEOUT).await?;
+    Ok(join_reply(consensus, |other| other.key == identity.key)?)
 }
 
 /// Lower numbers belong, or have belonged, to nodes of dfsd.conf.
-pub fn least(consensus: &Consensus, conf: &Conf) -> NodeId {
+pub fn min_new_id(consensus: &Consensus, conf: &Conf) -> NodeId {
     let members = consensus.metrics().membership_config;
     let ids = members.nodes().map(|(id, _)| *id);
     let last = ids.chain(conf.peers.iter().map(|peer| peer.id)).max();
@@ -275,17 +275,20 @@ pub fn least(consensus: &Consensus, conf: &Conf) -> NodeId {
 }
 
 /// What a new member is told: the last one that is it.
-pub fn joined(consensus: &Consensus, is_it: impl Fn(&Identity) -> bool) -> Result<Joined, FsError> {
+pub fn join_reply(
+    consensus: &Consensus,
+    matches: impl Fn(&Identity) -> bool,
+) -> Result<Joined, FsError> {
     let members = member::list(&consensus.store.meta().read()).map_err(|_| FsError::Io)?;
-    let own = members.iter().rev().find(|(_, m)| is_it(&m.identity));
+    let own = members.iter().rev().find(|(_, m)| matches(&m.identity));
     let (node, own) = own.ok_or(FsError::Io)?;
-    let there = members
+    let current = members
         .iter()
         .filter(|(_, m)| m.role != MemberRole::Removed);
     Ok(Joined {
         node: *node,
         role: own.role,
-        members: there.map(|(node, m)| (*node, m.identity)).collect(),
+        members: current.map(|(node, m)| (*node, m.identity)).collect(),
     })
 }
 
@@ -312,10 +315,12 @@ pub async fn join(
     if role == MemberRole::Witness {
         check_witness(consensus, conf)?;
     }
-    let joined = ask(consensus, conf, &token, role).await.map_err(|e| {
-        let (addr, why) = (token.addr, reason(&e));
-        format!("{addr}: {why}")
-    })?;
+    let joined = request_join(consensus, conf, &token, role)
+        .await
+        .map_err(|e| {
+            let (addr, why) = (token.addr, reason(&e));
+            format!("{addr}: {why}")
+        })?;
     let joined = joined.map_err(|e| e.to_string())?;
     let done = block_in_place(|| {
         for (node, identity) in &joined.members {
@@ -341,7 +346,7 @@ fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
         .free_space()
         .map_err(|e| reason(&e))?;
     let need = match conf.log_limit {
-        0 => WITNESS_ROOM,
+        0 => WITNESS_SPACE,
         limit => limit,
     };
     match room.bytes < need {
@@ -353,24 +358,24 @@ fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     }
 }
 
-async fn ask(
+async fn request_join(
     consensus: &Consensus,
     conf: &Conf,
     token: &Token,
     role: MemberRole,
 ) -> io::Result<Result<Joined, Denied>> {
-    let is_it = |key: &PublicKey| fingerprint(key) == token.fingerprint;
+    let matches = |key: &PublicKey| fingerprint(key) == token.fingerprint;
     let me = &consensus.peers.me;
-    let mut conn = handshake::join(me, &token.cluster, token.addr, is_it, &token.secret).await?;
+    let mut conn = handshake::join(me, &token.cluster, token.addr, matches, &token.secret).await?;
     let listen = conf.listen;
-    let wish = JoinReq {
+    let request = JoinReq {
         addr: Some(listen.ip()).filter(|ip| !ip.is_unspecified()),
         port: listen.port(),
         role,
     };
-    let msg = PeerMsg::Join(wish);
+    let msg = PeerMsg::Join(request);
     conn.writer.write(RequestId(1), msg).await?;
-    match timeout(2 * LIMIT, conn.reader.read()).await?? {
+    match timeout(2 * TIMEOUT, conn.reader.read()).await?? {
         Some((_, PeerMsg::JoinRep(joined))) => Ok(joined),
         Some(_) => Err(invalid("unexpected reply to the join request")),
         None => Err(invalid(
@@ -384,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_whole_or_none() {
+    fn a_damaged_token_is_rejected() {
         let token = Token {
             secret: [1; 16],
             fingerprint: [2; 16],

@@ -34,33 +34,33 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-pub(super) const LOOK: Duration = Duration::from_millis(200);
-pub const LIMIT: Duration = Duration::from_secs(10);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// Who lacks no more entries than this can vote without a delay for others.
-const NEARLY: u64 = 1000;
+const MAX_LAG: u64 = 1000;
 
 /// The members that have not left, where this node reaches them.
-pub fn there(consensus: &Consensus) -> Vec<(NodeId, Identity)> {
-    let members = wanted(consensus).into_iter();
-    let there = members.filter(|(_, member)| member.role != MemberRole::Removed);
+pub fn current_members(consensus: &Consensus) -> Vec<(NodeId, Identity)> {
+    let members = member_table(consensus).into_iter();
+    let current = members.filter(|(_, member)| member.role != MemberRole::Removed);
     let now = |(node, Member { identity, .. })| {
         let addr = consensus.peers.moved_addr(node).unwrap_or(identity.addr);
         (node, Identity { addr, ..identity })
     };
-    there.map(now).collect()
+    current.map(now).collect()
 }
 
 /// Whether another node can vote, with those that are to.
-pub fn has_room(consensus: &Consensus) -> bool {
+pub fn has_voter_slot(consensus: &Consensus) -> bool {
     let votes = |role| matches!(role, MemberRole::Voter | MemberRole::Witness);
-    let wanted = wanted(consensus).into_iter();
-    let wanted = wanted.filter(|(_, member)| votes(member.role)).count();
+    let table = member_table(consensus).into_iter();
+    let table = table.filter(|(_, member)| votes(member.role)).count();
     let voters = consensus.metrics().membership_config.voter_ids().count();
-    wanted.max(voters) < VOTERS_MAX
+    table.max(voters) < VOTERS_MAX
 }
 
 /// What the tree has.
-pub(super) fn wanted(consensus: &Consensus) -> Vec<(NodeId, Member)> {
+pub(super) fn member_table(consensus: &Consensus) -> Vec<(NodeId, Member)> {
     member::list(&consensus.store.meta().read()).unwrap_or_default()
 }
 
@@ -85,21 +85,21 @@ fn matched(m: &RaftMetrics<TypeConfig>, node: NodeId) -> u64 {
 }
 
 /// Whether a learner has all but a little.
-pub fn is_nearly_current(consensus: &Consensus, node: NodeId) -> bool {
+pub fn is_caught_up(consensus: &Consensus, node: NodeId) -> bool {
     let m = consensus.metrics();
     let matched = matched(&m, node);
     let last = m.last_log_index.unwrap_or(0);
     let view = consensus.peers.view(node);
-    let is_whole = view.is_some_and(|view| view.up && view.resync.is_none());
-    matched > 0 && is_whole && last.saturating_sub(matched) <= NEARLY
+    let is_complete = view.is_some_and(|view| view.up && view.resync.is_none());
+    matched > 0 && is_complete && last.saturating_sub(matched) <= MAX_LAG
 }
 
 /// Whether the other voters can go on without that one, as far as this node hears of
 /// them: a majority that takes entries, and somebody who has the contents.
-pub fn can_go(consensus: &Consensus, node: NodeId) -> bool {
+pub fn can_spare(consensus: &Consensus, node: NodeId) -> bool {
     let peers = &consensus.peers;
     let (me, store) = (peers.me.node, &consensus.store);
-    let is_whole = |id: &NodeId| match peers.view(*id) {
+    let is_complete = |id: &NodeId| match peers.view(*id) {
         _ if *id == me => !store.is_resyncing(),
         Some(p) => p.up && p.resync.is_none() && !p.needs_resync,
         None => false,
@@ -110,11 +110,11 @@ pub fn can_go(consensus: &Consensus, node: NodeId) -> bool {
     };
     let members = consensus.metrics().membership_config;
     let others: BTreeSet<NodeId> = members.voter_ids().filter(|id| *id != node).collect();
-    let whole: Vec<&NodeId> = others.iter().filter(|id| is_whole(id)).collect();
-    2 * whole.len() > others.len() && whole.iter().any(|id| !is_witness(id))
+    let complete: Vec<&NodeId> = others.iter().filter(|id| is_complete(id)).collect();
+    2 * complete.len() > others.len() && complete.iter().any(|id| !is_witness(id))
 }
 
-pub async fn change(
+pub async fn change_membership(
     consensus: &Consensus,
     how: ChangeMembers<NodeId, PeerNode>,
     retain: bool,
@@ -123,29 +123,29 @@ pub async fn change(
     changed.map(drop).map_err(|e| e.to_string())
 }
 
-pub(super) async fn propose(consensus: &Consensus, op: Op) -> Result<(), String> {
-    let done = consensus.commit(op, LIMIT).await;
+pub(super) async fn commit(consensus: &Consensus, op: Op) -> Result<(), String> {
+    let done = consensus.commit(op, TIMEOUT).await;
     done.map_err(|e| e.to_string())
 }
 
 /// The version that all members speak, but maybe one that is about to go, if the tree may
 /// have what it brought by now.
-pub(super) fn next_level(consensus: &Consensus, without: Option<NodeId>) -> Option<u16> {
+pub(super) fn next_cluster_version(consensus: &Consensus, without: Option<NodeId>) -> Option<u16> {
     let (peers, members) = (&consensus.peers, consensus.metrics().membership_config);
     // One that has only just stopped may come back with another.
-    let is_there = |node| peers.control(node).is_ok_and(|link| link.check().is_ok());
-    let speaks = |node: NodeId| match peers.view(node) {
+    let is_connected = |node| peers.control(node).is_ok_and(|link| link.check().is_ok());
+    let version_of = |node: NodeId| match peers.view(node) {
         _ if node == peers.me.node || Some(node) == without => Some(*VERSIONS.end()),
-        Some(view) if view.up && is_there(node) => peers.version(node),
+        Some(view) if view.up && is_connected(node) => peers.version(node),
         _ => None,
     };
-    let all: Option<Vec<u16>> = members.nodes().map(|(id, _)| speaks(*id)).collect();
-    let least = all?.into_iter().min()?.min(*VERSIONS.end());
-    (least > consensus.store.cluster_version()).then_some(least)
+    let all: Option<Vec<u16>> = members.nodes().map(|(id, _)| version_of(*id)).collect();
+    let lowest = all?.into_iter().min()?.min(*VERSIONS.end());
+    (lowest > consensus.store.cluster_version()).then_some(lowest)
 }
 
 /// The member, or why there is none.
-pub(super) fn find(consensus: &Consensus, node: NodeId) -> Result<Member, String> {
+pub(super) fn find_member(consensus: &Consensus, node: NodeId) -> Result<Member, String> {
     let found = member::get(&consensus.store.meta().read(), node);
     let found = found.map_err(|e| e.to_string())?;
     let found = found.filter(|member| member.role != MemberRole::Removed);
@@ -153,14 +153,14 @@ pub(super) fn find(consensus: &Consensus, node: NodeId) -> Result<Member, String
 }
 
 /// Waits until the tree or openraft says so.
-pub(super) async fn until(is_so: impl Fn() -> bool) -> Result<(), String> {
+pub(super) async fn wait_until(is_done: impl Fn() -> bool) -> Result<(), String> {
     // Locks that nobody renews last as long as that.
-    let end = Instant::now() + 2 * LIMIT;
-    while !is_so() {
+    let end = Instant::now() + 2 * TIMEOUT;
+    while !is_done() {
         if Instant::now() > end {
             return Err("still in progress: see dfsctl status".into());
         }
-        sleep(LOOK / 4).await;
+        sleep(POLL_INTERVAL / 4).await;
     }
     Ok(())
 }

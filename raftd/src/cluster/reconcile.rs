@@ -15,8 +15,8 @@
 //! Makes the Raft membership follow the member table.
 
 use super::membership::{
-    can_go, change, has_locks, is_member, is_nearly_current, is_voter, next_level, own_addr,
-    propose, wanted, LIMIT, LOOK,
+    can_spare, change_membership, commit, has_locks, is_caught_up, is_member, is_voter,
+    member_table, next_cluster_version, own_addr, POLL_INTERVAL, TIMEOUT,
 };
 use super::replace;
 use crate::env::clock::{tick, timeout, Instant};
@@ -38,58 +38,58 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// An election is over by then.
-pub(super) const LEADERLESS: Duration = Duration::from_secs(3);
+pub(super) const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 
 /// The task, which runs for ever.
 pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
-    let (mut told, mut led) = (String::new(), Instant::now());
+    let (mut logged, mut last_leader) = (String::new(), Instant::now());
     loop {
-        tick(LOOK).await;
+        tick(POLL_INTERVAL).await;
         keep_links(&consensus);
         let own = own_addr(&consensus, &conf.borrow());
         // The last one that it has heard of may be anywhere.
         let leader = consensus.metrics().current_leader;
         if leader.is_some_and(|leader| consensus.is_up(leader)) {
-            led = Instant::now();
-        } else if led.elapsed() > LEADERLESS {
-            ask_for_members(&consensus).await;
-            led = Instant::now();
+            last_leader = Instant::now();
+        } else if last_leader.elapsed() > LEADERLESS_AFTER {
+            refresh_members(&consensus).await;
+            last_leader = Instant::now();
         }
         if !consensus.raft.is_leader() {
-            if let Err(e) = vouch(&consensus, own).await {
+            if let Err(e) = introduce_replaced(&consensus, own).await {
                 log_debug!("members: {e}");
             }
             continue;
         }
-        if !is_due(&consensus, own) {
+        if !has_work(&consensus, own) {
             continue;
         }
         // A new leader may not have applied what it knows of the members.
-        if consensus.sync(LIMIT).await.is_err() {
+        if consensus.sync(TIMEOUT).await.is_err() {
             continue;
         }
-        let why = match timeout(LIMIT, step(&consensus, own)).await {
+        let why = match timeout(TIMEOUT, step(&consensus, own)).await {
             Ok(Ok(())) => String::new(),
             Ok(Err(e)) => e,
             Err(_) => "timed out".into(),
         };
-        if why != told && !why.is_empty() {
+        if why != logged && !why.is_empty() {
             log_debug!("members: {why}");
         }
-        told = why;
+        logged = why;
     }
 }
 
 /// Who leads may have come while this node was away, and is a stranger to it; or it is at
 /// another address, which some other member knows.
-pub(super) async fn ask_for_members(consensus: &Consensus) {
+pub(super) async fn refresh_members(consensus: &Consensus) {
     let (peers, met) = (&consensus.peers, consensus.store.known_peers());
     for node in peers.nodes().into_keys() {
         let Ok(link) = peers.control(node) else {
             continue;
         };
-        if let Ok(PeerMsg::MembersRep(there)) = link.call(PeerMsg::Members, LIMIT / 5).await {
-            for (node, identity) in there {
+        if let Ok(PeerMsg::MembersRep(members)) = link.call(PeerMsg::Members, TIMEOUT / 5).await {
+            for (node, identity) in members {
                 if let Err(e) = block_in_place(|| met.pin_member(node, &identity)) {
                     log_debug!("peers: {e}");
                 }
@@ -104,9 +104,12 @@ pub(super) async fn ask_for_members(consensus: &Consensus) {
 
 /// A node of dfsd.conf that has lost its directory comes with the secret of the cluster.
 /// A leader that came by a token has none, and takes another member's word for it.
-pub(super) async fn vouch(consensus: &Consensus, own: Option<SocketAddr>) -> Result<(), String> {
+pub(super) async fn introduce_replaced(
+    consensus: &Consensus,
+    own: Option<SocketAddr>,
+) -> Result<(), String> {
     let returned = || {
-        let mut returned = unlisted(consensus, own, &wanted(consensus));
+        let mut returned = outdated_identities(consensus, own, &member_table(consensus));
         let lost = replace::unfinished(consensus);
         let is_awaited = |node| {
             let mut lost = lost.iter().map(|(_, lost)| lost);
@@ -118,19 +121,19 @@ pub(super) async fn vouch(consensus: &Consensus, own: Option<SocketAddr>) -> Res
     if replace::unfinished(consensus).is_empty() || returned().is_empty() {
         return Ok(());
     }
-    let current = consensus.sync(LIMIT / 5).await;
+    let current = consensus.sync(TIMEOUT / 5).await;
     current.map_err(|e| e.to_string())?;
     for (node, identity) in returned() {
-        propose(consensus, Op::UpdateMember { node, identity }).await?;
+        commit(consensus, Op::UpdateMember { node, identity }).await?;
     }
     Ok(())
 }
 
 /// Whether there may be anything to do.
-pub(super) fn is_due(consensus: &Consensus, own: Option<SocketAddr>) -> bool {
-    let wanted = wanted(consensus);
+pub(super) fn has_work(consensus: &Consensus, own: Option<SocketAddr>) -> bool {
+    let table = member_table(consensus);
     let m = consensus.metrics();
-    let is_so = |(node, member): &(NodeId, Member)| {
+    let is_in_effect = |(node, member): &(NodeId, Member)| {
         let is_member = is_member(&m, *node);
         let is_voter = is_voter(&m, *node);
         match member.role {
@@ -143,10 +146,10 @@ pub(super) fn is_due(consensus: &Consensus, own: Option<SocketAddr>) -> bool {
     m.membership_config.get_joint_config().len() > 1
         || consensus.store.lost_peers().is_some()
         || !replace::unfinished(consensus).is_empty()
-        || !replace::forgotten(consensus).is_empty()
-        || next_level(consensus, None).is_some()
-        || !unlisted(consensus, own, &wanted).is_empty()
-        || !wanted.iter().all(is_so)
+        || !replace::lost_logs(consensus).is_empty()
+        || next_cluster_version(consensus, None).is_some()
+        || !outdated_identities(consensus, own, &table).is_empty()
+        || !table.iter().all(is_in_effect)
 }
 
 /// All that can be done now, one after the other.
@@ -159,17 +162,17 @@ pub(super) async fn step(consensus: &Consensus, own: Option<SocketAddr>) -> Resu
         > 1
     {
         // A leader was lost in the middle of a change.
-        return change(consensus, ChangeMembers::AddVoterIds([].into()), true).await;
+        return change_membership(consensus, ChangeMembers::AddVoterIds([].into()), true).await;
     }
-    if let Some(level) = next_level(consensus, None) {
-        propose(consensus, Op::SetClusterVersion(level)).await?;
-        log_info!("cluster version: raised to {level}");
+    if let Some(version) = next_cluster_version(consensus, None) {
+        commit(consensus, Op::SetClusterVersion(version)).await?;
+        log_info!("cluster version: raised to {version}");
     }
     if let Some(lost) = consensus.store.lost_peers() {
-        return note_recovery(consensus, &lost).await;
+        return commit_recovery(consensus, &lost).await;
     }
-    for (node, store) in replace::forgotten(consensus) {
-        replace::take_back(consensus, node, store).await?;
+    for (node, store) in replace::lost_logs(consensus) {
+        replace::begin(consensus, node, store).await?;
     }
     let replaced = replace::unfinished(consensus);
     // One that has to wait holds up no other.
@@ -177,31 +180,33 @@ pub(super) async fn step(consensus: &Consensus, own: Option<SocketAddr>) -> Resu
     for (store, lost) in &replaced {
         done = replace::advance(consensus, *store, *lost).await.and(done);
     }
-    for (node, identity) in unlisted(consensus, own, &wanted(consensus)) {
-        done = propose(consensus, Op::UpdateMember { node, identity })
+    for (node, identity) in outdated_identities(consensus, own, &member_table(consensus)) {
+        done = commit(consensus, Op::UpdateMember { node, identity })
             .await
             .and(done);
     }
-    let wanted = wanted(consensus);
-    for (node, member) in &wanted {
+    let table = member_table(consensus);
+    for (node, member) in &table {
         let (node, member) = (*node, *member);
         let is_replaced = replaced.iter().any(|(_, lost)| lost.node == node);
         // One that has forgotten may not have heard its new number yet.
         let is_awaited = member.role == MemberRole::Leaving
-            && wanted.iter().any(|(next, other)| {
-                let is_it = other.identity.key == member.identity.key && *next != node;
+            && table.iter().any(|(next, other)| {
+                let is_same_node = other.identity.key == member.identity.key && *next != node;
                 let is_up = consensus.peers.view(*next).is_some_and(|view| view.up);
-                is_it && !is_up && !matches!(other.role, MemberRole::Leaving | MemberRole::Removed)
+                is_same_node
+                    && !is_up
+                    && !matches!(other.role, MemberRole::Leaving | MemberRole::Removed)
             });
         if !is_awaited && (!is_replaced || member.role == MemberRole::Leaving) {
-            done = follow(consensus, node, member.role).await.and(done);
+            done = converge(consensus, node, member.role).await.and(done);
         }
     }
     done
 }
 
 /// The tree shall know for ever that this node has gone on alone.
-pub(super) async fn note_recovery(
+pub(super) async fn commit_recovery(
     consensus: &Consensus,
     lost: &[(NodeId, StoreId)],
 ) -> Result<(), String> {
@@ -211,7 +216,7 @@ pub(super) async fn note_recovery(
         last: members.log_id().map_or(0, |id| id.index),
         lost: lost.iter().map(|(node, store)| (*node, store.0)).collect(),
     };
-    propose(consensus, op).await?;
+    commit(consensus, op).await?;
     // Until the disk has that, only this file tells who is refused.
     let (store, mut checkpoints) = (&consensus.store, consensus.store.checkpoints());
     let applied = store.visible_index();
@@ -224,7 +229,7 @@ pub(super) async fn note_recovery(
 }
 
 /// Has a member be what the tree says, or a step nearer to it.
-pub(super) async fn follow(
+pub(super) async fn converge(
     consensus: &Consensus,
     node: NodeId,
     role: MemberRole,
@@ -235,27 +240,27 @@ pub(super) async fn follow(
     let is_member = is_member(&m, node);
     match role {
         MemberRole::Leaving | MemberRole::Removed | MemberRole::Learner if is_voter => {
-            if !can_go(consensus, node) {
+            if !can_spare(consensus, node) {
                 return Err(format!("node {node}: keeps its vote: needed for a quorum"));
             }
             if node == consensus.id() {
-                consensus.hand_over().await;
+                consensus.transfer_leadership().await;
                 return Ok(());
             }
-            change(consensus, ChangeMembers::RemoveVoters([node].into()), true).await?;
+            change_membership(consensus, ChangeMembers::RemoveVoters([node].into()), true).await?;
             log_info!("node {node}: no longer a voter");
         }
         MemberRole::Leaving | MemberRole::Removed
-            if is_member && !has_heard(consensus, &m, node) => {}
+            if is_member && !knows_removal(consensus, &m, node) => {}
         MemberRole::Leaving | MemberRole::Removed if is_member => {
-            change(consensus, ChangeMembers::RemoveNodes([node].into()), false).await?;
+            change_membership(consensus, ChangeMembers::RemoveNodes([node].into()), false).await?;
         }
         MemberRole::Leaving if has_locks(consensus, node) => {
             return Err(format!("node {node}: waiting for its locks to expire"));
         }
         MemberRole::Leaving => {
             let role = MemberRole::Removed;
-            propose(consensus, Op::SetRole { node, role }).await?;
+            commit(consensus, Op::SetRole { node, role }).await?;
             log_info!("node {node}: has left");
         }
         MemberRole::Removed => {}
@@ -264,9 +269,10 @@ pub(super) async fn follow(
             added.map_err(|e| e.to_string())?;
         }
         MemberRole::Voter | MemberRole::Witness if !is_voter => {
-            let is_room = members.voter_ids().count() < VOTERS_MAX;
-            if is_room && is_nearly_current(consensus, node) {
-                change(consensus, ChangeMembers::AddVoterIds([node].into()), false).await?;
+            let has_slot = members.voter_ids().count() < VOTERS_MAX;
+            if has_slot && is_caught_up(consensus, node) {
+                change_membership(consensus, ChangeMembers::AddVoterIds([node].into()), false)
+                    .await?;
                 log_info!("node {node}: promoted to voter");
             }
         }
@@ -276,24 +282,28 @@ pub(super) async fn follow(
 }
 
 /// Whether a node knows that it votes no more, and that this is agreed; or is down.
-pub(super) fn has_heard(consensus: &Consensus, m: &RaftMetrics<TypeConfig>, node: NodeId) -> bool {
+pub(super) fn knows_removal(
+    consensus: &Consensus,
+    m: &RaftMetrics<TypeConfig>,
+    node: NodeId,
+) -> bool {
     let is_up = consensus.peers.view(node).is_some_and(|view| view.up);
     let changed = m.membership_config.log_id().map_or(0, |id| id.index);
     !is_up || consensus.peers.applied(node) >= changed
 }
 
 /// Members of which the tree does not know enough, and what this node knows of them.
-pub(super) fn unlisted(
+pub(super) fn outdated_identities(
     consensus: &Consensus,
     own: Option<SocketAddr>,
-    wanted: &[(NodeId, Member)],
+    table: &[(NodeId, Member)],
 ) -> Vec<(NodeId, Identity)> {
     let (peers, met) = (&consensus.peers, consensus.store.known_peers());
     let members = consensus.metrics().membership_config;
     let nodes = peers.nodes();
     let known = |node: NodeId| {
         let is_me = node == peers.me.node;
-        let known = wanted.iter().find(|(id, _)| *id == node);
+        let known = table.iter().find(|(id, _)| *id == node);
         if known.is_some_and(|(_, m)| matches!(m.role, MemberRole::Leaving | MemberRole::Removed)) {
             return None;
         }

@@ -14,7 +14,7 @@
 
 //! dfsctl recover.
 
-use super::membership::{until, LIMIT};
+use super::membership::{wait_until, TIMEOUT};
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
 use crate::peer::handshake::NO_NODE_ID;
@@ -25,7 +25,7 @@ use common::fs::NodeId;
 use std::time::Duration;
 
 /// After its start a node has heard by then who is there, or refuses it.
-pub(super) const HEARS_AFTER: Duration = Duration::from_secs(4);
+pub(super) const CONTACT_TIME: Duration = Duration::from_secs(4);
 
 /// A majority is lost for good: from the next start on this node is all members.
 pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> Result<(), String> {
@@ -40,7 +40,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     if !store.is_resyncing() && store.resync_upto() > 0 {
         // A checkpoint will say that it has all.
         store.trigger_checkpoint();
-        let _ = until(|| store.resync_upto() == 0).await;
+        let _ = wait_until(|| store.resync_upto() == 0).await;
     }
     if store.is_resyncing() || store.resync_upto() > 0 {
         return Err("this node's copy is incomplete: see \"Salvage\" in dfsd(8)".into());
@@ -51,11 +51,11 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
         return Err("this node is the only voter: nothing to recover".into());
     }
     // By then it has tried to reach them.
-    sleep(HEARS_AFTER.saturating_sub(started.elapsed())).await;
+    sleep(CONTACT_TIME.saturating_sub(started.elapsed())).await;
     // Who has forgotten or takes the tree of others is there, and of no help.
     let is_up = |id: &NodeId| {
-        let is_whole = |p: PeerView| p.up && p.resync.is_none();
-        *id == me.node || peers.view(*id).is_some_and(is_whole)
+        let is_complete = |p: PeerView| p.up && p.resync.is_none();
+        *id == me.node || peers.view(*id).is_some_and(is_complete)
     };
     let expels = |id: &&NodeId| **id != me.node && peers.reports_removal(**id);
     if let Some((node, _)) = members.nodes().find(|(id, _)| expels(id)) {
@@ -68,16 +68,19 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
         return Err("a majority is up: use dfsctl remove, or stop those nodes first".into());
     }
     let all: Vec<NodeId> = members.nodes().map(|(id, _)| *id).collect();
-    check_last(consensus, &all).await?;
+    check_log_is_newest(consensus, &all).await?;
     let mut lost = consensus.store.known_peers().all();
     lost.retain(|(node, _)| *node != me.node);
-    let begun = block_in_place(|| consensus.store.force_single_node(&lost));
-    begun.map_err(|e| e.to_string())
+    let marked = block_in_place(|| consensus.store.force_single_node(&lost));
+    marked.map_err(|e| e.to_string())
 }
 
 /// Refuses if another node that is up has entries that this one lacks, or later ones in
 /// their place: the question is that of a candidate, which changes nothing.
-pub(super) async fn check_last(consensus: &Consensus, nodes: &[NodeId]) -> Result<(), String> {
+pub(super) async fn check_log_is_newest(
+    consensus: &Consensus,
+    nodes: &[NodeId],
+) -> Result<(), String> {
     let (m, peers) = (consensus.metrics(), &consensus.peers);
     let own = consensus.store.log().last().map(LogId::from);
     let vote = Vote {
@@ -85,19 +88,19 @@ pub(super) async fn check_last(consensus: &Consensus, nodes: &[NodeId]) -> Resul
         node: peers.me.node,
         committed: false,
     };
-    let ask = Candidate {
+    let candidate = Candidate {
         vote,
         last: own,
         transfer: false,
     };
     let order = |id: Option<LogId>| id.map(|id| (id.term, id.index));
     for node in nodes.iter().filter(|id| **id != peers.me.node) {
-        let is_whole = |p: PeerView| p.up && !p.is_witness && p.resync.is_none();
-        if !peers.view(*node).is_some_and(is_whole) {
+        let is_complete = |p: PeerView| p.up && !p.is_witness && p.resync.is_none();
+        if !peers.view(*node).is_some_and(is_complete) {
             continue;
         }
         let link = peers.control(*node).map_err(|e| e.to_string())?;
-        match link.call(PeerMsg::PreVote(ask), LIMIT / 5).await {
+        match link.call(PeerMsg::PreVote(candidate), TIMEOUT / 5).await {
             Ok(PeerMsg::VoteRep(voted)) if order(voted.last) > order(own) => {
                 return Err(format!("node {node} has a newer log: recover there"));
             }

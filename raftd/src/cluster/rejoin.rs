@@ -21,7 +21,7 @@
 //! contents of its files no more than what is wrong.
 
 use super::join;
-use super::membership::LIMIT;
+use super::membership::TIMEOUT;
 use crate::env::clock::sleep;
 use crate::env::task::block_in_place;
 use crate::fs::op::Op;
@@ -43,9 +43,9 @@ pub async fn rejoin(consensus: &Consensus, store: u64) {
             let Ok(link) = consensus.peers.control(node) else {
                 continue;
             };
-            match link.call(PeerMsg::Rejoin(store), 2 * LIMIT).await {
+            match link.call(PeerMsg::Rejoin(store), 2 * TIMEOUT).await {
                 Ok(PeerMsg::JoinRep(Ok(joined))) => {
-                    match block_in_place(|| take(consensus, &joined)) {
+                    match block_in_place(|| adopt_membership(consensus, &joined)) {
                         Ok(()) => return,
                         Err(e) => log_warn!(e, "join"),
                     }
@@ -59,7 +59,7 @@ pub async fn rejoin(consensus: &Consensus, store: u64) {
     }
 }
 
-fn take(consensus: &Consensus, joined: &Joined) -> io::Result<()> {
+fn adopt_membership(consensus: &Consensus, joined: &Joined) -> io::Result<()> {
     let store = &consensus.store;
     for (node, identity) in &joined.members {
         store.known_peers().pin_member(*node, identity)?;
@@ -74,12 +74,12 @@ pub async fn readmit(
     node: NodeId,
     store: u64,
 ) -> Result<Joined, FsError> {
-    let least = join::least(consensus, conf);
+    let min_id = join::min_new_id(consensus, conf);
     let op = Op::Rejoin {
         node,
         store,
-        min_id: least,
+        min_id,
     };
-    consensus.commit(op, LIMIT).await?;
-    join::joined(consensus, |identity| identity.store == store)
+    consensus.commit(op, TIMEOUT).await?;
+    join::join_reply(consensus, |identity| identity.store == store)
 }

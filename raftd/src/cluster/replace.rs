@@ -24,7 +24,7 @@
 //!
 //! The leader takes the steps, as members.rs has it.
 
-use super::membership::{self, change, is_member, is_voter, propose, LIMIT};
+use super::membership::{self, change_membership, commit, is_member, is_voter, TIMEOUT};
 use crate::env::clock::{sleep, Instant};
 use crate::fs::member;
 use crate::fs::op::{Op, ReplaceStep};
@@ -38,7 +38,7 @@ use common::log_info;
 use openraft::ChangeMembers;
 use std::time::Duration;
 
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Those that have not come back.
 pub fn unfinished(consensus: &Consensus) -> Vec<(u64, Replacement)> {
@@ -48,7 +48,7 @@ pub fn unfinished(consensus: &Consensus) -> Vec<(u64, Replacement)> {
 }
 
 /// Those that have lost their logs, and the stores that they had.
-pub fn forgotten(consensus: &Consensus) -> Vec<(NodeId, u64)> {
+pub fn lost_logs(consensus: &Consensus) -> Vec<(NodeId, u64)> {
     let (peers, met) = (&consensus.peers, consensus.store.known_peers());
     let mut forgot = met.awaiting_rejoin();
     // What is there as well is no copy of a disk, but the node.
@@ -58,9 +58,9 @@ pub fn forgotten(consensus: &Consensus) -> Vec<(NodeId, u64)> {
 }
 
 /// Begins with such a node.
-pub async fn take_back(consensus: &Consensus, node: NodeId, store: u64) -> Result<(), String> {
+pub async fn begin(consensus: &Consensus, node: NodeId, store: u64) -> Result<(), String> {
     let step = ReplaceStep::Leaving;
-    propose(consensus, Op::ReplaceStore { node, store, step }).await
+    commit(consensus, Op::ReplaceStore { node, store, step }).await
 }
 
 /// Takes the next step.
@@ -77,10 +77,12 @@ pub async fn advance(
     let next = match step {
         ReplaceStep::Leaving if is_up && is_voter => ReplaceStep::Alive,
         ReplaceStep::Leaving if is_voter => {
-            return change(consensus, ChangeMembers::RemoveVoters([node].into()), false).await;
+            return change_membership(consensus, ChangeMembers::RemoveVoters([node].into()), false)
+                .await;
         }
         ReplaceStep::Leaving if is_member => {
-            return change(consensus, ChangeMembers::RemoveNodes([node].into()), false).await;
+            return change_membership(consensus, ChangeMembers::RemoveNodes([node].into()), false)
+                .await;
         }
         ReplaceStep::Leaving if membership::has_locks(consensus, node) => {
             return Err(format!("node {node}: waiting for its locks to expire"));
@@ -91,10 +93,11 @@ pub async fn advance(
             let added = consensus.raft.add_learner(node, PeerNode, false).await;
             return added.map(drop).map_err(|e| e.to_string());
         }
-        ReplaceStep::Joining if !membership::is_nearly_current(consensus, node) => return Ok(()),
+        ReplaceStep::Joining if !membership::is_caught_up(consensus, node) => return Ok(()),
         ReplaceStep::Joining if is_learner => ReplaceStep::Member,
         ReplaceStep::Joining => {
-            return change(consensus, ChangeMembers::AddVoterIds([node].into()), false).await;
+            return change_membership(consensus, ChangeMembers::AddVoterIds([node].into()), false)
+                .await;
         }
         ReplaceStep::Member | ReplaceStep::Alive => return Ok(()),
     };
@@ -103,7 +106,7 @@ pub async fn advance(
         store,
         step: next,
     };
-    propose(consensus, op).await?;
+    commit(consensus, op).await?;
     match next {
         ReplaceStep::Member => log_info!("node {node}: replacement complete"),
         ReplaceStep::Alive => log_info!("node {node}: is up: replacement cancelled"),
@@ -115,8 +118,8 @@ pub async fn advance(
 /// On behalf of an administrator who says that the data of that node are lost: until
 /// it can come back.
 pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlResult {
-    let until = Instant::now() + LIMIT;
-    if let Err(e) = consensus.barrier.wait(until).await {
+    let deadline = Instant::now() + TIMEOUT;
+    if let Err(e) = consensus.barrier.wait(deadline).await {
         return CtlResult::Refused(e);
     }
     let peers = &consensus.peers;
@@ -151,14 +154,16 @@ pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlRes
             store,
             step: ReplaceStep::Leaving,
         };
-        if let Err(e) = consensus.commit(op, LIMIT).await {
+        if let Err(e) = consensus.commit(op, TIMEOUT).await {
             return CtlResult::Refused(e);
         }
     }
     loop {
         match step() {
             // Locks that nobody renews last as long as that.
-            Some(ReplaceStep::Leaving) if Instant::now() < until + LIMIT => sleep(LOOK).await,
+            Some(ReplaceStep::Leaving) if Instant::now() < deadline + TIMEOUT => {
+                sleep(POLL_INTERVAL).await
+            }
             Some(ReplaceStep::Leaving) => return CtlResult::Refused(FsError::TimedOut),
             Some(_) => return CtlResult::Ok,
             // The leader hears it.

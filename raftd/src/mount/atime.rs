@@ -19,7 +19,7 @@
 //! old: whether the time has to move is judged here, before it costs an entry,
 //! and by apply in the end.
 
-use super::{Fused, Mounts};
+use super::{Client, Mounts};
 use crate::env::clock::{now, sleep, Instant};
 use crate::fs::inode;
 use crate::fs::op::Op;
@@ -48,13 +48,13 @@ pub(super) struct Accesses {
     some: Notify,
 }
 
-impl Fused {
+impl Client {
     pub(super) fn accessed(&self, ino: InodeNo) {
         let mounts = &self.mounts;
-        if self.conf.read_only || self.conf.noatime || !mounts.can_note() {
+        if self.conf.read_only || self.conf.noatime || !mounts.can_propose_atime() {
             return;
         }
-        let Ok(ino) = self.real(ino) else {
+        let Ok(ino) = self.to_global_ino(ino) else {
             return;
         };
         let attr = inode::getattr(&mounts.store.meta().read_speculative(), ino);
@@ -71,30 +71,31 @@ impl Fused {
 
 impl Mounts {
     /// What happens without a quorum is not worth to be told later.
-    fn can_note(&self) -> bool {
+    fn can_propose_atime(&self) -> bool {
         *self.recovered.borrow() && *self.quorum.borrow()
     }
 
     /// The task that proposes what was read.
-    pub(super) async fn note_accesses(self: Arc<Self>) {
+    pub(super) async fn propose_atimes(self: Arc<Self>) {
         loop {
             self.accesses.some.notified().await;
             sleep(ACCESS_DELAY).await;
             let all = std::mem::take(&mut *self.accesses.inodes.lock());
             let mut all = all.into_iter().peekable();
-            while all.peek().is_some() && self.can_note() {
+            while all.peek().is_some() && self.can_propose_atime() {
                 let inodes: Vec<_> = all.by_ref().take(ACCESS_MAX).collect();
-                let room = self.proposer.acquire(0).await;
+                let permit = self.proposer.acquire(0).await;
                 // Not from the mount that read: its kernel is to see the new
                 // time as all others do.
-                let how = ProposeOptions {
+                let options = ProposeOptions {
                     deadline: Instant::now() + ACCESS_TIMEOUT,
                     client: None,
                     awaited: false,
                 };
                 let done = Box::new(|_, _| {});
                 let op = Op::UpdateAtime { inodes };
-                self.proposer.propose(op, Bytes::new(), how, room, done);
+                self.proposer
+                    .propose(op, Bytes::new(), options, permit, done);
             }
         }
     }

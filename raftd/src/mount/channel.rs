@@ -32,11 +32,11 @@ use tokio::sync::Notify;
 
 /// What nobody waits for waits so long for an answer to go with: every message
 /// alone wakes a thread of fused.
-const SOON: Duration = Duration::from_millis(1);
+const COALESCE_DELAY: Duration = Duration::from_millis(1);
 /// A fused that lets so much pile up has stopped reading.
 const QUEUE_MAX: usize = 64 << 20;
 
-pub struct Lane {
+pub struct Channel {
     socket: Arc<OwnedFd>,
     writer: Mutex<ImsgWriter<RaftdToFused>>,
     /// Something is queued that the socket would not take, or that waits.
@@ -47,21 +47,21 @@ pub struct Lane {
 /// The receiving half; the thread that reads the lane owns it.
 pub type Reader = ImsgReader<FusedToRaftd>;
 
-impl Lane {
+impl Channel {
     /// Must be called inside the runtime.
-    pub fn new(fd: OwnedFd) -> io::Result<(Arc<Lane>, Reader)> {
+    pub fn new(fd: OwnedFd) -> io::Result<(Arc<Channel>, Reader)> {
         let mut imsgbuf = Imsgbuf::new(fd, FUSED_FRAME_MAX);
         imsgbuf.allow_fdpass();
         let (reader, writer) = imsgbuf.into_split();
         reader.set_blocking()?;
-        let lane = Arc::new(Lane {
+        let channel = Arc::new(Channel {
             socket: reader.socket(),
             writer: Mutex::new(writer),
             wake: Notify::new(),
             soon: AtomicBool::new(false),
         });
-        spawn(lane.clone().drain());
-        Ok((lane, reader))
+        spawn(channel.clone().drain());
+        Ok((channel, reader))
     }
 
     /// Sends at once what the socket takes, and the rest from the task: so
@@ -99,7 +99,7 @@ impl Lane {
         loop {
             self.wake.notified().await;
             if self.soon.load(Ordering::Relaxed) {
-                sleep(SOON).await;
+                sleep(COALESCE_DELAY).await;
                 self.soon.store(false, Ordering::Relaxed);
             }
             let written = self.writer.lock().write();
@@ -116,10 +116,10 @@ impl Lane {
     /// Waits for room as often as it takes.  On a thread: if the runtime watched the
     /// socket, every message would wake it.
     async fn write_rest(self: &Arc<Self>) -> io::Result<()> {
-        let lane = self.clone();
+        let channel = self.clone();
         let write = move || {
-            while !lane.writer.lock().write()? {
-                poll::wait(lane.socket.as_fd(), PollFlags::POLLOUT, None)?;
+            while !channel.writer.lock().write()? {
+                poll::wait(channel.socket.as_fd(), PollFlags::POLLOUT, None)?;
             }
             Ok(())
         };

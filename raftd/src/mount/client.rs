@@ -14,7 +14,7 @@
 
 //! The connection to one fused.
 
-use super::{channel, Fused};
+use super::{channel, Client};
 use crate::env::task::spawn_thread;
 use crate::fs::{dirent, inode};
 use crate::store::read_error::fs_error;
@@ -30,19 +30,19 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-impl Fused {
+impl Client {
     /// A lane is read by a thread of its own: what is answered from memory
     /// then costs no more than two switches between the processes, a fifth of
     /// what it takes through the runtime's poller.
     pub(super) fn start(
         self: Arc<Self>,
-        lane: ChannelKind,
+        channel: ChannelKind,
         mut reader: channel::Reader,
     ) -> io::Result<()> {
         let runtime = Handle::current();
-        spawn_thread(&format!("{lane:?}"), move || {
+        spawn_thread(&format!("{channel:?}"), move || {
             let _inside = runtime.enter();
-            if let Err(e) = self.serve(lane, &mut reader) {
+            if let Err(e) = self.serve(channel, &mut reader) {
                 log_warnx!("mount {}: {e}", self.conf.point.display());
             }
             self.mounts.detach(&self);
@@ -53,24 +53,24 @@ impl Fused {
     /// Serves one lane until the other end is gone.
     pub(super) fn serve(
         self: &Arc<Self>,
-        lane: ChannelKind,
+        channel: ChannelKind,
         reader: &mut channel::Reader,
     ) -> Result<(), ImsgError> {
         while let Some(imsg) = reader.recv_blocking()? {
-            self.dispatch(imsg, lane);
+            self.dispatch(imsg, channel);
         }
         Ok(())
     }
 
-    pub(super) fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, lane: ChannelKind) {
+    pub(super) fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
         match imsg.msg {
             FusedToRaftd::Req { id, cred, op } => {
                 let bulk = Bytes::from(imsg.frame).slice(imsg.bulk_at..);
-                self.request(id, cred, op, bulk, lane);
+                self.request(id, cred, op, bulk, channel);
             }
             FusedToRaftd::ReqByPath { id, cred, op, seen } => {
                 let bulk = Bytes::from(imsg.frame).slice(imsg.bulk_at..);
-                self.request_by_path(id, cred, (op, seen), bulk, lane);
+                self.request_by_path(id, cred, (op, seen), bulk, channel);
             }
             // Nothing is revoked: raftd starts anew when it takes another tree.
             FusedToRaftd::RevokeAck { ino } => {
@@ -103,13 +103,13 @@ impl Fused {
 
     /// Whether fused reads backing files itself: not where raftd is to judge
     /// every read.
-    pub(super) fn reads_itself(&self) -> bool {
+    pub(super) fn reads_directly(&self) -> bool {
         !self.conf.strict && self.conf.maxage.is_none()
     }
 
     /// The number by which the mount knows the inode: its root is always 1.
     /// None for an inode that it cannot see.
-    pub(super) fn shown(&self, ino: InodeNo) -> Option<InodeNo> {
+    pub(super) fn to_local_ino(&self, ino: InodeNo) -> Option<InodeNo> {
         match self.root() {
             Some(root) if ino == root => Some(InodeNo::ROOT),
             _ => (ino != InodeNo::ROOT).then_some(ino),
@@ -128,7 +128,7 @@ impl Fused {
         let path = self.conf.subtree.as_os_str().as_bytes();
         let found = dirent::walk(&meta.read(), InodeNo::ROOT, path);
         let root = found.map_err(fs_error)?;
-        self.told.lock().add(root);
+        self.known.lock().add(root);
         let was = self.root.swap(root.0, Ordering::SeqCst);
         // It may have been removed in between, and nobody told.
         let attr = inode::getattr(&meta.read(), root);
@@ -145,11 +145,11 @@ impl Fused {
     }
 
     /// The other way round.
-    pub(super) fn real(&self, ino: InodeNo) -> Result<InodeNo, FsError> {
+    pub(super) fn to_global_ino(&self, ino: InodeNo) -> Result<InodeNo, FsError> {
         if ino != InodeNo::ROOT {
             // What this kernel was never told of it cannot mean, not even to
             // reach beyond its subtree.
-            return match self.told.lock().has(ino) {
+            return match self.known.lock().has(ino) {
                 true => Ok(ino),
                 false => Err(FsError::Stale),
             };
@@ -160,12 +160,12 @@ impl Fused {
     /// The attributes of an inode as the mount may cache them.  For an inode
     /// that its kernel hears of for the first time they are read again: a
     /// change before it counted as told was not pushed.
-    pub(super) fn show_attr(&self, mut attr: Attr) -> Attr {
-        if self.told.lock().add(attr.ino) {
+    pub(super) fn to_local_attr(&self, mut attr: Attr) -> Attr {
+        if self.known.lock().add(attr.ino) {
             let meta = self.mounts.store.meta();
             attr = inode::getattr(&meta.read_speculative(), attr.ino).unwrap_or(attr);
         }
-        attr.ino = self.shown(attr.ino).unwrap_or(attr.ino);
+        attr.ino = self.to_local_ino(attr.ino).unwrap_or(attr.ino);
         attr
     }
 
@@ -191,7 +191,7 @@ impl Fused {
         fd: Option<OwnedFd>,
         bulk: Bytes,
     ) {
-        let lane = match &result {
+        let channel = match &result {
             Ok(FsRep::Data { .. }) => &self.bulk,
             _ => &self.control,
         };
@@ -201,7 +201,7 @@ impl Fused {
             result,
             dirs: Vec::new(),
         };
-        lane.send(&rep, fd, bulk);
+        channel.send(&rep, fd, bulk);
     }
 
     /// To a change of names in these directories: its kernel will want to know what it
@@ -215,7 +215,7 @@ impl Fused {
     ) {
         let dirs = match &result {
             Ok(_) if !self.conf.strict => {
-                let attrs = dirs.iter().map(|dir| self.getattr_real(*dir));
+                let attrs = dirs.iter().map(|dir| self.getattr_global(*dir));
                 attrs.filter_map(Result::ok).collect()
             }
             _ => Vec::new(),

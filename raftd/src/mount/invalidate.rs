@@ -14,7 +14,7 @@
 
 //! Cache invalidation and fences.
 
-use super::{Dirty, Fused, Mounts};
+use super::{Client, DirtyReads, Mounts};
 use crate::env::clock::{tick, timeout_at, Instant};
 use crate::fs::{inode, Change};
 use crate::peer::handshake::NO_NODE_ID;
@@ -51,18 +51,18 @@ impl Mounts {
                     log_warnx!(
                         "session: evicted as presumed dead: unlinked open files may be lost"
                     );
-                    self.away.send_replace(true);
+                    self.evicted.send_replace(true);
                 }
                 Change::Miscounted => log_warnx!("metadata: a usage counter is wrong: recounting"),
                 Change::Recounted => log_info!("metadata: usage recounted"),
                 _ => {}
             }
-            for fused in &all {
-                fused.change(change, applied.index, from == Some(fused.attachment));
+            for client in &all {
+                client.push_change(change, applied.index, from == Some(client.id));
             }
             match change {
                 // One that has been detached meanwhile lets nothing go.
-                Change::Orphan { ino } if !self.has_open(*ino) => self.let_go(*ino),
+                Change::Orphan { ino } if !self.has_open(*ino) => self.queue_release(*ino),
                 Change::Deleted { ino } => {
                     self.orphans.lock().released.remove(ino);
                 }
@@ -74,20 +74,20 @@ impl Mounts {
     /// Waits until no kernel of this node shows anything older than what is
     /// applied now; for a mount that hangs not for ever.
     pub async fn fence(&self) {
-        let number = self.fences.fetch_add(1, Ordering::Relaxed) + 1;
+        let number = self.last_fence.fetch_add(1, Ordering::Relaxed) + 1;
         let until = Instant::now() + FENCE_MAX;
         let all = self.all();
-        for fused in &all {
-            fused.push(&RaftdToFused::Fence { number });
+        for client in &all {
+            client.push(&RaftdToFused::Fence { number });
         }
-        for fused in &all {
-            let mut fenced = fused.fenced.subscribe();
+        for client in &all {
+            let mut fenced = client.fenced.subscribe();
             let passed = fenced.wait_for(|last| *last >= number);
             let in_time = timeout_at(until, passed).await;
-            if in_time.is_err() && !self.is_gone(fused) {
+            if in_time.is_err() && !self.is_detached(client) {
                 log_warnx!(
                     "mount {}: cache invalidation timed out: may serve stale data",
-                    fused.conf.point.display()
+                    client.conf.point.display()
                 );
             }
         }
@@ -104,11 +104,11 @@ impl Mounts {
                 false if self.store.identity().node == NO_NODE_ID => {}
                 false => log_warnx!("no quorum"),
             }
-            for fused in self.all() {
-                if fused.conf.dirty && !now {
-                    fused.log_age();
+            for client in self.all() {
+                if client.conf.dirty && !now {
+                    client.log_age();
                 }
-                fused.push(&RaftdToFused::Quorum(now));
+                client.push(&RaftdToFused::Quorum(now));
             }
         }
     }
@@ -119,55 +119,58 @@ impl Mounts {
         let mut was_old: HashSet<MountId> = HashSet::new();
         loop {
             tick(AGE_INTERVAL).await;
-            for fused in self.all() {
-                let old = !self.dirty.age.is_within(fused.conf.maxage);
+            for client in self.all() {
+                let old = !self.dirty.staleness.is_within(client.conf.maxage);
                 let known = match old {
-                    true => !was_old.insert(fused.conf.id),
-                    false => !was_old.remove(&fused.conf.id),
+                    true => !was_old.insert(client.conf.id),
+                    false => !was_old.remove(&client.conf.id),
                 };
-                if old && fused.conf.dirty && !known {
-                    fused.log_age();
+                if old && client.conf.dirty && !known {
+                    client.log_age();
                     // What is on its way as of now is too old as well.
                     let index = *self.applied.borrow() + 1;
-                    fused.push(&RaftdToFused::InvalAll { index });
+                    client.push(&RaftdToFused::InvalAll { index });
                 }
             }
         }
     }
 }
 
-impl Fused {
+impl Client {
     /// What a mount that goes on without a quorum shows.
     pub(super) fn log_age(&self) {
         let point = self.conf.point.display();
-        let Dirty { age, .. } = &self.mounts.dirty;
-        let shows = match age.is_within(self.conf.maxage) {
+        let DirtyReads { staleness, .. } = &self.mounts.dirty;
+        let shows = match staleness.is_within(self.conf.maxage) {
             true => "serving local state",
             false => "maxage exceeded: refusing reads",
         };
-        match age.get() {
+        match staleness.get() {
             Some(age) => log_warnx!("mount {point}: {shows}, {} s old", age.as_secs()),
             None => log_warnx!("mount {point}: {shows}, age unknown"),
         }
     }
 
-    pub(super) fn change(&self, change: &Change, index: u64, own: bool) {
-        let told = |ino: InodeNo| self.shown(ino).filter(|_| self.told.lock().has(ino));
+    pub(super) fn push_change(&self, change: &Change, index: u64, own: bool) {
+        let known = |ino: InodeNo| {
+            self.to_local_ino(ino)
+                .filter(|_| self.known.lock().has(ino))
+        };
         match change {
             Change::Inode { ino, data } if !own => {
-                if let Some(ino) = told(*ino) {
+                if let Some(ino) = known(*ino) {
                     let data = *data;
                     self.push(&RaftdToFused::InvalInode { ino, data, index });
                 }
             }
             Change::Owner { ino } if !own => {
-                if let Some(ino) = told(*ino) {
+                if let Some(ino) = known(*ino) {
                     self.push(&RaftdToFused::InvalOwner { ino });
                 }
             }
             Change::Entry { parent, name, lost } if !own => {
-                if let Some(parent) = told(*parent) {
-                    let lost = lost.and_then(|ino| self.shown(ino));
+                if let Some(parent) = known(*parent) {
+                    let lost = lost.and_then(|ino| self.to_local_ino(ino));
                     if lost.is_some() {
                         self.moved.fetch_add(1, Ordering::SeqCst);
                     }
@@ -188,9 +191,9 @@ impl Fused {
             Change::Orphan { ino } => {
                 let attr = inode::getattr(&self.mounts.store.meta().read(), *ino);
                 let is_dir = attr.is_ok_and(|attr| attr.is_dir());
-                if let Some(shown) = told(*ino).filter(|_| is_dir) {
+                if let Some(local) = known(*ino).filter(|_| is_dir) {
                     self.opened(*ino);
-                    self.push(&RaftdToFused::Orphan { ino: shown });
+                    self.push(&RaftdToFused::Orphan { ino: local });
                 }
             }
             _ => {}
@@ -199,12 +202,12 @@ impl Fused {
 
     /// Offers the new backing file to a mount that has the inode open.
     pub(super) fn spilled(&self, ino: InodeNo) {
-        let open = self.reads_itself() && self.has_open(ino);
-        let Some(shown) = self.shown(ino).filter(|_| open) else {
+        let open = self.reads_directly() && self.has_open(ino);
+        let Some(local) = self.to_local_ino(ino).filter(|_| open) else {
             return;
         };
         if let Ok(fd) = self.mounts.store.data().open_read(ino) {
-            let msg = RaftdToFused::Backing { ino: shown };
+            let msg = RaftdToFused::Backing { ino: local };
             self.control.send(&msg, Some(fd), Bytes::new());
         }
     }

@@ -16,7 +16,7 @@
 //! bound: it ends with the lock, by a signal or dfsctl(8), with the mount or with
 //! the session's lease.
 
-use super::Fused;
+use super::Client;
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
 use crate::fs::op::LockRequest;
@@ -27,22 +27,22 @@ use common::msg::{FsOp, FsRep, RaftdToFused};
 use std::sync::{Arc, Weak};
 
 /// What is done when an owner of that mount has lost its locks of an inode.
-pub(super) fn lost(fused: Weak<Fused>) -> OnLoss {
+pub(super) fn lost(client: Weak<Client>) -> OnLoss {
     Box::new(move |ino, owner| {
-        let Some(fused) = fused.upgrade() else {
+        let Some(client) = client.upgrade() else {
             return false;
         };
-        let shown = fused.shown(ino);
-        if let Some(ino) = shown {
-            fused.push(&RaftdToFused::LockLost { ino, owner });
+        let local = client.to_local_ino(ino);
+        if let Some(ino) = local {
+            client.push(&RaftdToFused::LockLost { ino, owner });
         }
-        shown.is_some()
+        local.is_some()
     })
 }
 
-impl Fused {
+impl Client {
     pub(super) fn lock_lost_ack(&self, ino: InodeNo, owner: u64) {
-        if let Ok(ino) = self.real(ino) {
+        if let Ok(ino) = self.to_global_ino(ino) {
             self.mounts.locks.loss_acked(self.locker, ino, owner);
         }
     }
@@ -50,7 +50,7 @@ impl Fused {
     /// Only one that is known to wait; until then fused tells again.
     pub(super) fn cancel_lock(&self, id: ReqId, ino: InodeNo) {
         let locks = self.mounts.locks.clone();
-        let Ok(ino) = self.real(ino) else {
+        let Ok(ino) = self.to_global_ino(ino) else {
             return;
         };
         if let Some(ticket) = locks.mark_cancelled(self.locker, id) {
@@ -91,26 +91,26 @@ impl Fused {
     }
 
     async fn lock(self: &Arc<Self>, id: ReqId, ino: InodeNo, wish: LockRequest, wait: bool) {
-        let ino = match self.real(ino) {
+        let ino = match self.to_global_ino(ino) {
             Ok(ino) => ino,
             Err(e) => return self.reply(id, 0, Err(e)),
         };
-        let fused = self.clone();
+        let client = self.clone();
         let done = Box::new(move |index, result: Result<u64, FsError>| {
-            fused.reply(id, index, result.map(|_| FsRep::Done));
+            client.reply(id, index, result.map(|_| FsRep::Done));
         });
         let locks = &self.mounts.locks;
         locks.lock((self.locker, id), ino, wish, wait, done).await;
     }
 
     async fn unlock(self: &Arc<Self>, id: ReqId, ino: InodeNo, owner: u64, range: LockRange) {
-        let ino = match self.real(ino) {
+        let ino = match self.to_global_ino(ino) {
             Ok(ino) => ino,
             Err(e) => return self.reply(id, 0, Err(e)),
         };
-        let fused = self.clone();
+        let client = self.clone();
         let done = move |index, result: Result<(), FsError>| {
-            fused.reply(id, index, result.map(|()| FsRep::Done));
+            client.reply(id, index, result.map(|()| FsRep::Done));
         };
         let locks = &self.mounts.locks;
         locks.unlock(self.locker, ino, owner, range, done).await;
@@ -124,7 +124,7 @@ impl Fused {
         kind: LockKind,
         deadline: Instant,
     ) -> Result<FsRep, FsError> {
-        let ino = self.real(ino)?;
+        let ino = self.to_global_ino(ino)?;
         self.mounts.barrier.wait(deadline).await?;
         let pid = 0;
         let wish = LockRequest {

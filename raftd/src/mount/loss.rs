@@ -19,13 +19,12 @@
 //! mount, and EIO from the next fsync(2), rename(2) or link(2) of each file concerned and of each
 //! directory above it, in case another program has taken the first error.
 
-use super::{Fused, Mounts};
+use super::{Client, Mounts};
 use crate::env::task::block_in_place;
-use crate::fs::footprint;
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, RenameHow};
-use crate::fs::{path, Verdict};
+use crate::fs::{footprint, path, Verdict};
 use crate::session::delegation::Place;
 use crate::store::state_machine::Applied;
 use common::fs::{FsError, InodeNo};
@@ -78,7 +77,7 @@ impl Mounts {
         let failed = self
             .proposer
             .take_speculative(&order, |op, lost: &InodeSet| {
-                self.ahead.touched(op).intersects(lost)
+                self.delegations.touched(op).intersects(lost)
             });
         for done in failed {
             done(0, Err(FsError::Io));
@@ -106,8 +105,8 @@ impl Mounts {
     }
 
     pub(super) fn invalidate(&self, index: u64) {
-        for fused in self.all() {
-            fused.push(&RaftdToFused::InvalAll { index });
+        for client in self.all() {
+            client.push(&RaftdToFused::InvalAll { index });
         }
     }
 
@@ -174,7 +173,7 @@ impl Mounts {
     }
 }
 
-impl Fused {
+impl Client {
     /// An operation of this mount at `place` is lost.  `file` is the inode that it created or
     /// changed, unless it changed only names.
     pub(super) fn lose(&self, place: Place, file: Option<InodeNo>) {

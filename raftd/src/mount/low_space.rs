@@ -16,7 +16,7 @@
 //! that write(2) itself tells of the error: many programs do not ask close(2).
 //! Elsewhere it is answered when it is queued.  raftd only.
 
-use super::{Fused, Mounts};
+use super::{Client, Mounts};
 use crate::env::clock::sleep;
 use crate::fs::{inode, quota, superblock};
 use crate::meta::MetaError;
@@ -29,29 +29,29 @@ use std::time::Duration;
 
 /// How often is looked whether something was applied.  Who writes more than
 /// superblock::LOW_SPACE within that time hears of the error from fsync(2) or close(2).
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default, PartialEq, Eq)]
-pub(super) struct Short {
-    whole: bool,
+pub(super) struct LowSpace {
+    disk: bool,
     trees: HashSet<TreeNo>,
 }
 
-impl Short {
+impl LowSpace {
     pub(super) fn is_any(&self) -> bool {
-        self.whole || !self.trees.is_empty()
+        self.disk || !self.trees.is_empty()
     }
 }
 
 impl Mounts {
     /// Keeps account of it, and tells every fused whether there is any.
-    pub(super) async fn watch_room(self: Arc<Self>) {
+    pub(super) async fn watch_space(self: Arc<Self>) {
         let mut applied = self.applied.clone();
         loop {
-            if let Ok(found) = self.find_short().map_err(fs_error) {
-                self.set_short(found);
+            if let Ok(found) = self.find_low_space().map_err(fs_error) {
+                self.set_low_space(found);
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             if applied.changed().await.is_err() {
                 return;
             }
@@ -59,46 +59,46 @@ impl Mounts {
     }
 
     /// Told under the lock, so that the last that a fused hears is true.
-    fn set_short(&self, found: Short) {
-        let mut short = self.short.lock();
-        let was = std::mem::replace(&mut *short, found).is_any();
-        if was != short.is_any() {
-            for fused in self.all() {
-                fused.push(&RaftdToFused::LowSpace(short.is_any()));
+    fn set_low_space(&self, found: LowSpace) {
+        let mut low_space = self.low_space.lock();
+        let was = std::mem::replace(&mut *low_space, found).is_any();
+        if was != low_space.is_any() {
+            for client in self.all() {
+                client.push(&RaftdToFused::LowSpace(low_space.is_any()));
             }
         }
     }
 
-    pub(super) fn tell_short(&self, fused: &Fused) {
-        let short = self.short.lock();
-        fused.push(&RaftdToFused::LowSpace(short.is_any()));
+    pub(super) fn send_low_space(&self, client: &Client) {
+        let low_space = self.low_space.lock();
+        client.push(&RaftdToFused::LowSpace(low_space.is_any()));
     }
 
-    fn find_short(&self) -> Result<Short, MetaError> {
+    fn find_low_space(&self) -> Result<LowSpace, MetaError> {
         let reader = self.store.meta().read();
-        Ok(Short {
-            whole: superblock::is_low_on_space(&reader)?,
+        Ok(LowSpace {
+            disk: superblock::is_low_on_space(&reader)?,
             trees: quota::low_on_space(&reader)?,
         })
     }
 
-    pub(super) fn is_whole_short(&self) -> bool {
-        self.short.lock().whole
+    pub(super) fn is_disk_low(&self) -> bool {
+        self.low_space.lock().disk
     }
 
-    pub(super) fn is_any_short(&self) -> bool {
-        self.short.lock().is_any()
+    pub(super) fn is_any_low(&self) -> bool {
+        self.low_space.lock().is_any()
     }
 
-    pub(super) fn is_short(&self, ino: InodeNo) -> bool {
+    pub(super) fn is_low_on_space(&self, ino: InodeNo) -> bool {
         {
-            let short = self.short.lock();
-            if short.whole || short.trees.is_empty() {
-                return short.whole;
+            let low_space = self.low_space.lock();
+            if low_space.disk || low_space.trees.is_empty() {
+                return low_space.disk;
             }
         }
         let inode = inode::get(&self.store.meta().read(), ino);
         let tree = inode.ok().flatten().map(|inode| inode.tree);
-        tree.is_some_and(|tree| self.short.lock().trees.contains(&tree))
+        tree.is_some_and(|tree| self.low_space.lock().trees.contains(&tree))
     }
 }

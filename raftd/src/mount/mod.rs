@@ -48,16 +48,15 @@ use crate::session::staleness::Staleness;
 use crate::store::Store;
 use crate::util::{Condvar, Mutex, RwLock};
 use atime::Accesses;
-use channel::Lane;
+use channel::Channel;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
-use common::fs::FsError;
-use common::fs::InodeNo;
+use common::fs::{FsError, InodeNo};
 use common::msg::{ChannelKind, RaftdToFused};
 use loss::Losses;
-use low_space::Short;
+use low_space::LowSpace;
 use orphan::Orphans;
-use pending::Queued;
+use pending::PendingMutations;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -65,10 +64,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::{watch, Notify};
-use write::TreeChange;
+use write::Mutation;
 
 /// Beyond so many inodes a kernel counts as knowing all.
-const TOLD_MAX: usize = 1 << 18;
+const KNOWN_MAX: usize = 1 << 18;
 
 /// All mounts of this node, and what they share.
 pub struct Mounts {
@@ -76,8 +75,8 @@ pub struct Mounts {
     pub proposer: Arc<Proposer>,
     pub locks: Arc<Locks>,
     pub barrier: ReadIndex,
-    pub ahead: Arc<Delegations>,
-    pub dirty: Dirty,
+    pub delegations: Arc<Delegations>,
+    pub dirty: DirtyReads,
     /// True once this node has applied all that was in its log at the start
     /// and committed: before that it would show the past; and the log knows
     /// the room of its disk.
@@ -85,43 +84,43 @@ pub struct Mounts {
     pub quorum: watch::Receiver<bool>,
     /// Highest index applied here.
     pub applied: watch::Receiver<u64>,
-    table: RwLock<BTreeMap<MountId, Arc<Fused>>>,
-    attachments: AtomicU64,
-    fences: AtomicU64,
-    queued: Mutex<HashMap<InodeNo, Queued>>,
+    table: RwLock<BTreeMap<MountId, Arc<Client>>>,
+    next_client_id: AtomicU64,
+    last_fence: AtomicU64,
+    pending: Mutex<HashMap<InodeNo, PendingMutations>>,
     orphans: Mutex<Orphans>,
     orphaned: Notify,
     /// The others take this node for dead.
-    away: watch::Sender<bool>,
+    evicted: watch::Sender<bool>,
     accesses: Accesses,
-    short: Mutex<Short>,
+    low_space: Mutex<LowSpace>,
     pace: pace::Pace,
     losses: Mutex<Losses>,
 }
 
 /// What mounts must know that show what this node has without asking others.
-pub struct Dirty {
-    pub age: Arc<Staleness>,
+pub struct DirtyReads {
+    pub staleness: Arc<Staleness>,
     /// What this node knew to be committed at the start: before it has applied
     /// that it would show the past.
-    pub known: u64,
+    pub committed: u64,
     /// What may have changed, as long as this node has not recovered.
-    pub unsure: HashSet<InodeNo>,
+    pub uncertain: HashSet<InodeNo>,
 }
 
 /// One mount.
-pub struct Fused {
+pub struct Client {
     mounts: Arc<Mounts>,
-    attachment: ClientId,
+    id: ClientId,
     /// Its number among those that may lock.
     locker: u64,
     pub conf: Mount,
-    control: Arc<Lane>,
-    bulk: Arc<Lane>,
+    control: Arc<Channel>,
+    bulk: Arc<Channel>,
     /// The directory that is the mount's root; 0 while it has not been found.
     root: AtomicU64,
-    open: Mutex<HashMap<InodeNo, Open>>,
-    told: Mutex<Told>,
+    open: Mutex<HashMap<InodeNo, OpenCount>>,
+    known: Mutex<KnownInodes>,
     /// How often it was told that others have taken a name away.
     moved: AtomicU64,
     /// The last fence that it has passed.
@@ -129,23 +128,23 @@ pub struct Fused {
     /// An acknowledged operation of this mount was lost, and no fsync(2) has failed since.
     has_lost: AtomicBool,
     /// When speculation last waited in vain for ordinary mutations to end.
-    not_clear: Mutex<Option<Instant>>,
+    drain_failed_at: Mutex<Option<Instant>>,
     handles: AtomicU64,
     /// Changes that wait for room in the window, in their order.
-    backlog: Mutex<VecDeque<TreeChange>>,
+    backlog: Mutex<VecDeque<Mutation>>,
     backlogged: Notify,
-    worked_off: Condvar,
+    backlog_shrunk: Condvar,
 }
 
 #[derive(Default)]
-struct Open {
+struct OpenCount {
     count: u32,
     /// At least one of these opens has succeeded.
     confirmed: bool,
 }
 
 /// The inodes that a kernel may have cached.
-enum Told {
+enum KnownInodes {
     Some(HashSet<InodeNo>),
     All,
 }
@@ -154,8 +153,8 @@ impl Mounts {
     pub fn new(
         locks: Arc<Locks>,
         barrier: ReadIndex,
-        ahead: Arc<Delegations>,
-        dirty: Dirty,
+        delegations: Arc<Delegations>,
+        dirty: DirtyReads,
         recovered: watch::Receiver<bool>,
         quorum: watch::Receiver<bool>,
         applied: watch::Receiver<u64>,
@@ -165,20 +164,20 @@ impl Mounts {
             proposer: locks.proposer.clone(),
             locks,
             barrier,
-            ahead,
+            delegations,
             dirty,
             recovered,
             quorum,
             applied,
             table: RwLock::new(BTreeMap::new()),
-            attachments: AtomicU64::new(0),
-            fences: AtomicU64::new(0),
-            queued: Mutex::new(HashMap::new()),
+            next_client_id: AtomicU64::new(0),
+            last_fence: AtomicU64::new(0),
+            pending: Mutex::new(HashMap::new()),
             orphans: Mutex::default(),
             orphaned: Notify::new(),
-            away: watch::Sender::new(false),
+            evicted: watch::Sender::new(false),
             accesses: Accesses::default(),
-            short: Mutex::default(),
+            low_space: Mutex::default(),
             pace: pace::Pace::default(),
             losses: Mutex::default(),
         })
@@ -188,13 +187,13 @@ impl Mounts {
     pub fn start(self: &Arc<Self>) {
         spawn(self.clone().watch_quorum());
         spawn(self.clone().watch_age());
-        spawn(self.clone().watch_room());
+        spawn(self.clone().watch_space());
         spawn(self.clone().release_orphans());
-        spawn(self.clone().come_back());
-        spawn(self.clone().note_accesses());
+        spawn(self.clone().reinstate_session());
+        spawn(self.clone().propose_atimes());
     }
 
-    fn all(&self) -> Vec<Arc<Fused>> {
+    fn all(&self) -> Vec<Arc<Client>> {
         let table = self.table.read();
         table.values().cloned().collect()
     }
@@ -206,74 +205,74 @@ impl Mounts {
         control: OwnedFd,
         bulk: OwnedFd,
     ) -> io::Result<()> {
-        let (control, control_reader) = Lane::new(control)?;
-        let (bulk, bulk_reader) = Lane::new(bulk)?;
+        let (control, control_reader) = Channel::new(control)?;
+        let (bulk, bulk_reader) = Channel::new(bulk)?;
         let id = conf.id;
-        let fused = Arc::new_cyclic(|fused: &Weak<Fused>| Fused {
+        let client = Arc::new_cyclic(|client: &Weak<Client>| Client {
             mounts: self.clone(),
-            locker: self.locks.register(lock::lost(fused.clone())),
-            attachment: ClientId(self.attachments.fetch_add(1, Ordering::Relaxed)),
+            locker: self.locks.register(lock::lost(client.clone())),
+            id: ClientId(self.next_client_id.fetch_add(1, Ordering::Relaxed)),
             conf,
             control,
             bulk,
             root: AtomicU64::new(0),
             open: Mutex::new(HashMap::new()),
-            told: Mutex::new(Told::Some(HashSet::new())),
+            known: Mutex::new(KnownInodes::Some(HashSet::new())),
             moved: AtomicU64::new(0),
             fenced: watch::Sender::new(0),
             has_lost: AtomicBool::new(false),
-            not_clear: Mutex::default(),
+            drain_failed_at: Mutex::default(),
             handles: AtomicU64::new(0),
             backlog: Mutex::default(),
             backlogged: Notify::new(),
-            worked_off: Condvar::new(),
+            backlog_shrunk: Condvar::new(),
         });
         let old = {
             let mut table = self.table.write();
-            table.insert(id, fused.clone())
+            table.insert(id, client.clone())
         };
         if let Some(old) = old {
             old.shutdown();
         }
-        if fused.conf.ahead {
-            self.ahead.enable();
+        if client.conf.ahead {
+            self.delegations.enable();
         }
         let quorum = *self.quorum.borrow();
-        fused.push(&RaftdToFused::Quorum(quorum));
-        self.tell_short(&fused);
-        spawn(fused.clone().work_off());
-        let control = fused.clone().start(ChannelKind::Control, control_reader);
+        client.push(&RaftdToFused::Quorum(quorum));
+        self.send_low_space(&client);
+        spawn(client.clone().drain_backlog());
+        let control = client.clone().start(ChannelKind::Control, control_reader);
         control
-            .and_then(|()| fused.clone().start(ChannelKind::Bulk, bulk_reader))
-            .inspect_err(|_| self.detach(&fused))
+            .and_then(|()| client.clone().start(ChannelKind::Bulk, bulk_reader))
+            .inspect_err(|_| self.detach(&client))
     }
 
     /// Whether the mount has been detached, or replaced by another fused.
-    fn is_gone(&self, fused: &Arc<Fused>) -> bool {
+    fn is_detached(&self, client: &Arc<Client>) -> bool {
         let table = self.table.read();
-        !table.values().any(|f| Arc::ptr_eq(f, fused))
+        !table.values().any(|f| Arc::ptr_eq(f, client))
     }
 
     /// A lane has ended: the mount is gone, and what it held open with it.
-    fn detach(&self, fused: &Arc<Fused>) {
-        fused.shutdown();
+    fn detach(&self, client: &Arc<Client>) {
+        client.shutdown();
         let mut table = self.table.write();
         if table
-            .get(&fused.conf.id)
-            .is_some_and(|f| Arc::ptr_eq(f, fused))
+            .get(&client.conf.id)
+            .is_some_and(|f| Arc::ptr_eq(f, client))
         {
-            table.remove(&fused.conf.id);
+            table.remove(&client.conf.id);
         }
         drop(table);
-        fused.backlogged.notify_one();
-        let held: Vec<InodeNo> = fused.open.lock().drain().map(|(ino, _)| ino).collect();
+        client.backlogged.notify_one();
+        let held: Vec<InodeNo> = client.open.lock().drain().map(|(ino, _)| ino).collect();
         held.into_iter().for_each(|ino| self.closed(ino));
     }
 
     /// The directory that a mount shows as its root.
     pub fn root(&self, conf: &Mount) -> Result<InodeNo, OpError> {
         let table = self.table.read();
-        match table.get(&conf.id).and_then(|fused| fused.root()) {
+        match table.get(&conf.id).and_then(|client| client.root()) {
             Some(root) => Ok(root),
             None => {
                 let path = conf.subtree.as_os_str().as_bytes();
@@ -299,14 +298,14 @@ impl Mounts {
         confs
             .iter()
             .map(|conf| {
-                let fused = table.get(&conf.id);
+                let client = table.get(&conf.id);
                 CtlMount {
                     id: conf.id,
                     point: conf.point.to_string_lossy().into_owned(),
                     subtree: conf.subtree.to_string_lossy().into_owned(),
                     read_only: conf.read_only,
-                    open: fused.map_or(0, |f| f.handles.load(Ordering::Relaxed)),
-                    state: match fused {
+                    open: client.map_or(0, |f| f.handles.load(Ordering::Relaxed)),
+                    state: match client {
                         None => MountState::Detached,
                         Some(_) if conf.dirty || *self.recovered.borrow() => MountState::Serving,
                         Some(_) => MountState::Starting,
@@ -317,23 +316,23 @@ impl Mounts {
     }
 }
 
-impl Told {
+impl KnownInodes {
     /// True if it is new.
     fn add(&mut self, ino: InodeNo) -> bool {
-        let Told::Some(set) = self else {
+        let KnownInodes::Some(set) = self else {
             return false;
         };
         let new = set.insert(ino);
-        if set.len() > TOLD_MAX {
-            *self = Told::All;
+        if set.len() > KNOWN_MAX {
+            *self = KnownInodes::All;
         }
         new
     }
 
     fn has(&self, ino: InodeNo) -> bool {
         match self {
-            Told::Some(set) => set.contains(&ino),
-            Told::All => true,
+            KnownInodes::Some(set) => set.contains(&ino),
+            KnownInodes::All => true,
         }
     }
 }

@@ -15,7 +15,7 @@
 //! Changes of long files, which take more than one entry: what they need beyond
 //! the first, before their caller is answered.  raftd only.
 
-use super::Fused;
+use super::Client;
 use crate::env::clock::{sleep, Instant};
 use crate::fs::extent::{self, SearchResult};
 use crate::fs::op::Op;
@@ -28,38 +28,38 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Entries of one fallocate that are on their way.
-const AT_ONCE: usize = 16;
+const IN_FLIGHT: usize = 16;
 /// How often is looked whether the leader has had all freed.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy)]
-pub(super) enum Rest {
+pub(super) enum Remainder {
     Fallocate(InodeNo, Fallocate),
     /// What a truncate has cut is freed by the leader.
     Trim(InodeNo),
 }
 
-impl Rest {
-    pub(super) fn of(op: &Op) -> Option<Rest> {
+impl Remainder {
+    pub(super) fn of(op: &Op) -> Option<Remainder> {
         match op {
-            Op::Fallocate { ino, what } => Some(Rest::Fallocate(*ino, fallocate::rest(what)?)),
-            Op::Setattr { ino, set, .. } if set.size.is_some() => Some(Rest::Trim(*ino)),
+            Op::Fallocate { ino, what } => Some(Remainder::Fallocate(*ino, fallocate::rest(what)?)),
+            Op::Setattr { ino, set, .. } if set.size.is_some() => Some(Remainder::Trim(*ino)),
             _ => None,
         }
     }
 }
 
-impl Fused {
+impl Client {
     /// Whether there is any, after the first entry.
-    pub(super) fn goes_on(&self, rest: &Rest, outcome: &Outcome) -> bool {
+    pub(super) fn has_remainder(&self, rest: &Remainder, outcome: &Outcome) -> bool {
         outcome.is_ok()
             && match rest {
-                Rest::Fallocate(..) => true,
-                Rest::Trim(ino) => self.is_left(*ino),
+                Remainder::Fallocate(..) => true,
+                Remainder::Trim(ino) => self.has_leftover(*ino),
             }
     }
 
-    fn is_left(&self, ino: InodeNo) -> bool {
+    fn has_leftover(&self, ino: InodeNo) -> bool {
         trim::has_leftover(&self.mounts.store.meta().read(), ino).unwrap_or(false)
     }
 
@@ -67,18 +67,18 @@ impl Fused {
     pub(super) async fn finish(
         self: Arc<Self>,
         id: ReqId,
-        rest: Rest,
+        rest: Remainder,
         deadline: Instant,
         first: (u64, Outcome),
     ) {
         let (index, outcome) = match rest {
-            Rest::Fallocate(ino, what) => self.fallocate(ino, what, deadline, first).await,
-            Rest::Trim(ino) => {
+            Remainder::Fallocate(ino, what) => self.fallocate(ino, what, deadline, first).await,
+            Remainder::Trim(ino) => {
                 // The file is as it should be; only its room is not all there yet.
                 let patience = deadline.saturating_duration_since(Instant::now()) / 2;
                 let until = Instant::now() + patience;
-                while self.is_left(ino) && Instant::now() < until {
-                    sleep(LOOK_INTERVAL).await;
+                while self.has_leftover(ino) && Instant::now() < until {
+                    sleep(POLL_INTERVAL).await;
                 }
                 // Before the state is read: it may be newer, never older.
                 let index = self.applied();
@@ -88,7 +88,7 @@ impl Fused {
                 }
             }
         };
-        self.reply(id, index, self.resolved(outcome, false));
+        self.reply(id, index, self.to_reply(outcome, false));
     }
 
     async fn fallocate(
@@ -98,10 +98,10 @@ impl Fused {
         deadline: Instant,
         mut last: (u64, Outcome),
     ) -> (u64, Outcome) {
-        let mut rest = self.behind_hole(ino, what);
+        let mut rest = self.skip_hole(ino, what);
         while rest.is_some() {
             let mut steps = Vec::new();
-            while let Some(what) = rest.filter(|_| steps.len() < AT_ONCE) {
+            while let Some(what) = rest.filter(|_| steps.len() < IN_FLIGHT) {
                 steps.push(self.step(Op::Fallocate { ino, what }, deadline));
                 rest = fallocate::rest(&what);
             }
@@ -111,13 +111,13 @@ impl Fused {
                 }
                 last = done;
             }
-            rest = rest.and_then(|rest| self.behind_hole(ino, rest));
+            rest = rest.and_then(|rest| self.skip_hole(ino, rest));
         }
         last
     }
 
     /// Where there are no blocks, none can be given back.
-    fn behind_hole(&self, ino: InodeNo, what: Fallocate) -> Option<Fallocate> {
+    fn skip_hole(&self, ino: InodeNo, what: Fallocate) -> Option<Fallocate> {
         if what.how != FallocateMode::Punch {
             return Some(what);
         }
@@ -138,12 +138,12 @@ impl Fused {
     }
 
     async fn step(&self, op: Op, deadline: Instant) -> (u64, Outcome) {
-        let room = self.mounts.proposer.acquire(0).await;
+        let permit = self.mounts.proposer.acquire(0).await;
         let (tx, rx) = oneshot::channel();
         let done = move |index, outcome| {
             let _ = tx.send((index, outcome));
         };
-        self.propose(op, Bytes::new(), deadline, true, room, done);
+        self.propose(op, Bytes::new(), deadline, true, permit, done);
         rx.await.unwrap_or((0, Err(FsError::Io)))
     }
 }

@@ -16,8 +16,8 @@
 //! raftd only.
 
 use super::read::lookup;
-use super::request::Answer;
-use super::Fused;
+use super::request::FsResult;
+use super::Client;
 use crate::env::clock::Instant;
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
@@ -31,11 +31,11 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 /// How often a name is looked up again that means something else each time.
-const HOLD_TRIES: usize = 16;
+const PIN_TRIES: usize = 16;
 
-impl Fused {
+impl Client {
     /// A request that waits for the log without adding to it.
-    pub(super) async fn wait_for(self: Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
+    pub(super) async fn serve_waiting(self: Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let answer = match op {
             FsOp::Open { ino, held, .. } => return self.open(id, ino, held, deadline).await,
             FsOp::LookupPin { parent, name } => {
@@ -44,19 +44,19 @@ impl Fused {
                 let index = self.applied();
                 let found = match passed {
                     Ok(()) => {
-                        let found = self.lookup_hold(parent, &name, deadline).await;
-                        self.told_if_stale(found, deadline).await
+                        let found = self.lookup_pin(parent, &name, deadline).await;
+                        self.invalidate_before_stale(found, deadline).await
                     }
                     Err(e) => Err(e),
                 };
                 return self.reply(id, index, found);
             }
-            FsOp::Fsync { ino } if self.mounts.ahead.is_enabled() => {
-                self.synced(ino, deadline).await
+            FsOp::Fsync { ino } if self.mounts.delegations.is_enabled() => {
+                self.fsync(ino, deadline).await
             }
             FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => {
-                match self.real(ino) {
-                    Ok(ino) => self.mounts.settled(ino, deadline).await,
+                match self.to_global_ino(ino) {
+                    Ok(ino) => self.mounts.wait_pending(ino, deadline).await,
                     Err(e) => Err(e),
                 }
             }
@@ -67,23 +67,23 @@ impl Fused {
     }
 
     /// Waits for the data of the file, and for all that this node has acknowledged early.
-    async fn synced(&self, ino: InodeNo, deadline: Instant) -> Result<(), FsError> {
-        let ino = self.real(ino)?;
-        self.mounts.ahead.synced(ino);
-        self.mounts.settled(ino, deadline).await?;
+    async fn fsync(&self, ino: InodeNo, deadline: Instant) -> Result<(), FsError> {
+        let ino = self.to_global_ino(ino)?;
+        self.mounts.delegations.synced(ino);
+        self.mounts.wait_pending(ino, deadline).await?;
         self.mounts.proposer.flush(deadline).await?;
         self.take_loss(ino)
     }
 
     /// What the name means, held as if it were open.  One that is let go of
     /// before it is counted has lost the name meanwhile.
-    async fn lookup_hold(&self, parent: InodeNo, name: &[u8], deadline: Instant) -> Answer {
-        let parent = self.real(parent)?;
-        for _ in 0..HOLD_TRIES {
+    async fn lookup_pin(&self, parent: InodeNo, name: &[u8], deadline: Instant) -> FsResult {
+        let parent = self.to_global_ino(parent)?;
+        for _ in 0..PIN_TRIES {
             let meta = self.mounts.store.meta();
             let ino = lookup(&meta.read_speculative(), parent, name)?.ino;
             let others = self.opened(ino);
-            match self.getattr_real(ino) {
+            match self.getattr_global(ino) {
                 Ok(attr) if attr.nlink > 0 || others => {}
                 Ok(_) | Err(FsError::Stale) => {
                     self.forget_open(ino);
@@ -95,10 +95,10 @@ impl Fused {
                 }
             }
             // From here on it stays, whatever becomes of the name.
-            let settled = self.mounts.settled(ino, deadline).await;
-            let found = settled.and_then(|()| match self.too_old() {
+            let settled = self.mounts.wait_pending(ino, deadline).await;
+            let found = settled.and_then(|()| match self.is_too_stale() {
                 true => Err(FsError::NoQuorum),
-                false => self.getattr_real(ino),
+                false => self.getattr_global(ino),
             });
             if found.is_err() {
                 self.forget_open(ino);
@@ -113,10 +113,10 @@ impl Fused {
     /// means, or be held open here.
     async fn open(self: Arc<Self>, id: ReqId, ino: InodeNo, held: bool, deadline: Instant) {
         let ready = async {
-            let ino = self.real(ino)?;
+            let ino = self.to_global_ino(ino)?;
             self.pass_barrier(&InodeSet::of([ino]), deadline).await?;
-            self.mounts.settled(ino, deadline).await?;
-            match self.too_old() {
+            self.mounts.wait_pending(ino, deadline).await?;
+            match self.is_too_stale() {
                 true => Err(FsError::NoQuorum),
                 false => Ok(ino),
             }
@@ -125,14 +125,14 @@ impl Fused {
             Ok(ino) => ino,
             Err(e) => return self.reply(id, 0, Err(e)),
         };
-        let _order = self.in_order();
+        let _order = self.order_lock();
         // Counted before it is looked at: from here on nobody lets it go.
         let others = self.opened(ino);
-        let index = self.seen().index(|| InodeSet::of([ino]));
+        let index = self.read_point().index(|| InodeSet::of([ino]));
         let found = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
         let found = found.map_err(fs_error);
         let attr = match found {
-            Ok(attr) if attr.nlink == 0 && !others && !(held && self.keeps(ino)) => {
+            Ok(attr) if attr.nlink == 0 && !others && !(held && self.pins_orphan(ino)) => {
                 Err(FsError::Stale)
             }
             found => found,
@@ -148,8 +148,8 @@ impl Fused {
 
     fn reply_opened(&self, id: ReqId, index: u64, attr: Attr) {
         self.confirm(attr.ino);
-        let fd = self.backing(&attr);
-        let attr = self.show_attr(attr);
+        let fd = self.backing_fd(&attr);
+        let attr = self.to_local_attr(attr);
         // What it reads first it can judge at once.
         let sums = fd
             .as_ref()
@@ -166,9 +166,9 @@ impl Fused {
 
     /// The backing file, if the contents are in one; without it fused reads
     /// through us, so that no failure here matters.
-    fn backing(&self, attr: &Attr) -> Option<OwnedFd> {
+    fn backing_fd(&self, attr: &Attr) -> Option<OwnedFd> {
         // Before every read is a barrier, or may be: it is ours to make.
-        if !attr.is_file() || !self.reads_itself() {
+        if !attr.is_file() || !self.reads_directly() {
             return None;
         }
         let contents = inode::contents(&self.mounts.store.meta().read(), attr.ino);
@@ -196,9 +196,9 @@ impl Fused {
 
     /// Whether an orphan that is being opened by no name stays: a LookupPin of
     /// the same call has it, or it has not been let go of yet.
-    fn keeps(&self, ino: InodeNo) -> bool {
+    fn pins_orphan(&self, ino: InodeNo) -> bool {
         let count = self.open.lock().get(&ino).map_or(0, |entry| entry.count);
-        self.mounts.keep(ino, count > 1)
+        self.mounts.cancel_release(ino, count > 1)
     }
 
     fn forget_open(&self, ino: InodeNo) {
@@ -221,7 +221,7 @@ impl Fused {
     }
 
     pub(super) fn release(&self, ino: InodeNo) {
-        if let Ok(ino) = self.real(ino) {
+        if let Ok(ino) = self.to_global_ino(ino) {
             self.forget_open(ino);
         }
     }

@@ -39,29 +39,29 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(365 * 86400);
 #[derive(Default)]
 pub(super) struct Orphans {
     /// The log is to be told.
-    left: HashSet<InodeNo>,
+    queued: HashSet<InodeNo>,
     /// It has been told, and they may be gone any time: nobody opens them again.
     pub released: HashSet<InodeNo>,
 }
 
 impl Mounts {
     pub(super) fn has_open(&self, ino: InodeNo) -> bool {
-        self.all().iter().any(|fused| fused.has_open(ino))
+        self.all().iter().any(|client| client.has_open(ino))
     }
 
     /// Nobody here holds the orphan: the log must know.
-    pub(super) fn let_go(&self, ino: InodeNo) {
+    pub(super) fn queue_release(&self, ino: InodeNo) {
         let mut orphans = self.orphans.lock();
-        if !orphans.released.contains(&ino) && orphans.left.insert(ino) {
+        if !orphans.released.contains(&ino) && orphans.queued.insert(ino) {
             self.orphaned.notify_one();
         }
     }
 
     /// The other way round; false if it is too late for that, or if nobody has
     /// held it until now.
-    pub(super) fn keep(&self, ino: InodeNo, held: bool) -> bool {
+    pub(super) fn cancel_release(&self, ino: InodeNo, held: bool) -> bool {
         let mut orphans = self.orphans.lock();
-        !orphans.released.contains(&ino) && (orphans.left.remove(&ino) || held)
+        !orphans.released.contains(&ino) && (orphans.queued.remove(&ino) || held)
     }
 
     /// A mount has closed its last handle of the inode.
@@ -71,14 +71,14 @@ impl Mounts {
         }
         let nlink = inode::getattr(&self.store.meta().read(), ino).map(|a| a.nlink);
         if nlink.is_ok_and(|n| n == 0) {
-            self.let_go(ino);
+            self.queue_release(ino);
         }
     }
 
     /// Some of those left, which are released with that.
-    pub(super) fn release_some(&self) -> Vec<InodeNo> {
+    pub(super) fn take_release_batch(&self) -> Vec<InodeNo> {
         let mut orphans = self.orphans.lock();
-        let some = orphans.left.extract_if(|_| true).take(RELEASE_MAX);
+        let some = orphans.queued.extract_if(|_| true).take(RELEASE_MAX);
         // Opened meanwhile: its close lets it go.
         let some: Vec<InodeNo> = some.filter(|ino| !self.has_open(*ino)).collect();
         orphans.released.extend(&some);
@@ -90,31 +90,32 @@ impl Mounts {
         loop {
             self.orphaned.notified().await;
             sleep(RELEASE_DELAY).await;
-            while !self.orphans.lock().left.is_empty() {
-                let room = self.proposer.acquire(0).await;
-                let inodes = self.release_some();
+            while !self.orphans.lock().queued.is_empty() {
+                let permit = self.proposer.acquire(0).await;
+                let inodes = self.take_release_batch();
                 if inodes.is_empty() {
                     continue;
                 }
-                let how = ProposeOptions {
+                let options = ProposeOptions {
                     deadline: Instant::now() + RELEASE_TIMEOUT,
                     client: None,
                     awaited: false,
                 };
                 let op = Op::ReleaseOrphans { inodes };
                 let done = Box::new(|_, _| {});
-                self.proposer.propose(op, Bytes::new(), how, room, done);
+                self.proposer
+                    .propose(op, Bytes::new(), options, permit, done);
             }
         }
     }
 
     /// The task that shows the others, whenever they have taken this node for
     /// dead, that it is not.
-    pub(super) async fn come_back(self: Arc<Self>) {
-        let mut away = self.away.subscribe();
-        while away.wait_for(|&away| away).await.is_ok() {
-            let room = self.proposer.acquire(0).await;
-            let how = ProposeOptions {
+    pub(super) async fn reinstate_session(self: Arc<Self>) {
+        let mut evicted = self.evicted.subscribe();
+        while evicted.wait_for(|&evicted| evicted).await.is_ok() {
+            let permit = self.proposer.acquire(0).await;
+            let options = ProposeOptions {
                 deadline: Instant::now() + RELEASE_TIMEOUT,
                 client: None,
                 awaited: true,
@@ -123,23 +124,23 @@ impl Mounts {
             let told = back.clone();
             // In the order of the log: it may be away once more behind that.
             let done = Box::new(move |_, _| {
-                mounts.away.send_replace(false);
+                mounts.evicted.send_replace(false);
                 told.notify_one();
             });
             self.proposer
-                .propose(Op::Nop, Bytes::new(), how, room, done);
+                .propose(Op::Nop, Bytes::new(), options, permit, done);
             back.notified().await;
         }
     }
 
     /// Until the others count with this node: what they remove before that would
     /// be gone, though it is open here.
-    pub(super) async fn counts(&self, deadline: Instant) -> Result<(), FsError> {
-        if !*self.away.borrow() {
+    pub(super) async fn wait_reinstated(&self, deadline: Instant) -> Result<(), FsError> {
+        if !*self.evicted.borrow() {
             return Ok(());
         }
-        let mut away = self.away.subscribe();
-        let back = timeout_at(deadline, away.wait_for(|&away| !away)).await;
+        let mut evicted = self.evicted.subscribe();
+        let back = timeout_at(deadline, evicted.wait_for(|&evicted| !evicted)).await;
         back.map(drop).map_err(|_| FsError::TimedOut)
     }
 }

@@ -41,16 +41,20 @@ struct Meter {
 }
 
 /// Counts as queued until it is dropped.
-pub(super) struct Share {
+pub(super) struct PacedBytes {
     pace: Pace,
     len: usize,
 }
 
 impl Meter {
     fn advance(&mut self, now: Instant) {
-        let age = now.duration_since(*self.period_start.get_or_insert(now));
-        if age >= PERIOD {
-            self.previous = if age < 2 * PERIOD { self.current } else { 0 };
+        let staleness = now.duration_since(*self.period_start.get_or_insert(now));
+        if staleness >= PERIOD {
+            self.previous = if staleness < 2 * PERIOD {
+                self.current
+            } else {
+                0
+            };
             (self.current, self.period_start) = (0, Some(now));
         }
     }
@@ -75,16 +79,16 @@ impl Pace {
         len > 0 && meter.queued + len > meter.limit(Instant::now())
     }
 
-    pub(super) fn add(&self, len: usize) -> Option<Share> {
+    pub(super) fn add(&self, len: usize) -> Option<PacedBytes> {
         (len > 0).then(|| {
             self.0.lock().queued += len;
             let pace = self.clone();
-            Share { pace, len }
+            PacedBytes { pace, len }
         })
     }
 }
 
-impl Drop for Share {
+impl Drop for PacedBytes {
     fn drop(&mut self) {
         self.pace.0.lock().resolved(self.len, Instant::now());
     }

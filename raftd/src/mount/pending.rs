@@ -23,7 +23,7 @@ use std::collections::HashSet;
 use tokio::sync::watch;
 
 /// Mutations of an inode that are accepted and not yet applied.
-pub(super) struct Queued {
+pub(super) struct PendingMutations {
     count: u32,
     /// Ticket of the last of them, see Mounts::settled.
     last: u64,
@@ -36,11 +36,11 @@ pub(super) struct Queued {
 impl Mounts {
     /// Notes a mutation that is accepted, and what it makes of the
     /// attributes; returns them.
-    pub(super) fn queue(&self, ino: InodeNo, change: impl FnOnce(&mut Attr)) -> Option<Attr> {
-        let mut queued = self.queued.lock();
-        let entry = match queued.entry(ino) {
+    pub(super) fn add_pending(&self, ino: InodeNo, change: impl FnOnce(&mut Attr)) -> Option<Attr> {
+        let mut pending = self.pending.lock();
+        let entry = match pending.entry(ino) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Queued {
+            Entry::Vacant(entry) => entry.insert(PendingMutations {
                 count: 0,
                 last: 0,
                 resolved: watch::Sender::new(0),
@@ -56,30 +56,34 @@ impl Mounts {
     }
 
     /// One of the inode's queued mutations is resolved; they are in order.
-    pub(super) fn unqueue(&self, ino: InodeNo) {
-        let mut queued = self.queued.lock();
-        if let Some(entry) = queued.get_mut(&ino) {
+    pub(super) fn remove_pending(&self, ino: InodeNo) {
+        let mut pending = self.pending.lock();
+        if let Some(entry) = pending.get_mut(&ino) {
             entry.count -= 1;
             let left = u64::from(entry.count);
             entry.resolved.send_replace(entry.last - left);
             if entry.count == 0 {
-                queued.remove(&ino);
+                pending.remove(&ino);
             }
         }
     }
 
-    pub(super) fn queued_inodes(&self) -> HashSet<InodeNo> {
-        self.queued.lock().keys().copied().collect()
+    pub(super) fn pending_inodes(&self) -> HashSet<InodeNo> {
+        self.pending.lock().keys().copied().collect()
     }
 
-    pub(super) fn has_queued(&self, ino: InodeNo) -> bool {
-        self.queued.lock().contains_key(&ino)
+    pub(super) fn has_pending(&self, ino: InodeNo) -> bool {
+        self.pending.lock().contains_key(&ino)
     }
 
     /// Waits until all that is queued for the inode now is resolved.
-    pub(super) async fn settled(&self, ino: InodeNo, deadline: Instant) -> Result<(), FsError> {
+    pub(super) async fn wait_pending(
+        &self,
+        ino: InodeNo,
+        deadline: Instant,
+    ) -> Result<(), FsError> {
         let wait = self
-            .queued
+            .pending
             .lock()
             .get(&ino)
             .map(|q| (q.resolved.subscribe(), q.last));

@@ -16,8 +16,8 @@
 //! what the mount itself has changed is applied, or behind a barrier.  raftd
 //! only.
 
-use super::request::{begin, Answer};
-use super::Fused;
+use super::request::{run_or_spawn, FsResult};
+use super::Client;
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::inode::{self, Contents};
@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// An answer that is right in itself waits no longer.
-const TOLD_WITHIN: Duration = Duration::from_secs(1);
+const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Bytes that ride behind their reply.
 fn data(bytes: Bytes, bulk: &mut Bytes) -> FsRep {
@@ -53,31 +53,31 @@ pub(super) fn lookup(v: &View<'_>, dir: InodeNo, name: &[u8]) -> Result<Attr, Fs
     }
 }
 
-impl Fused {
+impl Client {
     /// A request that reads the applied state, once nothing is queued for
     /// its inode.
-    pub(super) fn look(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
+    pub(super) fn serve_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         if !self.conf.strict || op == FsOp::Statfs {
-            return self.look_here(id, op, deadline);
+            return self.read_when_ready(id, op, deadline);
         }
-        let fused = self.clone();
-        begin(async move {
-            match fused.pass_barrier(&InodeSet::all(), deadline).await {
-                Ok(()) => fused.look_here(id, op, deadline),
-                Err(e) => fused.reply(id, 0, Err(e)),
+        let client = self.clone();
+        run_or_spawn(async move {
+            match client.pass_barrier(&InodeSet::all(), deadline).await {
+                Ok(()) => client.read_when_ready(id, op, deadline),
+                Err(e) => client.reply(id, 0, Err(e)),
             }
         });
     }
 
-    fn look_here(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
-        match self.unsettled(&op) {
-            None => self.answer(id, op, deadline),
+    fn read_when_ready(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
+        match self.pending_inode(&op) {
+            None => self.reply_to_read(id, op, deadline),
             Some(ino) => {
-                let fused = self.clone();
-                begin(async move {
-                    match fused.mounts.settled(ino, deadline).await {
-                        Ok(()) => fused.answer(id, op, deadline),
-                        Err(e) => fused.reply(id, 0, Err(e)),
+                let client = self.clone();
+                run_or_spawn(async move {
+                    match client.mounts.wait_pending(ino, deadline).await {
+                        Ok(()) => client.reply_to_read(id, op, deadline),
+                        Err(e) => client.reply(id, 0, Err(e)),
                     }
                 });
             }
@@ -86,50 +86,52 @@ impl Fused {
 
     /// The inode whose queued changes the request must see.  What is foreseen has
     /// them but for the bytes.
-    fn unsettled(&self, op: &FsOp) -> Option<InodeNo> {
-        let is_foreseen = self.mounts.ahead.is_speculating();
+    fn pending_inode(&self, op: &FsOp) -> Option<InodeNo> {
+        let is_speculating = self.mounts.delegations.is_speculating();
         let ino = match op {
-            FsOp::LastByte { ino } if is_foreseen => self.real(*ino).ok()?,
-            FsOp::Read { ino, .. } | FsOp::Seek { ino, .. } => self.real(*ino).ok()?,
-            _ if is_foreseen => return None,
+            FsOp::LastByte { ino } if is_speculating => self.to_global_ino(*ino).ok()?,
+            FsOp::Read { ino, .. } | FsOp::Seek { ino, .. } => self.to_global_ino(*ino).ok()?,
+            _ if is_speculating => return None,
             FsOp::Getattr { ino } | FsOp::Getxattr { ino, .. } | FsOp::Listxattr { ino } => {
-                self.real(*ino).ok()?
+                self.to_global_ino(*ino).ok()?
             }
             FsOp::Lookup { parent, name } => {
-                let parent = self.real(*parent).ok()?;
+                let parent = self.to_global_ino(*parent).ok()?;
                 let meta = self.mounts.store.meta();
                 let found = dirent::lookup(&meta.read_speculative(), parent, name).ok()?;
                 found.ino
             }
             _ => return None,
         };
-        self.mounts.has_queued(ino).then_some(ino)
+        self.mounts.has_pending(ino).then_some(ino)
     }
 
-    fn answer(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
-        if self.too_old() {
+    fn reply_to_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
+        if self.is_too_stale() {
             return self.reply(id, 0, Err(FsError::NoQuorum));
         }
         let tells = matches!(
             op,
             FsOp::Lookup { .. } | FsOp::Getattr { .. } | FsOp::Readdir { .. }
         );
-        let order = tells.then(|| self.in_order());
-        let seen = self.seen();
+        let order = tells.then(|| self.order_lock());
+        let seen = self.read_point();
         let mut bulk = Bytes::new();
         let answer = match &op {
             FsOp::Lookup { parent, name } => match self.lookup(*parent, name) {
-                Err(FsError::NotFound | FsError::Stale) if !seen.is_last(|| self.scope(&op)) => {
+                Err(FsError::NotFound | FsError::Stale)
+                    if !seen.is_latest(|| self.inodes_of(&op)) =>
+                {
                     drop(order);
-                    return self.look_again(id, op, deadline);
+                    return self.lookup_after_barrier(id, op, deadline);
                 }
                 found => found,
             },
-            FsOp::Walk { .. } => return self.look_again(id, op, deadline),
+            FsOp::Walk { .. } => return self.lookup_after_barrier(id, op, deadline),
             FsOp::Getattr { ino } => self.getattr(*ino).map(FsRep::Attr),
             FsOp::Readlink { ino } => self.readlink(*ino),
             FsOp::Read { .. } | FsOp::LastByte { .. } => match self.contents(&op) {
-                Ok(None) => return self.read_again(id, op, deadline),
+                Ok(None) => return self.read_after_repair(id, op, deadline),
                 Ok(Some((rep, bytes))) => {
                     bulk = bytes;
                     Ok(rep)
@@ -154,54 +156,56 @@ impl Fused {
             FsOp::Statfs => self.statfs(),
             _ => Err(FsError::Unsupported),
         };
-        let index = seen.index(|| self.told_of(&op, &answer));
+        let index = seen.index(|| self.inodes_in_reply(&op, &answer));
         // The program is given these attributes, whatever the kernel keeps; so
         // it must hear first that what it keeps is older.
-        if matches!(op, FsOp::Getattr { .. }) && self.untold() > index {
-            let fused = self.clone();
-            return begin(async move {
-                fused.told(deadline.min(Instant::now() + TOLD_WITHIN)).await;
-                fused.reply(id, index, answer);
+        if matches!(op, FsOp::Getattr { .. }) && self.visible_index() > index {
+            let client = self.clone();
+            return run_or_spawn(async move {
+                client
+                    .wait_invalidated(deadline.min(Instant::now() + INVALIDATION_TIMEOUT))
+                    .await;
+                client.reply(id, index, answer);
             });
         }
         self.reply_with(id, index, answer, None, bulk);
     }
 
     /// The inodes of which an answer tells something.
-    fn told_of(&self, op: &FsOp, answer: &Answer) -> InodeSet {
+    fn inodes_in_reply(&self, op: &FsOp, answer: &FsResult) -> InodeSet {
         let mut scope = match answer {
-            Ok(FsRep::Entry { attr, .. }) => self.scope_of([attr.ino]),
+            Ok(FsRep::Entry { attr, .. }) => self.to_inode_set([attr.ino]),
             Ok(FsRep::Dirents { entries, .. }) => {
                 let attrs = entries.iter().filter_map(|entry| entry.attr.as_ref());
-                self.scope_of(attrs.map(|attr| attr.ino))
+                self.to_inode_set(attrs.map(|attr| attr.ino))
             }
             _ => InodeSet::default(),
         };
-        scope.add(&self.scope(op));
+        scope.add(&self.inodes_of(op));
         scope
     }
 
     /// What was read is not what was written.  An entry that is being applied may do
     /// that; otherwise the disk has, and another node has it right.
-    fn read_again(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
-        let fused = self.clone();
-        begin(async move {
-            let store = &fused.mounts.store;
+    fn read_after_repair(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
+        let client = self.clone();
+        run_or_spawn(async move {
+            let store = &client.mounts.store;
             // A change may be foreseen since it was looked for.
-            if let Some(ino) = fused.unsettled(&op) {
-                let _ = fused.mounts.settled(ino, deadline).await;
+            if let Some(ino) = client.pending_inode(&op) {
+                let _ = client.mounts.wait_pending(ino, deadline).await;
             }
             let (index, read) = loop {
                 let mended = store.damage.repaired.notified();
                 let between = store.between_entries().await;
-                let index = fused.applied();
-                match fused.contents(&op) {
+                let index = client.applied();
+                match client.contents(&op) {
                     Ok(None) => {}
                     Ok(Some(read)) => break (index, Ok(read)),
                     Err(e) => break (index, Err(e)),
                 }
                 if between.is_some() {
-                    fused.report(&op);
+                    client.report_damage(&op);
                 }
                 drop(between);
                 if timeout_at(deadline, mended).await.is_err() {
@@ -209,14 +213,14 @@ impl Fused {
                 }
             };
             match read {
-                Ok((rep, bytes)) => fused.reply_with(id, index, Ok(rep), None, bytes),
-                Err(e) => fused.reply(id, index, Err(e)),
+                Ok((rep, bytes)) => client.reply_with(id, index, Ok(rep), None, bytes),
+                Err(e) => client.reply(id, index, Err(e)),
             }
         });
     }
 
     /// The extents of which the request wants something.
-    fn report(&self, op: &FsOp) {
+    fn report_damage(&self, op: &FsOp) {
         let (ino, offset, size) = match op {
             FsOp::Read { ino, offset, size } => {
                 (*ino, *offset, u64::from(*size).min(IO_MAX as u64))
@@ -227,7 +231,7 @@ impl Fused {
             }
             _ => return,
         };
-        if let Ok(ino) = self.real(ino) {
+        if let Ok(ino) = self.to_global_ino(ino) {
             let last = offset.saturating_add(size.max(1) - 1);
             for extent in offset / EXTENT_BYTES..=last / EXTENT_BYTES {
                 self.mounts.store.damage.report((ino, extent));
@@ -257,7 +261,7 @@ impl Fused {
         block: u64,
         count: u64,
     ) -> Result<(u64, Vec<u32>), FsError> {
-        let ino = self.real(ino)?;
+        let ino = self.to_global_ino(ino)?;
         let size = self.applied_file(ino)?.map_or(0, |(size, _)| size);
         let count = count.min(2 * CHECKSUM_WINDOW);
         let mut sums = self
@@ -290,33 +294,37 @@ impl Fused {
     /// A name is not there only behind a barrier: whoever was told of it by
     /// the node that made it must find it here, and OPEN, which has a barrier
     /// of its own, gets only to names that are found.
-    fn look_again(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
-        let fused = self.clone();
-        begin(async move {
-            let waited = fused.pass_barrier(&fused.scope(&op), deadline).await;
-            let index = fused.applied();
+    fn lookup_after_barrier(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
+        let client = self.clone();
+        run_or_spawn(async move {
+            let waited = client.pass_barrier(&client.inodes_of(&op), deadline).await;
+            let index = client.applied();
             let answer = match (waited, &op) {
                 (Ok(()), FsOp::Lookup { parent, name }) => {
-                    let found = fused.lookup(*parent, name);
-                    fused.told_if_stale(found, deadline).await
+                    let found = client.lookup(*parent, name);
+                    client.invalidate_before_stale(found, deadline).await
                 }
                 (Ok(()), FsOp::Walk { dir, names }) => {
-                    let found = fused.walk(*dir, names);
-                    fused.told_if_stale(found, deadline).await
+                    let found = client.walk(*dir, names);
+                    client.invalidate_before_stale(found, deadline).await
                 }
                 (Ok(()), _) => Err(FsError::Unsupported),
                 (Err(e), _) => Err(e),
             };
-            fused.reply(id, index, answer);
+            client.reply(id, index, answer);
         });
     }
 
     /// That a directory is gone the mount hears after which name it has lost.
-    pub(super) async fn told_if_stale(&self, found: Answer, deadline: Instant) -> Answer {
+    pub(super) async fn invalidate_before_stale(
+        &self,
+        found: FsResult,
+        deadline: Instant,
+    ) -> FsResult {
         if !matches!(found, Err(FsError::Stale)) {
             return found;
         }
-        match self.told(deadline).await {
+        match self.wait_invalidated(deadline).await {
             true => found,
             false => Err(FsError::TimedOut),
         }
@@ -324,7 +332,7 @@ impl Fused {
 
     /// The last entry that the state may show; of which the mounts perhaps have
     /// not been told yet.
-    fn untold(&self) -> u64 {
+    fn visible_index(&self) -> u64 {
         let seen = self.mounts.store.visible_index();
         // Of an entry that waits for the disk they are told when it is over: that may
         // take days.  Till then a directory that it has removed may still have its name.
@@ -336,34 +344,34 @@ impl Fused {
 
     /// The mounts have been told of all that the state shows; false if not in
     /// time.
-    async fn told(&self, deadline: Instant) -> bool {
-        let seen = self.untold();
+    async fn wait_invalidated(&self, deadline: Instant) -> bool {
+        let seen = self.visible_index();
         let mut applied = self.mounts.applied.clone();
         let told = applied.wait_for(|applied| *applied >= seen);
         let in_time = timeout_at(deadline, told).await;
         in_time.is_ok()
     }
 
-    fn lookup(&self, parent: InodeNo, name: &[u8]) -> Answer {
+    fn lookup(&self, parent: InodeNo, name: &[u8]) -> FsResult {
         let name = match (parent, name) {
             // Nothing of the tree is seen above the mount.
             (InodeNo::ROOT, b"..") => b".",
             (_, name) => name,
         };
-        let parent = self.real(parent)?;
+        let parent = self.to_global_ino(parent)?;
         let attr = {
             let reader = self.mounts.store.meta().read_speculative();
             lookup(&reader, parent, name)?
         };
-        let attr = self.show_attr(attr);
+        let attr = self.to_local_attr(attr);
         Ok(FsRep::Entry {
             attr,
             created: false,
         })
     }
 
-    fn walk(&self, dir: InodeNo, names: &[Vec<u8>]) -> Answer {
-        let dir = self.real(dir)?;
+    fn walk(&self, dir: InodeNo, names: &[Vec<u8>]) -> FsResult {
+        let dir = self.to_global_ino(dir)?;
         let attr = {
             let reader = self.mounts.store.meta().read_speculative();
             let mut attr = inode::getattr(&reader, dir).map_err(fs_error)?;
@@ -372,34 +380,34 @@ impl Fused {
                     break;
                 }
                 attr = lookup(&reader, attr.ino, name)?;
-                if self.conf.dirty && self.is_unsure(attr.ino) {
+                if self.conf.dirty && self.is_uncertain(attr.ino) {
                     return Err(FsError::Io);
                 }
             }
             attr
         };
-        Ok(FsRep::Attr(self.show_attr(attr)))
+        Ok(FsRep::Attr(self.to_local_attr(attr)))
     }
 
     fn getattr(&self, ino: InodeNo) -> Result<Attr, FsError> {
-        self.getattr_real(self.real(ino)?)
+        self.getattr_global(self.to_global_ino(ino)?)
     }
 
-    pub(super) fn getattr_real(&self, ino: InodeNo) -> Result<Attr, FsError> {
+    pub(super) fn getattr_global(&self, ino: InodeNo) -> Result<Attr, FsError> {
         let attr =
             inode::getattr(&self.mounts.store.meta().read_speculative(), ino).map_err(fs_error)?;
-        Ok(self.show_attr(attr))
+        Ok(self.to_local_attr(attr))
     }
 
-    fn readlink(&self, ino: InodeNo) -> Answer {
-        let ino = self.real(ino)?;
+    fn readlink(&self, ino: InodeNo) -> FsResult {
+        let ino = self.to_global_ino(ino)?;
         let target = inode::readlink(&self.mounts.store.meta().read_speculative(), ino);
         target.map(FsRep::Target).map_err(fs_error)
     }
 
     /// None: it is not what was written.
     fn read(&self, ino: InodeNo, offset: u64, size: u32) -> Result<Option<Bytes>, FsError> {
-        let ino = self.real(ino)?;
+        let ino = self.to_global_ino(ino)?;
         let size = (size as usize).min(IO_MAX);
         let inode =
             inode::load(&self.mounts.store.meta().read_speculative(), ino).map_err(fs_error)?;
@@ -446,7 +454,7 @@ impl Fused {
 
     fn end(&self, ino: InodeNo) -> Result<Option<FsRep>, FsError> {
         // What was foreseen while this waited has no last byte yet.
-        let size = match self.applied_file(self.real(ino)?)? {
+        let size = match self.applied_file(self.to_global_ino(ino)?)? {
             Some((size, _)) => size,
             None => self.getattr(ino)?.size,
         };
@@ -462,24 +470,24 @@ impl Fused {
     }
 
     fn getxattr(&self, ino: InodeNo, name: &[u8]) -> Result<Bytes, FsError> {
-        let ino = self.real(ino)?;
+        let ino = self.to_global_ino(ino)?;
         let value = xattr::get(&self.mounts.store.meta().read_speculative(), ino, name);
         value.map(Bytes::from).map_err(fs_error)
     }
 
     fn listxattr(&self, ino: InodeNo) -> Result<Bytes, FsError> {
-        let ino = self.real(ino)?;
+        let ino = self.to_global_ino(ino)?;
         let list = xattr::list(&self.mounts.store.meta().read_speculative(), ino);
         list.map(Bytes::from).map_err(fs_error)
     }
 
-    fn readdir(&self, ino: InodeNo, after: Cookie, size: u32, plus: bool) -> Answer {
-        let ino = self.real(ino)?;
+    fn readdir(&self, ino: InodeNo, after: Cookie, size: u32, plus: bool) -> FsResult {
+        let ino = self.to_global_ino(ino)?;
         let size = (size as usize).min(IO_MAX);
         // Before the state is read: what is resolved meanwhile may be missing
         // in it, and the kernel knows a larger size already.
-        let is_foreseen = self.mounts.ahead.is_speculating();
-        let queued = self.mounts.queued_inodes();
+        let is_speculating = self.mounts.delegations.is_speculating();
+        let queued = self.mounts.pending_inodes();
         let (mut entries, last) = {
             let reader = self.mounts.store.meta().read_speculative();
             let last = dirent::last(&reader, ino).map_err(fs_error)?;
@@ -487,17 +495,17 @@ impl Fused {
             (listed.map_err(fs_error)?.0, last)
         };
         for entry in &mut entries {
-            let is_queued = |ino| queued.contains(&ino) || self.mounts.has_queued(ino);
-            let is_sure = |ino| !self.is_unsure(ino) && (is_foreseen || !is_queued(ino));
+            let is_queued = |ino| queued.contains(&ino) || self.mounts.has_pending(ino);
+            let is_sure = |ino| !self.is_uncertain(ino) && (is_speculating || !is_queued(ino));
             let attr = entry.attr.take().filter(|_| is_sure(entry.ino));
-            entry.attr = attr.map(|attr| Box::new(self.show_attr(*attr)));
-            entry.ino = self.shown(entry.ino).unwrap_or(entry.ino);
+            entry.attr = attr.map(|attr| Box::new(self.to_local_attr(*attr)));
+            entry.ino = self.to_local_ino(entry.ino).unwrap_or(entry.ino);
         }
         Ok(FsRep::Dirents { entries, last })
     }
 
-    fn statfs(&self) -> Answer {
-        let root = self.real(InodeNo::ROOT).unwrap_or(InodeNo::ROOT);
+    fn statfs(&self) -> FsResult {
+        let root = self.to_global_ino(InodeNo::ROOT).unwrap_or(InodeNo::ROOT);
         let statfs = quota::statfs(&self.mounts.store.meta().read_speculative(), root);
         statfs.map(FsRep::Statfs).map_err(fs_error)
     }

@@ -19,7 +19,7 @@
 //! the window is full, its inode has changes queued, a barrier is needed)
 //! waits in a task of its own, so that none holds up another.
 
-use super::{Dirty, Fused};
+use super::{Client, DirtyReads};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::spawn;
 use crate::fs::dirent;
@@ -32,31 +32,31 @@ use std::future::Future;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-pub(super) type Answer = Result<FsRep, FsError>;
+pub(super) type FsResult = Result<FsRep, FsError>;
 
 /// By when a request must be answered, and how it came.
 #[derive(Clone, Copy)]
-pub(super) struct How {
+pub(super) struct RequestContext {
     pub(super) deadline: Instant,
-    pub(super) lane: ChannelKind,
+    pub(super) channel: ChannelKind,
 }
 
 /// Does on this thread what need not wait, and the rest in a task.
-pub(super) fn begin(work: impl Future<Output = ()> + Send + 'static) {
+pub(super) fn run_or_spawn(work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     if work.as_mut().now_or_never().is_none() {
         spawn(work);
     }
 }
 
-impl Fused {
+impl Client {
     pub(super) fn request(
         self: &Arc<Self>,
         id: ReqId,
         cred: Cred,
         op: FsOp,
         bulk: Bytes,
-        lane: ChannelKind,
+        channel: ChannelKind,
     ) {
         if let FsOp::Release { ino } = op {
             return self.release(ino);
@@ -65,39 +65,39 @@ impl Fused {
             return self.accessed(ino);
         }
         let deadline = Instant::now() + self.conf.timeout;
-        let how = How { deadline, lane };
+        let context = RequestContext { deadline, channel };
         let recovered = *self.mounts.recovered.borrow();
         // Writes would wait for that each on its own, and in no order.
         let writes = matches!(op, FsOp::Open { write: true, .. });
         let dirty = self.conf.dirty && op.is_read_only() && (recovered || !writes);
-        let known = self.mounts.dirty.known;
+        let known = self.mounts.dirty.committed;
         if dirty && self.applied() < known {
-            let fused = self.clone();
+            let client = self.clone();
             spawn(async move {
-                match fused.mounts.barrier.wait_applied(known, deadline).await {
-                    Ok(()) => fused.begin_dirty(id, cred, op, bulk, how),
-                    Err(e) => fused.reply(id, 0, Err(e)),
+                match client.mounts.barrier.wait_applied(known, deadline).await {
+                    Ok(()) => client.begin_dirty(id, cred, op, bulk, context),
+                    Err(e) => client.reply(id, 0, Err(e)),
                 }
             });
             return;
         }
         if dirty {
-            return self.begin_dirty(id, cred, op, bulk, how);
+            return self.begin_dirty(id, cred, op, bulk, context);
         }
         if recovered {
-            return self.begin(id, cred, op, bulk, how);
+            return self.begin(id, cred, op, bulk, context);
         }
         if writes && !*self.mounts.quorum.borrow() {
             return self.reply(id, 0, Err(FsError::ReadOnly));
         }
-        let fused = self.clone();
+        let client = self.clone();
         spawn(async move {
-            let mut recovered = fused.mounts.recovered.clone();
+            let mut recovered = client.mounts.recovered.clone();
             let wait = recovered.wait_for(|&r| r);
             let waited = timeout_at(deadline, wait).await;
             match waited.is_ok_and(|got| got.is_ok()) {
-                true => fused.begin(id, cred, op, bulk, how),
-                false => fused.reply(id, 0, Err(FsError::NoQuorum)),
+                true => client.begin(id, cred, op, bulk, context),
+                false => client.reply(id, 0, Err(FsError::NoQuorum)),
             }
         });
     }
@@ -111,30 +111,37 @@ impl Fused {
         cred: Cred,
         (op, seen): (FsOp, u64),
         bulk: Bytes,
-        lane: ChannelKind,
+        channel: ChannelKind,
     ) {
         let deadline = Instant::now() + self.conf.timeout;
-        let fused = self.clone();
-        begin(async move {
-            match fused.pass_barrier(&fused.scope(&op), deadline).await {
-                Ok(()) if fused.moved.load(Ordering::SeqCst) > seen => {
-                    fused.reply(id, 0, Err(FsError::Moved));
+        let client = self.clone();
+        run_or_spawn(async move {
+            match client.pass_barrier(&client.inodes_of(&op), deadline).await {
+                Ok(()) if client.moved.load(Ordering::SeqCst) > seen => {
+                    client.reply(id, 0, Err(FsError::Moved));
                 }
-                Ok(()) => fused.request(id, cred, op, bulk, lane),
-                Err(e) => fused.reply(id, 0, Err(e)),
+                Ok(()) => client.request(id, cred, op, bulk, channel),
+                Err(e) => client.reply(id, 0, Err(e)),
             }
         });
     }
 
-    pub(super) fn begin(self: &Arc<Self>, id: ReqId, cred: Cred, op: FsOp, bulk: Bytes, how: How) {
-        let deadline = how.deadline;
+    pub(super) fn begin(
+        self: &Arc<Self>,
+        id: ReqId,
+        cred: Cred,
+        op: FsOp,
+        bulk: Bytes,
+        context: RequestContext,
+    ) {
+        let deadline = context.deadline;
         match op {
             FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino }
-                if self.is_settled(ino, &op) =>
+                if self.has_nothing_pending(ino, &op) =>
             {
                 self.reply(id, self.applied(), Ok(FsRep::Done));
             }
-            FsOp::Close { .. } if self.mounts.ahead.is_speculating() => {
+            FsOp::Close { .. } if self.mounts.delegations.is_speculating() => {
                 self.reply(id, self.applied(), Ok(FsRep::Speculative));
             }
             FsOp::Open { .. }
@@ -142,7 +149,7 @@ impl Fused {
             | FsOp::WaitPending { .. }
             | FsOp::Close { .. }
             | FsOp::Fsync { .. } => {
-                begin(self.clone().wait_for(id, op, deadline));
+                run_or_spawn(self.clone().serve_waiting(id, op, deadline));
             }
             FsOp::Lookup { .. }
             | FsOp::Walk { .. }
@@ -155,33 +162,44 @@ impl Fused {
             | FsOp::LastByte { .. }
             | FsOp::Statfs
             | FsOp::Getxattr { .. }
-            | FsOp::Listxattr { .. } => self.look(id, op, deadline),
+            | FsOp::Listxattr { .. } => self.serve_read(id, op, deadline),
             FsOp::Lock { .. } | FsOp::Unlock { .. } | FsOp::TestLock { .. } => {
-                begin(self.clone().lock_request(id, op, deadline));
+                run_or_spawn(self.clone().lock_request(id, op, deadline));
             }
-            _ => self.change_tree(id, cred, op, bulk, how),
+            _ => self.mutate(id, cred, op, bulk, context),
         }
     }
 
-    fn begin_dirty(self: &Arc<Self>, id: ReqId, cred: Cred, op: FsOp, bulk: Bytes, how: How) {
+    fn begin_dirty(
+        self: &Arc<Self>,
+        id: ReqId,
+        cred: Cred,
+        op: FsOp,
+        bulk: Bytes,
+        context: RequestContext,
+    ) {
         match self.refuse_dirty(&op) {
             Some(e) => self.reply(id, 0, Err(e)),
-            None => self.begin(id, cred, op, bulk, how),
+            None => self.begin(id, cred, op, bulk, context),
         }
     }
 
     /// Why even a mount that shows what is here does not show this.
     fn refuse_dirty(&self, op: &FsOp) -> Option<FsError> {
-        let Dirty { age, unsure, .. } = &self.mounts.dirty;
-        if !age.is_within(self.conf.maxage) {
+        let DirtyReads {
+            staleness,
+            uncertain,
+            ..
+        } = &self.mounts.dirty;
+        if !staleness.is_within(self.conf.maxage) {
             return Some(FsError::NoQuorum);
         }
-        if *self.mounts.recovered.borrow() || unsure.is_empty() {
+        if *self.mounts.recovered.borrow() || uncertain.is_empty() {
             return None;
         }
         let ino = match op {
             FsOp::Lookup { parent, name } | FsOp::LookupPin { parent, name } => {
-                return self.refuse_unsure_name(*parent, name);
+                return self.refuse_uncertain_name(*parent, name);
             }
             FsOp::Getattr { ino }
             | FsOp::Readlink { ino }
@@ -195,27 +213,27 @@ impl Fused {
             | FsOp::Listxattr { ino } => *ino,
             _ => return None,
         };
-        let unsure = unsure.contains(&self.real(ino).ok()?);
-        unsure.then_some(FsError::Io)
+        let uncertain = uncertain.contains(&self.to_global_ino(ino).ok()?);
+        uncertain.then_some(FsError::Io)
     }
 
     /// The directory, or what the name means in it.
-    fn refuse_unsure_name(&self, parent: InodeNo, name: &[u8]) -> Option<FsError> {
-        let Dirty { unsure, .. } = &self.mounts.dirty;
-        let parent = self.real(parent).ok()?;
+    fn refuse_uncertain_name(&self, parent: InodeNo, name: &[u8]) -> Option<FsError> {
+        let DirtyReads { uncertain, .. } = &self.mounts.dirty;
+        let parent = self.to_global_ino(parent).ok()?;
         let meta = self.mounts.store.meta();
         let found = dirent::lookup(&meta.read(), parent, name);
-        let child = found.is_ok_and(|attr| unsure.contains(&attr.ino));
-        (child || unsure.contains(&parent)).then_some(FsError::Io)
+        let child = found.is_ok_and(|attr| uncertain.contains(&attr.ino));
+        (child || uncertain.contains(&parent)).then_some(FsError::Io)
     }
 
-    pub(super) fn is_unsure(&self, ino: InodeNo) -> bool {
-        self.mounts.dirty.unsure.contains(&ino) && !*self.mounts.recovered.borrow()
+    pub(super) fn is_uncertain(&self, ino: InodeNo) -> bool {
+        self.mounts.dirty.uncertain.contains(&ino) && !*self.mounts.recovered.borrow()
     }
 
     /// What was waited for may have taken long.
-    pub(super) fn too_old(&self) -> bool {
-        self.conf.dirty && !self.mounts.dirty.age.is_within(self.conf.maxage)
+    pub(super) fn is_too_stale(&self) -> bool {
+        self.conf.dirty && !self.mounts.dirty.staleness.is_within(self.conf.maxage)
     }
 
     /// Waits until this node has applied all that was acknowledged before of these inodes,
@@ -231,24 +249,27 @@ impl Fused {
         if !*self.mounts.quorum.borrow() {
             return Err(FsError::NoQuorum);
         }
-        if self.seen().is_last(|| scope.clone()) {
+        if self.read_point().is_latest(|| scope.clone()) {
             return Ok(());
         }
         self.mounts.barrier.wait_for_inodes(scope, deadline).await?;
-        self.mounts.ahead.recall_others(scope, deadline).await?;
-        self.mounts.counts(deadline).await
+        self.mounts
+            .delegations
+            .recall_others(scope, deadline)
+            .await?;
+        self.mounts.wait_reinstated(deadline).await
     }
 
     /// The inodes on which the request depends; all, if it comes to others by names.
-    pub(super) fn scope(&self, op: &FsOp) -> InodeSet {
+    pub(super) fn inodes_of(&self, op: &FsOp) -> InodeSet {
         match op {
             FsOp::Lookup { parent, .. }
             | FsOp::Unlink { parent, .. }
-            | FsOp::Rmdir { parent, .. } => self.scope_of([*parent]),
+            | FsOp::Rmdir { parent, .. } => self.to_inode_set([*parent]),
             FsOp::Rename {
                 parent, new_parent, ..
-            } => self.scope_of([*parent, *new_parent]),
-            FsOp::Link { ino, parent, .. } => self.scope_of([*ino, *parent]),
+            } => self.to_inode_set([*parent, *new_parent]),
+            FsOp::Link { ino, parent, .. } => self.to_inode_set([*ino, *parent]),
             FsOp::Getattr { ino }
             | FsOp::Setattr { ino, .. }
             | FsOp::Readlink { ino }
@@ -260,14 +281,14 @@ impl Fused {
             | FsOp::Getxattr { ino, .. }
             | FsOp::Listxattr { ino }
             | FsOp::Setxattr { ino, .. }
-            | FsOp::Removexattr { ino, .. } => self.scope_of([*ino]),
+            | FsOp::Removexattr { ino, .. } => self.to_inode_set([*ino]),
             _ => InodeSet::all(),
         }
     }
 
     /// Of inodes as the mount knows them.  Its root, if that is not there, anybody may make.
-    pub(super) fn scope_of(&self, shown: impl IntoIterator<Item = InodeNo>) -> InodeSet {
-        let real = shown.into_iter().map(|ino| match ino {
+    pub(super) fn to_inode_set(&self, local: impl IntoIterator<Item = InodeNo>) -> InodeSet {
+        let real = local.into_iter().map(|ino| match ino {
             InodeNo::ROOT => self.root(),
             ino => Some(ino),
         });
@@ -280,8 +301,11 @@ impl Fused {
     }
 
     /// Whether nothing has to be waited for.  What is answered ahead can be a name.
-    fn is_settled(&self, ino: InodeNo, op: &FsOp) -> bool {
-        let is_agreed = !self.mounts.ahead.is_enabled() || !matches!(op, FsOp::Fsync { .. });
-        is_agreed && self.real(ino).is_ok_and(|ino| !self.mounts.has_queued(ino))
+    fn has_nothing_pending(&self, ino: InodeNo, op: &FsOp) -> bool {
+        let is_agreed = !self.mounts.delegations.is_enabled() || !matches!(op, FsOp::Fsync { .. });
+        is_agreed
+            && self
+                .to_global_ino(ino)
+                .is_ok_and(|ino| !self.mounts.has_pending(ino))
     }
 }

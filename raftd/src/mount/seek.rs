@@ -15,7 +15,7 @@
 //! Where the holes of a file are, from the blocks that the log has given it.
 //! raftd only.
 
-use super::Fused;
+use super::Client;
 use crate::fs::extent::{self, SearchResult};
 use crate::fs::inode::{self, Contents};
 use crate::fs::OpError;
@@ -36,10 +36,10 @@ fn shape(contents: &Contents) -> Result<(u64, bool), FsError> {
     }
 }
 
-impl Fused {
+impl Client {
     /// Nothing is found at or behind the end.
     pub(super) fn seek(&self, ino: InodeNo, offset: u64, hole: bool) -> Result<FsRep, FsError> {
-        let ino = self.real(ino)?;
+        let ino = self.to_global_ino(ino)?;
         let mut from = offset / BLOCK;
         loop {
             let (size, found) = self.search(ino, from, hole).map_err(fs_error)?;

@@ -17,9 +17,9 @@
 //! All replies about delegated inodes carry the same index until the next entry is applied.
 //! They are sent under the proposer's order lock, so that a newer one is never overtaken.
 
-use super::pace::Share;
-use super::request::How;
-use super::Fused;
+use super::pace::PacedBytes;
+use super::request::RequestContext;
+use super::Client;
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::delegation::SPECULATIVE_MAX;
@@ -40,16 +40,16 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// How long speculation waits for the pending ordinary mutations to be applied.
-const CLEAR_MAX: Duration = Duration::from_millis(200);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// After waiting in vain it does not wait again for this long: the whole mount waits with it.
-const CLEAR_PAUSE: Duration = Duration::from_secs(10);
+const DRAIN_PAUSE: Duration = Duration::from_secs(10);
 
 /// A mutation as fused requested it.
-pub(super) struct Asked {
+pub(super) struct MutationRequest {
     pub id: ReqId,
     pub op: Op,
     pub bulk: Bytes,
-    pub how: How,
+    pub context: RequestContext,
     /// Its result is an open file.
     pub opens: bool,
     /// The caller wants it committed.
@@ -66,26 +66,26 @@ struct Predicted {
     /// The backing file that it writes to.  The bytes are there only after the apply, so fused
     /// gets the final reply then.
     written: Option<InodeNo>,
-    share: Option<Share>,
+    paced: Option<PacedBytes>,
 }
 
 /// How far this node is, at one moment.
-pub(super) struct Seen {
+pub(super) struct ReadPoint {
     applied: u64,
-    hold: Option<Arc<Delegation>>,
+    delegation: Option<Arc<Delegation>>,
 }
 
-impl Seen {
+impl ReadPoint {
     /// Whether no node can have a newer state of these inodes.
-    pub fn is_last(&self, scope: impl FnOnce() -> InodeSet) -> bool {
-        let covers = |hold: &Arc<Delegation>| hold.scope.covers(&scope());
-        self.hold.as_ref().is_some_and(covers)
+    pub fn is_latest(&self, scope: impl FnOnce() -> InodeSet) -> bool {
+        let covers = |delegation: &Arc<Delegation>| delegation.scope.covers(&scope());
+        self.delegation.as_ref().is_some_and(covers)
     }
 
     /// The index as of which a reply about these inodes is true.  Speculative changes come
     /// after the last applied entry, and before any change by another node.
     pub fn index(&self, scope: impl FnOnce() -> InodeSet) -> u64 {
-        self.applied + u64::from(self.is_last(scope))
+        self.applied + u64::from(self.is_latest(scope))
     }
 }
 
@@ -109,7 +109,7 @@ fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
     lasting(outcome) == lasting(predicted)
 }
 
-impl Asked {
+impl MutationRequest {
     /// Whether it must be committed first, wherever it is.  Truncation and fallocate(2) can
     /// take several entries.
     fn needs_commit(&self) -> bool {
@@ -121,24 +121,24 @@ impl Asked {
     }
 }
 
-impl Fused {
+impl Client {
     /// The order lock, for a reply that may describe delegated inodes.
-    pub(super) fn in_order(&self) -> Option<MutexGuard<'_, u64>> {
-        let holds = self.mounts.ahead.current().is_some();
-        holds.then(|| self.mounts.proposer.order())
+    pub(super) fn order_lock(&self) -> Option<MutexGuard<'_, u64>> {
+        let is_delegated = self.mounts.delegations.current().is_some();
+        is_delegated.then(|| self.mounts.proposer.order())
     }
 
     /// To be called before the state is read, which may be newer, never older.
-    pub(super) fn seen(&self) -> Seen {
-        Seen {
+    pub(super) fn read_point(&self) -> ReadPoint {
+        ReadPoint {
             applied: self.applied(),
-            hold: self.mounts.ahead.speculative(),
+            delegation: self.mounts.delegations.speculative(),
         }
     }
 
     /// The other mounts of this node show the speculative state too.
-    fn tell_others(self: &Arc<Self>, changes: &[Change], index: u64) {
-        let shown = changes.iter().filter(|change| {
+    fn invalidate_other_mounts(self: &Arc<Self>, changes: &[Change], index: u64) {
+        let local = changes.iter().filter(|change| {
             matches!(
                 change,
                 Change::Inode { .. } | Change::Owner { .. } | Change::Entry { .. }
@@ -146,52 +146,59 @@ impl Fused {
         });
         let others = self.mounts.all().into_iter();
         for other in others.filter(|other| !Arc::ptr_eq(other, self)) {
-            for change in shown.clone() {
-                other.change(change, index, false);
+            for change in local.clone() {
+                other.push_change(change, index, false);
             }
         }
     }
 
     /// Acknowledges the mutation early if that is allowed; otherwise gives it back.
-    pub(super) fn change_ahead(self: &Arc<Self>, asked: Asked) -> Option<Asked> {
-        let ahead = &self.mounts.ahead;
-        if !self.conf.ahead || asked.needs_commit() || self.mounts.is_whole_short() {
-            return Some(asked);
+    pub(super) fn try_speculate(
+        self: &Arc<Self>,
+        request: MutationRequest,
+    ) -> Option<MutationRequest> {
+        let delegations = &self.mounts.delegations;
+        if !self.conf.ahead || request.needs_commit() || self.mounts.is_disk_low() {
+            return Some(request);
         }
-        let touched = ahead.touched(&asked.op);
-        let Some(place) = ahead.place(&asked.op, &touched) else {
-            return Some(asked);
+        let touched = delegations.touched(&request.op);
+        let Some(place) = delegations.place(&request.op, &touched) else {
+            return Some(request);
         };
-        if !ahead
+        if !delegations
             .current()
-            .is_some_and(|hold| hold.scope.covers(&touched))
+            .is_some_and(|delegation| delegation.scope.covers(&touched))
         {
-            return self.request_delegation(asked);
+            return self.request_delegation(request);
         }
-        if !ahead.is_backlog_empty() || self.mounts.pace.is_full(asked.bulk.len()) {
-            return Some(asked);
+        if !delegations.is_backlog_empty() || self.mounts.pace.is_full(request.bulk.len()) {
+            return Some(request);
         }
-        let Some(room) = self.room_ahead(asked.bulk.len(), asked.how.deadline) else {
-            return Some(asked);
+        let Some(permit) = self.speculation_permit(request.bulk.len(), request.context.deadline)
+        else {
+            return Some(request);
         };
-        let Some(mut order) = self.order_ahead() else {
-            return Some(asked);
+        let Some(mut order) = self.lock_for_speculation() else {
+            return Some(request);
         };
         // The delegation and the names may have changed while this waited.
-        let is_safe = |hold: &Arc<Delegation>| {
-            hold.scope.covers(&ahead.touched(&asked.op)) && !self.is_for_orphan(&asked.op)
+        let is_safe = |delegation: &Arc<Delegation>| {
+            delegation.scope.covers(&delegations.touched(&request.op))
+                && !self.is_for_orphan(&request.op)
         };
-        match ahead.speculative().filter(is_safe) {
-            Some(hold) => self.answer_ahead(asked, (&hold, place), room, &mut order),
-            None => Some(asked),
+        match delegations.speculative().filter(is_safe) {
+            Some(delegation) => {
+                self.acknowledge_early(request, (&delegation, place), permit, &mut order)
+            }
+            None => Some(request),
         }
     }
 
-    fn request_delegation(&self, asked: Asked) -> Option<Asked> {
-        if let Some((dir, _)) = asked.op.entry().filter(|_| asked.op.creates()) {
-            self.mounts.ahead.request(dir);
+    fn request_delegation(&self, request: MutationRequest) -> Option<MutationRequest> {
+        if let Some((dir, _)) = request.op.entry().filter(|_| request.op.creates()) {
+            self.mounts.delegations.request(dir);
         }
-        Some(asked)
+        Some(request)
     }
 
     /// An orphan can be freed at any time, whether or not it is delegated.
@@ -202,7 +209,7 @@ impl Fused {
     }
 
     /// The order lock, once every pending mutation is speculative; None if that takes long.
-    fn order_ahead(&self) -> Option<MutexGuard<'_, u64>> {
+    fn lock_for_speculation(&self) -> Option<MutexGuard<'_, u64>> {
         let proposer = &self.mounts.proposer;
         let take = || {
             let order = proposer.order();
@@ -210,50 +217,50 @@ impl Fused {
         };
         let mut order = take();
         let is_paused = || {
-            self.not_clear
+            self.drain_failed_at
                 .lock()
-                .is_some_and(|at| at.elapsed() < CLEAR_PAUSE)
+                .is_some_and(|at| at.elapsed() < DRAIN_PAUSE)
         };
         if order.is_none() && !is_paused() {
-            wait(proposer.wait_no_mutations(Instant::now() + CLEAR_MAX));
+            wait(proposer.wait_no_mutations(Instant::now() + DRAIN_TIMEOUT));
             order = take();
-            *self.not_clear.lock() = order.is_none().then(Instant::now);
+            *self.drain_failed_at.lock() = order.is_none().then(Instant::now);
         }
         order
     }
 
-    fn room_ahead(&self, bytes: usize, deadline: Instant) -> Option<Permit> {
+    fn speculation_permit(&self, bytes: usize, deadline: Instant) -> Option<Permit> {
         let proposer = &self.mounts.proposer;
-        if let Some(room) = proposer
+        if let Some(permit) = proposer
             .try_acquire(bytes)
             .filter(|_| proposer.queued() < SPECULATIVE_MAX)
         {
-            return Some(room);
+            return Some(permit);
         }
         proposer.hurry();
-        let room = async {
+        let permit = async {
             proposer.wait_queued_at_most(SPECULATIVE_MAX / 2).await;
             proposer.acquire(bytes).await
         };
-        let until = deadline.min(Instant::now() + self.mounts.ahead.lease.left());
-        wait(timeout_at(until, room)).ok()
+        let until = deadline.min(Instant::now() + self.mounts.delegations.lease.left());
+        wait(timeout_at(until, permit)).ok()
     }
 
-    fn answer_ahead(
+    fn acknowledge_early(
         self: &Arc<Self>,
-        asked: Asked,
-        (hold, place): (&Delegation, Place),
-        room: Permit,
+        request: MutationRequest,
+        (delegation, place): (&Delegation, Place),
+        permit: Permit,
         order: &mut u64,
-    ) -> Option<Asked> {
-        let (cmd, outcome, effects) = self.foresee(&asked, hold, order);
-        let (id, index) = (asked.id, self.applied() + 1);
+    ) -> Option<MutationRequest> {
+        let (cmd, outcome, effects) = self.speculate(&request, delegation, order);
+        let (id, index) = (request.id, self.applied() + 1);
         match &outcome {
             // Only the log can decide these.  The inode numbers may have run out.
-            Err(FsError::NoSpace) => return self.request_delegation(asked),
-            Err(FsError::Quota) => return Some(asked),
+            Err(FsError::NoSpace) => return self.request_delegation(request),
+            Err(FsError::Quota) => return Some(request),
             Err(_) | Ok(Reply::Entry { created: false, .. }) => {
-                self.reply(id, index, self.resolved(outcome, asked.opens));
+                self.reply(id, index, self.to_reply(outcome, request.opens));
                 return None;
             }
             Ok(_) => {}
@@ -261,32 +268,32 @@ impl Fused {
         *order += 1;
         if let (Ok(Reply::Entry { attr, .. }), Some((dir, name))) = (&outcome, cmd.op.entry()) {
             if cmd.op.creates() {
-                self.mounts.ahead.created(dir, name, attr);
+                self.mounts.delegations.created(dir, name, attr);
             }
         }
         let has_data = |op: &DataOp| !matches!(op, DataOp::Remove { .. });
         let written = effects.data.iter().find(|op| has_data(op)).map(DataOp::ino);
         if let (Some(ino), Ok(Reply::Written { attr: to, .. })) = (written, &outcome) {
-            self.mounts.queue(ino, |attr| attr.clone_from(to));
+            self.mounts.add_pending(ino, |attr| attr.clone_from(to));
         }
         // Only now: another mount may read at once, and must find the write to wait for.
-        self.tell_others(&effects.changes, index);
+        self.invalidate_other_mounts(&effects.changes, index);
         // fused itself acknowledges a small write, unless it appends or space is low.
-        let is_awaited = asked.how.lane == ChannelKind::Bulk
+        let is_awaited = request.context.channel == ChannelKind::Bulk
             || matches!(&cmd.op, Op::Write { at, .. } if at.is_end())
-            || self.mounts.is_any_short();
+            || self.mounts.is_any_low();
         let dirs = cmd.op.dirs();
         let done = self.clone().when_resolved(Predicted {
             id,
             outcome: outcome.clone(),
             place,
             written,
-            share: self.mounts.pace.add(asked.bulk.len()),
+            paced: self.mounts.pace.add(request.bulk.len()),
         });
         let proposer = &self.mounts.proposer;
-        proposer.propose_speculative(*order, (cmd, hold.since), self.attachment, room, done);
+        proposer.propose_speculative(*order, (cmd, delegation.since), self.id, permit, done);
         if written.is_none() {
-            self.reply_change(id, index, self.resolved(outcome, asked.opens), &dirs);
+            self.reply_change(id, index, self.to_reply(outcome, request.opens), &dirs);
         } else if is_awaited {
             self.push(&RaftdToFused::Accepted { id, attr: None });
         }
@@ -294,23 +301,23 @@ impl Fused {
     }
 
     /// Executes the mutation on top of the speculative state, as the one after `order`.
-    fn foresee(
+    fn speculate(
         &self,
-        asked: &Asked,
-        hold: &Delegation,
+        request: &MutationRequest,
+        delegation: &Delegation,
         order: &u64,
     ) -> (Command, Outcome, Effects) {
         let cmd = Command {
             origin: None,
             time: self.mounts.proposer.leader_time(),
-            op: asked.op.clone(),
-            payload: match asked.bulk.is_empty() {
+            op: request.op.clone(),
+            payload: match request.bulk.is_empty() {
                 true => Payload::none(),
-                false => Payload::new(asked.bulk.clone()),
+                false => Payload::new(request.bulk.clone()),
             },
         };
         let mut tx = self.mounts.store.meta().speculate(order + 1);
-        match apply::speculate(&mut tx, &cmd, hold.session) {
+        match apply::speculate(&mut tx, &cmd, delegation.session) {
             Ok((outcome, effects)) => (cmd, outcome, effects),
             Err(e) => fatal!(e, "ahead"),
         }
@@ -318,7 +325,7 @@ impl Fused {
 
     fn when_resolved(self: Arc<Self>, predicted: Predicted) -> Done {
         Box::new(move |index, outcome| {
-            drop(predicted.share);
+            drop(predicted.paced);
             if outcome.is_err() {
                 let file = match &predicted.outcome {
                     Ok(
@@ -335,8 +342,8 @@ impl Fused {
                 self.mounts.invalidate(index);
             }
             if let Some(ino) = predicted.written {
-                self.reply_soon(predicted.id, index, self.resolved(outcome, false));
-                self.mounts.unqueue(ino);
+                self.reply_soon(predicted.id, index, self.to_reply(outcome, false));
+                self.mounts.remove_pending(ino);
             }
         })
     }

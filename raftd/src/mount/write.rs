@@ -15,11 +15,11 @@
 //! Requests that change the tree: proposed in the order of their lane, and
 //! answered when this node has applied them.  raftd only.
 
-use super::multi_entry::Rest;
-use super::pace::Share;
-use super::request::{Answer, How};
-use super::speculate::Asked;
-use super::Fused;
+use super::multi_entry::Remainder;
+use super::pace::PacedBytes;
+use super::request::{FsResult, RequestContext};
+use super::speculate::MutationRequest;
+use super::Client;
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
@@ -42,7 +42,7 @@ const BACKLOG_MAX: usize = 16 << 20;
 const BACKLOG_WAIT: Duration = Duration::from_millis(100);
 
 /// A request as an operation of the log.
-pub(super) struct TreeChange {
+pub(super) struct Mutation {
     id: ReqId,
     op: Op,
     bulk: Bytes,
@@ -54,9 +54,9 @@ pub(super) struct TreeChange {
     /// The inode that counts it as queued.
     queued: Option<InodeNo>,
     /// What is to be done behind it.
-    rest: Option<Rest>,
+    rest: Option<Remainder>,
     /// Its bytes, while they count as queued.
-    share: Option<Share>,
+    paced: Option<PacedBytes>,
 }
 
 /// Whether the kernel judges ownership and the sticky bit before it asks.
@@ -67,17 +67,17 @@ fn check(cred: Cred) -> PermCheck {
     }
 }
 
-impl Fused {
+impl Client {
     /// A request that changes the tree.  When the window is full, those of the
     /// bulk lane wait in their order; of the control lane's only those wait
     /// behind them whose inode has changes there.
-    pub(super) fn change_tree(
+    pub(super) fn mutate(
         self: &Arc<Self>,
         id: ReqId,
         cred: Cred,
         op: FsOp,
         bulk: Bytes,
-        how: How,
+        context: RequestContext,
     ) {
         if self.conf.read_only {
             return self.reply(id, 0, Err(FsError::ReadOnly));
@@ -90,82 +90,83 @@ impl Fused {
         let waits = sync || matches!(op, FsOp::Write { append: true, .. });
         let waits = waits || self.mounts.pace.is_full(bulk.len());
         let early = matches!(op, FsOp::Setattr { early: true, .. });
-        let op = match self.to_log(cred, op) {
+        let op = match self.to_log_op(cred, op) {
             Ok(op) => op,
             Err(e) => return self.reply(id, 0, Err(e)),
         };
-        let asked = Asked {
+        let request = MutationRequest {
             id,
             op,
             bulk,
-            how,
+            context,
             opens,
             sync,
             early,
         };
-        self.mounts.ahead.note_proposal(&asked.op);
-        let Some(asked) = self.change_ahead(asked) else {
+        self.mounts.delegations.note_proposal(&request.op);
+        let Some(request) = self.try_speculate(request) else {
             return;
         };
         // Refused by the log, it would block every later mutation of this node.  Writes and
         // early attributes must keep their order, and their file was recalled at open(2).
-        let holds = match early || matches!(asked.op, Op::Write { .. }) {
+        let conflicts = match early || matches!(request.op, Op::Write { .. }) {
             true => Vec::new(),
-            false => self.mounts.ahead.conflicting(&asked.op),
+            false => self.mounts.delegations.conflicting(&request.op),
         };
-        if holds.is_empty() {
-            return self.change_later(asked, waits);
+        if conflicts.is_empty() {
+            return self.mutate_ordered(request, waits);
         }
-        let fused = self.clone();
+        let client = self.clone();
         spawn(async move {
-            let ahead = &fused.mounts.ahead;
-            match ahead
-                .recall_all(&holds, RecallKind::Return, how.deadline)
+            let delegations = &client.mounts.delegations;
+            match delegations
+                .recall_all(&conflicts, RecallKind::Return, context.deadline)
                 .await
             {
-                Ok(()) => block_in_place(|| fused.change_later(asked, waits)),
-                Err(e) => fused.reply(id, 0, Err(e)),
+                Ok(()) => block_in_place(|| client.mutate_ordered(request, waits)),
+                Err(e) => client.reply(id, 0, Err(e)),
             }
         });
     }
 
     /// Answered when it is agreed, or when it is queued unless its caller `waits`.
-    fn change_later(self: &Arc<Self>, asked: Asked, waits: bool) {
-        let Asked {
+    fn mutate_ordered(self: &Arc<Self>, request: MutationRequest, waits: bool) {
+        let MutationRequest {
             id,
             op,
             bulk,
-            how,
+            context,
             opens,
             early,
             ..
-        } = asked;
-        let waits = waits || matches!(op, Op::Write { ino, .. } if self.mounts.is_short(ino));
-        let asks = how.lane == ChannelKind::Bulk || self.mounts.is_any_short();
+        } = request;
+        let waits =
+            waits || matches!(op, Op::Write { ino, .. } if self.mounts.is_low_on_space(ino));
+        let asks = context.channel == ChannelKind::Bulk || self.mounts.is_any_low();
         let accepts = asks && !waits;
-        let ordered = how.lane == ChannelKind::Bulk || self.follows(&op);
-        let (queued, accepted) = self.queue(id, &op, bulk.len() as u64, early, accepts);
-        let change = TreeChange {
+        let ordered = context.channel == ChannelKind::Bulk || self.must_keep_order(&op);
+        let (queued, accepted) = self.track_pending(id, &op, bulk.len() as u64, early, accepts);
+        let mutation = Mutation {
             id,
-            share: self.mounts.pace.add(bulk.len()),
-            rest: Rest::of(&op),
+            paced: self.mounts.pace.add(bulk.len()),
+            rest: Remainder::of(&op),
             op,
             bulk,
-            deadline: how.deadline,
+            deadline: context.deadline,
             opens,
             awaited: waits || queued.is_none(),
             queued,
         };
         let mut backlog = self.backlog.lock();
-        let room = match backlog.is_empty() || !ordered {
-            true => self.mounts.proposer.try_acquire(change.bulk.len()),
+        let permit = match backlog.is_empty() || !ordered {
+            true => self.mounts.proposer.try_acquire(mutation.bulk.len()),
             false => None,
         };
-        match room {
-            Some(room) => self.propose_change(change, room),
+        match permit {
+            Some(permit) => self.propose_mutation(mutation, permit),
             None => {
-                self.mounts.ahead.enters_backlog();
-                backlog.push_back(change);
+                self.mounts.delegations.enters_backlog();
+                backlog.push_back(mutation);
                 self.backlogged.notify_one();
             }
         }
@@ -173,23 +174,23 @@ impl Fused {
         if let Some(accepted) = accepted {
             self.push(&accepted);
         }
-        self.hold_back(backlog, how.lane);
+        self.apply_backpressure(backlog, context.channel);
     }
 
     /// Whether the operation must not overtake what is queued for its inode.
-    fn follows(&self, op: &Op) -> bool {
+    fn must_keep_order(&self, op: &Op) -> bool {
         match op {
             Op::Write { ino, .. }
             | Op::Setattr { ino, .. }
             | Op::Link { ino, .. }
             | Op::Fallocate { ino, .. }
             | Op::SetXattr { ino, .. }
-            | Op::RemoveXattr { ino, .. } => self.mounts.has_queued(*ino),
+            | Op::RemoveXattr { ino, .. } => self.mounts.has_pending(*ino),
             // A file that takes another's place shall not do it empty.
             Op::Rename { parent, name, .. } => {
                 let found =
                     dirent::lookup(&self.mounts.store.meta().read_speculative(), *parent, name);
-                found.is_ok_and(|attr| self.mounts.has_queued(attr.ino))
+                found.is_ok_and(|attr| self.mounts.has_pending(attr.ino))
             }
             _ => false,
         }
@@ -198,20 +199,24 @@ impl Fused {
     /// The thread of the bulk lane waits while too much does: then the socket
     /// fills, and writers wait in fused.  That of the control lane, by which
     /// large writes come only behind small ones, does so much later.
-    fn hold_back(&self, mut backlog: MutexGuard<'_, VecDeque<TreeChange>>, lane: ChannelKind) {
-        let bytes = |b: &VecDeque<TreeChange>| b.iter().map(|c| c.bulk.len()).sum::<usize>();
-        let max = match lane {
+    fn apply_backpressure(
+        &self,
+        mut backlog: MutexGuard<'_, VecDeque<Mutation>>,
+        channel: ChannelKind,
+    ) {
+        let bytes = |b: &VecDeque<Mutation>| b.iter().map(|c| c.bulk.len()).sum::<usize>();
+        let max = match channel {
             ChannelKind::Bulk => BACKLOG_MAX,
             ChannelKind::Control => 4 * BACKLOG_MAX,
         };
         while bytes(&backlog) > max {
-            let waited = self.worked_off.wait_timeout(backlog, BACKLOG_WAIT);
+            let waited = self.backlog_shrunk.wait_timeout(backlog, BACKLOG_WAIT);
             backlog = waited.0;
         }
     }
 
     /// The task that proposes what had to wait.
-    pub(super) async fn work_off(self: Arc<Self>) {
+    pub(super) async fn drain_backlog(self: Arc<Self>) {
         loop {
             let next = self
                 .backlog
@@ -219,31 +224,31 @@ impl Fused {
                 .front()
                 .map(|c| (c.bulk.len(), c.deadline));
             let Some((bytes, deadline)) = next else {
-                if self.mounts.is_gone(&self) {
+                if self.mounts.is_detached(&self) {
                     // Behind all that was written under its locks.
                     return self.mounts.locks.unregister(self.locker);
                 }
                 self.backlogged.notified().await;
                 continue;
             };
-            let room = timeout_at(deadline, self.mounts.proposer.acquire(bytes)).await;
+            let permit = timeout_at(deadline, self.mounts.proposer.acquire(bytes)).await;
             // Under the lock until it is proposed, or a later one, which
             // finds the backlog empty, would overtake it.
             let mut backlog = self.backlog.lock();
-            let Some(change) = backlog.pop_front() else {
+            let Some(mutation) = backlog.pop_front() else {
                 continue;
             };
-            self.worked_off.notify_one();
-            match room {
-                Ok(room) => {
-                    self.propose_change(change, room);
-                    self.mounts.ahead.leaves_backlog();
+            self.backlog_shrunk.notify_one();
+            match permit {
+                Ok(permit) => {
+                    self.propose_mutation(mutation, permit);
+                    self.mounts.delegations.leaves_backlog();
                 }
                 Err(_) => {
-                    self.mounts.ahead.leaves_backlog();
+                    self.mounts.delegations.leaves_backlog();
                     drop(backlog);
-                    self.settle(&change);
-                    self.reply(change.id, 0, Err(FsError::TimedOut));
+                    self.forget_pending(&mutation);
+                    self.reply(mutation.id, 0, Err(FsError::TimedOut));
                 }
             }
         }
@@ -253,7 +258,7 @@ impl Fused {
     /// does not depend on the log, or attributes that are set `early`, so that
     /// tar pays no round for each.  The inode, if it is one or any write, and
     /// what its caller is to be told.
-    fn queue(
+    fn track_pending(
         &self,
         id: ReqId,
         op: &Op,
@@ -263,7 +268,7 @@ impl Fused {
     ) -> (Option<InodeNo>, Option<RaftdToFused>) {
         match op {
             Op::Write { ino, at, .. } => {
-                self.mounts.queue(*ino, |attr| match at {
+                self.mounts.add_pending(*ino, |attr| match at {
                     WriteAt::Offset(at) => attr.size = attr.size.max(at.saturating_add(len)),
                     WriteAt::End | WriteAt::EndAt(_) => attr.size = attr.size.saturating_add(len),
                 });
@@ -271,25 +276,25 @@ impl Fused {
                 (Some(*ino), accepted)
             }
             Op::Setattr { ino, set, .. } if early && set.size.is_none() => {
-                let attr = self.mounts.queue(*ino, |attr| set.preview(attr));
-                let attr = attr.map(|attr| self.show_attr(attr));
+                let attr = self.mounts.add_pending(*ino, |attr| set.preview(attr));
+                let attr = attr.map(|attr| self.to_local_attr(attr));
                 (Some(*ino), Some(RaftdToFused::Accepted { id, attr }))
             }
             _ => (None, None),
         }
     }
 
-    fn settle(&self, change: &TreeChange) {
-        if let Some(ino) = change.queued {
-            self.mounts.unqueue(ino);
+    fn forget_pending(&self, mutation: &Mutation) {
+        if let Some(ino) = mutation.queued {
+            self.mounts.remove_pending(ino);
         }
     }
 
-    fn propose_change(self: &Arc<Self>, change: TreeChange, room: Permit) {
-        let fused = self.clone();
-        let TreeChange {
+    fn propose_mutation(self: &Arc<Self>, mutation: Mutation, permit: Permit) {
+        let client = self.clone();
+        let Mutation {
             id,
-            share,
+            paced,
             op,
             bulk,
             deadline,
@@ -297,7 +302,7 @@ impl Fused {
             awaited,
             queued,
             rest,
-        } = change;
+        } = mutation;
         let dirs = op.dirs();
         let creates = op.entry().filter(|_| self.conf.ahead && op.creates());
         let creates = creates.map(|(dir, name)| (dir, name.to_vec()));
@@ -310,24 +315,24 @@ impl Fused {
                 }),
             ) = (&creates, &outcome)
             {
-                fused.mounts.ahead.created(*dir, name, attr);
+                client.mounts.delegations.created(*dir, name, attr);
             }
-            if let Some(rest) = rest.filter(|rest| fused.goes_on(rest, &outcome)) {
-                spawn(fused.finish(id, rest, deadline, (index, outcome)));
+            if let Some(rest) = rest.filter(|rest| client.has_remainder(rest, &outcome)) {
+                spawn(client.finish(id, rest, deadline, (index, outcome)));
                 return;
             }
-            drop(share);
-            let answer = fused.resolved(outcome, opens);
+            drop(paced);
+            let answer = client.to_reply(outcome, opens);
             match awaited {
-                true => fused.reply_change(id, index, answer, &dirs),
-                false => fused.reply_soon(id, index, answer),
+                true => client.reply_change(id, index, answer, &dirs),
+                false => client.reply_soon(id, index, answer),
             }
             // Now, or the answer to whoever waits for this would overtake it.
             if let Some(ino) = queued {
-                fused.mounts.unqueue(ino);
+                client.mounts.remove_pending(ino);
             }
         };
-        self.propose(op, bulk, deadline, awaited, room, done);
+        self.propose(op, bulk, deadline, awaited, permit, done);
     }
 
     pub(super) fn propose(
@@ -336,27 +341,27 @@ impl Fused {
         bulk: Bytes,
         deadline: Instant,
         awaited: bool,
-        room: Permit,
+        permit: Permit,
         done: impl FnOnce(u64, Outcome) + Send + 'static,
     ) {
-        let how = proposer::ProposeOptions {
+        let options = proposer::ProposeOptions {
             deadline,
-            client: Some(self.attachment),
+            client: Some(self.id),
             awaited,
         };
         let proposer = &self.mounts.proposer;
         let check = |op: &Op| self.mounts.check_publishes(op);
-        proposer.propose_checked(op, bulk, how, room, Box::new(done), check);
+        proposer.propose_checked(op, bulk, options, permit, Box::new(done), check);
     }
 
-    pub(super) fn resolved(&self, outcome: Outcome, opens: bool) -> Answer {
+    pub(super) fn to_reply(&self, outcome: Outcome, opens: bool) -> FsResult {
         outcome.and_then(|reply| match reply {
             Reply::Done | Reply::SessionStarted | Reply::Locked { .. } | Reply::Waiting { .. } => {
                 Ok(FsRep::Done)
             }
-            Reply::Attr(attr) => Ok(FsRep::Attr(self.show_attr(attr))),
+            Reply::Attr(attr) => Ok(FsRep::Attr(self.to_local_attr(attr))),
             Reply::Written { offset, attr } => {
-                let attr = self.show_attr(attr);
+                let attr = self.to_local_attr(attr);
                 Ok(FsRep::Written { offset, attr })
             }
             Reply::Entry { attr, created } => {
@@ -369,14 +374,14 @@ impl Fused {
                     self.opened(attr.ino);
                     self.confirm(attr.ino);
                 }
-                let attr = self.show_attr(attr);
+                let attr = self.to_local_attr(attr);
                 Ok(FsRep::Entry { attr, created })
             }
         })
     }
 
     /// The operation as the log says it.
-    fn to_log(&self, cred: Cred, op: FsOp) -> Result<Op, FsError> {
+    fn to_log_op(&self, cred: Cred, op: FsOp) -> Result<Op, FsError> {
         let check = check(cred);
         let judged = |by: Option<u32>| match (check, by) {
             (PermCheck::Kernel, Some(owner)) => PermCheck::Owner {
@@ -393,7 +398,7 @@ impl Fused {
                 umask,
                 excl,
             } => Op::Create {
-                parent: self.real(parent)?,
+                parent: self.to_global_ino(parent)?,
                 name,
                 mode,
                 umask,
@@ -407,7 +412,7 @@ impl Fused {
                 umask,
                 rdev,
             } => Op::Mknod {
-                parent: self.real(parent)?,
+                parent: self.to_global_ino(parent)?,
                 name,
                 mode,
                 umask,
@@ -420,7 +425,7 @@ impl Fused {
                 mode,
                 umask,
             } => Op::Mkdir {
-                parent: self.real(parent)?,
+                parent: self.to_global_ino(parent)?,
                 name,
                 mode,
                 umask,
@@ -431,24 +436,24 @@ impl Fused {
                 name,
                 target,
             } => Op::Symlink {
-                parent: self.real(parent)?,
+                parent: self.to_global_ino(parent)?,
                 name,
                 target,
                 cred,
             },
             FsOp::Link { ino, parent, name } => Op::Link {
-                ino: self.real(ino)?,
-                parent: self.real(parent)?,
+                ino: self.to_global_ino(ino)?,
+                parent: self.to_global_ino(parent)?,
                 name,
                 cred,
             },
             FsOp::Unlink { parent, name } => Op::Unlink {
-                parent: self.real(parent)?,
+                parent: self.to_global_ino(parent)?,
                 name,
                 check,
             },
             FsOp::Rmdir { parent, name } => Op::Rmdir {
-                parent: self.real(parent)?,
+                parent: self.to_global_ino(parent)?,
                 name,
                 check,
             },
@@ -460,9 +465,9 @@ impl Fused {
                 no_replace,
                 exchange,
             } => Op::Rename {
-                parent: self.real(parent)?,
+                parent: self.to_global_ino(parent)?,
                 name,
-                new_parent: self.real(new_parent)?,
+                new_parent: self.to_global_ino(new_parent)?,
                 new_name,
                 how: match (no_replace, exchange) {
                     (false, false) => RenameHow::Replace,
@@ -475,7 +480,7 @@ impl Fused {
             FsOp::Setattr {
                 ino, set, owner, ..
             } => Op::Setattr {
-                ino: self.real(ino)?,
+                ino: self.to_global_ino(ino)?,
                 set,
                 check: judged(owner),
             },
@@ -486,7 +491,7 @@ impl Fused {
                 kill_priv,
                 ..
             } => Op::Write {
-                ino: self.real(ino)?,
+                ino: self.to_global_ino(ino)?,
                 at: match append {
                     true if self.mounts.store.cluster_version() >= indirect::SINCE => {
                         WriteAt::EndAt(offset)
@@ -503,19 +508,19 @@ impl Fused {
                 owner,
                 ..
             } => Op::SetXattr {
-                ino: self.real(ino)?,
+                ino: self.to_global_ino(ino)?,
                 name,
                 how,
                 cred,
                 check: judged(owner),
             },
             FsOp::Removexattr { ino, name, owner } => Op::RemoveXattr {
-                ino: self.real(ino)?,
+                ino: self.to_global_ino(ino)?,
                 name,
                 check: judged(owner),
             },
             FsOp::Fallocate { ino, what } => Op::Fallocate {
-                ino: self.real(ino)?,
+                ino: self.to_global_ino(ino)?,
                 what,
             },
             _ => return Err(FsError::Unsupported),

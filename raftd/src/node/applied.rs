@@ -34,18 +34,18 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 /// Those who learn of every applied entry.
-pub(super) struct Wiring {
+pub(super) struct Subscribers {
     pub proposer: Arc<Proposer>,
-    pub ahead: Arc<Delegations>,
+    pub delegations: Arc<Delegations>,
     pub mounts: Arc<Mounts>,
 }
 
 /// Callers may have been answered by `known` before the start.
-pub(super) fn tell_applied(
-    wiring: Arc<OnceLock<Wiring>>,
+pub(super) fn apply_callback(
+    subscribers: Arc<OnceLock<Subscribers>>,
     leases: Arc<Leases>,
-    heard: Arc<Liveness>,
-    known: u64,
+    liveness: Arc<Liveness>,
+    replayed_upto: u64,
     applied: watch::Sender<u64>,
 ) -> Sink {
     Box::new(move |entry: Applied| {
@@ -53,11 +53,11 @@ pub(super) fn tell_applied(
         leases.raise_acked_index(index);
         for change in &entry.changes {
             match change {
-                Change::SessionEvicted { session } => heard.session_evicted(*session),
-                Change::DelegationEnded(session) => heard.delegation_released(*session),
-                Change::StoreRetired { node, store } => give_up(peers, *node, *store),
-                Change::Member { node, member } => learn(peers, *node, member),
-                Change::ClusterVersion(level) => raise(peers, *level),
+                Change::SessionEvicted { session } => liveness.session_evicted(*session),
+                Change::DelegationEnded(session) => liveness.delegation_released(*session),
+                Change::StoreRetired { node, store } => retire_store(peers, *node, *store),
+                Change::Member { node, member } => record_member(peers, *node, member),
+                Change::ClusterVersion(version) => record_cluster_version(peers, *version),
                 _ => {}
             }
         }
@@ -65,12 +65,12 @@ pub(super) fn tell_applied(
             .granted
             .applied(peers.me.store.meta(), &entry.changes);
         // Nobody waits for what is replayed, nor has seen what was before.
-        if let Some(to) = wiring.get().filter(|_| index > known) {
-            let from = to.proposer.client_of(&entry);
-            to.mounts.changed(&entry, from);
-            to.proposer.applied(&entry);
-            to.ahead.applied(&entry);
-            to.mounts.check_loss(&entry);
+        if let Some(subscribers) = subscribers.get().filter(|_| index > replayed_upto) {
+            let from = subscribers.proposer.client_of(&entry);
+            subscribers.mounts.changed(&entry, from);
+            subscribers.proposer.applied(&entry);
+            subscribers.delegations.applied(&entry);
+            subscribers.mounts.check_loss(&entry);
         }
         applied.send_replace(index);
     })
@@ -78,7 +78,7 @@ pub(super) fn tell_applied(
 
 /// Before a checkpoint can have that entry, or a crash would make this node the only
 /// one that knows the old directory.  It is rare enough to wait for the disk.
-fn give_up(peers: &Peers, node: NodeId, store: u64) {
+fn retire_store(peers: &Peers, node: NodeId, store: u64) {
     let met = peers.me.store.known_peers();
     // The next start does it again.
     if let Err(e) = block_in_place(|| met.retire_store(node, StoreId(store))) {
@@ -89,7 +89,7 @@ fn give_up(peers: &Peers, node: NodeId, store: u64) {
 
 /// What the tree had of the members at the last checkpoint, and what this node alone
 /// knows: with whom it does not go on.
-pub(super) fn remember(peers: &Peers) {
+pub(super) fn restore_members(peers: &Peers) {
     let store = &peers.me.store;
     let read = || {
         let meta = store.meta().read();
@@ -112,19 +112,19 @@ pub(super) fn remember(peers: &Peers) {
     let lost = lost
         .into_iter()
         .filter(|(_, l)| l.step != ReplaceStep::Leaving);
-    lost.for_each(|(store, l)| give_up(peers, l.node, store));
+    lost.for_each(|(store, l)| retire_store(peers, l.node, store));
     for (node, StoreId(lost)) in store.lost_peers().into_iter().flatten() {
-        give_up(peers, node, lost);
+        retire_store(peers, node, lost);
         peers.me.store.known_peers().mark_removed(node);
     }
     for (node, member) in &members {
-        learn(peers, *node, member);
+        record_member(peers, *node, member);
     }
-    raise(peers, store.cluster_version());
+    record_cluster_version(peers, store.cluster_version());
 }
 
 /// Before a checkpoint can have that entry; the next start does it again.
-fn learn(peers: &Peers, node: NodeId, member: &Member) {
+fn record_member(peers: &Peers, node: NodeId, member: &Member) {
     let met = peers.me.store.known_peers();
     if member.role == MemberRole::Removed {
         met.mark_removed(node);
@@ -142,8 +142,8 @@ fn learn(peers: &Peers, node: NodeId, member: &Member) {
 
 /// An older release would not know what the log has from now on.  The next start does it
 /// again.
-fn raise(peers: &Peers, level: u16) {
-    if let Err(e) = block_in_place(|| peers.me.store.set_cluster_version(level)) {
+fn record_cluster_version(peers: &Peers, version: u16) {
+    if let Err(e) = block_in_place(|| peers.me.store.set_cluster_version(version)) {
         log_warn!(e, "identity");
     }
 }

@@ -18,10 +18,9 @@
 //! keep others out: whoever makes raftd wait is closed soon, and where there
 //! are too many the newest takes the place of the oldest, root only of root.
 
-use super::parent::{Parent, ACTION_MAX};
+use super::parent::{Parent, ACTION_TIMEOUT};
 use super::socket::{read_ready, readiness, write_ready};
-use super::status::NO_CLUSTER;
-use super::status::SHOW_TIMEOUT;
+use super::status::{NO_CLUSTER, SHOW_TIMEOUT};
 use super::{quota, Node};
 use crate::cluster::discovery::Discovery;
 use crate::cluster::{admin, join, recover, replace};
@@ -48,7 +47,7 @@ use tokio::sync::{mpsc, oneshot, Semaphore};
 use tokio::task::JoinSet;
 
 /// A client that takes longer to ask, or to read an answer, is closed.
-const IDLE_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub struct Control {
@@ -86,17 +85,17 @@ impl Control {
 
     /// Accepts for ever.
     pub async fn serve(self, listener: UnixListener) {
-        let (mut root, mut others) = (Crowd::default(), Crowd::default());
+        let (mut root, mut others) = (ClientSlots::default(), ClientSlots::default());
         loop {
             match accept(&listener).await {
                 Ok((fd, uid)) => {
-                    let place = match uid {
+                    let eviction = match uid {
                         0 => root.enter(self.clients),
                         _ => others.enter(self.clients),
                     };
                     let control = self.clone();
                     spawn(async move {
-                        if let Err(e) = control.serve_client(fd, uid, place).await {
+                        if let Err(e) = control.serve_client(fd, uid, eviction).await {
                             log_debug!("control: {e}");
                         }
                     });
@@ -111,16 +110,21 @@ impl Control {
 
     /// As long as it has its place.  With a lock, or in the wait for one, it
     /// needs none.
-    async fn serve_client(&self, fd: OwnedFd, uid: u32, place: Place) -> Result<(), ImsgError> {
-        let mut client = Client {
+    async fn serve_client(
+        &self,
+        fd: OwnedFd,
+        uid: u32,
+        eviction: Eviction,
+    ) -> Result<(), ImsgError> {
+        let mut client = CtlClient {
             socket: readiness(&fd)?,
             imsgbuf: Imsgbuf::new(fd, CTL_FRAME_MAX),
         };
-        let long = tokio::select! {
-            long = self.serve_requests(&mut client, uid) => long?,
-            _ = place => return Ok(()),
+        let special = tokio::select! {
+            special = self.serve_requests(&mut client, uid) => special?,
+            _ = eviction => return Ok(()),
         };
-        match long {
+        match special {
             Some(CtlReq::Lock { path, pid, wait }) => {
                 self.serve_lock(client, path, pid, wait).await
             }
@@ -133,13 +137,13 @@ impl Control {
     /// Until the client has gone, or wants what lasts as long as it stays.
     async fn serve_requests(
         &self,
-        client: &mut Client,
+        client: &mut CtlClient,
         uid: u32,
     ) -> Result<Option<CtlReq>, ImsgError> {
         while let Some(req) = client.next().await? {
             let reps = match (uid == 0 || req.is_show(), req) {
                 (false, _) => vec![CtlRep::Result(CtlResult::Permission)],
-                (true, req) if has_own_way(&req) => return Ok(Some(req)),
+                (true, req) if takes_over_connection(&req) => return Ok(Some(req)),
                 (true, req) if needs_cluster(&req) && self.local.consensus.id() == NO_NODE_ID => {
                     vec![CtlRep::Error(format!("this node is {NO_CLUSTER}"))]
                 }
@@ -153,10 +157,10 @@ impl Control {
     async fn answer(&self, req: CtlReq) -> Vec<CtlRep> {
         match req.is_show() {
             true => match self.show(req).await {
-                Ok(reps) => ended(reps),
+                Ok(reps) => with_end(reps),
                 Err(result) => vec![CtlRep::Result(result)],
             },
-            false => self.carry_out(req).await,
+            false => self.execute(req).await,
         }
     }
 
@@ -174,11 +178,11 @@ impl Control {
             CtlReq::ShowLog => vec![CtlRep::Log(local.show_log())],
             CtlReq::ShowLocks => local.show_locks().into_iter().map(CtlRep::Lock).collect(),
             CtlReq::ShowSync => {
-                let syncs = local.show_syncs().await.into_iter();
+                let syncs = local.show_resyncs().await.into_iter();
                 syncs.map(CtlRep::Sync).collect()
             }
             CtlReq::ShowDiscovery => {
-                let known = self.discovery.ask().await.into_iter();
+                let known = self.discovery.query().await.into_iter();
                 known.map(CtlRep::Source).collect()
             }
             CtlReq::ShowRecoveries => {
@@ -193,31 +197,31 @@ impl Control {
         })
     }
 
-    async fn carry_out(&self, req: CtlReq) -> Vec<CtlRep> {
+    async fn execute(&self, req: CtlReq) -> Vec<CtlRep> {
         let (local, conf) = (&self.local, &self.local.conf());
         let consensus = &local.consensus;
         let result = match req {
             CtlReq::CancelLock(ticket) => {
-                match timeout(ACTION_MAX, local.mounts.locks.cancel(ticket)).await {
+                match timeout(ACTION_TIMEOUT, local.mounts.locks.cancel(ticket)).await {
                     Ok(Ok(())) => CtlResult::Ok,
                     Ok(Err(FsError::NotFound)) => CtlResult::NoSuchWaiter,
                     _ => CtlResult::Failed,
                 }
             }
-            CtlReq::CreateToken(lost) => match join::invite(consensus, conf, lost).await {
+            CtlReq::CreateToken(lost) => match join::create_token(consensus, conf, lost).await {
                 Ok(token) => return vec![CtlRep::Token(token)],
                 Err(e) => return vec![CtlRep::Error(e)],
             },
-            CtlReq::Leave => match admin::leave(consensus, local.ahead()).await {
+            CtlReq::Leave => match admin::leave(consensus, local.delegations()).await {
                 Ok(()) => return vec![self.parent.ask(CtlReq::Stop).await],
                 Err(e) => return vec![CtlRep::Error(e)],
             },
-            CtlReq::Remove(node) => return done(admin::remove(consensus, node).await),
+            CtlReq::Remove(node) => return action_reply(admin::remove(consensus, node).await),
             CtlReq::SetVoter { node, votes } => {
-                return done(admin::set_votes(consensus, node, votes).await)
+                return action_reply(admin::set_voter(consensus, node, votes).await)
             }
             CtlReq::SetAddress { node, addr } => {
-                return done(admin::set_address(consensus, node, addr).await)
+                return action_reply(admin::set_address(consensus, node, addr).await)
             }
             CtlReq::Transfer(Some(to)) if to != consensus.id() && !consensus.peers.knows(to) => {
                 CtlResult::NoSuchNode
@@ -248,7 +252,7 @@ impl Control {
     /// stays; nothing else is heard from it.
     async fn serve_lock(
         &self,
-        mut client: Client,
+        mut client: CtlClient,
         path: CtlPath,
         pid: u32,
         wait: bool,
@@ -264,12 +268,12 @@ impl Control {
             let _ = lost.send(CtlRep::LockLost);
             false
         }));
-        let asked = async {
-            let ino = match self.local.find(&path, SHOW_TIMEOUT).await {
+        let request = async {
+            let ino = match self.local.resolve_current(&path, SHOW_TIMEOUT).await {
                 Ok(ino) => ino,
                 Err(e) => return drop(tx.send(CtlRep::Result(CtlResult::Lock(e)))),
             };
-            let wish = LockRequest {
+            let wanted = LockRequest {
                 owner: 0,
                 pid,
                 range: LockRange::WHOLE,
@@ -282,21 +286,23 @@ impl Control {
                     Err(e) => CtlRep::Result(CtlResult::Lock(e)),
                 }));
             });
-            locks.lock((locker, ReqId(0)), ino, wish, wait, done).await;
+            locks
+                .lock((locker, ReqId(0)), ino, wanted, wait, done)
+                .await;
         };
-        asked.await;
+        request.await;
         let served = client.serve_events(&self.local, &mut events).await;
         locks.unregister(locker);
         served
     }
 
     /// What this node is when raftd has started anew.
-    async fn serve_restart(&self, mut client: Client, req: CtlReq) -> Result<(), ImsgError> {
-        let Ok(one) = self.restarting.try_acquire() else {
+    async fn serve_restart(&self, mut client: CtlClient, req: CtlReq) -> Result<(), ImsgError> {
+        let Ok(permit) = self.restarting.try_acquire() else {
             return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
         };
         let (consensus, conf) = (&self.local.consensus, &self.local.conf());
-        let begun = match req {
+        let result = match req {
             CtlReq::Init { cluster, addr } => join::init(consensus, conf, &cluster, addr),
             CtlReq::Join { token, role } => join::join(consensus, conf, &token, role).await,
             CtlReq::Recover(cluster) => {
@@ -304,28 +310,28 @@ impl Control {
             }
             _ => return Ok(()),
         };
-        let is_begun = begun.is_ok();
-        let sent = client.send(done(begun)).await;
-        if is_begun {
-            one.forget();
+        let must_restart = result.is_ok();
+        let sent = client.send(action_reply(result)).await;
+        if must_restart {
+            permit.forget();
             self.parent.send(&RaftdToParent::Restart);
         }
         sent
     }
 
     /// One at a time; it ends when the client goes.
-    async fn serve_verify(&self, mut client: Client) -> Result<(), ImsgError> {
-        let Ok(_one) = self.verifying.try_acquire() else {
+    async fn serve_verify(&self, mut client: CtlClient) -> Result<(), ImsgError> {
+        let Ok(_permit) = self.verifying.try_acquire() else {
             return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
         };
-        let (tx, mut found) = mpsc::channel(16);
+        let (tx, mut records) = mpsc::channel(16);
         let mut work = JoinSet::new();
         let (consensus, differences) = (&self.local.consensus, &self.local.differences);
         work.spawn(Verify::new(consensus.clone(), differences.clone(), tx).run());
         loop {
             let rep = tokio::select! {
-                rep = found.recv() => rep,
-                gone = client.gone() => return gone,
+                rep = records.recv() => rep,
+                closed = client.closed() => return closed,
             };
             match rep {
                 Some(rep) => client.send(vec![rep]).await?,
@@ -337,20 +343,20 @@ impl Control {
 
 /// Who is served now, the oldest first.
 #[derive(Default)]
-struct Crowd(VecDeque<oneshot::Sender<()>>);
+struct ClientSlots(VecDeque<oneshot::Sender<()>>);
 
 /// Comes to its end when another client needs it.
-type Place = oneshot::Receiver<()>;
+type Eviction = oneshot::Receiver<()>;
 
-impl Crowd {
-    fn enter(&mut self, most: usize) -> Place {
+impl ClientSlots {
+    fn enter(&mut self, max: usize) -> Eviction {
         self.0.retain(|client| !client.is_closed());
-        if self.0.len() >= most {
+        if self.0.len() >= max {
             self.0.pop_front();
         }
-        let (client, place) = oneshot::channel();
+        let (client, eviction) = oneshot::channel();
         self.0.push_back(client);
-        place
+        eviction
     }
 }
 
@@ -363,7 +369,7 @@ async fn accept(listener: &UnixListener) -> io::Result<(OwnedFd, u32)> {
 }
 
 /// Whether the client stays for long, or this raftd does not.
-fn has_own_way(req: &CtlReq) -> bool {
+fn takes_over_connection(req: &CtlReq) -> bool {
     matches!(
         req,
         CtlReq::Lock { .. }
@@ -384,24 +390,24 @@ fn needs_cluster(req: &CtlReq) -> bool {
         || matches!(req, SetQuota { .. } | DropQuota(_) | ShowQuota(_))
 }
 
-fn done(done: Result<(), String>) -> Vec<CtlRep> {
+fn action_reply(done: Result<(), String>) -> Vec<CtlRep> {
     vec![match done {
         Ok(()) => CtlRep::Result(CtlResult::Ok),
         Err(e) => CtlRep::Error(e),
     }]
 }
 
-fn ended(mut reps: Vec<CtlRep>) -> Vec<CtlRep> {
+fn with_end(mut reps: Vec<CtlRep>) -> Vec<CtlRep> {
     reps.push(CtlRep::End);
     reps
 }
 
-struct Client {
+struct CtlClient {
     imsgbuf: Imsgbuf<CtlRep, CtlReq>,
     socket: UnixStream,
 }
 
-impl Client {
+impl CtlClient {
     async fn next(&mut self) -> Result<Option<CtlReq>, ImsgError> {
         let next = async {
             loop {
@@ -414,7 +420,7 @@ impl Client {
                 }
             }
         };
-        timeout(IDLE_MAX, next).await.map_err(io::Error::from)?
+        timeout(IDLE_TIMEOUT, next).await.map_err(io::Error::from)?
     }
 
     /// Passes on what happens until the client goes or has an error.
@@ -426,25 +432,25 @@ impl Client {
         loop {
             let rep = tokio::select! {
                 rep = events.recv() => rep,
-                gone = self.gone() => return gone,
+                closed = self.closed() => return closed,
             };
             let Some(rep) = rep else {
                 return Ok(());
             };
-            let over = !matches!(rep, CtlRep::Locked(_));
-            if !over {
+            let is_last = !matches!(rep, CtlRep::Locked(_));
+            if !is_last {
                 // The command shall see what was done under the lock before.
                 local.mounts.fence().await;
             }
             self.send(vec![rep]).await?;
-            if over {
+            if is_last {
                 return Ok(());
             }
         }
     }
 
     /// Waits for its end; whatever it says is one, too.
-    async fn gone(&mut self) -> Result<(), ImsgError> {
+    async fn closed(&mut self) -> Result<(), ImsgError> {
         loop {
             if self.imsgbuf.get()?.is_some() {
                 return Ok(());
@@ -460,7 +466,10 @@ impl Client {
         for rep in &reps {
             self.imsgbuf.compose(rep, 0, None, &[])?;
         }
-        let written = timeout(IDLE_MAX, write_ready(&self.socket, || self.imsgbuf.write()));
+        let written = timeout(
+            IDLE_TIMEOUT,
+            write_ready(&self.socket, || self.imsgbuf.write()),
+        );
         written.await.map_err(io::Error::from)??;
         Ok(())
     }

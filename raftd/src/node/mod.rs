@@ -51,9 +51,9 @@ use tokio::sync::watch;
 pub struct Node {
     conf: watch::Sender<Conf>,
     pub consensus: Consensus,
-    heard: Arc<Liveness>,
+    liveness: Arc<Liveness>,
     mounts: Arc<Mounts>,
-    age: Arc<Staleness>,
+    staleness: Arc<Staleness>,
     applied: watch::Receiver<u64>,
     quorum: watch::Receiver<bool>,
     started: Instant,
@@ -62,7 +62,7 @@ pub struct Node {
     /// openraft's end is not a failure any more.
     stopping: AtomicBool,
     /// What has come of the tree of others.
-    taken: Progress,
+    resync_progress: Progress,
     differences: Arc<verify::Differences>,
 }
 
@@ -71,8 +71,8 @@ impl Node {
         self.conf.borrow().clone()
     }
 
-    pub fn ahead(&self) -> &Arc<Delegations> {
-        &self.mounts.ahead
+    pub fn delegations(&self) -> &Arc<Delegations> {
+        &self.mounts.delegations
     }
 
     /// A new configuration; the parent has made sure that only what may
@@ -127,11 +127,15 @@ impl Node {
     }
 
     /// The same, as it is everywhere by now.
-    pub async fn find(&self, path: &Path, limit: Duration) -> Result<InodeNo, FsError> {
-        let deadline = Instant::now() + limit;
+    pub async fn resolve_current(
+        &self,
+        path: &Path,
+        timeout: Duration,
+    ) -> Result<InodeNo, FsError> {
+        let deadline = Instant::now() + timeout;
         self.consensus.proposer.flush(deadline).await?;
         self.consensus.barrier.wait(deadline).await?;
-        self.ahead()
+        self.delegations()
             .recall_others(&InodeSet::all(), deadline)
             .await?;
         self.resolve(path).map_err(fs_error)

@@ -36,9 +36,9 @@ use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 
 /// The parent answers an action at the latest when a start has timed out.
-pub const ACTION_MAX: Duration = Duration::from_secs(60);
+pub const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub type Channel = Imsgbuf<RaftdToParent, ParentToRaftd>;
+pub type ParentChannel = Imsgbuf<RaftdToParent, ParentToRaftd>;
 
 /// What the parent sends before STARTUP.
 pub struct Startup {
@@ -96,12 +96,12 @@ fn unexpected(msg: &ParentToRaftd) -> ! {
     fatalx!("dispatch_parent: unexpected {}", msg.name())
 }
 
-fn broken(e: ImsgError) -> ! {
+fn fatal_imsg(e: ImsgError) -> ! {
     fatal!(e, "parent")
 }
 
 /// Receives all that comes before STARTUP, as root and without threads.
-pub fn startup(channel: &mut Channel) -> Startup {
+pub fn startup(channel: &mut ParentChannel) -> Startup {
     let mut reconf = Reconf::default();
     let (mut conf, mut secret, mut listener, mut control) = (None, None, None, None);
     let (mut sources, mut sockets) = (Vec::new(), Vec::new());
@@ -110,16 +110,18 @@ pub fn startup(channel: &mut Channel) -> Startup {
             Ok(Some(imsg)) => imsg,
             // The parent gave up; it has said why.
             Ok(None) => exit::success(),
-            Err(e) => broken(e),
+            Err(e) => fatal_imsg(e),
         };
         match &imsg.msg {
             ParentToRaftd::Listener => {
-                listener = Some(imsg.take_fd().unwrap_or_else(|e| broken(e)))
+                listener = Some(imsg.take_fd().unwrap_or_else(|e| fatal_imsg(e)))
             }
             ParentToRaftd::ControlFd => {
-                control = Some(imsg.take_fd().unwrap_or_else(|e| broken(e)))
+                control = Some(imsg.take_fd().unwrap_or_else(|e| fatal_imsg(e)))
             }
-            ParentToRaftd::SourceFd => sources.push(imsg.take_fd().unwrap_or_else(|e| broken(e))),
+            ParentToRaftd::SourceFd => {
+                sources.push(imsg.take_fd().unwrap_or_else(|e| fatal_imsg(e)))
+            }
             ParentToRaftd::Secret(given) => secret = Some(given.clone()),
             ParentToRaftd::SocketIpc { .. } => sockets.push(imsg),
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(*verbose),
@@ -143,7 +145,7 @@ pub fn startup(channel: &mut Channel) -> Startup {
 /// The channel to the parent once the runtime is there: read by one task,
 /// written by whoever has something to say.
 pub struct Parent {
-    channel: Mutex<Channel>,
+    channel: Mutex<ParentChannel>,
     socket: UnixStream,
     /// Control clients that wait for a result, by request number.
     waiting: Mutex<HashMap<u32, oneshot::Sender<CtlRep>>>,
@@ -151,7 +153,7 @@ pub struct Parent {
 }
 
 impl Parent {
-    pub fn new(channel: Channel) -> io::Result<Arc<Parent>> {
+    pub fn new(channel: ParentChannel) -> io::Result<Arc<Parent>> {
         use std::os::fd::AsFd;
         let socket = readiness(&channel.as_fd().try_clone_to_owned()?)?;
         Ok(Arc::new(Parent {
@@ -167,7 +169,7 @@ impl Parent {
         let mut channel = self.channel.lock();
         let sent = channel.compose(msg, 0, None, &[]);
         if let Err(e) = sent {
-            broken(e);
+            fatal_imsg(e);
         }
         if let Err(e) = channel.flush_blocking() {
             log_warn!(e, "parent");
@@ -188,7 +190,7 @@ impl Parent {
         let (tx, rx) = oneshot::channel();
         self.waiting.lock().insert(client, tx);
         self.send(&msg);
-        let result = match timeout(ACTION_MAX, rx).await {
+        let result = match timeout(ACTION_TIMEOUT, rx).await {
             Ok(Ok(result)) => result,
             _ => CtlRep::Result(CtlResult::Failed),
         };
@@ -205,12 +207,12 @@ impl Parent {
 
     /// Serves the parent until it closes its end, which means: stop.
     pub async fn serve(&self, node: &Arc<Node>, early: Vec<Imsg<ParentToRaftd>>) {
-        let mut from = Dispatch {
+        let mut dispatch = Dispatch {
             reconf: Reconf::default(),
             pairs: HashMap::new(),
         };
         for imsg in early {
-            from.dispatch_parent(imsg, node, self);
+            dispatch.dispatch_parent(imsg, node, self);
         }
         loop {
             match read_ready(&self.socket, || self.channel.lock().read()).await {
@@ -221,9 +223,9 @@ impl Parent {
             loop {
                 let imsg = self.channel.lock().get();
                 match imsg {
-                    Ok(Some(imsg)) => from.dispatch_parent(imsg, node, self),
+                    Ok(Some(imsg)) => dispatch.dispatch_parent(imsg, node, self),
                     Ok(None) => break,
-                    Err(e) => broken(e),
+                    Err(e) => fatal_imsg(e),
                 }
             }
         }
@@ -233,7 +235,7 @@ impl Parent {
 struct Dispatch {
     reconf: Reconf,
     /// Sockets of mounts of which the second has not come yet.
-    pairs: HashMap<MountId, Pair>,
+    pairs: HashMap<MountId, SocketPair>,
 }
 
 impl Dispatch {
@@ -246,7 +248,7 @@ impl Dispatch {
     ) {
         match imsg.msg {
             ParentToRaftd::SocketIpc { mount, channel } => {
-                let fd = imsg.take_fd().unwrap_or_else(|e| broken(e));
+                let fd = imsg.take_fd().unwrap_or_else(|e| fatal_imsg(e));
                 let pair = self.pairs.entry(mount).or_default();
                 if let Some((control, bulk)) = pair.add(channel, fd) {
                     self.pairs.remove(&mount);
@@ -275,12 +277,12 @@ impl Dispatch {
 
 /// Which of the two sockets of a fused has come so far.
 #[derive(Default)]
-struct Pair {
+struct SocketPair {
     control: Option<OwnedFd>,
     bulk: Option<OwnedFd>,
 }
 
-impl Pair {
+impl SocketPair {
     /// Both, control first, once they are there.
     fn add(&mut self, lane: ChannelKind, fd: OwnedFd) -> Option<(OwnedFd, OwnedFd)> {
         match lane {
@@ -290,7 +292,7 @@ impl Pair {
         match (self.control.take(), self.bulk.take()) {
             (Some(control), Some(bulk)) => Some((control, bulk)),
             (control, bulk) => {
-                *self = Pair { control, bulk };
+                *self = SocketPair { control, bulk };
                 None
             }
         }

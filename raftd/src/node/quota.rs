@@ -26,15 +26,15 @@ use std::path::Path;
 use std::time::Duration;
 
 /// For an operation to be carried out.
-const LIMIT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-fn broken(e: OpError) -> CtlResult {
+fn refused(e: OpError) -> CtlResult {
     CtlResult::Refused(fs_error(e))
 }
 
 /// What the path means, with all that was done before the call.
 async fn resolve(node: &Node, path: &Path) -> Result<InodeNo, CtlResult> {
-    let found = node.find(path, LIMIT).await;
+    let found = node.resolve_current(path, TIMEOUT).await;
     found.map_err(CtlResult::Refused)
 }
 
@@ -46,7 +46,7 @@ pub async fn change(node: &Node, path: &Path, op: impl FnOnce(InodeNo) -> Op) ->
     };
     let op = op(ino);
     let drops = matches!(op, Op::DropQuota { .. });
-    match node.consensus.commit(op, LIMIT).await {
+    match node.consensus.commit(op, TIMEOUT).await {
         Ok(()) => CtlResult::Ok,
         Err(FsError::CrossTree) => CtlResult::NestedQuota,
         Err(FsError::NotFound) if drops => CtlResult::NoQuota,
@@ -58,10 +58,10 @@ pub async fn change(node: &Node, path: &Path, op: impl FnOnce(InodeNo) -> Op) ->
 /// that of the whole first.
 pub async fn show(node: &Node, path: Option<&Path>) -> Result<Vec<CtlQuota>, CtlResult> {
     let ino = resolve(node, path.unwrap_or(Path::new("/"))).await?;
-    let quotas = found(node, path.map(|_| ino)).map_err(broken)?;
+    let quotas = quotas_of(node, path.map(|_| ino)).map_err(refused)?;
     let mut records = Vec::new();
     if quotas.is_empty() || path.is_none() {
-        records.push(whole(node).map_err(broken)?);
+        records.push(global_quota(node).map_err(refused)?);
     }
     for quota in quotas {
         // A directory that was removed meanwhile has no name.
@@ -79,7 +79,7 @@ pub async fn show(node: &Node, path: Option<&Path>) -> Result<Vec<CtlQuota>, Ctl
     Ok(records)
 }
 
-fn found(node: &Node, ino: Option<InodeNo>) -> Result<Vec<Quota>, OpError> {
+fn quotas_of(node: &Node, ino: Option<InodeNo>) -> Result<Vec<Quota>, OpError> {
     let reader = node.consensus.store.meta().read();
     match ino {
         None => Ok(quota::list(&reader)?),
@@ -90,7 +90,7 @@ fn found(node: &Node, ino: Option<InodeNo>) -> Result<Vec<Quota>, OpError> {
     }
 }
 
-fn whole(node: &Node) -> Result<CtlQuota, OpError> {
+fn global_quota(node: &Node) -> Result<CtlQuota, OpError> {
     let sup = superblock::load(&node.consensus.store.meta().read())?;
     Ok(CtlQuota {
         path: "/".into(),

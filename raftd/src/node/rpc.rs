@@ -79,7 +79,7 @@ async fn route(
     msg: PeerMsg,
 ) -> io::Result<()> {
     let (peers, peer) = (&node.consensus.peers, inbound.conn.peer);
-    let may_renew = |peer| node.heard.renew(peer);
+    let may_renew = |peer| node.liveness.renew(peer);
     let reply = match msg {
         PeerMsg::Append(rpc) => return inbound.append(id, rpc).await,
         PeerMsg::AppendOwn(rpc, own) => return inbound.append_own(id, rpc, &own).await,
@@ -114,8 +114,8 @@ async fn route(
             node.consensus.leases.held.revoke(lease);
             PeerMsg::ReadLeaseRevoked
         }
-        PeerMsg::Members => PeerMsg::MembersRep(membership::there(&node.consensus)),
-        PeerMsg::ResyncStatus => PeerMsg::ResyncStatusRep(node.show_sync()),
+        PeerMsg::Members => PeerMsg::MembersRep(membership::current_members(&node.consensus)),
+        PeerMsg::ResyncStatus => PeerMsg::ResyncStatusRep(node.show_local_resync()),
         PeerMsg::SnapshotRequest { .. }
         | PeerMsg::Fetch(_)
         | PeerMsg::Recall { .. }
@@ -153,26 +153,28 @@ async fn route(
 
 /// Answers a request that may take a while.  None refuses it.
 async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<PeerMsg> {
-    let (consensus, ahead) = (&node.consensus, node.ahead());
+    let (consensus, delegations) = (&node.consensus, node.delegations());
     let (peers, store) = (&consensus.peers, consensus.store.clone());
     match msg {
         PeerMsg::SnapshotRequest { snapshot, from } => {
-            let part = source::lend(consensus, peer, snapshot, from).await;
+            let part = source::serve_metadata(consensus, peer, snapshot, from).await;
             part.map(PeerMsg::SnapshotRep)
         }
-        PeerMsg::Fetch(fetch) => source::give(store, fetch).await.map(PeerMsg::FetchRep),
+        PeerMsg::Fetch(fetch) => source::serve_blocks(store, fetch)
+            .await
+            .map(PeerMsg::FetchRep),
         PeerMsg::Recall { holder, release } => {
             let kind = match release {
                 true => RecallKind::Return,
                 false => RecallKind::Flush,
             };
-            ahead
+            delegations
                 .serve_recall(holder, kind)
                 .await
                 .map(PeerMsg::RecallRep)
         }
         PeerMsg::RecallToAcquire(holder) => {
-            let flushed = ahead.serve_recall(holder, RecallKind::Return).await;
+            let flushed = delegations.serve_recall(holder, RecallKind::Return).await;
             flushed.map(PeerMsg::RecallRep)
         }
         PeerMsg::RequestTransfer(to) => {
@@ -185,7 +187,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
             Some(PeerMsg::JoinRep(joined.map_err(Denied::from)))
         }
         PeerMsg::Verify(range) => {
-            let digest = verify::sum_up(store, peers.me.node, range).await;
+            let digest = verify::digest_range(store, peers.me.node, range).await;
             digest.map(PeerMsg::VerifyRep)
         }
         _ => None,

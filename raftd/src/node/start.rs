@@ -14,14 +14,14 @@
 
 //! Starts and stops the services.
 
-use super::applied::{remember, tell_applied, Wiring};
+use super::applied::{apply_callback, restore_members, Subscribers};
 use super::parent::Parent;
 use super::Node;
 use crate::cluster::{expelled, health, reconcile};
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::net::TcpListener;
 use crate::env::task::{block_in_place, spawn};
-use crate::mount::{Dirty, Mounts};
+use crate::mount::{DirtyReads, Mounts};
 use crate::peer::handshake::{LocalNode, NO_NODE_ID};
 use crate::peer::{server, Peers};
 use crate::raft::config::{self, Raft};
@@ -57,29 +57,29 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// For a leader that stops to see another one take over.
-const HANDOVER: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Starts openraft and every task but those that need a descriptor of the
     /// parent.
-    pub async fn start(conf: Conf, me: LocalNode, nonce: u64) -> Arc<Node> {
+    pub async fn start(conf: Conf, me: LocalNode, incarnation: u64) -> Arc<Node> {
         let store = me.store.clone();
         let is_resyncing = store.is_resyncing();
         let peers = Peers::new(me, &conf.peers);
-        let (leases, heard) = (Leases::new(peers.clone()), Arc::new(Liveness::default()));
-        let wiring: Arc<OnceLock<Wiring>> = Arc::default();
-        let at = store.checkpointed().index().unwrap_or(0);
-        let known = store.log().recovered().committed.map_or(0, |id| id.index);
-        leases.raise_acked_index(known);
-        let (applied_tx, applied) = watch::channel(at);
-        let sink = tell_applied(
-            wiring.clone(),
+        let (leases, liveness) = (Leases::new(peers.clone()), Arc::new(Liveness::default()));
+        let subscribers: Arc<OnceLock<Subscribers>> = Arc::default();
+        let checkpointed = store.checkpointed().index().unwrap_or(0);
+        let committed = store.log().recovered().committed.map_or(0, |id| id.index);
+        leases.raise_acked_index(committed);
+        let (applied_tx, applied) = watch::channel(checkpointed);
+        let sink = apply_callback(
+            subscribers.clone(),
             leases.clone(),
-            heard.clone(),
-            known,
+            liveness.clone(),
+            committed,
             applied_tx,
         );
-        remember(&peers);
+        restore_members(&peers);
         let state_machine = StateMachine::new(store.clone(), sink);
         let replay = state_machine.replay();
         let raft = start_raft(&conf, &store, state_machine, &leases).await;
@@ -90,46 +90,46 @@ impl Node {
                 fatal!(e, "replay");
             }
         });
-        let proposer = Proposer::new(raft.clone(), leases.clone(), nonce, conf.lock_lease);
+        let proposer = Proposer::new(raft.clone(), leases.clone(), incarnation, conf.lock_lease);
         let barrier = ReadIndex::start(raft.clone(), leases.clone(), applied.clone());
         let (quorum_tx, quorum) = watch::channel(true);
         let (recovered_tx, recovered) = watch::channel(false);
         let lease = Arc::new(Lease::new(conf.lock_lease));
-        let ahead = Delegations::new(
+        let delegations = Delegations::new(
             barrier.clone(),
             peers.clone(),
             proposer.clone(),
-            heard.clone(),
+            liveness.clone(),
         );
         let locks = Locks::new(store.clone(), proposer.clone(), lease.clone());
-        let age = Arc::new(Staleness::default());
-        let unsure = match staleness::uncertain_inodes(store.log()).await {
-            Ok(unsure) => unsure,
+        let staleness = Arc::new(Staleness::default());
+        let uncertain = match staleness::uncertain_inodes(store.log()).await {
+            Ok(uncertain) => uncertain,
             Err(e) => fatal!(e, "log"),
         };
         let mounts = Mounts::new(
             locks.clone(),
             barrier.clone(),
-            ahead.clone(),
-            Dirty {
-                age: age.clone(),
-                known: match is_resyncing {
+            delegations.clone(),
+            DirtyReads {
+                staleness: staleness.clone(),
+                committed: match is_resyncing {
                     true => u64::MAX,
-                    false => known.max(store.resync_upto()),
+                    false => committed.max(store.resync_upto()),
                 },
-                unsure,
+                uncertain,
             },
             recovered,
             quorum.clone(),
             applied.clone(),
         );
-        let wired = wiring.set(Wiring {
+        let subscribed = subscribers.set(Subscribers {
             proposer: proposer.clone(),
-            ahead: ahead.clone(),
+            delegations: delegations.clone(),
             mounts: mounts.clone(),
         });
-        debug_assert!(wired.is_ok());
-        let (members, voters) = members(&raft).await;
+        debug_assert!(subscribed.is_ok());
+        let (members, voters) = raft_members(&raft).await;
         peers.keep_links(&members, &voters);
         for peer in conf.peers.iter().filter(|p| p.id != conf.node) {
             if !members.is_empty() && !members.contains(&peer.id) {
@@ -144,15 +144,19 @@ impl Node {
             barrier.clone(),
             peers.clone(),
             proposer.clone(),
-            age.clone(),
-            (lease, ahead.clone()),
+            staleness.clone(),
+            (lease, delegations.clone()),
             quorum_tx,
             recovered_tx,
         ));
-        spawn(ahead.clone().recall_blockers());
-        spawn(ahead.watch());
+        spawn(delegations.clone().recall_blockers());
+        spawn(delegations.watch());
         spawn(locks.watch());
-        spawn(expiry::expire(raft.clone(), leases.clone(), heard.clone()));
+        spawn(expiry::expire(
+            raft.clone(),
+            leases.clone(),
+            liveness.clone(),
+        ));
         mounts.start();
         let conf = watch::Sender::new(conf);
         let node = Arc::new(Node {
@@ -166,15 +170,15 @@ impl Node {
                 proposer,
                 barrier,
             },
-            heard,
+            liveness,
             mounts,
-            age,
+            staleness,
             applied,
             quorum,
             started: Instant::now(),
             health: Arc::default(),
             stopping: AtomicBool::new(false),
-            taken: Progress::default(),
+            resync_progress: Progress::default(),
             differences: Arc::default(),
         });
         node.consensus.peers.set_unhealthy(is_resyncing);
@@ -185,13 +189,16 @@ impl Node {
     fn start_tasks(self: &Arc<Self>, is_resyncing: bool) {
         let (consensus, conf) = (|| self.consensus.clone(), || self.conf.subscribe());
         spawn(capacity::report_capacity(consensus(), conf()));
-        spawn(compaction::move_floor(consensus(), self.log_limit.clone()));
+        spawn(compaction::advance_compaction_index(
+            consensus(),
+            self.log_limit.clone(),
+        ));
         spawn(compaction::purge(consensus()));
         spawn(gc::sweep(consensus().store));
         spawn(gc::run(consensus()));
         spawn(reconcile::run(consensus(), conf()));
-        spawn(divergence::watch_trees(consensus()));
-        spawn(health::beat(consensus()));
+        spawn(divergence::watch_peers(consensus()));
+        spawn(health::send_heartbeats(consensus()));
         if !is_resyncing {
             spawn(blocks::run(consensus()));
             spawn(scrub::scrub(consensus().store, conf()));
@@ -220,7 +227,7 @@ impl Node {
     pub fn watch_for_restart(self: &Arc<Self>, parent: &Arc<Parent>) {
         let (node, to) = (self.clone(), parent.clone());
         spawn(async move {
-            resync::watch(&node.consensus, &node.taken).await;
+            resync::watch(&node.consensus, &node.resync_progress).await;
             node.mounts.abandon();
             to.send(&RaftdToParent::Restart);
         });
@@ -234,14 +241,14 @@ impl Node {
     /// Logs who leads, whenever that changes.
     async fn watch_leader(self: Arc<Self>) {
         let mut metrics = self.consensus.raft.server_metrics();
-        let mut known = None;
+        let mut logged = None;
         loop {
             let (leader, term) = {
                 let m = metrics.borrow_watched();
                 (m.current_leader, m.vote.leader_id.term)
             };
-            if leader.is_some() && known != Some((leader, term)) {
-                known = Some((leader, term));
+            if leader.is_some() && logged != Some((leader, term)) {
+                logged = Some((leader, term));
                 match leader {
                     Some(id) if id == self.consensus.id() => log_info!("leader, term {term}"),
                     Some(id) => log_info!("follower of {id}, term {term}"),
@@ -253,7 +260,7 @@ impl Node {
                     return;
                 }
                 block_in_place(|| self.consensus.store.quarantine_wal());
-                fatal_core(&self.consensus.raft);
+                fatal_raft_stopped(&self.consensus.raft);
             }
         }
     }
@@ -261,11 +268,11 @@ impl Node {
     /// Hands leadership over and stops openraft; what is applied then is what
     /// the last checkpoint holds.
     pub async fn shutdown(&self, checkpoint: Checkpoint) {
-        self.ahead().stop().await;
+        self.delegations().stop().await;
         self.mounts.abandon();
-        self.consensus.hand_over().await;
+        self.consensus.transfer_leadership().await;
         self.stopping.store(true, Ordering::Relaxed);
-        let _ = timeout(HANDOVER, self.consensus.raft.shutdown()).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, self.consensus.raft.shutdown()).await;
         block_in_place(|| checkpoint.shutdown());
     }
 }
@@ -308,7 +315,7 @@ async fn start_raft(
 }
 
 /// The nodes of the cluster, and those of them that vote.
-async fn members(raft: &Raft) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
+async fn raft_members(raft: &Raft) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
     let members = raft.with_raft_state(|state| {
         let members = state.membership_state.effective();
         let nodes = members.nodes().map(|(id, _)| *id).collect();
@@ -321,7 +328,7 @@ async fn members(raft: &Raft) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
 }
 
 /// openraft stopped by itself, which it does when the store has failed.
-fn fatal_core(raft: &Raft) -> ! {
+fn fatal_raft_stopped(raft: &Raft) -> ! {
     let m = raft.metrics();
     let state = m.borrow_watched().running_state.clone();
     match state {

@@ -37,13 +37,13 @@ use std::time::Duration;
 pub const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub const NO_CLUSTER: &str = "in no cluster: use dfsctl init or dfsctl join";
-const ROT: &str = "log: corrupt on disk: check the disk";
+const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
 
-const MISCOUNTED: &str = "metadata: usage counters are wrong: waiting for a recount";
+const COUNTERS_WRONG: &str = "metadata: usage counters are wrong: waiting for a recount";
 
 impl Node {
     pub async fn show_summary(&self) -> CtlSummary {
-        let reached = self
+        let is_current = self
             .consensus
             .barrier
             .wait(Instant::now() + SHOW_TIMEOUT)
@@ -64,8 +64,8 @@ impl Node {
             committed: m.local_committed.map_or(0, |id| id.index),
             // As the mounts have it: who is told of a quorum can write.
             quorum,
-            current: reached,
-            age: self.age.get().map(|age| age.as_secs()),
+            current: is_current,
+            age: self.staleness.get().map(|age| age.as_secs()),
             alarm: self.alarm(),
             version: self.consensus.store.cluster_version(),
             newest_version: *VERSIONS.end(),
@@ -89,7 +89,7 @@ impl Node {
             return Some(expelled::ALARM.into());
         }
         if self.consensus.store.is_resyncing() {
-            return Some(self.taken.to_string());
+            return Some(self.resync_progress.to_string());
         }
         let is_stalled = self.consensus.store.log().stats().stalled;
         let log = is_stalled
@@ -97,14 +97,14 @@ impl Node {
             .or(self.health.alarm());
         let log = log.map(str::to_string);
         let miscounted = recount::is_due(&self.consensus.store.meta().read()).unwrap_or(false);
-        let miscounted = miscounted.then(|| MISCOUNTED.to_string());
-        let rot = self
+        let miscounted = miscounted.then(|| COUNTERS_WRONG.to_string());
+        let corrupt_log = self
             .consensus
             .store
             .log()
             .is_damaged()
-            .then(|| ROT.to_string());
-        let meta = self.consensus.store.meta().alarm().or(rot);
+            .then(|| LOG_CORRUPT.to_string());
+        let meta = self.consensus.store.meta().alarm().or(corrupt_log);
         let wrong = match self.consensus.store.damage.count() {
             0 => None,
             n => Some(format!(
@@ -119,13 +119,13 @@ impl Node {
             .or(log)
             .or(miscounted)
             .or(wrong);
-        let alarm = alarm.or_else(|| self.differing());
+        let alarm = alarm.or_else(|| self.divergence_alarm());
         let alarm = alarm.or_else(|| self.mounts.loss_alarm());
         let alarm = alarm.or_else(|| self.differences.alarm());
         alarm.or_else(|| self.mounts.subtree_alarm())
     }
 
-    fn differing(&self) -> Option<String> {
+    fn divergence_alarm(&self) -> Option<String> {
         let nodes = self.consensus.peers.diverged_peers();
         let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
         (!nodes.is_empty()).then(|| {
@@ -207,24 +207,24 @@ impl Node {
     }
 
     /// How far this node has come with the tree of others, if it takes it.
-    pub fn show_sync(&self) -> Option<CtlSync> {
+    pub fn show_local_resync(&self) -> Option<CtlSync> {
         let is_resyncing = self.consensus.store.is_resyncing();
         let seconds = self.started.elapsed().as_secs();
-        is_resyncing.then(|| self.taken.show(self.consensus.id(), seconds))
+        is_resyncing.then(|| self.resync_progress.show(self.consensus.id(), seconds))
     }
 
     /// The same of all members that say so.
-    pub async fn show_syncs(&self) -> Vec<CtlSync> {
+    pub async fn show_resyncs(&self) -> Vec<CtlSync> {
         let peers = self.consensus.peers.nodes().into_keys();
-        let asked = peers.map(|id| async move {
+        let replies = peers.map(|id| async move {
             let link = self.consensus.peers.control(id).ok()?;
             match link.call(PeerMsg::ResyncStatus, SHOW_TIMEOUT).await {
-                Ok(PeerMsg::ResyncStatusRep(taken)) => taken,
+                Ok(PeerMsg::ResyncStatusRep(resync_progress)) => resync_progress,
                 _ => None,
             }
         });
-        let others = join_all(asked).await.into_iter().flatten();
-        others.chain(self.show_sync()).collect()
+        let others = join_all(replies).await.into_iter().flatten();
+        others.chain(self.show_local_resync()).collect()
     }
 
     pub fn show_recoveries(&self) -> Vec<CtlRecovery> {
@@ -289,7 +289,7 @@ impl Node {
             written: stats.written,
             checkpoints: self.consensus.store.checkpoint_count(),
             ahead,
-            recalls: self.ahead().recalls(),
+            recalls: self.delegations().recalls(),
             unasked: self
                 .consensus
                 .leases

@@ -91,7 +91,7 @@ impl Consensus {
     }
 
     /// Transfers leadership to any suitable voter, if this node is the leader.
-    pub async fn hand_over(&self) {
+    pub async fn transfer_leadership(&self) {
         transfer::transfer_leadership(self, transfer::Target::Any).await;
     }
 

@@ -19,21 +19,21 @@ use crate::store::Store;
 use std::time::Duration;
 
 /// For a peer to apply what this node has, to read, and to be there again.
-pub(super) const APPLY_MAX: Duration = Duration::from_secs(10);
+pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) const POLL: Duration = Duration::from_millis(10);
 
 /// All entries up to there are applied.
-pub fn applied(store: &Store) -> u64 {
+pub fn applied_index(store: &Store) -> u64 {
     let last = store.digests().last().map_or(0, |digest| digest.index);
     last.max(store.checkpointed().index().unwrap_or(0))
 }
 
 /// Waits for that; false if it does not come.
-pub async fn has_applied(store: &Store, index: u64) -> bool {
+pub async fn wait_applied(store: &Store, index: u64) -> bool {
     let began = Instant::now();
-    while applied(store) < index {
-        if began.elapsed() > APPLY_MAX {
+    while applied_index(store) < index {
+        if began.elapsed() > APPLY_TIMEOUT {
             return false;
         }
         sleep(POLL).await;
@@ -42,9 +42,9 @@ pub async fn has_applied(store: &Store, index: u64) -> bool {
 }
 
 /// After a crash files are as later entries have left them, until these are applied.
-pub(super) async fn replayed(store: &Store) {
+pub(super) async fn wait_replayed(store: &Store) {
     let known = store.log().recovered().committed.map_or(0, |id| id.index);
-    while !has_applied(store, known).await {}
+    while !wait_applied(store, known).await {}
 }
 
 /// Whether files may be newer than their checksums.  Before a crash, apply may have gone
@@ -52,5 +52,5 @@ pub(super) async fn replayed(store: &Store) {
 pub(super) fn is_replaying(store: &Store) -> bool {
     let last = [store.log().recovered().last, store.log().last()];
     let tail = last.map(|id| id.map_or(0, |id| id.index)).into_iter().min();
-    applied(store) < tail.unwrap_or(0).max(store.resync_upto())
+    applied_index(store) < tail.unwrap_or(0).max(store.resync_upto())
 }

@@ -23,8 +23,8 @@
 //! only the blocks that are wrong here, and of these only what no entry has written in
 //! between.  Where there is a checksum, what comes must have it.
 
-use super::applied::{applied, has_applied, is_replaying, replayed};
-use super::fetch::ask;
+use super::applied::{applied_index, is_replaying, wait_applied, wait_replayed};
+use super::fetch::request;
 use super::source;
 use crate::env::clock::{sleep, timeout_at};
 use crate::env::file::is_unreadable;
@@ -44,9 +44,9 @@ use std::io;
 use std::time::Duration;
 
 /// Somebody has written there; that may go on.
-pub(super) const SOON: Duration = Duration::from_millis(20);
+pub(super) const RETRY_SOON: Duration = Duration::from_millis(20);
 /// What is only doubted is believed when nobody could tell for so long.
-const DOUBT_MAX: Duration = Duration::from_secs(10);
+const UNVERIFIED_MAX: Duration = Duration::from_secs(10);
 
 /// Whether these bytes of an extent have a checksum mismatch.  Unverified blocks have none.
 pub fn mismatches(store: &Store, (ino, extent): ExtentId, bytes: &io::Result<Vec<u8>>) -> bool {
@@ -55,9 +55,11 @@ pub fn mismatches(store: &Store, (ino, extent): ExtentId, bytes: &io::Result<Vec
         Err(e) => return is_unreadable(e) || e.kind() == io::ErrorKind::NotFound,
     };
     let count = (bytes.len() as u64).div_ceil(BLOCK);
-    let known = store.checksums(ino, extent * EXTENT_BYTES / BLOCK, count);
-    let mut blocks = bytes.chunks(BLOCK as usize).zip(known.unwrap_or_default());
-    blocks.any(|(block, known)| known != UNVERIFIED && !verify_blocks(block, &[known]))
+    let recorded = store.checksums(ino, extent * EXTENT_BYTES / BLOCK, count);
+    let mut blocks = bytes
+        .chunks(BLOCK as usize)
+        .zip(recorded.unwrap_or_default());
+    blocks.any(|(block, recorded)| recorded != UNVERIFIED && !verify_blocks(block, &[recorded]))
 }
 
 /// Whether an extent is corrupt on the disk.  Pauses apply, so that no write is half done.
@@ -67,7 +69,7 @@ pub fn is_corrupt(store: &Store, at: ExtentId) -> bool {
     if between.is_none() || store.is_witness() || store.is_resyncing() || is_replaying(store) {
         return false;
     }
-    len(store, ino, extent).is_ok_and(|len| {
+    extent_len(store, ino, extent).is_ok_and(|len| {
         let read = || {
             store
                 .data()
@@ -79,7 +81,7 @@ pub fn is_corrupt(store: &Store, at: ExtentId) -> bool {
 
 /// The task that repairs, for ever.
 pub async fn run(consensus: Consensus) {
-    replayed(&consensus.store).await;
+    wait_replayed(&consensus.store).await;
     let wrong = &consensus.store.damage;
     let mut last = None;
     loop {
@@ -97,67 +99,67 @@ pub async fn run(consensus: Consensus) {
         last = Some(at);
         let (ino, extent) = at;
         match repair(&consensus, at).await {
-            Ok(Mended::Was) => wrong.resolve(at),
-            Ok(Mended::Is) => {
+            Ok(RepairOutcome::Intact) => wrong.resolve(at),
+            Ok(RepairOutcome::Repaired) => {
                 wrong.resolve(at);
                 log_info!("inode {ino}: megabyte {extent}: repaired");
             }
-            Ok(Mended::Not) => sleep(SOON).await,
+            Ok(RepairOutcome::Retry) => sleep(RETRY_SOON).await,
             Err(e) => {
                 log_debug!("inode {ino}: megabyte {extent}: {e}");
                 wrong.postpone(at);
-                sleep(SOON).await;
+                sleep(RETRY_SOON).await;
             }
         }
     }
 }
 
-enum Mended {
+enum RepairOutcome {
     /// There was nothing to do.
-    Was,
-    Is,
+    Intact,
+    Repaired,
     /// Something was written meanwhile, or is just now.
-    Not,
+    Retry,
 }
 
 /// An extent as the disk has it.
-struct Found {
+struct LocalExtent {
     len: u32,
     /// Of each block, as far as they are known.
-    known: Vec<u32>,
+    recorded: Vec<u32>,
     /// For others to compare; nothing that a block can have where it cannot be read.
     sums: Vec<BlockSum>,
-    wrong: Vec<usize>,
+    suspect: Vec<usize>,
 }
 
-impl Found {
+impl LocalExtent {
     /// After a crash the disk may have just what it should.
-    fn is_unsure(&self) -> bool {
-        let known = |n: &usize| self.known.get(*n) == Some(&UNVERIFIED);
-        self.wrong.iter().all(known)
+    fn is_only_unverified(&self) -> bool {
+        let recorded = |n: &usize| self.recorded.get(*n) == Some(&UNVERIFIED);
+        self.suspect.iter().all(recorded)
     }
 
     /// What is only doubted is what it should be.
-    fn believed(&self) -> Blocks {
-        let is = |known: &u32| match *known {
+    fn accept_unverified(&self) -> Blocks {
+        let state = |recorded: &u32| match *recorded {
             UNVERIFIED => Block::Same,
-            known => Block::Corrupt(known),
+            recorded => Block::Corrupt(recorded),
         };
         Blocks {
             upto: 0,
-            states: vec![self.known.iter().map(is).collect()],
+            states: vec![self.recorded.iter().map(state).collect()],
             bytes: Payload::new(bytes::Bytes::new()),
         }
     }
 }
 
-fn find(store: &Store, (ino, extent): ExtentId) -> io::Result<Found> {
-    let len = len(store, ino, extent)?;
+fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
+    let len = extent_len(store, ino, extent)?;
     let blocks = u64::from(len).div_ceil(BLOCK);
-    let mut known = store.checksums(ino, extent * EXTENT_BYTES / BLOCK, blocks)?;
-    known.resize(blocks as usize, UNKNOWN);
-    let (mut sums, mut wrong) = (Vec::with_capacity(known.len()), Vec::new());
-    for (n, known) in known.iter().enumerate() {
+    let mut recorded = store.checksums(ino, extent * EXTENT_BYTES / BLOCK, blocks)?;
+    recorded.resize(blocks as usize, UNKNOWN);
+    let (mut sums, mut suspect) = (Vec::with_capacity(recorded.len()), Vec::new());
+    for (n, recorded) in recorded.iter().enumerate() {
         let begin = n as u64 * BLOCK;
         let (at, size) = (extent * EXTENT_BYTES + begin, BLOCK as usize);
         // Memory may have something else, and that is what others read.
@@ -173,31 +175,31 @@ fn find(store: &Store, (ino, extent): ExtentId) -> io::Result<Found> {
             memory.resize(size, 0);
             memory
         });
-        let found = disk
+        let local = disk
             .ok()
             .filter(|disk| memory.is_some_and(|memory| memory == *disk));
-        if !found
+        if !local
             .as_ref()
-            .is_some_and(|found| verify_blocks(found, &[*known]))
+            .is_some_and(|local| verify_blocks(local, &[*recorded]))
         {
-            wrong.push(n);
+            suspect.push(n);
         }
-        let sum = found.map(|mut found| {
-            found.resize(rest, 0);
-            source::sum(&found)
+        let sum = local.map(|mut local| {
+            local.resize(rest, 0);
+            source::block_hash(&local)
         });
         sums.push(sum.unwrap_or_default());
     }
-    Ok(Found {
+    Ok(LocalExtent {
         len,
-        known,
+        recorded,
         sums,
-        wrong,
+        suspect,
     })
 }
 
 /// How much of an extent its file has.
-pub(super) fn len(store: &Store, ino: InodeNo, extent: u64) -> io::Result<u32> {
+pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result<u32> {
     let size = match inode::get(&store.meta().read(), ino).map_err(io::Error::other)? {
         Some(inode) => match inode.contents {
             Contents::Backing { size, .. } => size,
@@ -208,51 +210,53 @@ pub(super) fn len(store: &Store, ino: InodeNo, extent: u64) -> io::Result<u32> {
     Ok(size.saturating_sub(extent * EXTENT_BYTES).min(EXTENT_BYTES) as u32)
 }
 
-async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<Mended> {
+async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome> {
     let (store, (ino, extent)) = (&consensus.store, at);
     let after = match store.between_entries().await {
         Some(_between) => {
             block_in_place(|| store.recreate_missing(ino))?;
             store.damage.watch(at);
-            applied(store)
+            applied_index(store)
         }
-        None => return Ok(Mended::Not),
+        None => return Ok(RepairOutcome::Retry),
     };
     // A bad disk takes long, and nobody else shall wait for it.
-    let found = block_in_place(|| find(store, at))?;
-    if found.wrong.is_empty() {
-        return Ok(Mended::Was);
+    let local = block_in_place(|| examine(store, at))?;
+    if local.suspect.is_empty() {
+        return Ok(RepairOutcome::Intact);
     }
-    if !found.is_unsure() && !is_replaying(store) {
+    if !local.is_only_unverified() && !is_replaying(store) {
         // A block that apply wrote while it was being read only seemed corrupt.
         let between = store.between_entries().await;
         let written = store.damage.written(at);
-        let is_corrupt = |n: &usize| !written.has(*n) && found.known.get(*n) != Some(&UNVERIFIED);
-        if between.is_some() && found.wrong.iter().any(is_corrupt) && store.damage.confirm(at) {
+        let is_corrupt =
+            |n: &usize| !written.has(*n) && local.recorded.get(*n) != Some(&UNVERIFIED);
+        if between.is_some() && local.suspect.iter().any(is_corrupt) && store.damage.confirm(at) {
             log_warnx!("inode {ino}: wrong checksum in megabyte {extent}");
         }
     }
     let is_alone = consensus.metrics().membership_config.nodes().count() < 2;
-    if is_alone || store.damage.age(at) > DOUBT_MAX {
+    if is_alone || store.damage.age(at) > UNVERIFIED_MAX {
         let Some(_between) = store.between_entries().await else {
-            return Ok(Mended::Not);
+            return Ok(RepairOutcome::Retry);
         };
-        let mended = block_in_place(|| put(store, at, &found, &found.believed()));
-        if found.is_unsure() {
-            return mended;
+        let outcome =
+            block_in_place(|| write_blocks(store, at, &local, &local.accept_unverified()));
+        if local.is_only_unverified() {
+            return outcome;
         }
     }
     let wanted = ExtentRequest {
         ino,
         extent,
-        len: found.len,
-        sums: found.sums.clone(),
+        len: local.len,
+        sums: local.sums.clone(),
     };
     let extents = vec![wanted];
     let fetch = Fetch { after, extents };
     let mut last = io::Error::new(io::ErrorKind::NotFound, "no peer has a copy");
     for node in consensus.peers.sources() {
-        let blocks = match ask(consensus, node, PeerMsg::Fetch(fetch.clone())).await {
+        let blocks = match request(consensus, node, PeerMsg::Fetch(fetch.clone())).await {
             Ok(PeerMsg::FetchRep(blocks)) => blocks,
             Ok(_) => continue,
             Err(e) => {
@@ -261,45 +265,53 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<Mended> {
             }
         };
         // The entry behind may be on its way there, and never come.
-        if !has_applied(store, blocks.upto.saturating_sub(1)).await {
-            return Ok(Mended::Not);
+        if !wait_applied(store, blocks.upto.saturating_sub(1)).await {
+            return Ok(RepairOutcome::Retry);
         }
         let Some(_between) = store.between_entries().await else {
-            return Ok(Mended::Not);
+            return Ok(RepairOutcome::Retry);
         };
-        match block_in_place(|| put(store, at, &found, &blocks)) {
-            Ok(mended) => return Ok(mended),
+        match block_in_place(|| write_blocks(store, at, &local, &blocks)) {
+            Ok(outcome) => return Ok(outcome),
             Err(e) => last = e,
         }
     }
     Err(last)
 }
 
-fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Result<Mended> {
+fn write_blocks(
+    store: &Store,
+    at: ExtentId,
+    local: &LocalExtent,
+    blocks: &Blocks,
+) -> io::Result<RepairOutcome> {
     let (ino, extent) = at;
-    if len(store, ino, extent)? != found.len {
-        return Ok(Mended::Not);
+    if extent_len(store, ino, extent)? != local.len {
+        return Ok(RepairOutcome::Retry);
     }
     let mut rest = blocks.bytes.bytes()?;
-    let are = blocks.states.first().ok_or(invalid("reply has no blocks"))?;
-    if are.len() != found.known.len() {
+    let states = blocks
+        .states
+        .first()
+        .ok_or(invalid("reply has no blocks"))?;
+    if states.len() != local.recorded.len() {
         return Err(invalid("reply is too short"));
     }
     let (data, written) = (store.data(), store.damage.written(at));
-    let (mut is_mended, mut is_whole, mut failed) = (false, true, None);
-    for (n, (is, known)) in are.iter().zip(&found.known).enumerate() {
+    let (mut is_repaired, mut is_complete, mut failed) = (false, true, None);
+    for (n, (state, recorded)) in states.iter().zip(&local.recorded).enumerate() {
         let begin = n as u64 * BLOCK;
-        let size = (u64::from(found.len) - begin).min(BLOCK) as usize;
-        let given = match is {
+        let size = (u64::from(local.len) - begin).min(BLOCK) as usize;
+        let given = match state {
             Block::Included if size <= rest.len() => rest.split_to(size),
             Block::Included => return Err(invalid("reply is too short")),
             _ => bytes::Bytes::new(),
         };
-        if !found.wrong.contains(&n) {
+        if !local.suspect.contains(&n) {
             continue;
         }
         if written.has(n) {
-            is_whole = false;
+            is_complete = false;
             continue;
         }
         let (at, number) = (
@@ -310,7 +322,7 @@ fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Resul
             data.read_direct(ino, at, size)
                 .map(|own| block_checksum(&own))
         };
-        let is_own = match is {
+        let is_own = match state {
             // The other has changed its copy, and knows what that was.
             Block::Corrupt(was) if *was > UNVERIFIED && own().is_ok_and(|own| own == *was) => true,
             Block::Corrupt(_) => {
@@ -319,7 +331,7 @@ fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Resul
             }
             // It was the checksum that was wrong, or nothing.
             Block::Same => true,
-            _ if *known > UNVERIFIED && block_checksum(&given) != *known => {
+            _ if *recorded > UNVERIFIED && block_checksum(&given) != *recorded => {
                 failed = Some("the peer's block fails the local checksum");
                 continue;
             }
@@ -327,7 +339,7 @@ fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Resul
         };
         if is_own {
             store.set_checksums(ino, number, &[own()?])?;
-            is_mended |= *known != UNVERIFIED;
+            is_repaired |= *recorded != UNVERIFIED;
             continue;
         }
         let mut block = given.to_vec();
@@ -344,14 +356,14 @@ fn put(store: &Store, at: ExtentId, found: &Found, blocks: &Blocks) -> io::Resul
             data.shorten(ino, at + size as u64)?;
         }
         store.set_checksums(ino, number, &[block_checksum(&given)])?;
-        is_mended = true;
+        is_repaired = true;
     }
     if let Some(why) = failed {
         return Err(invalid(why));
     }
-    Ok(match (is_whole, is_mended) {
-        (false, _) => Mended::Not,
-        (true, true) => Mended::Is,
-        (true, false) => Mended::Was,
+    Ok(match (is_complete, is_repaired) {
+        (false, _) => RepairOutcome::Retry,
+        (true, true) => RepairOutcome::Repaired,
+        (true, false) => RepairOutcome::Intact,
     })
 }

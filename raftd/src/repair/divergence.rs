@@ -14,7 +14,7 @@
 
 //! Reacts to a mismatch of state digests.
 
-use crate::cluster::membership::can_go;
+use crate::cluster::membership::can_spare;
 use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::block_in_place;
 use crate::peer::wire::PeerMsg;
@@ -24,51 +24,53 @@ use common::{log_warn, log_warnx};
 use std::collections::HashMap;
 use std::time::Duration;
 
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// An odd one has summed up its records by then.
-const TELL_AFTER: Duration = Duration::from_secs(8);
+const REQUEST_AFTER: Duration = Duration::from_secs(8);
 
 /// If that did not help, the next time will not soon.
-const TELL_AGAIN: Duration = Duration::from_secs(3600);
+const REQUEST_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The task by which a leader tells a member that has another tree than the majority to
 /// take theirs: one at a time, for some error could make all differ.
-pub async fn watch_trees(consensus: Consensus) {
-    let mut odd: Option<(NodeId, Instant)> = None;
-    let mut told: HashMap<NodeId, Instant> = HashMap::new();
+pub async fn watch_peers(consensus: Consensus) {
+    let mut diverged: Option<(NodeId, Instant)> = None;
+    let mut requested: HashMap<NodeId, Instant> = HashMap::new();
     loop {
-        tick(LOOK).await;
+        tick(POLL_INTERVAL).await;
         let peers = &consensus.peers;
-        let is_sure = consensus.raft.is_leader() && !peers.has_diverged();
-        let mut differing = peers.diverged_peers().into_iter().filter(|_| is_sure);
+        let may_judge = consensus.raft.is_leader() && !peers.has_diverged();
+        let mut differing = peers.diverged_peers().into_iter().filter(|_| may_judge);
         let now = Instant::now();
-        odd = differing
-            .find(|node| can_go(&consensus, *node))
+        diverged = differing
+            .find(|node| can_spare(&consensus, *node))
             .map(|node| {
-                let since = odd.filter(|(known, _)| *known == node);
+                let since = diverged.filter(|(known, _)| *known == node);
                 since.unwrap_or((node, now))
             });
-        let Some((node, since)) = odd else { continue };
-        let is_new = told
+        let Some((node, since)) = diverged else {
+            continue;
+        };
+        let is_new = requested
             .get(&node)
-            .is_none_or(|at| now.duration_since(*at) >= TELL_AGAIN);
-        if !is_new || now.duration_since(since) < TELL_AFTER {
+            .is_none_or(|at| now.duration_since(*at) >= REQUEST_INTERVAL);
+        if !is_new || now.duration_since(since) < REQUEST_AFTER {
             continue;
         }
         let vote = consensus.metrics().vote.into();
         if let Ok(link) = peers.control(node) {
             if link.send(PeerMsg::Diverged(vote)).await.is_ok() {
                 log_warnx!("node {node}: diverged from the majority: requesting a resync");
-                told.insert(node, now);
+                requested.insert(node, now);
             }
         }
     }
 }
 
-pub(super) const HEARD_AFTER: Duration = Duration::from_secs(3);
+pub(super) const EXCHANGE_TIME: Duration = Duration::from_secs(3);
 
 /// Until the leader has told so, and it is still true when all records are summed up.
-pub(super) async fn differs(consensus: &Consensus) {
+pub(super) async fn wait_diverged(consensus: &Consensus) {
     let (peers, meta) = (&consensus.peers, consensus.store.meta());
     loop {
         peers.differs.notified().await;
@@ -76,8 +78,8 @@ pub(super) async fn differs(consensus: &Consensus) {
             log_warn!(e, "state digest");
         }
         // By then all have told their sums again.
-        sleep(HEARD_AFTER).await;
-        if peers.has_diverged() && can_go(consensus, peers.me.node) {
+        sleep(EXCHANGE_TIME).await;
+        if peers.has_diverged() && can_spare(consensus, peers.me.node) {
             return;
         }
     }

@@ -22,41 +22,45 @@ use common::fs::NodeId;
 use std::io;
 use std::time::Duration;
 
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
 /// Asks a node for what may take a while.
-pub async fn ask(consensus: &Consensus, node: NodeId, msg: PeerMsg) -> io::Result<PeerMsg> {
+pub async fn request(consensus: &Consensus, node: NodeId, msg: PeerMsg) -> io::Result<PeerMsg> {
     let link = consensus.peers.entries(node)?;
-    let answer = link.call(msg, ANSWER_MAX).await;
+    let answer = link.call(msg, REPLY_TIMEOUT).await;
     answer.map_err(|e| io::Error::new(e.kind(), format!("node {node}: {e}")))
 }
 
 /// Contents from whoever can give them, for as long as nobody can.
-pub(super) async fn get(consensus: &Consensus, mut turn: usize, fetch: Fetch) -> Blocks {
+pub(super) async fn fetch_blocks(
+    consensus: &Consensus,
+    mut attempt: usize,
+    fetch: Fetch,
+) -> Blocks {
     let mut tried = 0;
     loop {
         let sources = consensus.peers.sources();
-        if let Some(node) = sources.get(turn % sources.len().max(1)) {
+        if let Some(node) = sources.get(attempt % sources.len().max(1)) {
             if let Ok(PeerMsg::FetchRep(blocks)) =
-                ask(consensus, *node, PeerMsg::Fetch(fetch.clone())).await
+                request(consensus, *node, PeerMsg::Fetch(fetch.clone())).await
             {
                 // Another one may have it right.
                 // After a crash it soon verifies the blocks that it cannot vouch for yet.
-                let mut are = blocks.states.iter().flatten();
-                tried += usize::from(!are.any(|is| *is == Block::Corrupt(UNVERIFIED)));
-                let is_right = blocks
+                let mut states = blocks.states.iter().flatten();
+                tried += usize::from(!states.any(|state| *state == Block::Corrupt(UNVERIFIED)));
+                let is_intact = blocks
                     .states
                     .iter()
                     .flatten()
-                    .all(|is| !matches!(is, Block::Corrupt(_)));
-                if is_right || tried >= 2 * sources.len() {
+                    .all(|state| !matches!(state, Block::Corrupt(_)));
+                if is_intact || tried >= 2 * sources.len() {
                     return blocks;
                 }
             }
         }
-        turn += 1;
+        attempt += 1;
         sleep(RETRY).await;
     }
 }

@@ -33,11 +33,11 @@
 //! the log brings the rest to that.  It is kept for this node within its limit
 //! (log_space.rs); when that was not enough, all begins anew, with less to fetch.
 
-use super::divergence::differs;
-use super::fetch::{ask, RETRY};
-use super::resync_data::{Progress, Taking, LOAD};
+use super::divergence::wait_diverged;
+use super::fetch::{request, RETRY};
+use super::resync_data::{DataTransfer, Progress, BATCH_BYTES};
 use super::source::unpack;
-use crate::cluster::membership::can_go;
+use crate::cluster::membership::can_spare;
 use crate::cluster::rejoin::rejoin;
 use crate::env::clock::sleep;
 use crate::env::task::block_in_place;
@@ -60,23 +60,23 @@ pub async fn watch(consensus: &Consensus, progress: &Progress) {
     match consensus.store.is_resyncing() {
         true => match consensus.store.rejoin_id() {
             Some(store) => rejoin(consensus, store.0).await,
-            None => take_tree(consensus, progress).await,
+            None => resync(consensus, progress).await,
         },
         false => {
             let why = tokio::select! {
-                () = left_behind(consensus) => "log: the missing entries were compacted",
-                () = damage(consensus) => "metadata: corrupt on disk",
-                () = differs(consensus) => "state: diverged from the majority",
+                () = wait_log_gone(consensus) => "log: the missing entries were compacted",
+                () = wait_corrupt(consensus) => "metadata: corrupt on disk",
+                () = wait_diverged(consensus) => "state: diverged from the majority",
             };
             log_warnx!("{why}: starting a resync");
-            until_done(|| consensus.store.begin_resync()).await;
+            retry(|| consensus.store.begin_resync()).await;
         }
     }
 }
 
 /// Until no log has what this node lacks, and somebody has the tree: if not, what is here
 /// may be the last one.
-async fn left_behind(consensus: &Consensus) {
+async fn wait_log_gone(consensus: &Consensus) {
     let peers = &consensus.peers;
     peers.left_behind.notified().await;
     while peers.sources().is_empty() {
@@ -85,17 +85,17 @@ async fn left_behind(consensus: &Consensus) {
 }
 
 /// Until a record is wrong, and others can go on meanwhile.
-async fn damage(consensus: &Consensus) {
+async fn wait_corrupt(consensus: &Consensus) {
     let me = consensus.id();
-    while consensus.store.meta().alarm().is_none() || !can_go(consensus, me) {
-        if can_go(consensus, me) {
+    while consensus.store.meta().alarm().is_none() || !can_spare(consensus, me) {
+        if can_spare(consensus, me) {
             block_in_place(|| consensus.store.quarantine_wal());
         }
         sleep(RETRY).await;
     }
 }
 
-async fn until_done(mut what: impl FnMut() -> io::Result<()>) {
+async fn retry(mut what: impl FnMut() -> io::Result<()>) {
     while let Err(e) = block_in_place(&mut what) {
         log_warn!(e, "resync");
         sleep(RETRY).await;
@@ -103,53 +103,53 @@ async fn until_done(mut what: impl FnMut() -> io::Result<()>) {
 }
 
 /// However often something comes between.
-async fn take_tree(consensus: &Consensus, progress: &Progress) {
-    let mut told = String::new();
-    let (mut turn, mut pause) = (0, PAUSE_MIN / 2);
+async fn resync(consensus: &Consensus, progress: &Progress) {
+    let mut logged = String::new();
+    let (mut attempt, mut pause) = (0, PAUSE_MIN / 2);
     let upto = loop {
-        let taken = match take_metadata(consensus, turn).await {
-            Ok(new) => Taking::new(consensus, progress, new).run().await,
+        let result = match transfer_metadata(consensus, attempt).await {
+            Ok(new) => DataTransfer::new(consensus, progress, new).run().await,
             Err(e) => Err(e),
         };
-        let e = match taken {
+        let e = match result {
             Ok(upto) => break upto,
             Err(e) => e,
         };
         // The others shall keep all the log again, and know it before it goes on.
         consensus.peers.set_resync_index(0);
-        turn += 1;
+        attempt += 1;
         pause = PAUSE_MAX.min(2 * pause);
         let why = e.to_string();
-        if why != told {
+        if why != logged {
             log_warnx!("resync: {why}");
-            told = why;
+            logged = why;
         }
         sleep(pause).await;
     };
-    until_done(|| consensus.store.end_resync(upto)).await;
+    retry(|| consensus.store.end_resync(upto)).await;
     log_info!("resync: complete");
 }
 
 /// First from the leader, who keeps the log, and another time from another.
-async fn take_metadata(consensus: &Consensus, turn: usize) -> io::Result<Meta> {
+async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<Meta> {
     let mut sources = consensus.peers.sources();
     let leader = consensus.metrics().current_leader;
     sources.sort_by_key(|node| Some(*node) != leader);
-    let Some(node) = sources.get(turn % sources.len().max(1)).copied() else {
+    let Some(node) = sources.get(attempt % sources.len().max(1)).copied() else {
         return Err(io::Error::new(
             io::ErrorKind::NotFound,
             "no peer has a copy",
         ));
     };
     let new = block_in_place(|| consensus.store.new_meta()).map_err(io::Error::other)?;
-    let (mut loan, mut from, mut tries) = (None, Vec::new(), 0);
+    let (mut snapshot, mut from, mut tries) = (None, Vec::new(), 0);
     let (mut parts, mut bytes) = (Vec::<Bytes>::new(), 0);
     loop {
         let msg = PeerMsg::SnapshotRequest {
-            snapshot: loan,
+            snapshot,
             from: from.clone(),
         };
-        let part = match ask(consensus, node, msg).await {
+        let part = match request(consensus, node, msg).await {
             Ok(PeerMsg::SnapshotRep(part)) => part,
             Ok(_) => {
                 return Err(io::Error::other(format!(
@@ -165,11 +165,11 @@ async fn take_metadata(consensus: &Consensus, turn: usize) -> io::Result<Meta> {
             Err(e) => return Err(e),
         };
         tries = 0;
-        loan = Some(part.snapshot);
+        snapshot = Some(part.snapshot);
         parts.push(part.records.bytes()?);
         bytes += part.records.len as usize;
-        if bytes >= LOAD || part.next.is_none() {
-            block_in_place(|| load(&new, &parts))?;
+        if bytes >= BATCH_BYTES || part.next.is_none() {
+            block_in_place(|| import(&new, &parts))?;
             parts.clear();
             bytes = 0;
         }
@@ -187,7 +187,7 @@ async fn take_metadata(consensus: &Consensus, turn: usize) -> io::Result<Meta> {
     }
 }
 
-fn load(new: &Meta, parts: &[Bytes]) -> io::Result<()> {
+fn import(new: &Meta, parts: &[Bytes]) -> io::Result<()> {
     let mut records = Vec::new();
     for part in parts {
         records.extend(unpack(part).ok_or_else(|| invalid("malformed metadata"))?);

@@ -14,8 +14,8 @@
 
 //! The second phase of a resync: file data.
 
-use super::fetch::get;
-use super::source::{self, ASK, EXTENTS_MAX};
+use super::fetch::fetch_blocks;
+use super::source::{self, EXTENTS_MAX, FETCH_BYTES_MAX};
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
@@ -40,10 +40,10 @@ use std::time::Duration;
 use std::{fmt, io};
 
 /// Metadata that are on the disk in one step.
-pub(super) const LOAD: usize = 16 << 20;
+pub(super) const BATCH_BYTES: usize = 16 << 20;
 
 /// Questions for contents that are under way.  More would take too long on a narrow link.
-const UNDER_WAY: usize = 8;
+const IN_FLIGHT: usize = 8;
 
 /// Inodes that are looked at at a time.
 const INODES: usize = 256;
@@ -57,9 +57,9 @@ const SYNC_BYTES_BUSY: u64 = 16 << 20;
 const SYNC_FILES: u64 = 4096;
 
 /// How often is looked whether others write, which is more than so many entries.
-const LOOK: Duration = Duration::from_secs(2);
+const LOAD_INTERVAL: Duration = Duration::from_secs(2);
 
-const FEW: u64 = 20;
+const IDLE_ENTRIES: u64 = 20;
 
 /// Then it pauses for so long after each millisecond that it has worked.  Where all nodes
 /// share two processors and a disk writers keep five sixths of their rate with that.
@@ -106,111 +106,116 @@ impl fmt::Display for Progress {
 }
 
 /// A file of which this node has another version, or none.
-struct File {
+struct StaleFile {
     ino: InodeNo,
     size: u64,
     blocks: u64,
     /// There are contents here that may be right.
-    is_here: bool,
+    exists: bool,
     /// The next extent, and up to which byte all is asked for or a hole.
     extent: u64,
     done: u64,
 }
 
 /// An extent that is asked for, and which of its blocks the log has given to it.
-struct Asked {
+struct RequestedExtent {
     extent: ExtentRequest,
     /// The checksums of the blocks that are here, as store/sums.rs has them.
     own: Vec<u32>,
-    is_here: bool,
+    exists: bool,
     blocks: u64,
     bitmap: Bitmap,
 }
 
-pub(super) struct Taking<'a> {
+pub(super) struct DataTransfer<'a> {
     consensus: &'a Consensus,
     progress: &'a Progress,
     new: Meta,
     /// The metadata are as of that entry, the contents as of others, up to this one.
-    at: u64,
+    snapshot_index: u64,
     upto: u64,
     /// Where the search for files goes on.
     next: Option<InodeNo>,
-    files: VecDeque<File>,
+    files: VecDeque<StaleFile>,
     unsynced_bytes: u64,
     unsynced_files: u64,
-    asked: usize,
+    requests: usize,
     /// The last entry of the others some time ago, and whether they write.
-    others: (u64, Instant),
+    last_sample: (u64, Instant),
     is_busy: bool,
 }
 
-impl<'a> Taking<'a> {
-    pub fn new(consensus: &'a Consensus, progress: &'a Progress, new: Meta) -> Taking<'a> {
-        Taking {
+impl<'a> DataTransfer<'a> {
+    pub fn new(consensus: &'a Consensus, progress: &'a Progress, new: Meta) -> DataTransfer<'a> {
+        DataTransfer {
             consensus,
             progress,
             new,
-            at: 0,
+            snapshot_index: 0,
             upto: 0,
             next: Some(InodeNo(0)),
             files: VecDeque::new(),
             unsynced_bytes: 0,
             unsynced_files: 0,
-            asked: 0,
-            others: (0, Instant::now()),
+            requests: 0,
+            last_sample: (0, Instant::now()),
             is_busy: true,
         }
     }
 
     /// Answers the last entry of which there may be something in the files.
     pub async fn run(mut self) -> io::Result<u64> {
-        self.at = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
+        self.snapshot_index = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
         // One that lags behind may have less than this node had.
-        if Some(self.at) < self.consensus.store.checkpointed().index() {
+        if Some(self.snapshot_index) < self.consensus.store.checkpointed().index() {
             return Err(io::Error::other(
                 "the snapshot is older than the local state",
             ));
         }
-        self.consensus.peers.set_resync_index(self.at);
-        self.upto = self.at;
+        self.consensus.peers.set_resync_index(self.snapshot_index);
+        self.upto = self.snapshot_index;
         if self.consensus.store.is_witness() {
             return Ok(self.upto);
         }
-        let tree = superblock::load(&self.new.read()).map_err(io::Error::other)?;
+        let totals = superblock::load(&self.new.read()).map_err(io::Error::other)?;
         let progress = self.progress;
         let set = |n: &AtomicU64, to| n.store(to, Ordering::Relaxed);
         set(&progress.files, 0);
         set(&progress.blocks, 0);
-        set(&progress.all_files, tree.used_inodes);
-        set(&progress.all_blocks, tree.used_blocks);
-        block_in_place(|| self.make_room())?;
-        let mut under_way = FuturesOrdered::new();
+        set(&progress.all_files, totals.used_inodes);
+        set(&progress.all_blocks, totals.used_blocks);
+        block_in_place(|| self.free_space())?;
+        let mut in_flight = FuturesOrdered::new();
         loop {
-            while under_way.len() < UNDER_WAY {
-                let asked = block_in_place(|| self.ask())?;
-                if asked.is_empty() {
+            while in_flight.len() < IN_FLIGHT {
+                let requested = block_in_place(|| self.next_extents())?;
+                if requested.is_empty() {
                     break;
                 }
                 let fetch = Fetch {
-                    after: self.at,
-                    extents: asked.iter().map(|asked| asked.extent.clone()).collect(),
+                    after: self.snapshot_index,
+                    extents: requested
+                        .iter()
+                        .map(|requested| requested.extent.clone())
+                        .collect(),
                 };
-                self.asked += 1;
-                let (consensus, turn) = (self.consensus, self.asked);
-                under_way.push_back(async move { (asked, get(consensus, turn, fetch).await) });
+                self.requests += 1;
+                let (consensus, attempt) = (self.consensus, self.requests);
+                in_flight.push_back(async move {
+                    (requested, fetch_blocks(consensus, attempt, fetch).await)
+                });
             }
-            match under_way.next().await {
-                Some((asked, blocks)) => {
+            match in_flight.next().await {
+                Some((requested, blocks)) => {
                     let began = Instant::now();
-                    block_in_place(|| self.take(&asked, &blocks))?;
+                    block_in_place(|| self.store_blocks(&requested, &blocks))?;
                     if self.is_busy() {
                         sleep(PAUSE * began.elapsed().as_millis() as u32).await;
                     }
                 }
                 None => break,
             }
-            if self.consensus.peers.compaction_index() > self.at {
+            if self.consensus.peers.compaction_index() > self.snapshot_index {
                 return Err(io::Error::other(
                     "the log after the snapshot was compacted: starting over",
                 ));
@@ -218,24 +223,24 @@ impl<'a> Taking<'a> {
         }
         block_in_place(|| {
             self.sync();
-            self.commit_sums()
+            self.commit_checksums()
         })?;
         Ok(self.upto)
     }
 
     /// Whether others write, and have disks and links to share.
     fn is_busy(&mut self) -> bool {
-        let (before, since) = self.others;
-        if since.elapsed() > LOOK {
+        let (before, since) = self.last_sample;
+        if since.elapsed() > LOAD_INTERVAL {
             let last = self.consensus.peers.max_last_index();
-            self.is_busy = last > before + FEW;
-            self.others = (last, Instant::now());
+            self.is_busy = last > before + IDLE_ENTRIES;
+            self.last_sample = (last, Instant::now());
         }
         self.is_busy
     }
 
     /// What is not there any more gives back its room first.
-    fn make_room(&mut self) -> io::Result<()> {
+    fn free_space(&mut self) -> io::Result<()> {
         let data = self.consensus.store.data();
         for dir in 0..=u8::MAX {
             for ino in data.inodes(dir)? {
@@ -256,31 +261,33 @@ impl<'a> Taking<'a> {
     }
 
     /// The next extents to ask for; none when all is asked for.
-    fn ask(&mut self) -> io::Result<Vec<Asked>> {
-        let (mut asked, mut bytes) = (Vec::new(), 0);
-        while bytes < ASK && asked.len() < EXTENTS_MAX {
-            let Some(mut file) = self.file()? else { break };
+    fn next_extents(&mut self) -> io::Result<Vec<RequestedExtent>> {
+        let (mut requested, mut bytes) = (Vec::new(), 0);
+        while bytes < FETCH_BYTES_MAX && requested.len() < EXTENTS_MAX {
+            let Some(mut file) = self.next_file()? else {
+                break;
+            };
             let extents = extent::extents(&self.new.read(), file.ino, file.extent, 1);
             let extent = extents.map_err(io::Error::other)?.pop();
             let extent =
                 extent.filter(|(extent, _)| extent.saturating_mul(EXTENT_BYTES) < file.size);
             let Some((extent, bitmap)) = extent else {
-                self.clear(&file, file.size)?;
+                self.punch_hole(&file, file.size)?;
                 self.progress.files.fetch_add(1, Ordering::Relaxed);
                 continue;
             };
             let offset = extent * EXTENT_BYTES;
             let len = (file.size - offset).min(EXTENT_BYTES);
-            if bytes + len > ASK {
+            if bytes + len > FETCH_BYTES_MAX {
                 self.files.push_front(file);
                 break;
             }
-            self.clear(&file, offset)?;
-            let (sums, own) = match file.is_here {
-                true => self.sums(file.ino, offset, len),
+            self.punch_hole(&file, offset)?;
+            let (sums, own) = match file.exists {
+                true => self.read_local(file.ino, offset, len),
                 false => Default::default(),
             };
-            asked.push(Asked {
+            requested.push(RequestedExtent {
                 extent: ExtentRequest {
                     ino: file.ino,
                     extent,
@@ -288,7 +295,7 @@ impl<'a> Taking<'a> {
                     sums,
                 },
                 own,
-                is_here: file.is_here,
+                exists: file.exists,
                 blocks: file.blocks,
                 bitmap,
             });
@@ -296,16 +303,16 @@ impl<'a> Taking<'a> {
             (file.extent, file.done) = (extent + 1, offset + len);
             self.files.push_front(file);
         }
-        Ok(asked)
+        Ok(requested)
     }
 
     /// The file that is next, of its size by now.
-    fn file(&mut self) -> io::Result<Option<File>> {
+    fn next_file(&mut self) -> io::Result<Option<StaleFile>> {
         while self.files.is_empty() {
             let Some(from) = self.next else {
                 return Ok(None);
             };
-            self.look(from).map_err(io::Error::other)?;
+            self.find_stale_files(from).map_err(io::Error::other)?;
         }
         let file = self.files.pop_front();
         if let Some(file) = file.as_ref().filter(|file| file.extent == 0) {
@@ -318,7 +325,7 @@ impl<'a> Taking<'a> {
     }
 
     /// Finds some files that differ.
-    fn look(&mut self, from: InodeNo) -> Result<(), MetaError> {
+    fn find_stale_files(&mut self, from: InodeNo) -> Result<(), MetaError> {
         let inodes = inode::list(&self.new.read(), from, INODES)?;
         self.next = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
         let old = self.consensus.store.meta().read();
@@ -339,11 +346,11 @@ impl<'a> Taking<'a> {
                 same.push(ino);
                 continue;
             }
-            self.files.push_back(File {
+            self.files.push_back(StaleFile {
                 ino,
                 size,
                 blocks,
-                is_here: self.consensus.store.data().exists(ino),
+                exists: self.consensus.store.data().exists(ino),
                 extent: 0,
                 done: 0,
             });
@@ -352,11 +359,11 @@ impl<'a> Taking<'a> {
         let progress = self.progress;
         progress.files.fetch_add(files, Ordering::Relaxed);
         progress.blocks.fetch_add(blocks_same, Ordering::Relaxed);
-        self.keep_sums(&same).map_err(MetaError::Io)
+        self.keep_checksums(&same).map_err(MetaError::Io)
     }
 
     /// What does not change must be as right as before.
-    fn keep_sums(&self, same: &[InodeNo]) -> io::Result<()> {
+    fn keep_checksums(&self, same: &[InodeNo]) -> io::Result<()> {
         let store = &self.consensus.store;
         for ino in same {
             let sums = store.checksums(*ino, 0, IN_RECORD)?;
@@ -364,13 +371,13 @@ impl<'a> Taking<'a> {
                 store.put_checksums(&self.new, *ino, 0, &sums)?;
             }
         }
-        match self.new.overlay_bytes() > LOAD {
-            true => self.commit_sums(),
+        match self.new.overlay_bytes() > BATCH_BYTES {
+            true => self.commit_checksums(),
             false => Ok(()),
         }
     }
 
-    fn commit_sums(&self) -> io::Result<()> {
+    fn commit_checksums(&self) -> io::Result<()> {
         match self.new.overlay_bytes() > 0 && self.new.freeze() {
             true => self.new.commit_frozen().map_err(io::Error::other),
             false => Ok(()),
@@ -378,13 +385,13 @@ impl<'a> Taking<'a> {
     }
 
     /// From the disk: memory may have what never got there.
-    fn sums(&self, ino: InodeNo, offset: u64, len: u64) -> (Vec<BlockSum>, Vec<u32>) {
+    fn read_local(&self, ino: InodeNo, offset: u64, len: u64) -> (Vec<BlockSum>, Vec<u32>) {
         let data = self.consensus.store.data();
         match data.read_direct(ino, offset, len as usize) {
             Ok(bytes) => {
                 let blocks = bytes.chunks(BLOCK as usize);
                 blocks
-                    .map(|block| (source::sum(block), block_checksum(block)))
+                    .map(|block| (source::block_hash(block), block_checksum(block)))
                     .unzip()
             }
             Err(e) => {
@@ -395,8 +402,8 @@ impl<'a> Taking<'a> {
     }
 
     /// From what is done up to there the file has a hole.
-    fn clear(&self, file: &File, upto: u64) -> io::Result<()> {
-        match file.is_here && upto > file.done {
+    fn punch_hole(&self, file: &StaleFile, upto: u64) -> io::Result<()> {
+        match file.exists && upto > file.done {
             true => {
                 let data = self.consensus.store.data();
                 data.zero(file.ino, file.done, upto - file.done)
@@ -406,23 +413,23 @@ impl<'a> Taking<'a> {
     }
 
     /// Puts what has come into the files.
-    fn take(&mut self, asked: &[Asked], blocks: &Blocks) -> io::Result<()> {
+    fn store_blocks(&mut self, requested: &[RequestedExtent], blocks: &Blocks) -> io::Result<()> {
         let mut bytes = blocks.bytes.bytes()?;
-        if asked.len() != blocks.states.len() {
+        if requested.len() != blocks.states.len() {
             return Err(invalid("reply does not match the request"));
         }
         self.upto = self.upto.max(blocks.upto);
-        for (asked, are) in asked.iter().zip(&blocks.states) {
-            self.take_extent(asked, are, &mut bytes)?;
-            if are.iter().any(|is| *is != Block::Included) {
-                self.reserve(asked)?;
+        for (requested, states) in requested.iter().zip(&blocks.states) {
+            self.store_extent(requested, states, &mut bytes)?;
+            if states.iter().any(|state| *state != Block::Included) {
+                self.reserve(requested)?;
             }
             let count = (0..EXTENT_BLOCKS)
-                .filter(|block| asked.bitmap.has(*block))
+                .filter(|block| requested.bitmap.has(*block))
                 .count();
             let progress = self.progress;
             progress.blocks.fetch_add(count as u64, Ordering::Relaxed);
-            self.unsynced_bytes += u64::from(asked.extent.len);
+            self.unsynced_bytes += u64::from(requested.extent.len);
         }
         if !bytes.is_empty() {
             return Err(invalid("reply is too long"));
@@ -434,35 +441,40 @@ impl<'a> Taking<'a> {
         if is_much || self.unsynced_files >= SYNC_FILES {
             self.sync();
         }
-        match self.new.overlay_bytes() > LOAD {
-            true => self.commit_sums(),
+        match self.new.overlay_bytes() > BATCH_BYTES {
+            true => self.commit_checksums(),
             false => Ok(()),
         }
     }
 
     /// With the checksums: who reads before the scrub comes there has nothing else.
-    fn take_extent(&self, asked: &Asked, are: &[Block], bytes: &mut Bytes) -> io::Result<()> {
-        let (store, ino) = (&self.consensus.store, asked.extent.ino);
-        let (data, mut sums) = (store.data(), Vec::with_capacity(are.len()));
-        let len = u64::from(asked.extent.len);
-        if are.len() as u64 != len.div_ceil(BLOCK) {
+    fn store_extent(
+        &self,
+        requested: &RequestedExtent,
+        states: &[Block],
+        bytes: &mut Bytes,
+    ) -> io::Result<()> {
+        let (store, ino) = (&self.consensus.store, requested.extent.ino);
+        let (data, mut sums) = (store.data(), Vec::with_capacity(states.len()));
+        let len = u64::from(requested.extent.len);
+        if states.len() as u64 != len.div_ceil(BLOCK) {
             return Err(invalid("reply is too short"));
         }
         let mut at = 0;
-        while let Some(is) = are.get(at as usize) {
-            let rest = are.iter().skip(at as usize);
-            let next = at + rest.take_while(|other| *other == is).count() as u64;
-            let offset = asked.extent.extent * EXTENT_BYTES + at * BLOCK;
+        while let Some(state) = states.get(at as usize) {
+            let rest = states.iter().skip(at as usize);
+            let next = at + rest.take_while(|other| *other == state).count() as u64;
+            let offset = requested.extent.extent * EXTENT_BYTES + at * BLOCK;
             let run = (next * BLOCK).min(len) - at * BLOCK;
-            match is {
+            match state {
                 Block::Same => {
-                    sums.extend(asked.own.get(at as usize..next as usize).unwrap_or(&[]))
+                    sums.extend(requested.own.get(at as usize..next as usize).unwrap_or(&[]))
                 }
                 Block::Corrupt(known) => {
-                    sums.extend(self.take_wrong(ino, offset / BLOCK, next - at, *known));
+                    sums.extend(self.judge_corrupt(ino, offset / BLOCK, next - at, *known));
                 }
                 Block::Zeros => {
-                    if asked.is_here {
+                    if requested.exists {
                         data.zero(ino, offset, run)?;
                     }
                     sums.resize(next as usize, block_checksum(&[]));
@@ -479,12 +491,17 @@ impl<'a> Taking<'a> {
             sums.resize(next as usize, UNKNOWN);
             at = next;
         }
-        store.put_checksums(&self.new, ino, asked.extent.extent * EXTENT_BLOCKS, &sums)
+        store.put_checksums(
+            &self.new,
+            ino,
+            requested.extent.extent * EXTENT_BLOCKS,
+            &sums,
+        )
     }
 
     /// No other node has them right.  This one may; otherwise whoever reads them gets an
     /// error, until somebody has.
-    fn take_wrong(&self, ino: InodeNo, from: u64, count: u64, known: u32) -> Vec<u32> {
+    fn judge_corrupt(&self, ino: InodeNo, from: u64, count: u64, known: u32) -> Vec<u32> {
         let data = self.consensus.store.data();
         let sum = |block| {
             let own = data.read(ino, block * BLOCK, BLOCK as usize);
@@ -506,19 +523,19 @@ impl<'a> Taking<'a> {
     }
 
     /// The room that the log has given to the file is there, whatever it has in it.
-    fn reserve(&self, asked: &Asked) -> io::Result<()> {
-        let (data, extent) = (self.consensus.store.data(), &asked.extent);
+    fn reserve(&self, requested: &RequestedExtent) -> io::Result<()> {
+        let (data, extent) = (self.consensus.store.data(), &requested.extent);
         let mut at = 0;
         while at < EXTENT_BLOCKS {
-            let is = asked.bitmap.has(at);
-            let end = (at..EXTENT_BLOCKS).find(|block| asked.bitmap.has(*block) != is);
+            let state = requested.bitmap.has(at);
+            let end = (at..EXTENT_BLOCKS).find(|block| requested.bitmap.has(*block) != state);
             let end = end.unwrap_or(EXTENT_BLOCKS);
-            if is {
+            if state {
                 let (offset, len) = (
                     extent.extent * EXTENT_BYTES + at * BLOCK,
                     (end - at) * BLOCK,
                 );
-                data.reserve(extent.ino, offset, len, asked.blocks)?;
+                data.reserve(extent.ino, offset, len, requested.blocks)?;
             }
             at = end;
         }

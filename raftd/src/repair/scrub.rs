@@ -14,8 +14,8 @@
 
 //! Background scrub.
 
-use super::applied::replayed;
-use super::blocks::{len, SOON};
+use super::applied::wait_replayed;
+use super::blocks::{extent_len, RETRY_SOON};
 use crate::env::clock::{sleep, unix_time, Instant};
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
@@ -42,35 +42,35 @@ const IDLE: Duration = Duration::from_secs(10);
 /// Inodes that are looked at at a time.
 const INODES: usize = 64;
 
-const MOMENT: Duration = Duration::from_millis(1);
+const TIME_SLICE: Duration = Duration::from_millis(1);
 
 /// What those of one extent take, about.
-const SUMS_COST: usize = 256;
+const CHECKSUM_BYTES: usize = 256;
 
 /// New checksums that are not on the disk yet.
-const NEW_MAX: usize = 4 << 20;
+const UNSYNCED_MAX: usize = 4 << 20;
 
 /// The task that looks at what nobody reads, for ever.  It begins anywhere, so that it
 /// comes to everything however often raftd is started.
 pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     let (store, conf) = (&*store, &conf);
-    replayed(store).await;
+    wait_replayed(store).await;
     let next = superblock::load(&store.meta().read()).map_or(1, |tree| tree.next_ino.0);
     let mut from = Some(InodeNo(random_u64().unwrap_or(0) % next.max(1)));
-    let mut made = 0;
+    let mut unsynced = 0;
     loop {
-        its_time(conf).await;
-        if made > NEW_MAX {
+        wait_for_schedule(conf).await;
+        if unsynced > UNSYNCED_MAX {
             // No entry may come that brings them to the disk.
             store.trigger_checkpoint();
-            made = 0;
+            unsynced = 0;
         }
         // Most of them may be small, and nothing to look at.
-        sleep(SOON).await;
+        sleep(RETRY_SOON).await;
         let Some(first) = from.filter(|_| !store.is_witness()) else {
             from = Some(InodeNo(0));
-            look_at_records(store).await;
-            look_at_log(store, conf).await;
+            scrub_metadata(store).await;
+            scrub_log(store, conf).await;
             sleep(IDLE).await;
             continue;
         };
@@ -84,7 +84,7 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
         from = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
         for (ino, inode) in inodes {
             if matches!(inode.contents, Contents::Backing { .. }) {
-                made += look_at(store, conf, ino).await;
+                unsynced += scrub_file(store, conf, ino).await;
             }
         }
     }
@@ -92,7 +92,7 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
 
 /// What others may need when they come back, and this node when it starts.  If it is
 /// wrong, what follows is in resync.rs as well.
-async fn look_at_log(store: &Store, conf: &watch::Receiver<Conf>) {
+async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
     let (mut after, mut at) = (SegmentId::default(), SegmentId::default());
     let mut from = ScrubPos::default();
     while let Some((segment, last)) = store.log().next_segment(after) {
@@ -105,38 +105,38 @@ async fn look_at_log(store: &Store, conf: &watch::Receiver<Conf>) {
             Err(e) => return log_warn!(e, "log"),
         };
         // The last entries can have been dropped meanwhile.
-        let looked = next.map_or(last, |next| next.at).saturating_sub(from.at);
+        let bytes_read = next.map_or(last, |next| next.at).saturating_sub(from.at);
         match next {
             Some(next) => from = next,
             None => after = id,
         }
         // As long as somebody has it, it is not used again.
         drop(segment);
-        leave_time(conf, looked, began).await;
+        throttle(conf, bytes_read, began).await;
     }
 }
 
 /// To read a record is to see whether it is right, and the sum of all whether any is
 /// missing; what follows if not is in resync.rs.
-async fn look_at_records(store: &Store) {
+async fn scrub_metadata(store: &Store) {
     let meta = store.meta();
-    let (mut walk, mut is_lent) = (Walk::default(), meta.begin_export(SCRUB_EXPORT));
-    while let Ok(true) = is_lent {
+    let (mut scan, mut is_open) = (MetaScan::default(), meta.begin_export(SCRUB_EXPORT));
+    while let Ok(true) = is_open {
         let began = Instant::now();
-        is_lent = block_in_place(|| walk.go_on(meta, began));
-        if walk.next.is_empty() {
+        is_open = block_in_place(|| scan.advance(meta, began));
+        if scan.next.is_empty() {
             break;
         }
         sleep(10 * began.elapsed()).await;
     }
-    if matches!(is_lent, Ok(true)) && walk.misses_some() {
+    if matches!(is_open, Ok(true)) && scan.has_mismatch() {
         meta.report_digest_mismatch();
     }
 }
 
 /// What was seen of the records as of a checkpoint.
 #[derive(Default)]
-struct Walk {
+struct MetaScan {
     /// Where others begin; empty at the end.
     next: Vec<u8>,
     sum: DigestSum,
@@ -145,12 +145,12 @@ struct Walk {
     applied: Vec<u8>,
 }
 
-impl Walk {
+impl MetaScan {
     /// Reads on for a millisecond.  False if somebody else needs the loan.
-    fn go_on(&mut self, meta: &Meta, began: Instant) -> Result<bool, MetaError> {
+    fn advance(&mut self, meta: &Meta, began: Instant) -> Result<bool, MetaError> {
         let from = std::mem::take(&mut self.next);
         meta.read_export(SCRUB_EXPORT, &from, |key, value| {
-            if began.elapsed() > MOMENT && key != from {
+            if began.elapsed() > TIME_SLICE && key != from {
                 self.next = key.to_vec();
                 return false;
             }
@@ -164,39 +164,39 @@ impl Walk {
         })
     }
 
-    fn misses_some(&self) -> bool {
-        let noted = self.digest.split_first_chunk();
-        let noted = noted.filter(|(_, applied)| *applied == self.applied);
-        noted.is_some_and(|(sum, _)| u64::from_be_bytes(*sum) != self.sum.0)
+    fn has_mismatch(&self) -> bool {
+        let stored = self.digest.split_first_chunk();
+        let stored = stored.filter(|(_, applied)| *applied == self.applied);
+        stored.is_some_and(|(sum, _)| u64::from_be_bytes(*sum) != self.sum.0)
     }
 }
 
 /// Answers how much of checksums is new.
-async fn look_at(store: &Store, conf: &watch::Receiver<Conf>, ino: InodeNo) -> usize {
-    let (mut next, mut made) = (0, 0);
+async fn scrub_file(store: &Store, conf: &watch::Receiver<Conf>, ino: InodeNo) -> usize {
+    let (mut next, mut unsynced) = (0, 0);
     loop {
         let found = extent::extents(&store.meta().read(), ino, next, 1);
         let Some((extent, _)) = found.ok().and_then(|mut found| found.pop()) else {
-            return made;
+            return unsynced;
         };
         next = extent + 1;
         let began = Instant::now();
         // Removed or changed meanwhile; the next time comes.
-        let (looked, new) = look(store, ino, extent).await.unwrap_or_default();
-        made += new;
-        leave_time(conf, looked, began).await;
+        let (bytes_read, new) = scrub_extent(store, ino, extent).await.unwrap_or_default();
+        unsynced += new;
+        throttle(conf, bytes_read, began).await;
     }
 }
 
 /// After so many bytes: the disk is for others at least as long.
-async fn leave_time(conf: &watch::Receiver<Conf>, looked: u64, began: Instant) {
+async fn throttle(conf: &watch::Receiver<Conf>, bytes_read: u64, began: Instant) {
     let took = began.elapsed();
-    let pause = looked as f64 / its_time(conf).await as f64;
+    let pause = bytes_read as f64 / wait_for_schedule(conf).await as f64;
     sleep(Duration::from_secs_f64(pause).max(2 * took) - took).await;
 }
 
 /// Until dfsd.conf lets it look; answers how many bytes a second.
-async fn its_time(conf: &watch::Receiver<Conf>) -> u64 {
+async fn wait_for_schedule(conf: &watch::Receiver<Conf>) -> u64 {
     loop {
         let conf = conf.borrow().clone();
         let now = unix_time();
@@ -216,8 +216,8 @@ fn is_within(hours: Option<(u64, u64)>, hour: u64) -> bool {
 }
 
 /// Answers how much was read, and what new checksums take.
-async fn look(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usize)> {
-    let (at, len) = ((ino, extent), len(store, ino, extent)?);
+async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usize)> {
+    let (at, len) = ((ino, extent), extent_len(store, ino, extent)?);
     if len == 0 {
         return Ok((0, 0));
     }
@@ -227,34 +227,34 @@ async fn look(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usiz
         u64::from(len).div_ceil(BLOCK),
     );
     let read = block_in_place(|| {
-        let known = store.checksums(ino, first, count)?;
+        let recorded = store.checksums(ino, first, count)?;
         let bytes = store
             .data()
             .read_direct(ino, extent * EXTENT_BYTES, len as usize);
-        Ok::<_, io::Error>((known, bytes))
+        Ok::<_, io::Error>((recorded, bytes))
     });
     let between = store.between_entries().await;
-    let is_still = store.damage.end_scrub() && between.is_some();
-    let (mut known, bytes) = read?;
-    if !is_still {
+    let is_unchanged = store.damage.end_scrub() && between.is_some();
+    let (mut recorded, bytes) = read?;
+    if !is_unchanged {
         return Ok((u64::from(len), 0));
     }
-    let Some(bytes) = bytes.ok().filter(|bytes| verify_blocks(bytes, &known)) else {
+    let Some(bytes) = bytes.ok().filter(|bytes| verify_blocks(bytes, &recorded)) else {
         store.damage.report(at);
         return Ok((u64::from(len), 0));
     };
-    known.resize(count as usize, UNKNOWN);
+    recorded.resize(count as usize, UNKNOWN);
     let mut is_new = false;
-    for (block, known) in bytes.chunks(BLOCK as usize).zip(&mut known) {
-        if *known == UNKNOWN && block.iter().any(|byte| *byte != 0) {
-            (*known, is_new) = (block_checksum(block), true);
+    for (block, recorded) in bytes.chunks(BLOCK as usize).zip(&mut recorded) {
+        if *recorded == UNKNOWN && block.iter().any(|byte| *byte != 0) {
+            (*recorded, is_new) = (block_checksum(block), true);
         }
     }
     if !is_new {
         return Ok((u64::from(len), 0));
     }
-    block_in_place(|| store.set_checksums(ino, first, &known))?;
-    Ok((u64::from(len), SUMS_COST))
+    block_in_place(|| store.set_checksums(ino, first, &recorded))?;
+    Ok((u64::from(len), CHECKSUM_BYTES))
 }
 
 #[cfg(test)]

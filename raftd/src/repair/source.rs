@@ -15,7 +15,7 @@
 //! The tree of this node for one that takes it (resync.rs): all metadata as of a
 //! checkpoint, and contents as they are by now.  raftd only.
 
-use super::applied::{applied, has_applied};
+use super::applied::{applied_index, wait_applied};
 use crate::env::clock::timeout;
 use crate::env::file::is_unreadable;
 use crate::env::random::random_u64;
@@ -37,32 +37,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Metadata that go in one message.
-const PART: usize = 512 << 10;
+const PART_BYTES: usize = 512 << 10;
 /// Contents that are asked for at a time, of so many extents at most.
-pub const ASK: u64 = EXTENT_BYTES;
+pub const FETCH_BYTES_MAX: u64 = EXTENT_BYTES;
 pub const EXTENTS_MAX: usize = 256;
-const CHECKPOINT_MAX: Duration = Duration::from_secs(20);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What a block is known by: nobody finds two that have the same.
-pub fn sum(block: &[u8]) -> BlockSum {
+pub fn block_hash(block: &[u8]) -> BlockSum {
     let digest = digest(&SHA256, block);
     digest.as_ref().first_chunk().copied().unwrap_or_default()
 }
 
 /// The metadata from that key on, of the loan with that number, or of a new one.
 /// None: not now.
-pub async fn lend(
+pub async fn serve_metadata(
     consensus: &Consensus,
     to: NodeId,
-    loan: Option<u64>,
+    snapshot: Option<u64>,
     from: Vec<u8>,
 ) -> Option<Records> {
-    let loan = match loan {
-        Some(loan) => loan,
-        None => new_loan(consensus, to).await?,
+    let snapshot = match snapshot {
+        Some(snapshot) => snapshot,
+        None => begin_export(consensus, to).await?,
     };
     let store = consensus.store.clone();
-    let read = spawn_blocking(move || pack(store.meta(), loan, &from));
+    let read = spawn_blocking(move || pack(store.meta(), snapshot, &from));
     match read.await.ok()? {
         Ok(records) => records,
         Err(e) => {
@@ -75,7 +75,7 @@ pub async fn lend(
 /// The log must not be freed behind the checkpoint.  From now on the leader lets
 /// nobody free more of it, and what it has said before was applied by then: so the
 /// checkpoint has to be as of now.
-async fn new_loan(consensus: &Consensus, to: NodeId) -> Option<u64> {
+async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
     let Consensus {
         raft,
         leases,
@@ -87,17 +87,17 @@ async fn new_loan(consensus: &Consensus, to: NodeId) -> Option<u64> {
     let index = read_index::read_index(raft, leases).await.unwrap_or(0);
     let index = index.max(store.committed());
     let mut checkpoints = store.checkpoints();
-    let made = async {
+    let checkpointed = async {
         while checkpoints.borrow_and_update().index().unwrap_or(0) < index {
             store.trigger_checkpoint();
             checkpoints.changed().await.ok()?;
         }
         Some(())
     };
-    timeout(CHECKPOINT_MAX, made).await.ok()??;
+    timeout(CHECKPOINT_TIMEOUT, checkpointed).await.ok()??;
     let number = random_u64().ok()?;
     match block_in_place(|| store.meta().begin_export(number)) {
-        Ok(is_lent) => is_lent.then_some(number),
+        Ok(is_open) => is_open.then_some(number),
         Err(e) => {
             log_warn!(e, "resync");
             None
@@ -105,10 +105,10 @@ async fn new_loan(consensus: &Consensus, to: NodeId) -> Option<u64> {
     }
 }
 
-fn pack(meta: &Meta, loan: u64, from: &[u8]) -> Result<Option<Records>, MetaError> {
-    let (mut records, mut next) = (Vec::with_capacity(PART), None);
-    let is_lent = meta.read_export(loan, from, |key, value| {
-        if !records.is_empty() && records.len() + key.len() + value.len() > PART {
+fn pack(meta: &Meta, snapshot: u64, from: &[u8]) -> Result<Option<Records>, MetaError> {
+    let (mut records, mut next) = (Vec::with_capacity(PART_BYTES), None);
+    let is_open = meta.read_export(snapshot, from, |key, value| {
+        if !records.is_empty() && records.len() + key.len() + value.len() > PART_BYTES {
             next = Some(key.to_vec());
             return false;
         }
@@ -120,8 +120,8 @@ fn pack(meta: &Meta, loan: u64, from: &[u8]) -> Result<Option<Records>, MetaErro
         true
     })?;
     let records = Payload::new(records.into());
-    Ok(is_lent.then_some(Records {
-        snapshot: loan,
+    Ok(is_open.then_some(Records {
+        snapshot,
         next,
         records,
     }))
@@ -139,21 +139,21 @@ pub fn unpack(mut bytes: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
 }
 
 /// Contents, once that entry is applied.  None: not now.
-pub async fn give(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
+pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
     let lens = fetch.extents.iter().map(|extent| u64::from(extent.len));
-    let is_too_much = lens.sum::<u64>() > ASK || fetch.extents.len() > EXTENTS_MAX;
-    if is_too_much || !has_applied(&store, fetch.after).await {
+    let is_too_much = lens.sum::<u64>() > FETCH_BYTES_MAX || fetch.extents.len() > EXTENTS_MAX;
+    if is_too_much || !wait_applied(&store, fetch.after).await {
         return None;
     }
     let read = spawn_blocking(move || {
-        let (mut are, mut bytes) = (Vec::new(), Vec::new());
+        let (mut states, mut bytes) = (Vec::new(), Vec::new());
         for extent in &fetch.extents {
-            are.push(read(&store, extent, &mut bytes)?);
+            states.push(read_extent(&store, extent, &mut bytes)?);
         }
         io::Result::Ok(Blocks {
             // The next one may be on its way.
-            upto: applied(&store) + 1,
-            states: are,
+            upto: applied_index(&store) + 1,
+            states,
             bytes: Payload::new(bytes.into()),
         })
     });
@@ -167,7 +167,11 @@ pub async fn give(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
 }
 
 /// Adds the blocks that the other node does not have.  What is wrong here must not spread.
-fn read(store: &Store, extent: &ExtentRequest, bytes: &mut Vec<u8>) -> io::Result<Vec<Block>> {
+fn read_extent(
+    store: &Store,
+    extent: &ExtentRequest,
+    bytes: &mut Vec<u8>,
+) -> io::Result<Vec<Block>> {
     let (ino, len) = (extent.ino, extent.len as usize);
     // The checksum of the last block is of all that the file has there by now.
     let whole = len.next_multiple_of(BLOCK as usize);
@@ -181,42 +185,42 @@ fn read(store: &Store, extent: &ExtentRequest, bytes: &mut Vec<u8>) -> io::Resul
         Err(e) if is_unreadable(&e) => {
             let blocks = (0..count as u64).map(|n| {
                 let read = store.data().read(ino, offset + n * BLOCK, BLOCK as usize);
-                let known = read.as_ref().map_or(BAD, |_| UNKNOWN);
+                let recorded = read.as_ref().map_or(BAD, |_| UNKNOWN);
                 let mut block = read.unwrap_or_default();
                 block.resize(BLOCK as usize, 0);
-                (block, known)
+                (block, recorded)
             });
-            let (blocks, known): (Vec<_>, Vec<_>) = blocks.unzip();
-            Ok((blocks.concat(), known))
+            let (blocks, recorded): (Vec<_>, Vec<_>) = blocks.unzip();
+            Ok((blocks.concat(), recorded))
         }
         found => Ok::<_, io::Error>((found?, store.checksums(ino, offset / BLOCK, count as u64)?)),
     };
-    let (mut found, mut known) = read()?;
-    if !verify_blocks(&found, &known) {
+    let (mut found, mut recorded) = read()?;
+    if !verify_blocks(&found, &recorded) {
         // An entry that is being applied may do that.
         let between = store.between_entries_blocking();
         let _between = between.ok_or(io::Error::other("an entry is partly applied"))?;
-        (found, known) = read()?;
+        (found, recorded) = read()?;
         let inode = inode::get(&store.meta().read(), ino).map_err(io::Error::other)?;
         let contents = inode.map(|inode| inode.contents);
         if !matches!(contents, Some(Contents::Backing { .. })) {
             // Removed since; the log says so.
-            (found, known) = Default::default();
+            (found, recorded) = Default::default();
         }
     }
     found.resize(whole, 0);
-    let mut are = Vec::new();
+    let mut states = Vec::new();
     for (n, block) in found.chunks(BLOCK as usize).enumerate() {
-        let known = known.get(n).copied().unwrap_or(UNKNOWN);
-        let is_right = verify_blocks(block, &[known]);
+        let recorded = recorded.get(n).copied().unwrap_or(UNKNOWN);
+        let is_intact = verify_blocks(block, &[recorded]);
         let rest = len - n * BLOCK as usize;
         let block = block.get(..rest).unwrap_or(block);
         let theirs = extent.sums.get(n);
-        let is_same = theirs.is_some_and(|theirs| *theirs == sum(block));
-        are.push(match block.iter().all(|byte| *byte == 0) {
+        let is_same = theirs.is_some_and(|theirs| *theirs == block_hash(block));
+        states.push(match block.iter().all(|byte| *byte == 0) {
             // No two disks change a block alike.
-            _ if is_same && (is_right || known == UNVERIFIED) => Block::Same,
-            _ if !is_right => Block::Corrupt(known),
+            _ if is_same && (is_intact || recorded == UNVERIFIED) => Block::Same,
+            _ if !is_intact => Block::Corrupt(recorded),
             true => Block::Zeros,
             false => {
                 bytes.extend_from_slice(block);
@@ -224,10 +228,13 @@ fn read(store: &Store, extent: &ExtentRequest, bytes: &mut Vec<u8>) -> io::Resul
             }
         });
     }
-    if are.iter().any(|is| matches!(is, Block::Corrupt(_))) {
+    if states
+        .iter()
+        .any(|state| matches!(state, Block::Corrupt(_)))
+    {
         store.damage.report((ino, extent.extent));
     }
-    Ok(are)
+    Ok(states)
 }
 
 #[cfg(test)]
@@ -237,7 +244,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let want = common::conf::parse_hex("ba7816bf8f01cfea414140de5dae2223").unwrap();
-        assert_eq!(sum(b"abc")[..], want);
+        assert_eq!(block_hash(b"abc")[..], want);
 
         let dir = std::env::temp_dir().join(format!("dfsd-lend-{}", std::process::id()));
         std::fs::create_dir(&dir).unwrap();

@@ -35,7 +35,7 @@
 //! answers with a sum reserved for that.  It starts the repair only when it is asked for
 //! the sum of each key, or the damage would be gone before it could be named.
 
-use super::applied::{applied, has_applied};
+use super::applied::{applied_index, wait_applied};
 use super::blocks;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn_blocking;
@@ -61,7 +61,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 /// Tags of the records, in their order.
-const KINDS: &[u8] = b"cdeiqx";
+const TAGS: &[u8] = b"cdeiqx";
 const CONTENTS: u8 = b'|';
 /// Behind all keys.
 const END: &[u8] = &[0xff];
@@ -73,12 +73,12 @@ const RECORDS: usize = 1000;
 const STEP: usize = 50;
 const EXTENTS: usize = 16;
 /// A peer may have more than this node in the same range.
-const MORE: usize = 4;
+const PEER_FACTOR: usize = 4;
 
-const ANSWER_MAX: Duration = Duration::from_secs(30);
-const AWAY_MAX: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// So often must each node say the same again, of so many times that all are asked.
-const STEADY: usize = 3;
+const STABLE_ROUNDS: usize = 3;
 const ROUNDS: usize = 30;
 const ROUND: Duration = Duration::from_millis(100);
 /// After so many something else is wrong.
@@ -88,18 +88,18 @@ const RECHECK: Duration = Duration::from_secs(2);
 /// Bytes of a path that are shown.
 const PATH_MAX: usize = 4096;
 
-type Item = (Vec<u8>, DigestSum);
+type KeyDigest = (Vec<u8>, DigestSum);
 
 /// What there is in a range, in the order of its keys.
 #[derive(Default)]
-struct Part {
-    items: Vec<Item>,
+struct KeyDigests {
+    items: Vec<KeyDigest>,
     bytes: u64,
     /// Where the rest begins.
     next: Option<Vec<u8>>,
 }
 
-impl Part {
+impl KeyDigests {
     fn sum(&self) -> DigestSum {
         let sums = self.items.iter().map(|(_, sum)| *sum);
         sums.fold(DigestSum::default(), DigestSum::with)
@@ -117,23 +117,23 @@ fn corrupt(node: NodeId) -> DigestSum {
 }
 
 /// From that key up to another, so many records or extents at most.
-fn read(
+fn read_range(
     store: &Store,
     node: NodeId,
     from: &[u8],
     to: &[u8],
-    more: usize,
-) -> Result<Part, MetaError> {
-    let mut found = Part::default();
+    factor: usize,
+) -> Result<KeyDigests, MetaError> {
+    let mut found = KeyDigests::default();
     if from.first() != Some(&CONTENTS) {
         let mut next = Some(from.to_vec());
-        while let Some(from) = next.take_if(|_| found.items.len() < more * RECORDS) {
+        while let Some(from) = next.take_if(|_| found.items.len() < factor * RECORDS) {
             next = read_records(store, node, &from, to, &mut found.items)?;
         }
         found.next = next;
     }
     match found.items.is_empty() {
-        true => read_contents(store, node, from, to, more * EXTENTS),
+        true => read_contents(store, node, from, to, factor * EXTENTS),
         // What is behind them comes with the next part.
         false => {
             found.next.get_or_insert_with(|| vec![CONTENTS]);
@@ -148,11 +148,11 @@ fn read_records(
     node: NodeId,
     from: &[u8],
     to: &[u8],
-    items: &mut Vec<Item>,
+    items: &mut Vec<KeyDigest>,
 ) -> Result<Option<Vec<u8>>, MetaError> {
     let v = store.meta().read();
-    let mut looked = 0;
-    for tag in KINDS {
+    let mut count = 0;
+    for tag in TAGS {
         for record in v.scan(from, &[*tag])? {
             let (key, value) = match record {
                 // The key may be what has changed, and end no range.
@@ -167,18 +167,18 @@ fn read_records(
             if key >= to {
                 return Ok(None);
             }
-            if looked == STEP {
+            if count == STEP {
                 return Ok(Some(key.to_vec()));
             }
             items.push((key.to_vec(), meta::digest_of(key, Some(value))));
-            looked += 1;
+            count += 1;
         }
     }
     Ok(None)
 }
 
 /// An extent of a file, and how much of it the file has.
-struct Extent {
+struct DataRange {
     ino: InodeNo,
     offset: u64,
     len: usize,
@@ -189,11 +189,11 @@ fn read_contents(
     node: NodeId,
     from: &[u8],
     to: &[u8],
-    most: usize,
-) -> Result<Part, MetaError> {
-    let mut found = Part::default();
-    for (key, extent) in extents(store, from, to, most, &mut found.next)? {
-        let Extent { ino, offset, len } = extent;
+    max: usize,
+) -> Result<KeyDigests, MetaError> {
+    let mut found = KeyDigests::default();
+    for (key, extent) in extents(store, from, to, max, &mut found.next)? {
+        let DataRange { ino, offset, len } = extent;
         let (at, read) = (
             (ino, offset / EXTENT_BYTES),
             store.data().read_direct(ino, offset, len),
@@ -221,9 +221,9 @@ fn extents(
     store: &Store,
     from: &[u8],
     to: &[u8],
-    most: usize,
+    max: usize,
     next: &mut Option<Vec<u8>>,
-) -> Result<Vec<(Vec<u8>, Extent)>, MetaError> {
+) -> Result<Vec<(Vec<u8>, DataRange)>, MetaError> {
     let with = |tag: u8, key: &[u8]| [&[tag], key.get(1..).unwrap_or_default()].concat();
     let from = match from.first() {
         Some(&CONTENTS) => with(EXTENT, from),
@@ -232,7 +232,7 @@ fn extents(
     let v = store.meta().read();
     let mut found = Vec::new();
     let mut file = None;
-    for (looked, record) in v.scan(&from, &[EXTENT])?.enumerate() {
+    for (count, record) in v.scan(&from, &[EXTENT])?.enumerate() {
         let record = match record {
             // It was found among the records.
             Err(MetaError::Damaged { cause: None, .. }) => continue,
@@ -242,7 +242,7 @@ fn extents(
         if key.as_slice() >= to {
             break;
         }
-        if looked >= most {
+        if count >= max {
             *next = Some(key);
             break;
         }
@@ -259,36 +259,36 @@ fn extents(
         let offset = extent.saturating_mul(EXTENT_BYTES);
         let len = size.saturating_sub(offset).min(EXTENT_BYTES) as usize;
         if len > 0 {
-            found.push((key, Extent { ino, offset, len }));
+            found.push((key, DataRange { ino, offset, len }));
         }
     }
     Ok(found)
 }
 
 /// Does what another node asks.  None: this one cannot.
-pub async fn sum_up(store: Arc<Store>, node: NodeId, span: KeyRange) -> Option<RangeDigest> {
-    if span.from.len().max(span.to.len()) > KEY_MAX {
+pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> Option<RangeDigest> {
+    if range.from.len().max(range.to.len()) > KEY_MAX {
         return None;
     }
-    if !has_applied(&store, span.after).await {
+    if !wait_applied(&store, range.after).await {
         return None;
     }
     let reading = spawn_blocking(move || {
-        let part = read(&store, node, &span.from, &span.to, MORE)?;
-        for (key, sum) in part.items.iter().filter(|_| span.each) {
+        let part = read_range(&store, node, &range.from, &range.to, PEER_FACTOR)?;
+        for (key, sum) in part.items.iter().filter(|_| range.each) {
             if *sum == corrupt(node) && key.first() == Some(&CONTENTS) {
                 store.damage.report(extent_at(key)?);
             }
         }
         Ok::<_, MetaError>(RangeDigest {
-            applied: applied(&store),
+            applied: applied_index(&store),
             sum: part.sum(),
-            next: part.next.filter(|next| *next < span.to),
-            each: if span.each { part.items } else { Vec::new() },
+            next: part.next.filter(|next| *next < range.to),
+            each: if range.each { part.items } else { Vec::new() },
         })
     });
     match reading.await.ok()? {
-        Ok(summed) => Some(summed),
+        Ok(digest) => Some(digest),
         Err(e) => {
             log_warn!(e, "verify");
             None
@@ -307,10 +307,10 @@ pub struct Verify {
     differences: Arc<Differences>,
     /// All that are compared, this node among them.
     nodes: BTreeSet<NodeId>,
-    done: CtlVerified,
+    totals: CtlVerified,
     client: Sender<CtlRep>,
     /// The first difference of each file or record, by the key of that.
-    told: BTreeMap<Vec<u8>, Difference>,
+    recorded: BTreeMap<Vec<u8>, Difference>,
 }
 
 impl Verify {
@@ -323,53 +323,56 @@ impl Verify {
             nodes: data_nodes(&consensus),
             consensus,
             differences,
-            done: CtlVerified::default(),
+            totals: CtlVerified::default(),
             client,
-            told: BTreeMap::new(),
+            recorded: BTreeMap::new(),
         }
     }
 
     /// To the end, or until the client has gone.
     pub async fn run(mut self) {
         let mut from = Vec::new();
-        while !self.nodes.is_empty() && self.told.len() < DIFFERENCES_MAX {
+        while !self.nodes.is_empty() && self.recorded.len() < DIFFERENCES_MAX {
             let began = Instant::now();
             match self.compare(from).await {
                 Ok(Some(next)) => from = next,
                 Ok(None) => {
-                    self.done.complete = !self.nodes.is_empty();
+                    self.totals.complete = !self.nodes.is_empty();
                     break;
                 }
                 Err(e) => {
                     log_warn!(e, "verify");
-                    self.lose(self.consensus.id());
+                    self.exclude(self.consensus.id());
                     break;
                 }
             }
-            if self.tell().await.is_err() {
+            if self.send_progress().await.is_err() {
                 return;
             }
             // Half of the time the disks are for others.
             sleep(began.elapsed()).await;
         }
-        self.tell_differences().await;
-        let _ = self.tell().await;
+        self.send_differences().await;
+        let _ = self.send_progress().await;
     }
 
     /// Sends each difference with a path of its file.  One scan finds all paths.
-    async fn tell_differences(&self) {
+    async fn send_differences(&self) {
         let store = self.consensus.store.clone();
-        let inodes = self.told.values().filter_map(|told| inode_of(&told.key));
+        let inodes = self
+            .recorded
+            .values()
+            .filter_map(|difference| inode_of(&difference.key));
         let inodes = inodes.collect();
         let paths = spawn_blocking(move || path::of(store.meta(), &inodes));
         let paths = paths.await.unwrap_or_default();
-        for told in self.told.values() {
+        for difference in self.recorded.values() {
             let differs = CtlDifference {
-                nodes: told.nodes.clone(),
-                what: name(&told.key),
+                nodes: difference.nodes.clone(),
+                what: describe_key(&difference.key),
             };
             let _ = self.client.send(CtlRep::Difference(differs)).await;
-            if let Some(path) = inode_of(&told.key).and_then(|ino| paths.get(&ino)) {
+            if let Some(path) = inode_of(&difference.key).and_then(|ino| paths.get(&ino)) {
                 let path = String::from_utf8_lossy(path.get(..PATH_MAX).unwrap_or(path));
                 let _ = self.client.send(CtlRep::Path(path.into())).await;
             }
@@ -377,35 +380,36 @@ impl Verify {
     }
 
     /// Notes a difference, and raises the alarm until it is gone.
-    fn note(&mut self, key: Vec<u8>, nodes: Vec<NodeId>) {
-        if self.is_told(&key) {
+    fn record(&mut self, key: Vec<u8>, nodes: Vec<NodeId>) {
+        if self.is_recorded(&key) {
             return;
         }
         for node in &nodes {
-            log_warnx!("verify: node {node}: {}", name(&key));
+            log_warnx!("verify: node {node}: {}", describe_key(&key));
         }
         let mut open = self.differences.keys.lock();
         if open.len() < DIFFERENCES_MAX {
             open.insert(key.clone());
         }
         self.differences.added.notify_one();
-        self.told.insert(file_of(&key), Difference { key, nodes });
+        self.recorded
+            .insert(file_of(&key), Difference { key, nodes });
     }
 
-    fn is_told(&self, key: &[u8]) -> bool {
-        self.told.contains_key(&file_of(key)) || self.told.len() >= DIFFERENCES_MAX
+    fn is_recorded(&self, key: &[u8]) -> bool {
+        self.recorded.contains_key(&file_of(key)) || self.recorded.len() >= DIFFERENCES_MAX
     }
 
-    async fn tell(&mut self) -> Result<(), ()> {
-        self.done.nodes = self.nodes.iter().copied().collect();
-        let done = CtlRep::Verified(self.done.clone());
-        self.client.send(done).await.map_err(drop)
+    async fn send_progress(&mut self) -> Result<(), ()> {
+        self.totals.nodes = self.nodes.iter().copied().collect();
+        let totals = CtlRep::Verified(self.totals.clone());
+        self.client.send(totals).await.map_err(drop)
     }
 
     /// A node that is not compared any more.
-    fn lose(&mut self, node: NodeId) {
+    fn exclude(&mut self, node: NodeId) {
         self.nodes.remove(&node);
-        self.done.missing.push(node);
+        self.totals.missing.push(node);
     }
 
     /// One part of this node's, with that of the others.  Answers where the next
@@ -414,95 +418,103 @@ impl Verify {
         let (store, node) = (self.consensus.store.clone(), self.consensus.id());
         let part = {
             let from = from.clone();
-            let read = move || read(&store, node, &from, END, 1);
+            let read = move || read_range(&store, node, &from, END, 1);
             let read = spawn_blocking(read).await;
             read.unwrap_or_else(|e| Err(MetaError::Io(io::Error::other(e))))?
         };
-        let span = KeyRange {
-            after: applied(&self.consensus.store),
+        let range = KeyRange {
+            after: applied_index(&self.consensus.store),
             from,
             to: part.next.clone().unwrap_or_else(|| END.to_vec()),
             each: false,
         };
         let mut others = self.nodes.clone();
         others.remove(&node);
-        let others = self.ask(&others, &span).await;
+        let others = self.request_all(&others, &range).await;
         let mut next = part.next.clone();
         let is_corrupt = part.items.iter().any(|(_, sum)| *sum == corrupt(node));
-        if is_corrupt || others.values().any(|summed| summed.sum != part.sum()) {
+        if is_corrupt || others.values().any(|digest| digest.sum != part.sum()) {
             let nodes = self.nodes.clone();
-            let from = span.from.clone();
-            let each = self.ask(&nodes, &KeyRange { each: true, ..span }).await;
+            let from = range.from.clone();
+            let each = self
+                .request_all(
+                    &nodes,
+                    &KeyRange {
+                        each: true,
+                        ..range
+                    },
+                )
+                .await;
             // There may be more by now than anybody tells at a time.
-            let told = each.values().filter_map(|summed| summed.next.clone());
-            next = told.chain(next).min();
+            let ends = each.values().filter_map(|digest| digest.next.clone());
+            next = ends.chain(next).min();
             if next.as_ref().is_some_and(|next| *next <= from) {
                 return Err(MetaError::Corrupt("order of keys"));
             }
             let mut damaged = BTreeMap::<Vec<u8>, Vec<NodeId>>::new();
-            for (node, summed) in &each {
-                for (key, _) in summed.each.iter().filter(|(_, sum)| *sum == corrupt(*node)) {
+            for (node, digest) in &each {
+                for (key, _) in digest.each.iter().filter(|(_, sum)| *sum == corrupt(*node)) {
                     damaged.entry(key.clone()).or_default().push(*node);
                 }
             }
             for (key, nodes) in damaged {
-                self.note(key, nodes);
+                self.record(key, nodes);
             }
             for key in differing(each.into_values()) {
-                self.look_again(key).await;
+                self.confirm_difference(key).await;
             }
         }
-        self.done.records += part.items.len() as u64;
-        self.done.bytes += part.bytes;
+        self.totals.records += part.items.len() as u64;
+        self.totals.bytes += part.bytes;
         Ok(next)
     }
 
     /// These nodes at once.  One that does not answer is lost.
-    async fn ask(
+    async fn request_all(
         &mut self,
         nodes: &BTreeSet<NodeId>,
-        span: &KeyRange,
+        range: &KeyRange,
     ) -> BTreeMap<NodeId, RangeDigest> {
         let mut asked = JoinSet::new();
         for node in nodes.iter().copied() {
-            let (consensus, span) = (self.consensus.clone(), span.clone());
-            asked.spawn(async move { (node, ask(&consensus, node, span).await) });
+            let (consensus, range) = (self.consensus.clone(), range.clone());
+            asked.spawn(async move { (node, request(&consensus, node, range).await) });
         }
         let mut answers = BTreeMap::new();
         for (node, answer) in asked.join_all().await {
             match answer {
-                Some(summed) => drop(answers.insert(node, summed)),
-                None => self.lose(node),
+                Some(digest) => drop(answers.insert(node, digest)),
+                None => self.exclude(node),
             }
         }
         answers
     }
 
     /// Whether the record, or the part of a file, differs in truth.
-    async fn look_again(&mut self, key: Vec<u8>) {
-        if self.is_told(&key) {
+    async fn confirm_difference(&mut self, key: Vec<u8>) {
+        if self.is_recorded(&key) {
             return;
         }
-        let mut span = span_of(&key);
+        let mut range = range_of(&key);
         let (mut last, mut steady) = (BTreeMap::new(), 0);
         for _ in 0..ROUNDS {
             let nodes = self.nodes.clone();
-            let answers = self.ask(&nodes, &span).await;
-            let applied = answers.values().map(|summed| summed.applied).max();
-            span.after = applied.unwrap_or(0);
+            let answers = self.request_all(&nodes, &range).await;
+            let applied = answers.values().map(|digest| digest.applied).max();
+            range.after = applied.unwrap_or(0);
             let sums: BTreeMap<NodeId, DigestSum> =
                 answers.iter().map(|(n, s)| (*n, s.sum)).collect();
             if is_same(sums.values().copied()) {
                 return;
             }
             steady = if sums == last { steady + 1 } else { 0 };
-            if steady == STEADY {
-                return self.note(key, odd(&sums));
+            if steady == STABLE_ROUNDS {
+                return self.record(key, minority(&sums));
             }
             last = sums;
             sleep(ROUND).await;
         }
-        self.done.changing += 1;
+        self.totals.changing += 1;
     }
 }
 
@@ -527,7 +539,7 @@ pub struct Differences {
 
 impl Differences {
     pub fn alarm(&self) -> Option<String> {
-        let first = name(self.keys.lock().first()?);
+        let first = describe_key(self.keys.lock().first()?);
         Some(format!("verify: {first}: not repaired yet"))
     }
 }
@@ -542,9 +554,9 @@ pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
         };
         let mut sums = Vec::new();
         for node in data_nodes(&consensus) {
-            let sum = ask(&consensus, node, span_of(&key))
+            let sum = request(&consensus, node, range_of(&key))
                 .await
-                .map(|summed| summed.sum);
+                .map(|digest| digest.sum);
             sums.push(sum.filter(|sum| *sum != corrupt(node)));
         }
         match sums.into_iter().collect::<Option<Vec<DigestSum>>>() {
@@ -556,7 +568,7 @@ pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
     }
 }
 
-fn span_of(key: &[u8]) -> KeyRange {
+fn range_of(key: &[u8]) -> KeyRange {
     KeyRange {
         after: 0,
         from: key.to_vec(),
@@ -579,24 +591,24 @@ fn inode_of(key: &[u8]) -> Option<InodeNo> {
     (*tag != b'q').then_some(InodeNo(u64::from_be_bytes(*rest.first_chunk()?)))
 }
 
-async fn ask(consensus: &Consensus, node: NodeId, span: KeyRange) -> Option<RangeDigest> {
+async fn request(consensus: &Consensus, node: NodeId, range: KeyRange) -> Option<RangeDigest> {
     let peers = &consensus.peers;
     if node == peers.me.node {
-        return sum_up(consensus.store.clone(), node, span).await;
+        return digest_range(consensus.store.clone(), node, range).await;
     }
     let link = peers.control(node).ok()?;
     let began = Instant::now();
     loop {
-        let answer = link.call(PeerMsg::Verify(span.clone()), ANSWER_MAX);
+        let answer = link.call(PeerMsg::Verify(range.clone()), REPLY_TIMEOUT);
         match answer.await {
-            Ok(PeerMsg::VerifyRep(mut summed)) => {
-                summed.each.truncate(MORE * RECORDS + STEP);
-                summed.each.retain(|(key, _)| key.len() < KEY_MAX);
-                return Some(summed);
+            Ok(PeerMsg::VerifyRep(mut digest)) => {
+                digest.each.truncate(PEER_FACTOR * RECORDS + STEP);
+                digest.each.retain(|(key, _)| key.len() < KEY_MAX);
+                return Some(digest);
             }
-            _ if began.elapsed() > AWAY_MAX => return None,
+            _ if began.elapsed() > RECONNECT_TIMEOUT => return None,
             // A connection that was lost is soon there again.
-            _ => sleep(AWAY_MAX / 10).await,
+            _ => sleep(RECONNECT_TIMEOUT / 10).await,
         }
     }
 }
@@ -610,9 +622,9 @@ fn is_same(mut sums: impl Iterator<Item = DigestSum>) -> bool {
 fn differing(nodes: impl Iterator<Item = RangeDigest>) -> Vec<Vec<u8>> {
     let mut sums = BTreeMap::<Vec<u8>, Vec<DigestSum>>::new();
     let mut count = 0;
-    for summed in nodes {
+    for digest in nodes {
         count += 1;
-        for (key, sum) in summed.each {
+        for (key, sum) in digest.each {
             sums.entry(key).or_default().push(sum);
         }
     }
@@ -622,14 +634,14 @@ fn differing(nodes: impl Iterator<Item = RangeDigest>) -> Vec<Vec<u8>> {
 }
 
 /// Those that have it otherwise than a majority, or all where there is none.
-fn odd(sums: &BTreeMap<NodeId, DigestSum>) -> Vec<NodeId> {
+fn minority(sums: &BTreeMap<NodeId, DigestSum>) -> Vec<NodeId> {
     let count = |sum: &DigestSum| sums.values().filter(|other| *other == sum).count();
-    let most = sums.values().find(|sum| 2 * count(sum) > sums.len());
-    let odd = sums.iter().filter(|(_, sum)| Some(*sum) != most);
-    odd.map(|(node, _)| *node).collect()
+    let max = sums.values().find(|sum| 2 * count(sum) > sums.len());
+    let minority = sums.iter().filter(|(_, sum)| Some(*sum) != max);
+    minority.map(|(node, _)| *node).collect()
 }
 
-fn name(key: &[u8]) -> String {
+fn describe_key(key: &[u8]) -> String {
     match key.first() {
         Some(&CONTENTS) => match extent_at(key) {
             Ok((ino, extent)) => {

@@ -39,9 +39,9 @@ const HEADROOM_LOW: u64 = 2 << 30;
 
 const HEADROOM_SHARE: u64 = 8;
 
-const CHECK: Duration = Duration::from_millis(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-const UNSURE_LOOKS: u32 = 3;
+const INEXACT_MAX: u32 = 3;
 
 /// A new node's users wait until it has said what its disk can hold.
 const FIRST_INTERVAL: Duration = Duration::from_millis(20);
@@ -60,32 +60,37 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
     if consensus.store.is_witness() {
         return;
     }
-    let (mut told, mut told_crowded) = (None, None);
-    let mut crowd = Crowd::default();
+    let (mut reported, mut reported_pressure) = (None, None);
+    let mut detector = PressureDetector::default();
     let mut overwrites = overwrites::Reporter::default();
     loop {
         let (session, start) = (consensus.proposer.session(), traffic(&consensus));
         let room = match session {
-            Some(_) => look(&consensus, &conf).await,
+            Some(_) => measure(&consensus, &conf).await,
             None => None,
         };
-        let due = room.as_ref().and_then(Room::step).map(|step| start + step);
-        if let Some(room) = room.as_ref().filter(|room| room.is_whole) {
+        let due = room
+            .as_ref()
+            .and_then(Measurement::step)
+            .map(|step| start + step);
+        if let Some(room) = room.as_ref().filter(|room| room.is_consistent) {
             for op in overwrites.report(&consensus, &room.limits, room.budget) {
                 consensus.submit(op, FOREVER).await;
             }
         }
-        if let Some(room) = room.filter(|room| !crowd.is_unsure(room, &consensus.store)) {
+        if let Some(room) = room.filter(|room| !detector.should_wait(room, &consensus.store)) {
             // While apply stands the tree does not hear what it was told.
             let applied = || capacity::has_disk_pressure(&consensus.store.meta().read(), node);
-            let was = told_crowded.unwrap_or_else(|| applied().unwrap_or(false));
-            let is = crowd.is_crowded(&room, was);
-            let mut mark = (is != was).then_some(Op::DiskPressure { node, active: is });
-            let (mut ops, Capacity { bytes, inodes }) = (Vec::new(), room.holds);
+            let was_active = reported_pressure.unwrap_or_else(|| applied().unwrap_or(false));
+            let active = detector.has_pressure(&room, was_active);
+            let mut mark = (active != was_active).then_some(Op::DiskPressure { node, active });
+            let (mut ops, Capacity { bytes, inodes }) = (Vec::new(), room.capacity);
             // Nobody shall go by the little that there is while others have the rest.
-            ops.extend(mark.take_if(|_| is));
-            if room.is_whole && worth_telling(told, room.holds, room.free, room.reserve) {
-                told = Some(room.holds);
+            ops.extend(mark.take_if(|_| active));
+            if room.is_consistent
+                && is_worth_reporting(reported, room.capacity, room.free, room.reserve)
+            {
+                reported = Some(room.capacity);
                 ops.push(Op::Capacity {
                     node,
                     bytes,
@@ -93,7 +98,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
                 });
             }
             ops.extend(mark);
-            told_crowded = Some(is);
+            reported_pressure = Some(active);
             for op in ops {
                 consensus.submit(op, FOREVER).await;
             }
@@ -118,7 +123,7 @@ fn traffic(consensus: &Consensus) -> u64 {
 async fn until_written(consensus: &Consensus, due: u64) {
     let mut metrics = consensus.raft.metrics();
     loop {
-        sleep(CHECK).await;
+        sleep(CHECK_INTERVAL).await;
         if traffic(consensus) >= due || metrics.changed().await.is_err() {
             return;
         }
@@ -126,16 +131,16 @@ async fn until_written(consensus: &Consensus, due: u64) {
 }
 
 /// The disk of this node.
-struct Room {
+struct Measurement {
     /// What it can hold of the tree.
-    holds: Capacity,
+    capacity: Capacity,
     /// What of that is free.
     free: Capacity,
     reserve: u64,
     /// Apply is between two entries: all of this belongs together.
-    is_whole: bool,
+    is_consistent: bool,
     /// Bytes of the files of the tree.
-    tree: u64,
+    file_bytes: u64,
     /// That, the log, the metadata, and all that is free: what others do not have.
     /// None while files are removed.
     ours: Option<u64>,
@@ -146,7 +151,7 @@ struct Room {
     limits: OverwriteLimits,
 }
 
-impl Room {
+impl Measurement {
     /// After how many written bytes the disk must be measured again, if that can be soon.
     fn step(&self) -> Option<u64> {
         let left = [Some(self.free.bytes), self.budget].into_iter().flatten();
@@ -160,56 +165,56 @@ impl Room {
 /// Whether others have filled the disk.  The room of the smallest disk is that of the
 /// tree, but what else is put there shall hold up this node alone.
 #[derive(Default)]
-struct Crowd {
+struct PressureDetector {
     /// The most that was ours since the start, and the least that the tree had.
-    had: Option<(u64, u64)>,
+    extremes: Option<(u64, u64)>,
     /// `Room::ours` and `Room::written` at the last look that knew both.
     last: (u64, u64),
     /// For so many looks nobody knows who has what.
-    unsure: u32,
+    inexact: u32,
 }
 
-impl Crowd {
+impl PressureDetector {
     /// There is little room, and some comes back with the next checkpoint.  That is
     /// waited for, but not long: others could go on removing.
-    fn is_unsure(&mut self, room: &Room, store: &Store) -> bool {
+    fn should_wait(&mut self, room: &Measurement, store: &Store) -> bool {
         if room.ours.is_some() || room.free.bytes >= superblock::LOW_SPACE / 2 {
-            self.unsure = 0;
+            self.inexact = 0;
             return false;
         }
-        self.unsure = self.unsure.saturating_add(1);
-        if self.unsure == 1 {
+        self.inexact = self.inexact.saturating_add(1);
+        if self.inexact == 1 {
             store.trigger_checkpoint();
         }
-        self.unsure <= UNSURE_LOOKS
+        self.inexact <= INEXACT_MAX
     }
 
     /// They have when there is no room to speak of, and they took more than the tree;
     /// until there is some again, and apply has gone on with it.
-    fn is_crowded(&mut self, room: &Room, was: bool) -> bool {
-        let mut took_more = false;
+    fn has_pressure(&mut self, room: &Measurement, was_active: bool) -> bool {
+        let mut others_took_more = false;
         if let Some(ours) = room.ours {
-            let (most, least) = self.had.unwrap_or((ours, room.tree));
+            let (most, least) = self.extremes.unwrap_or((ours, room.file_bytes));
             // Space that vanishes as files are overwritten was not taken by other programs.
             let (was_ours, was_written) = std::mem::replace(&mut self.last, (ours, room.written));
             let copies = was_ours
                 .saturating_sub(ours)
                 .min(room.written - was_written);
             let most = most.saturating_sub(room.budget.map_or(0, |_| copies));
-            let (most, least) = (most.max(ours), least.min(room.tree));
-            self.had = Some((most, least));
+            let (most, least) = (most.max(ours), least.min(room.file_bytes));
+            self.extremes = Some((most, least));
             // Neither is exact.
-            took_more = most - ours > room.tree - least + superblock::LOW_SPACE / 4;
+            others_took_more = most - ours > room.file_bytes - least + superblock::LOW_SPACE / 4;
         }
         let free = room.free.bytes;
-        match was {
-            true => free < superblock::LOW_SPACE || !room.is_whole,
-            false => free < superblock::LOW_SPACE / 2 && took_more,
+        match was_active {
+            true => free < superblock::LOW_SPACE || !room.is_consistent,
+            false => free < superblock::LOW_SPACE / 2 && others_took_more,
         }
     }
 }
 
-async fn look(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Room> {
+async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Measurement> {
     let store = &consensus.store;
     let is_cow = store.data().is_cow();
     if is_cow {
@@ -239,7 +244,7 @@ async fn look(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Roo
             return None;
         }
     };
-    let tree = superblock::load(&store.meta().read()).ok()?;
+    let totals = superblock::load(&store.meta().read()).ok()?;
     let limits = overwrite::load(&store.meta().read()).ok()?;
     let reserve = limits::reserve(conf.borrow().reserve, room.all);
     let placed = store.log().indirect().bytes();
@@ -253,17 +258,17 @@ async fn look(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Roo
         inodes: room.inodes.min(metadata / BLOCK),
     };
     // What is gone of the reserve is restored before anything else is taken.
-    let bytes = tree.disk_blocks().saturating_mul(BLOCK);
+    let bytes = totals.disk_blocks().saturating_mul(BLOCK);
     let bytes = bytes.saturating_add(room.bytes).saturating_sub(kept);
-    let inodes = tree.records().saturating_add(free.inodes);
-    let files = tree.used_blocks.saturating_mul(BLOCK);
+    let inodes = totals.records().saturating_add(free.inodes);
+    let files = totals.used_blocks.saturating_mul(BLOCK);
     let ours = files.saturating_add(taken).saturating_add(room.bytes);
-    Some(Room {
-        holds: Capacity { bytes, inodes },
+    Some(Measurement {
+        capacity: Capacity { bytes, inodes },
         free,
         reserve,
-        is_whole: between.is_some(),
-        tree: files,
+        is_consistent: between.is_some(),
+        file_bytes: files,
         ours: (taken == still && store.data().is_reclaimed()).then_some(ours),
         written: store.data().written(),
         budget: is_cow.then(|| overwrites::budget(room.bytes.saturating_sub(placed), reserve)),
@@ -272,17 +277,22 @@ async fn look(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Roo
 }
 
 /// The less is left, the more exact it has to be.
-fn worth_telling(told: Option<Capacity>, now: Capacity, free: Capacity, reserve: u64) -> bool {
-    let moved = |told: u64, now: u64, free: u64, step: u64| {
-        told.abs_diff(now) > step.max((told / 50).min(free / 8))
+fn is_worth_reporting(
+    reported: Option<Capacity>,
+    now: Capacity,
+    free: Capacity,
+    reserve: u64,
+) -> bool {
+    let moved = |reported: u64, now: u64, free: u64, step: u64| {
+        reported.abs_diff(now) > step.max((reported / 50).min(free / 8))
     };
-    match told {
+    match reported {
         None => true,
-        Some(told) => {
+        Some(reported) => {
             // Beyond the reserve one operation could take what is not there.
-            told.bytes > now.bytes.saturating_add(reserve / 2)
-                || moved(told.bytes, now.bytes, free.bytes, CAPACITY_STEP)
-                || moved(told.inodes, now.inodes, free.inodes, 1024)
+            reported.bytes > now.bytes.saturating_add(reserve / 2)
+                || moved(reported.bytes, now.bytes, free.bytes, CAPACITY_STEP)
+                || moved(reported.inodes, now.inodes, free.inodes, 1024)
         }
     }
 }
@@ -292,38 +302,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_filled_the_disk() {
+    fn pressure_comes_from_other_programs() {
         const MIB: u64 = 1 << 20;
-        let mut crowd = Crowd::default();
-        let mut is = |free, ours: Option<u64>, tree, was| {
+        let mut detector = PressureDetector::default();
+        let mut active = |free, ours: Option<u64>, file_bytes, was_active| {
             let capacity = |mib| Capacity {
                 bytes: mib * MIB,
                 inodes: 9,
             };
-            let room = Room {
-                holds: capacity(0),
+            let room = Measurement {
+                capacity: capacity(0),
                 free: capacity(free),
                 reserve: 0,
-                is_whole: true,
-                tree: tree * MIB,
+                is_consistent: true,
+                file_bytes: file_bytes * MIB,
                 ours: ours.map(|ours| ours * MIB),
                 written: 0,
                 budget: None,
                 limits: OverwriteLimits::default(),
             };
-            crowd.is_crowded(&room, was)
+            detector.has_pressure(&room, was_active)
         };
         // It was full before anybody looked.
-        assert!(!is(0, Some(900), 500, false) && is(0, Some(900), 500, true));
+        assert!(!active(0, Some(900), 500, false) && active(0, Some(900), 500, true));
         // The tree takes the last, and a little goes elsewhere.
-        assert!(!is(100, Some(1000), 500, true));
-        assert!(!is(0, Some(950), 550, false));
+        assert!(!active(100, Some(1000), 500, true));
+        assert!(!active(0, Some(950), 550, false));
         // A file is removed, and then it is gone.
-        assert!(!is(0, None, 500, false) && !is(50, Some(950), 500, false));
-        assert!(!is(64, None, 500, true));
+        assert!(!active(0, None, 500, false) && !active(50, Some(950), 500, false));
+        assert!(!active(64, None, 500, true));
         // Others take it, and the tree what they leave, or gives back.
-        assert!(!is(40, Some(930), 500, false) && is(0, Some(930), 500, false));
-        assert!(is(0, Some(930), 530, true) && is(63, Some(930), 500, true));
-        assert!(!is(64, Some(930), 499, true) && is(0, Some(930), 530, false));
+        assert!(!active(40, Some(930), 500, false) && active(0, Some(930), 500, false));
+        assert!(active(0, Some(930), 530, true) && active(63, Some(930), 500, true));
+        assert!(!active(64, Some(930), 499, true) && active(0, Some(930), 530, false));
     }
 }

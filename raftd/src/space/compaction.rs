@@ -43,44 +43,44 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-const FLOOR_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How much log makes a new floor worth an entry.
-const FLOOR_ENTRIES: u64 = 4096;
-const FLOOR_BYTES: u64 = 64 << 20;
-const FLOOR_TIMEOUT: Duration = Duration::from_secs(5);
+const ADVANCE_ENTRIES: u64 = 4096;
+const ADVANCE_BYTES: u64 = 64 << 20;
+const ADVANCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A peer is not given up for a moment's silence, since that is for good.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
-const LATELY: Duration = Duration::from_secs(3600);
+const RETENTION_GRACE: Duration = Duration::from_secs(60);
+const PEAK_WINDOW: Duration = Duration::from_secs(3600);
 /// For openraft to take notice of a checkpoint, unless the log stands still.
-const NOTICE_TIMEOUT: Duration = Duration::from_secs(10);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The leader's task: moves the floor behind the peers.
-pub async fn move_floor(consensus: Consensus, log_limit: Arc<LogLimit>) {
+pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLimit>) {
     let logged = || {
         let stats = consensus.store.log().stats();
         stats.written + stats.indirect
     };
     let mut written = logged();
     let mut proposed = 0;
-    let mut behind = HashMap::new();
+    let mut lags = HashMap::new();
     loop {
-        tick(FLOOR_INTERVAL).await;
+        tick(POLL_INTERVAL).await;
         // Also while another node leads: this one may be the next.
         let limit = log_limit.get(&consensus);
-        let Some(floor) = floor(&consensus, limit, &mut behind) else {
+        let Some(index) = unneeded_index(&consensus, limit, &mut lags) else {
             continue;
         };
         let now = consensus.store.compaction_index().max(proposed);
         let bytes = logged();
-        let enough = floor >= now.saturating_add(FLOOR_ENTRIES)
-            || (floor > now && bytes.saturating_sub(written) >= FLOOR_BYTES);
+        let enough = index >= now.saturating_add(ADVANCE_ENTRIES)
+            || (index > now && bytes.saturating_sub(written) >= ADVANCE_BYTES);
         if enough {
             written = bytes;
-            log_debug!("log: compaction index {floor}");
-            proposed = floor;
+            log_debug!("log: compaction index {index}");
+            proposed = index;
             // Not later: what it was judged by may have changed.
             consensus
-                .submit(Op::SetCompactionIndex { index: floor }, FLOOR_TIMEOUT)
+                .submit(Op::SetCompactionIndex { index }, ADVANCE_TIMEOUT)
                 .await;
         }
     }
@@ -90,7 +90,7 @@ pub async fn move_floor(consensus: Consensus, log_limit: Arc<LogLimit>) {
 pub struct LogLimit {
     conf: watch::Receiver<Conf>,
     /// The capacity of each node's disk.
-    disks: Mutex<HashMap<NodeId, Lately>>,
+    disks: Mutex<HashMap<NodeId, RecentPeak>>,
 }
 
 impl LogLimit {
@@ -110,7 +110,7 @@ impl LogLimit {
             let peak = disks
                 .entry(id)
                 .or_default()
-                .most(bytes.saturating_add(log), now);
+                .update(bytes.saturating_add(log), now);
             consensus.is_up(id).then_some(peak)
         };
         let smallest = capacity::bytes(&meta).filter_map(peak).min().unwrap_or(log);
@@ -122,47 +122,51 @@ impl LogLimit {
 /// The most that a disk could hold in the last hour, or up to two.  What others
 /// put there may go again, but a peer that is given up does not come back.
 #[derive(Debug, Default)]
-struct Lately {
-    before: u64,
-    most: u64,
+struct RecentPeak {
+    previous: u64,
+    current: u64,
     since: Option<Instant>,
 }
 
-impl Lately {
-    fn most(&mut self, holds: u64, now: Instant) -> u64 {
-        if now.duration_since(*self.since.get_or_insert(now)) >= LATELY {
-            (self.before, self.most, self.since) = (self.most, 0, Some(now));
+impl RecentPeak {
+    fn update(&mut self, capacity: u64, now: Instant) -> u64 {
+        if now.duration_since(*self.since.get_or_insert(now)) >= PEAK_WINDOW {
+            (self.previous, self.current, self.since) = (self.current, 0, Some(now));
         }
-        self.most = self.most.max(holds);
-        self.most.max(self.before)
+        self.current = self.current.max(capacity);
+        self.current.max(self.previous)
     }
 }
 
 /// A peer for which the log is kept beyond its limit: how many entries it lacked,
 /// at the least, and since when.
 #[derive(Debug, Default)]
-struct Behind(Option<(u64, Instant)>);
+struct PeerLag(Option<(u64, Instant)>);
 
-impl Behind {
+impl PeerLag {
     /// Whether it lives and comes no nearer, for as long as a dead one may be
     /// silent.  What most of the log is not kept for is no reason.
-    fn is_for_good(&mut self, lacks: u64, entries: u64, now: Instant) -> bool {
+    fn is_stuck(&mut self, missing: u64, entries: u64, now: Instant) -> bool {
         let (least, since) = match self.0 {
-            _ if lacks <= entries / 2 => {
+            _ if missing <= entries / 2 => {
                 self.0 = None;
                 return false;
             }
-            Some((least, since)) if lacks >= least => (least, since),
-            _ => (lacks, now),
+            Some((least, since)) if missing >= least => (least, since),
+            _ => (missing, now),
         };
         self.0 = Some((least, since));
-        now.duration_since(since) > GIVE_UP_AFTER
+        now.duration_since(since) > RETENTION_GRACE
     }
 }
 
 /// Up to where no peer needs the log; None when this node does not lead, or
 /// hears of too few to judge.
-fn floor(consensus: &Consensus, limit: u64, behind: &mut HashMap<NodeId, Behind>) -> Option<u64> {
+fn unneeded_index(
+    consensus: &Consensus,
+    limit: u64,
+    lags: &mut HashMap<NodeId, PeerLag>,
+) -> Option<u64> {
     let m = consensus.metrics();
     let replication = m.replication?;
     let applied = m.last_applied.map_or(0, |id| id.index);
@@ -173,17 +177,17 @@ fn floor(consensus: &Consensus, limit: u64, behind: &mut HashMap<NodeId, Behind>
         return None;
     }
     let full = consensus.store.log().bytes() > limit;
-    let patience = GIVE_UP_AFTER.min(expiry::dead_after());
+    let grace = RETENTION_GRACE.min(expiry::dead_after());
     let first = consensus.store.log().first_index();
     let last = m.last_log_index.unwrap_or(0);
 
     if !full {
-        behind.clear();
+        lags.clear();
     }
-    let mut is_behind = |id: NodeId, index: u64| {
-        let (lacks, entries) = (last.saturating_sub(index), last.saturating_sub(first));
-        let behind = behind.entry(id).or_default();
-        behind.is_for_good(lacks, entries, Instant::now())
+    let mut is_stuck = |id: NodeId, index: u64| {
+        let (missing, entries) = (last.saturating_sub(index), last.saturating_sub(first));
+        let lag = lags.entry(id).or_default();
+        lag.is_stuck(missing, entries, Instant::now())
     };
     let needed = |(id, matched): (&NodeId, &Option<LogId>)| {
         let index = matched.map_or(0, |id| id.index);
@@ -197,12 +201,10 @@ fn floor(consensus: &Consensus, limit: u64, behind: &mut HashMap<NodeId, Behind>
                     None => view.applied,
                 };
                 let is_kept =
-                    has.saturating_add(1) >= first && !full && (view.up || view.since < patience);
+                    has.saturating_add(1) >= first && !full && (view.up || view.since < grace);
                 is_kept.then_some(has)
             }
-            Some(view)
-                if full && ((!view.up && view.since > patience) || is_behind(*id, index)) =>
-            {
+            Some(view) if full && ((!view.up && view.since > grace) || is_stuck(*id, index)) => {
                 peers.mark_needs_resync(*id);
                 None
             }
@@ -217,9 +219,9 @@ fn floor(consensus: &Consensus, limit: u64, behind: &mut HashMap<NodeId, Behind>
 /// says so, here or where a peer is, or all have told that they have applied
 /// it.  The last needs no agreement and no leader, so that it counts also when
 /// no disk has room for an entry.
-fn known_floor(consensus: &Consensus) -> u64 {
+fn purgeable_index(consensus: &Consensus) -> u64 {
     let (peers, m) = (&consensus.peers, consensus.metrics());
-    let agreed = consensus.store.compaction_index();
+    let committed = consensus.store.compaction_index();
     // Those that learn as well.
     let members = m.membership_config.nodes();
     let everywhere = members.map(|(id, _)| peers.applied(*id)).min().unwrap_or(0);
@@ -231,7 +233,7 @@ fn known_floor(consensus: &Consensus) -> u64 {
     };
     let wanted = m.replication.iter().flatten().filter_map(wants).min();
     let everywhere = everywhere.min(wanted.unwrap_or(u64::MAX));
-    agreed.max(peers.compaction_index()).max(everywhere)
+    committed.max(peers.compaction_index()).max(everywhere)
 }
 
 /// Frees the log behind checkpoint and floor.
@@ -239,9 +241,9 @@ pub async fn purge(consensus: Consensus) {
     let mut checkpoints = consensus.store.checkpoints();
     let mut purged = 0;
     loop {
-        let _ = timeout(FLOOR_INTERVAL, checkpoints.changed()).await;
+        let _ = timeout(POLL_INTERVAL, checkpoints.changed()).await;
         let checkpoint = checkpoints.borrow_and_update().index().unwrap_or(0);
-        let upto = checkpoint.min(known_floor(&consensus));
+        let upto = checkpoint.min(purgeable_index(&consensus));
         let log = consensus.store.log();
         if log.stats().stalled {
             // Apply waits for the log, and openraft for apply.
@@ -253,7 +255,7 @@ pub async fn purge(consensus: Consensus) {
         }
         // openraft must learn of a release, even if it now leads and wants those entries.
         let upto = upto.max(log.purged().map_or(0, |id| id.index));
-        if upto <= purged || !noticed(&consensus, upto).await {
+        if upto <= purged || !register_snapshot(&consensus, upto).await {
             continue;
         }
         if consensus.raft.trigger().purge_log(upto).await.is_ok() {
@@ -265,7 +267,7 @@ pub async fn purge(consensus: Consensus) {
 
 /// Makes openraft see that a checkpoint has the log up to there: to it that
 /// is a snapshot, and it purges nothing beyond its last one.
-async fn noticed(consensus: &Consensus, upto: u64) -> bool {
+async fn register_snapshot(consensus: &Consensus, upto: u64) -> bool {
     let mut metrics = consensus.raft.metrics();
     let has = |at: Option<LogId>| at.is_some_and(|id| id.index >= upto);
     if has(metrics.borrow_watched().snapshot) {
@@ -274,12 +276,12 @@ async fn noticed(consensus: &Consensus, upto: u64) -> bool {
     if consensus.raft.trigger().snapshot().await.is_err() {
         return false;
     }
-    let end = Instant::now() + NOTICE_TIMEOUT;
+    let end = Instant::now() + SNAPSHOT_TIMEOUT;
     while Instant::now() < end && !consensus.store.log().stats().stalled {
         if has(metrics.borrow_watched().snapshot) {
             return true;
         }
-        if let Ok(Err(_)) = timeout(FLOOR_INTERVAL, metrics.changed()).await {
+        if let Ok(Err(_)) = timeout(POLL_INTERVAL, metrics.changed()).await {
             return false;
         }
     }
@@ -291,9 +293,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_that_lives_and_takes_nothing() {
-        let (mut peer, start) = (Behind::default(), Instant::now());
-        let mut at = |s, lacks| peer.is_for_good(lacks, 1000, start + Duration::from_secs(s));
+    fn a_live_peer_that_makes_no_progress() {
+        let (mut peer, start) = (PeerLag::default(), Instant::now());
+        let mut at = |s, missing| peer.is_stuck(missing, 1000, start + Duration::from_secs(s));
         assert!(!at(0, 900) && !at(60, 950));
         assert!(at(61, 999));
         // It comes nearer, if slowly.
@@ -305,11 +307,11 @@ mod tests {
 
     #[test]
     fn a_disk_that_is_full_for_a_while() {
-        let (mut disk, start) = (Lately::default(), Instant::now());
-        assert_eq!(disk.most(8, start), 8);
-        assert_eq!(disk.most(1, start + Duration::from_secs(1)), 8);
-        assert_eq!(disk.most(9, start + LATELY / 2), 9);
-        assert_eq!(disk.most(1, start + LATELY), 9);
-        assert_eq!(disk.most(1, start + 2 * LATELY), 1);
+        let (mut disk, start) = (RecentPeak::default(), Instant::now());
+        assert_eq!(disk.update(8, start), 8);
+        assert_eq!(disk.update(1, start + Duration::from_secs(1)), 8);
+        assert_eq!(disk.update(9, start + PEAK_WINDOW / 2), 9);
+        assert_eq!(disk.update(1, start + PEAK_WINDOW), 9);
+        assert_eq!(disk.update(1, start + 2 * PEAK_WINDOW), 1);
     }
 }

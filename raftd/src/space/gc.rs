@@ -32,13 +32,13 @@ use std::time::Duration;
 
 /// How often the leader looks whether there is something to do.  Whoever has cut
 /// a long file waits for it.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Orphans or names that are looked at at a time.
 const BATCH: u32 = 500;
 /// Trim entries on their way: the log takes longer than apply.
 const TRIMS: usize = 8;
 /// For one bit.
-const LIMIT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// All wait while the counters are made anew, so not again and again.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(600);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,26 +47,26 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn run(consensus: Consensus) {
     let mut recounted: Option<Instant> = None;
     // As of which entry there was nothing to do.
-    let mut done_with = None;
+    let mut idle_at = None;
     loop {
-        let recounts = recounted.is_none_or(|at| at.elapsed() > RECOUNT_INTERVAL);
-        let now = (consensus.store.committed(), recounts);
+        let may_recount = recounted.is_none_or(|at| at.elapsed() > RECOUNT_INTERVAL);
+        let now = (consensus.store.committed(), may_recount);
         let leads = consensus.raft.is_leader();
-        let next = match leads && done_with != Some(now) {
-            true => block_in_place(|| next(&consensus.store.meta().read(), recounts)),
+        let next = match leads && idle_at != Some(now) {
+            true => block_in_place(|| due_ops(&consensus.store.meta().read(), may_recount)),
             false => Ok(Vec::new()),
         };
         let done = match next {
             Ok(ops) if ops.is_empty() => {
-                done_with = leads.then_some(now);
+                idle_at = leads.then_some(now);
                 Ok(false)
             }
             Ok(ops) => {
                 if ops.contains(&Op::Recount) {
                     recounted = Some(Instant::now());
                 }
-                let bits = ops.into_iter().map(|op| consensus.commit(op, LIMIT));
-                let failed = join_all(bits).await.into_iter().find_map(Result::err);
+                let commits = ops.into_iter().map(|op| consensus.commit(op, TIMEOUT));
+                let failed = join_all(commits).await.into_iter().find_map(Result::err);
                 failed.map_or(Ok(true), Err)
             }
             Err(e) => Err(fs_error(e)),
@@ -76,12 +76,12 @@ pub async fn run(consensus: Consensus) {
             Ok(false) => {}
             Err(e) => log_debug!("garbage collection: {e}"),
         }
-        tick(LOOK_INTERVAL).await;
+        tick(POLL_INTERVAL).await;
     }
 }
 
 /// All that can be done beside each other.
-fn next(v: &View<'_>, recounts: bool) -> Result<Vec<Op>, MetaError> {
+fn due_ops(v: &View<'_>, may_recount: bool) -> Result<Vec<Op>, MetaError> {
     let mut ops = Vec::new();
     // Damage there stops nothing else.
     if trim::is_due(v).unwrap_or(false) {
@@ -93,7 +93,7 @@ fn next(v: &View<'_>, recounts: bool) -> Result<Vec<Op>, MetaError> {
     if let Some(tree) = quota::unfinished(v)? {
         ops.push(Op::ScanQuota { tree, max: BATCH });
     }
-    if recounts && recount::is_due(v)? {
+    if may_recount && recount::is_due(v)? {
         ops.push(Op::Recount);
     }
     Ok(ops)
