@@ -26,7 +26,7 @@ use common::ctl::MemberRole;
 use common::fs::NodeId;
 use std::net::SocketAddr;
 
-pub(super) async fn sync(consensus: &Consensus) -> Result<(), String> {
+async fn sync(consensus: &Consensus) -> Result<(), String> {
     let current = consensus.sync(TIMEOUT).await;
     current.map_err(|e| format!("{e}: start the missing nodes, or see dfsctl recover"))
 }
@@ -47,7 +47,7 @@ pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(
     wait_until(|| has_left(consensus)).await
 }
 
-pub(super) fn check_remaining(consensus: &Consensus, without: NodeId) -> Result<(), String> {
+fn check_remaining(consensus: &Consensus, without: NodeId) -> Result<(), String> {
     let members = consensus.metrics().membership_config;
     if members.voter_ids().all(|id| id == without) {
         return Err("no other node votes: promote or add one first".into());
@@ -59,7 +59,7 @@ pub(super) fn check_remaining(consensus: &Consensus, without: NodeId) -> Result<
 }
 
 /// Whether another member reaches the node that this one does not.
-pub(super) async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -> bool {
+async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -> bool {
     let peers = &consensus.peers;
     let is_up = other != node && peers.view(other).is_some_and(|view| view.up);
     match peers.control(other) {

@@ -38,7 +38,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// An election is over by then.
-pub(super) const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
+const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 
 /// The task, which runs for ever.
 pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
@@ -46,7 +46,7 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
     loop {
         tick(POLL_INTERVAL).await;
         keep_links(&consensus);
-        let own = own_addr(&consensus, &conf.borrow());
+        let my_addr = own_addr(&consensus, &conf.borrow());
         // The last one that it has heard of may be anywhere.
         let leader = consensus.metrics().current_leader;
         if leader.is_some_and(|leader| consensus.is_up(leader)) {
@@ -56,19 +56,19 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
             last_leader = Instant::now();
         }
         if !consensus.raft.is_leader() {
-            if let Err(e) = introduce_replaced(&consensus, own).await {
+            if let Err(e) = introduce_replaced(&consensus, my_addr).await {
                 log_debug!("members: {e}");
             }
             continue;
         }
-        if !has_work(&consensus, own) {
+        if !has_work(&consensus, my_addr) {
             continue;
         }
         // A new leader may not have applied what it knows of the members.
         if consensus.sync(TIMEOUT).await.is_err() {
             continue;
         }
-        let why = match timeout(TIMEOUT, step(&consensus, own)).await {
+        let why = match timeout(TIMEOUT, step(&consensus, my_addr)).await {
             Ok(Ok(())) => String::new(),
             Ok(Err(e)) => e,
             Err(_) => "timed out".into(),
@@ -82,15 +82,15 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
 
 /// Who leads may have come while this node was away, and is a stranger to it; or it is at
 /// another address, which some other member knows.
-pub(super) async fn refresh_members(consensus: &Consensus) {
-    let (peers, met) = (&consensus.peers, consensus.store.known_peers());
+async fn refresh_members(consensus: &Consensus) {
+    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
     for node in peers.nodes().into_keys() {
         let Ok(link) = peers.control(node) else {
             continue;
         };
         if let Ok(PeerMsg::MembersRep(members)) = link.call(PeerMsg::Members, TIMEOUT / 5).await {
             for (node, identity) in members {
-                if let Err(e) = block_in_place(|| met.pin_member(node, &identity)) {
+                if let Err(e) = block_in_place(|| known_peers.pin_member(node, &identity)) {
                     log_debug!("peers: {e}");
                 }
                 peers.add_if_unknown(node, identity.addr);
@@ -104,12 +104,12 @@ pub(super) async fn refresh_members(consensus: &Consensus) {
 
 /// A node of dfsd.conf that has lost its directory comes with the secret of the cluster.
 /// A leader that came by a token has none, and takes another member's word for it.
-pub(super) async fn introduce_replaced(
+async fn introduce_replaced(
     consensus: &Consensus,
-    own: Option<SocketAddr>,
+    my_addr: Option<SocketAddr>,
 ) -> Result<(), String> {
     let returned = || {
-        let mut returned = outdated_identities(consensus, own, &member_table(consensus));
+        let mut returned = outdated_identities(consensus, my_addr, &member_table(consensus));
         let lost = replace::unfinished(consensus);
         let is_awaited = |node| {
             let mut lost = lost.iter().map(|(_, lost)| lost);
@@ -130,7 +130,7 @@ pub(super) async fn introduce_replaced(
 }
 
 /// Whether there may be anything to do.
-pub(super) fn has_work(consensus: &Consensus, own: Option<SocketAddr>) -> bool {
+fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
     let table = member_table(consensus);
     let m = consensus.metrics();
     let is_in_effect = |(node, member): &(NodeId, Member)| {
@@ -148,19 +148,14 @@ pub(super) fn has_work(consensus: &Consensus, own: Option<SocketAddr>) -> bool {
         || !replace::unfinished(consensus).is_empty()
         || !replace::lost_logs(consensus).is_empty()
         || next_cluster_version(consensus, None).is_some()
-        || !outdated_identities(consensus, own, &table).is_empty()
+        || !outdated_identities(consensus, my_addr, &table).is_empty()
         || !table.iter().all(is_in_effect)
 }
 
 /// All that can be done now, one after the other.
-pub(super) async fn step(consensus: &Consensus, own: Option<SocketAddr>) -> Result<(), String> {
-    if consensus
-        .metrics()
-        .membership_config
-        .get_joint_config()
-        .len()
-        > 1
-    {
+async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), String> {
+    let config = consensus.metrics().membership_config;
+    if config.get_joint_config().len() > 1 {
         // A leader was lost in the middle of a change.
         return change_membership(consensus, ChangeMembers::AddVoterIds([].into()), true).await;
     }
@@ -180,7 +175,7 @@ pub(super) async fn step(consensus: &Consensus, own: Option<SocketAddr>) -> Resu
     for (store, lost) in &replaced {
         done = replace::advance(consensus, *store, *lost).await.and(done);
     }
-    for (node, identity) in outdated_identities(consensus, own, &member_table(consensus)) {
+    for (node, identity) in outdated_identities(consensus, my_addr, &member_table(consensus)) {
         done = commit(consensus, Op::UpdateMember { node, identity })
             .await
             .and(done);
@@ -206,10 +201,7 @@ pub(super) async fn step(consensus: &Consensus, own: Option<SocketAddr>) -> Resu
 }
 
 /// The tree shall know for ever that this node has gone on alone.
-pub(super) async fn commit_recovery(
-    consensus: &Consensus,
-    lost: &[(NodeId, StoreId)],
-) -> Result<(), String> {
+async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> Result<(), String> {
     let members = consensus.metrics().membership_config;
     let op = Op::Recover {
         node: consensus.id(),
@@ -229,11 +221,7 @@ pub(super) async fn commit_recovery(
 }
 
 /// Has a member be what the tree says, or a step nearer to it.
-pub(super) async fn converge(
-    consensus: &Consensus,
-    node: NodeId,
-    role: MemberRole,
-) -> Result<(), String> {
+async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Result<(), String> {
     let m = consensus.metrics();
     let members = &m.membership_config;
     let is_voter = is_voter(&m, node);
@@ -282,26 +270,22 @@ pub(super) async fn converge(
 }
 
 /// Whether a node knows that it votes no more, and that this is agreed; or is down.
-pub(super) fn knows_removal(
-    consensus: &Consensus,
-    m: &RaftMetrics<TypeConfig>,
-    node: NodeId,
-) -> bool {
+fn knows_removal(consensus: &Consensus, m: &RaftMetrics<TypeConfig>, node: NodeId) -> bool {
     let is_up = consensus.peers.view(node).is_some_and(|view| view.up);
     let changed = m.membership_config.log_id().map_or(0, |id| id.index);
     !is_up || consensus.peers.applied(node) >= changed
 }
 
 /// Members of which the tree does not know enough, and what this node knows of them.
-pub(super) fn outdated_identities(
+fn outdated_identities(
     consensus: &Consensus,
-    own: Option<SocketAddr>,
+    my_addr: Option<SocketAddr>,
     table: &[(NodeId, Member)],
 ) -> Vec<(NodeId, Identity)> {
-    let (peers, met) = (&consensus.peers, consensus.store.known_peers());
+    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
     let members = consensus.metrics().membership_config;
     let nodes = peers.nodes();
-    let known = |node: NodeId| {
+    let update = |node: NodeId| {
         let is_me = node == peers.me.node;
         let known = table.iter().find(|(id, _)| *id == node);
         if known.is_some_and(|(_, m)| matches!(m.role, MemberRole::Leaving | MemberRole::Removed)) {
@@ -311,44 +295,35 @@ pub(super) fn outdated_identities(
         if known.is_none() && !members.voter_ids().any(|id| id == node) {
             return None;
         }
-        let addr = match is_me {
-            true => own?,
-            false => nodes.get(&node)?.0,
+        let (addr, store, key) = match is_me {
+            true => (my_addr?, consensus.store.id(), peers.me.key),
+            false => (
+                nodes.get(&node)?.0,
+                known_peers.store_of(node)?,
+                known_peers.key_of(node)?,
+            ),
         };
         let identity = Identity {
-            store: if is_me {
-                consensus.store.id()
-            } else {
-                met.store_of(node)?
-            }
-            .0,
-            key: if is_me {
-                peers.me.key
-            } else {
-                met.key_of(node)?
-            }
-            .0,
-            addr: match known {
-                Some(known) => peers.moved_addr(node).unwrap_or(known.addr),
-                None => addr,
-            },
+            store: store.0,
+            key: key.0,
+            addr: known.map_or(addr, |known| peers.moved_addr(node).unwrap_or(known.addr)),
         };
         (known != Some(identity)).then_some((node, identity))
     };
-    members.nodes().filter_map(|(id, _)| known(*id)).collect()
+    members.nodes().filter_map(|(id, _)| update(*id)).collect()
 }
 
 /// Opens and closes peer connections to match the Raft membership, and records the voters.
-pub(super) fn keep_links(consensus: &Consensus) {
-    let (peers, met) = (&consensus.peers, consensus.store.known_peers());
+fn keep_links(consensus: &Consensus) {
+    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
     let config = consensus.metrics().membership_config;
     let members = config.nodes().map(|(id, _)| *id).collect();
     let mut voters: BTreeSet<NodeId> = config.voter_ids().collect();
     peers.keep_links(&members, &voters);
     voters.retain(|id| !peers.view(*id).is_some_and(|p| p.is_witness));
     // A node that has only just joined knows no voters yet.
-    if !voters.is_empty() && !met.has_voters(&voters) {
-        if let Err(e) = block_in_place(|| met.set_voters(&voters)) {
+    if !voters.is_empty() && !known_peers.has_voters(&voters) {
+        if let Err(e) = block_in_place(|| known_peers.set_voters(&voters)) {
             log_warn!(e, "peers");
         }
     }

@@ -25,7 +25,7 @@ use common::fs::NodeId;
 use std::time::Duration;
 
 /// After its start a node has heard by then who is there, or refuses it.
-pub(super) const CONTACT_TIME: Duration = Duration::from_secs(4);
+const CONTACT_TIME: Duration = Duration::from_secs(4);
 
 /// A majority is lost for good: from the next start on this node is all members.
 pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> Result<(), String> {
@@ -77,10 +77,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
 
 /// Refuses if another node that is up has entries that this one lacks, or later ones in
 /// their place: the question is that of a candidate, which changes nothing.
-pub(super) async fn check_log_is_newest(
-    consensus: &Consensus,
-    nodes: &[NodeId],
-) -> Result<(), String> {
+async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<(), String> {
     let (m, peers) = (consensus.metrics(), &consensus.peers);
     let own = consensus.store.log().last().map(LogId::from);
     let vote = Vote {

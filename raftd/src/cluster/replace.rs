@@ -49,11 +49,11 @@ pub fn unfinished(consensus: &Consensus) -> Vec<(u64, Replacement)> {
 
 /// Those that have lost their logs, and the stores that they had.
 pub fn lost_logs(consensus: &Consensus) -> Vec<(NodeId, u64)> {
-    let (peers, met) = (&consensus.peers, consensus.store.known_peers());
-    let mut forgot = met.awaiting_rejoin();
+    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
+    let mut forgot = known_peers.awaiting_rejoin();
     // What is there as well is no copy of a disk, but the node.
     forgot.retain(|node| peers.view(*node).is_some_and(|view| !view.up));
-    let store = |node| Some((node, met.store_of(node)?.0));
+    let store = |node| Some((node, known_peers.store_of(node)?.0));
     forgot.into_iter().filter_map(store).collect()
 }
 

@@ -81,6 +81,10 @@ impl Mounts {
         let some = orphans.queued.extract_if(|_| true).take(RELEASE_MAX);
         // Opened meanwhile: its close lets it go.
         let some: Vec<InodeNo> = some.filter(|ino| !self.has_open(*ino)).collect();
+        debug_assert!(
+            some.iter().all(|ino| !orphans.released.contains(ino)),
+            "orphan released twice"
+        );
         orphans.released.extend(&some);
         some
     }

@@ -59,6 +59,7 @@ impl Mounts {
     pub(super) fn remove_pending(&self, ino: InodeNo) {
         let mut pending = self.pending.lock();
         if let Some(entry) = pending.get_mut(&ino) {
+            debug_assert!(entry.count > 0 && entry.last >= u64::from(entry.count));
             entry.count -= 1;
             let left = u64::from(entry.count);
             entry.resolved.send_replace(entry.last - left);

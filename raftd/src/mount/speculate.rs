@@ -253,6 +253,7 @@ impl Client {
         permit: Permit,
         order: &mut u64,
     ) -> Option<MutationRequest> {
+        debug_assert!(self.conf.ahead && !request.needs_commit());
         let (cmd, outcome, effects) = self.speculate(&request, delegation, order);
         let (id, index) = (request.id, self.applied() + 1);
         match &outcome {

@@ -344,6 +344,7 @@ impl Client {
         permit: Permit,
         done: impl FnOnce(u64, Outcome) + Send + 'static,
     ) {
+        debug_assert!(!self.conf.read_only);
         let options = proposer::ProposeOptions {
             deadline,
             client: Some(self.id),

@@ -50,6 +50,7 @@ pub(super) fn apply_callback(
 ) -> Sink {
     Box::new(move |entry: Applied| {
         let (index, peers) = (entry.index, &leases.peers);
+        debug_assert!(index >= *applied.borrow(), "the applied index went back");
         leases.raise_acked_index(index);
         for change in &entry.changes {
             match change {
@@ -79,9 +80,9 @@ pub(super) fn apply_callback(
 /// Before a checkpoint can have that entry, or a crash would make this node the only
 /// one that knows the old directory.  It is rare enough to wait for the disk.
 fn retire_store(peers: &Peers, node: NodeId, store: u64) {
-    let met = peers.me.store.known_peers();
+    let known_peers = peers.me.store.known_peers();
     // The next start does it again.
-    if let Err(e) = block_in_place(|| met.retire_store(node, StoreId(store))) {
+    if let Err(e) = block_in_place(|| known_peers.retire_store(node, StoreId(store))) {
         log_warn!(e, "peers");
     }
     peers.reset(node);
@@ -125,12 +126,12 @@ pub(super) fn restore_members(peers: &Peers) {
 
 /// Before a checkpoint can have that entry; the next start does it again.
 fn record_member(peers: &Peers, node: NodeId, member: &Member) {
-    let met = peers.me.store.known_peers();
+    let known_peers = peers.me.store.known_peers();
     if member.role == MemberRole::Removed {
-        met.mark_removed(node);
+        known_peers.mark_removed(node);
         return peers.remove(node);
     }
-    if let Err(e) = block_in_place(|| met.pin_member(node, &member.identity)) {
+    if let Err(e) = block_in_place(|| known_peers.pin_member(node, &member.identity)) {
         log_warn!(e, "peers");
     }
     peers.set_member(

@@ -67,7 +67,7 @@ pub async fn watch_peers(consensus: Consensus) {
     }
 }
 
-pub(super) const EXCHANGE_TIME: Duration = Duration::from_secs(3);
+const EXCHANGE_TIME: Duration = Duration::from_secs(3);
 
 /// Until the leader has told so, and it is still true when all records are summed up.
 pub(super) async fn wait_diverged(consensus: &Consensus) {

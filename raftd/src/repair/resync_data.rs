@@ -165,6 +165,10 @@ impl<'a> DataTransfer<'a> {
 
     /// Answers the last entry of which there may be something in the files.
     pub async fn run(mut self) -> io::Result<u64> {
+        debug_assert!(
+            self.consensus.store.is_resyncing(),
+            "files change outside the log"
+        );
         self.snapshot_index = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
         // One that lags behind may have less than this node had.
         if Some(self.snapshot_index) < self.consensus.store.checkpointed().index() {

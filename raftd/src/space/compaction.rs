@@ -248,6 +248,7 @@ pub async fn purge(consensus: Consensus) {
         if log.stats().stalled {
             // Apply waits for the log, and openraft for apply.
             consensus.store.trigger_checkpoint();
+            debug_assert!(upto <= checkpoint, "freeing log that no checkpoint covers");
             if let Err(e) = log.release(upto) {
                 log_warn!(e, "log");
             }
