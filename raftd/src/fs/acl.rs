@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! POSIX ACLs, as Linux keeps them in extended attributes: what a chmod and
-//! the making of a file do to them.  Runs in raftd, pure.  Who may do what by
-//! an ACL the kernel decides.
+//! POSIX ACLs in the extended attribute format of Linux, and how chmod(2) and file creation change
+//! them.  The kernel, not this module, checks access against an ACL.
 //!
 //! Integers are little-endian:
 //!
@@ -45,12 +44,12 @@ struct AclEntry {
     id: u32,
 }
 
-/// One of each of owner, group and other; a mask if users or groups are named.
+/// A valid ACL: one entry each for owner, group and other, and a mask if it names users or groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Acl(Vec<AclEntry>);
 
 impl Acl {
-    /// What is not an ACL is Invalid.
+    /// Parses and validates an ACL.
     pub fn decode(bytes: &[u8]) -> Result<Acl, FsError> {
         let entries = bytes.strip_prefix(&VERSION).ok_or(FsError::Invalid)?;
         let (entries, rest) = entries.as_chunks::<8>();
@@ -66,7 +65,7 @@ impl Acl {
         VERSION.into_iter().chain(entries).collect()
     }
 
-    /// Tags in their order, each of those that must be there once.
+    /// Whether the tags are in order and each required entry occurs exactly once.
     fn is_valid(&self) -> bool {
         let mut last = 0;
         let mut named = false;
@@ -90,8 +89,7 @@ impl Acl {
         last == OTHER
     }
 
-    /// The permission bits of a mode that say the same, or as much of it as
-    /// they can; whether they say all.
+    /// Returns the permission bits that correspond to the ACL, and whether they express all of it.
     pub fn mode(&self) -> (u32, bool) {
         let mut all = true;
         let mut mode = 0;
@@ -111,7 +109,7 @@ impl Acl {
         (mode, all)
     }
 
-    /// The entry that the group bits of a mode stand for.
+    /// The tag of the entry that corresponds to the group bits of the mode.
     fn group_class(&self) -> u16 {
         match self.0.iter().any(|e| e.tag == MASK) {
             true => MASK,
@@ -119,7 +117,7 @@ impl Acl {
         }
     }
 
-    /// What chmod(2) makes of it.
+    /// Updates the ACL as chmod(2) does.
     pub fn chmod(&mut self, mode: u32) {
         let class = self.group_class();
         for e in &mut self.0 {
@@ -132,8 +130,8 @@ impl Acl {
         }
     }
 
-    /// Makes of the default ACL of a directory the ACL of what is created in
-    /// it with this mode; what is left of its permission bits.
+    /// Turns a directory's default ACL into the ACL of a file created with `mode`.  Returns the
+    /// file's permission bits.
     pub fn create(&mut self, mode: u32) -> u32 {
         let class = self.group_class();
         for e in &mut self.0 {
@@ -194,7 +192,7 @@ mod tests {
     ];
 
     #[test]
-    fn what_is_an_acl() {
+    fn validation() {
         for good in [&MINIMAL[..], &NAMED] {
             let bytes = bytes(good);
             assert_eq!(Acl::decode(&bytes).unwrap().encode(), bytes);
@@ -219,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_that_mean_nothing_are_not_kept() {
+    fn unused_ids_are_dropped() {
         let odd = bytes(&[(USER_OBJ, 6, 5), (GROUP_OBJ, 4, 6), (OTHER, 0, 7)]);
         assert_eq!(Acl::decode(&odd).unwrap().encode(), bytes(&MINIMAL));
     }
@@ -232,7 +230,7 @@ mod tests {
         assert_eq!(named.mode(), (0o761, false));
         named.chmod(0o4504);
         assert_eq!(named.mode(), (0o504, false));
-        // Only the mask has moved, not what is behind it.
+        // chmod changes the mask, not the group entry.
         assert_eq!(named.0[2].perm, 5);
         assert_eq!(named.0[4].perm, 0);
         let mut minimal = minimal;
@@ -241,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_inherited() {
+    fn inheritance() {
         let mut named = Acl::decode(&bytes(&NAMED)).unwrap();
         assert_eq!(named.create(0o666), 0o660);
         assert_eq!((named.0[1].perm, named.0[4].perm), (6, 6));

@@ -12,11 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Carries out one entry of the log on the metadata.  Runs in raftd, under
-//! the state machine.  Same log, same bytes, on every node: no clock, no
-//! randomness, no hash order and nothing of this node may decide anything
-//! here.  An operation first makes all its checks and then all its changes,
-//! so that a refused one leaves no trace but its reply.
+//! The entry points of the state machine, and the checks that decide whether an entry is executed
+//! at all: its session, its sequence number, delegations and lock fencing.
 
 use super::effects::{Delegation, Effects, Outcome, Verdict};
 use super::error::OpError;
@@ -30,7 +27,7 @@ use super::{delegation, evict, lock, revoked, session, trim};
 use crate::meta::{MetaError, WriteView};
 use common::fs::{FsError, InodeNo, SessionId, Time, TreeNo, S_IFDIR};
 
-/// Makes the root directory in an empty store.
+/// Creates the root directory and the superblock, unless the store has them.
 pub fn init(tx: &mut WriteView<'_>) -> Result<(), MetaError> {
     if superblock::find(tx)?.is_some() {
         return Ok(());
@@ -66,8 +63,8 @@ pub fn init(tx: &mut WriteView<'_>) -> Result<(), MetaError> {
     )
 }
 
-/// Carries out the entry at this log index.  After an error the store is
-/// between two states, and the process must end.
+/// Applies the log entry at `index`.  After an error the store is inconsistent, and the process
+/// must exit.
 pub fn apply(
     tx: &mut WriteView<'_>,
     index: u64,
@@ -76,9 +73,9 @@ pub fn apply(
     admit_and_execute(tx, index, cmd, None)
 }
 
-/// The same with one that was answered before, by that Hold.  Its node has seen to it
-/// that there is room: here it must not be refused for that, whatever others have
-/// reported since.
+/// Applies an operation that its node has already acknowledged, under the delegation granted at log
+/// index `delegation`.  That node checked for free space, so capacity reported since then does not
+/// make the operation fail.
 pub fn apply_acknowledged(
     tx: &mut WriteView<'_>,
     index: u64,
@@ -88,8 +85,8 @@ pub fn apply_acknowledged(
     admit_and_execute(tx, index, cmd, Some(delegation))
 }
 
-/// Predicts the result of an operation whose inodes are all delegated to `session`.  NoSpace
-/// and Quota mean that only the log can tell.
+/// Predicts the result of an operation whose inodes are all delegated to `session`.  A result of
+/// `NoSpace` or `Quota` is not final: the operation must then go through the log.
 pub fn speculate(
     tx: &mut WriteView<'_>,
     cmd: &Command,
@@ -104,6 +101,9 @@ pub fn speculate(
     execute(tx, 0, cmd, None, options)
 }
 
+/// Executes a proposal if it is the next of its session, conflicts with no delegation and is not
+/// fenced, and stores its outcome.  `acknowledged_under` is the `since` of the delegation under
+/// which it was acknowledged, if it was.
 fn admit_and_execute(
     tx: &mut WriteView<'_>,
     index: u64,
@@ -146,6 +146,7 @@ fn admit_and_execute(
         return delegation::abort(tx, origin.session);
     }
     let is_current = under.is_some() && delegation::uses_current_rules(tx)?;
+    // An ordinary operation, while other sessions have delegations.
     let is_concurrent = acknowledged_under.is_none() && !others.is_empty();
     if is_concurrent {
         let touched = InodeSet::touched(tx, &cmd.op)?;
@@ -177,6 +178,7 @@ fn admit_and_execute(
         keeps_reserve: is_concurrent,
     };
     let (outcome, effects) = execute(tx, index, cmd, Some(origin.session), options)?;
+    // It may have failed only because of the quota reserve: retry after the delegations end.
     if is_concurrent && outcome == Err(FsError::Quota) {
         return delegation::block(tx, origin.session, &others);
     }
@@ -191,8 +193,7 @@ fn admit_and_execute(
     Ok((Verdict::Done(outcome), effects))
 }
 
-/// Whether the operation is one on contents of which the session thinks that
-/// it has them locked.
+/// Whether `op` changes the data of a file on which the session has lost a lock without knowing it.
 fn is_fenced(tx: &WriteView<'_>, session: SessionId, op: &Op) -> Result<bool, MetaError> {
     match op {
         Op::Write { ino, .. } | Op::Fallocate { ino, .. } => lock::is_fenced(tx, session, *ino),
@@ -201,6 +202,7 @@ fn is_fenced(tx: &WriteView<'_>, session: SessionId, op: &Op) -> Result<bool, Me
     }
 }
 
+/// Runs the operation in a new `Txn`, and saves the superblock if it succeeds.
 fn execute(
     tx: &mut WriteView<'_>,
     index: u64,
@@ -219,6 +221,7 @@ fn execute(
         miscounted: false,
         options,
     };
+    // Hide the capacity, so that no free space check can fail.
     if options.is_acknowledged {
         txn.sup.capacity = None;
     }

@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The time of the last access, as with the mount option relatime of Linux:
-//! it moves when it would else tell nothing, so that a file that is read again
-//! and again costs an entry of the log a day.  Runs in raftd, pure.
+//! Access times, with the rules of the Linux mount option `relatime`: a file that is read
+//! repeatedly costs at most one log entry a day.
 
 use super::effects::Reply;
 use super::error::OpError;
@@ -23,9 +22,8 @@ use super::txn::Txn;
 use common::fs::{atime_due, InodeNo, Time};
 
 impl Txn<'_, '_> {
-    /// Inodes that were read some time ago.  What has changed since then, by
-    /// its ctime, is left alone: it could be the time of access that somebody
-    /// has set.  The change of that time counts as none of the inode.
+    /// Updates the atime of inodes that were read, without changing their ctime.  Skips an inode
+    /// whose ctime differs from the one at the read, because a user may have set its atime since.
     pub(super) fn update_atime(&mut self, inodes: &[(InodeNo, Time)]) -> Result<Reply, OpError> {
         for (ino, ctime) in inodes {
             let Some(mut inode) = inode::get(self.tx, *ino)? else {

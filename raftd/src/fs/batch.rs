@@ -12,18 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Operations that were answered ahead, many in one entry.  Runs in raftd, pure.
+//! `Op::Batch`: several already acknowledged operations in one log entry.
 //!
-//! The items of Op::Run stand one behind the other, each in postcard:
+//! Its items are concatenated, each in postcard:
 //!
 //! ```text
-//!  time     Time   when it was answered
+//!  time     Time   when the operation was acknowledged
 //!  payload  u32    length of its part of the entry's payload
 //!  op       Op
 //! ```
 //!
-//! The first one has the seq of the entry's origin, and each other the next.  Their
-//! session knows what they come to: no reply is kept.
+//! The first item has the sequence number of the entry's origin, and the others follow
+//! consecutively.  Their session already knows the results, so no reply is stored.
 
 use super::op::{Command, Op, Origin, WriteAt};
 use super::payload::Payload;
@@ -31,16 +31,17 @@ use bytes::Bytes;
 use common::fs::{InodeNo, Time, FILE_MAX};
 use std::io;
 
-/// What an entry has to have done, and if that was answered before, by which Hold.
+/// One operation of a log entry and, if it was already acknowledged, the `since` of its delegation.
 pub type Step = (Command, Option<u64>);
 
 type BatchItem = (Time, u32, Op);
 
+/// Encodes one operation as an item of a batch.
 pub fn item(cmd: &Command) -> Result<Vec<u8>, postcard::Error> {
     postcard::to_stdvec(&(cmd.time, cmd.payload.len, &cmd.op))
 }
 
-/// Of what stands behind one that cannot be read nothing is done: it will be sent again.
+/// Decodes items up to the first undecodable one.  The session sends the rest again.
 fn items(mut bytes: &[u8]) -> impl Iterator<Item = BatchItem> + '_ {
     std::iter::from_fn(move || {
         let (item, rest) = postcard::take_from_bytes(bytes).ok()?;
@@ -49,13 +50,14 @@ fn items(mut bytes: &[u8]) -> impl Iterator<Item = BatchItem> + '_ {
     })
 }
 
-/// Whoever has made it notices that it does not come to what he has told.
+/// Decodes the operation inside `Op::Speculative`.  An undecodable one becomes `Nop`, and its
+/// proposer notices that the result differs from its prediction.
 fn decode_op(op: &[u8]) -> Op {
     postcard::from_bytes(op).unwrap_or(Op::Nop)
 }
 
 impl Command {
-    /// One after the other.  An error: the log has lost the payload.
+    /// Splits the entry into its operations, in order.  Fails if the payload is unreadable.
     pub fn steps(self) -> io::Result<Vec<Step>> {
         match &self.op {
             Op::Speculative {
@@ -95,7 +97,7 @@ impl Command {
     }
 }
 
-/// The operations of an entry.
+/// The operations of an entry: the contents of a batch, or else `op` itself.
 pub fn ops(op: &Op) -> Vec<Op> {
     match op {
         Op::Speculative { op, .. } => vec![decode_op(op)],
@@ -104,12 +106,13 @@ pub fn ops(op: &Op) -> Vec<Op> {
     }
 }
 
+/// Turns the items of a batch into commands, each with its sequence number and part of the payload.
 fn split(batch: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<Vec<Command>> {
     let mut bytes: Option<Bytes> = None;
     let step = |(i, (time, len, op)): (u64, BatchItem)| {
         let payload = match len {
             0 => Payload::none(),
-            // All of it may stay where it is.
+            // The item has the entire payload, which therefore need not be read.
             _ if len == payload.len => payload.clone(),
             _ => {
                 let left = match &mut bytes {

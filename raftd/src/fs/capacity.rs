@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Capacity.
+//! The disk capacity that each node has reported through the log.  The capacity of the file system
+//! is the minimum over the nodes that count.
 
 use super::session;
 use super::superblock::Capacity;
@@ -29,7 +30,7 @@ impl Capacity {
     }
 }
 
-/// What each voter can hold, as far as they have said.
+/// The last report of each node that has made one.
 fn capacities<'v>(
     v: &'v View<'_>,
 ) -> Result<impl Iterator<Item = Result<(NodeId, Capacity), MetaError>> + 'v, MetaError> {
@@ -40,23 +41,23 @@ fn capacities<'v>(
     }))
 }
 
-/// What this voter has last said that it can hold.
+/// The last capacity that `node` has reported.
 pub fn reported(v: &View<'_>, node: NodeId) -> Result<Option<Capacity>, MetaError> {
     v.load(&key(CAPACITY, node.0), "capacity")
 }
 
-/// Whether others have filled this voter's disk, as far as it has said.
+/// Whether `node` has reported that other programs have filled its disk.
 pub fn has_disk_pressure(v: &View<'_>, node: NodeId) -> Result<bool, MetaError> {
     Ok(v.get(&key(DISK_PRESSURE, node.0))?.is_some())
 }
 
-/// The bytes that each node can hold, of those that have said.
+/// The reported capacity of each node, in bytes.  Unreadable records are skipped.
 pub fn bytes<'v>(v: &'v View<'_>) -> impl Iterator<Item = (NodeId, u64)> + 'v {
     let reports = capacities(v).into_iter().flatten().filter_map(Result::ok);
     reports.map(|(node, capacity)| (node, capacity.bytes))
 }
 
-/// Takes down what a voter can hold.
+/// Records the capacity of `node`.
 pub(super) fn report(
     tx: &mut WriteView<'_>,
     node: NodeId,
@@ -65,7 +66,7 @@ pub(super) fn report(
     tx.save(&key(CAPACITY, node.0), &capacity, "capacity")
 }
 
-/// Takes down that others have filled the disk of a voter, or no longer.
+/// Records whether other programs have filled the disk of `node`.
 pub(super) fn set_disk_pressure(
     tx: &mut WriteView<'_>,
     node: NodeId,
@@ -81,20 +82,21 @@ pub(super) fn set_disk_pressure(
     }
 }
 
-/// The node is no member any more.
+/// Deletes the reports of a removed member.
 pub(super) fn forget(tx: &mut WriteView<'_>, node: NodeId) -> Result<(), MetaError> {
     tx.delete(&key(CAPACITY, node.0))?;
     tx.delete(&key(DISK_PRESSURE, node.0))
 }
 
-/// The least that any node can hold whose disk counts.
+/// The capacity of the file system: the smallest of the nodes that count.  None without reports.
 pub(super) fn minimum(v: &View<'_>) -> Result<Option<Capacity>, MetaError> {
     let capacities = counted(v)?.into_iter();
     Ok(capacities.fold(None, |minimum, (_, c)| Some(c.minimum(minimum))))
 }
 
-/// The nodes whose disks count: those that are not away, and whose disk other programs have
-/// not filled.  If that leaves no majority, those that are not away; if none is left, all.
+/// The nodes whose capacity limits the file system.  Evicted nodes and nodes under disk pressure
+/// are left out, provided that a majority remains.  Otherwise only evicted nodes are left out,
+/// provided that any node remains.
 pub(super) fn counted(v: &View<'_>) -> Result<Vec<(NodeId, Capacity)>, MetaError> {
     let evicted = session::evicted_nodes(v)?;
     let all: Vec<_> = capacities(v)?.collect::<Result<_, _>>()?;

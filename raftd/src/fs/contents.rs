@@ -12,9 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Contents: write, truncate, and the one-way move from the inode record to a
-//! backing file.  Runs in raftd, pure; the bytes of backing files are moved
-//! afterwards, as the effects say.
+//! Writing and truncating files.  A small file is stored inline in its inode record; when it
+//! outgrows that, it spills to a backing file and stays there.  Changes to backing files are only
+//! described here, as `DataOp`.
 
 use super::effects::{Change, DataOp, Reply};
 use super::error::OpError;
@@ -26,7 +26,7 @@ use super::txn::Txn;
 use crate::meta::MetaError;
 use common::fs::{FsError, InodeNo, KillPriv, TreeNo, BLOCK, FILE_MAX, INLINE_MAX};
 
-/// Only regular files have bytes to write or cut.
+/// Fails unless the inode is a regular file.
 pub(super) fn check_file(inode: &Inode) -> Result<(), FsError> {
     if inode.is_dir() {
         return Err(FsError::IsDir);
@@ -64,7 +64,7 @@ impl Txn<'_, '_> {
             }
             self.kill_priv(ino, &mut inode, kill_priv)?;
             if at.is_end() {
-                // Of any other write the kernel thinks itself.
+                // For writes other than appends, the kernel removes capabilities itself.
                 self.drop_capability(ino, &mut inode)?;
             }
             inode.touch(self.time);
@@ -98,8 +98,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Gives the file a new size.  Answers the offset from where its bytes
-    /// have changed, if they have.
+    /// Sets the size of a file.  Returns the offset from which its data has changed, if the size
+    /// did.  The caller saves the inode.
     pub(super) fn resize(
         &mut self,
         ino: InodeNo,
@@ -124,7 +124,7 @@ impl Txn<'_, '_> {
         Ok(Some(size.min(old)))
     }
 
-    /// The bytes of a small file that has this size then.
+    /// Resizes an inline file, updates the usage counters, and returns the file's bytes.
     pub(super) fn resize_inline<'i>(
         &mut self,
         inode: &'i mut Inode,
@@ -162,15 +162,16 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Takes the planned blocks, or refuses before anything has changed; what
-    /// is inline moves out.
+    /// Allocates the blocks of `plan`, and spills an inline file to a backing file.  If space or
+    /// quota is lacking, fails before changing anything.
     pub(super) fn allocate(
         &mut self,
         ino: InodeNo,
         inode: &mut Inode,
         plan: &Allocation,
     ) -> Result<(), OpError> {
-        // The block of a small file is in the plan, and charged already.
+        // The plan includes the block of an inline file, which the quota has already been charged
+        // for.
         let spills = matches!(inode.contents, Contents::Inline(_));
         let inline = match spills {
             true => inode.contents_blocks(),
@@ -179,7 +180,7 @@ impl Txn<'_, '_> {
         let more = plan.blocks.saturating_sub(inline);
         self.check_quota(inode.tree, more, 0)?;
         self.sup.check_blocks(plan.blocks)?;
-        // The inode's own record has had room for what is moved out.
+        // The first extent takes the place of the inline data, so it needs no new space.
         let extents = plan.extents.saturating_sub(u64::from(spills));
         self.sup.check_extents(extents)?;
         self.charge(inode.tree, more as i64, 0)?;
@@ -203,13 +204,15 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
+    /// Subtracts freed blocks and extents from the superblock and from the quota of `tree`.
     pub(super) fn release_blocks(&mut self, tree: TreeNo, freed: &Freed) -> Result<(), MetaError> {
         self.sup.used_blocks = self.decrement(self.sup.used_blocks, freed.blocks);
         self.sup.extents = self.decrement(self.sup.extents, freed.extents);
         self.charge(tree, -(freed.blocks as i64), 0)
     }
 
-    /// Those that a file still has.
+    /// The block count of a file that had `blocks` before `freed`.  Recounts if that would be
+    /// negative.
     pub(super) fn blocks_left(
         &mut self,
         ino: InodeNo,

@@ -12,25 +12,27 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Write delegations ("holds").  Runs in raftd, pure.
+//! Write delegations.
 //!
 //! While an inode is delegated to a session, operations of other sessions that touch it
-//! (scope.rs) are refused.  So the holder can predict the results of its own operations, and
-//! acknowledge them early (../ahead.rs).  A delegation has the directories that the session
-//! asked for, and the inodes that it creates speculatively.  Two shared resources are divided:
+//! (`footprint`) are blocked.  The holder can therefore predict the results of its own operations
+//! and acknowledge them before they are committed.  A delegation covers the directories that the
+//! session asked for, and the inodes that it creates speculatively.  Two shared resources are
+//! divided among the holders:
 //!
-//! - Inode numbers.  Speculative operations take them from a range of their session, which
-//!   HoldPart refills.
-//! - Quotas.  The last RESERVE of each is kept for acknowledged operations.  A holder stops
-//!   speculating when it sees the reserve in use; another session that needs the reserve waits
-//!   until the delegations are returned.
+//! - Inode numbers.  Speculative operations take them from a range reserved for their session,
+//!   which `Op::AcquirePartial` refills.
+//! - Quotas.  The last `RESERVE_BLOCKS` and `RESERVE_INODES` of each quota are kept for
+//!   acknowledged operations.  A holder stops speculating when it sees the reserve in use; another
+//!   session that needs the reserve waits until the delegations are returned.
 //!
-//! A session whose operation is refused loses its own delegation, so that no two wait for each
-//! other.  That loses nothing: it does not speculate behind an ordinary operation.
+//! A session whose operation is blocked loses its own delegation, so that two sessions never wait
+//! for each other.  No data is lost by that, because a session does not speculate while it has an
+//! ordinary operation in flight.
 //!
-//! Logs written below cluster version SINCE replay by the rules of their time: Op::Hold
-//! delegates the entire file system, every inode that a holder creates is from its range, and
-//! a revoked delegation leaves no record.
+//! Entries written below cluster version `SINCE` replay by older rules: `Op::AcquireGlobal`
+//! delegates the entire file system, every inode that a holder creates is from its range, and a
+//! revoked delegation leaves no record.
 
 use super::effects::{Change, Delegation, Effects, Verdict};
 use super::error::OpError;
@@ -42,50 +44,52 @@ use crate::meta::{decode, MetaError, View, WriteView};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
 use std::ops::Range;
 
-/// The cluster version (peer/hello.rs) from which the present rules apply.
+/// The cluster version from which the current rules apply.
 pub const SINCE: u16 = 16;
 
 const DELEGATIONS_MAX: usize = 8;
-/// A part with so many ranges gets nothing more that it asks for: each operation reads all.
+/// A delegation with this many ranges is not extended, because every mutation reads them all.
 pub const RANGES_MAX: usize = 128;
 const INO_RANGE_SIZE: u64 = 4096;
-/// Operations that a node has answered and not applied: fsync(2) waits for all of them.
+/// Most operations that a node has acknowledged but not applied.  fsync(2) waits for all of them.
 pub const SPECULATIVE_MAX: usize = 1024;
-/// What they can take: 10 MiB of payloads (../propose.rs), and for each three blocks that it
-/// fills in part, or with ACLs.  And some to spare.
+/// Upper bound on the blocks that those operations allocate: 10 MiB of payload (the proposer's
+/// window), plus three blocks each for partial blocks and ACLs, plus a margin.
 const SPECULATIVE_BLOCKS: u64 = 6 * SPECULATIVE_MAX as u64;
 pub const RESERVE_BLOCKS: u64 = DELEGATIONS_MAX as u64 * SPECULATIVE_BLOCKS;
 pub const RESERVE_INODES: u64 = (DELEGATIONS_MAX * SPECULATIVE_MAX) as u64;
 
-/// No two have an inode in common, or their session.
+/// All delegations in force.  They are disjoint, and each session has at most one.
 pub fn all(v: &View<'_>) -> Result<Vec<Delegation>, MetaError> {
-    match v.load(GLOBAL_DELEGATION, "hold")? {
+    match v.load(GLOBAL_DELEGATION, "delegation")? {
         Some(global) => Ok(vec![Delegation::global(global)]),
-        None => Ok(v.load(PARTIAL_DELEGATIONS, "hold")?.unwrap_or_default()),
+        None => Ok(v
+            .load(PARTIAL_DELEGATIONS, "delegation")?
+            .unwrap_or_default()),
     }
 }
 
-/// The same, each with the node of its session.
+/// All delegations in force, each with the node of its holder.
 pub fn with_nodes(v: &View<'_>) -> Result<Vec<(NodeId, Delegation)>, MetaError> {
     let with_node = |delegation: Delegation| match session::session(v, delegation.session)? {
         Some(session) => Ok((session.node, delegation)),
-        None => Err(MetaError::Corrupt("hold")),
+        None => Err(MetaError::Corrupt("delegation")),
     };
     all(v)?.into_iter().map(with_node).collect()
 }
 
-/// The numbers that inodes may get which are made from now on.
+/// The inode numbers that are not assigned yet, including those reserved for sessions.
 pub fn unallocated(v: &View<'_>) -> Result<InodeSet, MetaError> {
     let mut unallocated = InodeSet::default();
     unallocated.insert(superblock::load(v)?.next_ino.0..u64::MAX);
     for item in v.range(&[], &[INO_RANGE])? {
-        unallocated.insert(decode(item?.1, "numbers")?);
+        unallocated.insert(decode(item?.1, "inode range")?);
     }
     Ok(unallocated)
 }
 
 fn ino_range(v: &View<'_>, session: SessionId) -> Result<Range<u64>, MetaError> {
-    let numbers = v.load(&key(INO_RANGE, session.0), "numbers")?;
+    let numbers = v.load(&key(INO_RANGE, session.0), "inode range")?;
     Ok(numbers.unwrap_or_default())
 }
 
@@ -100,18 +104,19 @@ fn end_delegation(tx: &mut WriteView<'_>, session: SessionId) -> Result<Option<C
     match delegations.is_empty() {
         true if delegation.is_global() => tx.delete(GLOBAL_DELEGATION)?,
         true => tx.delete(PARTIAL_DELEGATIONS)?,
-        false => tx.save(PARTIAL_DELEGATIONS, &delegations, "hold")?,
+        false => tx.save(PARTIAL_DELEGATIONS, &delegations, "delegation")?,
     }
     Ok(Some(Change::DelegationEnded(session)))
 }
 
-/// Whether the log follows the rules of version SINCE at this point.
+/// Whether the cluster version has reached `SINCE`.
 pub fn uses_current_rules(v: &View<'_>) -> Result<bool, MetaError> {
     Ok(member::cluster_version(v)? >= SINCE)
 }
 
-/// An acknowledged operation of the session cannot be applied, so none behind it may be.  The
-/// inode numbers that the session has handed out are never used again.
+/// Ends the delegation of a session whose acknowledged operation cannot be applied, so that none of
+/// its later ones is.  Its reserved inode numbers are dropped, because its clients may have seen
+/// some of them.
 pub(super) fn abort(
     tx: &mut WriteView<'_>,
     session: SessionId,
@@ -125,7 +130,8 @@ pub(super) fn abort(
     Ok((Verdict::DelegationLost, effects))
 }
 
-/// An operation of the session has to wait until these have ended.
+/// Rejects an operation that must wait for the delegations in `blockers`, and ends the session's
+/// own delegation to avoid a deadlock.
 pub(super) fn block(
     tx: &mut WriteView<'_>,
     session: SessionId,
@@ -141,11 +147,11 @@ pub(super) fn block(
 }
 
 impl Txn<'_, '_> {
-    /// Unless anything is held.
+    /// Delegates the entire file system to `session`, unless any delegation exists.
     pub(super) fn acquire_global(&mut self, session: SessionId) -> Result<(), MetaError> {
         if all(self.tx)?.is_empty() {
             let global = (session, self.index);
-            self.tx.save(GLOBAL_DELEGATION, &global, "hold")?;
+            self.tx.save(GLOBAL_DELEGATION, &global, "delegation")?;
             self.effects
                 .changes
                 .push(Change::Delegated(Delegation::global(global)));
@@ -153,7 +159,9 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Those of them that nobody holds, or will when he makes them.
+    /// Delegates to `session` those inodes of `asked` that are assigned and not delegated, and its
+    /// reserved inode numbers.  Does nothing if a limit is reached, a global delegation exists or
+    /// the session has a revoked one.
     pub(super) fn acquire_partial(
         &mut self,
         session: SessionId,
@@ -176,7 +184,7 @@ impl Txn<'_, '_> {
         if uses_current_rules(self.tx)? && ino_range(self.tx, session)?.is_empty() {
             let range = self.allocate_range(INO_RANGE_SIZE);
             self.tx
-                .save(&key(INO_RANGE, session.0), &range, "numbers")?;
+                .save(&key(INO_RANGE, session.0), &range, "inode range")?;
         }
         let mut free = asked.clone();
         free.subtract(&unallocated(self.tx)?);
@@ -187,6 +195,7 @@ impl Txn<'_, '_> {
         self.extend(session, &free)
     }
 
+    /// Adds the inodes in `free` to the delegation of `session`, creating it if necessary.
     fn extend(&mut self, session: SessionId, free: &InodeSet) -> Result<(), MetaError> {
         let mut delegations = all(self.tx)?;
         let own = delegations
@@ -206,7 +215,8 @@ impl Txn<'_, '_> {
         );
         self.effects.changes.push(Change::Delegated(own.clone()));
         delegations.push(own);
-        self.tx.save(PARTIAL_DELEGATIONS, &delegations, "hold")
+        self.tx
+            .save(PARTIAL_DELEGATIONS, &delegations, "delegation")
     }
 
     pub(super) fn end_delegation(&mut self, session: SessionId) -> Result<(), MetaError> {
@@ -216,7 +226,7 @@ impl Txn<'_, '_> {
         revoked::remove(self.tx, session)
     }
 
-    /// The leader ends the delegation of an unresponsive node.
+    /// Ends the delegation of an unresponsive node, and records it in `revoked`.
     pub(super) fn revoke(&mut self, session: SessionId) -> Result<(), MetaError> {
         let delegation = all(self.tx)?.into_iter().find(|h| h.session == session);
         self.effects
@@ -228,12 +238,14 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// The session has ended; nobody gets those that it has left.
+    /// Drops the reserved inode numbers of a session that has ended.  They are never used.
     pub(super) fn drop_ino_range(&mut self, session: SessionId) -> Result<(), MetaError> {
         self.tx.delete(&key(INO_RANGE, session.0))
     }
 
-    /// For a new inode.  NoSpace, and nothing has changed, if it cannot be foreseen.
+    /// Assigns the number of a new inode, from the holder's reserved range if the operation runs
+    /// under a partial delegation.  Speculation cannot refill that range, and gets `NoSpace` when
+    /// it is empty.
     pub(super) fn allocate_ino(&mut self) -> Result<InodeNo, OpError> {
         let Some(session) = self.options.partial_holder else {
             return Ok(InodeNo(self.allocate_range(1).start));
@@ -246,7 +258,8 @@ impl Txn<'_, '_> {
             self.extend(session, &more)?;
         }
         let number = own.next().ok_or(FsError::NoSpace)?;
-        self.tx.save(&key(INO_RANGE, session.0), &own, "numbers")?;
+        self.tx
+            .save(&key(INO_RANGE, session.0), &own, "inode range")?;
         Ok(InodeNo(number))
     }
 

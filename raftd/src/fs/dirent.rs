@@ -12,9 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Directories: entries by name for lookup, and by cookie for readdir, so
-//! that a listing goes on where it was whatever happens to other entries.
-//! Runs in raftd, pure.
+//! Directory entries.  Each is stored twice: by name for lookup, and by cookie for readdir.
+//! Cookies only increase, so a readdir resumes at the right place whatever is added or removed
+//! meanwhile.
 
 use super::error::OpError;
 use super::inode::{self, kind_bits, kind_byte, Contents, Inode};
@@ -23,13 +23,13 @@ use crate::meta::{number, MetaError, View, WriteView};
 use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, NAME_MAX, S_IFDIR};
 use serde::{Deserialize, Serialize};
 
-/// Cookies of `.` and `..`; those of entries follow.
+/// The cookies of `.` and `..`, which have no records.
 const DOT: Cookie = Cookie(1);
 const DOTDOT: Cookie = Cookie(2);
 pub(super) const FIRST_COOKIE: Cookie = Cookie(3);
 
-/// What an entry takes of the kernel's buffer beside its name, at least, so that a listing
-/// can fill that.  On the wire it takes less.
+/// Minimum bytes that an entry, without its name, and its attributes take in the kernel's readdir
+/// buffer.  A reply sized by them can fill that buffer, and is smaller on the wire.
 const DIRENT_COST: usize = 24;
 const ATTR_COST: usize = 128;
 
@@ -66,14 +66,14 @@ pub(super) fn find(
     parent: InodeNo,
     name: &[u8],
 ) -> Result<Option<NameRecord>, MetaError> {
-    // A longer key than any name has would be an error to LMDB.
+    // LMDB would reject a key that is too long.
     if name.len() > NAME_MAX {
         return Ok(None);
     }
     v.load(&name_key(parent, name), "dirent")
 }
 
-/// Makes an entry, or puts another inode under its name in its place.
+/// Writes both records of an entry, replacing any with the same name and cookie.
 pub(super) fn set(
     tx: &mut WriteView<'_>,
     parent: InodeNo,
@@ -89,7 +89,7 @@ pub(super) fn set(
     tx.save(&key2(BY_COOKIE, parent.0, cookie.0), &listed, "dirent")
 }
 
-/// A new entry at the end of a directory.
+/// Appends an entry to a directory.  The caller saves `dir`.
 pub(super) fn insert(
     tx: &mut WriteView<'_>,
     parent: InodeNo,
@@ -125,7 +125,7 @@ pub(super) fn remove(
     tx.delete(&key2(BY_COOKIE, parent.0, entry.cookie.0))
 }
 
-/// Up to `max` entries behind a cookie.
+/// Returns up to `max` entries whose cookies are greater than `after`.
 pub(super) fn entries_after(
     v: &View<'_>,
     dir: InodeNo,
@@ -157,7 +157,8 @@ fn parent_of(v: &View<'_>, dir: InodeNo) -> Result<InodeNo, OpError> {
     }
 }
 
-/// Whether a directory is `ancestor` or lies beneath it.
+/// Whether `dir` is `ancestor` or lies beneath it.  `inodes`, the number of all inodes, bounds the
+/// walk in case of a corrupt loop.
 pub(super) fn is_within(
     v: &View<'_>,
     dir: InodeNo,
@@ -190,7 +191,7 @@ pub fn lookup(v: &View<'_>, parent: InodeNo, name: &[u8]) -> Result<Attr, OpErro
     inode::getattr(v, ino)
 }
 
-/// Whether that inode has that name.
+/// Whether `name` in `parent` refers to `ino`.
 pub fn is_named(
     v: &View<'_>,
     parent: InodeNo,
@@ -200,8 +201,7 @@ pub fn is_named(
     Ok(find(v, parent, name)?.is_some_and(|e| e.ino == ino))
 }
 
-/// The directory (or file) at a path of plain names from a directory; symbolic
-/// links are not followed.
+/// Resolves `path` from the directory `from`, without following symbolic links.
 pub fn walk(v: &View<'_>, from: InodeNo, path: &[u8]) -> Result<InodeNo, OpError> {
     let names = path.split(|&b| b == b'/').filter(|name| !name.is_empty());
     let mut at = from;
@@ -211,7 +211,7 @@ pub fn walk(v: &View<'_>, from: InodeNo, path: &[u8]) -> Result<InodeNo, OpError
     Ok(at)
 }
 
-/// The last entry that was made.
+/// The cookie of the most recently created entry of `dir`.
 pub fn last(v: &View<'_>, dir: InodeNo) -> Result<Cookie, OpError> {
     match inode::load(v, dir)?.contents {
         Contents::Directory { cookie, .. } => Ok(Cookie(cookie.0.saturating_sub(1))),
@@ -219,8 +219,8 @@ pub fn last(v: &View<'_>, dir: InodeNo) -> Result<Cookie, OpError> {
     }
 }
 
-/// Entries behind `after` (0 is the beginning), about `max_bytes` of them but
-/// at least one; true with the last.
+/// Returns the entries after cookie `after` (0 is the start): about `max_bytes` of them, but at
+/// least one.  `plus` adds their attributes.  The flag is true if the end was reached.
 pub fn readdir(
     v: &View<'_>,
     dir: InodeNo,
@@ -257,7 +257,7 @@ pub fn readdir(
             kind: kind_bits(listed.kind),
             name: listed.name.to_vec(),
             attr: match plus.then(|| inode::linked(v, listed.ino)) {
-                // Whoever asks for them is told; the name is as it was.
+                // List the name even if its inode is corrupt; a later getattr reports the error.
                 None | Some(Err(MetaError::Damaged { .. })) => None,
                 Some(inode) => Some(Box::new(inode?.attr(listed.ino))),
             },

@@ -34,7 +34,7 @@ impl Txn<'_, '_> {
         match op {
             Op::Nop => Ok(Reply::Done),
             Op::OpenSession { node, nonce, lease } | Op::StartSession { node, nonce, lease } => {
-                // A session cannot end itself in the middle of an entry.
+                // This could end the very session that is proposing it.
                 if session.is_some() {
                     return Err(FsError::Invalid.into());
                 }
@@ -77,7 +77,7 @@ impl Txn<'_, '_> {
             }
             Op::Speculative { .. } | Op::Batch { .. } => Err(FsError::Invalid.into()),
             Op::SetCompactionIndex { index } => {
-                // Never beyond what the log can have.
+                // The index can neither go back nor pass this entry.
                 self.sup.compaction_index = self.sup.compaction_index.max((*index).min(self.index));
                 Ok(Reply::Done)
             }
@@ -226,7 +226,8 @@ impl Txn<'_, '_> {
 
     fn lock_op(&mut self, op: &Op, session: Option<SessionId>) -> Result<Reply, OpError> {
         if let (Op::ExpireLocks { session }, None) = (op, session) {
-            // What it acknowledged under its locks must not follow the next holder's changes.
+            // Operations acknowledged under the lost locks must not be applied after the next
+            // holder's.
             revoked::remove(self.tx, *session)?;
             self.expire_locks(*session)?;
             return Ok(Reply::Done);

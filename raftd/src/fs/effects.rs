@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What applying an entry returns.
+//! The results of applying an entry: the verdict for its proposer, and the effects outside the
+//! metadata.
 
 use super::inode_set::InodeSet;
 use super::op::Identity;
@@ -20,29 +21,29 @@ use common::ctl::MemberRole;
 use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-/// What the caller of an operation is told.
+/// The result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     Done,
-    /// The attributes afterwards.
+    /// The attributes after the operation.
     Attr(Attr),
-    /// A name was made, or with `created` false found by Create.
+    /// A directory entry was created, or `Op::Create` found an existing one.
     Entry {
         attr: Attr,
         created: bool,
     },
-    /// Where the bytes went, and the attributes afterwards.
+    /// The offset at which the data was written, and the attributes afterwards.
     Written {
         offset: u64,
         attr: Attr,
     },
-    /// StartSession: the id is the entry's log index.
+    /// A session has started.  Its ID is the log index of the entry that first requested it.
     SessionStarted,
-    /// The lock is held.
+    /// The lock is granted, with this fencing number.
     Locked {
         fence: u64,
     },
-    /// It is waited for; Change::Waited says how that ends.
+    /// The lock request is queued.  `Change::LockWaitEnded` reports its result.
     Waiting {
         ticket: u64,
     },
@@ -50,46 +51,45 @@ pub enum Reply {
 
 pub type Outcome = Result<Reply, FsError>;
 
-/// What became of one proposal in the log.
+/// The fate of a proposal.  Only with `Done` has this entry executed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Carried out (or refused by a rule) here and now.
+    /// The operation was executed, and has succeeded or failed.
     Done(Outcome),
-    /// Its seq was carried out by an earlier entry; the stored outcome, or
-    /// None when the session had acknowledged it already.
+    /// An earlier entry had this sequence number.  Carries the stored outcome, or None if the
+    /// session has already confirmed receiving it.
     Duplicate(Option<Outcome>),
-    /// A seq before it is missing; nothing was done.
+    /// An earlier proposal of the session is missing from the log.
     Gap { expected: u64 },
-    /// Its session has ended; nothing was done.
+    /// The proposal's session no longer exists.
     SessionEnded,
-    /// These sessions hold what it needs; nothing was done.
+    /// The operation conflicts with the delegations of these sessions.
     Blocked { by: Vec<SessionId> },
-    /// It was answered ahead under a hold that has ended; nothing was done, nor will be
-    /// what comes behind it.
+    /// The operation was acknowledged under a delegation that has since ended.  Neither it nor the
+    /// acknowledged operations after it will be applied.
     DelegationLost,
 }
 
-/// Bytes to move in backing files, in this order, right after the metadata.
-/// Each is an idempotent physical redo.
+/// A change to a backing file, to be made in order right after the metadata change.  Each is
+/// idempotent, so that it can be replayed after a crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataOp {
-    /// Contents leave the inode record: these bytes are the file from now on.
+    /// Create the backing file with the formerly inline contents.
     Spill { ino: InodeNo, contents: Vec<u8> },
-    /// The command's payload goes to this offset.
+    /// Write the command's payload at this offset.
     Write { ino: InodeNo, offset: u64 },
-    /// The file has this size; what is beyond is cut, what is new is a hole.
+    /// Set the file size, cutting off data or adding a hole.
     Truncate { ino: InodeNo, size: u64 },
-    /// The inode is gone.  The file goes with the next checkpoint, since a
-    /// replay from the last one may still write to it.
+    /// Unlink the file after the next checkpoint.  Until then a replay may still write to it.
     Remove { ino: InodeNo },
-    /// These bytes are zeros, as far as the file has them.
+    /// Zero the part of this range that lies within the file.
     Zero { ino: InodeNo, offset: u64, len: u64 },
-    /// The disk shall have room for this range, where it can promise that.
+    /// Preallocate this range, if the local file system can.
     Reserve {
         ino: InodeNo,
         offset: u64,
         len: u64,
-        /// Of the whole file, with the range.
+        /// Blocks of the entire file, including this range.
         blocks: u64,
     },
 }
@@ -107,70 +107,69 @@ impl DataOp {
     }
 }
 
-/// What kernels may hold a cached copy of, and no longer may.
+/// A notification about an applied entry, for cache invalidation and for the node's services.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Attributes of the inode; with `data` also its bytes from that offset
-    /// to the end.
+    /// The inode's attributes have changed and, if `data` is set, its data from that offset on.
     Inode { ino: InodeNo, data: Option<u64> },
     /// The inode has another owner.
     Owner { ino: InodeNo },
-    /// The entry of that name: made, replaced or removed; `lost` is the inode
-    /// that it named before and no longer does.
+    /// A directory entry was added, replaced or removed.  `lost` is the inode that it referred to
+    /// before.
     Entry {
         parent: InodeNo,
         name: Vec<u8>,
         lost: Option<InodeNo>,
     },
-    /// The inode lost its last name and lives on for those who hold it open;
-    /// a session without a handle proposes Release.
+    /// The inode has lost its last name but may still be open.  Each session proposes
+    /// `Op::ReleaseOrphans` once it has no handle on it.
     Orphan { ino: InodeNo },
     /// The inode's contents have moved from the record to a backing file.
     Spilled { ino: InodeNo },
-    /// The inode does not exist any more.
+    /// The inode no longer exists.
     Deleted { ino: InodeNo },
-    /// Somebody has waited for a lock long enough: he has it, with that fencing
-    /// number, or never will.
+    /// A queued lock request was granted, with this fencing number, or has failed.
     LockWaitEnded {
         session: SessionId,
         ticket: u64,
         result: Result<u64, FsError>,
     },
-    /// A counter did not add up.
+    /// A usage counter was found to be wrong.
     Miscounted,
-    /// All do again.
+    /// The usage counters were recomputed.
     Recounted,
-    /// Nobody waits for that session any more.
+    /// The session's node is presumed dead.
     SessionEvicted { session: SessionId },
-    /// The node comes with another data directory from now on.
+    /// This data directory of the node must never be accepted again.
     StoreRetired { node: NodeId, store: u64 },
-    /// It is new, or not what it was.
+    /// A member was added or changed.
     Member { node: NodeId, member: Member },
-    /// All members know that version.
+    /// The cluster version was raised.
     ClusterVersion(u16),
-    /// It begins, or has grown to that.
+    /// A delegation was granted or extended.
     Delegated(Delegation),
-    /// That session holds nothing any more.
+    /// The session's delegation has ended.
     DelegationEnded(SessionId),
-    /// The session's lease ran out, and its locks are free: the inode, and the
-    /// owner as its mount and number.
+    /// The session's lease has expired and its locks were released.  Each is listed as inode, mount
+    /// and owner ID.
     LocksLost {
         session: SessionId,
         locks: Vec<(InodeNo, u64, u64)>,
     },
 }
 
-/// All that applying one entry means outside the metadata.
+/// Everything that an applied entry requires outside the metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     pub data: Vec<DataOp>,
     pub changes: Vec<Change>,
 }
 
+/// A session's exclusive right to change a set of inodes; see `delegation`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delegation {
     pub session: SessionId,
-    /// The entry by which it began.  The session may lose it and get another.
+    /// Log index of the grant.  It tells successive delegations of one session apart.
     pub since: u64,
     pub scope: InodeSet,
 }
@@ -189,6 +188,7 @@ impl Delegation {
     }
 }
 
+/// A row of the member table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub identity: Identity,

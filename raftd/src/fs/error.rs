@@ -18,7 +18,7 @@ use crate::meta::MetaError;
 use common::fs::FsError;
 use std::fmt;
 
-/// Why an operation did not go through: refused by a rule, or broken below.
+/// Either an ordinary error for the caller, such as `NotFound`, or a failure of the metadata store.
 #[derive(Debug)]
 pub enum OpError {
     Fs(FsError),

@@ -12,14 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Nodes that seem to be dead.  Runs in raftd, pure.
+//! Eviction of the session of a node that is presumed dead.
 //!
-//! The leader puts Away into the log for the session of a node that was not
-//! heard of for long, or that cannot follow any more.  From then on nobody waits
-//! for it: it holds no orphan, and what its disk can hold does not count.  The
-//! session itself lives on, with its replies and its locks.  Whatever it proposes
-//! shows that it is there, and from that entry on it counts again; of what it had
-//! open, what has lost its last name meanwhile is gone.
+//! The leader proposes `Op::EvictSession` for a node that has long been unresponsive or can no
+//! longer follow the log.  An evicted session keeps no orphan alive, loses its delegation, and its
+//! node's capacity no longer counts.  It keeps its replies and its locks.  Its next proposal
+//! reinstates it, but files that it had open and that were unlinked meanwhile are gone.
 
 use super::effects::Change;
 use super::txn::Txn;
@@ -28,7 +26,7 @@ use crate::meta::schema::{key, EVICTED};
 use crate::meta::{MetaError, WriteView};
 use common::fs::SessionId;
 
-/// The session has proposed something.
+/// Cancels the eviction, if any, of a session that has made a proposal.
 pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> Result<(), MetaError> {
     if session::is_evicted(tx, session)? {
         tx.delete(&key(EVICTED, session.0))?;
@@ -40,6 +38,7 @@ pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> Result<()
 }
 
 impl Txn<'_, '_> {
+    /// Evicts a session: revokes its delegation, and schedules the release of its orphans.
     pub(super) fn evict(&mut self, session: SessionId) -> Result<(), MetaError> {
         let Some(mut record) = session::session(self.tx, session)? else {
             return Ok(());
@@ -54,12 +53,12 @@ impl Txn<'_, '_> {
         session::put(self.tx, session, &record)?;
         self.revoke(session)?;
         self.tx
-            .save(&key(EVICTED, session.0), &record.node, "away")?;
+            .save(&key(EVICTED, session.0), &record.node, "eviction")?;
         self.sup.capacity = capacity::minimum(self.tx)?;
         self.restart_reaping()
     }
 
-    /// Another session of its node has begun.
+    /// Deletes the eviction record, if any, of a session that has ended.
     pub(super) fn clear_eviction(&mut self, session: SessionId) -> Result<(), MetaError> {
         if session::is_evicted(self.tx, session)? {
             self.tx.delete(&key(EVICTED, session.0))?;

@@ -12,7 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Extents.
+//! Block allocation maps of backing files.  A file is divided into extents of 1 MiB, and each
+//! extent with any allocated block has a bitmap record.  The maps serve space accounting and
+//! SEEK_DATA and SEEK_HOLE; the local file system decides where the data is stored.
 
 use crate::meta::schema::{key, key2, EXTENT};
 use crate::meta::{number, MetaError, View, WriteView};
@@ -20,11 +22,11 @@ use common::fs::{InodeNo, BLOCK};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Blocks of one extent.
+/// Blocks in one extent.
 pub const EXTENT_BLOCKS: u64 = 256;
 pub const EXTENT_BYTES: u64 = EXTENT_BLOCKS * BLOCK;
 
-/// Which blocks of an extent are there.
+/// The allocated blocks of one extent.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Bitmap([u64; 4]);
 
@@ -53,7 +55,7 @@ impl Bitmap {
         word.is_some_and(|word| word >> (block % 64) & 1 == 1)
     }
 
-    /// The lowest block that is there.
+    /// The lowest allocated block.
     fn first(self) -> Option<u64> {
         let words = self.0.iter().zip([0, 64, 128, 192]);
         let mut set = words.filter(|(word, _)| **word != 0);
@@ -61,7 +63,7 @@ impl Bitmap {
             .map(|(word, base)| base + u64::from(word.trailing_zeros()))
     }
 
-    /// The words of a run of blocks, each a mask.
+    /// A bitmap with exactly this range of blocks set.
     fn run(blocks: Range<u64>) -> Bitmap {
         let mut words = [0; 4];
         for (word, first) in words.iter_mut().zip([0, 64, 128, 192]) {
@@ -86,14 +88,14 @@ impl Bitmap {
     }
 }
 
-/// Blocks that a write will take, found before anything is changed.
+/// The blocks that an operation will allocate, computed before it changes anything.
 pub(super) struct Allocation {
     ino: InodeNo,
-    /// Of each extent, as it is and as it will be.
+    /// The stored and the new bitmap of each extent that changes.
     bitmaps: BTreeMap<u64, (Bitmap, Bitmap)>,
-    /// Those that are not there yet.
+    /// Number of newly allocated blocks.
     pub blocks: u64,
-    /// Extents of which nothing was there yet.
+    /// Number of new extent records.
     pub extents: u64,
 }
 
@@ -107,7 +109,7 @@ impl Allocation {
         }
     }
 
-    /// The bytes of this range need blocks.
+    /// Adds the blocks that cover this byte range.
     pub fn add(&mut self, v: &View<'_>, bytes: Range<u64>) -> Result<(), MetaError> {
         let blocks = bytes.start / BLOCK..bytes.end.div_ceil(BLOCK);
         if bytes.is_empty() {
@@ -151,17 +153,17 @@ fn bitmap(v: &View<'_>, ino: InodeNo, extent: u64) -> Result<Bitmap, MetaError> 
     }
 }
 
-/// How much a file has given back.
+/// The result of `free`.
 pub(super) struct Freed {
     pub blocks: u64,
     pub extents: u64,
-    /// Extents that it took to find them.
+    /// Number of extent records that were examined.
     pub visited: usize,
-    /// None are left.
+    /// Whether the entire range was freed.
     pub all: bool,
 }
 
-/// Gives back those of these blocks that are there, of so many extents.
+/// Frees a range of a file's blocks, examining at most `extents` extent records.
 pub(super) fn free(
     tx: &mut WriteView<'_>,
     ino: InodeNo,
@@ -206,39 +208,36 @@ pub(super) fn free(
     Ok(freed)
 }
 
-/// The extents of a file from that one on, so many at most.
+/// Returns up to `limit` extent records of a file, starting at extent number `from`.
 pub fn extents(
     v: &View<'_>,
     ino: InodeNo,
     from: u64,
-    most: usize,
+    limit: usize,
 ) -> Result<Vec<(u64, Bitmap)>, MetaError> {
     let extents = v.range(&key2(EXTENT, ino.0, from), &key(EXTENT, ino.0))?;
     let extent = |item: Result<(&[u8], &[u8]), MetaError>| {
         let (key, value) = item?;
         Ok((number(key, 9)?, Bitmap::decode(value)?))
     };
-    extents.take(most).map(extent).collect()
+    extents.take(limit).map(extent).collect()
 }
 
-/// Whose extent the record with that key is, and which of the file's.
+/// Decodes the key of an extent record into inode and extent number.
 pub fn extent_at(key: &[u8]) -> Result<(InodeNo, u64), MetaError> {
     Ok((InodeNo(number(key, 1)?), number(key, 9)?))
 }
 
-/// What a search has come to.
+/// The result of a search for data or a hole, as a block number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SearchResult {
-    /// This block.
     Found(u64),
-    /// Nothing up to here; the search was broken off.
+    /// The search has reached its limit, and should resume at this block.
     Paused(u64),
-    /// There is none.
     NotFound,
 }
 
-/// Finds the first block from `from` on that is there, looking at no more
-/// than `extents` of those that are stored.
+/// Finds the first allocated block at or after `from`, examining at most `extents` records.
 pub fn find_data(
     v: &View<'_>,
     ino: InodeNo,
@@ -263,7 +262,8 @@ pub fn find_data(
     Ok(SearchResult::NotFound)
 }
 
-/// The same for the first block that is not there, which there always is.
+/// Finds the first unallocated block at or after `from`, examining at most `extents` records.
+/// Never returns `NotFound`.
 pub fn find_hole(
     v: &View<'_>,
     ino: InodeNo,
@@ -290,7 +290,7 @@ pub fn find_hole(
     Ok(SearchResult::Found(next))
 }
 
-/// The blocks that a file has, counted.
+/// Counts the allocated blocks of a file.
 pub fn count(v: &View<'_>, ino: InodeNo) -> Result<u64, MetaError> {
     let mut blocks = 0;
     for item in v.range(&[], &key(EXTENT, ino.0))? {

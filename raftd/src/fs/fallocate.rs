@@ -12,11 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! fallocate(2): room that is taken before it is written to, holes and zeros.
-//! Runs in raftd, pure; the bytes of backing files follow, as the effects say.
+//! fallocate(2): preallocating, punching holes and zeroing.
 //!
-//! One entry does the beginning of a long range, as far as STEP extents go, if
-//! there can be room for all of it.  Whoever asked asks for the rest.
+//! One entry handles at most `trim::STEP` extents of a long range, after checking that there can be
+//! space for the entire range.  The proposer then submits the `rest`.
 
 use super::contents::check_file;
 use super::effects::{DataOp, Reply};
@@ -29,14 +28,14 @@ use crate::meta::MetaError;
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, BLOCK, FILE_MAX, INLINE_MAX};
 use std::ops::Range;
 
-/// Where one entry stops.
+/// The byte offset at which one entry stops.
 fn stop(what: &Fallocate) -> u64 {
     let step = trim::STEP as u64 * EXTENT_BLOCKS * BLOCK;
     let end = what.offset.saturating_add(what.len);
     end.min((what.offset / step + 1).saturating_mul(step))
 }
 
-/// What is left to ask for when this is done.
+/// The part of the request that one entry leaves undone, if any.
 pub fn rest(what: &Fallocate) -> Option<Fallocate> {
     let offset = stop(what);
     let len = what.offset.saturating_add(what.len) - offset;
@@ -60,7 +59,7 @@ impl Txn<'_, '_> {
         let stays_inline =
             matches!(inode.contents, Contents::Inline(_)) && (punch || end <= INLINE_MAX as u64);
         if !stays_inline && !punch {
-            // Nothing is begun, if there cannot be so much.
+            // Do not start if the entire range cannot possibly fit.
             let all = end.div_ceil(BLOCK) - what.offset / BLOCK;
             let least = all.saturating_sub(inode.contents_blocks());
             self.sup.check_blocks(least)?;
@@ -83,7 +82,7 @@ impl Txn<'_, '_> {
         } else {
             self.reserve(ino, &mut inode, what.how, &bytes, size)?;
         }
-        // From where on the bytes are others than before.
+        // The offset from which the file's data has changed, if it has.
         let changed = match what.how {
             FallocateMode::Reserve => (size != old).then_some(old),
             FallocateMode::Punch | FallocateMode::Zero => Some(what.offset.min(old)),
@@ -98,8 +97,8 @@ impl Txn<'_, '_> {
         Ok(Reply::Attr(inode.attr(ino)))
     }
 
-    /// Zeros, and gives back the blocks that lie whole in the range; the last
-    /// one does if nothing of the file is behind the range.
+    /// Zeroes the range and frees the blocks that lie entirely within it.  A partial last block is
+    /// freed too if the range reaches the end of the file.
     fn punch(
         &mut self,
         ino: InodeNo,
@@ -120,7 +119,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Takes the blocks of the range, with zeros in them if that is asked for.
+    /// Allocates the blocks of the range, zeroes them if `how` says so, and grows the file to `new`
+    /// bytes.
     fn reserve(
         &mut self,
         ino: InodeNo,

@@ -21,9 +21,9 @@ use crate::meta::{MetaError, View};
 use common::fs::InodeNo;
 
 impl InodeSet {
-    /// The inodes that the operation changes in that state, or on which its result depends.
-    /// Moving a directory changes the path of everything beneath it, and a file does not know
-    /// its directory: so that takes the entire file system, as quotas do.
+    /// The inodes that `op` would change in the state `v`, or on which its result depends.  Quota
+    /// changes touch all inodes.  So does moving a directory: that changes the path of everything
+    /// beneath it, and a file does not record its directory.
     pub fn touched(v: &View<'_>, op: &Op) -> Result<InodeSet, MetaError> {
         let named @ [source, target] = named(v, op)?;
         let needs_all = match op {
@@ -40,7 +40,7 @@ impl InodeSet {
         })
     }
 
-    /// Only the inodes that the operation itself changes in that state.
+    /// Only the inodes that `op` would modify directly in the state `v`.
     pub fn modified(v: &View<'_>, op: &Op) -> Result<InodeSet, MetaError> {
         Ok(InodeSet::with_named(op, named(v, op)?))
     }

@@ -12,12 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Makes a file system consistent from which any records may be missing, for
-//! store/salvage.rs.  Runs in raftd while it serves nobody.
+//! Offline repair for salvage: makes the file system consistent after the loss of arbitrary
+//! records.
 //!
-//! A directory entry is restored from either of its two records.  A directory without its
-//! inode gets a new one, an inode without a name gets one in lost+found, and a name without
-//! its inode is removed.  Sessions and all that they hold are dropped.  All counts are
+//! A directory entry is restored from either of its two records.  A directory whose inode is lost
+//! gets a new one, an inode without a name gets one in lost+found, and any other name whose inode
+//! is lost is removed.  Sessions are dropped with their locks and delegations, and all counters are
 //! recomputed.
 
 use super::dirent::{self, decode_listed, name_key, NameRecord, FIRST_COOKIE};
@@ -36,7 +36,7 @@ use common::fs::{Cookie, InodeNo, Time, TreeNo, BLOCK, S_IFDIR, S_IFREG, S_ISGID
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The tags of the records that outlive all sessions.
+/// Tags of the records that are kept (see `meta::schema`).  All others are deleted.
 const DURABLE_TAGS: &[u8] = b"!sidcexqazjpbR";
 /// Records that are read at a time, and bytes of changes that are kept in memory.
 const BATCH: usize = 1000;
@@ -50,10 +50,10 @@ pub enum Subject {
     Other(String),
 }
 
-/// What has happened to files, for the administrator.
+/// The losses to report to the administrator.
 pub type Notes = BTreeSet<(Subject, &'static str)>;
 
-/// Calls `each` for the records with that tag; it may change any.
+/// Calls `each` for the records with this tag.  No view is held during the call, so it may write.
 fn for_each(
     meta: &Meta,
     tag: &[u8],
@@ -76,7 +76,7 @@ fn for_each(
     }
 }
 
-/// Calls `each` for all inodes; it may change any record.
+/// Calls `each` for every inode.  No view is held during the call, so it may write.
 pub fn for_each_inode(
     meta: &Meta,
     mut each: impl FnMut(InodeNo, Inode) -> Result<(), MetaError>,
@@ -86,7 +86,7 @@ pub fn for_each_inode(
     })
 }
 
-/// An inode in place of a lost one, for root alone.
+/// A substitute for a lost inode, accessible only to root.
 fn placeholder(kind: u32, time: Time) -> Inode {
     let (mode, contents) = match kind {
         S_IFDIR => (S_IFDIR | 0o700, DirTally::default().contents()),
@@ -108,7 +108,7 @@ fn placeholder(kind: u32, time: Time) -> Inode {
     }
 }
 
-/// Gives a file a backing file of that size, and an inode if it has none.
+/// Records that a file has a backing file of `size` bytes, creating its inode if that is lost.
 pub fn set_size(
     tx: &mut WriteView<'_>,
     ino: InodeNo,
@@ -121,7 +121,7 @@ pub fn set_size(
     inode::put(tx, ino, &inode)
 }
 
-/// Notes that these bytes of a file take room.
+/// Marks the blocks of this byte range as allocated.
 pub fn allocate(tx: &mut WriteView<'_>, ino: InodeNo, bytes: Range<u64>) -> Result<(), MetaError> {
     let mut plan = Allocation::new(ino);
     plan.add(tx, bytes)?;
@@ -129,13 +129,13 @@ pub fn allocate(tx: &mut WriteView<'_>, ino: InodeNo, bytes: Range<u64>) -> Resu
     Ok(())
 }
 
-/// Removes an inode.  `run` removes what refers to it.
+/// Deletes an inode record.  `run` later deletes the records that refer to it.
 pub fn remove(tx: &mut WriteView<'_>, ino: InodeNo) -> Result<(), MetaError> {
     inode::delete(tx, ino)
 }
 
-/// Takes in a record of unknown age in place of a lost one, if it is the newest of its key
-/// so far.  Returns the inode that it is about.
+/// Restores a lost record from a copy of unknown age, unless a newer copy is already restored.
+/// Returns the inode that the record concerns, if it was restored and concerns one.
 pub fn import_stray(
     tx: &mut WriteView<'_>,
     lost: &LostKeys,
@@ -150,7 +150,7 @@ pub fn import_stray(
             if inode::get(tx, ino)?.is_some_and(|old| age(&old) >= age(&new)) {
                 return Ok(None);
             }
-            // The privilege may have been taken away since.
+            // These bits may have been cleared since the copy was written.
             if !new.is_dir() {
                 new.mode &= !(S_ISUID | S_ISGID);
             }
@@ -160,7 +160,8 @@ pub fn import_stray(
         BY_NAME => {
             let new: NameRecord = decode(value, "dirent")?;
             let old: Option<NameRecord> = old.map(|old| decode(&old, "dirent")).transpose()?;
-            // Otherwise the entry's other record says whether it still exists.
+            // If the entry's cookie record has survived, that record decides whether the entry
+            // exists.
             let is_unknown = lost.has(&key2(BY_COOKIE, number(key, 1)?, new.cookie.0));
             let is_newer = old.is_none_or(|old| (old.cookie, old.ino) < (new.cookie, new.ino));
             if !is_unknown || !is_newer {
@@ -181,15 +182,15 @@ pub fn import_stray(
     }
 }
 
-/// What the entries of a directory add up to.
+/// Totals over the entries of one directory.
 #[derive(Clone, Default)]
 struct DirTally {
-    /// Its own entry.
+    /// The directory's own entry: parent, name and cookie.
     name: Option<(InodeNo, Vec<u8>, Cookie)>,
     last_cookie: u64,
     entries: u64,
     subdirs: u32,
-    /// Entries that were removed, and listed by name.
+    /// Number of entries that this repair has removed and reported by name.
     removed: u64,
 }
 
@@ -208,14 +209,14 @@ struct Fsck<'a> {
     notes: &'a mut Notes,
     time: Time,
     dirs: BTreeMap<InodeNo, DirTally>,
-    /// The number of names of each inode that is no directory.
+    /// The link count of each inode that is not a directory.
     links: BTreeMap<InodeNo, u32>,
     /// The highest inode number that any record has.
     last: u64,
 }
 
-/// Repairs the metadata.  `last` is the highest number that a backing file has had.  Returns
-/// the inodes that had been unlinked and were still open.
+/// Repairs the metadata.  `last` is the highest inode number of any backing file.  Returns the
+/// orphans that it has deleted.
 pub fn run(
     meta: &Meta,
     notes: &mut Notes,
@@ -279,7 +280,8 @@ pub fn run(
 }
 
 impl Fsck<'_> {
-    /// Restores the record by name from that by cookie.
+    /// Restores an entry's name record from its cookie record, or deletes a cookie record that
+    /// contradicts the name record.
     fn check_cookie_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
         let (parent, cookie) = (InodeNo(number(key, 1)?), Cookie(number(key, 9)?));
         let (entry, mut tx) = (decode_listed(value)?, self.meta.write());
@@ -293,7 +295,7 @@ impl Fsck<'_> {
         }
     }
 
-    /// Counts a directory entry, or removes it.
+    /// Checks a name record: counts the entry if it is valid, and otherwise removes it.
     fn name(&mut self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
         let (parent, name) = (InodeNo(number(key, 1)?), key.get(9..).unwrap_or_default());
         let (entry, mut tx): (NameRecord, _) = (decode(value, "dirent")?, self.meta.write());
@@ -346,8 +348,8 @@ impl Fsck<'_> {
         inode::put(tx, ino, &placeholder(S_IFDIR, self.time))
     }
 
-    /// Removes the name of a directory that is its own ancestor, as records of different
-    /// ages can make it.
+    /// Removes the name of a directory that is its own ancestor, which can result from mixing
+    /// records of different ages.
     fn break_loop(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         let parent = |ino: &InodeNo| Some(self.dirs.get(ino)?.name.as_ref()?.0);
         let mut above = std::iter::successors(parent(&ino), parent).take(self.dirs.len());
@@ -364,7 +366,8 @@ impl Fsck<'_> {
         tx.delete(&key2(BY_COOKIE, parent.0, cookie.0))
     }
 
-    /// Gives each inode a name, or removes it if it was unlinked.  Returns the latter.
+    /// Links every inode without a name into lost+found, except orphans, which it deletes and
+    /// returns.
     fn adopt_unnamed(&mut self) -> Result<Vec<InodeNo>, MetaError> {
         let (meta, mut unnamed, mut unlinked) = (self.meta, Vec::new(), Vec::new());
         for_each_inode(meta, |ino, inode| {
@@ -415,7 +418,7 @@ impl Fsck<'_> {
         dirent::set(tx, parent, name, cookie, ino, mode)
     }
 
-    /// Sets the counts in an inode.
+    /// Corrects the link, block, entry and extended attribute counts of an inode.
     fn count(&mut self, ino: InodeNo, old: Inode) -> Result<(), MetaError> {
         let (mut new, mut tx) = (old.clone(), self.meta.write());
         new.nlink = self.links.get(&ino).copied().unwrap_or(1);

@@ -12,53 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Inodes: their records, and the keys of the whole file system in the
-//! metadata store.  Runs in raftd, pure; the read side serves fused, the
-//! write side is for apply alone.
-//!
-//! Integers in keys are big-endian, so that keys sort like what they mean.
-//! Values are postcard but for the bitmap; fields are only ever appended
-//! together with a new format version.
-//!
-//! ```text
-//! key                       value
-//! s                         Super: counters, room, floor      (space.rs)
-//! i ino:8                   Inode
-//! d parent:8 name           Entry {ino, kind, cookie}         (dirent.rs)
-//! c parent:8 cookie:8       Listed {ino, kind, name}          (dirent.rs)
-//! e ino:8 extent:8          32 bytes, bit n of word n/64 (big-endian words)
-//!                           is 4 KiB block n of 1 MiB extent; never zero
-//! o ino:8                   sessions that may hold an orphan  (orphan.rs)
-//! g                         InodeNo: holders that are gone are not in those
-//!                           before it
-//! t session:8               Session                           (dedup.rs)
-//! r session:8 seq:8         Outcome                           (dedup.rs)
-//! y session:8               NodeId: it seems to be dead         (away.rs)
-//! k node:8                  Capacity                          (space.rs)
-//! u node:8                  1: others have filled its disk    (space.rs)
-//! O                         Limits of overwrites          (overwrite.rs)
-//! m                         1: counters are wrong             (recount.rs)
-//! j store:8                 Lost: that directory is           (replace.rs)
-//! p node:8                  Member                            (member.rs)
-//! h hash:32                 Token: lets a node join           (member.rs)
-//! b                         level: the version that all know  (member.rs)
-//! H                         who holds the whole, and since    (hold.rs)
-//! P                         each Hold of a part               (hold.rs)
-//! V                         each revoked Hold            (hold/revoked.rs)
-//! N session:8               numbers for inodes that it makes  (hold.rs)
-//! R entry:8                 Recovery: a node went on alone    (member.rs)
-//! x ino:8 name              value of an extended attribute    (xattr.rs)
-//! q tree:8                  Quota                             (quota.rs)
-//! a tree:8 dir:8            Cookie: adopted up to there       (quota.rs)
-//! l ino:8                   Locks: held, waiting              (lock.rs)
-//! w session:8 mount:8 ino:8 1: somebody of the mount is in Locks
-//! v session:8 mount:8 owner:8 ticket:8
-//!                           ino:8, where the owner waits
-//! f session:8 ino:8         1: lost a lock there, may not write
-//! n                         how many locks there are
-//! z                         1: Trim entries free what is long    (trim.rs)
-//! z ino:8                   1: extents are left beyond its end, or it is gone
-//! ```
+//! Inode records.
 
 use super::error::OpError;
 use crate::meta::schema::{key, INODE};
@@ -69,7 +23,7 @@ use common::fs::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Where the inode is stored.
+/// The key of an inode's record.
 pub fn inode_key(ino: InodeNo) -> [u8; 9] {
     key(INODE, ino.0)
 }
@@ -89,22 +43,22 @@ pub struct Inode {
     pub contents: Contents,
     /// Bytes of the names and values of all extended attributes.
     pub xattrs: u32,
-    /// Whose quota it is charged to.
+    /// The quota tree that the inode is charged to.
     pub tree: TreeNo,
 }
 
-/// What the inode is beside its attributes.
+/// The part of an inode that depends on its type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Contents {
     /// All bytes of a small file.
     Inline(#[serde(with = "as_bytes")] Vec<u8>),
-    /// A file whose bytes are in its backing file; blocks of BLOCK bytes.
+    /// A file whose data is in a backing file: its size in bytes, and its allocated blocks.
     Backing { size: u64, blocks: u64 },
-    /// The target.
+    /// The target of a symbolic link.
     Symlink(#[serde(with = "as_bytes")] Vec<u8>),
     Directory {
         parent: InodeNo,
-        /// For the next entry.
+        /// The cookie of the next entry to be created.
         cookie: Cookie,
         entries: u64,
     },
@@ -130,13 +84,13 @@ impl Inode {
         }
     }
 
-    /// What it is charged for in blocks.
+    /// The blocks that count for quotas and in stat(2).
     pub fn blocks(&self) -> u64 {
         self.contents_blocks() + self.xattr_blocks()
     }
 
-    /// A small file has one, as if it were not inline, and keeps it when it
-    /// moves out.
+    /// The blocks of file data.  An inline file that is not empty counts as one block, so that
+    /// spilling it changes no quota.
     pub fn contents_blocks(&self) -> u64 {
         match &self.contents {
             Contents::Inline(bytes) => u64::from(!bytes.is_empty()),
@@ -145,8 +99,8 @@ impl Inode {
         }
     }
 
-    /// What it takes of the metadata beyond what each inode may: further
-    /// names, a target that is longer than a small file, and many attributes.
+    /// Metadata space beyond the inode's own record, in records: additional hard links, a long
+    /// symbolic link target and large extended attributes.
     pub fn extra_records(&self) -> u64 {
         let names = match &self.contents {
             Contents::Directory { .. } => 0,
@@ -178,14 +132,15 @@ impl Inode {
         }
     }
 
-    /// The contents of a file or the entries of a directory have changed.
+    /// Records a change to the data of a file or the entries of a directory.
     pub(super) fn touch(&mut self, time: Time) {
         self.mtime = time;
         self.ctime = time;
         self.data_version += 1;
     }
 
-    /// What the kernel does to a program that the unprivileged may change.
+    /// Clears set-user-ID and set-group-ID as the kernel does when an unprivileged user changes a
+    /// file.
     pub(super) fn kill_priv(&mut self, how: KillPriv) {
         if self.is_dir() || how == KillPriv::No {
             return;
@@ -202,9 +157,9 @@ pub fn get(v: &View<'_>, ino: InodeNo) -> Result<Option<Inode>, MetaError> {
     v.load(&inode_key(ino), "inode")
 }
 
-/// Inodes from that one on, in order, so many at most.
-pub fn list(v: &View<'_>, from: InodeNo, most: usize) -> Result<Vec<(InodeNo, Inode)>, MetaError> {
-    let inodes = v.range(&inode_key(from), &[INODE])?.take(most);
+/// Returns up to `limit` inodes in order of their numbers, starting at `from`.
+pub fn list(v: &View<'_>, from: InodeNo, limit: usize) -> Result<Vec<(InodeNo, Inode)>, MetaError> {
+    let inodes = v.range(&inode_key(from), &[INODE])?.take(limit);
     let inode = |item: Result<(&[u8], &[u8]), MetaError>| {
         let (key, value) = item?;
         Ok((InodeNo(number(key, 1)?), decode(value, "inode")?))
@@ -212,12 +167,12 @@ pub fn list(v: &View<'_>, from: InodeNo, most: usize) -> Result<Vec<(InodeNo, In
     inodes.map(inode).collect()
 }
 
-/// The record of an inode that a caller names by number.
+/// Loads an inode that a client refers to by number; `Stale` if it no longer exists.
 pub fn load(v: &View<'_>, ino: InodeNo) -> Result<Inode, OpError> {
     Ok(get(v, ino)?.ok_or(FsError::Stale)?)
 }
 
-/// The record of an inode that has a name.
+/// Loads an inode that a directory entry refers to, so that its absence is corruption.
 pub(super) fn linked(v: &View<'_>, ino: InodeNo) -> Result<Inode, MetaError> {
     get(v, ino)?.ok_or(MetaError::Corrupt("dirent"))
 }
@@ -241,12 +196,11 @@ pub fn readlink(v: &View<'_>, ino: InodeNo) -> Result<Vec<u8>, OpError> {
     }
 }
 
-/// The bytes, or where they are.
 pub fn contents(v: &View<'_>, ino: InodeNo) -> Result<Contents, OpError> {
     Ok(load(v, ino)?.contents)
 }
 
-/// The kind bits of a mode fit a byte.
+/// The file type bits of a mode, as directory entries store them.
 pub(super) fn kind_byte(mode: u32) -> u8 {
     ((mode & S_IFMT) >> 12) as u8
 }

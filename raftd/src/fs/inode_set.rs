@@ -12,12 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Sets of inodes: what a session holds, what an operation may change, what a look
-//! depends on.  Runs in raftd, pure.
+//! Sets of inode numbers: the scope of a delegation, or the inodes that a read or a mutation
+//! depends on.
 //!
-//! What is made together has numbers in a row, so a set is kept as ranges: in order, none
-//! empty, none next to another.  One from a peer that is not so gives wrong answers, the
-//! same on each node.
+//! Inodes that are created together have consecutive numbers, so a set is a sorted list of
+//! non-empty, non-adjacent ranges.  A malformed set from a peer gives wrong answers, but the same
+//! ones on every node.
 
 use common::fs::InodeNo;
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ const ALL: Range<u64> = 0..u64::MAX;
 pub struct InodeSet(Vec<Range<u64>>);
 
 impl InodeSet {
-    /// The whole tree, with all that is yet to be made.
+    /// All inodes, including future ones.
     pub fn all() -> InodeSet {
         InodeSet(vec![ALL])
     }
@@ -54,12 +54,12 @@ impl InodeSet {
         self.0.is_empty()
     }
 
-    /// What it costs to keep, and to send.
+    /// The number of ranges, which determines the cost of storing and sending the set.
     pub fn ranges(&self) -> usize {
         self.0.len()
     }
 
-    /// The first range that ends behind that number.
+    /// The first range that ends after `number`.
     fn first_after(&self, number: u64) -> Option<&Range<u64>> {
         self.0.iter().find(|range| range.end > number)
     }

@@ -12,22 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! File locks: who holds which bytes of which inode, and who waits for some.
-//! Runs in raftd, pure.
+//! Cluster-wide byte-range locks.
 //!
-//! A holder is an owner of a mount of a session: what the kernel calls the
-//! owner of a lock, made unique over the nodes.  One owner's locks of an inode
-//! are as POSIX has them: they never overlap, a new one replaces what it
-//! covers.  Who waits waits for those alone that hold, not for those that wait
-//! longer: whatever is unlocked goes to the waiters in the order in which they
-//! came, each of whom gets what nobody holds against him by then.
+//! A lock belongs to a `LockOwner`.  As in POSIX, one owner's locks on an inode never overlap: a
+//! new lock replaces what it covers.  A request waits only for held locks, not for earlier waiters.
+//! After an unlock, the waiters that no longer conflict are granted in order of arrival.
 //!
-//! Each grant has a fencing number, the log index of the entry that made it:
-//! of two locks that exclude each other the later one has the higher number.
+//! Each grant has a fencing number, the log index of the entry that made it.  Of two conflicting
+//! locks, the later one has the higher number.
 //!
-//! A session whose lease ran out loses its locks by ExpireLocks.  It may not
-//! know that yet: until it says that it does, by ResetLocks, what it writes to
-//! those inodes is refused, for that was meant to be done under the lock.
+//! A session whose lease expires loses its locks by `Op::ExpireLocks`, possibly without knowing it.
+//! Until it confirms the loss with `Op::ResetLocks`, it is fenced: its writes to those inodes fail,
+//! because they were meant to happen under the lock.
 
 use super::effects::{Change, Reply};
 use super::error::OpError;
@@ -41,15 +37,16 @@ use common::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Most locks of one inode, held or waited for.
+/// Most locks on one inode, held or awaited.
 pub const INODE_MAX: usize = 1024;
-/// Most in all.
+/// Most locks in the file system, held or awaited.
 pub const LOCKS_MAX: u64 = 1 << 16;
 
+/// The kernel's lock owner, made unique across the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LockOwner {
     pub session: SessionId,
-    /// One fused, or one client of the control socket, in the session's life.
+    /// Identifies one fused process or control socket client within the session.
     pub mount: u64,
     pub id: u64,
 }
@@ -60,8 +57,8 @@ pub struct Lock {
     pub pid: u32,
     pub range: LockRange,
     pub kind: LockKind,
-    /// Of one that is held the fencing number, of a waiter its ticket: both are
-    /// the index of an entry.
+    /// The fencing number of a held lock, or the ticket of a waiting request.  Both are log
+    /// indexes.
     pub index: u64,
 }
 
@@ -77,7 +74,7 @@ impl Lock {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InodeLocks {
     pub held: Vec<Lock>,
-    /// The first came first.
+    /// In order of arrival.
     pub waiting: Vec<Lock>,
 }
 
@@ -86,12 +83,12 @@ impl InodeLocks {
         self.held.len() + self.waiting.len()
     }
 
-    /// The first that is held and in the way.
+    /// The first held lock that conflicts with `lock`.
     fn conflict(&self, lock: &Lock) -> Option<&Lock> {
         self.held.iter().find(|held| held.conflicts(lock))
     }
 
-    /// Takes the range from what the owner holds.
+    /// Unlocks `range` for `owner`, splitting a lock that extends beyond it.
     fn remove_range(&mut self, owner: LockOwner, range: &LockRange) {
         let mut rest = Vec::new();
         self.held.retain(|held| {
@@ -105,7 +102,8 @@ impl InodeLocks {
         self.held.extend(rest);
     }
 
-    /// Nobody holds anything against it.
+    /// Adds a lock that conflicts with no held lock, merging it with the owner's adjacent locks of
+    /// the same kind.
     fn insert(&mut self, mut lock: Lock) {
         debug_assert!(self.conflict(&lock).is_none(), "conflicting locks");
         self.remove_range(lock.owner, &lock.range);
@@ -122,7 +120,7 @@ impl InodeLocks {
         self.held.push(lock);
     }
 
-    /// A waiter whose time has come.
+    /// Removes and returns the first waiter that conflicts with no held lock.
     fn pop_grantable(&mut self) -> Option<Lock> {
         let at = self
             .waiting
@@ -131,7 +129,7 @@ impl InodeLocks {
         Some(self.waiting.remove(at))
     }
 
-    /// The mounts that are in here.
+    /// The mounts that hold or await any of these locks.
     fn mounts(&self) -> BTreeSet<(SessionId, u64)> {
         let all = self.held.iter().chain(&self.waiting);
         all.map(|l| (l.owner.session, l.owner.mount)).collect()
@@ -175,7 +173,7 @@ pub fn list(v: &View<'_>) -> Result<Vec<(InodeNo, InodeLocks)>, MetaError> {
         .collect()
 }
 
-/// What would be in the way of that lock.
+/// Returns a held lock that would block the request, as F_GETLK does.
 pub fn test(
     v: &View<'_>,
     ino: InodeNo,
@@ -191,7 +189,7 @@ pub fn has_any(v: &View<'_>, session: SessionId) -> Result<bool, MetaError> {
     Ok(first.transpose()?.is_some())
 }
 
-/// The inodes where the session, or one mount of it, holds or waits.
+/// The inodes on which the session, or only one of its mounts, holds or awaits locks.
 fn inodes(
     v: &View<'_>,
     session: SessionId,
@@ -206,7 +204,7 @@ fn inodes(
         .collect()
 }
 
-/// What the session holds, each owner of an inode once.
+/// The distinct pairs of inode and owner among the locks that the session holds.
 pub fn held_by(v: &View<'_>, session: SessionId) -> Result<Vec<(InodeNo, LockOwner)>, MetaError> {
     let mut all = BTreeSet::new();
     for ino in inodes(v, session, None)? {
@@ -217,7 +215,7 @@ pub fn held_by(v: &View<'_>, session: SessionId) -> Result<Vec<(InodeNo, LockOwn
     Ok(all.into_iter().collect())
 }
 
-/// Whether the session has lost locks and not said that it knows.
+/// Whether the session has lost locks and not yet confirmed it.
 pub(super) fn has_lost(v: &View<'_>, session: SessionId) -> Result<bool, MetaError> {
     let first = v.range(&[], &key(FENCED, session.0))?.next();
     Ok(first.transpose()?.is_some())
@@ -228,8 +226,8 @@ pub(super) fn is_fenced(v: &View<'_>, session: SessionId, ino: InodeNo) -> Resul
     Ok(v.get(&keys(FENCED, &[session.0, ino.0]))?.is_some())
 }
 
-/// Whether whoever wants the lock would wait for himself: the owners in his
-/// way, those in the way of what these wait for, and so on.
+/// Whether waiting for `request` would deadlock, that is, whether the wait-for graph leads from its
+/// blockers back to its owner.
 fn is_deadlock(v: &View<'_>, locks: &InodeLocks, request: &Lock) -> Result<bool, MetaError> {
     let blockers = |locks: &InodeLocks, request: &Lock| -> Vec<LockOwner> {
         let held = locks.held.iter().filter(|held| held.conflicts(request));
@@ -280,7 +278,7 @@ impl Txn<'_, '_> {
         }
         inode::load(self.tx, ino)?;
         let before = get(self.tx, ino)?;
-        // One that is cut in two makes another.
+        // The new lock can also split an existing one in two.
         if before.len() + 2 > INODE_MAX || count(self.tx)? + 2 > LOCKS_MAX {
             return Err(FsError::NoLocks.into());
         }
@@ -299,13 +297,13 @@ impl Txn<'_, '_> {
             return Ok(Reply::Waiting { ticket });
         }
         locks.insert(lock);
-        // A lock that became a shared one lets others in.
+        // Downgrading an exclusive lock may unblock waiters.
         self.grant(&mut locks);
         self.put_locks(ino, &before, &locks)?;
         Ok(Reply::Locked { fence: self.index })
     }
 
-    /// What was not locked needs no unlocking.
+    /// Unlocks a range, which need not be locked.  Fails only if splitting a lock exceeds a limit.
     pub(super) fn unlock(
         &mut self,
         ino: InodeNo,
@@ -323,7 +321,7 @@ impl Txn<'_, '_> {
         Ok(self.put_locks(ino, &before, &locks)?)
     }
 
-    /// The waiter waits no longer.
+    /// Cancels the waiting request with this ticket.
     pub(super) fn cancel_lock(&mut self, ino: InodeNo, ticket: u64) -> Result<Reply, OpError> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();
@@ -334,7 +332,7 @@ impl Txn<'_, '_> {
         Ok(Reply::Done)
     }
 
-    /// The session, or one mount of it, gives back all it has and waits for.
+    /// Drops all locks and waiting requests of a session, or of one of its mounts.
     pub(super) fn drop_locks(
         &mut self,
         session: SessionId,
@@ -352,7 +350,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// The session's lease ran out.
+    /// Drops the locks of a session whose lease has expired, fails its waiting requests, and fences
+    /// it from the inodes that it had locked.
     pub(super) fn expire_locks(&mut self, session: SessionId) -> Result<(), MetaError> {
         let Some(mut record) = session::session(self.tx, session)? else {
             return Ok(());
@@ -381,7 +380,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// The session knows that its locks are lost.
+    /// Drops all locks of the session and ends its fencing.
     pub(super) fn reset_locks(&mut self, session: SessionId) -> Result<(), MetaError> {
         self.drop_locks(session, None)?;
         let mut fenced = Vec::new();
@@ -394,7 +393,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// The inode is gone, and what was locked with it.
+    /// Drops the locks of a deleted inode and fails its waiting requests.
     pub(super) fn free_locks(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         let before = get(self.tx, ino)?;
         for waiter in &before.waiting {
@@ -415,7 +414,7 @@ impl Txn<'_, '_> {
         self.put_locks(ino, &before, &locks)
     }
 
-    /// Gives what is free to those who wait for it.
+    /// Grants every waiting request that no longer conflicts.
     fn grant(&mut self, locks: &mut InodeLocks) {
         while let Some(waiter) = locks.pop_grantable() {
             self.wake(&waiter, Ok(self.index));
@@ -424,6 +423,7 @@ impl Txn<'_, '_> {
         }
     }
 
+    /// Reports the result of a waiting request: its fencing number, or an error.
     fn wake(&mut self, waiter: &Lock, result: Result<u64, FsError>) {
         self.effects.changes.push(Change::LockWaitEnded {
             session: waiter.owner.session,
@@ -432,7 +432,8 @@ impl Txn<'_, '_> {
         });
     }
 
-    /// Saves the locks of an inode, and what is kept of them elsewhere.
+    /// Saves the locks of an inode, and updates the indexes by mount and by waiter and the lock
+    /// count.
     fn put_locks(
         &mut self,
         ino: InodeNo,
@@ -468,7 +469,7 @@ impl Txn<'_, '_> {
     }
 }
 
-/// Of all locks.
+/// The number of held and awaited locks in the file system.
 fn count(v: &View<'_>) -> Result<u64, MetaError> {
     Ok(v.load(LOCK_COUNT, "number of locks")?.unwrap_or(0))
 }

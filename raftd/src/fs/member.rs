@@ -12,19 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The members of the cluster as the log has made them, whoever of them leads.  Runs in
-//! raftd, pure: ../members.rs has openraft follow.
+//! The replicated member table, join tokens and the cluster version.  The leader makes the Raft
+//! membership follow this table.
 //!
-//! A node comes with a token, of which the tree knows no more than what it can be
-//! recognised by, and gets a number that no other one has had: records of members stay
-//! when these have gone, and so do those of tokens until they would have expired.
+//! A node joins with a token, of which only a hash is stored, and gets a node ID that was never
+//! used before.  To that end the records of removed members are kept; those of used tokens are kept
+//! until they expire.
 //!
 //! ```text
-//! Voter, Witness, Learner --> Leaving --> Removed: its directory is refused for ever
+//! Voter, Witness, Learner --> Leaving --> Removed: its data directory is refused for ever
 //! ```
 //!
-//! The cluster's level is the version of peer/hello.rs that all members know.  What
-//! came with a version is in no entry before the level is that.
+//! The cluster version is the protocol version that all members support.  No entry uses a feature
+//! before the cluster version has reached the version that introduced it.
 
 use super::effects::{Change, Member};
 use super::error::OpError;
@@ -39,11 +39,10 @@ use common::fs::{FsError, NodeId, Time};
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// What a cluster has that was not told otherwise: that of the last release which knew
-/// none.
+/// The cluster version if none is recorded: that of the last release without cluster versions.
 pub const FIRST_VERSION: u16 = 11;
 
-/// Seconds, at most.
+/// Seconds that an expired token is kept, to allow for clock differences between nodes.
 const CLOCK_SKEW_MAX: i64 = 86400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,21 +51,22 @@ struct TokenRecord {
     used: bool,
 }
 
-/// A majority was lost, and one node has gone on alone.
+/// A record that one node was forced to continue alone after the loss of a majority.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForcedRecovery {
     pub time: Time,
     pub node: NodeId,
-    /// The entry by which it did.
+    /// Log index of the membership change that made it the only member.
     pub last: u64,
     pub lost: Vec<NodeId>,
 }
 
 pub fn cluster_version(v: &View<'_>) -> Result<u16, MetaError> {
-    Ok(v.load(CLUSTER_VERSION, "level")?.unwrap_or(FIRST_VERSION))
+    Ok(v.load(CLUSTER_VERSION, "cluster version")?
+        .unwrap_or(FIRST_VERSION))
 }
 
-/// All that there have been, by their numbers.
+/// All current and former members, sorted by node ID.
 pub fn list(v: &View<'_>) -> Result<Vec<(NodeId, Member)>, MetaError> {
     let member = |item: Result<(&[u8], &[u8]), MetaError>| {
         let (key, value) = item?;
@@ -79,8 +79,8 @@ pub fn get(v: &View<'_>, node: NodeId) -> Result<Option<Member>, MetaError> {
     v.load(&key(MEMBER, node.0), "member")
 }
 
-/// Why nobody can join with that token, as far as the tree has it here: join() has the
-/// last word.  Only who has made a token is asked, and it is his clock that counts.
+/// Checks a join token before `Op::Join` is proposed, which checks it again except for its expiry.
+/// The node that issued the token calls this, so `now` is from the same clock as the expiry.
 pub fn check_token(
     v: &View<'_>,
     token: &TokenHash,
@@ -99,13 +99,13 @@ pub fn check_token(
     }
 }
 
-/// Those that there have been, the first one first.
+/// All forced recoveries, oldest first.
 pub fn recoveries(v: &View<'_>) -> Result<Vec<ForcedRecovery>, MetaError> {
     let all = v.range(&[], &[RECOVERY])?;
     all.map(|item| decode(item?.1, "recovery")).collect()
 }
 
-/// One that nobody has had.
+/// The lowest node ID that is above all past ones and at least `min_id`.
 fn next_id(members: &[(NodeId, Member)], min_id: NodeId) -> Result<NodeId, FsError> {
     let next = members.last().map_or(1, |(last, _)| last.0 + 1);
     let node = NodeId(next.max(min_id.0));
@@ -124,25 +124,25 @@ fn is_before(a: Time, b: Time) -> bool {
 }
 
 impl Txn<'_, '_> {
-    /// It only rises.
+    /// Raises the cluster version; a lower `to` is ignored.
     pub(super) fn raise_cluster_version(&mut self, to: u16) -> Result<(), MetaError> {
         if to > cluster_version(self.tx)? {
-            self.tx.save(CLUSTER_VERSION, &to, "level")?;
+            self.tx.save(CLUSTER_VERSION, &to, "cluster version")?;
             self.effects.changes.push(Change::ClusterVersion(to));
         }
         Ok(())
     }
 
-    /// What has expired goes, on whoever's clock.
+    /// Stores a token, and deletes those that have expired by any node's clock.
     pub(super) fn add_token(&mut self, token: &TokenHash, until: Time) -> Result<(), MetaError> {
         let mut expired = Vec::new();
-        let long_ago = Time {
+        let cutoff = Time {
             sec: self.time.sec.saturating_sub(CLOCK_SKEW_MAX),
             ..self.time
         };
         for item in self.tx.range(&[], &[TOKEN])? {
             let (key, value) = item?;
-            if is_before(decode::<TokenRecord>(value, "token")?.until, long_ago) {
+            if is_before(decode::<TokenRecord>(value, "token")?.until, cutoff) {
                 expired.push(key.to_vec());
             }
         }
@@ -154,8 +154,8 @@ impl Txn<'_, '_> {
             .save(&token_key(token), &TokenRecord { until, used }, "token")
     }
 
-    /// A node comes with that token.  It may ask again, until it has heard its number:
-    /// list() has it by its key.
+    /// Adds a member and uses up its token.  A node may repeat the request until it learns its ID,
+    /// which the caller finds in `list` by the node's key.
     pub(super) fn join(
         &mut self,
         token: &TokenHash,
@@ -167,7 +167,7 @@ impl Txn<'_, '_> {
         let known = members.iter().find(|(_, m)| m.identity.key == identity.key);
         if let Some((node, known)) = known {
             let mut sessions = session::sessions(self.tx)?.into_iter();
-            // Once it has heard its number it does not ask: then this is a copy of it.
+            // A node that has opened a session knows its ID, so this request is from a clone of it.
             let has_session = sessions.any(|(_, session)| session.node == *node);
             return match *known == (Member { identity, role }) && !has_session {
                 true => Ok(()),
@@ -187,7 +187,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// A member has forgotten: it is another one from now on, in the place of that.
+    /// Readmits a member that has lost its Raft state: it gets a new node ID with the data
+    /// directory `store`, and its old ID starts to leave.
     pub(super) fn rejoin(
         &mut self,
         node: NodeId,
@@ -211,8 +212,8 @@ impl Txn<'_, '_> {
         self.set_role(node, MemberRole::Leaving)
     }
 
-    /// A member as the leader knows it, who has met it: one that dfsd.conf has brought
-    /// in, has another directory now, or another address.
+    /// Records a member's identity as the leader has verified it.  This adds a node that is listed
+    /// in dfsd.conf, or notes a new data directory or address.
     pub(super) fn update_member(
         &mut self,
         node: NodeId,
@@ -226,6 +227,7 @@ impl Txn<'_, '_> {
         Ok(self.save_member(node, Member { identity, role })?)
     }
 
+    /// Changes the role of a member.  Fails with `NotOwner` if that transition is not allowed.
     pub(super) fn set_role(&mut self, node: NodeId, role: MemberRole) -> Result<(), OpError> {
         let member = get(self.tx, node)?.ok_or(FsError::NotFound)?;
         match (member.role, role) {
@@ -233,7 +235,7 @@ impl Txn<'_, '_> {
             (MemberRole::Leaving, MemberRole::Removed) => {
                 self.retire_member(node, member.identity.store)?;
             }
-            // If it was to come back with another directory, it is not any more.
+            // Cancel any replacement of its data directory that is in progress.
             (_, MemberRole::Leaving) if member.role != MemberRole::Removed => {
                 for (store, lost) in replace::list(self.tx)? {
                     if lost.node == node {
@@ -241,7 +243,7 @@ impl Txn<'_, '_> {
                     }
                 }
             }
-            // What it does not have it cannot begin to have.
+            // A node that is leaving or has no data cannot take another role.
             (MemberRole::Leaving | MemberRole::Removed | MemberRole::Witness, role)
                 if role != MemberRole::Leaving =>
             {
@@ -255,7 +257,7 @@ impl Txn<'_, '_> {
         Ok(self.save_member(node, Member { role, ..member })?)
     }
 
-    /// Its directory is refused from now on, and nobody waits for what it had.
+    /// Ends the sessions of a removed member, drops its capacity and bans its data directory.
     fn retire_member(&mut self, node: NodeId, store: u64) -> Result<(), MetaError> {
         self.end_sessions(node, false)?;
         overwrite::set(self.tx, node, None)?;
@@ -268,7 +270,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// That node has gone on alone, from what it had.
+    /// Records a forced recovery: `node` becomes a voter, and the `lost` nodes, each given with its
+    /// store ID, are removed.
     pub(super) fn recover(
         &mut self,
         node: NodeId,
@@ -277,7 +280,7 @@ impl Txn<'_, '_> {
     ) -> Result<(), MetaError> {
         for (lost, store) in lost {
             self.retire_member(*lost, *store)?;
-            // Nobody shall have that number again.
+            // Keep a record even of an unknown node, so that its ID is never reused.
             let unknown = Identity {
                 store: *store,
                 key: [0; 32],
@@ -288,7 +291,7 @@ impl Txn<'_, '_> {
             let role = MemberRole::Removed;
             self.save_member(*lost, Member { identity, role })?;
         }
-        // It may have had no vote, or been about to leave.
+        // The survivor may have been a learner, or leaving.
         if let Some(member) = get(self.tx, node)? {
             let role = MemberRole::Voter;
             self.save_member(node, Member { role, ..member })?;

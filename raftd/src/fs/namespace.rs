@@ -26,13 +26,13 @@ use common::fs::{
     S_ISGID, S_ISVTX,
 };
 
-/// Types that mknod makes beside regular files.
+/// File types that mknod(2) can create, besides regular files.
 const S_IFIFO: u32 = 0o010000;
 const S_IFCHR: u32 = 0o020000;
 const S_IFBLK: u32 = 0o060000;
 const S_IFSOCK: u32 = 0o140000;
 
-/// What a new inode begins with.
+/// The initial attributes and contents of an inode.
 struct NewInode {
     mode: u32,
     umask: u32,
@@ -66,8 +66,8 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Create without O_EXCL came upon something, which stays as it is: nobody
-    /// has asked yet whether the caller may open it.
+    /// Answers a create without O_EXCL that has found an existing file.  The file is not changed,
+    /// because the caller's permission to open it has not been checked yet.
     fn create_found(&mut self, ino: InodeNo) -> Result<Reply, OpError> {
         let inode = inode::linked(self.tx, ino)?;
         if inode.is_dir() {
@@ -149,7 +149,7 @@ impl Txn<'_, '_> {
         self.make_inode(parent, dir, name, new)
     }
 
-    /// The directory, if the name can be made in it.
+    /// Checks that `name` is valid and unused in `parent`, and returns that directory.
     fn check_vacant(&self, parent: InodeNo, name: &[u8]) -> Result<Inode, OpError> {
         check_name(name)?;
         let dir = self.dir(parent)?;
@@ -159,7 +159,7 @@ impl Txn<'_, '_> {
         Ok(dir)
     }
 
-    /// A new inode under a name that is free.
+    /// Creates an inode and links it under a name that the caller has found unused.
     fn make_inode(
         &mut self,
         parent: InodeNo,
@@ -206,7 +206,8 @@ impl Txn<'_, '_> {
         Ok(created(inode.attr(ino)))
     }
 
-    /// Saves a directory of which one entry has changed.
+    /// Saves a directory whose entry `name` has changed.  `lost` is the inode that the entry
+    /// referred to before.
     fn put_dir(
         &mut self,
         ino: InodeNo,
@@ -283,7 +284,8 @@ impl Txn<'_, '_> {
         Ok(Reply::Done)
     }
 
-    /// What a name to be removed stands for.
+    /// Looks up a name that is to be removed, and checks the sticky bit.  Returns the directory,
+    /// the entry and its inode.
     fn find_removable(
         &self,
         parent: InodeNo,
@@ -298,7 +300,7 @@ impl Txn<'_, '_> {
         Ok((dir, entry, inode))
     }
 
-    /// One name of the inode is gone; a directory has no other.
+    /// Decrements the link count after a name was removed, and makes the inode an orphan at zero.
     pub(super) fn drop_link(&mut self, ino: InodeNo, mut inode: Inode) -> Result<(), MetaError> {
         let extra = inode.extra_records();
         inode.nlink = match inode.is_dir() {
@@ -323,7 +325,7 @@ pub(super) fn directory(parent: InodeNo) -> Contents {
     }
 }
 
-/// A directory beneath this one is gone, and its `..` with it.
+/// Drops the link that the `..` of a former subdirectory had to `dir`.
 pub(super) fn drop_subdir_link(dir: &mut Inode) {
     dir.nlink = dir.nlink.saturating_sub(1);
 }
@@ -343,7 +345,7 @@ pub(super) fn check_empty(inode: &Inode) -> Result<(), FsError> {
     }
 }
 
-/// In a sticky directory only the owners of file and directory remove names.
+/// In a sticky directory, only root and the owners of the file or the directory may remove a name.
 pub(super) fn check_sticky(check: &PermCheck, dir: &Inode, inode: &Inode) -> Result<(), FsError> {
     match check {
         PermCheck::Apply(cred)

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The replicated operations: what an entry of the raft log says.  They are
-//! the wire and the log format; variants and fields are only ever appended.
+//! The format of Raft log entries, on disk and between peers.  postcard encodes positions, so
+//! variants and fields may be renamed or appended, but never reordered or removed.
 
 use super::inode_set::InodeSet;
 use super::payload::Payload;
@@ -29,40 +29,38 @@ use std::time::Duration;
 /// One entry of the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Command {
-    /// Who proposed it, for the exactly-once table; None for entries that the
-    /// leader makes on its own behalf.
+    /// The proposing session; None for entries that the leader creates itself.
     pub origin: Option<Origin>,
-    /// The leader's clock when it took the proposal.
+    /// The leader's clock when it accepted the proposal.
     pub time: Time,
     pub op: Op,
-    /// The bytes of a WRITE or the value of a SETXATTR; they travel and rest beside the entry.
+    /// The data of a write or the value of an extended attribute.
     pub payload: Payload,
 }
 
-/// Place of a proposal in its session's stream.
+/// Identifies a proposal, so that it is executed exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     pub session: SessionId,
-    /// From 1, without gaps.
+    /// The proposal's number in its session: from 1, without gaps.
     pub seq: u64,
-    /// All replies up to and including this seq have reached the session; its own, if it
-    /// was answered before (run.rs).
+    /// The session has received all replies up to and including this number.  Equal to `seq` if the
+    /// operation was acknowledged speculatively and needs no reply.
     pub acked: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
-    /// Holds the place of a seq whose operation was given up.
+    /// Fills the sequence number of an abandoned proposal.
     Nop,
-    /// What StartSession is in older logs; with the older sessions goes at once
-    /// all that only they held.
+    /// The form of `StartSession` in older logs.  It releases all orphans of the node's previous
+    /// sessions within this entry.
     OpenSession {
         node: NodeId,
         nonce: u64,
-        /// For how long it has its locks without being heard of.
         lease: Duration,
     },
-    /// What this voter's disk can hold for the tree.
+    /// Reports how much of the file system the node's disk can hold.
     Capacity {
         node: NodeId,
         bytes: u64,
@@ -72,7 +70,7 @@ pub enum Op {
     SetCompactionIndex {
         index: u64,
     },
-    /// The session holds none of these orphans open any more.
+    /// The session no longer has any of these orphans open.
     ReleaseOrphans {
         inodes: Vec<InodeNo>,
     },
@@ -81,7 +79,7 @@ pub enum Op {
         name: Vec<u8>,
         /// Permissions and S_IFREG.
         mode: u32,
-        /// Taken from the mode, unless the directory has a default ACL.
+        /// Cleared from the mode, unless the directory has a default ACL.
         umask: u32,
         excl: bool,
         cred: Cred,
@@ -155,8 +153,8 @@ pub enum Op {
         name: Vec<u8>,
         check: PermCheck,
     },
-    /// Limits of a directory tree, or of the whole for the root; None stays as
-    /// it is, 0 is no limit.
+    /// Sets the quota of a directory tree; on the root, that of the entire file system.  None
+    /// leaves a limit unchanged, and 0 removes it.
     SetQuota {
         ino: InodeNo,
         bytes: Option<u64>,
@@ -165,8 +163,7 @@ pub enum Op {
     DropQuota {
         ino: InodeNo,
     },
-    /// So many more entries of what was there before the quota are to be
-    /// counted.
+    /// Charges up to `max` more of the files that predate the tree's quota.
     ScanQuota {
         tree: TreeNo,
         max: u32,
@@ -175,11 +172,12 @@ pub enum Op {
         ino: InodeNo,
         what: Fallocate,
     },
-    /// Inodes that were read, each with its ctime as it was then.
+    /// Updates the atime of inodes that were read.  Each comes with its ctime at the read.
     UpdateAtime {
         inodes: Vec<(InodeNo, Time)>,
     },
-    /// Locks bytes for an owner of the session's mount, or queues for them.
+    /// Locks a byte range for an owner on one of the session's mounts.  With `wait`, a conflicting
+    /// request is queued.
     Lock {
         ino: InodeNo,
         mount: u64,
@@ -192,57 +190,56 @@ pub enum Op {
         owner: u64,
         range: LockRange,
     },
-    /// All that the mount holds and waits for.
+    /// Drops all locks and waiting requests of the mount.
     UnlockMount {
         mount: u64,
     },
-    /// Whoever waits with that ticket shall not.
+    /// Cancels the waiting request with this ticket.
     CancelLock {
         ino: InodeNo,
         ticket: u64,
     },
-    /// The session's lease has run out.  The leader's alone.
+    /// Drops the locks of a session whose lease has expired.  Leader only.
     ExpireLocks {
         session: SessionId,
     },
-    /// The session knows that it has lost its locks, and has none.
+    /// The session confirms the loss of its locks, and drops any that it still has.
     ResetLocks,
-    /// Frees more of the extents that other entries have left over.
+    /// Frees more of the extents that truncation or deletion has left over.
     Trim,
-    /// A raftd has started: its older sessions end, a new one begins whose id
-    /// is this entry's log index.
+    /// Starts a session for a new incarnation of a node, and ends the node's previous sessions.
+    /// The session ID is this entry's log index.
     StartSession {
         node: NodeId,
         nonce: u64,
-        /// For how long it has its locks without being heard of.
+        /// How long the session keeps its locks without contact to the leader.
         lease: Duration,
     },
-    /// So many more orphans are to be looked at, for those whose holders are
-    /// gone.
+    /// Checks up to `max` more orphans for holders that have ended or were evicted.
     ReapOrphans {
         max: u32,
     },
-    /// The session's node seems to be dead.  The leader's alone.
+    /// Evicts the session of a node that is presumed dead.  Leader only.
     EvictSession {
         session: SessionId,
     },
-    /// The counters are wrong.
+    /// Recomputes the usage counters.
     Recount,
-    /// Others have filled the disk of this voter, or do so no longer.
+    /// Reports whether other programs have filled the node's disk.
     DiskPressure {
         node: NodeId,
         active: bool,
     },
-    /// The data directory with that store is lost, and its node comes back.
+    /// Advances the replacement of a node's lost data directory, whose ID is `store`.
     ReplaceStore {
         node: NodeId,
         store: u64,
         step: ReplaceStep,
     },
-    /// All members know what came with that version.
+    /// Raises the cluster version, once all members support it.
     SetClusterVersion(u16),
-    // What follows came with version 12: see member.rs.
-    /// Whoever has that token may join until then, by the clock of who has made it.
+    // The variants from here on need cluster version 12.
+    /// Stores a join token that is valid until this time, by the issuing node's clock.
     AddToken {
         token: TokenHash,
         until: Time,
@@ -251,10 +248,10 @@ pub enum Op {
         token: TokenHash,
         identity: Identity,
         role: MemberRole,
-        /// Lower numbers belong, or have belonged, to nodes of dfsd.conf.
+        /// The lowest node ID to assign.  Lower ones belong, or belonged, to nodes in dfsd.conf.
         min_id: NodeId,
     },
-    /// A member as the leader knows it.
+    /// Records a member's identity as the leader has verified it.
     UpdateMember {
         node: NodeId,
         identity: Identity,
@@ -263,39 +260,41 @@ pub enum Op {
         node: NodeId,
         role: MemberRole,
     },
-    /// That node has gone on alone from that entry on, without these directories.
+    /// Records a forced recovery: `node` has continued alone from log index `last`, without the
+    /// `lost` nodes and their data directories.
     Recover {
         node: NodeId,
         last: u64,
         lost: Vec<(NodeId, u64)>,
     },
-    /// That member has forgotten, and comes with that store under another number.
+    /// Readmits a member that has lost its Raft state, under a new node ID and store ID.
     Rejoin {
         node: NodeId,
         store: u64,
         min_id: NodeId,
     },
-    // What follows came with version 13: see hold.rs.
-    /// The session wants a delegation of the entire file system.  Only in logs up to version 15.
+    // The variants from here on need cluster version 13.
+    /// Requests a delegation of the entire file system.  Only in logs up to version 15.
     AcquireGlobal,
-    /// It lets go; or the leader takes away what that one holds.
+    /// The session returns its delegation or, in an entry without origin, the leader revokes it.
     ReleaseDelegation {
         session: SessionId,
     },
-    /// An operation that was answered already, at that time, since the session holds the
-    /// tree by that entry; encoded, or it could have another one in it.  Version 13 made
-    /// it.
+    /// An operation that was acknowledged at `time`, under the delegation granted at log index
+    /// `delegation`.  It is kept encoded, so that decoding cannot recurse.  Only in logs of version
+    /// 13.
     Speculative {
         delegation: u64,
         time: Time,
         op: Vec<u8>,
     },
-    /// Since version 14: some of them.  See run.rs.
+    /// Since version 14: several acknowledged operations under one delegation; see `batch`.
     Batch {
         delegation: u64,
         items: Vec<u8>,
     },
-    /// The session wants to hold these as well, as far as they are free, and what it makes.
+    /// Requests a delegation of these inodes, as far as they are free, and of the inodes that the
+    /// session will create.
     AcquirePartial {
         scope: InodeSet,
     },
@@ -308,7 +307,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// Whether it changes what users see of the tree, or what that may become.
+    /// Whether the operation changes files or quotas, and so is subject to delegations.
     pub fn is_mutation(&self) -> bool {
         matches!(
             self,
@@ -333,7 +332,8 @@ impl Op {
         )
     }
 
-    /// Whether others must see it once it is done.
+    /// Whether reads on other nodes must observe the operation once it is acknowledged.
+    /// Housekeeping need not be observed.
     pub fn is_visible(&self) -> bool {
         !matches!(
             self,
@@ -349,7 +349,7 @@ impl Op {
         )
     }
 
-    /// What a run has in bytes; others are small.
+    /// The encoded size of a batch's items; 0 for all other operations, which are small.
     pub fn batch_len(&self) -> usize {
         match self {
             Op::Batch { items, .. } => items.len(),
@@ -357,7 +357,7 @@ impl Op {
         }
     }
 
-    /// The inodes by whose numbers it changes what is shown.
+    /// The inodes that the operation names by number and visibly changes.
     pub fn inodes(&self) -> Vec<InodeNo> {
         match self {
             Op::Nop | Op::OpenSession { .. } | Op::StartSession { .. } => vec![],
@@ -372,13 +372,13 @@ impl Op {
             | Op::AcquireGlobal
             | Op::AcquirePartial { .. }
             | Op::ReleaseDelegation { .. } => vec![],
-            // They are made of others.
+            // The caller examines the operations inside them.
             Op::Speculative { .. } | Op::Batch { .. } => vec![],
             Op::ReleaseOrphans { .. }
             | Op::ReapOrphans { .. }
             | Op::EvictSession { .. }
             | Op::Recount => vec![],
-            // Nothing that can be read of an inode.
+            // Quotas and trimming change no attribute that a user relies on.
             Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } | Op::Trim => vec![],
             Op::Create { parent, .. }
             | Op::Mknod { parent, .. }
@@ -395,9 +395,9 @@ impl Op {
             | Op::Fallocate { ino, .. }
             | Op::SetXattr { ino, .. }
             | Op::RemoveXattr { ino, .. } => vec![*ino],
-            // A time of access is not worth to refuse the rest.
+            // An atime update is not worth a conflict.
             Op::UpdateAtime { .. } => Vec::new(),
-            // Locks are nothing of what is shown.
+            // Locks are not part of an inode's visible state.
             Op::Lock { .. } | Op::Unlock { .. } | Op::UnlockMount { .. } => vec![],
             Op::CancelLock { .. } | Op::ExpireLocks { .. } | Op::ResetLocks => vec![],
         }
@@ -411,7 +411,7 @@ impl Op {
         )
     }
 
-    /// The directory and the name that it adds or removes; for a rename the new ones.
+    /// The directory and the name that the operation adds or removes; for a rename, the target.
     pub fn entry(&self) -> Option<(InodeNo, &[u8])> {
         match self {
             Op::Create { parent, name, .. }
@@ -430,7 +430,7 @@ impl Op {
         }
     }
 
-    /// The directories in which it makes names or takes them away.
+    /// The directories whose entries the operation changes.
     pub fn dirs(&self) -> Vec<InodeNo> {
         match self {
             Op::Create { parent, .. }
@@ -449,21 +449,21 @@ impl Op {
     }
 }
 
-/// What an owner wants.
+/// A byte-range lock that an owner asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockRequest {
-    /// Of the mount.
+    /// The lock owner, unique within its mount.
     pub owner: u64,
-    /// For who asks; decides nothing.
+    /// Only reported to other processes that query the lock.
     pub pid: u32,
     pub range: LockRange,
     pub kind: LockKind,
 }
 
-/// Of the secret of a token.
+/// The SHA-256 hash of a join token's secret.
 pub type TokenHash = [u8; 32];
 
-/// Which directory it has, and where others reach it.
+/// A member's data directory ID, the key by which peers authenticate it, and its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub store: u64,
@@ -471,23 +471,25 @@ pub struct Identity {
     pub addr: SocketAddr,
 }
 
+/// A step in the replacement of a lost data directory; see `replace`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ReplaceStep {
     Leaving,
     Joining,
     Member,
-    /// The leader hears it, so that it is not lost: no step is taken.
+    /// Cancels the replacement, because the leader has found the node to be up.
     Alive,
 }
 
-/// Who has judged ownership and the sticky bit.
+/// Says whether apply must check file ownership and the sticky bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermCheck {
-    /// The kernel has, before it asked.
+    /// The kernel has checked them.
     Kernel,
-    /// It has, for this user and by this owner, which may be an old one.
+    /// The kernel has checked them for `uid`, assuming that the file belongs to `owner`.  Apply
+    /// checks again if the owner has changed.
     Owner { uid: u32, owner: u32 },
-    /// Apply must, for this caller.
+    /// Apply checks them, for this caller.
     Apply(Cred),
 }
 
@@ -501,10 +503,10 @@ pub enum RenameHow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteAt {
     Offset(u64),
-    /// At the end as it is when the entry is applied.
+    /// Append, at the file's size when the entry is applied.
     End,
-    /// Since version 15: the same, and where its writer takes that to be, for
-    /// store/placed.rs.
+    /// Since version 15: append like `End`.  The value is the offset that the writer expects, a
+    /// hint for indirect writes.
     EndAt(u64),
 }
 

@@ -12,12 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Orphans: inodes that lost their last name and live on while a session may
-//! hold them open.  Runs in raftd, pure.
+//! Orphans: inodes that have lost their last name but may still be open.
 //!
-//! A session lets go of its own by Release.  What one held that is gone is let
-//! go bit by bit, in the order of the inodes, by Reap entries that the leader
-//! puts into the log.  `g` has the first that is not looked at yet.
+//! A new orphan lists all live sessions as holders, and is freed when the list is empty.  A session
+//! removes itself with `Op::ReleaseOrphans`.  Ended and evicted sessions are removed incrementally,
+//! in inode order, by the leader's `Op::ReapOrphans` entries.
 
 use super::effects::{Change, DataOp};
 use super::extent::Freed;
@@ -28,17 +27,17 @@ use crate::meta::schema::{key, ORPHAN, REAP};
 use crate::meta::{decode, number, MetaError, View};
 use common::fs::{InodeNo, SessionId};
 
-/// Orphans that one Reap looks at, at most: some milliseconds of apply.
+/// Most orphans that one entry examines, which takes a few milliseconds.
 const BATCH_MAX: usize = 500;
 
-/// With the sessions that may hold it.
+/// An orphan and the sessions that may have it open.
 type Orphan = (InodeNo, Vec<SessionId>);
 
 fn holders(v: &View<'_>, ino: InodeNo) -> Result<Option<Vec<SessionId>>, MetaError> {
     v.load(&key(ORPHAN, ino.0), "orphan")
 }
 
-/// All orphans, and who may hold them.
+/// All orphans, with their holders.
 pub fn list(v: &View<'_>) -> Result<Vec<Orphan>, MetaError> {
     v.range(&[], &[ORPHAN])?.map(orphan).collect()
 }
@@ -48,13 +47,13 @@ fn orphan(item: Result<(&[u8], &[u8]), MetaError>) -> Result<Orphan, MetaError> 
     Ok((InodeNo(number(key, 1)?), decode(value, "orphan")?))
 }
 
-/// Whether some may have holders that are gone.
+/// Whether some orphans may still list ended or evicted sessions.
 pub fn is_reap_due(v: &View<'_>) -> Result<bool, MetaError> {
     Ok(v.get(REAP)?.is_some())
 }
 
 impl Txn<'_, '_> {
-    /// Takes in an inode whose last name is gone.
+    /// Turns an inode without names into an orphan, or frees it if no session can have it open.
     pub(super) fn orphan(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
         debug_assert_eq!(inode.nlink, 0, "an orphan has no name");
         let sessions = session::holders(self.tx)?;
@@ -67,7 +66,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// The session holds this orphan open no more, or never did.
+    /// Removes `session` from the holders of `ino`, if that is an orphan.
     pub(super) fn release(&mut self, ino: InodeNo, session: SessionId) -> Result<(), MetaError> {
         match holders(self.tx, ino)? {
             Some(sessions) => self.retain(ino, sessions, |s| *s != session),
@@ -75,7 +74,7 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Only these of its holders are left.
+    /// Keeps only the holders for which `holds` is true, and frees the orphan if none is left.
     fn retain(
         &mut self,
         ino: InodeNo,
@@ -94,14 +93,14 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// A session is gone, and may have held any of them.
+    /// Schedules a new pass over all orphans, because a session has ended or was evicted.
     pub(super) fn restart_reaping(&mut self) -> Result<(), MetaError> {
-        self.tx.save(REAP, &InodeNo(0), "reap")
+        self.tx.save(REAP, &InodeNo(0), "orphan cursor")
     }
 
-    /// Looks at some more.
+    /// Removes ended and evicted sessions from the next `max` orphans.
     pub(super) fn reap(&mut self, max: u32) -> Result<(), MetaError> {
-        let Some(first) = self.tx.load::<InodeNo>(REAP, "reap")? else {
+        let Some(first) = self.tx.load::<InodeNo>(REAP, "orphan cursor")? else {
             return Ok(());
         };
         let max = (max as usize).min(BATCH_MAX);
@@ -116,12 +115,12 @@ impl Txn<'_, '_> {
         }
         match next {
             _ if all => self.tx.delete(REAP),
-            Some(next) => self.tx.save(REAP, &next, "reap"),
+            Some(next) => self.tx.save(REAP, &next, "orphan cursor"),
             None => Ok(()),
         }
     }
 
-    /// The session has ended, and all its holds with it.
+    /// Removes an ended session from all orphans at once.
     pub(super) fn release_all(&mut self, session: SessionId) -> Result<(), MetaError> {
         for (ino, sessions) in list(self.tx)? {
             if sessions.contains(&session) {
@@ -131,11 +130,12 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
+    /// Deletes an inode with its data, attributes and locks, and releases its space.
     fn free(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
         match inode.contents {
             Contents::Backing { blocks, .. } => {
                 let freed = self.free_beyond(ino, 0)?;
-                // Of the extents some may be left, but no block counts any more.
+                // Release all blocks now, even if some extent records are left to `Op::Trim`.
                 self.release_blocks(inode.tree, &Freed { blocks, ..freed })?;
                 self.effects.data.push(DataOp::Remove { ino });
             }

@@ -12,19 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Admission of overwrites for nodes whose file system copies on write.  Runs in raftd,
-//! pure.
+//! Admission of overwrites for nodes whose local file system copies on write.
 //!
-//! On such a node an overwrite may take space although the file system does not grow.  If
-//! apply ran out of space for a committed write, it could not reach the later entries that
-//! remove files.  So the log counts all written blocks, each such node reports up to which
-//! count its disk is sure to last, and an overwrite beyond that fails with ENOSPC.  Without
-//! such a node nothing is counted.
-//!
-//! ```text
-//! key    value
-//! O      Limits
-//! ```
+//! On such a node an overwrite may take disk space although the file does not grow.  If apply ran
+//! out of space for a committed write, it could not reach the later entries that remove files.  So
+//! the state machine counts all written blocks, each such node reports the count up to which its
+//! disk is sure to last, and an overwrite beyond that fails with ENOSPC.  Without such a node
+//! nothing is counted.
 
 use super::capacity;
 use super::error::OpError;
@@ -74,7 +68,8 @@ pub(super) fn set(
 }
 
 impl Txn<'_, '_> {
-    /// Checks a write to so many blocks.  Returns the record for `count_write`.
+    /// Checks a write of `blocks` blocks against the limits.  Returns the updated record, for
+    /// `count_write` to save.
     pub(super) fn admit_write(
         &self,
         blocks: u64,

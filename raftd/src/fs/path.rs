@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Paths of inodes, for messages.  Runs in raftd.  Nothing leads from a file to its names,
-//! so directory entries are scanned, a few at a time to let apply go on.
+//! Finds the paths of inodes, for messages.  A file does not record its names, so directory entries
+//! are scanned, in small batches to let apply continue.
 
 use super::dirent::decode_listed;
 use super::inode::{self, Contents};
@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Directory entries that are read under one lock.
 const BATCH: usize = 500;
-/// Components of a path that are looked for.
+/// Most components of a path.
 const DEPTH_MAX: usize = 2048;
 
 /// The directory and the name of each inode.
@@ -66,7 +66,7 @@ fn path(meta: &Meta, ino: InodeNo, names: &mut Names) -> Option<Vec<u8>> {
     None
 }
 
-/// Adds the names of the wanted inodes among the entries with that prefix.
+/// Scans the cookie records with this key prefix, and adds the names of the `wanted` inodes.
 fn scan(meta: &Meta, prefix: &[u8], wanted: &BTreeSet<InodeNo>, names: &mut Names) {
     let mut next = Some(prefix.to_vec());
     while let Some(from) = next.take() {
@@ -75,7 +75,7 @@ fn scan(meta: &Meta, prefix: &[u8], wanted: &BTreeSet<InodeNo>, names: &mut Name
             return;
         };
         for (key, value) in entries.take(BATCH).flatten() {
-            // A damaged page can lead backwards.
+            // A damaged page can yield earlier keys, which would make the scan loop.
             if key >= from.as_slice() {
                 next = Some([key, &[0]].concat());
             }

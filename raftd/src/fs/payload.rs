@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The bytes of a WRITE beside its log entry: in memory until the log has
-//! them on disk, afterwards a place in a log segment.  raftd only.
+//! The bulk data of a log entry.  It is kept in memory for a new entry, and is a reference into the
+//! log for an entry that was read back from disk.
 
 use crate::util::invalid;
 use bytes::Bytes;
@@ -22,23 +22,22 @@ use std::any::Any;
 use std::sync::Arc;
 use std::{fmt, io};
 
-/// Length, checksum and whereabouts.  Only length and crc32c are serialized
-/// (u32, u32); the bytes follow by the means of the carrier.
+/// Only `len` and `crc` are serialized.  The WAL and the peer protocol carry the bytes separately.
 #[derive(Clone, Default)]
 pub struct Payload {
     pub len: u32,
-    /// crc32c, made by the first raftd that saw the bytes.
+    /// crc32c, computed by the first raftd that saw the bytes.
     pub crc: u32,
     pub at: Location,
 }
 
 #[derive(Clone, Default)]
 pub enum Location {
-    /// Decoded, and not yet joined with its bytes; or there are none.
+    /// The payload is empty, or was decoded and has not been joined with its bytes yet.
     #[default]
     Nowhere,
     Memory(Bytes),
-    /// The reference keeps the segment from being recycled.
+    /// In the log on disk, which keeps the bytes as long as this reference exists.
     Log(Arc<dyn Stored>),
 }
 
@@ -53,7 +52,7 @@ impl Payload {
         Payload::default()
     }
 
-    /// Takes the bytes in and computes their checksum.
+    /// Wraps the bytes and computes their checksum.
     pub fn new(bytes: Bytes) -> Payload {
         Payload {
             len: bytes.len() as u32,
@@ -62,7 +61,7 @@ impl Payload {
         }
     }
 
-    /// Joins a decoded payload with the bytes that came beside it.
+    /// Attaches the bytes to a decoded payload, after verifying their length and checksum.
     pub fn join(&mut self, bytes: Bytes) -> io::Result<()> {
         if bytes.len() != self.len as usize || crc32c::crc32c(&bytes) != self.crc {
             return Err(invalid("payload: checksum mismatch"));

@@ -12,20 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Quotas: how much the whole tree, and each directory tree that has a quota
-//! of its own, may take.  Runs in raftd, pure.
+//! Quotas on the entire file system and on directory trees.
 //!
-//! Each inode belongs to one tree or to none.  It is that of the directory it
-//! was made in, and names are neither moved nor linked between trees, so that
-//! who is charged never changes.  What was in a directory before it got a quota
-//! is adopted bit by bit, in the order of the cookies, by Adopt entries that
-//! the leader puts into the log.  `a` has the directories that are not done:
-//! a directory is put there when it is adopted itself.  From then on new names
-//! in it are behind the walk and belong to the tree already.
+//! An inode belongs to at most one quota tree, which it inherits from the directory in which it is
+//! created.  Renames and links between trees are refused and quotas cannot nest, so the tree never
+//! changes.
 //!
-//! A quota is taken away by the removal of its record.  The number of a tree
-//! is never used again, and an inode with one that has no record belongs to no
-//! tree, like those with number 0.
+//! Files that predate a quota are adopted into its tree incrementally, in cookie order, by the
+//! leader's `Op::ScanQuota` entries.  A directory is queued for the scan when it is adopted itself,
+//! and files created in it after that belong to the tree from the start.
+//!
+//! Dropping a quota only deletes its record.  Tree numbers are never reused, and an inode whose
+//! tree has no record belongs to no tree.
 
 use super::delegation::{RESERVE_BLOCKS, RESERVE_INODES};
 use super::dirent;
@@ -40,12 +38,12 @@ use common::fs::{Cookie, FsError, InodeNo, Statfs, TreeNo, BLOCK};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 
-/// Entries that one Adopt looks at, at most: some milliseconds of apply.
+/// Most directory entries that one scan entry examines, which takes a few milliseconds.
 const BATCH_MAX: usize = 1000;
-/// So many trees can be asked one by one.
+/// Most quotas.  Some operations examine all of them.
 const QUOTAS_MAX: usize = 4096;
 
-/// What statfs tells before any voter has reported.
+/// The free space that statfs(2) shows before any node has reported its capacity.
 const UNKNOWN_BYTES: u64 = 1 << 50;
 const UNKNOWN_INODES: u64 = 1 << 32;
 
@@ -56,11 +54,11 @@ pub struct Quota {
     pub limit: QuotaLimit,
     pub used_blocks: u64,
     pub used_inodes: u64,
-    /// Some of what was there before the quota is not adopted yet.
+    /// The scan of the files that predate the quota is not finished.
     pub counting: bool,
 }
 
-/// None if that number is of no tree (any more).
+/// The quota of a tree; None for `TreeNo::NONE` or a dropped quota.
 pub fn get(v: &View<'_>, tree: TreeNo) -> Result<Option<Quota>, MetaError> {
     match tree {
         TreeNo::NONE => Ok(None),
@@ -68,19 +66,19 @@ pub fn get(v: &View<'_>, tree: TreeNo) -> Result<Option<Quota>, MetaError> {
     }
 }
 
-/// The tree that an inode belongs to, if any.
+/// The quota that the inode is charged to, if any.
 pub fn of(v: &View<'_>, inode: &Inode) -> Result<Option<Quota>, MetaError> {
     get(v, inode.tree)
 }
 
-/// All trees that have a quota.
+/// The quotas of all directory trees.
 pub fn list(v: &View<'_>) -> Result<Vec<Quota>, MetaError> {
     v.range(&[], &[QUOTA])?
         .map(|item| decode(item?.1, "quota"))
         .collect()
 }
 
-/// Those of them with little room left.
+/// The trees that are close to their byte limit.
 pub fn low_on_space(v: &View<'_>) -> Result<HashSet<TreeNo>, MetaError> {
     let mut low = HashSet::new();
     for item in v.range(&[], &[QUOTA])? {
@@ -93,8 +91,8 @@ pub fn low_on_space(v: &View<'_>) -> Result<HashSet<TreeNo>, MetaError> {
     Ok(low)
 }
 
-/// The room of the tree, or less where a limit says so: that of the whole,
-/// and that of the tree in which a directory lies.
+/// Total and free space as seen from `dir`: the capacity, reduced by the global quota and by the
+/// quota of the directory's tree.
 pub fn statfs(v: &View<'_>, dir: InodeNo) -> Result<Statfs, MetaError> {
     let sup = superblock::load(v)?;
     let (bytes_free, inodes_free) = match sup.capacity {
@@ -124,7 +122,7 @@ pub fn statfs(v: &View<'_>, dir: InodeNo) -> Result<Statfs, MetaError> {
     Ok(statfs)
 }
 
-/// A tree with something left to adopt, or to forget.
+/// A tree whose scan is unfinished, if any.  Its quota may have been dropped meanwhile.
 pub fn unfinished(v: &View<'_>) -> Result<Option<TreeNo>, MetaError> {
     match v.range(&[], &[QUOTA_SCAN])?.next() {
         Some(item) => Ok(Some(TreeNo(number(item?.0, 1)?))),
@@ -136,7 +134,7 @@ fn put(tx: &mut WriteView<'_>, tree: TreeNo, quota: &Quota) -> Result<(), MetaEr
     tx.save(&key(QUOTA, tree.0), quota, "quota")
 }
 
-/// The directories to walk, and after which cookie; `max` of them.
+/// Up to `max` directories that are queued for the scan, each with the cookie to continue after.
 fn pending_dirs(
     v: &View<'_>,
     tree: TreeNo,
@@ -146,13 +144,13 @@ fn pending_dirs(
         .take(max)
         .map(|item| {
             let (key, value) = item?;
-            Ok((InodeNo(number(key, 9)?), decode(value, "walk")?))
+            Ok((InodeNo(number(key, 9)?), decode(value, "quota scan")?))
         })
         .collect()
 }
 
 impl Txn<'_, '_> {
-    /// The number for what is made in this directory.
+    /// The tree of an inode; `TreeNo::NONE` if that quota was dropped.
     pub(super) fn tree_of(&self, inode: &Inode) -> Result<TreeNo, MetaError> {
         Ok(match of(self.tx, inode)? {
             Some(_) => inode.tree,
@@ -160,14 +158,16 @@ impl Txn<'_, '_> {
         })
     }
 
-    /// May the tree, and the whole, take that many more?
+    /// Fails with `Quota` if this many more blocks and inodes would exceed the global quota or that
+    /// of `tree`.
     pub(super) fn check_quota(
         &self,
         tree: TreeNo,
         blocks: u64,
         inodes: u64,
     ) -> Result<(), OpError> {
-        // Counters can jump, by what was not counted before: no reserve is enough for that.
+        // An acknowledged operation must not fail.  The reserve alone cannot ensure that, because a
+        // scan or a recount can raise the usage by any amount.
         if self.options.is_acknowledged && self.options.partial_holder.is_some() {
             return Ok(());
         }
@@ -185,7 +185,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Takes for the tree what has been checked, or gives back.
+    /// Adds to the usage of a tree, or subtracts from it, without checking its limits.
     pub(super) fn charge(
         &mut self,
         tree: TreeNo,
@@ -206,7 +206,7 @@ impl Txn<'_, '_> {
         put(self.tx, tree, &quota)
     }
 
-    /// What all trees have, blocks and inodes, counted anew.
+    /// Replaces the usage of every quota with the recounted blocks and inodes in `trees`.
     pub(super) fn correct_quotas(
         &mut self,
         trees: &BTreeMap<TreeNo, (u64, u64)>,
@@ -226,6 +226,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
+    /// Sets the limits of the quota at directory `ino`, creating it unless it would nest with
+    /// another.
     pub(super) fn set_quota(
         &mut self,
         ino: InodeNo,
@@ -279,8 +281,8 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// The quota of a directory goes, if it has one.  What was left to walk is
-    /// forgotten by Adopt.
+    /// Deletes the quota rooted at `ino`, and returns whether there was one.  `scan_quota` later
+    /// deletes what is left of its scan queue.
     pub(super) fn forget_quota(&mut self, ino: InodeNo, inode: &Inode) -> Result<bool, MetaError> {
         if of(self.tx, inode)?.is_none_or(|quota| quota.root != ino) {
             return Ok(false);
@@ -309,7 +311,7 @@ impl Txn<'_, '_> {
     /// Whether this directory or one beneath it has a quota.
     fn contains_quota(&self, dir: InodeNo) -> Result<bool, OpError> {
         for quota in list(self.tx)? {
-            // One whose directory is only held open is beneath nothing.
+            // A removed directory that is still open is not beneath anything.
             let root = inode::get(self.tx, quota.root)?;
             if root.is_some_and(|root| root.nlink > 0)
                 && dirent::is_within(self.tx, quota.root, dir, self.sup.used_inodes)?
@@ -320,7 +322,8 @@ impl Txn<'_, '_> {
         Ok(false)
     }
 
-    /// May a name of this inode move from the one directory to the other?
+    /// Fails with `CrossTree` if moving the inode from `dir` to `new_dir` would change its quota
+    /// tree or nest two quotas.
     pub(super) fn check_trees(
         &self,
         (ino, inode): (InodeNo, &Inode),
@@ -334,16 +337,16 @@ impl Txn<'_, '_> {
         if tree != self.tree_of(new_dir)? {
             return Err(FsError::CrossTree.into());
         }
-        // Where a walk has not been yet, one quota could get beneath another.
-        let early = tree == TreeNo::NONE && inode.is_dir() && unfinished(self.tx)?.is_some();
-        if early && self.is_under_quota(new_parent)? && self.contains_quota(ino)? {
+        // A directory that the scan has not reached has no tree yet, but may lie under a quota.
+        let is_unscanned = tree == TreeNo::NONE && inode.is_dir() && unfinished(self.tx)?.is_some();
+        if is_unscanned && self.is_under_quota(new_parent)? && self.contains_quota(ino)? {
             return Err(FsError::CrossTree.into());
         }
         Ok(())
     }
 
-    /// An inode gets a name in a directory where names behind the walk must be
-    /// adopted, and was itself still before it.
+    /// Adopts an inode that is moved into a tree during its scan, since the scan may already have
+    /// passed the new directory.
     pub(super) fn adopt_moved(
         &mut self,
         ino: InodeNo,
@@ -356,8 +359,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// The inode is the tree's from now on, unless it is another's, and what
-    /// is in it will be.  The caller saves it.
+    /// Charges an inode to `tree`, unless it already has one, and queues a directory for the scan.
+    /// The caller saves the inode.
     fn adopt(&mut self, tree: TreeNo, ino: InodeNo, inode: &mut Inode) -> Result<(), MetaError> {
         if of(self.tx, inode)?.is_some() {
             return Ok(());
@@ -379,7 +382,7 @@ impl Txn<'_, '_> {
         after: Cookie,
     ) -> Result<(), MetaError> {
         self.tx
-            .save(&key2(QUOTA_SCAN, tree.0, dir.0), &after, "walk")?;
+            .save(&key2(QUOTA_SCAN, tree.0, dir.0), &after, "quota scan")?;
         self.set_counting(tree, true)
     }
 
@@ -392,7 +395,8 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Adopts some of what was in the tree before its quota.
+    /// Adopts up to `max` more files that predate the quota.  If the quota was dropped, deletes its
+    /// scan queue instead.
     pub(super) fn scan_quota(&mut self, tree: TreeNo, max: u32) -> Result<(), MetaError> {
         let mut left = (max as usize).min(BATCH_MAX);
         if get(self.tx, tree)?.is_none() {

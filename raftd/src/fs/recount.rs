@@ -12,13 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Counters that do not add up.  Runs in raftd, pure.
+//! Recovery from wrong usage counters.
 //!
-//! They follow each change of the tree, so that nobody need count.  If one is to
-//! become less than nothing there was a mistake, and not where it shows.  It would
-//! show again in each replay and on all nodes, so nobody may stop for it: the
-//! counter is 0 then, `m` says that it is wrong, and the leader has all counted
-//! anew.
+//! The counters are updated incrementally, so an underflow means a bug in an earlier entry.  It
+//! would recur on every node and in every replay, so it must not stop apply.  Instead the counter
+//! becomes 0, a flag is set, and the leader proposes `Op::Recount`.
 
 use super::effects::Change;
 use super::inode::{Contents, Inode};
@@ -34,14 +32,14 @@ pub fn is_due(v: &View<'_>) -> Result<bool, MetaError> {
 }
 
 impl Txn<'_, '_> {
-    /// The entry is done, and has come upon such a counter.
+    /// Sets the flag that makes the leader propose a recount.
     pub(super) fn note_miscount(&mut self) {
         self.tx.put(MISCOUNTED, vec![1]);
         self.effects.changes.push(Change::Miscounted);
     }
 
-    /// Sums up all inodes.  That is one entry, for in between they would change:
-    /// with millions of them everybody waits for seconds, once.
+    /// Recomputes all usage counters from the inodes.  It must be a single entry to get a
+    /// consistent result, so with millions of inodes it stalls apply for seconds.
     pub(super) fn recount(&mut self) -> Result<(), MetaError> {
         let mut sup = self.sup;
         (sup.used_inodes, sup.used_blocks, sup.inline_blocks) = (0, 0, 0);

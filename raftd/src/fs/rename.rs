@@ -61,7 +61,7 @@ impl Txn<'_, '_> {
                     self.check_trees((to.ino, &dst), (new_parent, new_dir), (parent, dir))?;
                 }
             }
-            // A parent of the source that is the target is in there already.
+            // The target may be the source's parent, which is already in the map.
             moved.entry(to.ino).or_insert(dst);
         }
         let rename = Rename {
@@ -79,7 +79,7 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// A directory must not move into itself or what is beneath it.
+    /// Fails if a directory would move into itself or its own subtree.
     fn check_loop(
         &self,
         inode: &Inode,
@@ -94,6 +94,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
+    /// Completes a rename that replaces the target, if there is one.
     fn replace(&mut self, mut r: Rename<'_>) -> Result<Reply, OpError> {
         let mode = r.get(r.from.ino)?.mode;
         let is_dir = mode & S_IFMT == S_IFDIR;
@@ -113,7 +114,7 @@ impl Txn<'_, '_> {
         let (name, new_name) = (r.name, r.new_name);
         dirent::remove(self.tx, parent, r.get_mut(parent)?, name, &from)?;
         match r.to {
-            // The cookie stays, so that a listing shows the one or the other.
+            // Reuse the target's cookie, so that a concurrent readdir sees the name exactly once.
             Some(to) => dirent::set(self.tx, new_parent, new_name, to.cookie, from.ino, mode)?,
             None => {
                 let new_dir = r.get_mut(new_parent)?;
@@ -138,6 +139,7 @@ impl Txn<'_, '_> {
         Ok(Reply::Done)
     }
 
+    /// Completes a rename that swaps source and target.
     fn exchange(&mut self, mut r: Rename<'_>) -> Result<Reply, OpError> {
         let to = r.to.ok_or(MetaError::Corrupt("dirent"))?;
         let (parent, new_parent, from) = (r.parent, r.new_parent, r.from);
@@ -165,8 +167,7 @@ impl Txn<'_, '_> {
         Ok(Reply::Done)
     }
 
-    /// Saves what a rename has touched.  A directory may be in two of the
-    /// parts, so all of them are saved by number.
+    /// Saves every inode that the rename has changed, and reports both entries.
     fn put_renamed(&mut self, mut r: Rename<'_>) -> Result<(), MetaError> {
         r.get_mut(r.parent)?.touch(self.time);
         if r.new_parent != r.parent {
@@ -183,8 +184,8 @@ impl Txn<'_, '_> {
     }
 }
 
-/// The parts of a rename.  Parents, source and target may be one another, so
-/// the records are kept by number.
+/// A rename in progress.  One inode can have several roles in it (either parent, source, target),
+/// so `inodes` holds a single copy of each.
 struct Rename<'a> {
     parent: InodeNo,
     name: &'a [u8],
@@ -204,7 +205,7 @@ impl Rename<'_> {
         self.inodes.get_mut(&ino).ok_or(MetaError::Corrupt("inode"))
     }
 
-    /// What is not counted yet must not slip past the walk.
+    /// Keeps a moved inode from escaping an unfinished quota scan.
     fn adopt_moved(
         &mut self,
         txn: &mut Txn<'_, '_>,
@@ -215,7 +216,7 @@ impl Rename<'_> {
         txn.adopt_moved(ino, self.get_mut(ino)?, tree)
     }
 
-    /// The `..` of a directory that moves is a link to its parent.
+    /// Points the `..` of a moved directory at its new parent, and updates both link counts.
     fn move_dir(&mut self, ino: InodeNo, from: InodeNo, to: InodeNo) -> Result<(), MetaError> {
         drop_subdir_link(self.get_mut(from)?);
         self.get_mut(to)?.nlink += 1;

@@ -12,17 +12,16 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Nodes whose data directories are lost, and that come back with empty ones.  Runs in
-//! raftd, pure: ../replace.rs takes the steps.
+//! The replicated state of `dfsctl replace`: a node has lost its data directory and returns with an
+//! empty one under the same node ID.  The leader takes it through these steps:
 //!
 //! ```text
-//! Leaving   it votes no more: a majority of the others has to say so
-//! Joining   whoever comes with its id and the secret of the cluster is taken for it
-//! Member    it votes again
+//! Leaving   the node is being removed from the Raft membership, which needs a majority
+//! Joining   a node with its ID and the cluster secret is accepted in its place
+//! Member    the new data directory is a full member
 //! ```
 //!
-//! The record stays for ever, so that a directory that was given up is never taken
-//! for the one that has come in its place.
+//! The record is kept for ever, so that the old directory is never mistaken for its successor.
 
 use super::effects::Change;
 use super::error::OpError;
@@ -33,23 +32,23 @@ use crate::meta::{decode, number, MetaError, View, WriteView};
 use common::fs::{FsError, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// A data directory that is lost.
+/// The state of the replacement of one lost data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replacement {
     pub node: NodeId,
     pub step: ReplaceStep,
 }
 
-/// All that there have been, with the ids of their stores.
+/// All past and current replacements, each with the store ID of the lost directory.
 pub fn list(v: &View<'_>) -> Result<Vec<(u64, Replacement)>, MetaError> {
     let lost = |item: Result<(&[u8], &[u8]), MetaError>| {
         let (key, value) = item?;
-        Ok((number(key, 1)?, decode(value, "lost directory")?))
+        Ok((number(key, 1)?, decode(value, "replacement")?))
     };
     v.range(&[], &[REPLACEMENT])?.map(lost).collect()
 }
 
-/// That directory is never taken for one of its node again.
+/// Saves the state of a replacement, which marks the data directory `store` as lost.
 pub(super) fn put(
     tx: &mut WriteView<'_>,
     node: NodeId,
@@ -59,12 +58,13 @@ pub(super) fn put(
     tx.save(
         &key(REPLACEMENT, store),
         &Replacement { node, step },
-        "lost directory",
+        "replacement",
     )
 }
 
 impl Txn<'_, '_> {
-    /// One step after the other, whoever says it how often.
+    /// Advances a replacement by one step.  Repeating a step does nothing; skipping one is an
+    /// error.
     pub(super) fn replace_store(
         &mut self,
         node: NodeId,
@@ -72,7 +72,7 @@ impl Txn<'_, '_> {
         step: ReplaceStep,
     ) -> Result<(), OpError> {
         let key = key(REPLACEMENT, store);
-        let was: Option<Replacement> = self.tx.load(&key, "lost directory")?;
+        let was: Option<Replacement> = self.tx.load(&key, "replacement")?;
         match (was.map(|lost| lost.step), step) {
             (Some(ReplaceStep::Leaving), ReplaceStep::Alive) => return Ok(self.tx.delete(&key)?),
             (None, ReplaceStep::Leaving)
@@ -83,7 +83,8 @@ impl Txn<'_, '_> {
             _ => return Err(FsError::Invalid.into()),
         }
         if step == ReplaceStep::Leaving {
-            // What came in place of another one is lost itself.
+            // The successor in an unfinished replacement is now lost too, so finish that
+            // replacement.
             for (store, lost) in list(self.tx)? {
                 if lost.node == node && lost.step != ReplaceStep::Member {
                     put(self.tx, node, store, ReplaceStep::Member)?;
@@ -95,7 +96,8 @@ impl Txn<'_, '_> {
         }
         put(self.tx, node, store, step)?;
         if step == ReplaceStep::Joining {
-            // What comes may count its runs from less on.
+            // The new data directory starts counting incarnations afresh, so its sessions could not
+            // supersede the old ones.
             self.end_sessions(node, false)?;
             self.effects
                 .changes

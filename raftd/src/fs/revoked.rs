@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Delegations that the leader has revoked.  Runs in raftd, pure.
+//! Delegations that the leader has revoked.
 //!
 //! A node that was cut off may have acknowledged operations that are not in the log.  Its
 //! revoked delegation blocks no other node, but stays on record, and loses each inode that
@@ -30,7 +30,7 @@ use common::fs::SessionId;
 /// Each change by another session can split a range.  Beyond this the record is dropped.
 const SPLIT_RANGES_MAX: usize = 512;
 
-/// At most one for each session.
+/// All revoked delegations; at most one for each session.
 pub fn all(v: &View<'_>) -> Result<Vec<Delegation>, MetaError> {
     Ok(v.load(REVOKED, "revoked delegations")?.unwrap_or_default())
 }
@@ -51,7 +51,7 @@ pub fn remove(tx: &mut WriteView<'_>, session: SessionId) -> Result<(), MetaErro
     })
 }
 
-/// Notes that the session `by` has changed these inodes.
+/// Removes the inodes that session `by` has changed from the revoked delegations of other sessions.
 pub fn conflict(tx: &mut WriteView<'_>, by: SessionId, inodes: &InodeSet) -> Result<(), MetaError> {
     update(tx, |all| {
         for delegation in all.iter_mut().filter(|delegation| delegation.session != by) {

@@ -12,8 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Sessions and the exactly-once table: which proposals have been carried
-//! out, and what they were answered.  Runs in raftd, pure.
+//! Sessions and exactly-once execution.
+//!
+//! A session is one incarnation of one node's raftd.  It numbers its proposals, and may send one
+//! several times.  Only the proposal with the next number is executed; its outcome is stored until
+//! the session confirms receiving it, so that a duplicate gets the same reply.
 
 use super::effects::{Outcome, Verdict};
 use super::op::Origin;
@@ -29,11 +32,12 @@ pub struct SessionRecord {
     pub node: NodeId,
     pub nonce: u64,
     pub lease: Duration,
-    /// The seq that must come next.
+    /// The sequence number of the next proposal to execute.
     pub next: u64,
-    /// Replies up to and including this seq are forgotten.
+    /// The replies up to and including this sequence number are deleted.
     pub acked: u64,
-    /// It has lost locks and may not know that, see lock.rs, or is away.
+    /// The session may be evicted, or fenced after a loss of locks.  If false, apply skips both
+    /// checks.
     pub fenced: bool,
 }
 
@@ -63,14 +67,14 @@ pub fn is_evicted(v: &View<'_>, session: SessionId) -> Result<bool, MetaError> {
     Ok(v.get(&key(EVICTED, session.0))?.is_some())
 }
 
-/// The nodes of which that is so.
+/// The nodes whose sessions are evicted.
 pub(super) fn evicted_nodes(v: &View<'_>) -> Result<Vec<NodeId>, MetaError> {
     v.range(&[], &[EVICTED])?
-        .map(|item| decode(item?.1, "away"))
+        .map(|item| decode(item?.1, "eviction"))
         .collect()
 }
 
-/// Those that may hold something open.
+/// The sessions that can keep an orphan alive: all that are not evicted.
 pub(super) fn holders(v: &View<'_>) -> Result<Vec<SessionId>, MetaError> {
     let mut holders = Vec::new();
     for (id, session) in sessions(v)? {
@@ -81,7 +85,7 @@ pub(super) fn holders(v: &View<'_>) -> Result<Vec<SessionId>, MetaError> {
     Ok(holders)
 }
 
-/// The live session that this run of this node has opened.
+/// The live session of the incarnation `nonce` of `node`.
 pub fn find(v: &View<'_>, node: NodeId, nonce: u64) -> Result<Option<SessionId>, MetaError> {
     let mut sessions = sessions(v)?.into_iter();
     Ok(sessions
@@ -89,14 +93,15 @@ pub fn find(v: &View<'_>, node: NodeId, nonce: u64) -> Result<Option<SessionId>,
         .map(|(id, _)| id))
 }
 
-/// Whether a proposal is to be carried out.
+/// Whether a proposal is to be executed.
 pub(super) enum Admission {
-    /// It is the next of this session.
+    /// The proposal is the next one of this session.
     Accept(SessionRecord),
-    /// It is not, and this is the verdict.
+    /// The proposal is a duplicate, out of order, or from an ended session.
     Reject(Verdict),
 }
 
+/// Compares a proposal's sequence number with the one that its session expects.
 pub(super) fn admit(v: &View<'_>, origin: &Origin) -> Result<Admission, MetaError> {
     let Some(session) = session(v, origin.session)? else {
         return Ok(Admission::Reject(Verdict::SessionEnded));
@@ -113,9 +118,8 @@ pub(super) fn admit(v: &View<'_>, origin: &Origin) -> Result<Admission, MetaErro
     Ok(Admission::Accept(session))
 }
 
-/// The outcome of the proposal that was admitted, for those who ask again, but of one that
-/// was answered ahead;
-/// what the session has acknowledged is forgotten.
+/// Stores the outcome of an executed proposal, unless its session already knows it, and deletes the
+/// replies that the session has confirmed.
 pub(super) fn record(
     tx: &mut WriteView<'_>,
     origin: &Origin,
@@ -139,9 +143,9 @@ pub(super) fn record(
 }
 
 impl Txn<'_, '_> {
-    /// A raftd has started.  Asked again by the same run, the session that it
-    /// has stays.  Nonces of one node grow with its runs.  What the older ones
-    /// held goes `at_once`, or bit by bit.
+    /// Starts the session of a node's incarnation `nonce`, which increases with each start, and
+    /// ends the node's earlier sessions.  Their orphans are released in this entry if `release_now`
+    /// is set, and otherwise incrementally.
     pub(super) fn start_session(
         &mut self,
         node: NodeId,
@@ -150,7 +154,7 @@ impl Txn<'_, '_> {
         release_now: bool,
     ) -> Result<(), MetaError> {
         let all = sessions(self.tx)?;
-        // This run's, or a later one's: what comes now was long under way.
+        // A repeated request, or a delayed one from an earlier incarnation.
         if all.iter().any(|(_, s)| s.node == node && s.nonce >= nonce) {
             return Ok(());
         }
@@ -183,6 +187,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
+    /// Deletes a session with its replies, delegation and locks.
     fn retire(&mut self, id: SessionId) -> Result<(), MetaError> {
         let mut replies = Vec::new();
         for item in self.tx.range(&[], &key(REPLY, id.0))? {

@@ -35,8 +35,8 @@ impl Txn<'_, '_> {
         match check {
             PermCheck::Apply(cred) => {
                 check_owner(&inode, set, *cred)?;
-                let gives = set.uid.is_some() || set.gid.is_some();
-                if cred.uid != 0 && (gives || set.size.is_some()) {
+                let is_chown = set.uid.is_some() || set.gid.is_some();
+                if cred.uid != 0 && (is_chown || set.size.is_some()) {
                     kill_priv = KillPriv::Program;
                 }
             }
@@ -82,8 +82,8 @@ impl Txn<'_, '_> {
     }
 }
 
-/// Who may change which attributes.  Of the caller's groups only the first is
-/// known here, so a change to another one of them is refused.
+/// Checks that `cred` may make these changes.  Only the caller's primary group is known here, so a
+/// chgrp to a supplementary group fails.
 fn check_owner(inode: &Inode, set: &SetAttr, cred: Cred) -> Result<(), FsError> {
     if cred.uid == 0 {
         return Ok(());
@@ -103,7 +103,7 @@ fn check_owner(inode: &Inode, set: &SetAttr, cred: Cred) -> Result<(), FsError> 
     }
     match (set.atime, set.mtime) {
         (None, None) => Ok(()),
-        // Who may write may say that it was written now.
+        // Write permission suffices to set both times to the current time.
         (Some(SetTime::Now), Some(SetTime::Now)) if !owner => match may_write(inode, cred) {
             true => Ok(()),
             false => Err(FsError::NoPermission),
@@ -113,8 +113,7 @@ fn check_owner(inode: &Inode, set: &SetAttr, cred: Cred) -> Result<(), FsError> 
     }
 }
 
-/// What the kernel has allowed to the owner that was: others may do it only if
-/// they are root, or the owner by now.
+/// Fails unless `uid` is root or the inode's current owner.
 pub(super) fn must_own(inode: &Inode, uid: u32) -> Result<(), FsError> {
     match uid == 0 || uid == inode.uid {
         true => Ok(()),
@@ -122,6 +121,7 @@ pub(super) fn must_own(inode: &Inode, uid: u32) -> Result<(), FsError> {
     }
 }
 
+/// Repeats the kernel's ownership check after the file's owner has changed.
 fn check_new_owner(inode: &Inode, set: &SetAttr, uid: u32) -> Result<(), FsError> {
     let at = |time| matches!(time, Some(SetTime::At(_)));
     let needs = set.mode.is_some() || set.uid.is_some() || set.gid.is_some();
@@ -131,7 +131,7 @@ fn check_new_owner(inode: &Inode, set: &SetAttr, uid: u32) -> Result<(), FsError
     }
 }
 
-/// By the mode bits alone, and with the first group alone.
+/// Whether the mode bits let `cred` write.  ACLs and supplementary groups are ignored.
 fn may_write(inode: &Inode, cred: Cred) -> bool {
     let bits = if cred.uid == inode.uid {
         inode.mode >> 6
@@ -143,7 +143,7 @@ fn may_write(inode: &Inode, cred: Cred) -> bool {
     cred.uid == 0 || bits & W_OK != 0
 }
 
-/// A program must not be made to run as a group that its owner is not in.
+/// Clears set-group-ID on a file if the caller is neither root nor in the file's group.
 fn drop_foreign_sgid(inode: &mut Inode, check: &PermCheck) {
     match check {
         PermCheck::Apply(cred) if cred.uid != 0 && cred.gid != inode.gid && !inode.is_dir() => {

@@ -12,58 +12,53 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Room: which blocks files have, how much the tree takes, and what the
-//! voters say they can hold.  Runs in raftd, pure.  The disk of this node is
-//! never asked: only what is in the log may refuse an operation.
+//! The superblock: global usage counters and limits, and the free space checks.  They use only
+//! capacities that were reported through the log, never the local disk.
 //!
-//! The metadata takes room as well.  An inode, with its first name and the
-//! contents of a small file, counts for one block of the disk, which is about
-//! the most that it can take; so do each further name and every 32 extents, and
-//! long values count for as many as they need.  A voter measures its disk and
-//! reports that on top of what was so counted, so what was counted too high
-//! comes back with the next report.  What is removed from the metadata leaves
-//! room for metadata only, which a voter knows and `inodes` of its report says.
+//! Metadata space is counted in records.  One record is an upper estimate of one block, and stands
+//! for an inode with its first name and inline data, for an additional hard link, or for 32
+//! extents; long values take several.  A node reports the counted usage plus its measured free
+//! space, so each report corrects any overestimate.  Space freed inside the database is reusable
+//! only for metadata, which is why `Capacity::inodes` is reported separately.
 
 use crate::meta::schema::SUPERBLOCK;
 use crate::meta::{MetaError, View, WriteView};
 use common::fs::{FsError, InodeNo, Statfs, BLOCK};
 use serde::{Deserialize, Serialize};
 
-/// So many extents take a page of the metadata that is half full, which is
-/// what an inode counts as.
+/// This many extent records fill half a database page, the cost assumed for an inode.
 const EXTENTS_PER_RECORD: u64 = 32;
 
-/// What counts as little room.  Small enough that most trees have more, and large
-/// enough for what all nodes together write while nobody has looked.
+/// Free bytes below which space counts as low.  Most file systems have more, and it covers what all
+/// nodes can write before they notice.
 pub const LOW_SPACE: u64 = 64 << 20;
 
-/// The same of the metadata, in units of one inode.
+/// Free records below which metadata space counts as low.
 const LOW_RECORDS: u64 = 4096;
 
-/// The counters of the tree.
+/// The global counters and limits of the file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Superblock {
     pub next_ino: InodeNo,
     /// Blocks of all backing files.
     pub used_blocks: u64,
     pub used_inodes: u64,
-    /// Blocks that are charged for and are in the metadata: one for each small
-    /// file, and those of large attributes.
+    /// Blocks that are charged to users but stored in the metadata: one for each inline file, and
+    /// those of large extended attributes.
     pub inline_blocks: u64,
-    /// What names and long values take of the metadata beside the inodes, in
-    /// units of one inode.
+    /// The sum of `Inode::extra_records` over all inodes.
     pub extra_records: u64,
-    /// For the whole tree, set by the operator.
+    /// The quota of the entire file system.
     pub limit: QuotaLimit,
-    /// The least that any voter can hold whose disk counts; None while none has
-    /// said.
+    /// The value of `capacity::minimum`; None until a node has reported.
     pub capacity: Option<Capacity>,
     /// No live peer needs the log up to and including this index.
     pub compaction_index: u64,
-    /// Of all backing files.
+    /// Number of extent records.
     pub extents: u64,
 }
 
+/// How much a disk can hold: bytes of data and metadata, and metadata records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
     pub bytes: u64,
@@ -71,12 +66,12 @@ pub struct Capacity {
 }
 
 impl Superblock {
-    /// Blocks as users are charged for them.
+    /// The blocks that count against the global quota.
     pub fn charged_blocks(&self) -> u64 {
         self.used_blocks.saturating_add(self.inline_blocks)
     }
 
-    /// What the metadata may take, in units of one inode.
+    /// Upper estimate of the size of the metadata, in records.
     pub fn records(&self) -> u64 {
         let extents = self.extents.div_ceil(EXTENTS_PER_RECORD);
         self.used_inodes
@@ -84,12 +79,13 @@ impl Superblock {
             .saturating_add(extents)
     }
 
-    /// What all of it may take on a disk, in blocks.
+    /// Upper estimate of the disk blocks that data and metadata occupy.
     pub fn disk_blocks(&self) -> u64 {
         self.used_blocks.saturating_add(self.records())
     }
 
-    /// May this many blocks be taken?  Giving back always may; for overwrites see overwrite.rs.
+    /// Fails with `NoSpace` if this many more data blocks would exceed the capacity.  For
+    /// overwrites, see `overwrite`.
     pub(super) fn check_blocks(&self, blocks: u64) -> Result<(), FsError> {
         let capacity = self.capacity.map_or(u64::MAX, |r| r.bytes / BLOCK);
         if blocks > 0 && self.disk_blocks().saturating_add(blocks) > capacity {
@@ -98,7 +94,7 @@ impl Superblock {
         Ok(())
     }
 
-    /// May this many inodes, further names or units of long values be made?
+    /// Fails with `NoSpace` if this many more metadata records would exceed the capacity.
     pub(super) fn check_records(&self, more: u64) -> Result<(), FsError> {
         let capacity = self.capacity.map_or(u64::MAX, |r| r.inodes);
         if more > 0 && self.records().saturating_add(more) > capacity {
@@ -107,7 +103,7 @@ impl Superblock {
         Ok(())
     }
 
-    /// May this many extents be made?
+    /// Fails with `NoSpace` if this many more extents would exceed the capacity.
     pub(super) fn check_extents(&self, more: u64) -> Result<(), FsError> {
         let records = |extents: u64| extents.div_ceil(EXTENTS_PER_RECORD);
         let after = records(self.extents.saturating_add(more));
@@ -115,7 +111,7 @@ impl Superblock {
     }
 }
 
-/// Bytes and inodes; 0 is no limit.
+/// The limits of a quota; 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaLimit {
     pub bytes: u64,
@@ -123,7 +119,8 @@ pub struct QuotaLimit {
 }
 
 impl QuotaLimit {
-    /// May that be taken?  Taking nothing always may.
+    /// Fails with `Quota` if adding to the `used` blocks and inodes would exceed a limit.  Adding
+    /// nothing succeeds even over the limit.
     pub(super) fn check(&self, used: (u64, u64), blocks: u64, inodes: u64) -> Result<(), FsError> {
         let over = |limit: u64, used: u64, more: u64, unit: u64| {
             let sum = used.saturating_add(more).saturating_mul(unit);
@@ -140,7 +137,7 @@ impl QuotaLimit {
         self.inodes = inodes.unwrap_or(self.inodes);
     }
 
-    /// Bytes that may still be taken.
+    /// Bytes left below the limit.
     pub(super) fn left(&self, used_blocks: u64) -> u64 {
         match self.bytes {
             0 => u64::MAX,
@@ -148,12 +145,13 @@ impl QuotaLimit {
         }
     }
 
-    /// Whether it leaves little room.
+    /// Whether less than an eighth of the limit is left, with that threshold kept between 1 and 64
+    /// MiB.
     pub(super) fn is_low_on_space(&self, used_blocks: u64) -> bool {
         self.left(used_blocks) < LOW_SPACE.min((self.bytes / 8).max(LOW_SPACE / 64))
     }
 
-    /// What statfs tells where there is such a limit.
+    /// Reduces the totals and free counts in `statfs` to this limit.
     pub(super) fn clamp_statfs(&self, statfs: &mut Statfs, used_blocks: u64, used_inodes: u64) {
         if self.bytes != 0 {
             let used = used_blocks.saturating_mul(BLOCK);
@@ -169,20 +167,20 @@ impl QuotaLimit {
     }
 }
 
-/// None before the tree has been made.
+/// The superblock; None before `apply::init`.
 pub(super) fn find(v: &View<'_>) -> Result<Option<Superblock>, MetaError> {
-    v.load(&[SUPERBLOCK], "super")
+    v.load(&[SUPERBLOCK], "superblock")
 }
 
 pub fn load(v: &View<'_>) -> Result<Superblock, MetaError> {
-    find(v)?.ok_or(MetaError::Corrupt("super"))
+    find(v)?.ok_or(MetaError::Corrupt("superblock"))
 }
 
 pub(super) fn save(tx: &mut WriteView<'_>, sup: &Superblock) -> Result<(), MetaError> {
-    tx.save(&[SUPERBLOCK], sup, "super")
+    tx.save(&[SUPERBLOCK], sup, "superblock")
 }
 
-/// Whether little room is left for the whole tree.
+/// Whether the file system is close to its capacity or its global quota.
 pub fn is_low_on_space(v: &View<'_>) -> Result<bool, MetaError> {
     let Some(sup) = find(v)? else {
         return Ok(false);

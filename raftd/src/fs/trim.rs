@@ -12,17 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Extents that files need no longer.  One entry looks at so many of them and
-//! leaves the others, with a mark, to the Trim entries that the leader puts into
-//! the log: no entry shall hold the metadata for long.  Runs in raftd, pure.
+//! Incremental freeing of extents, so that no entry holds the metadata lock for long.  One entry
+//! frees at most `STEP` extents and flags the file; the leader's `Op::Trim` entries free the rest.
 //!
-//! What is left over is beyond the end of its file, where nobody reads, or the
-//! file has been removed.  Its blocks count as long as they are there, but for
-//! those of a removed file.  A file that grows over them in the meantime has them
-//! again, as room that is taken and full of zeros, for the backing file was cut.
+//! Leftover extents lie beyond the end of their file or belong to a deleted one, so they are never
+//! read.  Their blocks stay charged, unless the file was deleted.  If the file grows over them
+//! first, they are allocated space that reads as zeros, because the backing file was truncated at
+//! once.
 //!
-//! Logs from before that have entries that freed everything at once.  So apply
-//! does until it comes to the first Trim.
+//! Older logs freed all extents in one entry, so apply does that until the first `Op::Trim`.
 
 use super::extent::{self, Freed};
 use super::inode::{self, Contents};
@@ -31,7 +29,7 @@ use crate::meta::schema::{key, TRIM};
 use crate::meta::{number, MetaError, View};
 use common::fs::{InodeNo, TreeNo, BLOCK};
 
-/// Extents that one entry looks at: some milliseconds of apply.
+/// Most extents that one entry examines, which takes a few milliseconds.
 pub const STEP: usize = 1024;
 
 /// Whether a Trim entry would do anything.
@@ -39,12 +37,12 @@ pub fn is_due(v: &View<'_>) -> Result<bool, MetaError> {
     Ok(!is_enabled(v)? || first(v)?.is_some())
 }
 
-/// Whether the file has extents that are to go.
+/// Whether the file has extents that are waiting to be freed.
 pub fn has_leftover(v: &View<'_>, ino: InodeNo) -> Result<bool, MetaError> {
     Ok(v.get(&key(TRIM, ino.0))?.is_some())
 }
 
-/// Whether a Trim entry has come by.
+/// Whether any `Op::Trim` has been applied.
 pub(super) fn is_enabled(v: &View<'_>) -> Result<bool, MetaError> {
     Ok(v.get(&[TRIM])?.is_some())
 }
@@ -57,15 +55,15 @@ fn first(v: &View<'_>) -> Result<Option<InodeNo>, MetaError> {
 }
 
 impl Txn<'_, '_> {
-    /// Frees the blocks of a file that lie whole at or beyond this size, or as
-    /// many as this entry still may.
+    /// Frees the blocks of a file that lie entirely beyond `size`, within this entry's budget.
+    /// Flags the file if some are left.
     pub(super) fn free_beyond(&mut self, ino: InodeNo, size: u64) -> Result<Freed, MetaError> {
         let beyond = size.div_ceil(BLOCK)..u64::MAX;
-        let most = match is_enabled(self.tx)? {
+        let limit = match is_enabled(self.tx)? {
             true => self.extent_budget,
             false => usize::MAX,
         };
-        let freed = extent::free(self.tx, ino, beyond, most)?;
+        let freed = extent::free(self.tx, ino, beyond, limit)?;
         self.extent_budget = self.extent_budget.saturating_sub(freed.visited);
         if !freed.all {
             self.tx.put(&key(TRIM, ino.0), vec![1]);
@@ -73,13 +71,12 @@ impl Txn<'_, '_> {
         Ok(freed)
     }
 
-    /// Somebody wants what he takes beyond the end of the file: nothing there may
-    /// go any more.
+    /// Cancels the trimming of a file, because fallocate(2) has reserved blocks beyond its end.
     pub(super) fn cancel_trim(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         self.tx.delete(&key(TRIM, ino.0))
     }
 
-    /// Goes on where other entries have left off.
+    /// Frees leftover extents until none remain or this entry's budget is spent.
     pub(super) fn trim(&mut self) -> Result<(), MetaError> {
         if !is_enabled(self.tx)? {
             self.tx.put(&[TRIM], vec![1]);
@@ -95,7 +92,7 @@ impl Txn<'_, '_> {
     fn trim_file(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         let Some(mut inode) = inode::get(self.tx, ino)? else {
             let freed = self.free_beyond(ino, 0)?;
-            // The blocks were given back with the inode.
+            // The blocks were already released when the inode was deleted.
             return self.release_blocks(TreeNo::NONE, &Freed { blocks: 0, ..freed });
         };
         let freed = self.free_beyond(ino, inode.size())?;

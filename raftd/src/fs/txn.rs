@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The context of one operation.
+//! The context in which one operation executes.  The modules of `fs` add their operations to it as
+//! methods.
 
 use super::effects::{Change, Effects};
 use super::error::OpError;
@@ -21,35 +22,39 @@ use super::superblock::Superblock;
 use crate::meta::WriteView;
 use common::fs::{FsError, InodeNo, SessionId, Time};
 
-/// One entry on its way.
+/// An operation in progress.  There is no rollback: writes to `tx` take effect at once, so a method
+/// must make all its checks first.  `sup` and `effects` are kept only on success.
 pub(super) struct Txn<'t, 'm> {
     pub(super) tx: &'t mut WriteView<'m>,
     pub(super) index: u64,
     pub(super) time: Time,
     pub(super) sup: Superblock,
     pub(super) effects: Effects,
-    /// So many extents more may be looked at to free them.
+    /// How many more extents this operation may examine for freeing.
     pub(super) extent_budget: usize,
-    /// A counter did not add up, see recount.rs.
+    /// A usage counter was found to be wrong; see `recount`.
     pub(super) miscounted: bool,
     pub(super) options: TxnOptions,
 }
 
-/// What holds mean for an operation; see hold.rs.
+/// How delegations affect the execution of an operation.
 #[derive(Clone, Copy, Default)]
 pub(super) struct TxnOptions {
-    /// It is of that session, which holds a part.
+    /// The session under whose partial delegation the operation runs.  New inodes take their
+    /// numbers from its reserved range.
     pub partial_holder: Option<SessionId>,
-    /// Its caller was told that there is room.
+    /// The caller was already told that the operation succeeded, so lack of space must not fail it.
     pub is_acknowledged: bool,
-    /// It is foreseen, and counts nothing: that would hide what others take meanwhile.
+    /// This is only a prediction.  It updates no usage counter, because the speculative value would
+    /// hide what other nodes allocate meanwhile.
     pub is_speculative: bool,
+    /// Quota checks must leave the reserve for acknowledged operations untouched.
     pub keeps_reserve: bool,
 }
 
 impl Txn<'_, '_> {
-    /// A directory in which names can be made and removed; Stale if it is removed
-    /// itself, for its own name may mean another one by now.
+    /// Loads a directory whose entries are to be changed.  Returns `Stale` for a removed directory,
+    /// so that the kernel looks up its name again.
     pub(super) fn dir(&self, ino: InodeNo) -> Result<Inode, OpError> {
         let dir = inode::load(self.tx, ino)?;
         if !dir.is_dir() {
@@ -61,10 +66,12 @@ impl Txn<'_, '_> {
         Ok(dir)
     }
 
+    /// Reports that an inode's attributes have changed, and its data from offset `data` on.
     pub(super) fn inode_changed(&mut self, ino: InodeNo, data: Option<u64>) {
         self.effects.changes.push(Change::Inode { ino, data });
     }
 
+    /// Reports that a directory entry has changed.  `lost` is the inode that it referred to before.
     pub(super) fn entry_changed(&mut self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>) {
         let name = name.to_vec();
         self.effects
@@ -76,7 +83,7 @@ impl Txn<'_, '_> {
         self.sup.extra_records = self.decrement(self.sup.extra_records, extra);
     }
 
-    /// What is left of a counter.
+    /// Subtracts from a usage counter.  On underflow, returns 0 and requests a recount.
     pub(super) fn decrement(&mut self, counter: u64, by: u64) -> u64 {
         let left = counter.checked_sub(by);
         self.miscounted |= left.is_none();

@@ -12,12 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Extended attributes, ACLs among them.  Runs in raftd, pure; the read side
-//! serves fused, the write side is for apply alone.
+//! Extended attributes, including ACLs.
 //!
-//! The inode counts the bytes of its names and values.  While they are few
-//! they are part of what an inode costs, as the contents of a small file are;
-//! beyond, it is charged for blocks, which the metadata takes.
+//! An inode counts the bytes of its attribute names and values.  Up to `INLINE_MAX` bytes are free
+//! of charge, like inline file data; beyond that they are charged as blocks of metadata.
 
 use super::acl::Acl;
 use super::effects::Reply;
@@ -43,7 +41,7 @@ fn xattr_key(ino: InodeNo, name: &[u8]) -> Vec<u8> {
     [&key(XATTR, ino.0)[..], name].concat()
 }
 
-/// The value, of an inode that a caller names by number.
+/// The value of one attribute.
 pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> Result<Vec<u8>, OpError> {
     inode::load(v, ino)?;
     namespace(name)?;
@@ -53,7 +51,7 @@ pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> Result<Vec<u8>, OpError> 
     }
 }
 
-/// All names, each with a NUL behind it.
+/// All attribute names, each terminated by a NUL, as listxattr(2) returns them.
 pub fn list(v: &View<'_>, ino: InodeNo) -> Result<Vec<u8>, OpError> {
     inode::load(v, ino)?;
     let mut list = Vec::new();
@@ -78,7 +76,7 @@ fn cost(name: &[u8], value: &[u8]) -> u32 {
     (name.len() + value.len()) as u32
 }
 
-/// Blocks that so many bytes take.
+/// The blocks that are charged for this many bytes of attributes.
 fn blocks(bytes: u32) -> u64 {
     match bytes as usize <= INLINE_MAX {
         true => 0,
@@ -86,7 +84,7 @@ fn blocks(bytes: u32) -> u64 {
     }
 }
 
-/// What a new inode has from its directory.
+/// The encoded ACLs that a new inode inherits from its directory.
 #[derive(Default)]
 pub(super) struct InheritedAcls {
     access: Option<Vec<u8>>,
@@ -99,7 +97,7 @@ impl InheritedAcls {
         access.chain(self.default.iter().map(|acl| (ACL_DEFAULT, acl)))
     }
 
-    /// Bytes, as the inode counts them.
+    /// Their size, as counted in `Inode::xattrs`.
     pub fn bytes(&self) -> u32 {
         self.each().map(|(name, acl)| cost(name, acl)).sum()
     }
@@ -131,10 +129,10 @@ impl Txn<'_, '_> {
         }
         check_kind(namespace, &inode)?;
         check_owner(namespace, &inode, check)?;
-        let there = self.tx.get(&xattr_key(ino, name))?.is_some();
+        let exists = self.tx.get(&xattr_key(ino, name))?.is_some();
         match how {
-            XattrMode::Create if there => return Err(FsError::Exists.into()),
-            XattrMode::Replace if !there => return Err(FsError::NoAttr.into()),
+            XattrMode::Create if exists => return Err(FsError::Exists.into()),
+            XattrMode::Replace if !exists => return Err(FsError::NoAttr.into()),
             _ => {}
         }
         let value = payload.bytes().map_err(MetaError::Io)?;
@@ -158,7 +156,7 @@ impl Txn<'_, '_> {
         check_owner(namespace, &inode, check)?;
         if self.tx.get(&xattr_key(ino, name))?.is_none() {
             return match namespace {
-                // An ACL is always there: without one, the mode is it.
+                // Removing an absent ACL succeeds, because the mode acts as a minimal ACL.
                 Namespace::AclAccess | Namespace::AclDefault => Ok(Reply::Attr(inode.attr(ino))),
                 _ => Err(FsError::NoAttr.into()),
             };
@@ -174,8 +172,8 @@ impl Txn<'_, '_> {
         Ok(Reply::Attr(inode.attr(ino)))
     }
 
-    /// Sets an attribute, or removes it if it is there; or refuses before
-    /// anything has changed.  The caller saves the inode.
+    /// Sets an attribute, or removes it if `value` is None.  If a limit is exceeded, fails before
+    /// changing anything.  The caller saves the inode.
     fn put_xattr(
         &mut self,
         ino: InodeNo,
@@ -215,7 +213,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Bytes of all attributes but this one.
+    /// Recounts the bytes of all attributes except `but`, after `Inode::xattrs` was found to be
+    /// wrong.
     fn count_others(&mut self, ino: InodeNo, but: &[u8]) -> Result<u32, MetaError> {
         self.miscounted = true;
         let mut bytes = 0;
@@ -226,8 +225,8 @@ impl Txn<'_, '_> {
         Ok(bytes)
     }
 
-    /// Takes from a file what gives privileges, because somebody changes it
-    /// who might abuse them.  The caller saves the inode.
+    /// Removes set-ID bits and file capabilities after a change by an unprivileged user.  The
+    /// caller saves the inode.
     pub(super) fn kill_priv(
         &mut self,
         ino: InodeNo,
@@ -241,7 +240,7 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// What a program file can do does not outlive a change, whoever makes it.
+    /// Removes the file capabilities, which no change to a file may preserve, even one by root.
     pub(super) fn drop_capability(
         &mut self,
         ino: InodeNo,
@@ -252,13 +251,13 @@ impl Txn<'_, '_> {
         }
         match self.put_xattr(ino, inode, CAPABILITY, None) {
             Err(OpError::Meta(e)) => Err(e),
-            // To remove is never refused.
+            // A removal cannot exceed a limit.
             Err(OpError::Fs(_)) => Err(MetaError::Corrupt("xattr")),
             Ok(()) => Ok(()),
         }
     }
 
-    /// The mode has changed, and the ACL with it.
+    /// Updates the inode's access ACL, if any, to match its new mode.
     pub(super) fn chmod_acl(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
         if inode.xattrs == 0 {
             return Ok(());
@@ -269,13 +268,13 @@ impl Txn<'_, '_> {
         };
         let mut acl = stored(old)?;
         acl.chmod(inode.mode);
-        // As long as before.
+        // The size is unchanged, so no counter needs updating.
         self.tx.put(&key, acl.encode());
         Ok(())
     }
 
-    /// What something made in this directory has from its default ACL; without
-    /// one, the umask counts.
+    /// Derives the ACLs and the `mode` of a new inode from the default ACL of its directory.
+    /// Without a default ACL, applies the umask.
     pub(super) fn inherit(
         &self,
         parent: InodeNo,
@@ -304,14 +303,14 @@ impl Txn<'_, '_> {
         })
     }
 
-    /// Gives them to the new inode, which has been charged for them.
+    /// Stores the inherited ACLs of a new inode, which has already been charged for them.
     pub(super) fn put_inherited(&mut self, ino: InodeNo, acls: &InheritedAcls) {
         for (name, acl) in acls.each() {
             self.tx.put(&xattr_key(ino, name), acl.clone());
         }
     }
 
-    /// The inode is gone, and they with it.
+    /// Deletes all attributes of a deleted inode, and releases their blocks.
     pub(super) fn free_xattrs(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
         if inode.xattrs == 0 {
             return Ok(());
@@ -323,7 +322,7 @@ impl Txn<'_, '_> {
         self.charge(inode.tree, -(inode.xattr_blocks() as i64), 0)
     }
 
-    /// Blocks of the metadata, for which somebody is charged.
+    /// Charges blocks of attributes to the superblock and to the quota.
     fn charge_records(&mut self, tree: TreeNo, blocks: u64) -> Result<(), MetaError> {
         self.sup.inline_blocks += blocks;
         self.sup.extra_records += blocks;
@@ -337,7 +336,7 @@ impl Txn<'_, '_> {
     }
 }
 
-/// What the kernel has seen to, as far as it shows in the state.
+/// Repeats the kernel's check that this type of file may have attributes in this namespace.
 fn check_kind(namespace: Namespace, inode: &Inode) -> Result<(), FsError> {
     match namespace {
         Namespace::User if !is_regular(inode.mode) && !inode.is_dir() => Err(FsError::NotOwner),
@@ -349,7 +348,7 @@ fn check_kind(namespace: Namespace, inode: &Inode) -> Result<(), FsError> {
     }
 }
 
-/// The kernel may have let in the owner that was.
+/// Repeats the kernel's ownership check for an ACL if the owner has changed since.
 fn check_owner(namespace: Namespace, inode: &Inode, check: &PermCheck) -> Result<(), FsError> {
     let is_acl = matches!(namespace, Namespace::AclAccess | Namespace::AclDefault);
     match check {
@@ -365,15 +364,16 @@ fn acl(value: &[u8]) -> Result<Acl, FsError> {
     Acl::decode(value)
 }
 
-/// One that apply has let in.
+/// Decodes a stored ACL.  It was validated when it was set, so an error means corruption.
 fn stored(value: &[u8]) -> Result<Acl, MetaError> {
     Acl::decode(value).map_err(|_| MetaError::Corrupt("acl"))
 }
 
-/// Gives the inode the mode that goes with the ACL; answers what of it the
-/// mode cannot say.  Who is not in the file's group may not make programs that
-/// run as it; of the caller's groups the one is known here that fused has told.
-/// On a directory the bit gives nobody anything, and fused takes it.
+/// Sets the inode's mode from an access ACL.  Returns the ACL to store, or None if the mode
+/// expresses all of it.
+///
+/// As chmod(2) does, this clears set-group-ID on a file if the caller is not in its group; fused
+/// passes that group in `cred` if the caller is a member.  For directories, fused clears the bit.
 fn access_acl(inode: &mut Inode, value: &[u8], cred: Cred) -> Result<Option<Vec<u8>>, FsError> {
     let acl = acl(value)?;
     let (mode, all) = acl.mode();

@@ -12,30 +12,27 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The digest of the tree: one number that nodes have in common as of the same
-//! entry of the log, as long as their trees are the same.  Runs in raftd.
+//! The state digest: a number that is equal on all nodes at the same applied index unless their
+//! replicated records have diverged.
 //!
-//! It is the sum, modulo 2^64, of a number for each replicated record, which is made
-//! of the record's checksums as meta.rs has them.  So it does not depend on the
-//! order in which they came to be, and a change of one record costs as much as that
-//! record, not the tree.  It tells of errors, not of lies: who can choose what
-//! records say can make two trees that have the same.
+//! It is the sum, modulo 2^64, of a hash of each replicated record's checksums.  It therefore does
+//! not depend on the order of the changes, and is updated in constant time for each change.  It
+//! detects accidents, not attacks: collisions are easy to construct.
 
 use crate::util::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// Entries of which the digest is remembered: a peer tells one of a second ago.
+/// Number of entries whose digest is kept.  A peer's digest can be about a second old.
 const HISTORY: usize = 16384;
 
-/// Of some records, or of all.
+/// The digest of a set of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DigestSum(pub u64);
 
 impl DigestSum {
-    /// What a record with these checksums adds.  They must be mixed, or a change of
-    /// two records could cancel out; this is the end of SplitMix64, which gives each
-    /// number another one.
+    /// The digest of one record with these checksums.  They are mixed with the SplitMix64
+    /// finalizer, a bijection, so that changes to two records do not cancel out.
     pub fn of(sums: [u8; 8]) -> DigestSum {
         let mut z = u64::from_be_bytes(sums).wrapping_add(0x9e37_79b9_7f4a_7c15);
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -52,19 +49,19 @@ impl DigestSum {
     }
 }
 
-/// The sum of all records as of that entry.
+/// The state digest after the log entry at `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
     pub index: u64,
     pub sum: DigestSum,
 }
 
-/// The digests of the last entries, without gaps.
+/// The digests of the most recently applied entries, without gaps.
 #[derive(Default)]
 pub struct DigestHistory(Mutex<VecDeque<Digest>>);
 
 impl DigestHistory {
-    /// That entry has been applied; None if it is not known what came of it.
+    /// Records the digest after entry `index`.  An unknown digest clears the history.
     pub fn record(&self, index: u64, sum: Option<DigestSum>) {
         let mut digests = self.0.lock();
         let Some(sum) = sum else {
@@ -80,7 +77,8 @@ impl DigestHistory {
         self.0.lock().back().copied()
     }
 
-    /// Whether the tree here was the same as of that entry, if that is known.
+    /// Whether this node had the same digest at `other.index`; None if that entry is not in the
+    /// history.
     pub fn matches(&self, other: Digest) -> Option<bool> {
         let digests = self.0.lock();
         let first = digests.front()?.index;
@@ -94,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_are_remembered() {
+    fn history_keeps_recent_digests() {
         let digests = DigestHistory::default();
         let digest = |index| Digest {
             index,

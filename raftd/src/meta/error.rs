@@ -20,24 +20,23 @@ use serde::de::DeserializeOwned;
 use serde::Serialize;
 use std::{fmt, io};
 
-/// What went wrong below the file system.  Fatal to raftd when it applies: half
-/// an entry may be left in the overlay.
+/// A failure of the metadata store.  During apply it is fatal, because the overlay may hold half of
+/// an entry's changes.
 #[non_exhaustive]
 #[derive(Debug)]
 pub enum MetaError {
     Lmdb(heed::Error),
-    /// The map cannot take this checkpoint.
+    /// The map is at its maximum size and cannot hold this checkpoint.
     Full {
         map_size: usize,
     },
-    /// The store is of another version.
+    /// The store has another format version.
     Format {
         found: u32,
     },
-    /// A record cannot be, named by its kind.
+    /// A record of the named kind is undecodable, missing or inconsistent with others.
     Corrupt(&'static str),
-    /// The record with this key is not what was written, or LMDB cannot get at
-    /// it.
+    /// The record with this key fails its checksum, or LMDB failed to read it (`cause`).
     Damaged {
         key: Vec<u8>,
         cause: Option<heed::Error>,
@@ -46,7 +45,7 @@ pub enum MetaError {
 }
 
 impl MetaError {
-    /// Whether the disk has changed the database.
+    /// Whether the error means that the database is corrupt.
     pub fn is_damage(&self) -> bool {
         match self {
             MetaError::Corrupt(_) | MetaError::Damaged { .. } => true,
@@ -58,8 +57,8 @@ impl MetaError {
         }
     }
 
-    /// Whether the disk has no room for it.  LMDB says EIO when it could write
-    /// a part; `full` is what the disk says then.
+    /// Whether the error means that the disk is full.  LMDB reports a partial write as EIO, so the
+    /// caller passes in `full` whether the disk has no free space.
     pub fn is_full_disk(&self, full: bool) -> bool {
         let (MetaError::Lmdb(heed::Error::Io(e)) | MetaError::Io(e)) = self else {
             return false;
@@ -106,7 +105,7 @@ impl From<io::Error> for MetaError {
     }
 }
 
-/// Decodes a whole value; what is left over is corruption as well.
+/// Decodes a value.  Trailing bytes count as corruption; `what` names the value in the error.
 pub fn decode<T: DeserializeOwned>(value: &[u8], what: &'static str) -> Result<T, MetaError> {
     match postcard::take_from_bytes(value) {
         Ok((v, [])) => Ok(v),
@@ -115,7 +114,7 @@ pub fn decode<T: DeserializeOwned>(value: &[u8], what: &'static str) -> Result<T
 }
 
 pub fn encode<T: Serialize>(value: &T, what: &'static str) -> Result<Vec<u8>, MetaError> {
-    // One allocation, and no larger than what the overlay counts.
+    // Allocate once and exactly, so that the overlay's byte count is accurate.
     let size = postcard::experimental::serialized_size(value);
     let bytes = size.and_then(|size| postcard::to_extend(value, Vec::with_capacity(size)));
     bytes.map_err(|_| MetaError::Corrupt(what))

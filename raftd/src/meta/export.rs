@@ -26,27 +26,27 @@ use heed::{Env, WithoutTls};
 use std::ops::Bound;
 use std::time::Duration;
 
-/// Of this node alone, and yet the same on each as of the same checkpoint.
+/// Local records that are exported too, because they describe the checkpoint, not the node.
 const EXPORTED_LOCAL: [&[u8]; 3] = [LAST_APPLIED, MEMBERSHIP, DIGEST];
 
-/// It is over when nobody has read it for so long, or when the file has grown by so
-/// much, or twice as large.
+/// An export expires when it has not been read for `IDLE_MAX`, or when the file has both doubled
+/// and grown by `GROWTH_PAGES` since the export began.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 const GROWTH_PAGES: usize = 1 << 18;
-/// The number of the loan by which this node reads its own records.
+/// The ID of the export through which the scrub reads this node's own records.
 pub const SCRUB_EXPORT: u64 = 0;
 
-/// The records as of a checkpoint, for another node.
+/// A read transaction that is kept open on one checkpoint.
 struct Export {
     id: u64,
     txn: ReadTxn,
     used: Instant,
-    /// Of the file then.
+    /// Size of the file, in pages, when the export began.
     pages: usize,
 }
 
 impl Export {
-    /// As long as it lives LMDB uses no page again.
+    /// Exports must expire, because LMDB reuses no page while their transaction is open.
     fn is_expired(&self, env: &Env<WithoutTls>) -> bool {
         let grown = env.info().last_page_number.saturating_sub(self.pages);
         self.used.elapsed() >= IDLE_MAX || grown > GROWTH_PAGES.max(self.pages)
@@ -73,9 +73,10 @@ impl Exporter {
     /// Implements `Meta::begin_export`.  The caller holds the lock shared.
     pub fn begin(&self, lmdb: &Lmdb, id: u64) -> Result<bool, MetaError> {
         let mut export = self.0.lock();
-        // Who only looks whether all is right can do that later.
-        let is_read = |export: &Export| export.id != SCRUB_EXPORT && !export.is_expired(&lmdb.env);
-        if export.as_ref().is_some_and(is_read) {
+        // A peer's export preempts the scrub, which can run again later.
+        let is_in_use =
+            |export: &Export| export.id != SCRUB_EXPORT && !export.is_expired(&lmdb.env);
+        if export.as_ref().is_some_and(is_in_use) {
             return Ok(false);
         }
         *export = Some(Export {
@@ -101,7 +102,7 @@ impl Exporter {
         };
         export.used = Instant::now();
         let is_exported = |key: &[u8]| !is_local(key) || EXPORTED_LOCAL.contains(&key);
-        // The checksums of contents come first, and are not lent.
+        // Skip the block checksums, which sort before `DIGEST` and are not exported.
         let bounds = (Bound::Included(from.max(DIGEST)), Bound::Unbounded);
         let records = lmdb.db.range(&export.txn, &bounds)?;
         for record in records {
@@ -111,7 +112,7 @@ impl Exporter {
                 return Ok(true);
             }
         }
-        // Ending a transaction writes to the lock file too.
+        // Ending a transaction writes to the mapped lock file, which may block.
         off_runtime(|| *slot = None);
         Ok(true)
     }

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Makes LMDB's commits through a writable map durable.  Runs in raftd.
+//! Makes LMDB's commits through a writable map durable.
 //!
 //! LMDB commits such a map with two calls of msync(2): one for the data pages, then one
 //! for the meta page that refers to them.  On OpenBSD msync(2) only copies pages to the
@@ -30,11 +30,11 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
-/// What makes the buffered writes to a file durable.  Tests observe it.
+/// Syncs the database file.  Tests replace it to observe the order of writes.
 pub type Flush = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
 
 thread_local! {
-    /// For the database that this thread is committing.
+    /// The flush of the database that this thread is committing.
     static FLUSH: RefCell<Option<Flush>> = const { RefCell::new(None) };
 }
 
@@ -50,7 +50,8 @@ pub fn durably<T>(flush: &Flush, commit: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Fails outside `durably`, so that no commit can miss its flush unnoticed.
+/// Replaces LMDB's msync(2).  It fails outside `durably`, so that no commit can silently skip its
+/// flush.
 #[allow(unsafe_code)]
 #[no_mangle]
 unsafe extern "C" fn __wrap_msync(addr: *mut c_void, len: usize, flags: c_int) -> c_int {

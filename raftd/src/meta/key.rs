@@ -12,25 +12,25 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Keys of the overlays.  Runs in raftd.  They sort as their bytes do; but most are short,
-//! and are compared as three numbers where they stand in the tree, without a call of
-//! memcmp(3) and a look into the heap for each.
+//! The key type of the overlays.  Keys sort as byte strings.  Most are short, so their first 24
+//! bytes are stored inline and compared as three integers, which avoids a heap access and a call of
+//! memcmp(3) for each comparison.
 
 use std::cmp::Ordering;
 use std::ops::Deref;
 
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Key {
-    /// The first bytes, and zeros behind the end.
+    /// The first 24 bytes, padded with zeros.
     head: [[u8; 8]; 3],
     rest: Tail,
 }
 
 #[derive(Clone, PartialEq, Eq)]
 enum Tail {
-    /// So many of them are the key.
+    /// The key fits in `head` and has this length.
     Short(usize),
-    /// All of it.
+    /// The entire key.
     Long(Box<[u8]>),
 }
 

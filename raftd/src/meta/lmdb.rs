@@ -34,34 +34,33 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Where a map does not show what was written to the file, LMDB must write
-/// through the map too, or it would not read what it wrote.  Elsewhere such a
-/// map is forbidden, since each commit would flush all of it.
+/// Without a unified buffer cache, LMDB must write through its map, or it would not read back its
+/// own writes.  With one it must not, since each commit would flush the entire map.
 pub(super) const WRITE_MAP: bool = !common::sys::file::MAP_SHOWS_WRITES;
 
-/// What a map may grow to.
+/// Maximum size of the map, in bytes.
 pub const MAP_SIZE: usize = if cfg!(target_pointer_width = "32") {
     1 << 30
 } else {
     (64u64 << 30) as usize
 };
 
-/// By how much a map that is written through grows, and what it begins with.
+/// Initial size of a writable map, and the bytes by which it grows.
 pub(super) const GROWTH_STEP: usize = 16 << 20;
 
-/// What LMDB begins a file with, and what a map is a multiple of.
+/// Size of a new, empty database file.  Every map size is a multiple of it.
 pub(super) const HEAD: usize = 64 << 10;
 
-/// How the path of the map ends: LMDB has one file in its directory.
+/// Path of the database file, relative to the data directory.
 pub const MAP_PATH: &str = "/meta/data.mdb";
 
-/// Threads and snapshots that read at the same time.
+/// Most concurrent read transactions.
 const MAX_READERS: u32 = 1024;
-/// LMDB read transactions kept for the next reader.
+/// Most read transactions that are kept for reuse.
 const MAX_IDLE: usize = 16;
-/// Idle ones that are begun when there is none.
+/// Extra read transactions that are begun when none is idle.
 const SPARE_READS: usize = 3;
-/// Damaged records that are logged and counted.
+/// Most corrupt records that are logged and counted.
 const DAMAGED_MAX: usize = 1000;
 
 pub(super) type RecordDb = Database<'static, Bytes, Bytes>;
@@ -69,19 +68,19 @@ type Neighbor<'t> = Result<Option<(&'t [u8], &'t [u8])>, heed::Error>;
 pub(super) type ReadTxn = RoTxn<'static, WithoutTls>;
 
 pub(super) struct Lmdb {
-    /// Idle read transactions, no older than the last commit but one; they
-    /// are taken and given back under the shared lock.
+    /// Read transactions kept for reuse.  They are taken and returned under the store's lock, and
+    /// dropped together with the frozen overlay, which hides that they predate its commit.
     pub idle: Mutex<Vec<ReadTxn>>,
     pub db: RecordDb,
     pub env: Env<WithoutTls>,
     pub flush: Flush,
     pub path: PathBuf,
     pub map_size: usize,
-    /// What was found, in words.
+    /// The messages about corrupt records, for the alarm.
     damaged: Mutex<BTreeSet<String>>,
-    /// LMDB has told an error: its transaction is good for nothing more.
+    /// LMDB has returned an error, which makes a transaction unusable; none is reused after that.
     broken: AtomicBool,
-    /// In a salvage: the keys whose absence proves nothing.
+    /// During salvage, the keys whose records may have been lost.
     pub lost: pages::LostKeys,
 }
 
@@ -94,8 +93,8 @@ impl Lmdb {
         };
         let env = open_env(dir, begin, write_map)?;
         let flush = flush::fsync(env.try_clone_inner_file()?);
-        // The last process may have been killed in a commit that is visible now, and not
-        // durable.  The log is about to be purged up to it.
+        // The previous process may have been killed during a commit that is now visible but not
+        // durable.  Sync it before the Raft log is purged up to it.
         durably(&flush, || env.force_sync())?;
         let txn = env.write_txn()?;
         let created = durably(&flush, || {
@@ -131,8 +130,7 @@ impl Lmdb {
         Ok(sum)
     }
 
-    /// Whatever there is as of the last checkpoint: an error, if the disk has changed any
-    /// of it.
+    /// Verifies all records except block checksums, which can be recomputed.
     pub fn verify_records(&self) -> Result<(), MetaError> {
         let txn = self.env.read_txn()?;
         for record in self.db.iter(&txn)? {
@@ -144,7 +142,6 @@ impl Lmdb {
         Ok(())
     }
 
-    /// What is wrong with the records that were read since the start.
     pub fn alarm(&self) -> Option<String> {
         let damaged = self.damaged.lock();
         let first = damaged.first()?;
@@ -154,7 +151,8 @@ impl Lmdb {
         })
     }
 
-    /// Logged once for each record, for it may be read again and again.
+    /// Builds the error for a corrupt record and notes it for the alarm.  Each record is logged
+    /// only once, however often it is read.
     pub fn damaged(&self, key: &[u8], cause: Option<heed::Error>) -> MetaError {
         if cause.is_some() {
             self.broken.store(true, Ordering::Relaxed);
@@ -168,13 +166,14 @@ impl Lmdb {
         e
     }
 
-    /// The value in LMDB.
+    /// Returns the verified value of `key`.
     pub fn find<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> Result<Option<&'t [u8]>, MetaError> {
         let Some(stored) = self.stored(txn, key)? else {
             return Ok(None);
         };
         match verified_value(key, stored) {
-            // It is made anew; with a wrong key it could not be written over.
+            // Block checksums with an intact key are recomputed and overwritten, so they raise no
+            // alarm.
             None if key.starts_with(BLOCK_CHECKSUMS) && is_key_intact(key, stored) => {
                 let (key, cause) = (key.to_vec(), None);
                 Err(MetaError::Damaged { key, cause })
@@ -184,7 +183,7 @@ impl Lmdb {
         }
     }
 
-    /// Whether LMDB has the key, with whatever value.
+    /// Whether LMDB has the key, even with a corrupt value.
     pub fn has(&self, txn: &RoTxn<'_>, key: &[u8]) -> Result<bool, MetaError> {
         match self.stored(txn, key)? {
             Some(stored) if !is_key_intact(key, stored) => Err(self.damaged(key, None)),
@@ -192,7 +191,8 @@ impl Lmdb {
         }
     }
 
-    /// The record as it is, or that there is none.
+    /// Returns the record with its checksums, unverified.  Reports a key as absent only if its
+    /// neighbors are intact and in order.
     pub fn stored<'t>(
         &self,
         txn: &'t RoTxn<'_>,
@@ -212,7 +212,7 @@ impl Lmdb {
         }
     }
 
-    /// A key beside the one that was looked for, if there is any.
+    /// Verifies the key that LMDB has found next to `key`, and returns it.
     pub fn verify_neighbor<'t>(
         &self,
         key: &[u8],
@@ -226,7 +226,7 @@ impl Lmdb {
         }
     }
 
-    /// An idle read transaction, or a new one.  The caller holds the lock.
+    /// Takes an idle read transaction, or begins one.  The caller holds the store's lock.
     pub fn take_read(&self) -> Result<ReadTxn, MetaError> {
         let idle = self.idle.lock().pop();
         idle.map_or_else(|| off_runtime(|| self.begin_reads()), Ok)
@@ -264,13 +264,13 @@ pub(super) fn open_env(
         .max_readers(MAX_READERS)
         .max_dbs(1);
     if write_map {
-        // SAFETY: a writable map needs that nobody else writes to the file or
-        // to stray addresses of the map; the first is the reason for the lock
-        // on the data directory, the second that the rest of raftd is safe.
+        // SAFETY: a writable map requires that no other process writes to the file, which the lock
+        // on the data directory ensures, and that no stray pointer writes to the map, which safe
+        // Rust ensures.
         unsafe { options.flags(EnvFlags::WRITE_MAP) };
     }
-    // SAFETY: the map must not change underneath: the data directory is
-    // raftd's own and locked by it, on a local disk, and LMDB locks as well.
+    // SAFETY: the file must not change under the map.  The data directory is on a local disk, and
+    // raftd owns and locks it; LMDB has its own lock too.
     Ok(unsafe { options.open(dir) }?)
 }
 
@@ -293,16 +293,15 @@ pub(super) fn put(
     })
 }
 
-/// Makes the file of a writable map, at least of that size.  Answers the size
-/// to map: a map grows, wherever an interrupted attempt has left its end, and
-/// never shrinks.
+/// Creates or extends the file of a writable map to at least `map_size` bytes.  Returns the size to
+/// map, which is larger if the file already is: a map never shrinks.
 pub(super) fn preallocate(dir: &Path, map_size: usize) -> Result<usize, MetaError> {
     let path = dir.join("data.mdb");
     if path.exists() {
         return preallocate_to(&path, map_size);
     }
-    // LMDB must write its first pages itself; an interrupted attempt is made
-    // again from the beginning.
+    // LMDB must write the first pages itself.  Do that in a temporary directory, so that an
+    // interrupted attempt can start over.
     let new = dir.join("new");
     ignore_missing(fs::remove_dir_all(&new))?;
     fs::create_dir(&new)?;
@@ -325,15 +324,14 @@ pub(super) fn preallocate(dir: &Path, map_size: usize) -> Result<usize, MetaErro
     Ok(map_size)
 }
 
-/// Gives all of a writable map real blocks, since a store through a map into
-/// a hole of a full file system is SIGBUS.
+/// Extends the file with written zeros, and returns its size.  A hole would not do: storing into
+/// one through the map raises SIGBUS if the disk is full.
 pub(super) fn preallocate_to(path: &Path, map_size: usize) -> Result<usize, MetaError> {
     let file = file::open_retrying(File::options().write(true), path)?;
     let len = file.metadata()?.len();
     let size = map_size.max(len as usize).next_multiple_of(HEAD);
     if let Err(e) = fill(&file, len, size as u64) {
-        // What the disk still had is for others.  A file that stays longer does
-        // no harm.
+        // Return the space to other users of the disk.  If that fails, the longer file is harmless.
         let _ = file.set_len(len);
         return Err(e.into());
     }

@@ -20,7 +20,7 @@ use std::hint::spin_loop;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// How often the lock is tried before its thread is given away.
+/// Attempts to take the lock before the thread blocks.
 const SPINS: usize = 100;
 
 /// A reader-writer lock whose readers cannot starve a writer, and whose waiters do not
@@ -28,8 +28,8 @@ const SPINS: usize = 100;
 #[derive(Default)]
 pub(super) struct FairLock<T> {
     inner: RwLock<T>,
-    /// Held by a writer while it waits for that, and how many do.  The lock alone lets a
-    /// reader that comes back at once in again, each time, before the writer is awake.
+    /// A waiting writer holds `turnstile` and counts in `writers`; new readers queue behind it.
+    /// Otherwise a reader in a loop would retake the lock each time before the writer wakes.
     turnstile: Mutex<()>,
     writers: AtomicUsize,
 }
@@ -57,9 +57,8 @@ impl<T> FairLock<T> {
     }
 }
 
-/// Takes the lock.  It is free after some microseconds mostly, but after an entry
-/// that does much in milliseconds.  A task that has to wait so long leaves its
-/// thread of the runtime to the others, heartbeats among them.
+/// Spins on `attempt`, then blocks in `wait`.  The lock is usually free within microseconds, but a
+/// large entry holds it for milliseconds, and heartbeats must not wait for that.
 fn acquire<G>(attempt: impl Fn() -> Option<G>, wait: impl FnOnce() -> G) -> G {
     for _ in 0..SPINS {
         match attempt() {
@@ -70,7 +69,7 @@ fn acquire<G>(attempt: impl Fn() -> Option<G>, wait: impl FnOnce() -> G) -> G {
     off_runtime(wait)
 }
 
-/// Runs what may block while the runtime's other tasks go on in another thread.
+/// Runs a blocking call while the async runtime, if any, moves its other tasks to another thread.
 pub(super) fn off_runtime<T>(wait: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(wait),

@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Converts a database of format 1, which has the bare values in LMDB's unnamed database.
-//! Runs in raftd, before the database is opened.
+//! Runs before the database is opened.
 //!
 //! ```text
 //! meta/migrating/   the converted copy, until its file replaces meta/data.mdb
@@ -39,7 +39,8 @@ const COPY: &str = "migrating";
 /// Bytes of records copied in one transaction.
 const BATCH: usize = 4 << 20;
 
-/// Does nothing if the database has them already, or does not exist.  Durable when it returns.
+/// Durably converts the database in `dir` from format 1.  Does nothing if it is already converted
+/// or does not exist.
 pub fn add_checksums(dir: &Path) -> Result<(), MetaError> {
     let copy = dir.join(COPY);
     ignore_missing(fs::remove_dir_all(&copy))?;
@@ -47,7 +48,7 @@ pub fn add_checksums(dir: &Path) -> Result<(), MetaError> {
         true => Ok(fs::rename(copy.join(FILE), dir.join(FILE))?),
         false => Ok(()),
     });
-    // Also after an error, which may be a full disk.
+    // Clean up after an error too, since the error may be a full disk.
     let removed = ignore_missing(fs::remove_dir_all(&copy));
     replaced?;
     removed?;
@@ -163,7 +164,7 @@ mod tests {
         fs::remove_dir_all(dir).unwrap();
     }
 
-    /// It must not pass for an empty database.
+    /// The database must not be mistaken for an empty one.
     #[test]
     fn a_damaged_format_record_is_an_error() {
         for (key, value) in [(&b"!formaT"[..], 1), (FORMAT_KEY, 9)] {

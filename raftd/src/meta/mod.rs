@@ -77,30 +77,34 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
-/// Pages that a checkpoint may need before it gives others back.
+/// Most bytes of free pages that a checkpoint needs before it frees the pages it has copied.
 const COPY_ON_WRITE_MAX: u64 = 64 << 20;
-/// What the overlay may hold while the disk is full.
+/// Bytes that the overlay may hold while the disk is full.
 const OVERLAY_SLACK: u64 = 16 << 20;
 
-/// Bytes for metadata; of free and growth some are needed already.
+/// Space for metadata, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MapSpace {
+    /// Usable without more disk space: free pages in the file, and slack in the overlay.
     pub free: u64,
+    /// By how much the file may still grow.
     pub growth: u64,
+    /// The part of `free` and `growth` that the next checkpoint may need.
     pub needed: u64,
 }
 
+/// The metadata store of one node.
 pub struct Meta {
     layers: FairLock<Layers>,
-    /// Bytes of the active overlay, to be read without the lock.
+    /// Size of the active overlay, readable without the lock.
     bytes: AtomicUsize,
     export: Exporter,
     lmdb: Lmdb,
 }
 
 impl Meta {
-    /// Opens the store in a directory, and makes it there if there is none.
-    /// Its map grows to that size, or to what it has already.
+    /// Opens or creates the store in `dir`.  The map may grow to `map_size` bytes; a larger
+    /// existing map keeps its size.
     pub fn open(dir: &Path, map_size: usize) -> Result<Meta, MetaError> {
         Meta::open_as(dir, map_size, WRITE_MAP)
     }
@@ -124,7 +128,7 @@ impl Meta {
         Ok(meta)
     }
 
-    /// What the last checkpoint has noted, if that is of its own entry.
+    /// The digest that the last checkpoint saved, if it belongs to that checkpoint's last entry.
     fn saved_digest(&self) -> Option<DigestSum> {
         let saved = self.get_checkpointed(DIGEST).ok()??;
         let (sum, applied) = saved.split_first_chunk()?;
@@ -132,7 +136,7 @@ impl Meta {
         is_current.then_some(DigestSum(u64::from_be_bytes(*sum)))
     }
 
-    /// Does all of it in one transaction of LMDB's, again if the map has to grow.
+    /// Runs `write` in one durable LMDB transaction.  If the map is full, grows it and retries.
     fn commit<T>(
         &self,
         write: impl Fn(&mut RwTxn<'_>) -> Result<T, MetaError>,
@@ -150,16 +154,16 @@ impl Meta {
         }
     }
 
-    /// Makes the map larger by a step, which is on the disk before LMDB can
-    /// write there.  No transaction may be open: that of apply's checkpoints has
-    /// ended, and who reads has the lock.
+    /// Enlarges the map, after allocating the new part on disk.  The caller must have no LMDB
+    /// transaction open.
     #[allow(unsafe_code)]
     fn grow(&self) -> Result<(), MetaError> {
         let size = self.lmdb.env.info().map_size;
         if size >= self.lmdb.map_size {
             return Err(MetaError::Full { map_size: size });
         }
-        // While it is lent no page is used again, and to grow ends that.
+        // An export keeps LMDB from reusing pages, and growing aborts the export.  Double the map,
+        // so that the next attempt is likely to finish.
         let step = match self.export.is_active() {
             true => size.max(GROWTH_STEP),
             false => GROWTH_STEP,
@@ -170,36 +174,37 @@ impl Meta {
         )?;
         let _nobody_reads = self.layers.exclusive();
         self.lmdb.idle.lock().clear();
-        // Who has borrowed it begins anew.
+        // The peer that was reading the export starts again.
         self.export.end();
-        // SAFETY: all transactions are made and dropped under the lock, but for
-        // the writer's, of which there is one at a time: this thread's, that is
-        // over.
+        // SAFETY: no transaction is open.  Read transactions are created and dropped under the
+        // lock, or were just dropped above, and the only write transaction, this thread's, has
+        // ended.
         if let Err(e) = unsafe { self.lmdb.env.resize(larger) } {
-            // There is no map any more, and others wait to read it.
+            // The old map is gone, and readers are waiting for it.
             fatal!(e, "metadata");
         }
         Ok(())
     }
 
-    /// A consistent view; apply waits while it lives, so let it be short.
-    /// A thread that has one must not ask for another: a writer between the
-    /// two would wait for the first and the second for the writer.
+    /// Returns a consistent view of the applied state.  Apply waits while it exists, so keep it
+    /// short-lived.  A thread must not take a second view: a writer that arrives between the two
+    /// would deadlock with it.
     pub fn read(&self) -> ReadView<'_> {
         ReadView::new(&self.lmdb, self.layers.shared(), false)
     }
 
-    /// Exclusive, for apply alone.
+    /// Returns the exclusive view through which apply changes the state.
     pub fn write(&self) -> WriteView<'_> {
         WriteView::new(&self.lmdb, &self.bytes, self.layers.exclusive(), None)
     }
 
-    /// The same as read(), with what is foreseen above all else.
+    /// Like `read`, but the view also includes the speculative overlay.
     pub fn read_speculative(&self) -> ReadView<'_> {
         ReadView::new(&self.lmdb, self.layers.shared(), true)
     }
 
-    /// To foresee what the operation with that number, the next one, will come to.
+    /// Returns an exclusive view that writes to the speculative overlay.  `number` is the position
+    /// of the operation among this node's speculative operations.
     pub fn speculate(&self, number: u64) -> WriteView<'_> {
         WriteView::new(
             &self.lmdb,
@@ -209,15 +214,14 @@ impl Meta {
         )
     }
 
-    /// Apply has come to that operation.
+    /// Drops the speculative changes of the operations up to and including `number`, because they
+    /// have been applied or lost.
     pub fn drop_speculative(&self, number: u64) {
         self.layers.exclusive().speculative.forget(number);
     }
 
-    /// What the map can still take: without more of the disk, which is within
-    /// its file or waits in the overlay, and by how much the file can grow.  A
-    /// checkpoint writes each page that it changes anew, so there must be some
-    /// to begin with.
+    /// Estimates the space left for metadata.  A checkpoint copies every page that it changes, so
+    /// it needs free pages even if it adds nothing.
     pub fn space(&self) -> Result<MapSpace, MetaError> {
         let view = self.read();
         let layers = view.layers();
@@ -240,8 +244,8 @@ impl Meta {
         })
     }
 
-    /// Sums up all records anew, as they are by now, while everybody waits: what has
-    /// changed behind our back is in no sum before that.
+    /// Recomputes the state digest from all records, blocking readers and apply meanwhile.  The
+    /// incremental digest does not notice records that have changed on disk.
     pub fn recompute_digest(&self) -> Result<(), MetaError> {
         let mut tx = self.write();
         let mut sum = DigestSum::default();
@@ -256,18 +260,19 @@ impl Meta {
         Ok(())
     }
 
-    /// From now on it is an error to read these keys, unless they have been written.
+    /// For salvage: makes reading any of these keys an error, until the key is written.
     pub fn set_lost(&mut self, lost: pages::LostKeys) {
         self.lmdb.lost = lost;
     }
 
-    /// Bytes changed since the last freeze.
+    /// Size of the changes since the last `freeze`.
     pub fn overlay_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// First step of a checkpoint, between two entries: what is written from
-    /// now on belongs to the next one.  False if the last is not committed.
+    /// First step of a checkpoint, called between two log entries: freezes the active overlay, so
+    /// that later writes belong to the next checkpoint.  Returns false if the previous frozen
+    /// overlay is not committed yet.
     pub fn freeze(&self) -> bool {
         let mut layers = self.layers.exclusive();
         if layers.frozen.is_some() {
@@ -288,10 +293,9 @@ impl Meta {
         true
     }
 
-    /// Second step of a checkpoint: the frozen overlay goes to disk, in one
-    /// transaction, while readers and apply go on.  Nothing to do without a
-    /// frozen overlay.  After an error the process must end, unless the disk is
-    /// full: then nothing has happened, and it can be tried again.
+    /// Second step of a checkpoint: writes the frozen overlay, if any, to LMDB in one transaction,
+    /// while readers and apply continue.  After an error the process must exit, unless the disk is
+    /// full: then nothing has changed, and the call may be retried.
     pub fn commit_frozen(&self) -> Result<(), MetaError> {
         let Some(frozen) = self.layers.shared().frozen.clone() else {
             return Ok(());
@@ -299,7 +303,8 @@ impl Meta {
         self.export.end_if_expired(&self.lmdb);
         let committed = self.commit(|txn| {
             for (key, value) in &frozen.map {
-                // Beside a changed key LMDB could put it where the old one is not.
+                // Check the neighbors first: next to a corrupt key, LMDB could insert the record at
+                // the wrong place and leave the old one.
                 let is_there = self.lmdb.has(txn, key)?;
                 match value {
                     Some(value) => put(&self.lmdb.db, txn, key, value)?,
@@ -314,7 +319,7 @@ impl Meta {
             return Err(e);
         }
         let mut layers = self.layers.exclusive();
-        // The map is freed below, by the last owner, when the lock is gone.
+        // `frozen` is the last reference, so the overlay is freed after the lock is released.
         layers.frozen = None;
         self.lmdb.idle.lock().clear();
         drop(layers);
@@ -322,8 +327,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Lends out all records as of the last checkpoint, by that number, one at a time.
-    /// False while another is read.
+    /// Starts an export of the last checkpoint, identified by `number`.  Returns false if a peer is
+    /// still reading another export.
     pub fn begin_export(&self, number: u64) -> Result<bool, MetaError> {
         off_runtime(|| {
             let _no_resize = self.layers.shared();
@@ -331,8 +336,8 @@ impl Meta {
         })
     }
 
-    /// Reads from it, in order, from that key on, as long as `take` wants more.  Without
-    /// more it is over.  False if it was before.
+    /// Passes the exported records from key `from` on to `take`, in order, until it returns false.
+    /// The export ends after its last record.  Returns false if export `number` has already ended.
     pub fn read_export(
         &self,
         number: u64,
@@ -342,13 +347,13 @@ impl Meta {
         self.export.read(&self.lmdb, number, from, take)
     }
 
-    /// The sum of all records that were lent is another than the one which was noted with
-    /// them: some are missing, or are those of earlier times.
+    /// Logs, and raises the alarm, that the exported records do not add up to their saved digest:
+    /// some are missing or stale.
     pub fn report_digest_mismatch(&self) -> MetaError {
         self.lmdb.damaged(DIGEST, None)
     }
 
-    /// Takes in what another node has lent, durably.
+    /// Writes records, as exported by another node, durably to LMDB.
     pub fn import(&self, records: &[(&[u8], &[u8])]) -> Result<(), MetaError> {
         self.commit(|txn| {
             for (key, value) in records {
@@ -358,26 +363,25 @@ impl Meta {
         })
     }
 
-    /// Whatever there is as of the last checkpoint: an error, if the disk has changed any
-    /// of it.
+    /// Reads all records of the last checkpoint, and fails at the first corrupt one.
     pub fn verify_records(&self) -> Result<(), MetaError> {
         self.lmdb.verify_records()
     }
 
-    /// Whether all has come that the other had, and nothing else.
+    /// Whether the records in LMDB add up to the saved digest, as they do after a complete import.
     pub fn matches_digest(&self) -> Result<bool, MetaError> {
         let sum = self.saved_digest();
         Ok(sum.is_some() && sum == Some(self.lmdb.compute_digest()?))
     }
 
-    /// Straight from LMDB: the value as of the last checkpoint.
+    /// Returns the value as of the last checkpoint, ignoring the overlays.
     pub fn get_checkpointed(&self, key: &[u8]) -> Result<Option<Vec<u8>>, MetaError> {
         let _no_resize = self.layers.shared();
         let txn = self.lmdb.env.read_txn()?;
         Ok(self.lmdb.find(&txn, key)?.map(<[u8]>::to_vec))
     }
 
-    /// What is wrong with the records that were read since the start.
+    /// Describes the corrupt records found since the start, if any.
     pub fn alarm(&self) -> Option<String> {
         self.lmdb.alarm()
     }

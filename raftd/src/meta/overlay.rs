@@ -20,10 +20,10 @@ use super::schema::is_local;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// What an entry of the overlay costs beside its key and value.
+/// Estimated bytes of memory for an overlay entry, excluding its key and value.
 pub(super) const ENTRY_COST: usize = 64;
 
-/// Changes above LMDB; None is a deleted key.
+/// Changes that are not in LMDB yet.  A value of None marks a deleted key.
 #[derive(Default)]
 pub(super) struct Overlay {
     pub map: BTreeMap<Key, Option<Vec<u8>>>,
@@ -46,12 +46,12 @@ impl Overlay {
     }
 }
 
-/// What this node's own operations will come to that are not agreed yet (../ahead.rs).
+/// The predicted changes of this node's operations that are acknowledged but not yet applied.
 #[derive(Default)]
 pub(super) struct SpeculativeOverlay {
-    /// Each with the number of the last operation that has changed it.
+    /// Each key's value, with the number of the last operation that changed it.
     pub map: BTreeMap<Key, (Option<Vec<u8>>, u64)>,
-    /// In the order of the operations.
+    /// The keys that each operation changed, in the order of the operations.
     changed: VecDeque<(u64, Key)>,
 }
 
@@ -64,7 +64,7 @@ impl SpeculativeOverlay {
         }
     }
 
-    /// All up to that operation is in the layers below.
+    /// Drops the keys whose last change was by operation `upto` or an earlier one.
     pub fn forget(&mut self, upto: u64) {
         while self
             .changed
@@ -86,6 +86,7 @@ pub(super) struct Layers {
     pub speculative: SpeculativeOverlay,
     pub active: Overlay,
     pub frozen: Option<Arc<Overlay>>,
-    /// Of all records; None when one that was replaced could not be found.
+    /// The state digest, without speculative changes.  None if the old value of a replaced record
+    /// was unreadable.
     pub sum: Option<DigestSum>,
 }

@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Reads what is left of a damaged database, page by page and without LMDB, which trusts
-//! its file.  Runs in raftd.  Only records with valid checksums (../meta.rs) are passed on.
+//! its file.  Only records with valid checksums are passed on.
 //! Integers are in the byte order of the machine; W is the size of its word.
 //!
 //! ```text
@@ -59,10 +59,10 @@ const PAGE_SIZES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
 const DEPTH_MAX: usize = 32;
 const ROOTS_MAX: usize = 64;
 const VALUE_MAX: usize = 64 << 20;
-/// Behind all keys.
+/// Sorts after every key.
 const END: &[u8] = &[0xff];
 
-/// Ranges of keys in which records may be missing, in order.
+/// Sorted ranges of keys whose records may have been lost.
 #[derive(Clone, Debug, Default)]
 pub struct LostKeys(pub Vec<Range<Vec<u8>>>);
 
@@ -71,13 +71,13 @@ impl LostKeys {
         self.first_after(key).is_some_and(|start| start <= key)
     }
 
-    /// Whether a key from `from` on with that prefix may be missing.
+    /// Whether a key at or after `from` with this prefix may have been lost.
     pub fn intersects(&self, from: &[u8], prefix: &[u8]) -> bool {
         let start = self.first_after(from);
         start.is_some_and(|start| start <= from || start.starts_with(prefix))
     }
 
-    /// The start of the first range that ends behind the key.
+    /// The start of the first range that ends after `key`.
     fn first_after(&self, key: &[u8]) -> Option<&[u8]> {
         let before = self.0.partition_point(|range| range.end.as_slice() <= key);
         self.0.get(before).map(|range| range.start.as_slice())
@@ -86,12 +86,12 @@ impl LostKeys {
 
 pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
 
-/// The outcome of a walk over a tree.
+/// The result of walking one B-tree.
 #[derive(Default)]
 pub struct WalkResult {
     pub lost: LostKeys,
     reached: HashSet<usize>,
-    /// Behind the last key that was read, and whether damage has followed that.
+    /// The successor of the last intact key, and whether damage was found since that key.
     next: Vec<u8>,
     is_in_gap: bool,
 }
@@ -110,7 +110,7 @@ pub struct Pages {
     count: usize,
 }
 
-/// An integer of that many bytes.
+/// Reads a native-endian integer of `len` bytes at offset `at`.
 fn int(bytes: &[u8], at: usize, len: usize) -> Option<usize> {
     let bytes = bytes.get(at..)?.get(..len)?;
     match len {
@@ -143,7 +143,7 @@ impl PageNode<'_> {
         self.size | self.flags.checked_shl(32).unwrap_or(0)
     }
 
-    /// The room that it takes in a leaf.
+    /// Bytes that the node occupies in a leaf page.
     fn footprint(&self) -> usize {
         let value = if self.flags & OVERFLOW == 0 {
             self.size
@@ -161,7 +161,7 @@ fn nodes(page: &[u8]) -> Vec<Option<PageNode<'_>>> {
 }
 
 impl Pages {
-    /// None if there is no database in that directory.
+    /// Opens the database file in `dir`; None if there is none.
     pub fn open(dir: &Path) -> io::Result<Option<Pages>> {
         let file = match File::open(dir.join("data.mdb")) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -171,9 +171,13 @@ impl Pages {
         let (size, count) = (PAGE_SIZES[0], 0);
         let mut pages = Pages { file, size, count };
         let word = |at| int(&pages.read(at, 4)?, 0, 4);
-        let is_it = |size: &usize| word(size + HEAD) == Some(MAGIC);
-        let said = word(TREES).filter(|size| PAGE_SIZES.contains(size));
-        pages.size = PAGE_SIZES.into_iter().find(is_it).or(said).unwrap_or(size);
+        let matches = |size: &usize| word(size + HEAD) == Some(MAGIC);
+        let recorded = word(TREES).filter(|size| PAGE_SIZES.contains(size));
+        pages.size = PAGE_SIZES
+            .into_iter()
+            .find(matches)
+            .or(recorded)
+            .unwrap_or(size);
         pages.count = len / pages.size;
         Ok(Some(pages))
     }
@@ -188,24 +192,24 @@ impl Pages {
         self.read(number.checked_mul(self.size)?, self.size)
     }
 
-    /// The roots of the records as of the last two commits; None where one is unreadable.
+    /// The root pages of the last two commits; None where a meta page is unreadable.
     pub fn roots(&self) -> [Option<usize>; 2] {
         [0, 1].map(|number| self.root_in(int(&self.page(number)?, TREES + 2 * TREE - W, W)?))
     }
 
-    /// The roots of all commits of which a trace is left, found without pages 0 and 1.
-    /// Most are of trees whose pages have been used again.
+    /// Searches the file for the root pages of earlier commits, without using the meta pages.  Most
+    /// of these trees have had pages reused since.
     pub fn other_roots(&self) -> Vec<usize> {
         let roots = (0..self.count).filter_map(|number| self.root_in(number));
         roots.take(ROOTS_MAX).collect()
     }
 
-    /// The root of the records, if that page lists the named databases.
+    /// The root page of the records, if page `number` is a list of named databases.
     fn root_in(&self, number: usize) -> Option<usize> {
         let page = self.page(number)?;
         let node = PageNode::at(&page, int(&page, HEAD, 2)?)?;
-        let is_it = node.key.starts_with(RECORDS.as_bytes()) && node.size == TREE;
-        int(node.rest, TREE - W, W).filter(|_| is_it)
+        let matches = node.key.starts_with(RECORDS.as_bytes()) && node.size == TREE;
+        int(node.rest, TREE - W, W).filter(|_| matches)
     }
 
     /// The checksums and the value of a record, as stored.
@@ -217,7 +221,7 @@ impl Pages {
         (node.size <= VALUE_MAX).then(|| self.read(at.checked_add(HEAD)?, node.size))?
     }
 
-    /// Passes on the valid records of the tree with that root, in order.
+    /// Calls `each` for the valid records of the tree at `root`, in key order.
     pub fn walk(&self, root: Option<usize>, each: Visitor<'_>) -> WalkResult {
         let mut walked = WalkResult::default();
         match root {
@@ -228,6 +232,8 @@ impl Pages {
         walked
     }
 
+    /// Walks the subtree at page `number`, whose keys must lie in `keys`, and notes any damage in
+    /// `w`.
     fn descend(
         &self,
         number: usize,
@@ -276,15 +282,16 @@ impl Pages {
                 None => w.lost.0.push(node.key.to_vec()..w.next.clone()),
             }
         }
-        // The nodes fill the page without a hole, unless its count of them is too low.
+        // Nodes fill their part of the page without gaps, so a shortfall means that the page's node
+        // count is too low.
         w.is_in_gap |= is_intact && used != self.size;
         if is_intact {
             w.reached.insert(number);
         }
     }
 
-    /// Passes on the records in the lost ranges that leaves outside the tree have.  Such a
-    /// leaf is below a damaged branch, or is free and has the records of an earlier time.
+    /// Calls `each` for records in the lost ranges that are found in leaves the walk did not reach.
+    /// Such a leaf is either below a damaged branch, or free and stale.
     pub fn strays(&self, walked: &WalkResult, each: Visitor<'_>) {
         if walked.lost.0.is_empty() {
             return;

@@ -12,39 +12,39 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! LMDB has no checksums.  Each record brings its own, big-endian, before its
-//! value, and they are looked at whenever it is read from there:
+//! Record checksums.  LMDB has none, so each value is stored behind two big-endian checksums, which
+//! every read verifies:
 //!
 //! ```text
-//! offset  length  what
+//! offset  length  field
 //!      0       4  crc32c of the key
 //!      4       4  crc32c of the key and the value
 //!      8          the value
 //! ```
 //!
-//! A search that one changed key has led astray finds nothing; so a key counts
-//! as missing only if it is between two others that are as they were written.
-//! The first sum is for that, so that a changed value harms nobody but itself.
-//! What is found wrong is logged, is an alarm, and is never given out; whoever
-//! reads for apply or for a checkpoint must end the process.  What LMDB notices
-//! by itself is treated alike.  Of its own pages it checks little, though: a
-//! change there can make it end the process, or show a page of earlier times.
+//! A corrupt key can mislead LMDB's search for other keys, so a key counts as absent only if both
+//! its neighbors are intact.  The key has its own checksum so that a corrupt value affects no other
+//! record.
+//!
+//! A corrupt record is logged, raises an alarm and is never returned; if apply or a checkpoint
+//! needs it, the process must exit.  Errors that LMDB detects are treated the same way.  LMDB
+//! checks little of its own page structure, however: corruption there can crash the process or
+//! expose a stale page.
 
 use super::digest::DigestSum;
 use super::schema::is_local;
 use crc32c::{crc32c, crc32c_append};
 
-/// What the checksums of a record take.
 pub(super) const CHECKSUMS_LEN: usize = 8;
 
-/// What stands before a value.
+/// Computes the header that is stored before `value`.
 pub(super) fn checksums(key: &[u8], value: &[u8]) -> [u8; CHECKSUMS_LEN] {
     let of_key = crc32c(key);
     let of_both = crc32c_append(of_key, value);
     (u64::from(of_key) << 32 | u64::from(of_both)).to_be_bytes()
 }
 
-/// What a record adds to the sum of all; those of this node alone add nothing.
+/// A record's contribution to the state digest; zero for a local or absent record.
 pub fn digest_of(key: &[u8], value: Option<&[u8]>) -> DigestSum {
     match value {
         Some(value) if !is_local(key) => DigestSum::of(checksums(key, value)),
@@ -52,7 +52,8 @@ pub fn digest_of(key: &[u8], value: Option<&[u8]>) -> DigestSum {
     }
 }
 
-/// The same of a record in LMDB, by what its checksums were, whatever it is now.
+/// The digest contribution of a record in LMDB, from its stored checksums.  It is correct even if
+/// the value has since been corrupted.
 pub(super) fn stored_digest(key: &[u8], stored: &[u8]) -> DigestSum {
     match stored.first_chunk() {
         Some(sums) if !is_local(key) => DigestSum::of(*sums),
@@ -60,12 +61,12 @@ pub(super) fn stored_digest(key: &[u8], stored: &[u8]) -> DigestSum {
     }
 }
 
-/// Whether the key is the one that was written.
+/// Whether `key` matches the key checksum in `stored`.
 pub(super) fn is_key_intact(key: &[u8], stored: &[u8]) -> bool {
     stored.starts_with(&crc32c(key).to_be_bytes())
 }
 
-/// The value, if it and the key are what was written.
+/// Returns the value in `stored` if both checksums match.
 pub(super) fn verified_value<'t>(key: &[u8], stored: &'t [u8]) -> Option<&'t [u8]> {
     let (found, value) = stored.split_at_checked(CHECKSUMS_LEN)?;
     (found == checksums(key, value)).then_some(value)

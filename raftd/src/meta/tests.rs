@@ -27,7 +27,7 @@ use std::path::PathBuf;
 
 const MIB: usize = 1 << 20;
 
-/// A directory of one test's own, gone with it.
+/// A temporary directory that is removed on drop.
 struct Dir(PathBuf);
 
 impl Dir {
@@ -70,10 +70,10 @@ fn checkpoint(meta: &Meta) {
     meta.commit_frozen().unwrap();
 }
 
-/// It is above all else until apply has come to it, and never in a checkpoint.
+/// Speculative changes hide all other layers until they are dropped, and reach no checkpoint.
 #[test]
-fn what_is_foreseen() {
-    let dir = Dir::new("foreseen");
+fn speculative_overlay() {
+    let dir = Dir::new("speculative");
     let meta = Meta::open(&dir.0, MIB).unwrap();
     put(&meta, &[("a", "1"), ("b", "1"), ("c", "1")]);
     checkpoint(&meta);
@@ -100,9 +100,9 @@ fn what_is_foreseen() {
     assert_eq!(all(&meta.read_speculative(), "", ""), "b=3 c=1 d=4");
 }
 
-/// Apply may hold the lock for some time; the runtime goes on.
+/// The async runtime keeps running while a task waits for the lock.
 #[test]
-fn who_waits_leaves_its_thread_to_others() {
+fn waiting_does_not_block_the_runtime() {
     let dir = Dir::new("wait");
     let meta = Arc::new(Meta::open(&dir.0, MIB).unwrap());
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -169,10 +169,10 @@ fn layers() {
     assert_eq!(meta.get_checkpointed(b"a3").unwrap(), None);
 }
 
-/// As of one checkpoint, whatever comes after it, and as long as somebody reads.
+/// An export shows one checkpoint, regardless of later ones.
 #[test]
-fn records_are_lent() {
-    let (dir, other) = (Dir::new("lends"), Dir::new("borrows"));
+fn export_and_import() {
+    let (dir, other) = (Dir::new("export"), Dir::new("import"));
     let meta = Meta::open(&dir.0, MIB).unwrap();
     let key = |n: u32| format!("{n:04}").into_bytes();
     for n in 0..1000 {
@@ -187,7 +187,7 @@ fn records_are_lent() {
     let (mut from, mut parts) = (Vec::new(), 0);
     loop {
         let (mut records, mut next) = (Vec::new(), None);
-        let lent = meta.read_export(1, &from, |key, value| {
+        let is_open = meta.read_export(1, &from, |key, value| {
             if records.len() == 100 {
                 next = Some(key.to_vec());
                 return false;
@@ -195,7 +195,7 @@ fn records_are_lent() {
             records.push((key.to_vec(), value.to_vec()));
             true
         });
-        assert!(lent.unwrap());
+        assert!(is_open.unwrap());
         assert!(!new.matches_digest().unwrap());
         let records: Vec<_> = records.iter().map(|(k, v)| (&k[..], &v[..])).collect();
         new.import(&records).unwrap();
@@ -218,9 +218,9 @@ fn records_are_lent() {
     assert!(!new.matches_digest().unwrap());
 }
 
-/// Whatever the way to it, and whoever has noted it.
+/// The incremental digest equals a recomputed one, and survives a restart.
 #[test]
-fn the_sum_is_that_of_the_records() {
+fn digest_matches_the_records() {
     let dir = Dir::new("sum");
     let open = || Meta::open(&dir.0, MIB).unwrap();
     let counted = |meta: &Meta| {
@@ -232,19 +232,19 @@ fn the_sum_is_that_of_the_records() {
     };
     let meta = open();
     assert_eq!(meta.read().digest(), Some(DigestSum::default()));
-    for turn in 0..2000u32 {
-        let random = turn.wrapping_mul(0x9e37_79b9);
+    for round in 0..2000u32 {
+        let random = round.wrapping_mul(0x9e37_79b9);
         let key = format!("{}", random >> 25);
         match random % 3 {
             0 => meta.write().delete(key.as_bytes()).unwrap(),
-            _ => put(&meta, &[(&key, &turn.to_string()), ("!own", &key)]),
+            _ => put(&meta, &[(&key, &round.to_string()), ("!own", &key)]),
         }
-        match turn % 100 {
+        match round % 100 {
             50 => assert!(meta.freeze()),
             70 => meta.commit_frozen().unwrap(),
             _ => {}
         }
-        assert_eq!(meta.read().digest(), Some(counted(&meta)), "{turn}");
+        assert_eq!(meta.read().digest(), Some(counted(&meta)), "{round}");
     }
     let sum = meta.read().digest();
     assert_ne!(sum, Some(DigestSum::default()));
@@ -252,7 +252,7 @@ fn the_sum_is_that_of_the_records() {
     checkpoint(&meta);
     drop(meta);
 
-    // It is what was noted, and not what is there by now.
+    // Opening takes the saved digest and does not recompute it.
     let meta = open();
     assert_eq!(meta.read().digest(), sum);
     put(&meta, &[("new", "x")]);
@@ -268,7 +268,7 @@ fn the_sum_is_that_of_the_records() {
     let meta = open();
     assert_eq!(meta.read().digest(), Some(DigestSum(1)));
 
-    // Somebody who knows no sums has changed something.
+    // A release without digests has written a checkpoint.
     meta.write().put(LAST_APPLIED, vec![9]);
     meta.layers.exclusive().sum = None;
     checkpoint(&meta);
@@ -323,7 +323,7 @@ fn map_full_is_an_error() {
         Err(MetaError::Full { map_size }) => assert_eq!(map_size, 128 << 10),
         other => panic!("{other:?}"),
     }
-    // What was there is still read.
+    // The frozen overlay is still readable.
     let value = meta
         .read()
         .get(&7u32.to_be_bytes())
@@ -333,12 +333,12 @@ fn map_full_is_an_error() {
 }
 
 #[test]
-fn room_follows_what_is_stored() {
-    let dir = Dir::new("room");
+fn space_follows_what_is_stored() {
+    let dir = Dir::new("space");
     let meta = Meta::open(&dir.0, 64 * MIB).unwrap();
     let left = |meta: &Meta| {
-        let room = meta.space().unwrap();
-        (room.free + room.growth).saturating_sub(room.needed)
+        let space = meta.space().unwrap();
+        (space.free + space.growth).saturating_sub(space.needed)
     };
     let empty = left(&meta);
     let mut tx = meta.write();
@@ -378,9 +378,8 @@ fn other_formats_are_refused() {
     assert!(Meta::open(&dir.0, MIB).is_err());
 }
 
-/// The bytes with a bit of that record changed, also where a page has a copy
-/// that it does not use any more.
-fn rot(good: &[u8], record: &[u8], at: usize, bit: u32) -> Vec<u8> {
+/// Flips one bit in every copy of `record` in the file, including stale copies.
+fn flip_bit(good: &[u8], record: &[u8], at: usize, bit: u32) -> Vec<u8> {
     let mut bad = good.to_vec();
     for (n, window) in good.windows(record.len()).enumerate() {
         if window == record {
@@ -391,8 +390,8 @@ fn rot(good: &[u8], record: &[u8], at: usize, bit: u32) -> Vec<u8> {
     bad
 }
 
-/// Whichever bit of whichever record has changed: each key has its value, is
-/// missing, or is an error, and a checkpoint makes nothing worse.
+/// After any single bit flip, a lookup gives the right answer or an error, and a checkpoint does
+/// not spread the damage.
 #[test]
 fn changed_records_are_noticed() {
     let dir = Dir::new("damaged");
@@ -407,12 +406,12 @@ fn changed_records_are_noticed() {
     let path = dir.0.join("data.mdb");
     let good = fs::read(&path).unwrap();
 
-    for turn in 0..150u32 {
-        let changed = turn * 6;
+    for round in 0..150u32 {
+        let changed = round * 6;
         let (key_of, its_text) = (key(changed), text(changed));
         let record = [&key_of[..], &checksums(&key_of, &its_text), &its_text].concat();
-        let at = (turn * 7) as usize % record.len();
-        fs::write(&path, rot(&good, &record, at, turn % 8)).unwrap();
+        let at = (round * 7) as usize % record.len();
+        fs::write(&path, flip_bit(&good, &record, at, round % 8)).unwrap();
 
         let meta = Meta::open(&dir.0, MIB).unwrap();
         let look = |upto: u32| {
@@ -420,7 +419,7 @@ fn changed_records_are_noticed() {
             for n in 0..2000 {
                 match meta.read().get(&key(n)) {
                     Ok(Some(found)) => assert!(n < upto && found == text(n)),
-                    Ok(None) => assert!(n >= upto, "{turn}: {n}"),
+                    Ok(None) => assert!(n >= upto, "{round}: {n}"),
                     Err(MetaError::Damaged { .. }) => errors += 1,
                     Err(e) => panic!("{e}"),
                 }
@@ -432,12 +431,12 @@ fn changed_records_are_noticed() {
                     Err(_) => errors_of_all += 1,
                 }
             }
-            assert_eq!(errors_of_all, 1, "{turn}");
+            assert_eq!(errors_of_all, 1, "{round}");
             errors
         };
         let errors = look(1000);
         let in_value = at >= key_of.len() + 4;
-        assert!(errors == 1 || errors > 0 && !in_value, "{turn}: {errors}");
+        assert!(errors == 1 || errors > 0 && !in_value, "{round}: {errors}");
         assert!(meta.alarm().unwrap().contains("wrong checksum"));
         for n in 1000..1100 {
             meta.write().put(&key(n), text(n));
@@ -459,7 +458,7 @@ fn a_changed_value_can_be_replaced() {
     drop(meta);
     let path = dir.0.join("data.mdb");
     let good = fs::read(&path).unwrap();
-    fs::write(&path, rot(&good, b"rotten", 1, 0)).unwrap();
+    fs::write(&path, flip_bit(&good, b"rotten", 1, 0)).unwrap();
     let meta = Meta::open(&dir.0, MIB).unwrap();
     assert!(meta.read().get(b"b").is_err() && meta.get_checkpointed(b"b").is_err());
     assert_eq!(meta.read().get(b"bb").unwrap(), None);
@@ -500,20 +499,20 @@ fn preallocated_map() {
     assert!(stat.blocks() * 512 >= 2 * MIB as u64);
     assert_eq!(preallocate(&dir.0, 3 * MIB).unwrap(), 3 * MIB);
     assert_eq!(preallocate(&dir.0, MIB).unwrap(), 3 * MIB);
-    // As OpenBSD has it, whatever system this is.
+    // Use a writable map, as on OpenBSD.
     let open = |size| Meta::open_as(&dir.0, size, true).unwrap();
     let meta = open(MIB);
     assert_eq!(meta.lmdb.map_size, 3 * MIB);
     put(&meta, &[("a", "3"), ("b", "2")]);
     checkpoint(&meta);
     drop(meta);
-    // The power went while it grew.
+    // A power cut while the file was growing.
     let file = File::options().write(true).open(dir.0.join("data.mdb"));
     let file = file.unwrap();
     file.write_all_at(&[0; 12_345], 3 * MIB as u64).unwrap();
     assert_eq!(open(MIB).lmdb.map_size, 3 * MIB + HEAD);
     assert_eq!(all(&open(4 * MIB).read(), "", ""), "a=3 b=2");
-    // Nothing was cut off, nor grown into a hole.
+    // The file was not truncated and has no hole.
     let stat = fs::metadata(dir.0.join("data.mdb")).unwrap();
     assert_eq!(stat.len(), 4 * MIB as u64);
     assert!(stat.blocks() * 512 >= 4 * MIB as u64);
@@ -560,7 +559,7 @@ fn a_writable_map_is_flushed_data_first() {
     assert_eq!(recovered(&fs::read(&meta.lmdb.path).unwrap()), "a=1 b=2");
 }
 
-/// While others read, to its bound, and not when the disk is full.
+/// The map grows up to its limit under concurrent readers, and fails cleanly on a full disk.
 #[test]
 fn a_map_grows_with_use() {
     use std::os::unix::fs::MetadataExt;
@@ -601,8 +600,8 @@ fn a_map_grows_with_use() {
     assert_eq!(sum(&Meta::open_as(&dir.0, BOUND, true).unwrap()), want);
 }
 
-/// Two keys always move together; no reader ever sees them apart, and
-/// none sees them go back, while checkpoints run.
+/// Two keys are always written together.  While checkpoints run, no reader sees them differ or go
+/// back in time.
 #[test]
 fn readers_are_consistent() {
     const LAST: u64 = 3000;

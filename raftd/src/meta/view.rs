@@ -36,13 +36,14 @@ enum Guard<'m> {
     Exclusive(RwLockWriteGuard<'m, Layers>),
 }
 
-/// What readers and writers can both do.  Values are borrowed from where they
-/// are, without a copy.
+/// The read operations of `ReadView` and `WriteView`.  A view holds the store's lock, and returns
+/// values by reference, without copying.
 pub struct View<'m> {
     lmdb: &'m Lmdb,
     txn: OnceCell<ReadTxn>,
     guard: Guard<'m>,
-    /// It sees what is foreseen, and a writer changes it by that operation.
+    /// If set, the view includes the speculative overlay, and writes go there under this operation
+    /// number.
     speculative_op: Option<u64>,
 }
 
@@ -72,7 +73,7 @@ impl<'m> View<'m> {
         self.lmdb.find(self.txn()?, key)
     }
 
-    /// A value decoded; `what` names it if it cannot be.
+    /// Reads and decodes a value.  `what` names it in the error if it is corrupt.
     pub fn load<T: DeserializeOwned>(
         &self,
         key: &[u8],
@@ -81,27 +82,27 @@ impl<'m> View<'m> {
         self.get(key)?.map(|v| decode(v, what)).transpose()
     }
 
-    /// All keys with this prefix from `from` on, in order.
+    /// Iterates in order over the records with this key prefix, starting at key `from`.
     pub fn range(&self, from: &[u8], prefix: &[u8]) -> Result<Scan<'_>, MetaError> {
         let first = from.max(prefix);
         if self.lmdb.lost.intersects(first, prefix) {
             return Err(MetaError::Corrupt("record"));
         }
         if !first.is_empty() {
-            // What it would begin with could stand there.
+            // The first record of the range could be hiding there under a corrupt key.
             let before = self.lmdb.db.get_lower_than(self.txn()?, first);
             self.lmdb.verify_neighbor(first, before)?;
         }
         self.scan(from, prefix)
     }
 
-    /// The same, for who finds out by himself when the first ones are missing.
+    /// Like `range`, but a corrupt key may cause the first records to be skipped without an error.
     pub fn scan(&self, from: &[u8], prefix: &[u8]) -> Result<Scan<'_>, MetaError> {
         let from = from.max(prefix);
         let bounds = (Bound::Included(from), Bound::Unbounded);
         let layers = self.layers();
         let txn = self.txn()?;
-        // LMDB knows no empty keys, not even as a bound.
+        // LMDB rejects an empty key, even as a bound.
         let lmdb = if from.is_empty() {
             self.lmdb.db.range(txn, &(..))
         } else {
@@ -127,8 +128,7 @@ impl<'m> View<'m> {
         })
     }
 
-    /// What a record adds to the sum of all that a layer below the active one has;
-    /// None if there is none.
+    /// The digest contribution of `key` in the frozen overlay or LMDB; None if it is absent there.
     fn digest_below(&self, key: &[u8]) -> Result<Option<DigestSum>, MetaError> {
         let frozen = self.layers().frozen.as_ref();
         if let Some(value) = frozen.and_then(|f| f.map.get(&Key::new(key))) {
@@ -140,7 +140,7 @@ impl<'m> View<'m> {
         }
     }
 
-    /// The sum of all records of the tree, as digest.rs has it, if it is known.
+    /// The state digest, if it is known.
     pub fn digest(&self) -> Option<DigestSum> {
         self.layers().sum
     }
@@ -239,8 +239,8 @@ impl<'m> WriteView<'m> {
         });
     }
 
-    /// The same for who has just read what is there, so that it need not be found
-    /// again: of many records that would be most of the work.
+    /// Like `put`, for a caller that has just read the `old` value.  It saves looking that value up
+    /// again for the digest, which dominates the cost of writing many records.
     pub fn replace(&mut self, key: &[u8], old: Option<&[u8]>, value: Vec<u8>) {
         if let Some((speculative, number)) = self.speculative() {
             return speculative.set(key, Some(value), number);
@@ -251,8 +251,8 @@ impl<'m> WriteView<'m> {
         });
     }
 
-    /// What the layers below never knew leaves no trace in the overlay, so
-    /// that short lives (replies, temporary files) never reach the disk.
+    /// Deletes a record.  One that exists only in the active overlay leaves no tombstone, so
+    /// short-lived records (replies, temporary files) never reach the disk.
     pub fn delete(&mut self, key: &[u8]) -> Result<(), MetaError> {
         if let Some((speculative, number)) = self.speculative() {
             speculative.set(key, None, number);
@@ -270,7 +270,7 @@ impl<'m> WriteView<'m> {
         Ok(())
     }
 
-    /// Where it writes if that is not agreed yet, and by which operation.
+    /// The speculative overlay and the operation number, if this view writes there.
     fn speculative(&mut self) -> Option<(&mut SpeculativeOverlay, u64)> {
         match (&mut self.view.guard, self.view.speculative_op) {
             (Guard::Exclusive(layers), Some(number)) => Some((&mut layers.speculative, number)),
@@ -278,7 +278,7 @@ impl<'m> WriteView<'m> {
         }
     }
 
-    /// Encodes and puts.
+    /// Encodes `value` and stores it.
     pub fn save<T: Serialize>(
         &mut self,
         key: &[u8],
@@ -289,10 +289,10 @@ impl<'m> WriteView<'m> {
         Ok(())
     }
 
-    /// Changes a record, which has added that to the sum, if that is known, and now
-    /// adds this.
+    /// Changes one record of the active overlay.  `sums` is its old and new digest contribution;
+    /// None makes the state digest unknown.
     fn change(&mut self, sums: Option<(DigestSum, DigestSum)>, change: impl FnOnce(&mut Overlay)) {
-        // A Writer is made with the exclusive lock and no other way.
+        // Always matches: `WriteView::new` takes the exclusive guard.
         if let Guard::Exclusive(layers) = &mut self.view.guard {
             let all = layers.sum.zip(sums);
             layers.sum = all.map(|(all, (old, new))| all.without(old).with(new));
@@ -303,12 +303,12 @@ impl<'m> WriteView<'m> {
     }
 }
 
-/// A key and the value above all others; None is deleted.
+/// A key and its value in the uppermost layer that has it; None if it is deleted.
 type Merged<'v> = (&'v [u8], Option<&'v [u8]>);
 
 type Layer<'v, T = Option<Vec<u8>>> = Peekable<btree_map::Range<'v, Key, T>>;
 
-/// Records of LMDB in order, of which only the keys have been looked at.
+/// Iterates over LMDB's records, verifying their keys but not their values.
 struct LmdbScan<'v> {
     lmdb: &'v Lmdb,
     from: Vec<u8>,
@@ -327,7 +327,7 @@ impl<'v> Iterator for LmdbScan<'v> {
     }
 }
 
-/// Keys and values of all layers merged; the upper hides the lower.
+/// Iterates over the records of all layers in key order.  Upper layers hide lower ones.
 pub struct Scan<'v> {
     lmdb: &'v Lmdb,
     speculative: Option<Layer<'v, (Option<Vec<u8>>, u64)>>,
@@ -338,8 +338,8 @@ pub struct Scan<'v> {
 }
 
 impl<'v> Scan<'v> {
-    /// The lowest key of all layers with its uppermost value; None behind the
-    /// last one.  That LMDB's next is another's must be sure, its value not.
+    /// Advances to the lowest key of any layer; None at the end of the range.  A value from LMDB is
+    /// verified only if no overlay hides it.
     fn step(&mut self) -> Result<Option<Merged<'v>>, MetaError> {
         let lmdb = match self.records.next_if(Result::is_err) {
             Some(Err(e)) => return Err(e),
