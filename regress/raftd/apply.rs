@@ -12,9 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The replicated file system on a real store: every operation and refusal,
-//! exactly once, orphans, room; long random logs applied to two stores with
-//! and without checkpoints must give the same bytes and keep all books.
+//! Tests of `fs::apply` on a real metadata store: every operation and its errors, exactly-once
+//! execution, orphans and space accounting.  Long random logs, applied with and without
+//! checkpoints, must give identical records and correct counters.
 
 #[path = "xattr.rs"]
 mod attributes;
@@ -53,7 +53,7 @@ const USER: Cred = Cred { uid: 10, gid: 20 };
 const OTHER: Cred = Cred { uid: 11, gid: 21 };
 const SUPER: Cred = Cred { uid: 0, gid: 0 };
 
-/// One node's tree, and the place in the log.
+/// One node's file system and its applied index.
 struct Tree {
     meta: Meta,
     index: u64,
@@ -103,7 +103,7 @@ impl Tree {
         effects
     }
 
-    /// A file, directory ... that must come to be; answers its number.
+    /// Applies an operation that must create an inode, and returns its number.
     fn make(&mut self, op: Op) -> InodeNo {
         match self.op(op) {
             Ok(Reply::Entry {
@@ -351,7 +351,7 @@ fn root() {
 }
 
 #[test]
-fn refusals() {
+fn errors() {
     use FsError::*;
     let mut t = Tree::new();
     let d = t.make(mkdir(ROOT, "d"));
@@ -589,7 +589,7 @@ fn links() {
     assert_eq!(t.op(link(f, d, "more")), Err(FsError::TooManyLinks));
     t.op(unlink(d, "1")).unwrap();
     t.op(link(f, d, "more")).unwrap();
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
@@ -611,7 +611,7 @@ fn too_many_directories() {
     assert_eq!(t.attr(d).nlink, LINK_MAX);
     t.op(rmdir(d, "2")).unwrap();
     t.op(mkdir(d, "more")).unwrap();
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
@@ -647,7 +647,7 @@ fn renames() {
     assert_eq!((t.attr(ROOT).nlink, t.attr(sub).nlink), (3, 3));
     t.op(rename_how(ROOT, "a", ROOT, "b", exchange)).unwrap();
     assert_eq!(t.lookup(ROOT, "b").unwrap().ino, sub);
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 
     let v = t.meta.read();
     assert_eq!(dirent::walk(&v, ROOT, b"/b/g").unwrap(), b);
@@ -690,7 +690,7 @@ fn setattrs() {
     assert_eq!((a.uid, a.gid, a.mode), (5, 6, S_IFREG | 0o711));
     assert_eq!((a.atime, a.mtime), (time(-3), time(t.index as i64)));
 
-    // Mandatory locking, not a program of the group.
+    // Without group execute, set-group-ID means mandatory locking and is kept.
     t.op(setattr(f, chmod(0o6701))).unwrap();
     let kill = SetAttr {
         kill_priv: KillPriv::Program,
@@ -758,9 +758,9 @@ fn ownership() {
     }
 }
 
-/// The kernel has judged by the owner that it knew.
+/// The kernel has checked permissions against an owner that has since changed.
 #[test]
-fn an_owner_that_was() {
+fn stale_owner() {
     let mut t = Tree::new();
     let f = t.make(create_as(ROOT, "f", 0o644, USER));
     let by = |owner| PermCheck::Owner {
@@ -786,7 +786,7 @@ fn an_owner_that_was() {
         assert_eq!(refused, Err(FsError::NotOwner));
     }
     assert_eq!(t.attr(f), before);
-    // Not by the owner; by a right of his own; or he has it again.
+    // Allowed if it needs no ownership, or if the caller owns the file again.
     t.op(setattr_as(f, times(SetTime::Now), by(USER.uid)))
         .unwrap();
     t.op(setattr_as(f, chmod(0o640), by(OTHER.uid))).unwrap();
@@ -876,7 +876,7 @@ fn small_files_stay_inline() {
 }
 
 #[test]
-fn larger_files_move_out() {
+fn larger_files_spill() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     t.write_at(f, WriteAt::Offset(0), b"abc").0.unwrap();
@@ -899,14 +899,14 @@ fn larger_files_move_out() {
     assert_eq!((a.size, a.blocks), (INLINE_MAX as u64 + 1, 8));
     assert_eq!(t.used_blocks(), 1);
 
-    // One-way.
+    // A spilled file never becomes inline again.
     let e = t.effects(setattr(f, size(0)));
     assert_eq!(e.data, [DataOp::Truncate { ino: f, size: 0 }]);
     assert_eq!(t.used_blocks(), 0);
     let (_, e) = t.write_at(f, WriteAt::End, b"abc");
     assert_eq!(e.data, [DataOp::Write { ino: f, offset: 0 }]);
 
-    // By truncate.
+    // Truncating also spills.
     let g = t.make(create(ROOT, "g"));
     let e = t.effects(setattr(g, size(64 << 30)));
     let want = [
@@ -927,7 +927,7 @@ fn larger_files_move_out() {
     let e = t.effects(unlink(ROOT, "f"));
     assert_eq!(e.data, [DataOp::Remove { ino: f }]);
     assert_eq!(t.used_blocks(), 0);
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 fn fallocate(ino: InodeNo, how: FallocateMode, range: std::ops::Range<u64>, keep_size: bool) -> Op {
@@ -941,7 +941,7 @@ fn fallocate(ino: InodeNo, how: FallocateMode, range: std::ops::Range<u64>, keep
     Op::Fallocate { ino, what }
 }
 
-/// The blocks of a file, in three ways that must agree.
+/// The block count of a file, computed in three ways that must agree.
 fn blocks(t: &Tree, ino: InodeNo) -> u64 {
     let counted = extent::count(&t.meta.read(), ino).unwrap();
     assert_eq!(t.attr(ino).blocks, counted * (BLOCK / 512));
@@ -949,13 +949,13 @@ fn blocks(t: &Tree, ino: InodeNo) -> u64 {
 }
 
 #[test]
-fn room_before_it_is_written() {
+fn preallocation() {
     use FallocateMode::{Punch, Reserve, Zero};
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     t.write(f, 0, 100).0.unwrap();
     let before = t.attr(f);
-    // In the record, as long as all fits there.
+    // The file stays inline as long as the range fits.
     t.op(fallocate(f, Reserve, 0..1500, true)).unwrap();
     let attr = t.attr(f);
     assert_eq!((attr.size, attr.mtime), (100, before.mtime));
@@ -970,7 +970,7 @@ fn room_before_it_is_written() {
     let want = [&[0; 2][..], &[b'x'; 8], &[0; 200]].concat();
     assert_eq!(t.inline(f), want);
 
-    // Out of it, with the blocks of what is beyond the end.
+    // It spills, and keeps the blocks beyond its end.
     let (outcome, effects) = t.full(
         fallocate(f, Reserve, 8192..3 * 4096 + 1, true),
         Payload::none(),
@@ -986,14 +986,14 @@ fn room_before_it_is_written() {
     assert_eq!(effects.data, [DataOp::Spill { ino: f, contents }, reserve]);
     assert!(effects.changes.contains(&Change::Spilled { ino: f }));
     assert_eq!((blocks(&t, f), t.used_blocks()), (3, 3));
-    // Once more costs nothing; to write there takes no block.
+    // Reserving again or writing there allocates nothing.
     t.op(fallocate(f, Reserve, 8192..3 * 4096 + 1, true))
         .unwrap();
     t.write(f, 9000, 100).0.unwrap();
     assert_eq!((blocks(&t, f), t.used_blocks()), (3, 3));
     assert_eq!(t.attr(f).size, 9100);
 
-    // Whole blocks go, and the last one if nothing is behind.
+    // Whole blocks are freed, and a partial last block at the end of the file.
     let e = t.effects(fallocate(f, Punch, 100..8193, true));
     let zero = |offset, len| DataOp::Zero {
         ino: f,
@@ -1053,7 +1053,7 @@ fn fallocate_refused() {
     }
     let punch = fallocate(f, Punch, 0..1, false);
     assert_eq!(t.op(punch), Err(FsError::Invalid));
-    // Of 10 blocks 4 are taken, and others by the inodes and the extents.
+    // Of 10 blocks, 4 hold data; the inodes and extents take some more.
     let report = Op::Capacity {
         node: NodeId(1),
         bytes: 15 * BLOCK,
@@ -1080,7 +1080,7 @@ fn fallocate_refused() {
     assert_eq!(attr.mode & 0o7777, 0o755);
 }
 
-/// What is left of the mode after a change, by who makes it.
+/// Which set-ID bits survive a change, depending on the caller.
 #[test]
 fn set_id_bits_after_a_change() {
     let mut t = Tree::new();
@@ -1126,7 +1126,7 @@ fn set_id_bits_after_a_change() {
     }
 }
 
-/// In logs of peers' version 6 and before it is a truth value.
+/// Logs of protocol version 6 and earlier encode `KillPriv` as a bool.
 #[test]
 fn kill_priv_of_older_logs() {
     for (old, new) in [(false, KillPriv::No), (true, KillPriv::Program)] {
@@ -1175,7 +1175,7 @@ fn holes_are_found() {
 }
 
 #[test]
-fn times_of_access() {
+fn access_times() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     let made = t.attr(f);
@@ -1192,9 +1192,9 @@ fn times_of_access() {
         ..made
     };
     assert_eq!(attr, want, "nothing else moves");
-    // Not again, by nobody.
+    // Repeating the update changes nothing.
     assert_eq!(t.effects(op), Effects::default());
-    // What has changed since it was read is left alone.
+    // An inode that has changed since the read is skipped.
     let op = read(&t, f);
     let set = SetAttr {
         atime: Some(SetTime::At(time(1))),
@@ -1228,7 +1228,7 @@ fn blocks_are_counted() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     t.op(setattr(f, size(FILE_MAX))).unwrap();
-    // Offset, length, blocks that it takes.
+    // Offset, length and blocks allocated.
     let table = [
         (10 * B, B, 1),
         (10 * B, B, 0),
@@ -1249,7 +1249,7 @@ fn blocks_are_counted() {
         assert_eq!(t.used_blocks(), total, "{offset} {len}");
         assert_eq!(t.attr(f).blocks, total * 8);
     }
-    // Size, blocks that are left.
+    // New size and blocks left.
     let table = [
         (FILE_MAX - B + 1, total),
         (FILE_MAX - B, total - 1),
@@ -1267,12 +1267,12 @@ fn blocks_are_counted() {
     for (to, left) in table {
         t.op(setattr(f, size(to))).unwrap();
         assert_eq!(t.used_blocks(), left, "{to}");
-        check_books(&t.meta);
+        check_invariants(&t.meta);
     }
 }
 
 #[test]
-fn room() {
+fn capacity_is_enforced() {
     use FsError::NoSpace;
     let mut t = Tree::new();
     let capacity = |node, blocks, inodes| Op::Capacity {
@@ -1308,7 +1308,7 @@ fn room() {
     t.op(setattr(f, size(1 << 30))).unwrap();
     t.write(g, 0, 100).0.unwrap();
 
-    // No room for more metadata: blocks, but no further extents.
+    // Metadata space is exhausted: new blocks succeed, new extents fail.
     t.op(capacity(2, 1 << 20, 4)).unwrap();
     assert_eq!(free(&t).1, 0);
     t.write(f, 5 * BLOCK, 3 * BLOCK as usize).0.unwrap();
@@ -1321,7 +1321,7 @@ fn room() {
     assert!(before == dump(&t.meta.read()), "a refusal left a trace");
     t.op(setattr(f, size(5 * BLOCK))).unwrap();
 
-    // A voter has less than there is already.
+    // A voter reports less capacity than is in use.
     t.op(capacity(2, 3, 2)).unwrap();
     assert_eq!(free(&t), (0, 0));
     t.write(f, 0, 100).0.unwrap();
@@ -1339,7 +1339,7 @@ fn room() {
     let h = t.make(create(ROOT, "h"));
     t.op(capacity(2, 1000, 1000)).unwrap();
     assert_eq!(free(&t), (48, 8));
-    // Names and long targets use up what inodes would.
+    // Hard links and long symbolic links count as metadata records.
     t.op(link(h, ROOT, "i")).unwrap();
     assert_eq!(free(&t), (47, 7));
     t.op(symlink(ROOT, "short", "t")).unwrap();
@@ -1356,12 +1356,12 @@ fn room() {
     assert_eq!(free(&t), (43, 3));
     t.op(unlink(ROOT, "long")).unwrap();
     assert_eq!(free(&t), (46, 6));
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
-/// Such a thing must not be; but if it is, nobody stops for it.
+/// A wrong counter is a bug, but must not stop apply.
 #[test]
-fn wrong_counters_are_counted_anew() {
+fn wrong_counters_are_recounted() {
     let mut t = Tree::new();
     let d = t.make(mkdir(ROOT, "d"));
     let (ino, bytes, inodes) = (d, Some(0), Some(0));
@@ -1397,11 +1397,11 @@ fn wrong_counters_are_counted_anew() {
     assert!(is_due(&t));
     t.op(Op::Recount).unwrap();
     assert!(!is_due(&t));
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
-fn floor_only_rises() {
+fn compaction_index_only_rises() {
     let mut t = Tree::new();
     for _ in 0..20 {
         t.op(Op::Nop).unwrap();
@@ -1410,13 +1410,13 @@ fn floor_only_rises() {
         t.op(Op::SetCompactionIndex { index }).unwrap();
         assert_eq!(superblock::compaction_index(&t.meta.read()).unwrap(), want);
     }
-    // Not even to where the log has not come.
+    // It cannot pass the applied index.
     t.op(Op::SetCompactionIndex { index: 1 << 40 }).unwrap();
     assert!(superblock::compaction_index(&t.meta.read()).unwrap() < 100);
 }
 
 #[test]
-fn lost_payload_is_no_verdict() {
+fn missing_payload_is_fatal() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     let cmd = Command {
@@ -1466,7 +1466,7 @@ fn exactly_once() {
     };
     let again = verdict(&mut t, s, 1, 0, &mk("a"));
     assert_eq!(again, Verdict::Duplicate(Some(done.clone())));
-    // A given up seq is proposed again as a no-op; the first counts.
+    // An abandoned proposal is sent again as a no-op; the first entry wins.
     let again = verdict(&mut t, s, 1, 0, &Op::Nop);
     assert_eq!(again, Verdict::Duplicate(Some(done)));
     let nop = verdict(&mut t, s, 2, 0, &Op::Nop);
@@ -1475,7 +1475,7 @@ fn exactly_once() {
     assert_eq!(late, Verdict::Duplicate(Some(Ok(Reply::Done))));
     assert_eq!(t.lookup(ROOT, "late"), Err(FsError::NotFound));
 
-    // Refusals are replies as well.
+    // Errors are stored like other replies.
     let refused = verdict(&mut t, s, 3, 1, &mk("a"));
     assert_eq!(refused, Verdict::Done(Err(FsError::Exists)));
     let again = verdict(&mut t, s, 3, 1, &mk("a"));
@@ -1484,7 +1484,7 @@ fn exactly_once() {
     assert_eq!(acked, Verdict::Duplicate(None));
     let gap = verdict(&mut t, s, 5, 4, &mk("c"));
     assert_eq!(gap, Verdict::Gap { expected: 4 });
-    // Nobody can have heard of what comes after.
+    // A session cannot confirm replies to future proposals.
     let bold = verdict(&mut t, s, 4, 99, &mk("c"));
     assert!(matches!(bold, Verdict::Done(Ok(_))));
     assert!(matches!(
@@ -1509,7 +1509,7 @@ fn sessions() {
     let mut t = Tree::new();
     let a = t.session(1, 100);
     let b = t.session(2, 200);
-    // The retry of an opening that worked opens nothing.
+    // A repeated request starts no second session.
     t.session(1, 100);
     let live = |t: &Tree| {
         let sessions = session::sessions(&t.meta.read()).unwrap();
@@ -1558,12 +1558,12 @@ fn orphans() {
     let list = orphan::list(&t.meta.read()).unwrap();
     assert_eq!(list, [(f, vec![a, b])]);
 
-    // Held open, it is a file like any other, but can have no name again.
+    // An open orphan can be written, but not linked again.
     t.write(f, 10_000, 10_000).0.unwrap();
     t.op(setattr(f, size(15_000))).unwrap();
     assert_eq!(t.op(link(f, ROOT, "g")), Err(FsError::NotFound));
     assert_eq!(t.used_blocks(), 4);
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 
     assert_eq!(release(&mut t, a, &[f, ROOT, InodeNo(99)]).changes, []);
     assert_eq!(release(&mut t, a, &[f]).changes, [], "twice");
@@ -1574,7 +1574,7 @@ fn orphans() {
     assert_eq!(t.used_blocks(), 0);
     assert_eq!(fs(inode::getattr(&t.meta.read(), f)), Err(FsError::Stale));
     assert!(orphan::list(&t.meta.read()).unwrap().is_empty());
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
@@ -1596,12 +1596,12 @@ fn orphans_end_with_their_sessions() {
     assert_eq!(e.changes, [Change::Deleted { ino: g }]);
     assert_eq!(e.data, [], "never had a backing file");
     assert_eq!(orphan::list(&t.meta.read()).unwrap(), [(f, vec![b])]);
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
-/// A raftd starts again and the old one held much: no entry is long.
+/// The orphans of a restarted node are released incrementally.
 #[test]
-fn what_ended_sessions_held_goes_in_steps() {
+fn orphans_are_reaped_incrementally() {
     let mut t = Tree::new();
     t.session(1, 1);
     let b = t.session(2, 1);
@@ -1630,7 +1630,7 @@ fn what_ended_sessions_held_goes_in_steps() {
     };
     let want: Vec<Change> = gone(&old[..2]);
     assert_eq!(reap(&mut t, 2), want);
-    // Whoever ends meanwhile has the walk begin anew.
+    // Another session ends meanwhile, which restarts the pass.
     t.effects(Op::StartSession {
         node: NodeId(2),
         nonce: 2,
@@ -1646,11 +1646,11 @@ fn what_ended_sessions_held_goes_in_steps() {
     assert_eq!(left.len(), 1);
     assert_eq!(left[0].0, new);
     assert_eq!(left[0].1.len(), 1, "the other had ended");
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
-fn nobody_waits_for_the_dead() {
+fn eviction() {
     let mut t = Tree::new();
     let (a, b) = (t.session(1, 1), t.session(2, 1));
     let report = |node, bytes| Op::Capacity {
@@ -1692,14 +1692,14 @@ fn nobody_waits_for_the_dead() {
     t.op(unlink(ROOT, "during")).unwrap();
     assert_eq!(holders(&t), [(during, vec![a])]);
 
-    // It lives, and its stream goes on where it was.
+    // The session is alive after all, and continues with its next sequence number.
     let late = by(b, 1, 0, unlink(ROOT, "kept"));
     assert!(matches!(t.apply(&late).0, Verdict::Done(Ok(_))));
     assert_eq!(room(&t), 20);
     assert_eq!(holders(&t), [(kept, vec![a, b]), (during, vec![a])]);
     assert!(matches!(t.apply(&late).0, Verdict::Duplicate(Some(Ok(_)))));
 
-    // The same for its next session; and no session may say it of another.
+    // A new session also ends the eviction.  Only the leader may evict.
     t.op(Op::EvictSession { session: b }).unwrap();
     assert_eq!(room(&t), 40);
     let c = t.session(2, 2);
@@ -1708,16 +1708,16 @@ fn nobody_waits_for_the_dead() {
     assert_eq!(room(&t), 20, "that one had ended");
     let e = t.apply(&by(a, 2, 0, Op::EvictSession { session: c })).0;
     assert_eq!(e, Verdict::Done(Err(FsError::Invalid)));
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 
-    // Should all be away, the least of them counts.
+    // If all nodes are evicted, the smallest capacity counts.
     t.op(Op::EvictSession { session: c }).unwrap();
     t.op(Op::EvictSession { session: a }).unwrap();
     assert_eq!(room(&t), 20);
 }
 
 #[test]
-fn who_fills_a_disk_holds_up_one_node() {
+fn disk_pressure_on_a_minority_is_ignored() {
     let mut t = Tree::new();
     let node = NodeId;
     let crowded = |t: &mut Tree, n, is| {
@@ -1759,7 +1759,7 @@ fn who_fills_a_disk_holds_up_one_node() {
     assert_eq!(room(&t), 10);
     crowded(&mut t, 1, false);
     assert_eq!(room(&t), 10);
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
@@ -1784,7 +1784,7 @@ fn overwrites_are_limited() {
     write(&mut t, 0, 4).unwrap();
     assert_eq!(write(&mut t, 1, 1), Err(FsError::NoSpace), "two blocks");
     write(&mut t, 0, 1).unwrap();
-    // Appends are judged by the capacity, and count.
+    // Appends are limited only by the capacity, but count as written blocks.
     write(&mut t, 8 * BLOCK, 2).unwrap();
     limit(&mut t, Some(7));
     assert_eq!(write(&mut t, 0, 1), Err(FsError::NoSpace));
@@ -1799,7 +1799,7 @@ fn overwrites_are_limited() {
     assert_eq!(write(&mut t, 0, 1), Err(FsError::NoSpace));
     limit(&mut t, None);
     write(&mut t, 0, 10).unwrap();
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
@@ -1812,7 +1812,7 @@ fn removed_directories() {
     t.op(rmdir(ROOT, "d")).unwrap();
     assert_eq!(t.attr(d).nlink, 0);
     assert_eq!(names(&t.meta, d), [".", ".."]);
-    // Its name may be another directory's by now: whoever asks shall look again.
+    // The name may refer to another directory by now, so the caller must look it up again.
     assert_eq!(t.op(create(d, "x")), Err(Stale));
     assert_eq!(t.op(mkdir(d, "x")), Err(Stale));
     assert_eq!(t.op(link(f, d, "x")), Err(Stale));
@@ -1828,10 +1828,10 @@ fn removed_directories() {
     t.make(mkdir(ROOT, "new"));
     let e = t.effects(rename(ROOT, "new", ROOT, "old"));
     assert_eq!(e.changes.last(), Some(&Change::Orphan { ino: old }));
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
-// Listings.
+// readdir.
 
 #[test]
 fn large_directory() {
@@ -1844,8 +1844,8 @@ fn large_directory() {
             t.checkpoint();
         }
     }
-    // Every second entry goes away while it is listed, some of them renamed
-    // in place; those that stay are seen once each, in order.
+    // Every second entry is removed during the listing, and some are renamed over.  The remaining
+    // entries are seen once each, in order.
     let mut seen = Vec::new();
     let mut after = Cookie(0);
     let mut round = 0;
@@ -1882,7 +1882,7 @@ fn large_directory() {
         .filter(|n| n % 2 == 1)
         .collect();
     assert!(odd.iter().copied().eq((1..N).step_by(2)));
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
@@ -1906,7 +1906,7 @@ fn listings_resume() {
     assert_eq!(ls(&t, 6, 0), (vec![], true));
     assert_eq!(ls(&t, u64::MAX, 0), (vec![], true));
     t.op(unlink(ROOT, "b")).unwrap();
-    // A replaced name stays where it was, a new one comes last.
+    // A replaced name keeps its position; a new one comes last.
     t.op(rename(ROOT, "d", ROOT, "c")).unwrap();
     t.make(create(ROOT, "b"));
     let want = [pair("c", 5), pair("b", 7)];
@@ -1915,7 +1915,7 @@ fn listings_resume() {
 
 // Long logs.
 
-/// All that is alike on all nodes.
+/// All replicated records.
 fn dump(v: &View<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     v.range(b"", b"")
         .unwrap()
@@ -1925,9 +1925,8 @@ fn dump(v: &View<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
         .collect()
 }
 
-/// What must be true of any tree: counts of blocks, links and entries, and
-/// who is whose parent.
-fn check_books(meta: &Meta) {
+/// Checks the invariants of any file system: block, link and entry counts, and parents.
+fn check_invariants(meta: &Meta) {
     let v = meta.read();
     let records = dump(&v);
     let parts = records.iter().map(|(k, v)| digest_of(k, Some(v)));
@@ -1947,7 +1946,7 @@ fn check_books(meta: &Meta) {
     let sum = |count: fn(&Inode) -> u64| inodes.values().map(count).sum::<u64>();
     assert_eq!(sup.extra_records, sum(Inode::extra_records));
     assert_eq!(sup.charged_blocks(), sum(Inode::blocks));
-    quota::check_books(&v, &inodes);
+    quota::check_invariants(&v, &inodes);
 
     let mut used = 0;
     let mut links: BTreeMap<InodeNo, u32> = BTreeMap::from([(ROOT, 1)]);
@@ -1991,7 +1990,7 @@ fn check_books(meta: &Meta) {
     assert_eq!(sup.used_blocks, used);
     let extents = dump(&v).iter().filter(|(k, _)| k[0] == b'e').count();
     assert_eq!(sup.extents, extents as u64);
-    // What is left of removed files is to be freed.
+    // The leftover extents of deleted files must be flagged for trimming.
     let left = dump(&v)
         .into_iter()
         .filter(|(k, _)| k[0] == b'z' && k.len() > 1);
@@ -2019,7 +2018,7 @@ fn extents_of(v: &View<'_>, ino: InodeNo) -> usize {
     v.range(b"", &prefix).unwrap().count()
 }
 
-/// splitmix64: the same log every time.
+/// SplitMix64, so that each seed always gives the same log.
 struct Rng(u64);
 
 impl Rng {
@@ -2040,12 +2039,12 @@ impl Rng {
     }
 }
 
-/// Makes a log of sensible and senseless operations over a small tree.
+/// Generates a log of valid and invalid operations on a small file system.
 struct Script {
     rng: Rng,
-    /// Numbers that exist, existed or never will.
+    /// Bound on the inode numbers used, which include deleted and unassigned ones.
     inodes: u64,
-    /// Not long ago these were there.
+    /// Inodes that existed recently.
     dirs: Vec<InodeNo>,
     others: Vec<InodeNo>,
     sessions: Vec<(SessionId, session::SessionRecord)>,
@@ -2069,7 +2068,7 @@ impl Script {
         }
     }
 
-    /// Sees what has become of the commands.
+    /// Updates the script's knowledge from the current state.
     fn look(&mut self, v: &View<'_>) {
         self.inodes = superblock::load(v).unwrap().next_ino.0 + 2;
         self.sessions = session::sessions(v).unwrap();
@@ -2326,7 +2325,7 @@ impl Script {
         (op, Payload::new(Bytes::from(value)))
     }
 
-    /// Of several entries each, so that names change between two of them.
+    /// A quota operation.  Scans take several entries, so that names change between them.
     fn quota_op(&mut self, index: u64) -> Op {
         let ino = self.dir();
         let limit = |n: u64| (n > 50).then_some(n * BLOCK);
@@ -2437,11 +2436,11 @@ fn run(seed: u64, count: u64) {
         }
         if index % 5000 == 0 {
             assert!(dump(&plain.meta.read()) == dump(&other.meta.read()));
-            check_books(&plain.meta);
-            check_books(&other.meta);
+            check_invariants(&plain.meta);
+            check_invariants(&other.meta);
         }
     }
-    // Else the script has lost its way.
+    // The script must have exercised every kind of operation.
     assert_eq!(done.len(), 26, "{done:?}");
     let total: u64 = done.values().sum();
     assert!(total > count / 5, "{done:?}");
@@ -2463,8 +2462,8 @@ fn same_log_same_bytes_again() {
     run(0xdf5d, 25_000);
 }
 
-/// A crash loses the overlay; what follows the last checkpoint is applied
-/// again and gives the same verdicts, effects and bytes.
+/// A crash loses the overlay.  Replaying from the last checkpoint must give the same verdicts,
+/// effects and records.
 #[test]
 fn replay_after_a_crash() {
     let mut script = Script::new(7);

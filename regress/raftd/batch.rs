@@ -12,15 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Many operations in one entry: however they are put together, and sent again, all nodes
-//! come to the same.
+//! Batches: all nodes reach the same state however operations are grouped into entries and resent.
 
 use super::*;
 use raftd::fs::batch;
 
 const HOLD: u64 = FIRST;
 
-/// Some of these operations, the first of which has that seq.
+/// A batch of `ops`, whose first item has sequence number `seq`.
 fn together(index: u64, seq: u64, ops: &[Command]) -> Entry {
     let items = ops
         .iter()
@@ -53,7 +52,7 @@ fn node(dir: &Path) -> Node {
 }
 
 #[test]
-fn however_they_are_put_together() {
+fn grouping_does_not_matter() {
     let (one, many) = (Dir::new("run-one"), Dir::new("run-many"));
     let ops = random_entries(11, FIRST..FIRST + 600).into_iter();
     let ops = ops.filter_map(|entry| match entry.payload {
@@ -73,7 +72,7 @@ fn however_they_are_put_together() {
 
     let (mut b, mut random, mut at) = (node(&many.0), Random::new(5), 0);
     while at < ops.len() {
-        // As after a new leader: some of them are there.
+        // As after a leader change, some of the items are duplicates.
         let from = at - (random.below(4) as usize).min(at);
         let to = ops.len().min(at + 1 + random.below(20) as usize);
         let index = b.end();
@@ -88,7 +87,7 @@ fn however_they_are_put_together() {
         }
         at = to;
     }
-    // Something before it is missing.
+    // An earlier proposal is missing.
     let index = b.end();
     let gap = b.run(vec![together(index, seq(at + 1), &ops[..2])]);
     let expected = seq(at);
@@ -101,7 +100,7 @@ fn however_they_are_put_together() {
     b.checkpoint();
     drop(b);
     assert!(a.dump() == Node::open(&many.0).dump());
-    // Without a checkpoint all is done anew.
+    // Without a checkpoint, a restart replays everything.
     drop(a);
     assert!(Node::open(&one.0).dump() == Node::open(&many.0).dump());
 }

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Several sessions hold a part of the tree each: what they foresee comes true, however far
-//! behind they are; quotas stay exact; and nothing changes for which a lease to read is out.
+//! Several sessions with partial delegations: their predictions are right however far they lag,
+//! quotas stay exact, and no inode changes while a read lease covers it.
 
 use super::global_delegation::command;
 use super::*;
@@ -28,18 +28,19 @@ use std::time::Instant;
 #[derive(Clone)]
 struct Entry {
     cmd: Command,
-    /// By which hold, as which operation of its node, and what.
+    /// If acknowledged speculatively: the delegation, the operation number and the predicted
+    /// outcome.
     answered: Option<(u64, u64, Outcome)>,
 }
 
-/// With a store of its own, to which it applies the log when it is told to.
+/// A node with its own store, which applies the log only on request.
 struct Node {
     t: Tree,
     session: SessionId,
     seq: u64,
     number: u64,
     applied: usize,
-    /// Proposed, and not applied here; of which so many are in the log.
+    /// Proposals that this node has not applied yet, and how many of them are in the log.
     pending: VecDeque<Entry>,
     sent: usize,
     answered: usize,
@@ -90,8 +91,8 @@ impl Node {
         self.queue(command(op, Payload::none(), 1), None);
     }
 
-    /// Speculatively if it can.  Unlike raftd it logs what it has refused, to check the
-    /// prediction, where the rules allow that.
+    /// Executes `cmd` speculatively if possible.  Unlike raftd, it also logs predicted failures
+    /// where the rules allow, to check the prediction.
     fn change(&mut self, cmd: Command) {
         let scope = InodeSet::touched(&self.t.meta.read_speculative(), &cmd.op).unwrap();
         let Some(hold) = self.hold().filter(|hold| hold.scope.covers(&scope)) else {
@@ -104,7 +105,7 @@ impl Node {
         let foreseen = speculate(&mut self.t.meta.speculate(self.number), &cmd, hold.session);
         let answered = match foreseen.unwrap().0 {
             Err(FsError::NoSpace | FsError::Quota) => None,
-            // No attributes are told of what was there.
+            // The attributes of an existing file are not predicted.
             Ok(Reply::Entry { created: false, .. }) => return,
             Err(_) if uses_current_rules(&self.t.meta.read()).unwrap() => return,
             outcome => Some((hold.since, self.number, outcome)),
@@ -135,7 +136,7 @@ impl Node {
             self.sent -= 1;
             match verdict {
                 Verdict::Done(_) => self.seq += 1,
-                // It is the last, and given up.
+                // A blocked proposal is the node's last one, and is abandoned.
                 Verdict::Blocked { .. } => self.refused += 1,
                 other => panic!("{other:?}"),
             }
@@ -151,7 +152,7 @@ impl Node {
         while self.apply(log).is_some() {}
     }
 
-    /// Something random, mostly where it has worked before.
+    /// Makes a random change, mostly in directories that the node has used before.
     fn work(&mut self, script: &mut Script, step: u64) {
         let hold = self.hold();
         if script.rng.below(100) == 0 {
@@ -174,7 +175,7 @@ fn settle(nodes: &mut [Node], log: &mut Vec<Entry>) {
     nodes.iter_mut().for_each(|node| node.catch_up(log));
 }
 
-/// All work at once, and send and apply now and then.
+/// All nodes work concurrently, and send and apply at random times.
 fn random_log(seed: u64, level: u16) -> (Vec<Node>, Vec<Entry>) {
     let (mut nodes, mut log) = (nodes_of(level), Vec::new());
     let mut scripts = [1, 2, 3].map(|n| Script::new(3 * seed + n));
@@ -197,7 +198,7 @@ fn random_log(seed: u64, level: u16) -> (Vec<Node>, Vec<Entry>) {
 }
 
 #[test]
-fn what_several_foresee_comes_true() {
+fn predictions_are_right() {
     for (seed, level) in [(1, SINCE), (2, SINCE), (3, SINCE), (4, SINCE - 1)] {
         let (nodes, _) = random_log(seed, level);
         for node in &nodes {
@@ -205,13 +206,13 @@ fn what_several_foresee_comes_true() {
             assert!(node.refused > 10, "{}", node.refused);
             let foreseen = dump(&node.t.meta.read_speculative());
             assert!(foreseen == dump(&nodes[0].t.meta.read()));
-            check_books(&node.t.meta);
+            check_invariants(&node.t.meta);
         }
     }
 }
 
 #[test]
-fn a_quota_is_exact_beside_parts() {
+fn quotas_stay_exact() {
     const LIMIT: u64 = RESERVE_INODES + 1500;
     let (mut nodes, mut log) = (nodes(), Vec::new());
     let mut dirs = Vec::new();
@@ -224,14 +225,14 @@ fn a_quota_is_exact_beside_parts() {
     }
     let mut names = 0..;
     let mut new = |dir| create(dir, &names.next().unwrap().to_string());
-    // Two answer all that they may, and nobody knows of it.
+    // Two nodes acknowledge as much as they may, without telling the others.
     for count in [1, SPECULATIVE_MAX] {
         settle(&mut nodes, &mut log);
         for (node, dir) in nodes.iter_mut().zip(&dirs).take(2) {
             (0..count).for_each(|_| node.change(command(new(*dir), Payload::none(), 1)));
         }
     }
-    // The third takes all that it gets.
+    // The third node uses all the quota that it can get.
     let mut take_all = |node: &mut Node, log: &mut Vec<Entry>| loop {
         let used = |node: &Node| superblock::load(&node.t.meta.read()).unwrap().used_inodes;
         let before = used(node);
@@ -257,9 +258,9 @@ fn a_quota_is_exact_beside_parts() {
     assert_eq!(take_all(&mut nodes[2], &mut log), LIMIT);
 }
 
-/// What was there before a quota is counted at once when it moves, whatever is left.
+/// Moving a file that predates a quota charges it at once, even beyond the limit.
 #[test]
-fn what_was_told_is_not_refused_for_what_is_counted_late() {
+fn acknowledged_operations_survive_late_charges() {
     let (mut node, mut log) = (nodes().remove(0), Vec::new());
     let dir = node.t.make(mkdir(ROOT, "d"));
     let [large, small] = ["large", "small"].map(|name| node.t.make(create(dir, name)));
@@ -282,7 +283,7 @@ fn what_was_told_is_not_refused_for_what_is_counted_late() {
 }
 
 #[test]
-fn no_two_wait_for_each_other() {
+fn no_deadlock() {
     let mut t = Tree::new();
     let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
     let [of_a, of_b] = ["a", "b"].map(|name| t.make(mkdir(ROOT, name)));
@@ -300,7 +301,7 @@ fn no_two_wait_for_each_other() {
 }
 
 #[test]
-fn no_directory_moves_above_what_another_holds() {
+fn moving_a_directory_is_blocked() {
     let mut t = Tree::new();
     let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
     let above = t.make(mkdir(ROOT, "above"));
@@ -318,8 +319,8 @@ fn no_directory_moves_above_what_another_holds() {
     assert_eq!(moved, Verdict::Done(Ok(Reply::Done)));
 }
 
-/// A leader logs these, applies them late, and gives leases all the while; a follower applies
-/// each at once.  Answers how many leases there were while something was on its way.
+/// Simulates a leader that applies `log` late and keeps granting read leases, and a follower that
+/// applies each entry at once.  Returns the number of leases granted while entries were in flight.
 fn lead(log: &[Entry], seed: u64) -> usize {
     let [mut leader, mut follower] = [(); 2].map(|()| Node {
         session: SessionId(0),
@@ -372,13 +373,14 @@ fn nothing_changes_under_a_lease() {
     }
 }
 
-/// The leader never finds it under the name that it has.
+/// The same for a file that is renamed repeatedly, so that the leader's state never has its current
+/// name.
 #[test]
-fn nor_does_what_gets_one_name_after_the_other() {
+fn nothing_changes_under_a_lease_with_repeated_renames() {
     for make in [create, mkdir] {
         let (mut node, mut log) = (nodes().remove(0), Vec::new());
         node.propose(make(ROOT, "0"));
-        // Until the leader has applied that.
+        // Pad the log until the leader has applied that.
         (0..20).for_each(|_| node.propose(Op::Nop));
         for n in 0..2000 {
             node.propose(rename(ROOT, &n.to_string(), ROOT, &(n + 1).to_string()));

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Delegations of the entire file system, as logs up to cluster version 15 have them: other
-//! sessions wait, and nothing is applied that was acknowledged under one that has ended.
+//! Delegations of the entire file system, as in logs up to cluster version 15.  Other sessions are
+//! blocked, and operations acknowledged under an ended delegation are not applied.
 
 use super::*;
 use raftd::fs::apply::{apply_acknowledged, speculate};
@@ -21,7 +21,7 @@ use raftd::fs::inode_set::InodeSet;
 use raftd::fs::{delegation, Delegation};
 
 impl Tree {
-    /// The next operation of that session's stream.
+    /// Applies `op` as the next proposal of session `s`.
     pub fn by(&mut self, s: &mut (SessionId, u64), op: Op) -> Verdict {
         let verdict = self.apply(&by(s.0, s.1, 0, op)).0;
         s.1 += u64::from(matches!(verdict, Verdict::Done(_)));
@@ -66,12 +66,12 @@ pub fn command(op: Op, payload: Payload, sec: u64) -> Command {
 }
 
 #[test]
-fn others_wait_for_who_holds_the_tree() {
+fn other_sessions_are_blocked() {
     let mut t = Tree::new();
     let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
     let done = Verdict::Done(Ok(Reply::Done));
     let since = t.hold(&mut a);
-    // It is not given to two.
+    // A second session does not get the delegation.
     t.hold(&mut b);
     let session = a.0;
     let scope = InodeSet::all();
@@ -94,7 +94,7 @@ fn others_wait_for_who_holds_the_tree() {
         t.by(&mut b, create(ROOT, "b")),
         Verdict::Blocked { by: vec![session] }
     );
-    // What changes nothing goes on, and nobody else can take the tree away.
+    // Operations that change no file still pass, and another session cannot end the delegation.
     assert_eq!(t.by(&mut b, Op::Nop), done);
     let refused = Verdict::Done(Err(FsError::Invalid));
     assert_eq!(t.by(&mut b, Op::ReleaseDelegation { session }), refused);
@@ -115,7 +115,7 @@ fn others_wait_for_who_holds_the_tree() {
 }
 
 #[test]
-fn nothing_is_done_when_the_tree_was_lost() {
+fn nothing_is_applied_after_revocation() {
     let mut t = Tree::new();
     let (mut a, mut b) = ((t.session(1, 1), 1), (t.session(2, 1), 1));
     let since = t.hold(&mut a);
@@ -124,7 +124,7 @@ fn nothing_is_done_when_the_tree_was_lost() {
         t.apply_acknowledged(&mut a, new("a"), since),
         Verdict::Done(Ok(_))
     ));
-    // The leader's.
+    // The leader revokes the delegation.
     t.op(Op::ReleaseDelegation { session: a.0 }).unwrap();
     assert!(matches!(
         t.by(&mut b, create(ROOT, "b")),
@@ -134,10 +134,10 @@ fn nothing_is_done_when_the_tree_was_lost() {
         t.apply_acknowledged(&mut a, new("lost"), since),
         Verdict::DelegationLost
     );
-    // Nor what was sent behind it.
+    // The proposals after it are not applied either.
     let next = by(a.0, a.1 + 1, 0, create(ROOT, "behind"));
     assert!(matches!(t.apply(&next).0, Verdict::Gap { .. }));
-    // Not even if it gets the tree again.
+    // Not even after the session gets a new delegation.
     t.hold(&mut a);
     assert_eq!(
         t.apply_acknowledged(&mut a, new("lost"), since),
@@ -146,9 +146,9 @@ fn nothing_is_done_when_the_tree_was_lost() {
     assert_eq!(names(&t.meta, ROOT), [".", "..", "a", "b"]);
 }
 
-/// Others report less room; but the caller was told that there is some.
+/// An acknowledged operation succeeds although the capacity has shrunk since.
 #[test]
-fn what_was_told_is_not_refused_for_room() {
+fn acknowledged_operations_ignore_capacity() {
     let mut t = Tree::new();
     let mut a = (t.session(1, 1), 1);
     let since = t.hold(&mut a);

@@ -12,10 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! File locks on a real store: ranges as POSIX has them, who is next, circles
-//! of waiters, sessions that end or lose their lease.  A long random run is
-//! held against a table of single bytes, and against what the store keeps of
-//! each lock in other places.
+//! File locks on a real store: POSIX range semantics, the order of waiters, deadlocks, and sessions
+//! that end or lose their lease.  A long random run is compared with a byte-by-byte model, and the
+//! lock indexes are checked against the locks.
 
 use crate::dir::Dir;
 use bytes::Bytes;
@@ -36,7 +35,7 @@ mod dir;
 const MAP: usize = 16 << 20;
 const LEASE: Duration = Duration::from_secs(10);
 
-/// One node's tree with some files, and two sessions with their streams.
+/// One node's file system with some files and two sessions.
 struct Tree {
     meta: Meta,
     index: u64,
@@ -45,12 +44,12 @@ struct Tree {
     _dir: Dir,
 }
 
-/// Who asks: the session's place, the mount, the owner.
+/// A lock owner: the index of its session, its mount and its ID.
 type Who = (usize, u64, u64);
 
 const A: Who = (0, 0, 1);
 const B: Who = (1, 0, 1);
-/// The same number of another mount is somebody else.
+/// The same owner ID on another mount is a different owner.
 const C: Who = (1, 1, 1);
 const D: Who = (0, 0, 2);
 
@@ -106,7 +105,7 @@ impl Tree {
         apply(&mut self.meta.write(), self.index, &cmd).unwrap()
     }
 
-    /// Without a session.
+    /// Applies `op` without a session.
     fn free(&mut self, op: Op) -> (Outcome, Effects) {
         match self.apply(None, op, Payload::none()) {
             (Verdict::Done(outcome), effects) => (outcome, effects),
@@ -180,14 +179,14 @@ impl Tree {
         self.by(who.0, op)
     }
 
-    /// Held at once, with nobody else let in.
+    /// Takes a lock that must be granted at once and wake no waiter.
     fn locks(&mut self, who: Who, file: usize, range: LockRange, kind: LockKind) {
         let (outcome, changes) = self.lock(who, file, range, kind, false);
         assert_eq!(outcome, Ok(Reply::Locked { fence: self.index }));
         assert_eq!(changes, []);
     }
 
-    /// The ticket.
+    /// Queues a request that must wait, and returns its ticket.
     fn waits(&mut self, who: Who, file: usize, range: LockRange, kind: LockKind) -> u64 {
         let ticket = self.index + 1;
         let (outcome, changes) = self.lock(who, file, range, kind, true);
@@ -220,7 +219,7 @@ impl Tree {
         lock::get(&self.meta.read(), self.files[file]).unwrap()
     }
 
-    /// What an owner holds, in order.
+    /// The locks that an owner holds, in order.
     fn held(&self, who: Who, file: usize) -> Vec<(u64, u64, LockKind)> {
         let held = self.table(file).held.into_iter();
         let own = held.filter(|l| l.owner == self.owner(who));
@@ -235,7 +234,7 @@ impl Tree {
         all.filter(|tag| tags.contains(tag)).count()
     }
 
-    /// What is kept beside the locks is of those that are there.
+    /// Checks that the indexes and the lock count match the locks.
     fn check(&self) {
         let v = self.meta.read();
         let all = lock::list(&v).unwrap();
@@ -292,7 +291,7 @@ fn ranges_of_one_owner() {
     t.locks(A, 0, range(0, u64::MAX), Exclusive);
     assert_eq!(t.held(A, 0), [(0, u64::MAX, Exclusive)]);
     t.check();
-    // What is not locked is unlocked already, and of others nothing is.
+    // Unlocking a free range succeeds, and does not affect other owners.
     assert!(t.unlock(B, 0, range(0, u64::MAX)).is_empty());
     assert!(t.unlock(A, 1, range(0, u64::MAX)).is_empty());
     assert!(t.unlock(A, 0, range(0, u64::MAX)).is_empty());
@@ -324,7 +323,7 @@ fn owners_exclude_each_other() {
     assert_eq!(test(&t, C, Shared), None);
     assert_eq!(test(&t, B, Exclusive).unwrap().owner, t.owner(A));
     assert_eq!(test(&t, A, Exclusive).unwrap().range, range(5, 20));
-    // A refused lock leaves what its owner had.
+    // A failed request leaves the owner's locks unchanged.
     assert_eq!(t.held(A, 0), [(0, 9, Shared)]);
     t.locks(A, 0, range(0, 4), Exclusive);
     t.locks(D, 1, range(0, 4), Exclusive);
@@ -348,14 +347,13 @@ fn waiters_come_in_their_order() {
     assert_eq!(t.table(0).held[0].index, t.index);
     assert!(t.index > fence);
     t.check();
-    // Two that can both have it do, and a lock that becomes a shared one
-    // lets others in.
+    // Compatible waiters are granted together, and a downgrade wakes waiters.
     let c = t.waits(C, 0, all, Shared);
     let d = t.waits(D, 0, all, Shared);
     let (outcome, changes) = t.lock(B, 0, all, Shared, true);
     assert_eq!(outcome, Ok(Reply::Locked { fence: t.index }));
     assert_eq!(changes, [t.got(C, c), t.got(D, d)]);
-    // A waiter who upgrades keeps what he has meanwhile.
+    // An owner that waits to upgrade keeps its shared lock meanwhile.
     let b = t.waits(B, 0, all, Exclusive);
     assert_eq!(t.held(B, 0), [(0, u64::MAX, Shared)]);
     assert_eq!(t.unlock(C, 0, all), []);
@@ -365,33 +363,33 @@ fn waiters_come_in_their_order() {
 }
 
 #[test]
-fn nobody_waits_for_himself() {
+fn deadlock_detection() {
     let mut t = Tree::new();
     let all = LockRange::WHOLE;
     t.locks(A, 0, all, Exclusive);
     t.locks(B, 1, all, Exclusive);
     t.locks(C, 2, all, Exclusive);
-    // Two.
+    // A cycle of two owners.
     let a = t.waits(A, 1, all, Shared);
     let (outcome, _) = t.lock(B, 0, all, Exclusive, true);
     assert_eq!(outcome, Err(FsError::Deadlock));
     let (outcome, _) = t.lock(B, 0, all, Exclusive, false);
     assert_eq!(outcome, Err(FsError::WouldBlock));
-    // Three: A waits for B, B for C.
+    // A cycle of three: A waits for B, and B for C.
     t.waits(B, 2, range(5, 5), Exclusive);
     let (outcome, _) = t.lock(C, 0, all, Shared, true);
     assert_eq!(outcome, Err(FsError::Deadlock));
-    // D holds nothing, so nobody waits for him.
+    // D holds no lock, so it cannot be in a cycle.
     let d = t.waits(D, 0, all, Exclusive);
     t.check();
     assert_eq!(t.unlock(B, 1, all), [t.got(A, a)]);
-    // C may now: A waits no more.
+    // A no longer waits, so C may.
     let c = t.waits(C, 0, range(0, 0), Exclusive);
     assert_eq!(t.unlock(A, 0, range(1, u64::MAX)), []);
     assert_eq!(t.unlock(A, 0, all), [t.got(D, d)]);
     assert_eq!(t.unlock(D, 0, all), [t.got(C, c)]);
     t.check();
-    // Two readers who both want to write.
+    // Two holders of a shared lock both try to upgrade.
     let mut t = Tree::new();
     t.locks(A, 0, all, Shared);
     t.locks(B, 0, all, Shared);
@@ -410,7 +408,7 @@ fn mounts_and_sessions_end() {
     t.waits(B, 1, all, Shared);
     let a = t.waits(A, 1, all, Exclusive);
     let a0 = t.waits(A, 0, all, Exclusive);
-    // C's mount: B was first.
+    // C's mount ends; B is the first waiter.
     let (outcome, changes) = t.by(1, Op::UnlockMount { mount: 1 });
     assert_eq!(outcome, Ok(Reply::Done));
     assert!(matches!(
@@ -419,7 +417,7 @@ fn mounts_and_sessions_end() {
     ));
     assert_eq!(t.held(B, 1), [(0, all.end, Shared)]);
     t.check();
-    // The node of B and C starts again.
+    // The node of B and C restarts.
     let effects = t.open_session(1, 2);
     let got = [t.got(A, a0), t.got(A, a)];
     assert!(got.iter().all(|g| effects.changes.contains(g)));
@@ -439,7 +437,7 @@ fn a_lease_runs_out() {
     let b = t.waits(B, 2, all, Exclusive);
     let a = t.waits(A, 0, all, Exclusive);
     let session = t.sessions[1].0;
-    // Nobody can do that to himself, or in another's name.
+    // Only the leader may expire locks.
     let (outcome, _) = t.by(0, Op::ExpireLocks { session });
     assert_eq!(outcome, Err(FsError::Invalid));
 
@@ -460,7 +458,7 @@ fn a_lease_runs_out() {
     assert_eq!(effects.changes.len(), 3);
     t.check();
 
-    // What it writes there was meant to be under the lock.
+    // Writes to the file are fenced, because they were meant to be under the lock.
     let write = |t: &mut Tree, session: usize, file: usize| {
         let op = Op::Write {
             ino: t.files[file],
@@ -484,19 +482,19 @@ fn a_lease_runs_out() {
     assert_eq!(t.by(1, op).0, Err(FsError::Io));
     assert_eq!(write(&mut t, 1, 2), Ok(()));
     assert_eq!(write(&mut t, 0, 0), Ok(()));
-    // Again changes nothing, and of nobody not either.
+    // Expiring again, or expiring an unknown session, changes nothing.
     assert!(t.free(Op::ExpireLocks { session }).1.changes.is_empty());
     let session = SessionId(9999);
     assert_eq!(t.free(Op::ExpireLocks { session }).0, Ok(Reply::Done));
     assert_eq!(write(&mut t, 1, 0), Err(FsError::Io));
-    // Until it knows.
+    // Fencing lasts until the session confirms the loss.
     t.locks(B, 1, all, Exclusive);
     assert_eq!(t.by(1, Op::ResetLocks).0, Ok(Reply::Done));
     assert_eq!(write(&mut t, 1, 0), Ok(()));
     assert_eq!(t.held(B, 1), []);
     assert_eq!(t.keys(b"f"), 0);
     t.check();
-    // A session that has ended leaves nothing.
+    // An ended session leaves no records.
     t.locks(B, 1, all, Exclusive);
     let session = t.sessions[1].0;
     t.free(Op::ExpireLocks { session }).0.unwrap();
@@ -507,7 +505,7 @@ fn a_lease_runs_out() {
 }
 
 #[test]
-fn a_waiter_is_sent_away() {
+fn cancellation() {
     let mut t = Tree::new();
     let all = LockRange::WHOLE;
     t.locks(A, 0, all, Exclusive);
@@ -550,7 +548,7 @@ fn a_file_goes_with_its_locks() {
         check: PermCheck::Kernel,
     };
     assert_eq!(t.by(0, op).0, Ok(Reply::Done));
-    // Whoever has it open may lock it.
+    // An open orphan can be locked.
     t.locks(A, 0, range(0, 9), Exclusive);
     let release = || Op::ReleaseOrphans { inodes: vec![ino] };
     t.by(0, release()).0.unwrap();
@@ -567,7 +565,7 @@ fn a_file_goes_with_its_locks() {
     assert_eq!(outcome, Err(FsError::Stale));
 }
 
-/// Exactly so many, and those that are waited for count.
+/// The limit is exact, and includes waiting requests.
 #[test]
 fn there_is_a_limit() {
     let mut t = Tree::new();
@@ -585,7 +583,7 @@ fn there_is_a_limit() {
     refused(&mut t, 0, false);
     t.check();
 
-    // In all: what one more lock could become has room.
+    // The global limit leaves space for the split that a lock can cause.
     let mut t = Tree::new();
     let per_file = 50;
     let files = (LOCKS_MAX - 1) / per_file;
@@ -630,7 +628,7 @@ fn a_lock_cut_in_pieces_meets_the_limit() {
     t.check();
 }
 
-/// Holders of single bytes of one file: what any sequence must come to.
+/// A reference model: the holders of each byte of one file.
 #[derive(Default)]
 struct Bytewise(BTreeMap<(Who, u64), LockKind>);
 
@@ -655,7 +653,7 @@ impl Bytewise {
 }
 
 #[test]
-fn as_a_table_of_bytes() {
+fn random_locks_match_the_model() {
     let mut t = Tree::new();
     let mut bytes = Bytewise::default();
     let mut waiting: Vec<(u64, Who, LockRange, LockKind)> = Vec::new();

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Members of a cluster: who may come with a token, that numbers are used once, and who
-//! is refused for ever.
+//! The member table: join tokens, unique node IDs, removal and forced recovery.
 
 use super::*;
 use common::ctl::MemberRole as Role;
@@ -40,7 +39,7 @@ fn join(token: TokenHash, n: u8) -> Op {
     }
 }
 
-/// Every entry is a second.
+/// The tests' clock advances by one second for each entry.
 const UNTIL: Time = Time { sec: 100, nsec: 0 };
 
 fn invite(t: &mut Tree, token: TokenHash) {
@@ -59,20 +58,20 @@ fn set(node: u64, role: Role) -> Op {
 }
 
 #[test]
-fn a_token_lets_one_in_once() {
+fn a_token_is_used_once() {
     let mut t = Tree::new();
     assert_eq!(t.op(join(TOKEN, 1)), Err(NotFound));
     invite(&mut t, TOKEN);
     assert_eq!(t.op(join([8; 32], 1)), Err(NotFound));
     t.op(join(TOKEN, 1)).unwrap();
     let before = dump(&t.meta.read());
-    // It has not heard the answer.
+    // The node has missed the reply and retries.
     t.op(join(TOKEN, 1)).unwrap();
     assert_eq!(t.op(join(TOKEN, 2)), Err(Exists));
     assert!(before == dump(&t.meta.read()), "a refusal left a trace");
     assert_eq!(role(&t, 1), Some(Role::Voter));
 
-    // Who has made it looks at his clock.
+    // The issuing node checks the expiry by its own clock.
     invite(&mut t, [9; 32]);
     let refusal = |t: &Tree, now| {
         let refusal = member::check_token(&t.meta.read(), &[9; 32], &identity(2), now);
@@ -81,7 +80,7 @@ fn a_token_lets_one_in_once() {
     assert_eq!(refusal(&t, UNTIL), Ok(()));
     let late = Time { nsec: 1, ..UNTIL };
     assert_eq!(refusal(&t, late), Err(Stale.to_string()));
-    // One that expired the day before is gone with the next.
+    // Adding a token deletes those that expired more than a day ago.
     let (token, until) = (
         [10; 32],
         Time {
@@ -97,7 +96,7 @@ fn a_token_lets_one_in_once() {
 }
 
 #[test]
-fn who_has_left_is_refused_for_ever() {
+fn removal_is_permanent() {
     let mut t = Tree::new();
     for n in 1..=3 {
         invite(&mut t, [n; 32]);
@@ -123,7 +122,7 @@ fn who_has_left_is_refused_for_ever() {
     t.op(join(TOKEN, 4)).unwrap();
     assert_eq!(role(&t, 4), Some(Role::Voter));
 
-    // One that has forgotten is another one.
+    // A member that has lost its Raft state gets a new node ID.
     let rejoin = Op::Rejoin {
         node: NodeId(4),
         store: 44,
@@ -138,7 +137,7 @@ fn who_has_left_is_refused_for_ever() {
 }
 
 #[test]
-fn one_goes_on_alone() {
+fn forced_recovery() {
     let mut t = Tree::new();
     invite(&mut t, TOKEN);
     t.op(join(TOKEN, 1)).unwrap();
@@ -151,14 +150,14 @@ fn one_goes_on_alone() {
         (role(&t, 1), role(&t, 5)),
         (Some(Role::Voter), Some(Role::Removed))
     );
-    // Numbers of nodes that no token had brought are not used again either.
+    // The IDs of nodes that joined without a token are not reused either.
     invite(&mut t, [9; 32]);
     t.op(join([9; 32], 3)).unwrap();
     assert_eq!(role(&t, 6), Some(Role::Voter));
 }
 
 #[test]
-fn levels_rise() {
+fn cluster_version_only_rises() {
     let mut t = Tree::new();
     let level = |t: &Tree| member::cluster_version(&t.meta.read()).unwrap();
     assert_eq!(level(&t), 11);

@@ -12,14 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the disk has changed in the database is noticed, named and not given
-//! out, while all else is.
+//! Corrupt metadata records are detected, named and never returned; other records stay readable.
 
 use super::*;
 use raftd::fs::OpError;
 use raftd::meta::MetaError;
 
-/// Changes these bytes wherever the database has them.
+/// Corrupts every copy of these bytes in the database file.
 fn rot(dir: &Path, what: &[u8]) {
     let path = dir.join("meta/data.mdb");
     let mut bytes = fs::read(&path).unwrap();
@@ -38,7 +37,7 @@ fn damaged<T>(result: Result<T, OpError>) -> String {
     }
 }
 
-/// Files "a" to "z", each with its name a hundred times.
+/// Creates files "a" to "z", each containing its name a hundred times.
 fn letters(dir: &Path) -> BTreeMap<String, InodeNo> {
     let mut node = Node::open(dir);
     node.run(head());
@@ -60,7 +59,7 @@ fn lookup(node: &Node, name: &str) -> Result<InodeNo, OpError> {
 }
 
 #[test]
-fn changed_contents_are_not_given_out() {
+fn corrupt_contents_are_not_returned() {
     let dir = Dir::new("sm");
     let mut files = letters(&dir.0);
     rot(&dir.0, &[b'k'; 100]);
@@ -88,7 +87,7 @@ fn changed_contents_are_not_given_out() {
 }
 
 #[test]
-fn a_changed_name_is_neither_there_nor_missing() {
+fn a_corrupt_name_is_an_error() {
     let dir = Dir::new("sm");
     let mut files = letters(&dir.0);
     rot(&dir.0, &[b'k'; 20]);

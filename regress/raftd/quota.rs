@@ -11,9 +11,9 @@
 // WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
-//! Quotas, as apply decides them: limits exact to the block, who is charged,
-//! names that must stay in their tree, and the counting of what was there
-//! before, whatever changes meanwhile.
+
+//! Quotas: exact limits, which tree is charged, renames between trees, and the scan of existing
+//! files while they change.
 
 use super::*;
 use raftd::fs::quota::{self, Quota};
@@ -34,13 +34,13 @@ fn quota_at(t: &Tree, ino: InodeNo) -> Option<Quota> {
     quota::of(&v, &inode::load(&v, ino).unwrap()).unwrap()
 }
 
-/// Blocks and inodes of the tree that the inode is in.
+/// The used blocks and inodes of the inode's quota tree.
 fn used(t: &Tree, ino: InodeNo) -> (u64, u64) {
     let quota = quota_at(t, ino).unwrap();
     (quota.used_blocks, quota.used_inodes)
 }
 
-/// Has everything counted, some entries at a time.
+/// Runs all quota scans to completion, `max` directory entries at a time.
 fn count_all(t: &mut Tree, max: u32) -> u32 {
     for n in 0.. {
         let unfinished = quota::unfinished(&t.meta.read()).unwrap();
@@ -64,9 +64,9 @@ fn beneath(v: &View<'_>, ino: InodeNo) -> Vec<(InodeNo, Inode)> {
     all
 }
 
-/// What a quota says is what the inodes of its tree take; once all is counted
-/// nothing beneath its directory is left out.
-pub fn check_books(v: &View<'_>, inodes: &BTreeMap<InodeNo, Inode>) {
+/// Checks that each quota's usage equals that of its inodes, and that a finished scan has missed no
+/// file.
+pub fn check_invariants(v: &View<'_>, inodes: &BTreeMap<InodeNo, Inode>) {
     let unfinished: Vec<u64> = dump(v)
         .iter()
         .filter(|(k, _)| k[0] == b'a')
@@ -82,7 +82,7 @@ pub fn check_books(v: &View<'_>, inodes: &BTreeMap<InodeNo, Inode>) {
             continue;
         }
         for (ino, inode) in beneath(v, quota.root) {
-            // A file that another tree had before keeps that.
+            // A file that already belonged to another tree stays there.
             let kept = !inode.is_dir() && inode.tree != TreeNo::NONE;
             assert!(inode.tree == tree || kept, "{ino} {inode:?}");
         }
@@ -108,7 +108,7 @@ fn limits_are_exact() {
     assert_eq!(used(&t, d), (0, 4));
     t.make(create(ROOT, "free"));
 
-    // A small file is charged like any other, and moves out for nothing.
+    // An inline file is charged one block, so spilling it costs nothing.
     t.write(f, 0, 100).0.unwrap();
     assert_eq!((used(&t, d), t.attr(f).blocks), ((1, 4), 8));
     t.write(f, 0, INLINE_MAX + 1).0.unwrap();
@@ -118,7 +118,7 @@ fn limits_are_exact() {
     assert_eq!(t.write(g, 4 * BLOCK, 1).0, Err(Over));
     assert_eq!(t.write(g, 3 * BLOCK, B + 1).0, Err(Over));
     assert!(before == dump(&t.meta.read()), "a refusal left a trace");
-    // What is there can be written over, what is a hole stays one.
+    // Overwriting succeeds at the limit; filling a hole does not.
     t.write(g, 0, 4 * B).0.unwrap();
     t.op(setattr(g, size(1 << 30))).unwrap();
     t.op(setattr(g, size(4 * BLOCK))).unwrap();
@@ -132,7 +132,7 @@ fn limits_are_exact() {
     t.op(setattr(i, size(0))).unwrap();
     assert_eq!(used(&t, d), (4, 4));
 
-    // Less than there is already: nothing more, and no harm.
+    // A limit below the usage only prevents growth.
     t.op(set(d, 1, 1)).unwrap();
     assert_eq!(t.write(i, 0, 1).0, Err(Over));
     assert_eq!(t.op(create(d, "j")), Err(Over));
@@ -141,9 +141,9 @@ fn limits_are_exact() {
     assert_eq!(used(&t, d), (4, 4));
     t.op(unlink(d, "h")).unwrap();
     assert_eq!(used(&t, d), (0, 3));
-    check_books_of(&t);
+    check_invariants_of(&t);
 
-    // One limit changes, the other stays; 0 is none.
+    // One limit changes and the other stays; 0 means unlimited.
     let (bytes, inodes) = (Some(7), None);
     t.op(Op::SetQuota {
         ino: d,
@@ -157,12 +157,12 @@ fn limits_are_exact() {
     t.write(i, 0, 100 * B).0.unwrap();
 }
 
-fn check_books_of(t: &Tree) {
-    super::check_books(&t.meta);
+fn check_invariants_of(t: &Tree) {
+    super::check_invariants(&t.meta);
 }
 
 #[test]
-fn the_whole_has_a_limit() {
+fn global_quota() {
     let mut t = Tree::new();
     let d = t.make(mkdir(ROOT, "d"));
     t.op(set(d, 10, 0)).unwrap();
@@ -173,7 +173,7 @@ fn the_whole_has_a_limit() {
     t.write(g, 0, 10).0.unwrap();
     t.write(f, 0, 3 * B).0.unwrap();
     assert_eq!(t.write(f, 3 * BLOCK, 1).0, Err(Over));
-    // Room is another thing.
+    // The capacity is enforced independently.
     t.op(set(ROOT, 1000, 0)).unwrap();
     let (node, bytes, inodes) = (NodeId(1), 8 * BLOCK, 100);
     t.op(Op::Capacity {
@@ -187,11 +187,11 @@ fn the_whole_has_a_limit() {
     t.op(Op::DropQuota { ino: ROOT }).unwrap();
     t.op(Op::DropQuota { ino: d }).unwrap();
     assert_eq!(t.write(f, 3 * BLOCK, 8 * B).0, Err(NoSpace));
-    check_books_of(&t);
+    check_invariants_of(&t);
 }
 
 #[test]
-fn statfs_tells_the_least() {
+fn statfs_shows_the_smallest_limit() {
     let mut t = Tree::new();
     let d = t.make(mkdir(ROOT, "d"));
     let s = t.make(mkdir(d, "s"));
@@ -209,7 +209,7 @@ fn statfs_tells_the_least() {
         inodes,
     })
     .unwrap();
-    // Four inodes, and one such piece of extents.
+    // Four inodes, and one record for extents.
     let whole = (3 + 92, 92, 49, 45);
     assert_eq!(statfs(&t, ROOT), whole);
     assert_eq!(statfs(&t, s), whole);
@@ -253,12 +253,12 @@ fn orphans_are_charged_until_they_are_free() {
     assert_eq!(t.apply(&cmd).0, Verdict::Done(Ok(Reply::Done)));
     assert_eq!(used(&t, d), (0, 1));
 
-    // The directory itself is removed, and takes its quota along.
+    // Removing the directory deletes its quota.
     t.op(rmdir(ROOT, "d")).unwrap();
     assert_eq!(quota::list(&t.meta.read()).unwrap().len(), 1);
     t.session(1, 2);
     assert_eq!(quota::list(&t.meta.read()).unwrap(), []);
-    check_books_of(&t);
+    check_invariants_of(&t);
 }
 
 #[test]
@@ -290,7 +290,7 @@ fn names_stay_in_their_tree() {
         link(df, e, "g"),
         link(df, o, "g"),
         link(of, d, "g"),
-        // One quota beneath another.
+        // This would nest two quotas.
         rename(ROOT, "e", d, "e"),
         rename(ROOT, "e", ds, "e"),
         rename_how(ROOT, "e", d, "s", exchange),
@@ -303,7 +303,7 @@ fn names_stay_in_their_tree() {
     t.op(rename_how(d, "s", ds, "f", exchange)).unwrap_err();
     t.op(link(df, d, "f")).unwrap();
     t.op(rename_how(ds, "f", d, "f", exchange)).unwrap();
-    // The directory with the quota may move, and nothing changes.
+    // The root of a quota may be moved.
     t.op(rename(ROOT, "e", o, "e")).unwrap();
     t.op(rename_how(o, "e", ROOT, "d", exchange)).unwrap();
     assert_eq!(t.op(set(o, 1, 1)), Err(CrossTree));
@@ -312,11 +312,11 @@ fn names_stay_in_their_tree() {
     assert_eq!(t.op(Op::DropQuota { ino: o }), Err(NotFound));
     assert_eq!(t.op(set(df, 1, 1)), Err(FsError::NotDir));
     assert_eq!(t.op(set(InodeNo(999), 1, 1)), Err(FsError::Stale));
-    // Without quotas they are like any others.
+    // Without quotas the same operations succeed.
     t.op(Op::DropQuota { ino: d }).unwrap();
     t.op(rename(d, "s", ROOT, "s")).unwrap();
     t.op(set(o, 1, 1)).unwrap();
-    check_books_of(&t);
+    check_invariants_of(&t);
 }
 
 #[test]
@@ -337,9 +337,9 @@ fn a_quota_set_again_counts_again() {
         })
         .unwrap();
         assert!(quota_at(&t, d).unwrap().counting);
-        check_books_of(&t);
+        check_invariants_of(&t);
         t.op(Op::DropQuota { ino: d }).unwrap();
-        check_books_of(&t);
+        check_invariants_of(&t);
     }
     t.op(set(d, 30, 0)).unwrap();
     count_all(&mut t, 7);
@@ -347,11 +347,10 @@ fn a_quota_set_again_counts_again() {
     assert!(!quota_at(&t, d).unwrap().counting);
     let left = dump(&t.meta.read()).iter().any(|(k, _)| k[0] == b'a');
     assert!(!left, "a walk of nobody");
-    check_books_of(&t);
+    check_invariants_of(&t);
 }
 
-/// Whatever goes on meanwhile, in the end everything beneath is counted, and
-/// nothing else.
+/// Despite concurrent changes, the scan ends up charging exactly the files beneath the directory.
 #[test]
 fn counting_while_things_change() {
     let (mut changes, mut crossed) = (0, 0);
@@ -415,10 +414,10 @@ fn counting_while_things_change() {
                 }
             }
             if n % 7 == 0 {
-                check_books_of(&t);
+                check_invariants_of(&t);
             }
         }
-        check_books_of(&t);
+        check_invariants_of(&t);
         let v = t.meta.read();
         let tree = inode::load(&v, d).unwrap().tree;
         let inside = beneath(&v, d);

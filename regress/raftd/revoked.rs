@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A revoked delegation: what its holder has acknowledged is still applied, up to the first
-//! operation that conflicts.
+//! Revoked delegations: operations that the holder has acknowledged are still applied, up to the
+//! first conflict.
 
 use super::global_delegation::command;
 use super::*;
@@ -80,7 +80,8 @@ impl Scene {
         assert!(matches!(verdict, Verdict::Done(Ok(_))), "{verdict:?}");
     }
 
-    /// How many pending operations are applied, each with the predicted result.
+    /// Applies the pending operations, checks their predicted results, and returns how many
+    /// succeeded.
     fn commit(&mut self) -> usize {
         let pending = std::mem::take(&mut self.pending);
         let mut verdicts = Vec::new();
@@ -91,7 +92,7 @@ impl Scene {
         }
         assert!(verdicts.is_sorted(), "applied behind a lost one");
         self.t.meta.drop_speculative(u64::MAX);
-        check_books(&self.t.meta);
+        check_invariants(&self.t.meta);
         verdicts.iter().filter(|is_lost| !**is_lost).count()
     }
 

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Files with more extents than one entry may touch: what is done of them in
-//! steps, what counts in the meantime, and that nothing written is lost.
+//! Files with more extents than one entry may touch: incremental allocation and freeing, the
+//! counters in between, and concurrent writes.
 
 use super::*;
 use raftd::fs::extent::{self, SearchResult};
@@ -25,7 +25,7 @@ use FallocateMode::{Punch, Reserve, Zero};
 const GIB: u64 = 1 << 30;
 const GIB_BLOCKS: u64 = GIB / BLOCK;
 
-/// Applies it, and sees to it that it changes no more extents than it may.
+/// Applies `op`, and checks that it changes no more extents than allowed.
 fn step(t: &mut Tree, op: Op) -> Outcome {
     let extents = |t: &Tree| -> BTreeMap<_, _> {
         let all = dump(&t.meta.read()).into_iter();
@@ -40,7 +40,7 @@ fn step(t: &mut Tree, op: Op) -> Outcome {
     outcome
 }
 
-/// All entries of one fallocate(2), and how many they are.
+/// Applies all entries of one fallocate(2), and returns their number.
 fn steps(t: &mut Tree, ino: InodeNo, how: FallocateMode, range: std::ops::Range<u64>) -> usize {
     let mut next = Some(range.start);
     for n in 0.. {
@@ -57,7 +57,7 @@ fn steps(t: &mut Tree, ino: InodeNo, how: FallocateMode, range: std::ops::Range<
     0
 }
 
-/// Has all freed that is left, and answers in how many entries.
+/// Trims until nothing is left, and returns the number of entries.
 fn trim_all(t: &mut Tree) -> usize {
     let due = |t: &Tree| is_due(&t.meta.read()).unwrap();
     let mut n = 0;
@@ -82,25 +82,24 @@ fn long_files_go_in_steps() {
     assert_eq!(steps(&mut t, f, Zero, GIB - 1..GIB + 1), 2);
     assert_eq!(steps(&mut t, f, Punch, GIB..2 * GIB), 1);
     assert_eq!(blocks(&t, f), 4 * GIB_BLOCKS);
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 
-    // The size is there at once, the room bit by bit.
+    // The size changes at once; the space is freed incrementally.
     let cut = attr_of(step(&mut t, setattr(f, size(BLOCK + 1))));
     assert_eq!(cut.size, BLOCK + 1);
     assert!(has_leftover(&t.meta.read(), f).unwrap() && blocks(&t, f) > 3 * GIB_BLOCKS - 256);
-    check_books(&t.meta);
+    check_invariants(&t.meta);
     assert_eq!(trim_all(&mut t), 4);
     assert_eq!((blocks(&t, f), t.used_blocks(), extents(&t)), (2, 2, 1));
     assert!(!has_leftover(&t.meta.read(), f).unwrap());
 
-    // Of a removed file only extents are left, which nobody pays for but the
-    // metadata.
+    // The leftover extents of a deleted file count only as metadata.
     steps(&mut t, f, Reserve, 0..3 * GIB);
     step(&mut t, unlink(ROOT, "f")).unwrap();
     assert_eq!((t.used_blocks(), extents(&t)), (0, 2 * STEP as u64));
     assert_eq!(trim_all(&mut t), 2);
     assert_eq!(extents(&t), 0);
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
@@ -131,10 +130,10 @@ fn many_files_in_one_entry() {
     assert_eq!(extents(&t), before - STEP as u64);
     assert!(trim_all(&mut t) <= 4);
     assert_eq!(extents(&t), 0);
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
-/// Entries from before there were steps do what they did.
+/// Entries from before incremental trimming replay as they did then.
 #[test]
 fn at_once_before_the_first_trim() {
     let mut t = Tree::new();
@@ -146,8 +145,7 @@ fn at_once_before_the_first_trim() {
     assert_eq!(trim_all(&mut t), 1);
 }
 
-/// What is written or reserved while a file is being freed stays, wherever it
-/// is.
+/// Data written and space reserved during trimming are kept.
 #[test]
 fn long_files_in_use() {
     let mut t = Tree::new();
@@ -179,16 +177,16 @@ fn long_files_in_use() {
         }
         blocks(&t, f);
     }
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 
-    // A file that grows over what is left has it again, as room.
+    // A file that grows over its leftover extents keeps them as allocated space.
     steps(&mut t, f, Reserve, 0..4 * GIB);
     step(&mut t, setattr(f, size(0))).unwrap();
     step(&mut t, setattr(f, size(2 * GIB))).unwrap();
     trim_all(&mut t);
     assert_eq!(blocks(&t, f), GIB_BLOCKS);
 
-    // Room beyond the end that is asked for in the meantime.
+    // Space is reserved beyond the end during trimming.
     steps(&mut t, f, Reserve, 0..4 * GIB);
     step(&mut t, setattr(f, size(0))).unwrap();
     let kept = 3 * GIB..3 * GIB + 10 * BLOCK;

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Extended attributes and ACLs, as apply keeps them.
+//! Extended attributes and ACLs.
 
 use super::*;
 use common::xattr::{XATTRS_MAX, XATTR_LIST_MAX, XATTR_SIZE_MAX};
@@ -127,9 +127,9 @@ impl Tree {
     }
 }
 
-/// Who has given the file away since the kernel looked changes no ACL.
+/// A former owner cannot change the ACL, even if the kernel still allowed it.
 #[test]
-fn the_owner_that_was() {
+fn stale_owner() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     let given = SetAttr {
@@ -209,11 +209,11 @@ fn values() {
     assert_eq!(t.remove(f, b"user.a"), Err(FsError::NoAttr));
     assert!(!t.remove(f, b"trusted.t").unwrap().xattrs);
     assert_eq!(t.list(f), "");
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
-fn what_cannot_be() {
+fn invalid_requests() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     let d = t.make(mkdir(ROOT, "d"));
@@ -247,11 +247,11 @@ fn what_cannot_be() {
     }
     t.set(s, b"trusted.a", b"on a link").unwrap();
     t.set(p, b"security.a", b"on a pipe").unwrap();
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
-fn how_much_fits() {
+fn size_limits() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     t.set(f, b"user.big", &[1; XATTR_SIZE_MAX]).unwrap();
@@ -266,13 +266,13 @@ fn how_much_fits() {
         n += 1;
     }
     assert_eq!(n, (XATTRS_MAX as usize - XATTR_SIZE_MAX - 8) / 60007);
-    check_books(&t.meta);
-    // Less always fits.
+    check_invariants(&t.meta);
+    // Shrinking a value always succeeds.
     t.set(f, b"user.big", b"small").unwrap();
     t.set(f, b"user.00", &[2; 60000]).unwrap();
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 
-    // The names are too many before the bytes are.
+    // The limit on the list of names is reached before the limit on bytes.
     let g = t.make(create(ROOT, "g"));
     let mut n = 0;
     while t.set(g, format!("user.{n:0250}").as_bytes(), b"").is_ok() {
@@ -280,7 +280,7 @@ fn how_much_fits() {
     }
     assert_eq!(n, XATTR_LIST_MAX / 256);
     assert_eq!(t.list(g).len(), n * 256);
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 
     let used = t.charged_blocks();
     for name in ["f", "g"] {
@@ -291,11 +291,11 @@ fn how_much_fits() {
 }
 
 #[test]
-fn room() {
+fn space_accounting() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     let node = NodeId(1);
-    // Two inodes, and four times as much as one.
+    // Two inodes, and four more records.
     let (bytes, inodes) = (6 * BLOCK, 6);
     t.op(Op::Capacity {
         node,
@@ -309,7 +309,7 @@ fn room() {
     t.write(f, 0, 2000).0.unwrap_err();
     t.set(f, b"user.a", b"").unwrap();
     t.set(f, b"user.b", &[0; 5000]).unwrap();
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
@@ -321,7 +321,7 @@ fn an_orphan_keeps_them_until_it_goes() {
     t.op(unlink(ROOT, "f")).unwrap();
     assert_eq!(t.get(f, b"user.a").unwrap().len(), 5000);
     t.set(f, b"user.b", b"").unwrap();
-    check_books(&t.meta);
+    check_invariants(&t.meta);
     let command = Command {
         origin: Some(Origin {
             session: s,
@@ -334,7 +334,7 @@ fn an_orphan_keeps_them_until_it_goes() {
     };
     t.apply(&command);
     assert_eq!(t.get(f, b"user.a"), Err(FsError::Stale));
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
@@ -342,19 +342,19 @@ fn acl_and_mode() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     t.op(setattr(f, chmod(0o6644))).unwrap();
-    // What the mode says need not be kept.
+    // An ACL that the mode expresses is not stored.
     let attr = t.set(f, ACL_ACCESS, &minimal(6, 1)).unwrap();
     assert_eq!((attr.mode & 0o7777, attr.xattrs), (0o6651, false));
     let attr = t.set(f, ACL_ACCESS, &named(4)).unwrap();
     assert_eq!((attr.mode & 0o7777, attr.xattrs), (0o6764, true));
     assert_eq!(t.get(f, ACL_ACCESS).unwrap(), named(4));
 
-    // chmod moves the mask, and not the group behind it.
+    // chmod changes the mask, not the group entry.
     t.op(setattr(f, chmod(0o600))).unwrap();
     let mut want = named(0);
     (want[6], want[30]) = (6, 0);
     assert_eq!(t.get(f, ACL_ACCESS).unwrap(), want);
-    // To remove the ACL leaves the mode; to do it again changes nothing.
+    // Removing the ACL keeps the mode, and is idempotent.
     t.remove(f, ACL_ACCESS).unwrap();
     assert_eq!(t.mode(f), 0o600);
     let before = dump(&t.meta.read());
@@ -367,7 +367,7 @@ fn acl_and_mode() {
     assert_eq!((attr.mode & 0o7777, attr.xattrs), (0o750, false));
     assert_eq!(t.get(f, ACL_ACCESS), Err(FsError::NoAttr));
 
-    // A program of a group that its owner may not be in.
+    // Set-group-ID is cleared if the caller may not be in the file's group.
     let d = t.make(mkdir(ROOT, "d"));
     for (cred, ino, want) in [
         (OTHER, f, 0o4764),
@@ -379,11 +379,11 @@ fn acl_and_mode() {
         let attr = t.set_how(ino, ACL_ACCESS, &named(4), XattrMode::Any, cred);
         assert_eq!(attr.unwrap().mode & 0o7777, want, "{cred:?}");
     }
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
-fn what_a_directory_hands_down() {
+fn default_acl_inheritance() {
     let mut t = Tree::new();
     let plain = t.make(mkdir(ROOT, "plain"));
     let f = t.make_masked(create_as(plain, "f", 0o4666, USER), 0o027);
@@ -397,7 +397,7 @@ fn what_a_directory_hands_down() {
     assert_eq!(t.mode(dir), 0o2775);
     assert_eq!(t.get(dir, ACL_ACCESS), Err(FsError::NoAttr));
 
-    // The umask does not count; the mode asked for does.
+    // The umask is ignored; the requested mode is not.
     let f = t.make_masked(create_as(dir, "f", 0o666, OTHER), 0o077);
     assert_eq!(t.mode(f), 0o664);
     let mut want = named(4);
@@ -420,7 +420,7 @@ fn what_a_directory_hands_down() {
     let s = t.make(symlink(dir, "s", "f"));
     assert_eq!(t.list(s), "");
 
-    // One that says no more than a mode.
+    // A default ACL that is equivalent to a mode.
     let min = t.make(mkdir(ROOT, "min"));
     t.set(min, ACL_DEFAULT, &minimal(6, 4)).unwrap();
     let f = t.make_masked(create_as(min, "f", 0o777, USER), 0o077);
@@ -431,11 +431,11 @@ fn what_a_directory_hands_down() {
     t.remove(dir, ACL_DEFAULT).unwrap();
     let f = t.make_masked(create_as(dir, "masked", 0o666, OTHER), 0o077);
     assert_eq!(t.mode(f), 0o600);
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
 
 #[test]
-fn privileges_go_with_a_change() {
+fn a_change_drops_capabilities() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     let arm = |t: &mut Tree| {
@@ -484,5 +484,5 @@ fn privileges_go_with_a_change() {
     };
     let attr = attr_of(t.op(setattr(f, kill(chown))));
     assert!(!attr.xattrs, "that was the last one");
-    check_books(&t.meta);
+    check_invariants(&t.meta);
 }
