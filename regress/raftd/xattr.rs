@@ -18,8 +18,8 @@ use super::*;
 use common::xattr::{XATTRS_MAX, XATTR_LIST_MAX, XATTR_SIZE_MAX};
 use raftd::fs::xattr;
 
-/// An ACL: owner, then a user, group or mask for each; `mask` names the last
-/// but one entry so, and the last is the others.
+/// Encodes an ACL.  `perms` has the permissions of the owner, of users (with their IDs) and of
+/// others.  The users and a mask are included only if `named` is set.
 pub fn acl(perms: &[(u16, Option<u32>)], named: bool) -> Vec<u8> {
     let [owner, middle @ .., other] = perms else {
         panic!("no ACL");

@@ -433,18 +433,10 @@ impl Op {
     /// The directories whose entries the operation changes.
     pub fn dirs(&self) -> Vec<InodeNo> {
         match self {
-            Op::Create { parent, .. }
-            | Op::Mknod { parent, .. }
-            | Op::Mkdir { parent, .. }
-            | Op::Symlink { parent, .. }
-            | Op::Link { parent, .. }
-            | Op::Unlink { parent, .. }
-            | Op::Rmdir { parent, .. } => vec![*parent],
             Op::Rename {
                 parent, new_parent, ..
             } if parent != new_parent => vec![*parent, *new_parent],
-            Op::Rename { parent, .. } => vec![*parent],
-            _ => Vec::new(),
+            _ => Vec::from_iter(self.entry().map(|(parent, _)| parent)),
         }
     }
 }
