@@ -24,11 +24,11 @@ use super::op::{Command, Op};
 use super::superblock::{self, QuotaLimit, Superblock};
 use super::txn::{Txn, TxnOptions};
 use super::{delegation, evict, lock, revoked, session, trim};
-use crate::meta::{MetaError, WriteView};
+use crate::meta::{MetaResult, WriteView};
 use common::fs::{FsError, InodeNo, SessionId, Time, TreeNo, S_IFDIR};
 
 /// Creates the root directory and the superblock, unless the store has them.
-pub fn init(tx: &mut WriteView<'_>) -> Result<(), MetaError> {
+pub fn init(tx: &mut WriteView<'_>) -> MetaResult<()> {
     if superblock::find(tx)?.is_some() {
         return Ok(());
     }
@@ -47,29 +47,23 @@ pub fn init(tx: &mut WriteView<'_>) -> Result<(), MetaError> {
         tree: TreeNo::NONE,
     };
     inode::put(tx, InodeNo::ROOT, &root)?;
-    superblock::save(
-        tx,
-        &Superblock {
-            next_ino: InodeNo(InodeNo::ROOT.0 + 1),
-            used_blocks: 0,
-            used_inodes: 1,
-            inline_blocks: 0,
-            extra_records: 0,
-            limit: QuotaLimit::default(),
-            capacity: None,
-            compaction_index: 0,
-            extents: 0,
-        },
-    )
+    let sup = Superblock {
+        next_ino: InodeNo(InodeNo::ROOT.0 + 1),
+        used_blocks: 0,
+        used_inodes: 1,
+        inline_blocks: 0,
+        extra_records: 0,
+        limit: QuotaLimit::default(),
+        capacity: None,
+        compaction_index: 0,
+        extents: 0,
+    };
+    superblock::save(tx, &sup)
 }
 
 /// Applies the log entry at `index`.  After an error the store is inconsistent, and the process
 /// must exit.
-pub fn apply(
-    tx: &mut WriteView<'_>,
-    index: u64,
-    cmd: &Command,
-) -> Result<(Verdict, Effects), MetaError> {
+pub fn apply(tx: &mut WriteView<'_>, index: u64, cmd: &Command) -> MetaResult<(Verdict, Effects)> {
     admit_and_execute(tx, index, cmd, None)
 }
 
@@ -81,7 +75,7 @@ pub fn apply_acknowledged(
     index: u64,
     cmd: &Command,
     delegation: u64,
-) -> Result<(Verdict, Effects), MetaError> {
+) -> MetaResult<(Verdict, Effects)> {
     admit_and_execute(tx, index, cmd, Some(delegation))
 }
 
@@ -91,7 +85,7 @@ pub fn speculate(
     tx: &mut WriteView<'_>,
     cmd: &Command,
     session: SessionId,
-) -> Result<(Outcome, Effects), MetaError> {
+) -> MetaResult<(Outcome, Effects)> {
     let options = TxnOptions {
         partial_holder: Some(session),
         is_acknowledged: false,
@@ -109,7 +103,7 @@ fn admit_and_execute(
     index: u64,
     cmd: &Command,
     acknowledged_under: Option<u64>,
-) -> Result<(Verdict, Effects), MetaError> {
+) -> MetaResult<(Verdict, Effects)> {
     let Some(origin) = &cmd.origin else {
         let (outcome, effects) = execute(tx, index, cmd, None, TxnOptions::default())?;
         return Ok((Verdict::Done(outcome), effects));
@@ -118,46 +112,38 @@ fn admit_and_execute(
         session::Admission::Accept(session) => session,
         session::Admission::Reject(verdict) => return Ok((verdict, Effects::default())),
     };
-    let mut others = match cmd.op.is_mutation() {
-        true => delegation::all(tx)?,
-        false => Vec::new(),
+    let (mut others, revoked) = match cmd.op.is_mutation() {
+        true => (delegation::all(tx)?, revoked::all(tx)?),
+        false => Default::default(),
     };
-    let is_own = |delegation: &mut Delegation| delegation.session == origin.session;
-    let own = others.extract_if(.., is_own).next();
-    let revoked = match cmd.op.is_mutation() {
-        true => revoked::all(tx)?,
-        false => Vec::new(),
-    };
+    let own = others
+        .extract_if(.., |d| d.session == origin.session)
+        .next();
     let changed = match revoked.is_empty() {
         true => InodeSet::default(),
         false => InodeSet::modified(tx, &cmd.op)?,
     };
-    // The delegation under which an acknowledged operation is applied.
+    // The session's delegation: one in force, or a revoked one that still covers the operation.
     let under = own.as_ref().or_else(|| {
-        let is_own = |delegation: &&Delegation| delegation.session == origin.session;
-        revoked
-            .iter()
-            .find(is_own)
-            .filter(|delegation| delegation.scope.covers(&changed))
+        let own = revoked.iter().find(|d| d.session == origin.session);
+        own.filter(|d| d.scope.covers(&changed))
     });
-    if acknowledged_under.is_some()
-        && acknowledged_under != under.map(|delegation| delegation.since)
-    {
+    let is_acknowledged = acknowledged_under.is_some();
+    if is_acknowledged && acknowledged_under != under.map(|d| d.since) {
         return delegation::abort(tx, origin.session);
     }
     let is_current = under.is_some() && delegation::uses_current_rules(tx)?;
     // An ordinary operation, while other sessions have delegations.
-    let is_concurrent = acknowledged_under.is_none() && !others.is_empty();
+    let is_concurrent = !is_acknowledged && !others.is_empty();
     if is_concurrent {
         let touched = InodeSet::touched(tx, &cmd.op)?;
-        let conflicts = |delegation: &mut Delegation| {
-            delegation.is_global() || delegation.scope.intersects(&touched)
-        };
+        let conflicts = |d: &mut Delegation| d.is_global() || d.scope.intersects(&touched);
         let blockers: Vec<Delegation> = others.extract_if(.., conflicts).collect();
         if !blockers.is_empty() {
             return delegation::block(tx, origin.session, &blockers);
         }
     }
+    // An evicted session is reinstated; one that has lost locks may not write those files.
     if session.fenced {
         evict::reinstate(tx, origin.session)?;
         if is_fenced(tx, origin.session, &cmd.op)? {
@@ -169,11 +155,9 @@ fn admit_and_execute(
     }
     let options = TxnOptions {
         partial_holder: under
-            .filter(|delegation| {
-                !delegation.is_global() && (acknowledged_under.is_some() || !is_current)
-            })
-            .map(|delegation| delegation.session),
-        is_acknowledged: acknowledged_under.is_some(),
+            .filter(|d| !d.is_global() && (is_acknowledged || !is_current))
+            .map(|d| d.session),
+        is_acknowledged,
         is_speculative: false,
         keeps_reserve: is_concurrent,
     };
@@ -182,7 +166,8 @@ fn admit_and_execute(
     if is_concurrent && outcome == Err(FsError::Quota) {
         return delegation::block(tx, origin.session, &others);
     }
-    if acknowledged_under.is_some() && is_current && outcome.is_err() {
+    // The prediction was wrong, and later acknowledged operations may depend on it.
+    if is_acknowledged && is_current && outcome.is_err() {
         return delegation::abort(tx, origin.session);
     }
     if !revoked.is_empty() && outcome.is_ok() {
@@ -194,7 +179,7 @@ fn admit_and_execute(
 }
 
 /// Whether `op` changes the data of a file on which the session has lost a lock without knowing it.
-fn is_fenced(tx: &WriteView<'_>, session: SessionId, op: &Op) -> Result<bool, MetaError> {
+fn is_fenced(tx: &WriteView<'_>, session: SessionId, op: &Op) -> MetaResult<bool> {
     match op {
         Op::Write { ino, .. } | Op::Fallocate { ino, .. } => lock::is_fenced(tx, session, *ino),
         Op::Setattr { ino, set, .. } if set.size.is_some() => lock::is_fenced(tx, session, *ino),
@@ -209,7 +194,7 @@ fn execute(
     cmd: &Command,
     session: Option<SessionId>,
     options: TxnOptions,
-) -> Result<(Outcome, Effects), MetaError> {
+) -> MetaResult<(Outcome, Effects)> {
     let (sup, digest) = (superblock::load(tx)?, tx.digest());
     let mut txn = Txn {
         tx,
@@ -240,11 +225,7 @@ fn execute(
             Ok((Ok(reply), txn.effects))
         }
         Err(OpError::Fs(e)) => {
-            debug_assert_eq!(
-                txn.tx.digest(),
-                digest,
-                "a failed operation has changed records"
-            );
+            debug_assert_eq!(txn.tx.digest(), digest, "a failure changed records");
             Ok((Err(e), Effects::default()))
         }
         Err(OpError::Meta(e)) => Err(e),

@@ -16,7 +16,7 @@
 //! repeatedly costs at most one log entry a day.
 
 use super::effects::Reply;
-use super::error::OpError;
+use super::error::OpResult;
 use super::inode;
 use super::txn::Txn;
 use common::fs::{atime_due, InodeNo, Time};
@@ -24,7 +24,7 @@ use common::fs::{atime_due, InodeNo, Time};
 impl Txn<'_, '_> {
     /// Updates the atime of inodes that were read, without changing their ctime.  Skips an inode
     /// whose ctime differs from the one at the read, because a user may have set its atime since.
-    pub(super) fn update_atime(&mut self, inodes: &[(InodeNo, Time)]) -> Result<Reply, OpError> {
+    pub(super) fn update_atime(&mut self, inodes: &[(InodeNo, Time)]) -> OpResult<Reply> {
         for (ino, ctime) in inodes {
             let Some(mut inode) = inode::get(self.tx, *ino)? else {
                 continue;

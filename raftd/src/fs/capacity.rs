@@ -18,7 +18,7 @@
 use super::session;
 use super::superblock::Capacity;
 use crate::meta::schema::{key, CAPACITY, DISK_PRESSURE};
-use crate::meta::{decode, number, MetaError, View, WriteView};
+use crate::meta::{decode, number, MetaResult, View, WriteView};
 use common::fs::NodeId;
 
 impl Capacity {
@@ -33,7 +33,7 @@ impl Capacity {
 /// The last report of each node that has made one.
 fn capacities<'v>(
     v: &'v View<'_>,
-) -> Result<impl Iterator<Item = Result<(NodeId, Capacity), MetaError>> + 'v, MetaError> {
+) -> MetaResult<impl Iterator<Item = MetaResult<(NodeId, Capacity)>> + 'v> {
     Ok(v.range(&[], &[CAPACITY])?.map(|item| {
         let (key, value) = item?;
         let capacity = decode(value, "capacity")?;
@@ -42,12 +42,12 @@ fn capacities<'v>(
 }
 
 /// The last capacity that `node` has reported.
-pub fn reported(v: &View<'_>, node: NodeId) -> Result<Option<Capacity>, MetaError> {
+pub fn reported(v: &View<'_>, node: NodeId) -> MetaResult<Option<Capacity>> {
     v.load(&key(CAPACITY, node.0), "capacity")
 }
 
 /// Whether `node` has reported that other programs have filled its disk.
-pub fn has_disk_pressure(v: &View<'_>, node: NodeId) -> Result<bool, MetaError> {
+pub fn has_disk_pressure(v: &View<'_>, node: NodeId) -> MetaResult<bool> {
     Ok(v.get(&key(DISK_PRESSURE, node.0))?.is_some())
 }
 
@@ -58,11 +58,7 @@ pub fn bytes<'v>(v: &'v View<'_>) -> impl Iterator<Item = (NodeId, u64)> + 'v {
 }
 
 /// Records the capacity of `node`.
-pub(super) fn report(
-    tx: &mut WriteView<'_>,
-    node: NodeId,
-    capacity: Capacity,
-) -> Result<(), MetaError> {
+pub(super) fn report(tx: &mut WriteView<'_>, node: NodeId, capacity: Capacity) -> MetaResult<()> {
     tx.save(&key(CAPACITY, node.0), &capacity, "capacity")
 }
 
@@ -71,7 +67,7 @@ pub(super) fn set_disk_pressure(
     tx: &mut WriteView<'_>,
     node: NodeId,
     active: bool,
-) -> Result<(), MetaError> {
+) -> MetaResult<()> {
     let key = key(DISK_PRESSURE, node.0);
     match active {
         true => {
@@ -83,13 +79,13 @@ pub(super) fn set_disk_pressure(
 }
 
 /// Deletes the reports of a removed member.
-pub(super) fn forget(tx: &mut WriteView<'_>, node: NodeId) -> Result<(), MetaError> {
+pub(super) fn forget(tx: &mut WriteView<'_>, node: NodeId) -> MetaResult<()> {
     tx.delete(&key(CAPACITY, node.0))?;
     tx.delete(&key(DISK_PRESSURE, node.0))
 }
 
 /// The capacity of the file system: the smallest of the nodes that count.  None without reports.
-pub(super) fn minimum(v: &View<'_>) -> Result<Option<Capacity>, MetaError> {
+pub(super) fn minimum(v: &View<'_>) -> MetaResult<Option<Capacity>> {
     let capacities = counted(v)?.into_iter();
     Ok(capacities.fold(None, |minimum, (_, c)| Some(c.minimum(minimum))))
 }
@@ -97,7 +93,7 @@ pub(super) fn minimum(v: &View<'_>) -> Result<Option<Capacity>, MetaError> {
 /// The nodes whose capacity limits the file system.  Evicted nodes and nodes under disk pressure
 /// are left out, provided that a majority remains.  Otherwise only evicted nodes are left out,
 /// provided that any node remains.
-pub(super) fn counted(v: &View<'_>) -> Result<Vec<(NodeId, Capacity)>, MetaError> {
+pub(super) fn counted(v: &View<'_>) -> MetaResult<Vec<(NodeId, Capacity)>> {
     let evicted = session::evicted_nodes(v)?;
     let all: Vec<_> = capacities(v)?.collect::<Result<_, _>>()?;
     let (mut present, mut without_pressure) = (Vec::new(), Vec::new());

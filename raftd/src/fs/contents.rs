@@ -17,13 +17,13 @@
 //! described here, as `DataOp`.
 
 use super::effects::{Change, DataOp, Reply};
-use super::error::OpError;
+use super::error::OpResult;
 use super::extent::{self, Allocation, Freed};
 use super::inode::{self, is_regular, Contents, Inode};
 use super::op::WriteAt;
 use super::payload::Payload;
 use super::txn::Txn;
-use crate::meta::MetaError;
+use crate::meta::{MetaError, MetaResult};
 use common::fs::{FsError, InodeNo, KillPriv, TreeNo, BLOCK, FILE_MAX, INLINE_MAX};
 
 /// Fails unless the inode is a regular file.
@@ -44,7 +44,7 @@ impl Txn<'_, '_> {
         at: WriteAt,
         kill_priv: KillPriv,
         payload: &Payload,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         check_file(&inode)?;
         let offset = match at {
@@ -81,7 +81,7 @@ impl Txn<'_, '_> {
         inode: &mut Inode,
         offset: u64,
         end: u64,
-    ) -> Result<(), OpError> {
+    ) -> OpResult<()> {
         let mut plan = Allocation::new(ino);
         if let Contents::Inline(bytes) = &inode.contents {
             plan.add(self.tx, 0..bytes.len() as u64)?;
@@ -105,7 +105,7 @@ impl Txn<'_, '_> {
         ino: InodeNo,
         inode: &mut Inode,
         size: u64,
-    ) -> Result<Option<u64>, OpError> {
+    ) -> OpResult<Option<u64>> {
         check_file(inode)?;
         if size > FILE_MAX {
             return Err(FsError::TooBig.into());
@@ -129,7 +129,7 @@ impl Txn<'_, '_> {
         &mut self,
         inode: &'i mut Inode,
         size: usize,
-    ) -> Result<&'i mut Vec<u8>, OpError> {
+    ) -> OpResult<&'i mut Vec<u8>> {
         debug_assert!(size <= INLINE_MAX, "too large to stay inline");
         let (old, new) = (inode.contents_blocks(), u64::from(size > 0));
         self.check_quota(inode.tree, new.saturating_sub(old), 0)?;
@@ -144,7 +144,7 @@ impl Txn<'_, '_> {
         }
     }
 
-    fn resize_backing(&mut self, ino: InodeNo, inode: &mut Inode, new: u64) -> Result<(), OpError> {
+    fn resize_backing(&mut self, ino: InodeNo, inode: &mut Inode, new: u64) -> OpResult<()> {
         let mut plan = Allocation::new(ino);
         if let Contents::Inline(bytes) = &inode.contents {
             plan.add(self.tx, 0..bytes.len() as u64)?;
@@ -169,7 +169,7 @@ impl Txn<'_, '_> {
         ino: InodeNo,
         inode: &mut Inode,
         plan: &Allocation,
-    ) -> Result<(), OpError> {
+    ) -> OpResult<()> {
         // The plan includes the block of an inline file, which the quota has already been charged
         // for.
         let spills = matches!(inode.contents, Contents::Inline(_));
@@ -205,7 +205,7 @@ impl Txn<'_, '_> {
     }
 
     /// Subtracts freed blocks and extents from the superblock and from the quota of `tree`.
-    pub(super) fn release_blocks(&mut self, tree: TreeNo, freed: &Freed) -> Result<(), MetaError> {
+    pub(super) fn release_blocks(&mut self, tree: TreeNo, freed: &Freed) -> MetaResult<()> {
         self.sup.used_blocks = self.decrement(self.sup.used_blocks, freed.blocks);
         self.sup.extents = self.decrement(self.sup.extents, freed.extents);
         self.charge(tree, -(freed.blocks as i64), 0)
@@ -218,7 +218,7 @@ impl Txn<'_, '_> {
         ino: InodeNo,
         blocks: u64,
         freed: &Freed,
-    ) -> Result<u64, MetaError> {
+    ) -> MetaResult<u64> {
         if let Some(left) = blocks.checked_sub(freed.blocks) {
             return Ok(left);
         }
@@ -231,7 +231,7 @@ impl Txn<'_, '_> {
     }
 }
 
-fn write_inline(bytes: &mut [u8], offset: usize, payload: &Payload) -> Result<(), MetaError> {
+fn write_inline(bytes: &mut [u8], offset: usize, payload: &Payload) -> MetaResult<()> {
     let new = payload.bytes()?;
     match bytes.get_mut(offset..offset + new.len()) {
         Some(place) => place.copy_from_slice(&new),

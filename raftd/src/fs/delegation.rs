@@ -35,12 +35,12 @@
 //! revoked delegation leaves no record.
 
 use super::effects::{Change, Delegation, Effects, Verdict};
-use super::error::OpError;
+use super::error::OpResult;
 use super::inode_set::InodeSet;
 use super::txn::Txn;
 use super::{member, revoked, session, superblock};
 use crate::meta::schema::{key, GLOBAL_DELEGATION, INO_RANGE, PARTIAL_DELEGATIONS};
-use crate::meta::{decode, MetaError, View, WriteView};
+use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{FsError, InodeNo, NodeId, SessionId};
 use std::ops::Range;
 
@@ -60,7 +60,7 @@ pub const RESERVE_BLOCKS: u64 = DELEGATIONS_MAX as u64 * SPECULATIVE_BLOCKS;
 pub const RESERVE_INODES: u64 = (DELEGATIONS_MAX * SPECULATIVE_MAX) as u64;
 
 /// All delegations in force.  They are disjoint, and each session has at most one.
-pub fn all(v: &View<'_>) -> Result<Vec<Delegation>, MetaError> {
+pub fn all(v: &View<'_>) -> MetaResult<Vec<Delegation>> {
     match v.load(GLOBAL_DELEGATION, "delegation")? {
         Some(global) => Ok(vec![Delegation::global(global)]),
         None => Ok(v
@@ -70,7 +70,7 @@ pub fn all(v: &View<'_>) -> Result<Vec<Delegation>, MetaError> {
 }
 
 /// All delegations in force, each with the node of its holder.
-pub fn with_nodes(v: &View<'_>) -> Result<Vec<(NodeId, Delegation)>, MetaError> {
+pub fn with_nodes(v: &View<'_>) -> MetaResult<Vec<(NodeId, Delegation)>> {
     let with_node = |delegation: Delegation| match session::session(v, delegation.session)? {
         Some(session) => Ok((session.node, delegation)),
         None => Err(MetaError::Corrupt("delegation")),
@@ -79,7 +79,7 @@ pub fn with_nodes(v: &View<'_>) -> Result<Vec<(NodeId, Delegation)>, MetaError> 
 }
 
 /// The inode numbers that are not assigned yet, including those reserved for sessions.
-pub fn unallocated(v: &View<'_>) -> Result<InodeSet, MetaError> {
+pub fn unallocated(v: &View<'_>) -> MetaResult<InodeSet> {
     let mut unallocated = InodeSet::default();
     unallocated.insert(superblock::load(v)?.next_ino.0..u64::MAX);
     for item in v.range(&[], &[INO_RANGE])? {
@@ -88,17 +88,14 @@ pub fn unallocated(v: &View<'_>) -> Result<InodeSet, MetaError> {
     Ok(unallocated)
 }
 
-fn ino_range(v: &View<'_>, session: SessionId) -> Result<Range<u64>, MetaError> {
+fn ino_range(v: &View<'_>, session: SessionId) -> MetaResult<Range<u64>> {
     let numbers = v.load(&key(INO_RANGE, session.0), "inode range")?;
     Ok(numbers.unwrap_or_default())
 }
 
-fn end_delegation(tx: &mut WriteView<'_>, session: SessionId) -> Result<Option<Change>, MetaError> {
+fn end_delegation(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<Option<Change>> {
     let mut delegations = all(tx)?;
-    let Some(delegation) = delegations
-        .extract_if(.., |delegation| delegation.session == session)
-        .next()
-    else {
+    let Some(delegation) = delegations.extract_if(.., |d| d.session == session).next() else {
         return Ok(None);
     };
     match delegations.is_empty() {
@@ -110,17 +107,14 @@ fn end_delegation(tx: &mut WriteView<'_>, session: SessionId) -> Result<Option<C
 }
 
 /// Whether the cluster version has reached `SINCE`.
-pub fn uses_current_rules(v: &View<'_>) -> Result<bool, MetaError> {
+pub fn uses_current_rules(v: &View<'_>) -> MetaResult<bool> {
     Ok(member::cluster_version(v)? >= SINCE)
 }
 
 /// Ends the delegation of a session whose acknowledged operation cannot be applied, so that none of
 /// its later ones is.  Its reserved inode numbers are dropped, because its clients may have seen
 /// some of them.
-pub(super) fn abort(
-    tx: &mut WriteView<'_>,
-    session: SessionId,
-) -> Result<(Verdict, Effects), MetaError> {
+pub(super) fn abort(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<(Verdict, Effects)> {
     let mut effects = Effects::default();
     if uses_current_rules(tx)? {
         effects.changes.extend(end_delegation(tx, session)?);
@@ -136,19 +130,16 @@ pub(super) fn block(
     tx: &mut WriteView<'_>,
     session: SessionId,
     blockers: &[Delegation],
-) -> Result<(Verdict, Effects), MetaError> {
+) -> MetaResult<(Verdict, Effects)> {
     let mut effects = Effects::default();
     effects.changes.extend(end_delegation(tx, session)?);
-    let by = blockers
-        .iter()
-        .map(|delegation| delegation.session)
-        .collect();
+    let by = blockers.iter().map(|d| d.session).collect();
     Ok((Verdict::Blocked { by }, effects))
 }
 
 impl Txn<'_, '_> {
     /// Delegates the entire file system to `session`, unless any delegation exists.
-    pub(super) fn acquire_global(&mut self, session: SessionId) -> Result<(), MetaError> {
+    pub(super) fn acquire_global(&mut self, session: SessionId) -> MetaResult<()> {
         if all(self.tx)?.is_empty() {
             let global = (session, self.index);
             self.tx.save(GLOBAL_DELEGATION, &global, "delegation")?;
@@ -166,11 +157,9 @@ impl Txn<'_, '_> {
         &mut self,
         session: SessionId,
         asked: &InodeSet,
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         let delegations = all(self.tx)?;
-        let own = delegations
-            .iter()
-            .find(|delegation| delegation.session == session);
+        let own = delegations.iter().find(|d| d.session == session);
         let is_full = match own {
             Some(own) => own.scope.ranges() >= RANGES_MAX,
             None => delegations.len() >= DELEGATIONS_MAX,
@@ -196,11 +185,9 @@ impl Txn<'_, '_> {
     }
 
     /// Adds the inodes in `free` to the delegation of `session`, creating it if necessary.
-    fn extend(&mut self, session: SessionId, free: &InodeSet) -> Result<(), MetaError> {
+    fn extend(&mut self, session: SessionId, free: &InodeSet) -> MetaResult<()> {
         let mut delegations = all(self.tx)?;
-        let own = delegations
-            .extract_if(.., |delegation| delegation.session == session)
-            .next();
+        let own = delegations.extract_if(.., |d| d.session == session).next();
         let mut own = own.unwrap_or(Delegation {
             session,
             since: self.index,
@@ -219,7 +206,7 @@ impl Txn<'_, '_> {
             .save(PARTIAL_DELEGATIONS, &delegations, "delegation")
     }
 
-    pub(super) fn end_delegation(&mut self, session: SessionId) -> Result<(), MetaError> {
+    pub(super) fn end_delegation(&mut self, session: SessionId) -> MetaResult<()> {
         self.effects
             .changes
             .extend(end_delegation(self.tx, session)?);
@@ -227,7 +214,7 @@ impl Txn<'_, '_> {
     }
 
     /// Ends the delegation of an unresponsive node, and records it in `revoked`.
-    pub(super) fn revoke(&mut self, session: SessionId) -> Result<(), MetaError> {
+    pub(super) fn revoke(&mut self, session: SessionId) -> MetaResult<()> {
         let delegation = all(self.tx)?.into_iter().find(|h| h.session == session);
         self.effects
             .changes
@@ -239,14 +226,14 @@ impl Txn<'_, '_> {
     }
 
     /// Drops the reserved inode numbers of a session that has ended.  They are never used.
-    pub(super) fn drop_ino_range(&mut self, session: SessionId) -> Result<(), MetaError> {
+    pub(super) fn drop_ino_range(&mut self, session: SessionId) -> MetaResult<()> {
         self.tx.delete(&key(INO_RANGE, session.0))
     }
 
     /// Assigns the number of a new inode, from the holder's reserved range if the operation runs
     /// under a partial delegation.  Speculation cannot refill that range, and gets `NoSpace` when
     /// it is empty.
-    pub(super) fn allocate_ino(&mut self) -> Result<InodeNo, OpError> {
+    pub(super) fn allocate_ino(&mut self) -> OpResult<InodeNo> {
         let Some(session) = self.options.partial_holder else {
             return Ok(InodeNo(self.allocate_range(1).start));
         };

@@ -16,10 +16,10 @@
 //! Cookies only increase, so a readdir resumes at the right place whatever is added or removed
 //! meanwhile.
 
-use super::error::OpError;
+use super::error::OpResult;
 use super::inode::{self, kind_bits, kind_byte, Contents, Inode};
 use crate::meta::schema::{key, key2, BY_COOKIE, BY_NAME};
-use crate::meta::{number, MetaError, View, WriteView};
+use crate::meta::{number, MetaError, MetaResult, View, WriteView};
 use common::fs::{Attr, Cookie, Dirent, FsError, InodeNo, NAME_MAX, S_IFDIR};
 use serde::{Deserialize, Serialize};
 
@@ -61,11 +61,7 @@ pub(super) fn name_key(parent: InodeNo, name: &[u8]) -> Vec<u8> {
     key
 }
 
-pub(super) fn find(
-    v: &View<'_>,
-    parent: InodeNo,
-    name: &[u8],
-) -> Result<Option<NameRecord>, MetaError> {
+pub(super) fn find(v: &View<'_>, parent: InodeNo, name: &[u8]) -> MetaResult<Option<NameRecord>> {
     // LMDB would reject a key that is too long.
     if name.len() > NAME_MAX {
         return Ok(None);
@@ -81,7 +77,7 @@ pub(super) fn set(
     cookie: Cookie,
     ino: InodeNo,
     mode: u32,
-) -> Result<(), MetaError> {
+) -> MetaResult<()> {
     let kind = kind_byte(mode);
     let entry = NameRecord { ino, kind, cookie };
     tx.save(&name_key(parent, name), &entry, "dirent")?;
@@ -97,7 +93,7 @@ pub(super) fn insert(
     name: &[u8],
     ino: InodeNo,
     mode: u32,
-) -> Result<(), MetaError> {
+) -> MetaResult<()> {
     let Contents::Directory {
         cookie, entries, ..
     } = &mut dir.contents
@@ -116,7 +112,7 @@ pub(super) fn remove(
     dir: &mut Inode,
     name: &[u8],
     entry: &NameRecord,
-) -> Result<(), MetaError> {
+) -> MetaResult<()> {
     match &mut dir.contents {
         Contents::Directory { entries, .. } if *entries > 0 => *entries -= 1,
         _ => return Err(MetaError::Corrupt("directory")),
@@ -131,7 +127,7 @@ pub(super) fn entries_after(
     dir: InodeNo,
     after: Cookie,
     max: usize,
-) -> Result<Vec<(Cookie, InodeNo)>, MetaError> {
+) -> MetaResult<Vec<(Cookie, InodeNo)>> {
     let from = key2(BY_COOKIE, dir.0, after.0.saturating_add(1));
     v.range(&from, &key(BY_COOKIE, dir.0))?
         .take(max)
@@ -143,14 +139,14 @@ pub(super) fn entries_after(
         .collect()
 }
 
-pub(super) fn decode_listed(value: &[u8]) -> Result<CookieRecord<'_>, MetaError> {
+pub(super) fn decode_listed(value: &[u8]) -> MetaResult<CookieRecord<'_>> {
     match postcard::take_from_bytes(value) {
         Ok((listed, [])) => Ok(listed),
         _ => Err(MetaError::Corrupt("dirent")),
     }
 }
 
-fn parent_of(v: &View<'_>, dir: InodeNo) -> Result<InodeNo, OpError> {
+fn parent_of(v: &View<'_>, dir: InodeNo) -> OpResult<InodeNo> {
     match inode::load(v, dir)?.contents {
         Contents::Directory { parent, .. } => Ok(parent),
         _ => Err(FsError::NotDir.into()),
@@ -164,7 +160,7 @@ pub(super) fn is_within(
     dir: InodeNo,
     ancestor: InodeNo,
     inodes: u64,
-) -> Result<bool, OpError> {
+) -> OpResult<bool> {
     let mut at = dir;
     for _ in 0..=inodes {
         if at == ancestor {
@@ -178,7 +174,7 @@ pub(super) fn is_within(
     Err(MetaError::Corrupt("directory loop").into())
 }
 
-pub fn lookup(v: &View<'_>, parent: InodeNo, name: &[u8]) -> Result<Attr, OpError> {
+pub fn lookup(v: &View<'_>, parent: InodeNo, name: &[u8]) -> OpResult<Attr> {
     let up = parent_of(v, parent)?;
     if name.len() > NAME_MAX {
         return Err(FsError::NameTooLong.into());
@@ -192,17 +188,12 @@ pub fn lookup(v: &View<'_>, parent: InodeNo, name: &[u8]) -> Result<Attr, OpErro
 }
 
 /// Whether `name` in `parent` refers to `ino`.
-pub fn is_named(
-    v: &View<'_>,
-    parent: InodeNo,
-    name: &[u8],
-    ino: InodeNo,
-) -> Result<bool, MetaError> {
+pub fn is_named(v: &View<'_>, parent: InodeNo, name: &[u8], ino: InodeNo) -> MetaResult<bool> {
     Ok(find(v, parent, name)?.is_some_and(|e| e.ino == ino))
 }
 
 /// Resolves `path` from the directory `from`, without following symbolic links.
-pub fn walk(v: &View<'_>, from: InodeNo, path: &[u8]) -> Result<InodeNo, OpError> {
+pub fn walk(v: &View<'_>, from: InodeNo, path: &[u8]) -> OpResult<InodeNo> {
     let names = path.split(|&b| b == b'/').filter(|name| !name.is_empty());
     let mut at = from;
     for name in names {
@@ -212,7 +203,7 @@ pub fn walk(v: &View<'_>, from: InodeNo, path: &[u8]) -> Result<InodeNo, OpError
 }
 
 /// The cookie of the most recently created entry of `dir`.
-pub fn last(v: &View<'_>, dir: InodeNo) -> Result<Cookie, OpError> {
+pub fn last(v: &View<'_>, dir: InodeNo) -> OpResult<Cookie> {
     match inode::load(v, dir)?.contents {
         Contents::Directory { cookie, .. } => Ok(Cookie(cookie.0.saturating_sub(1))),
         _ => Err(FsError::NotDir.into()),
@@ -227,7 +218,7 @@ pub fn readdir(
     after: Cookie,
     max_bytes: usize,
     plus: bool,
-) -> Result<(Vec<Dirent>, bool), OpError> {
+) -> OpResult<(Vec<Dirent>, bool)> {
     let parent = parent_of(v, dir)?;
     let mut entries = Vec::new();
     let mut bytes = 0;

@@ -15,7 +15,7 @@
 //! Maps each `Op` to the function that executes it.
 
 use super::effects::Reply;
-use super::error::OpError;
+use super::error::{OpError, OpResult};
 use super::lock::LockOwner;
 use super::op::Op;
 use super::payload::Payload;
@@ -24,13 +24,18 @@ use super::txn::Txn;
 use super::{capacity, overwrite, revoked};
 use common::fs::{FsError, SessionId};
 
+/// Gives the reply `Done` to an operation that has no result of its own.
+fn done(result: Result<(), impl Into<OpError>>) -> OpResult<Reply> {
+    result.map(|()| Reply::Done).map_err(Into::into)
+}
+
 impl Txn<'_, '_> {
     pub(super) fn dispatch(
         &mut self,
         op: &Op,
         session: Option<SessionId>,
         payload: &Payload,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         match op {
             Op::Nop => Ok(Reply::Done),
             Op::OpenSession { node, nonce, lease } | Op::StartSession { node, nonce, lease } => {
@@ -57,13 +62,9 @@ impl Txn<'_, '_> {
                 self.sup.capacity = capacity::minimum(self.tx)?;
                 Ok(Reply::Done)
             }
-            Op::OverwriteLimit { node, limit } => {
-                overwrite::set(self.tx, *node, *limit)?;
-                Ok(Reply::Done)
-            }
+            Op::OverwriteLimit { node, limit } => done(overwrite::set(self.tx, *node, *limit)),
             Op::ReplaceStore { node, store, step } => {
-                self.replace_store(*node, *store, *step)?;
-                Ok(Reply::Done)
+                done(self.replace_store(*node, *store, *step))
             }
             Op::SetClusterVersion(_)
             | Op::AddToken { .. }
@@ -154,27 +155,12 @@ impl Txn<'_, '_> {
             Op::RemoveXattr { ino, name, check } => self.remove_xattr(*ino, name, check),
             Op::SetQuota { ino, bytes, inodes } => self.set_quota(*ino, *bytes, *inodes),
             Op::DropQuota { ino } => self.drop_quota(*ino),
-            Op::ScanQuota { tree, max } => {
-                self.scan_quota(*tree, *max)?;
-                Ok(Reply::Done)
-            }
-            Op::Trim => {
-                self.trim()?;
-                Ok(Reply::Done)
-            }
-            Op::EvictSession { session: of } if session.is_none() => {
-                self.evict(*of)?;
-                Ok(Reply::Done)
-            }
+            Op::ScanQuota { tree, max } => done(self.scan_quota(*tree, *max)),
+            Op::Trim => done(self.trim()),
+            Op::EvictSession { session: of } if session.is_none() => done(self.evict(*of)),
             Op::EvictSession { .. } => Err(FsError::Invalid.into()),
-            Op::ReapOrphans { max } => {
-                self.reap(*max)?;
-                Ok(Reply::Done)
-            }
-            Op::Recount => {
-                self.recount()?;
-                Ok(Reply::Done)
-            }
+            Op::ReapOrphans { max } => done(self.reap(*max)),
+            Op::Recount => done(self.recount()),
             Op::Fallocate { ino, what } => self.fallocate(*ino, what),
             Op::UpdateAtime { inodes } => self.update_atime(inodes),
             Op::Lock { .. }
@@ -186,7 +172,7 @@ impl Txn<'_, '_> {
         }
     }
 
-    fn delegation_op(&mut self, op: &Op, session: Option<SessionId>) -> Result<Reply, OpError> {
+    fn delegation_op(&mut self, op: &Op, session: Option<SessionId>) -> OpResult<Reply> {
         match (op, session) {
             (Op::AcquireGlobal, Some(session)) => self.acquire_global(session)?,
             (Op::AcquirePartial { scope }, Some(session)) => {
@@ -201,7 +187,7 @@ impl Txn<'_, '_> {
         Ok(Reply::Done)
     }
 
-    fn member_op(&mut self, op: &Op) -> Result<Reply, OpError> {
+    fn member_op(&mut self, op: &Op) -> OpResult<Reply> {
         match op {
             Op::SetClusterVersion(version) => self.raise_cluster_version(*version)?,
             Op::AddToken { token, until } => self.add_token(token, *until)?,
@@ -224,7 +210,7 @@ impl Txn<'_, '_> {
         Ok(Reply::Done)
     }
 
-    fn lock_op(&mut self, op: &Op, session: Option<SessionId>) -> Result<Reply, OpError> {
+    fn lock_op(&mut self, op: &Op, session: Option<SessionId>) -> OpResult<Reply> {
         if let (Op::ExpireLocks { session }, None) = (op, session) {
             // Operations acknowledged under the lost locks must not be applied after the next
             // holder's.

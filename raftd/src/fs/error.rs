@@ -18,6 +18,8 @@ use crate::meta::MetaError;
 use common::fs::FsError;
 use std::fmt;
 
+pub type OpResult<T> = Result<T, OpError>;
+
 /// Either an ordinary error for the caller, such as `NotFound`, or a failure of the metadata store.
 #[derive(Debug)]
 pub enum OpError {

@@ -23,11 +23,11 @@ use super::effects::Change;
 use super::txn::Txn;
 use super::{capacity, session, superblock};
 use crate::meta::schema::{key, EVICTED};
-use crate::meta::{MetaError, WriteView};
+use crate::meta::{MetaResult, WriteView};
 use common::fs::SessionId;
 
 /// Cancels the eviction, if any, of a session that has made a proposal.
-pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> Result<(), MetaError> {
+pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
     if session::is_evicted(tx, session)? {
         tx.delete(&key(EVICTED, session.0))?;
         let mut sup = superblock::load(tx)?;
@@ -39,7 +39,7 @@ pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> Result<()
 
 impl Txn<'_, '_> {
     /// Evicts a session: revokes its delegation, and schedules the release of its orphans.
-    pub(super) fn evict(&mut self, session: SessionId) -> Result<(), MetaError> {
+    pub(super) fn evict(&mut self, session: SessionId) -> MetaResult<()> {
         let Some(mut record) = session::session(self.tx, session)? else {
             return Ok(());
         };
@@ -59,7 +59,7 @@ impl Txn<'_, '_> {
     }
 
     /// Deletes the eviction record, if any, of a session that has ended.
-    pub(super) fn clear_eviction(&mut self, session: SessionId) -> Result<(), MetaError> {
+    pub(super) fn clear_eviction(&mut self, session: SessionId) -> MetaResult<()> {
         if session::is_evicted(self.tx, session)? {
             self.tx.delete(&key(EVICTED, session.0))?;
             self.sup.capacity = capacity::minimum(self.tx)?;

@@ -17,7 +17,7 @@
 //! SEEK_DATA and SEEK_HOLE; the local file system decides where the data is stored.
 
 use crate::meta::schema::{key, key2, EXTENT};
-use crate::meta::{number, MetaError, View, WriteView};
+use crate::meta::{number, MetaError, MetaResult, View, WriteView};
 use common::fs::{InodeNo, BLOCK};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -31,7 +31,7 @@ pub const EXTENT_BYTES: u64 = EXTENT_BLOCKS * BLOCK;
 pub struct Bitmap([u64; 4]);
 
 impl Bitmap {
-    fn decode(value: &[u8]) -> Result<Bitmap, MetaError> {
+    fn decode(value: &[u8]) -> MetaResult<Bitmap> {
         if value.len() != 32 {
             return Err(MetaError::Corrupt("extent"));
         }
@@ -110,7 +110,7 @@ impl Allocation {
     }
 
     /// Adds the blocks that cover this byte range.
-    pub fn add(&mut self, v: &View<'_>, bytes: Range<u64>) -> Result<(), MetaError> {
+    pub fn add(&mut self, v: &View<'_>, bytes: Range<u64>) -> MetaResult<()> {
         let blocks = bytes.start / BLOCK..bytes.end.div_ceil(BLOCK);
         if bytes.is_empty() {
             return Ok(());
@@ -146,7 +146,7 @@ impl Allocation {
     }
 }
 
-fn bitmap(v: &View<'_>, ino: InodeNo, extent: u64) -> Result<Bitmap, MetaError> {
+fn bitmap(v: &View<'_>, ino: InodeNo, extent: u64) -> MetaResult<Bitmap> {
     match v.get(&key2(EXTENT, ino.0, extent))? {
         Some(value) => Bitmap::decode(value),
         None => Ok(Bitmap::default()),
@@ -169,7 +169,7 @@ pub(super) fn free(
     ino: InodeNo,
     blocks: Range<u64>,
     extents: usize,
-) -> Result<Freed, MetaError> {
+) -> MetaResult<Freed> {
     let mut all = true;
     let mut touched = Vec::new();
     let from = key2(EXTENT, ino.0, blocks.start / EXTENT_BLOCKS);
@@ -214,9 +214,9 @@ pub fn extents(
     ino: InodeNo,
     from: u64,
     limit: usize,
-) -> Result<Vec<(u64, Bitmap)>, MetaError> {
+) -> MetaResult<Vec<(u64, Bitmap)>> {
     let extents = v.range(&key2(EXTENT, ino.0, from), &key(EXTENT, ino.0))?;
-    let extent = |item: Result<(&[u8], &[u8]), MetaError>| {
+    let extent = |item: MetaResult<(&[u8], &[u8])>| {
         let (key, value) = item?;
         Ok((number(key, 9)?, Bitmap::decode(value)?))
     };
@@ -224,7 +224,7 @@ pub fn extents(
 }
 
 /// Decodes the key of an extent record into inode and extent number.
-pub fn extent_at(key: &[u8]) -> Result<(InodeNo, u64), MetaError> {
+pub fn extent_at(key: &[u8]) -> MetaResult<(InodeNo, u64)> {
     Ok((InodeNo(number(key, 1)?), number(key, 9)?))
 }
 
@@ -243,7 +243,7 @@ pub fn find_data(
     ino: InodeNo,
     from: u64,
     extents: usize,
-) -> Result<SearchResult, MetaError> {
+) -> MetaResult<SearchResult> {
     let start = key2(EXTENT, ino.0, from / EXTENT_BLOCKS);
     let mut next = from;
     for (n, item) in v.range(&start, &key(EXTENT, ino.0))?.enumerate() {
@@ -269,7 +269,7 @@ pub fn find_hole(
     ino: InodeNo,
     from: u64,
     extents: usize,
-) -> Result<SearchResult, MetaError> {
+) -> MetaResult<SearchResult> {
     let start = key2(EXTENT, ino.0, from / EXTENT_BLOCKS);
     let mut next = from;
     for (n, item) in v.range(&start, &key(EXTENT, ino.0))?.enumerate() {
@@ -291,7 +291,7 @@ pub fn find_hole(
 }
 
 /// Counts the allocated blocks of a file.
-pub fn count(v: &View<'_>, ino: InodeNo) -> Result<u64, MetaError> {
+pub fn count(v: &View<'_>, ino: InodeNo) -> MetaResult<u64> {
     let mut blocks = 0;
     for item in v.range(&[], &key(EXTENT, ino.0))? {
         blocks += Bitmap::decode(item?.1)?.count();

@@ -19,7 +19,7 @@
 
 use super::contents::check_file;
 use super::effects::{DataOp, Reply};
-use super::error::OpError;
+use super::error::OpResult;
 use super::extent::{self, Allocation, EXTENT_BLOCKS};
 use super::inode::{self, Contents, Inode};
 use super::trim;
@@ -47,7 +47,7 @@ pub fn rest(what: &Fallocate) -> Option<Fallocate> {
 }
 
 impl Txn<'_, '_> {
-    pub(super) fn fallocate(&mut self, ino: InodeNo, what: &Fallocate) -> Result<Reply, OpError> {
+    pub(super) fn fallocate(&mut self, ino: InodeNo, what: &Fallocate) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         check_file(&inode)?;
         if what.len == 0 || (what.how == FallocateMode::Punch && !what.keep_size) {
@@ -99,12 +99,7 @@ impl Txn<'_, '_> {
 
     /// Zeroes the range and frees the blocks that lie entirely within it.  A partial last block is
     /// freed too if the range reaches the end of the file.
-    fn punch(
-        &mut self,
-        ino: InodeNo,
-        inode: &mut Inode,
-        bytes: &Range<u64>,
-    ) -> Result<(), OpError> {
+    fn punch(&mut self, ino: InodeNo, inode: &mut Inode, bytes: &Range<u64>) -> OpResult<()> {
         let Contents::Backing { size, blocks } = &mut inode.contents else {
             return Err(MetaError::Corrupt("inode").into());
         };
@@ -128,7 +123,7 @@ impl Txn<'_, '_> {
         how: FallocateMode,
         bytes: &Range<u64>,
         new: u64,
-    ) -> Result<(), OpError> {
+    ) -> OpResult<()> {
         let mut plan = Allocation::new(ino);
         if let Contents::Inline(contents) = &inode.contents {
             plan.add(self.tx, 0..contents.len() as u64)?;

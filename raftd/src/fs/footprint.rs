@@ -17,14 +17,14 @@
 use super::dirent;
 use super::inode_set::InodeSet;
 use super::op::{Op, RenameHow};
-use crate::meta::{MetaError, View};
+use crate::meta::{MetaError, MetaResult, View};
 use common::fs::InodeNo;
 
 impl InodeSet {
     /// The inodes that `op` would change in the state `v`, or on which its result depends.  Quota
     /// changes touch all inodes.  So does moving a directory: that changes the path of everything
     /// beneath it, and a file does not record its directory.
-    pub fn touched(v: &View<'_>, op: &Op) -> Result<InodeSet, MetaError> {
+    pub fn touched(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
         let named @ [source, target] = named(v, op)?;
         let needs_all = match op {
             Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } => true,
@@ -41,7 +41,7 @@ impl InodeSet {
     }
 
     /// Only the inodes that `op` would modify directly in the state `v`.
-    pub fn modified(v: &View<'_>, op: &Op) -> Result<InodeSet, MetaError> {
+    pub fn modified(v: &View<'_>, op: &Op) -> MetaResult<InodeSet> {
         Ok(InodeSet::with_named(op, named(v, op)?))
     }
 
@@ -59,7 +59,7 @@ pub struct Named {
 }
 
 /// The inode that the operation removes or moves, and the one at the target of a rename.
-pub fn named(v: &View<'_>, op: &Op) -> Result<[Option<Named>; 2], MetaError> {
+pub fn named(v: &View<'_>, op: &Op) -> MetaResult<[Option<Named>; 2]> {
     let find = |parent: &InodeNo, name: &[u8]| {
         let entry = dirent::find(v, *parent, name)?;
         Ok::<_, MetaError>(entry.map(|entry| Named {

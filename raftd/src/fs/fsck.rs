@@ -31,7 +31,7 @@ use crate::meta::pages::LostKeys;
 use crate::meta::schema::{
     key, key2, BY_COOKIE, BY_NAME, EXTENT, INODE, QUOTA, QUOTA_SCAN, SUPERBLOCK, XATTR,
 };
-use crate::meta::{decode, number, Meta, MetaError, WriteView};
+use crate::meta::{decode, number, Meta, MetaResult, WriteView};
 use common::fs::{Cookie, InodeNo, Time, TreeNo, BLOCK, S_IFDIR, S_IFREG, S_ISGID, S_ISUID};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -57,8 +57,8 @@ pub type Notes = BTreeSet<(Subject, &'static str)>;
 fn for_each(
     meta: &Meta,
     tag: &[u8],
-    mut each: impl FnMut(&[u8], &[u8]) -> Result<(), MetaError>,
-) -> Result<(), MetaError> {
+    mut each: impl FnMut(&[u8], &[u8]) -> MetaResult<()>,
+) -> MetaResult<()> {
     let mut from = Vec::new();
     loop {
         let mut batch = Vec::new();
@@ -79,8 +79,8 @@ fn for_each(
 /// Calls `each` for every inode.  No view is held during the call, so it may write.
 pub fn for_each_inode(
     meta: &Meta,
-    mut each: impl FnMut(InodeNo, Inode) -> Result<(), MetaError>,
-) -> Result<(), MetaError> {
+    mut each: impl FnMut(InodeNo, Inode) -> MetaResult<()>,
+) -> MetaResult<()> {
     for_each(meta, &[INODE], |key, value| {
         each(InodeNo(number(key, 1)?), decode(value, "inode")?)
     })
@@ -109,12 +109,7 @@ fn placeholder(kind: u32, time: Time) -> Inode {
 }
 
 /// Records that a file has a backing file of `size` bytes, creating its inode if that is lost.
-pub fn set_size(
-    tx: &mut WriteView<'_>,
-    ino: InodeNo,
-    size: u64,
-    time: Time,
-) -> Result<(), MetaError> {
+pub fn set_size(tx: &mut WriteView<'_>, ino: InodeNo, size: u64, time: Time) -> MetaResult<()> {
     let mut inode = inode::get(tx, ino)?.unwrap_or(placeholder(S_IFREG, time));
     inode.contents = Contents::Backing { size, blocks: 0 };
     extent::free(tx, ino, size.div_ceil(BLOCK)..u64::MAX, usize::MAX)?;
@@ -122,7 +117,7 @@ pub fn set_size(
 }
 
 /// Marks the blocks of this byte range as allocated.
-pub fn allocate(tx: &mut WriteView<'_>, ino: InodeNo, bytes: Range<u64>) -> Result<(), MetaError> {
+pub fn allocate(tx: &mut WriteView<'_>, ino: InodeNo, bytes: Range<u64>) -> MetaResult<()> {
     let mut plan = Allocation::new(ino);
     plan.add(tx, bytes)?;
     plan.save(tx);
@@ -130,7 +125,7 @@ pub fn allocate(tx: &mut WriteView<'_>, ino: InodeNo, bytes: Range<u64>) -> Resu
 }
 
 /// Deletes an inode record.  `run` later deletes the records that refer to it.
-pub fn remove(tx: &mut WriteView<'_>, ino: InodeNo) -> Result<(), MetaError> {
+pub fn remove(tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
     inode::delete(tx, ino)
 }
 
@@ -141,7 +136,7 @@ pub fn import_stray(
     lost: &LostKeys,
     key: &[u8],
     value: &[u8],
-) -> Result<Option<InodeNo>, MetaError> {
+) -> MetaResult<Option<InodeNo>> {
     let old = tx.get(key)?.map(<[u8]>::to_vec);
     match key.first().copied().unwrap_or_default() {
         INODE => {
@@ -217,12 +212,7 @@ struct Fsck<'a> {
 
 /// Repairs the metadata.  `last` is the highest inode number of any backing file.  Returns the
 /// orphans that it has deleted.
-pub fn run(
-    meta: &Meta,
-    notes: &mut Notes,
-    time: Time,
-    last: InodeNo,
-) -> Result<Vec<InodeNo>, MetaError> {
+pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaResult<Vec<InodeNo>> {
     for tag in (0..=u8::MAX).filter(|tag| !DURABLE_TAGS.contains(tag)) {
         for_each(meta, &[tag], |key, _| meta.write().delete(key))?;
     }
@@ -282,7 +272,7 @@ pub fn run(
 impl Fsck<'_> {
     /// Restores an entry's name record from its cookie record, or deletes a cookie record that
     /// contradicts the name record.
-    fn check_cookie_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
+    fn check_cookie_record(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
         let (parent, cookie) = (InodeNo(number(key, 1)?), Cookie(number(key, 9)?));
         let (entry, mut tx) = (decode_listed(value)?, self.meta.write());
         match dirent::find(&tx, parent, entry.name)? {
@@ -296,7 +286,7 @@ impl Fsck<'_> {
     }
 
     /// Checks a name record: counts the entry if it is valid, and otherwise removes it.
-    fn name(&mut self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
+    fn name(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
         let (parent, name) = (InodeNo(number(key, 1)?), key.get(9..).unwrap_or_default());
         let (entry, mut tx): (NameRecord, _) = (decode(value, "dirent")?, self.meta.write());
         self.last = self.last.max(entry.ino.0).max(parent.0);
@@ -339,7 +329,7 @@ impl Fsck<'_> {
         }
     }
 
-    fn ensure_dir(&mut self, tx: &mut WriteView<'_>, ino: InodeNo) -> Result<(), MetaError> {
+    fn ensure_dir(&mut self, tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
         if inode::get(tx, ino)?.is_some_and(|inode| inode.is_dir()) {
             return Ok(());
         }
@@ -350,7 +340,7 @@ impl Fsck<'_> {
 
     /// Removes the name of a directory that is its own ancestor, which can result from mixing
     /// records of different ages.
-    fn break_loop(&mut self, ino: InodeNo) -> Result<(), MetaError> {
+    fn break_loop(&mut self, ino: InodeNo) -> MetaResult<()> {
         let parent = |ino: &InodeNo| Some(self.dirs.get(ino)?.name.as_ref()?.0);
         let mut above = std::iter::successors(parent(&ino), parent).take(self.dirs.len());
         if !above.any(|above| above == ino) {
@@ -368,7 +358,7 @@ impl Fsck<'_> {
 
     /// Links every inode without a name into lost+found, except orphans, which it deletes and
     /// returns.
-    fn adopt_unnamed(&mut self) -> Result<Vec<InodeNo>, MetaError> {
+    fn adopt_unnamed(&mut self) -> MetaResult<Vec<InodeNo>> {
         let (meta, mut unnamed, mut unlinked) = (self.meta, Vec::new(), Vec::new());
         for_each_inode(meta, |ino, inode| {
             self.last = self.last.max(ino.0);
@@ -411,7 +401,7 @@ impl Fsck<'_> {
         parent: InodeNo,
         name: &[u8],
         (ino, mode, is_dir): (InodeNo, u32, bool),
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         let last = self.dirs.get(&parent).map_or(0, |dir| dir.last_cookie);
         let cookie = FIRST_COOKIE.max(Cookie(last + 1));
         self.link(parent, name, cookie, ino, is_dir);
@@ -419,7 +409,7 @@ impl Fsck<'_> {
     }
 
     /// Corrects the link, block, entry and extended attribute counts of an inode.
-    fn count(&mut self, ino: InodeNo, old: Inode) -> Result<(), MetaError> {
+    fn count(&mut self, ino: InodeNo, old: Inode) -> MetaResult<()> {
         let (mut new, mut tx) = (old.clone(), self.meta.write());
         new.nlink = self.links.get(&ino).copied().unwrap_or(1);
         match &mut new.contents {
@@ -451,7 +441,7 @@ impl Fsck<'_> {
     }
 
     /// Removes a quota whose directory no longer belongs to it.
-    fn quota(&mut self, key: &[u8], value: &[u8]) -> Result<(), MetaError> {
+    fn quota(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
         let (quota, mut tx): (Quota, _) = (decode(value, "quota")?, self.meta.write());
         let tree = TreeNo(number(key, 1)?);
         if inode::get(&tx, quota.root)?.is_some_and(|root| root.tree == tree) {

@@ -14,9 +14,9 @@
 
 //! Inode records.
 
-use super::error::OpError;
+use super::error::OpResult;
 use crate::meta::schema::{key, INODE};
-use crate::meta::{decode, number, MetaError, View, WriteView};
+use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
 use common::fs::{
     as_bytes, Attr, Cookie, FsError, InodeNo, KillPriv, Time, TreeNo, BLOCK, INLINE_MAX, S_IFDIR,
     S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID,
@@ -153,14 +153,14 @@ impl Inode {
 }
 
 /// The record, or None if there is no such inode.
-pub fn get(v: &View<'_>, ino: InodeNo) -> Result<Option<Inode>, MetaError> {
+pub fn get(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<Inode>> {
     v.load(&inode_key(ino), "inode")
 }
 
 /// Returns up to `limit` inodes in order of their numbers, starting at `from`.
-pub fn list(v: &View<'_>, from: InodeNo, limit: usize) -> Result<Vec<(InodeNo, Inode)>, MetaError> {
+pub fn list(v: &View<'_>, from: InodeNo, limit: usize) -> MetaResult<Vec<(InodeNo, Inode)>> {
     let inodes = v.range(&inode_key(from), &[INODE])?.take(limit);
-    let inode = |item: Result<(&[u8], &[u8]), MetaError>| {
+    let inode = |item: MetaResult<(&[u8], &[u8])>| {
         let (key, value) = item?;
         Ok((InodeNo(number(key, 1)?), decode(value, "inode")?))
     };
@@ -168,35 +168,35 @@ pub fn list(v: &View<'_>, from: InodeNo, limit: usize) -> Result<Vec<(InodeNo, I
 }
 
 /// Loads an inode that a client refers to by number; `Stale` if it no longer exists.
-pub fn load(v: &View<'_>, ino: InodeNo) -> Result<Inode, OpError> {
+pub fn load(v: &View<'_>, ino: InodeNo) -> OpResult<Inode> {
     Ok(get(v, ino)?.ok_or(FsError::Stale)?)
 }
 
 /// Loads an inode that a directory entry refers to, so that its absence is corruption.
-pub(super) fn linked(v: &View<'_>, ino: InodeNo) -> Result<Inode, MetaError> {
+pub(super) fn linked(v: &View<'_>, ino: InodeNo) -> MetaResult<Inode> {
     get(v, ino)?.ok_or(MetaError::Corrupt("dirent"))
 }
 
-pub(super) fn put(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
+pub(super) fn put(tx: &mut WriteView<'_>, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
     tx.save(&inode_key(ino), inode, "inode")
 }
 
-pub(super) fn delete(tx: &mut WriteView<'_>, ino: InodeNo) -> Result<(), MetaError> {
+pub(super) fn delete(tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
     tx.delete(&inode_key(ino))
 }
 
-pub fn getattr(v: &View<'_>, ino: InodeNo) -> Result<Attr, OpError> {
+pub fn getattr(v: &View<'_>, ino: InodeNo) -> OpResult<Attr> {
     Ok(load(v, ino)?.attr(ino))
 }
 
-pub fn readlink(v: &View<'_>, ino: InodeNo) -> Result<Vec<u8>, OpError> {
+pub fn readlink(v: &View<'_>, ino: InodeNo) -> OpResult<Vec<u8>> {
     match load(v, ino)?.contents {
         Contents::Symlink(target) => Ok(target),
         _ => Err(FsError::Invalid.into()),
     }
 }
 
-pub fn contents(v: &View<'_>, ino: InodeNo) -> Result<Contents, OpError> {
+pub fn contents(v: &View<'_>, ino: InodeNo) -> OpResult<Contents> {
     Ok(load(v, ino)?.contents)
 }
 

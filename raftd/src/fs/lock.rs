@@ -26,12 +26,12 @@
 //! because they were meant to happen under the lock.
 
 use super::effects::{Change, Reply};
-use super::error::OpError;
+use super::error::OpResult;
 use super::op::LockRequest;
 use super::txn::Txn;
 use super::{inode, session};
 use crate::meta::schema::{key, FENCED, LOCKS, LOCK_COUNT, LOCK_MOUNT, LOCK_WAITER};
-use crate::meta::{decode, number, MetaError, View};
+use crate::meta::{decode, number, MetaResult, View};
 use common::fs::{FsError, InodeNo, SessionId};
 use common::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
@@ -159,12 +159,12 @@ fn waiting_key(w: &Lock) -> Vec<u8> {
     keys(LOCK_WAITER, &[o.session.0, o.mount, o.id, w.index])
 }
 
-pub fn get(v: &View<'_>, ino: InodeNo) -> Result<InodeLocks, MetaError> {
+pub fn get(v: &View<'_>, ino: InodeNo) -> MetaResult<InodeLocks> {
     Ok(v.load(&key(LOCKS, ino.0), "locks")?.unwrap_or_default())
 }
 
 /// All locks of all inodes.
-pub fn list(v: &View<'_>) -> Result<Vec<(InodeNo, InodeLocks)>, MetaError> {
+pub fn list(v: &View<'_>) -> MetaResult<Vec<(InodeNo, InodeLocks)>> {
     v.range(&[], &[LOCKS])?
         .map(|item| {
             let (key, value) = item?;
@@ -179,22 +179,18 @@ pub fn test(
     ino: InodeNo,
     owner: LockOwner,
     request: &LockRequest,
-) -> Result<Option<Lock>, MetaError> {
+) -> MetaResult<Option<Lock>> {
     Ok(get(v, ino)?.conflict(&request.lock(owner, 0)).copied())
 }
 
 /// Whether the session holds or waits for any lock.
-pub fn has_any(v: &View<'_>, session: SessionId) -> Result<bool, MetaError> {
+pub fn has_any(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     let first = v.range(&[], &key(LOCK_MOUNT, session.0))?.next();
     Ok(first.transpose()?.is_some())
 }
 
 /// The inodes on which the session, or only one of its mounts, holds or awaits locks.
-fn inodes(
-    v: &View<'_>,
-    session: SessionId,
-    mount: Option<u64>,
-) -> Result<BTreeSet<InodeNo>, MetaError> {
+fn inodes(v: &View<'_>, session: SessionId, mount: Option<u64>) -> MetaResult<BTreeSet<InodeNo>> {
     let prefix = match mount {
         Some(mount) => keys(LOCK_MOUNT, &[session.0, mount]),
         None => keys(LOCK_MOUNT, &[session.0]),
@@ -205,7 +201,7 @@ fn inodes(
 }
 
 /// The distinct pairs of inode and owner among the locks that the session holds.
-pub fn held_by(v: &View<'_>, session: SessionId) -> Result<Vec<(InodeNo, LockOwner)>, MetaError> {
+pub fn held_by(v: &View<'_>, session: SessionId) -> MetaResult<Vec<(InodeNo, LockOwner)>> {
     let mut all = BTreeSet::new();
     for ino in inodes(v, session, None)? {
         let held = get(v, ino)?.held.into_iter();
@@ -216,19 +212,19 @@ pub fn held_by(v: &View<'_>, session: SessionId) -> Result<Vec<(InodeNo, LockOwn
 }
 
 /// Whether the session has lost locks and not yet confirmed it.
-pub(super) fn has_lost(v: &View<'_>, session: SessionId) -> Result<bool, MetaError> {
+pub(super) fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     let first = v.range(&[], &key(FENCED, session.0))?.next();
     Ok(first.transpose()?.is_some())
 }
 
 /// Whether the session must not write to the inode.
-pub(super) fn is_fenced(v: &View<'_>, session: SessionId, ino: InodeNo) -> Result<bool, MetaError> {
+pub(super) fn is_fenced(v: &View<'_>, session: SessionId, ino: InodeNo) -> MetaResult<bool> {
     Ok(v.get(&keys(FENCED, &[session.0, ino.0]))?.is_some())
 }
 
 /// Whether waiting for `request` would deadlock, that is, whether the wait-for graph leads from its
 /// blockers back to its owner.
-fn is_deadlock(v: &View<'_>, locks: &InodeLocks, request: &Lock) -> Result<bool, MetaError> {
+fn is_deadlock(v: &View<'_>, locks: &InodeLocks, request: &Lock) -> MetaResult<bool> {
     let blockers = |locks: &InodeLocks, request: &Lock| -> Vec<LockOwner> {
         let held = locks.held.iter().filter(|held| held.conflicts(request));
         held.map(|held| held.owner).collect()
@@ -272,7 +268,7 @@ impl Txn<'_, '_> {
         owner: LockOwner,
         request: &LockRequest,
         wait: bool,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         if !request.range.is_valid() {
             return Err(FsError::Invalid.into());
         }
@@ -309,7 +305,7 @@ impl Txn<'_, '_> {
         ino: InodeNo,
         owner: LockOwner,
         range: &LockRange,
-    ) -> Result<(), OpError> {
+    ) -> OpResult<()> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();
         locks.remove_range(owner, range);
@@ -322,7 +318,7 @@ impl Txn<'_, '_> {
     }
 
     /// Cancels the waiting request with this ticket.
-    pub(super) fn cancel_lock(&mut self, ino: InodeNo, ticket: u64) -> Result<Reply, OpError> {
+    pub(super) fn cancel_lock(&mut self, ino: InodeNo, ticket: u64) -> OpResult<Reply> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();
         let at = locks.waiting.iter().position(|w| w.index == ticket);
@@ -333,11 +329,7 @@ impl Txn<'_, '_> {
     }
 
     /// Drops all locks and waiting requests of a session, or of one of its mounts.
-    pub(super) fn drop_locks(
-        &mut self,
-        session: SessionId,
-        mount: Option<u64>,
-    ) -> Result<(), MetaError> {
+    pub(super) fn drop_locks(&mut self, session: SessionId, mount: Option<u64>) -> MetaResult<()> {
         let other = |lock: &Lock| {
             lock.owner.session != session || mount.is_some_and(|m| m != lock.owner.mount)
         };
@@ -352,7 +344,7 @@ impl Txn<'_, '_> {
 
     /// Drops the locks of a session whose lease has expired, fails its waiting requests, and fences
     /// it from the inodes that it had locked.
-    pub(super) fn expire_locks(&mut self, session: SessionId) -> Result<(), MetaError> {
+    pub(super) fn expire_locks(&mut self, session: SessionId) -> MetaResult<()> {
         let Some(mut record) = session::session(self.tx, session)? else {
             return Ok(());
         };
@@ -381,7 +373,7 @@ impl Txn<'_, '_> {
     }
 
     /// Drops all locks of the session and ends its fencing.
-    pub(super) fn reset_locks(&mut self, session: SessionId) -> Result<(), MetaError> {
+    pub(super) fn reset_locks(&mut self, session: SessionId) -> MetaResult<()> {
         self.drop_locks(session, None)?;
         let mut fenced = Vec::new();
         for item in self.tx.range(&[], &key(FENCED, session.0))? {
@@ -394,7 +386,7 @@ impl Txn<'_, '_> {
     }
 
     /// Drops the locks of a deleted inode and fails its waiting requests.
-    pub(super) fn free_locks(&mut self, ino: InodeNo) -> Result<(), MetaError> {
+    pub(super) fn free_locks(&mut self, ino: InodeNo) -> MetaResult<()> {
         let before = get(self.tx, ino)?;
         for waiter in &before.waiting {
             self.wake(waiter, Err(FsError::Stale));
@@ -406,7 +398,7 @@ impl Txn<'_, '_> {
         &mut self,
         ino: InodeNo,
         change: impl FnOnce(&mut InodeLocks),
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();
         change(&mut locks);
@@ -434,12 +426,7 @@ impl Txn<'_, '_> {
 
     /// Saves the locks of an inode, and updates the indexes by mount and by waiter and the lock
     /// count.
-    fn put_locks(
-        &mut self,
-        ino: InodeNo,
-        before: &InodeLocks,
-        now: &InodeLocks,
-    ) -> Result<(), MetaError> {
+    fn put_locks(&mut self, ino: InodeNo, before: &InodeLocks, now: &InodeLocks) -> MetaResult<()> {
         if before == now {
             return Ok(());
         }
@@ -470,6 +457,6 @@ impl Txn<'_, '_> {
 }
 
 /// The number of held and awaited locks in the file system.
-fn count(v: &View<'_>) -> Result<u64, MetaError> {
+fn count(v: &View<'_>) -> MetaResult<u64> {
     Ok(v.load(LOCK_COUNT, "number of locks")?.unwrap_or(0))
 }

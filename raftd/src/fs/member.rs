@@ -27,12 +27,12 @@
 //! before the cluster version has reached the version that introduced it.
 
 use super::effects::{Change, Member};
-use super::error::OpError;
+use super::error::OpResult;
 use super::op::{Identity, ReplaceStep, TokenHash};
 use super::txn::Txn;
 use super::{capacity, overwrite, replace, session};
 use crate::meta::schema::{key, CLUSTER_VERSION, MEMBER, RECOVERY, TOKEN};
-use crate::meta::{decode, number, MetaError, View};
+use crate::meta::{decode, number, MetaResult, View};
 use common::conf::NODE_RANGE;
 use common::ctl::MemberRole;
 use common::fs::{FsError, NodeId, Time};
@@ -61,21 +61,21 @@ pub struct ForcedRecovery {
     pub lost: Vec<NodeId>,
 }
 
-pub fn cluster_version(v: &View<'_>) -> Result<u16, MetaError> {
+pub fn cluster_version(v: &View<'_>) -> MetaResult<u16> {
     Ok(v.load(CLUSTER_VERSION, "cluster version")?
         .unwrap_or(FIRST_VERSION))
 }
 
 /// All current and former members, sorted by node ID.
-pub fn list(v: &View<'_>) -> Result<Vec<(NodeId, Member)>, MetaError> {
-    let member = |item: Result<(&[u8], &[u8]), MetaError>| {
+pub fn list(v: &View<'_>) -> MetaResult<Vec<(NodeId, Member)>> {
+    let member = |item: MetaResult<(&[u8], &[u8])>| {
         let (key, value) = item?;
         Ok((NodeId(number(key, 1)?), decode(value, "member")?))
     };
     v.range(&[], &[MEMBER])?.map(member).collect()
 }
 
-pub fn get(v: &View<'_>, node: NodeId) -> Result<Option<Member>, MetaError> {
+pub fn get(v: &View<'_>, node: NodeId) -> MetaResult<Option<Member>> {
     v.load(&key(MEMBER, node.0), "member")
 }
 
@@ -86,7 +86,7 @@ pub fn check_token(
     token: &TokenHash,
     identity: &Identity,
     now: Time,
-) -> Result<(), OpError> {
+) -> OpResult<()> {
     let members = list(v)?;
     if members.iter().any(|(_, m)| m.identity.key == identity.key) {
         return Ok(());
@@ -100,7 +100,7 @@ pub fn check_token(
 }
 
 /// All forced recoveries, oldest first.
-pub fn recoveries(v: &View<'_>) -> Result<Vec<ForcedRecovery>, MetaError> {
+pub fn recoveries(v: &View<'_>) -> MetaResult<Vec<ForcedRecovery>> {
     let all = v.range(&[], &[RECOVERY])?;
     all.map(|item| decode(item?.1, "recovery")).collect()
 }
@@ -125,7 +125,7 @@ fn is_before(a: Time, b: Time) -> bool {
 
 impl Txn<'_, '_> {
     /// Raises the cluster version; a lower `to` is ignored.
-    pub(super) fn raise_cluster_version(&mut self, to: u16) -> Result<(), MetaError> {
+    pub(super) fn raise_cluster_version(&mut self, to: u16) -> MetaResult<()> {
         if to > cluster_version(self.tx)? {
             self.tx.save(CLUSTER_VERSION, &to, "cluster version")?;
             self.effects.changes.push(Change::ClusterVersion(to));
@@ -134,7 +134,7 @@ impl Txn<'_, '_> {
     }
 
     /// Stores a token, and deletes those that have expired by any node's clock.
-    pub(super) fn add_token(&mut self, token: &TokenHash, until: Time) -> Result<(), MetaError> {
+    pub(super) fn add_token(&mut self, token: &TokenHash, until: Time) -> MetaResult<()> {
         let mut expired = Vec::new();
         let cutoff = Time {
             sec: self.time.sec.saturating_sub(CLOCK_SKEW_MAX),
@@ -162,7 +162,7 @@ impl Txn<'_, '_> {
         identity: Identity,
         role: MemberRole,
         min_id: NodeId,
-    ) -> Result<(), OpError> {
+    ) -> OpResult<()> {
         let members = list(self.tx)?;
         let known = members.iter().find(|(_, m)| m.identity.key == identity.key);
         if let Some((node, known)) = known {
@@ -189,12 +189,7 @@ impl Txn<'_, '_> {
 
     /// Readmits a member that has lost its Raft state: it gets a new node ID with the data
     /// directory `store`, and its old ID starts to leave.
-    pub(super) fn rejoin(
-        &mut self,
-        node: NodeId,
-        store: u64,
-        min_id: NodeId,
-    ) -> Result<(), OpError> {
+    pub(super) fn rejoin(&mut self, node: NodeId, store: u64, min_id: NodeId) -> OpResult<()> {
         let members = list(self.tx)?;
         if members.iter().any(|(_, m)| m.identity.store == store) {
             return Ok(());
@@ -214,11 +209,7 @@ impl Txn<'_, '_> {
 
     /// Records a member's identity as the leader has verified it.  This adds a node that is listed
     /// in dfsd.conf, or notes a new data directory or address.
-    pub(super) fn update_member(
-        &mut self,
-        node: NodeId,
-        identity: Identity,
-    ) -> Result<(), OpError> {
+    pub(super) fn update_member(&mut self, node: NodeId, identity: Identity) -> OpResult<()> {
         let role = match get(self.tx, node)?.map(|m| m.role) {
             Some(MemberRole::Leaving | MemberRole::Removed) => return Err(FsError::NotOwner.into()),
             Some(role) => role,
@@ -228,7 +219,7 @@ impl Txn<'_, '_> {
     }
 
     /// Changes the role of a member.  Fails with `NotOwner` if that transition is not allowed.
-    pub(super) fn set_role(&mut self, node: NodeId, role: MemberRole) -> Result<(), OpError> {
+    pub(super) fn set_role(&mut self, node: NodeId, role: MemberRole) -> OpResult<()> {
         let member = get(self.tx, node)?.ok_or(FsError::NotFound)?;
         match (member.role, role) {
             (was, role) if was == role => return Ok(()),
@@ -258,7 +249,7 @@ impl Txn<'_, '_> {
     }
 
     /// Ends the sessions of a removed member, drops its capacity and bans its data directory.
-    fn retire_member(&mut self, node: NodeId, store: u64) -> Result<(), MetaError> {
+    fn retire_member(&mut self, node: NodeId, store: u64) -> MetaResult<()> {
         self.end_sessions(node, false)?;
         overwrite::set(self.tx, node, None)?;
         capacity::forget(self.tx, node)?;
@@ -277,7 +268,7 @@ impl Txn<'_, '_> {
         node: NodeId,
         last: u64,
         lost: &[(NodeId, u64)],
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         for (lost, store) in lost {
             self.retire_member(*lost, *store)?;
             // Keep a record even of an unknown node, so that its ID is never reused.
@@ -305,7 +296,7 @@ impl Txn<'_, '_> {
         self.tx.save(&key(RECOVERY, last), &recovery, "recovery")
     }
 
-    fn save_member(&mut self, node: NodeId, member: Member) -> Result<(), MetaError> {
+    fn save_member(&mut self, node: NodeId, member: Member) -> MetaResult<()> {
         self.tx.save(&key(MEMBER, node.0), &member, "member")?;
         self.effects.changes.push(Change::Member { node, member });
         Ok(())

@@ -84,4 +84,4 @@ mod txn;
 pub mod xattr;
 
 pub use effects::{Change, DataOp, Delegation, Effects, Member, Outcome, Reply, Verdict};
-pub use error::OpError;
+pub use error::{OpError, OpResult};

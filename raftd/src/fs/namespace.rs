@@ -16,11 +16,11 @@
 
 use super::dirent;
 use super::effects::Reply;
-use super::error::OpError;
+use super::error::OpResult;
 use super::inode::{self, Contents, Inode, PERM, SYMLINK_MODE};
 use super::op::PermCheck;
 use super::txn::Txn;
-use crate::meta::MetaError;
+use crate::meta::MetaResult;
 use common::fs::{
     check_name, Attr, Cred, FsError, InodeNo, LINK_MAX, SYMLINK_MAX, S_IFDIR, S_IFMT, S_IFREG,
     S_ISGID, S_ISVTX,
@@ -49,7 +49,7 @@ impl Txn<'_, '_> {
         (mode, umask): (u32, u32),
         excl: bool,
         cred: Cred,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         check_name(name)?;
         let dir = self.dir(parent)?;
         let new = NewInode {
@@ -68,7 +68,7 @@ impl Txn<'_, '_> {
 
     /// Answers a create without O_EXCL that has found an existing file.  The file is not changed,
     /// because the caller's permission to open it has not been checked yet.
-    fn create_found(&mut self, ino: InodeNo) -> Result<Reply, OpError> {
+    fn create_found(&mut self, ino: InodeNo) -> OpResult<Reply> {
         let inode = inode::linked(self.tx, ino)?;
         if inode.is_dir() {
             return Err(FsError::IsDir.into());
@@ -86,7 +86,7 @@ impl Txn<'_, '_> {
         (mode, umask): (u32, u32),
         rdev: u32,
         cred: Cred,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         let (kind, rdev, contents) = match mode & S_IFMT {
             0 | S_IFREG => (S_IFREG, 0, Contents::Inline(Vec::new())),
             kind @ (S_IFCHR | S_IFBLK) => (kind, rdev, Contents::Special),
@@ -110,7 +110,7 @@ impl Txn<'_, '_> {
         name: &[u8],
         (mode, umask): (u32, u32),
         cred: Cred,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         let dir = self.check_vacant(parent, name)?;
         if dir.nlink >= LINK_MAX {
             return Err(FsError::TooManyLinks.into());
@@ -131,7 +131,7 @@ impl Txn<'_, '_> {
         name: &[u8],
         target: &[u8],
         cred: Cred,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         if target.len() > SYMLINK_MAX {
             return Err(FsError::NameTooLong.into());
         }
@@ -150,7 +150,7 @@ impl Txn<'_, '_> {
     }
 
     /// Checks that `name` is valid and unused in `parent`, and returns that directory.
-    fn check_vacant(&self, parent: InodeNo, name: &[u8]) -> Result<Inode, OpError> {
+    fn check_vacant(&self, parent: InodeNo, name: &[u8]) -> OpResult<Inode> {
         check_name(name)?;
         let dir = self.dir(parent)?;
         if dirent::find(self.tx, parent, name)?.is_some() {
@@ -166,7 +166,7 @@ impl Txn<'_, '_> {
         mut dir: Inode,
         name: &[u8],
         mut new: NewInode,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         let acls = self.inherit(parent, &dir, &mut new.mode, new.umask)?;
         let tree = self.tree_of(&dir)?;
         self.check_quota(tree, acls.blocks(), 1)?;
@@ -214,7 +214,7 @@ impl Txn<'_, '_> {
         dir: &mut Inode,
         name: &[u8],
         lost: Option<InodeNo>,
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         dir.touch(self.time);
         inode::put(self.tx, ino, dir)?;
         self.inode_changed(ino, None);
@@ -222,12 +222,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    pub(super) fn link(
-        &mut self,
-        ino: InodeNo,
-        parent: InodeNo,
-        name: &[u8],
-    ) -> Result<Reply, OpError> {
+    pub(super) fn link(&mut self, ino: InodeNo, parent: InodeNo, name: &[u8]) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         if inode.is_dir() {
             return Err(FsError::NotOwner.into());
@@ -258,7 +253,7 @@ impl Txn<'_, '_> {
         parent: InodeNo,
         name: &[u8],
         check: &PermCheck,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         let (mut dir, entry, inode) = self.find_removable(parent, name, check)?;
         if inode.is_dir() {
             return Err(FsError::IsDir.into());
@@ -274,7 +269,7 @@ impl Txn<'_, '_> {
         parent: InodeNo,
         name: &[u8],
         check: &PermCheck,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         let (mut dir, entry, inode) = self.find_removable(parent, name, check)?;
         check_empty(&inode)?;
         dirent::remove(self.tx, parent, &mut dir, name, &entry)?;
@@ -291,7 +286,7 @@ impl Txn<'_, '_> {
         parent: InodeNo,
         name: &[u8],
         check: &PermCheck,
-    ) -> Result<(Inode, dirent::NameRecord, Inode), OpError> {
+    ) -> OpResult<(Inode, dirent::NameRecord, Inode)> {
         check_name(name)?;
         let dir = self.dir(parent)?;
         let entry = dirent::find(self.tx, parent, name)?.ok_or(FsError::NotFound)?;
@@ -301,7 +296,7 @@ impl Txn<'_, '_> {
     }
 
     /// Decrements the link count after a name was removed, and makes the inode an orphan at zero.
-    pub(super) fn drop_link(&mut self, ino: InodeNo, mut inode: Inode) -> Result<(), MetaError> {
+    pub(super) fn drop_link(&mut self, ino: InodeNo, mut inode: Inode) -> MetaResult<()> {
         let extra = inode.extra_records();
         inode.nlink = match inode.is_dir() {
             true => 0,

@@ -24,7 +24,7 @@ use super::inode::{self, Contents, Inode};
 use super::session;
 use super::txn::Txn;
 use crate::meta::schema::{key, ORPHAN, REAP};
-use crate::meta::{decode, number, MetaError, View};
+use crate::meta::{decode, number, MetaError, MetaResult, View};
 use common::fs::{InodeNo, SessionId};
 
 /// Most orphans that one entry examines, which takes a few milliseconds.
@@ -33,28 +33,28 @@ const BATCH_MAX: usize = 500;
 /// An orphan and the sessions that may have it open.
 type Orphan = (InodeNo, Vec<SessionId>);
 
-fn holders(v: &View<'_>, ino: InodeNo) -> Result<Option<Vec<SessionId>>, MetaError> {
+fn holders(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<Vec<SessionId>>> {
     v.load(&key(ORPHAN, ino.0), "orphan")
 }
 
 /// All orphans, with their holders.
-pub fn list(v: &View<'_>) -> Result<Vec<Orphan>, MetaError> {
+pub fn list(v: &View<'_>) -> MetaResult<Vec<Orphan>> {
     v.range(&[], &[ORPHAN])?.map(orphan).collect()
 }
 
-fn orphan(item: Result<(&[u8], &[u8]), MetaError>) -> Result<Orphan, MetaError> {
+fn orphan(item: MetaResult<(&[u8], &[u8])>) -> MetaResult<Orphan> {
     let (key, value) = item?;
     Ok((InodeNo(number(key, 1)?), decode(value, "orphan")?))
 }
 
 /// Whether some orphans may still list ended or evicted sessions.
-pub fn is_reap_due(v: &View<'_>) -> Result<bool, MetaError> {
+pub fn is_reap_due(v: &View<'_>) -> MetaResult<bool> {
     Ok(v.get(REAP)?.is_some())
 }
 
 impl Txn<'_, '_> {
     /// Turns an inode without names into an orphan, or frees it if no session can have it open.
-    pub(super) fn orphan(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
+    pub(super) fn orphan(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         debug_assert_eq!(inode.nlink, 0, "an orphan has no name");
         let sessions = session::holders(self.tx)?;
         if sessions.is_empty() {
@@ -67,7 +67,7 @@ impl Txn<'_, '_> {
     }
 
     /// Removes `session` from the holders of `ino`, if that is an orphan.
-    pub(super) fn release(&mut self, ino: InodeNo, session: SessionId) -> Result<(), MetaError> {
+    pub(super) fn release(&mut self, ino: InodeNo, session: SessionId) -> MetaResult<()> {
         match holders(self.tx, ino)? {
             Some(sessions) => self.retain(ino, sessions, |s| *s != session),
             None => Ok(()),
@@ -80,7 +80,7 @@ impl Txn<'_, '_> {
         ino: InodeNo,
         mut sessions: Vec<SessionId>,
         holds: impl Fn(&SessionId) -> bool,
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         let before = sessions.len();
         sessions.retain(holds);
         if sessions.is_empty() {
@@ -94,18 +94,18 @@ impl Txn<'_, '_> {
     }
 
     /// Schedules a new pass over all orphans, because a session has ended or was evicted.
-    pub(super) fn restart_reaping(&mut self) -> Result<(), MetaError> {
+    pub(super) fn restart_reaping(&mut self) -> MetaResult<()> {
         self.tx.save(REAP, &InodeNo(0), "orphan cursor")
     }
 
     /// Removes ended and evicted sessions from the next `max` orphans.
-    pub(super) fn reap(&mut self, max: u32) -> Result<(), MetaError> {
+    pub(super) fn reap(&mut self, max: u32) -> MetaResult<()> {
         let Some(first) = self.tx.load::<InodeNo>(REAP, "orphan cursor")? else {
             return Ok(());
         };
         let max = (max as usize).min(BATCH_MAX);
         let orphans = self.tx.range(&key(ORPHAN, first.0), &[ORPHAN])?;
-        let some: Result<Vec<Orphan>, MetaError> = orphans.take(max).map(orphan).collect();
+        let some: MetaResult<Vec<Orphan>> = orphans.take(max).map(orphan).collect();
         let some = some?;
         let next = some.last().map(|(last, _)| InodeNo(last.0 + 1));
         let all = some.len() < max;
@@ -121,7 +121,7 @@ impl Txn<'_, '_> {
     }
 
     /// Removes an ended session from all orphans at once.
-    pub(super) fn release_all(&mut self, session: SessionId) -> Result<(), MetaError> {
+    pub(super) fn release_all(&mut self, session: SessionId) -> MetaResult<()> {
         for (ino, sessions) in list(self.tx)? {
             if sessions.contains(&session) {
                 self.release(ino, session)?;
@@ -131,7 +131,7 @@ impl Txn<'_, '_> {
     }
 
     /// Deletes an inode with its data, attributes and locks, and releases its space.
-    fn free(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
+    fn free(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         match inode.contents {
             Contents::Backing { blocks, .. } => {
                 let freed = self.free_beyond(ino, 0)?;

@@ -21,10 +21,10 @@
 //! nothing is counted.
 
 use super::capacity;
-use super::error::OpError;
+use super::error::OpResult;
 use super::txn::Txn;
 use crate::meta::schema::OVERWRITE_LIMITS;
-use crate::meta::{MetaError, View, WriteView};
+use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{FsError, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -46,17 +46,13 @@ impl OverwriteLimits {
     }
 }
 
-pub fn load(v: &View<'_>) -> Result<OverwriteLimits, MetaError> {
+pub fn load(v: &View<'_>) -> MetaResult<OverwriteLimits> {
     Ok(v.load(OVERWRITE_LIMITS, "overwrite limits")?
         .unwrap_or_default())
 }
 
 /// Sets or removes the limit of a node.
-pub(super) fn set(
-    tx: &mut WriteView<'_>,
-    node: NodeId,
-    limit: Option<u64>,
-) -> Result<(), MetaError> {
+pub(super) fn set(tx: &mut WriteView<'_>, node: NodeId, limit: Option<u64>) -> MetaResult<()> {
     let mut limits = load(tx)?;
     if limits.of(node) == limit {
         return Ok(());
@@ -70,11 +66,7 @@ pub(super) fn set(
 impl Txn<'_, '_> {
     /// Checks a write of `blocks` blocks against the limits.  Returns the updated record, for
     /// `count_write` to save.
-    pub(super) fn admit_write(
-        &self,
-        blocks: u64,
-        overwrites: bool,
-    ) -> Result<OverwriteLimits, OpError> {
+    pub(super) fn admit_write(&self, blocks: u64, overwrites: bool) -> OpResult<OverwriteLimits> {
         let mut limits = load(self.tx)?;
         limits.written = limits.written.saturating_add(blocks);
         let is_over = |node| limits.of(node).is_some_and(|limit| limit < limits.written);
@@ -88,7 +80,7 @@ impl Txn<'_, '_> {
         Ok(limits)
     }
 
-    pub(super) fn count_write(&mut self, limits: &OverwriteLimits) -> Result<(), MetaError> {
+    pub(super) fn count_write(&mut self, limits: &OverwriteLimits) -> MetaResult<()> {
         match limits.nodes.is_empty() || self.options.is_speculative {
             true => Ok(()),
             false => self.tx.save(OVERWRITE_LIMITS, limits, "overwrite limits"),

@@ -28,12 +28,12 @@
 use super::delegation::{RESERVE_BLOCKS, RESERVE_INODES};
 use super::dirent;
 use super::effects::Reply;
-use super::error::OpError;
+use super::error::OpResult;
 use super::inode::{self, Contents, Inode};
 use super::superblock::{self, QuotaLimit};
 use super::txn::Txn;
 use crate::meta::schema::{key, key2, QUOTA, QUOTA_SCAN};
-use crate::meta::{decode, number, MetaError, View, WriteView};
+use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
 use common::fs::{Cookie, FsError, InodeNo, Statfs, TreeNo, BLOCK};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
@@ -59,7 +59,7 @@ pub struct Quota {
 }
 
 /// The quota of a tree; None for `TreeNo::NONE` or a dropped quota.
-pub fn get(v: &View<'_>, tree: TreeNo) -> Result<Option<Quota>, MetaError> {
+pub fn get(v: &View<'_>, tree: TreeNo) -> MetaResult<Option<Quota>> {
     match tree {
         TreeNo::NONE => Ok(None),
         tree => v.load(&key(QUOTA, tree.0), "quota"),
@@ -67,19 +67,19 @@ pub fn get(v: &View<'_>, tree: TreeNo) -> Result<Option<Quota>, MetaError> {
 }
 
 /// The quota that the inode is charged to, if any.
-pub fn of(v: &View<'_>, inode: &Inode) -> Result<Option<Quota>, MetaError> {
+pub fn of(v: &View<'_>, inode: &Inode) -> MetaResult<Option<Quota>> {
     get(v, inode.tree)
 }
 
 /// The quotas of all directory trees.
-pub fn list(v: &View<'_>) -> Result<Vec<Quota>, MetaError> {
+pub fn list(v: &View<'_>) -> MetaResult<Vec<Quota>> {
     v.range(&[], &[QUOTA])?
         .map(|item| decode(item?.1, "quota"))
         .collect()
 }
 
 /// The trees that are close to their byte limit.
-pub fn low_on_space(v: &View<'_>) -> Result<HashSet<TreeNo>, MetaError> {
+pub fn low_on_space(v: &View<'_>) -> MetaResult<HashSet<TreeNo>> {
     let mut low = HashSet::new();
     for item in v.range(&[], &[QUOTA])? {
         let (key, value) = item?;
@@ -93,7 +93,7 @@ pub fn low_on_space(v: &View<'_>) -> Result<HashSet<TreeNo>, MetaError> {
 
 /// Total and free space as seen from `dir`: the capacity, reduced by the global quota and by the
 /// quota of the directory's tree.
-pub fn statfs(v: &View<'_>, dir: InodeNo) -> Result<Statfs, MetaError> {
+pub fn statfs(v: &View<'_>, dir: InodeNo) -> MetaResult<Statfs> {
     let sup = superblock::load(v)?;
     let (bytes_free, inodes_free) = match sup.capacity {
         Some(capacity) => (
@@ -123,23 +123,19 @@ pub fn statfs(v: &View<'_>, dir: InodeNo) -> Result<Statfs, MetaError> {
 }
 
 /// A tree whose scan is unfinished, if any.  Its quota may have been dropped meanwhile.
-pub fn unfinished(v: &View<'_>) -> Result<Option<TreeNo>, MetaError> {
+pub fn unfinished(v: &View<'_>) -> MetaResult<Option<TreeNo>> {
     match v.range(&[], &[QUOTA_SCAN])?.next() {
         Some(item) => Ok(Some(TreeNo(number(item?.0, 1)?))),
         None => Ok(None),
     }
 }
 
-fn put(tx: &mut WriteView<'_>, tree: TreeNo, quota: &Quota) -> Result<(), MetaError> {
+fn put(tx: &mut WriteView<'_>, tree: TreeNo, quota: &Quota) -> MetaResult<()> {
     tx.save(&key(QUOTA, tree.0), quota, "quota")
 }
 
 /// Up to `max` directories that are queued for the scan, each with the cookie to continue after.
-fn pending_dirs(
-    v: &View<'_>,
-    tree: TreeNo,
-    max: usize,
-) -> Result<Vec<(InodeNo, Cookie)>, MetaError> {
+fn pending_dirs(v: &View<'_>, tree: TreeNo, max: usize) -> MetaResult<Vec<(InodeNo, Cookie)>> {
     v.range(&[], &key(QUOTA_SCAN, tree.0))?
         .take(max)
         .map(|item| {
@@ -151,7 +147,7 @@ fn pending_dirs(
 
 impl Txn<'_, '_> {
     /// The tree of an inode; `TreeNo::NONE` if that quota was dropped.
-    pub(super) fn tree_of(&self, inode: &Inode) -> Result<TreeNo, MetaError> {
+    pub(super) fn tree_of(&self, inode: &Inode) -> MetaResult<TreeNo> {
         Ok(match of(self.tx, inode)? {
             Some(_) => inode.tree,
             None => TreeNo::NONE,
@@ -160,12 +156,7 @@ impl Txn<'_, '_> {
 
     /// Fails with `Quota` if this many more blocks and inodes would exceed the global quota or that
     /// of `tree`.
-    pub(super) fn check_quota(
-        &self,
-        tree: TreeNo,
-        blocks: u64,
-        inodes: u64,
-    ) -> Result<(), OpError> {
+    pub(super) fn check_quota(&self, tree: TreeNo, blocks: u64, inodes: u64) -> OpResult<()> {
         // An acknowledged operation must not fail.  The reserve alone cannot ensure that, because a
         // scan or a recount can raise the usage by any amount.
         if self.options.is_acknowledged && self.options.partial_holder.is_some() {
@@ -186,12 +177,7 @@ impl Txn<'_, '_> {
     }
 
     /// Adds to the usage of a tree, or subtracts from it, without checking its limits.
-    pub(super) fn charge(
-        &mut self,
-        tree: TreeNo,
-        blocks: i64,
-        inodes: i64,
-    ) -> Result<(), MetaError> {
+    pub(super) fn charge(&mut self, tree: TreeNo, blocks: i64, inodes: i64) -> MetaResult<()> {
         let Some(mut quota) = get(self.tx, tree)? else {
             return Ok(());
         };
@@ -210,7 +196,7 @@ impl Txn<'_, '_> {
     pub(super) fn correct_quotas(
         &mut self,
         trees: &BTreeMap<TreeNo, (u64, u64)>,
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         for quota in list(self.tx)? {
             let Some(root) = inode::get(self.tx, quota.root)? else {
                 continue;
@@ -233,7 +219,7 @@ impl Txn<'_, '_> {
         ino: InodeNo,
         bytes: Option<u64>,
         inodes: Option<u64>,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         let mut inode = self.dir(ino)?;
         if ino == InodeNo::ROOT {
             self.sup.limit.set(bytes, inodes);
@@ -269,7 +255,7 @@ impl Txn<'_, '_> {
         Ok(Reply::Done)
     }
 
-    pub(super) fn drop_quota(&mut self, ino: InodeNo) -> Result<Reply, OpError> {
+    pub(super) fn drop_quota(&mut self, ino: InodeNo) -> OpResult<Reply> {
         if ino == InodeNo::ROOT {
             self.sup.limit = QuotaLimit::default();
             return Ok(Reply::Done);
@@ -283,7 +269,7 @@ impl Txn<'_, '_> {
 
     /// Deletes the quota rooted at `ino`, and returns whether there was one.  `scan_quota` later
     /// deletes what is left of its scan queue.
-    pub(super) fn forget_quota(&mut self, ino: InodeNo, inode: &Inode) -> Result<bool, MetaError> {
+    pub(super) fn forget_quota(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<bool> {
         if of(self.tx, inode)?.is_none_or(|quota| quota.root != ino) {
             return Ok(false);
         }
@@ -292,7 +278,7 @@ impl Txn<'_, '_> {
     }
 
     /// Whether this directory or one above it has a quota.
-    fn is_under_quota(&self, dir: InodeNo) -> Result<bool, OpError> {
+    fn is_under_quota(&self, dir: InodeNo) -> OpResult<bool> {
         let mut at = dir;
         for _ in 0..=self.sup.used_inodes {
             let inode = inode::load(self.tx, at)?;
@@ -309,7 +295,7 @@ impl Txn<'_, '_> {
     }
 
     /// Whether this directory or one beneath it has a quota.
-    fn contains_quota(&self, dir: InodeNo) -> Result<bool, OpError> {
+    fn contains_quota(&self, dir: InodeNo) -> OpResult<bool> {
         for quota in list(self.tx)? {
             // A removed directory that is still open is not beneath anything.
             let root = inode::get(self.tx, quota.root)?;
@@ -329,7 +315,7 @@ impl Txn<'_, '_> {
         (ino, inode): (InodeNo, &Inode),
         (parent, dir): (InodeNo, &Inode),
         (new_parent, new_dir): (InodeNo, &Inode),
-    ) -> Result<(), OpError> {
+    ) -> OpResult<()> {
         if parent == new_parent {
             return Ok(());
         }
@@ -352,7 +338,7 @@ impl Txn<'_, '_> {
         ino: InodeNo,
         inode: &mut Inode,
         into: TreeNo,
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         if get(self.tx, into)?.is_some_and(|quota| quota.counting) {
             self.adopt(into, ino, inode)?;
         }
@@ -361,7 +347,7 @@ impl Txn<'_, '_> {
 
     /// Charges an inode to `tree`, unless it already has one, and queues a directory for the scan.
     /// The caller saves the inode.
-    fn adopt(&mut self, tree: TreeNo, ino: InodeNo, inode: &mut Inode) -> Result<(), MetaError> {
+    fn adopt(&mut self, tree: TreeNo, ino: InodeNo, inode: &mut Inode) -> MetaResult<()> {
         if of(self.tx, inode)?.is_some() {
             return Ok(());
         }
@@ -375,18 +361,13 @@ impl Txn<'_, '_> {
         }
     }
 
-    fn continue_scan(
-        &mut self,
-        tree: TreeNo,
-        dir: InodeNo,
-        after: Cookie,
-    ) -> Result<(), MetaError> {
+    fn continue_scan(&mut self, tree: TreeNo, dir: InodeNo, after: Cookie) -> MetaResult<()> {
         self.tx
             .save(&key2(QUOTA_SCAN, tree.0, dir.0), &after, "quota scan")?;
         self.set_counting(tree, true)
     }
 
-    fn set_counting(&mut self, tree: TreeNo, counting: bool) -> Result<(), MetaError> {
+    fn set_counting(&mut self, tree: TreeNo, counting: bool) -> MetaResult<()> {
         match get(self.tx, tree)? {
             Some(quota) if quota.counting != counting => {
                 put(self.tx, tree, &Quota { counting, ..quota })
@@ -397,7 +378,7 @@ impl Txn<'_, '_> {
 
     /// Adopts up to `max` more files that predate the quota.  If the quota was dropped, deletes its
     /// scan queue instead.
-    pub(super) fn scan_quota(&mut self, tree: TreeNo, max: u32) -> Result<(), MetaError> {
+    pub(super) fn scan_quota(&mut self, tree: TreeNo, max: u32) -> MetaResult<()> {
         let mut left = (max as usize).min(BATCH_MAX);
         if get(self.tx, tree)?.is_none() {
             for (dir, _) in pending_dirs(self.tx, tree, left)? {

@@ -22,12 +22,12 @@ use super::effects::Change;
 use super::inode::{Contents, Inode};
 use super::txn::Txn;
 use crate::meta::schema::{EXTENT, INODE, MISCOUNTED};
-use crate::meta::{decode, MetaError, View};
+use crate::meta::{decode, MetaResult, View};
 use common::fs::TreeNo;
 use std::collections::BTreeMap;
 
 /// Whether a counter is wrong.
-pub fn is_due(v: &View<'_>) -> Result<bool, MetaError> {
+pub fn is_due(v: &View<'_>) -> MetaResult<bool> {
     Ok(v.get(MISCOUNTED)?.is_some())
 }
 
@@ -40,7 +40,7 @@ impl Txn<'_, '_> {
 
     /// Recomputes all usage counters from the inodes.  It must be a single entry to get a
     /// consistent result, so with millions of inodes it stalls apply for seconds.
-    pub(super) fn recount(&mut self) -> Result<(), MetaError> {
+    pub(super) fn recount(&mut self) -> MetaResult<()> {
         let mut sup = self.sup;
         (sup.used_inodes, sup.used_blocks, sup.inline_blocks) = (0, 0, 0);
         (sup.extra_records, sup.extents) = (0, 0);

@@ -16,12 +16,12 @@
 
 use super::dirent;
 use super::effects::Reply;
-use super::error::OpError;
+use super::error::OpResult;
 use super::inode::{self, Contents, Inode};
 use super::namespace::{check_empty, check_sticky, drop_subdir_link};
 use super::op::{PermCheck, RenameHow};
 use super::txn::Txn;
-use crate::meta::MetaError;
+use crate::meta::{MetaError, MetaResult};
 use common::fs::{check_name, FsError, InodeNo, LINK_MAX, S_IFDIR, S_IFMT};
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ impl Txn<'_, '_> {
         (new_parent, new_name): (InodeNo, &[u8]),
         how: RenameHow,
         check: &PermCheck,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         check_name(name)?;
         check_name(new_name)?;
         let dir = self.dir(parent)?;
@@ -86,7 +86,7 @@ impl Txn<'_, '_> {
         ino: InodeNo,
         parent: InodeNo,
         new_parent: InodeNo,
-    ) -> Result<(), OpError> {
+    ) -> OpResult<()> {
         let moves = inode.is_dir() && parent != new_parent;
         if moves && dirent::is_within(self.tx, new_parent, ino, self.sup.used_inodes)? {
             return Err(FsError::Invalid.into());
@@ -95,7 +95,7 @@ impl Txn<'_, '_> {
     }
 
     /// Completes a rename that replaces the target, if there is one.
-    fn replace(&mut self, mut r: Rename<'_>) -> Result<Reply, OpError> {
+    fn replace(&mut self, mut r: Rename<'_>) -> OpResult<Reply> {
         let mode = r.get(r.from.ino)?.mode;
         let is_dir = mode & S_IFMT == S_IFDIR;
         if let Some(to) = &r.to {
@@ -140,7 +140,7 @@ impl Txn<'_, '_> {
     }
 
     /// Completes a rename that swaps source and target.
-    fn exchange(&mut self, mut r: Rename<'_>) -> Result<Reply, OpError> {
+    fn exchange(&mut self, mut r: Rename<'_>) -> OpResult<Reply> {
         let to = r.to.ok_or(MetaError::Corrupt("dirent"))?;
         let (parent, new_parent, from) = (r.parent, r.new_parent, r.from);
         let (mode, new_mode) = (r.get(from.ino)?.mode, r.get(to.ino)?.mode);
@@ -168,7 +168,7 @@ impl Txn<'_, '_> {
     }
 
     /// Saves every inode that the rename has changed, and reports both entries.
-    fn put_renamed(&mut self, mut r: Rename<'_>) -> Result<(), MetaError> {
+    fn put_renamed(&mut self, mut r: Rename<'_>) -> MetaResult<()> {
         r.get_mut(r.parent)?.touch(self.time);
         if r.new_parent != r.parent {
             r.get_mut(r.new_parent)?.touch(self.time);
@@ -197,11 +197,11 @@ struct Rename<'a> {
 }
 
 impl Rename<'_> {
-    fn get(&self, ino: InodeNo) -> Result<&Inode, MetaError> {
+    fn get(&self, ino: InodeNo) -> MetaResult<&Inode> {
         self.inodes.get(&ino).ok_or(MetaError::Corrupt("inode"))
     }
 
-    fn get_mut(&mut self, ino: InodeNo) -> Result<&mut Inode, MetaError> {
+    fn get_mut(&mut self, ino: InodeNo) -> MetaResult<&mut Inode> {
         self.inodes.get_mut(&ino).ok_or(MetaError::Corrupt("inode"))
     }
 
@@ -211,13 +211,13 @@ impl Rename<'_> {
         txn: &mut Txn<'_, '_>,
         ino: InodeNo,
         into: InodeNo,
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         let tree = self.get(into)?.tree;
         txn.adopt_moved(ino, self.get_mut(ino)?, tree)
     }
 
     /// Points the `..` of a moved directory at its new parent, and updates both link counts.
-    fn move_dir(&mut self, ino: InodeNo, from: InodeNo, to: InodeNo) -> Result<(), MetaError> {
+    fn move_dir(&mut self, ino: InodeNo, from: InodeNo, to: InodeNo) -> MetaResult<()> {
         drop_subdir_link(self.get_mut(from)?);
         self.get_mut(to)?.nlink += 1;
         match &mut self.get_mut(ino)?.contents {

@@ -24,11 +24,11 @@
 //! The record is kept for ever, so that the old directory is never mistaken for its successor.
 
 use super::effects::Change;
-use super::error::OpError;
+use super::error::OpResult;
 use super::op::ReplaceStep;
 use super::txn::Txn;
 use crate::meta::schema::{key, REPLACEMENT};
-use crate::meta::{decode, number, MetaError, View, WriteView};
+use crate::meta::{decode, number, MetaResult, View, WriteView};
 use common::fs::{FsError, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -40,8 +40,8 @@ pub struct Replacement {
 }
 
 /// All past and current replacements, each with the store ID of the lost directory.
-pub fn list(v: &View<'_>) -> Result<Vec<(u64, Replacement)>, MetaError> {
-    let lost = |item: Result<(&[u8], &[u8]), MetaError>| {
+pub fn list(v: &View<'_>) -> MetaResult<Vec<(u64, Replacement)>> {
+    let lost = |item: MetaResult<(&[u8], &[u8])>| {
         let (key, value) = item?;
         Ok((number(key, 1)?, decode(value, "replacement")?))
     };
@@ -54,7 +54,7 @@ pub(super) fn put(
     node: NodeId,
     store: u64,
     step: ReplaceStep,
-) -> Result<(), MetaError> {
+) -> MetaResult<()> {
     tx.save(
         &key(REPLACEMENT, store),
         &Replacement { node, step },
@@ -70,7 +70,7 @@ impl Txn<'_, '_> {
         node: NodeId,
         store: u64,
         step: ReplaceStep,
-    ) -> Result<(), OpError> {
+    ) -> OpResult<()> {
         let key = key(REPLACEMENT, store);
         let was: Option<Replacement> = self.tx.load(&key, "replacement")?;
         match (was.map(|lost| lost.step), step) {

@@ -24,47 +24,40 @@
 use super::effects::Delegation;
 use super::inode_set::InodeSet;
 use crate::meta::schema::REVOKED;
-use crate::meta::{MetaError, View, WriteView};
+use crate::meta::{MetaResult, View, WriteView};
 use common::fs::SessionId;
 
 /// Each change by another session can split a range.  Beyond this the record is dropped.
 const SPLIT_RANGES_MAX: usize = 512;
 
 /// All revoked delegations; at most one for each session.
-pub fn all(v: &View<'_>) -> Result<Vec<Delegation>, MetaError> {
+pub fn all(v: &View<'_>) -> MetaResult<Vec<Delegation>> {
     Ok(v.load(REVOKED, "revoked delegations")?.unwrap_or_default())
 }
 
-pub fn of(v: &View<'_>, session: SessionId) -> Result<Option<Delegation>, MetaError> {
-    Ok(all(v)?
-        .into_iter()
-        .find(|delegation| delegation.session == session))
+pub fn of(v: &View<'_>, session: SessionId) -> MetaResult<Option<Delegation>> {
+    Ok(all(v)?.into_iter().find(|d| d.session == session))
 }
 
-pub fn add(tx: &mut WriteView<'_>, delegation: Delegation) -> Result<(), MetaError> {
+pub fn add(tx: &mut WriteView<'_>, delegation: Delegation) -> MetaResult<()> {
     update(tx, |all| all.push(delegation))
 }
 
-pub fn remove(tx: &mut WriteView<'_>, session: SessionId) -> Result<(), MetaError> {
-    update(tx, |all| {
-        all.retain(|delegation| delegation.session != session)
-    })
+pub fn remove(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
+    update(tx, |all| all.retain(|d| d.session != session))
 }
 
 /// Removes the inodes that session `by` has changed from the revoked delegations of other sessions.
-pub fn conflict(tx: &mut WriteView<'_>, by: SessionId, inodes: &InodeSet) -> Result<(), MetaError> {
+pub fn conflict(tx: &mut WriteView<'_>, by: SessionId, inodes: &InodeSet) -> MetaResult<()> {
     update(tx, |all| {
-        for delegation in all.iter_mut().filter(|delegation| delegation.session != by) {
+        for delegation in all.iter_mut().filter(|d| d.session != by) {
             delegation.scope.subtract(inodes);
         }
-        all.retain(|delegation| delegation.scope.ranges() <= SPLIT_RANGES_MAX);
+        all.retain(|d| d.scope.ranges() <= SPLIT_RANGES_MAX);
     })
 }
 
-fn update(
-    tx: &mut WriteView<'_>,
-    change: impl FnOnce(&mut Vec<Delegation>),
-) -> Result<(), MetaError> {
+fn update(tx: &mut WriteView<'_>, change: impl FnOnce(&mut Vec<Delegation>)) -> MetaResult<()> {
     let before = all(tx)?;
     let mut after = before.clone();
     change(&mut after);

@@ -22,7 +22,7 @@ use super::effects::{Outcome, Verdict};
 use super::op::Origin;
 use super::txn::Txn;
 use crate::meta::schema::{key, key2, EVICTED, REPLY, SESSION};
-use crate::meta::{decode, number, MetaError, View, WriteView};
+use crate::meta::{decode, number, MetaResult, View, WriteView};
 use common::fs::{NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub struct SessionRecord {
     pub fenced: bool,
 }
 
-pub fn session(v: &View<'_>, id: SessionId) -> Result<Option<SessionRecord>, MetaError> {
+pub fn session(v: &View<'_>, id: SessionId) -> MetaResult<Option<SessionRecord>> {
     v.load(&key(SESSION, id.0), "session")
 }
 
@@ -49,12 +49,12 @@ pub(super) fn put(
     tx: &mut WriteView<'_>,
     id: SessionId,
     session: &SessionRecord,
-) -> Result<(), MetaError> {
+) -> MetaResult<()> {
     tx.save(&key(SESSION, id.0), session, "session")
 }
 
 /// All live sessions, oldest first.
-pub fn sessions(v: &View<'_>) -> Result<Vec<(SessionId, SessionRecord)>, MetaError> {
+pub fn sessions(v: &View<'_>) -> MetaResult<Vec<(SessionId, SessionRecord)>> {
     v.range(&[], &[SESSION])?
         .map(|item| {
             let (key, value) = item?;
@@ -63,19 +63,19 @@ pub fn sessions(v: &View<'_>) -> Result<Vec<(SessionId, SessionRecord)>, MetaErr
         .collect()
 }
 
-pub fn is_evicted(v: &View<'_>, session: SessionId) -> Result<bool, MetaError> {
+pub fn is_evicted(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.get(&key(EVICTED, session.0))?.is_some())
 }
 
 /// The nodes whose sessions are evicted.
-pub(super) fn evicted_nodes(v: &View<'_>) -> Result<Vec<NodeId>, MetaError> {
+pub(super) fn evicted_nodes(v: &View<'_>) -> MetaResult<Vec<NodeId>> {
     v.range(&[], &[EVICTED])?
         .map(|item| decode(item?.1, "eviction"))
         .collect()
 }
 
 /// The sessions that can keep an orphan alive: all that are not evicted.
-pub(super) fn holders(v: &View<'_>) -> Result<Vec<SessionId>, MetaError> {
+pub(super) fn holders(v: &View<'_>) -> MetaResult<Vec<SessionId>> {
     let mut holders = Vec::new();
     for (id, session) in sessions(v)? {
         if !session.fenced || !is_evicted(v, id)? {
@@ -86,7 +86,7 @@ pub(super) fn holders(v: &View<'_>) -> Result<Vec<SessionId>, MetaError> {
 }
 
 /// The live session of the incarnation `nonce` of `node`.
-pub fn find(v: &View<'_>, node: NodeId, nonce: u64) -> Result<Option<SessionId>, MetaError> {
+pub fn find(v: &View<'_>, node: NodeId, nonce: u64) -> MetaResult<Option<SessionId>> {
     let mut sessions = sessions(v)?.into_iter();
     Ok(sessions
         .find(|(_, s)| s.node == node && s.nonce == nonce)
@@ -102,7 +102,7 @@ pub(super) enum Admission {
 }
 
 /// Compares a proposal's sequence number with the one that its session expects.
-pub(super) fn admit(v: &View<'_>, origin: &Origin) -> Result<Admission, MetaError> {
+pub(super) fn admit(v: &View<'_>, origin: &Origin) -> MetaResult<Admission> {
     let Some(session) = session(v, origin.session)? else {
         return Ok(Admission::Reject(Verdict::SessionEnded));
     };
@@ -125,7 +125,7 @@ pub(super) fn record(
     origin: &Origin,
     mut session: SessionRecord,
     outcome: &Outcome,
-) -> Result<(), MetaError> {
+) -> MetaResult<()> {
     debug_assert_eq!(origin.seq, session.next, "executed twice or out of order");
     let is_known = origin.acked == origin.seq;
     if !is_known {
@@ -152,7 +152,7 @@ impl Txn<'_, '_> {
         nonce: u64,
         lease: Duration,
         release_now: bool,
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         let all = sessions(self.tx)?;
         // A repeated request, or a delayed one from an earlier incarnation.
         if all.iter().any(|(_, s)| s.node == node && s.nonce >= nonce) {
@@ -170,11 +170,7 @@ impl Txn<'_, '_> {
         put(self.tx, SessionId(self.index), &session)
     }
 
-    pub(super) fn end_sessions(
-        &mut self,
-        node: NodeId,
-        release_now: bool,
-    ) -> Result<(), MetaError> {
+    pub(super) fn end_sessions(&mut self, node: NodeId, release_now: bool) -> MetaResult<()> {
         for (id, session) in sessions(self.tx)? {
             if session.node == node {
                 self.retire(id)?;
@@ -188,7 +184,7 @@ impl Txn<'_, '_> {
     }
 
     /// Deletes a session with its replies, delegation and locks.
-    fn retire(&mut self, id: SessionId) -> Result<(), MetaError> {
+    fn retire(&mut self, id: SessionId) -> MetaResult<()> {
         let mut replies = Vec::new();
         for item in self.tx.range(&[], &key(REPLY, id.0))? {
             replies.push(item?.0.to_vec());

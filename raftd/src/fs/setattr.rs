@@ -15,7 +15,7 @@
 //! Changes of mode, owner, size and times, and the ownership checks for them.
 
 use super::effects::{Change, Reply};
-use super::error::OpError;
+use super::error::OpResult;
 use super::inode::{self, Inode, PERM};
 use super::op::PermCheck;
 use super::txn::Txn;
@@ -29,7 +29,7 @@ impl Txn<'_, '_> {
         ino: InodeNo,
         set: &SetAttr,
         check: &PermCheck,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         let mut kill_priv = set.kill_priv;
         match check {

@@ -22,7 +22,7 @@
 //! only for metadata, which is why `Capacity::inodes` is reported separately.
 
 use crate::meta::schema::SUPERBLOCK;
-use crate::meta::{MetaError, View, WriteView};
+use crate::meta::{MetaError, MetaResult, View, WriteView};
 use common::fs::{FsError, InodeNo, Statfs, BLOCK};
 use serde::{Deserialize, Serialize};
 
@@ -168,20 +168,20 @@ impl QuotaLimit {
 }
 
 /// The superblock; None before `apply::init`.
-pub(super) fn find(v: &View<'_>) -> Result<Option<Superblock>, MetaError> {
+pub(super) fn find(v: &View<'_>) -> MetaResult<Option<Superblock>> {
     v.load(&[SUPERBLOCK], "superblock")
 }
 
-pub fn load(v: &View<'_>) -> Result<Superblock, MetaError> {
+pub fn load(v: &View<'_>) -> MetaResult<Superblock> {
     find(v)?.ok_or(MetaError::Corrupt("superblock"))
 }
 
-pub(super) fn save(tx: &mut WriteView<'_>, sup: &Superblock) -> Result<(), MetaError> {
+pub(super) fn save(tx: &mut WriteView<'_>, sup: &Superblock) -> MetaResult<()> {
     tx.save(&[SUPERBLOCK], sup, "superblock")
 }
 
 /// Whether the file system is close to its capacity or its global quota.
-pub fn is_low_on_space(v: &View<'_>) -> Result<bool, MetaError> {
+pub fn is_low_on_space(v: &View<'_>) -> MetaResult<bool> {
     let Some(sup) = find(v)? else {
         return Ok(false);
     };
@@ -196,6 +196,6 @@ pub fn is_low_on_space(v: &View<'_>) -> Result<bool, MetaError> {
 }
 
 /// No live peer needs the log up to and including this index.
-pub fn compaction_index(v: &View<'_>) -> Result<u64, MetaError> {
+pub fn compaction_index(v: &View<'_>) -> MetaResult<u64> {
     Ok(load(v)?.compaction_index)
 }

@@ -26,28 +26,28 @@ use super::extent::{self, Freed};
 use super::inode::{self, Contents};
 use super::txn::Txn;
 use crate::meta::schema::{key, TRIM};
-use crate::meta::{number, MetaError, View};
+use crate::meta::{number, MetaResult, View};
 use common::fs::{InodeNo, TreeNo, BLOCK};
 
 /// Most extents that one entry examines, which takes a few milliseconds.
 pub const STEP: usize = 1024;
 
 /// Whether a Trim entry would do anything.
-pub fn is_due(v: &View<'_>) -> Result<bool, MetaError> {
+pub fn is_due(v: &View<'_>) -> MetaResult<bool> {
     Ok(!is_enabled(v)? || first(v)?.is_some())
 }
 
 /// Whether the file has extents that are waiting to be freed.
-pub fn has_leftover(v: &View<'_>, ino: InodeNo) -> Result<bool, MetaError> {
+pub fn has_leftover(v: &View<'_>, ino: InodeNo) -> MetaResult<bool> {
     Ok(v.get(&key(TRIM, ino.0))?.is_some())
 }
 
 /// Whether any `Op::Trim` has been applied.
-pub(super) fn is_enabled(v: &View<'_>) -> Result<bool, MetaError> {
+pub(super) fn is_enabled(v: &View<'_>) -> MetaResult<bool> {
     Ok(v.get(&[TRIM])?.is_some())
 }
 
-fn first(v: &View<'_>) -> Result<Option<InodeNo>, MetaError> {
+fn first(v: &View<'_>) -> MetaResult<Option<InodeNo>> {
     match v.range(&[TRIM, 0], &[TRIM])?.next() {
         Some(item) => Ok(Some(InodeNo(number(item?.0, 1)?))),
         None => Ok(None),
@@ -57,7 +57,7 @@ fn first(v: &View<'_>) -> Result<Option<InodeNo>, MetaError> {
 impl Txn<'_, '_> {
     /// Frees the blocks of a file that lie entirely beyond `size`, within this entry's budget.
     /// Flags the file if some are left.
-    pub(super) fn free_beyond(&mut self, ino: InodeNo, size: u64) -> Result<Freed, MetaError> {
+    pub(super) fn free_beyond(&mut self, ino: InodeNo, size: u64) -> MetaResult<Freed> {
         let beyond = size.div_ceil(BLOCK)..u64::MAX;
         let limit = match is_enabled(self.tx)? {
             true => self.extent_budget,
@@ -72,12 +72,12 @@ impl Txn<'_, '_> {
     }
 
     /// Cancels the trimming of a file, because fallocate(2) has reserved blocks beyond its end.
-    pub(super) fn cancel_trim(&mut self, ino: InodeNo) -> Result<(), MetaError> {
+    pub(super) fn cancel_trim(&mut self, ino: InodeNo) -> MetaResult<()> {
         self.tx.delete(&key(TRIM, ino.0))
     }
 
     /// Frees leftover extents until none remain or this entry's budget is spent.
-    pub(super) fn trim(&mut self) -> Result<(), MetaError> {
+    pub(super) fn trim(&mut self) -> MetaResult<()> {
         if !is_enabled(self.tx)? {
             self.tx.put(&[TRIM], vec![1]);
         }
@@ -89,7 +89,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    fn trim_file(&mut self, ino: InodeNo) -> Result<(), MetaError> {
+    fn trim_file(&mut self, ino: InodeNo) -> MetaResult<()> {
         let Some(mut inode) = inode::get(self.tx, ino)? else {
             let freed = self.free_beyond(ino, 0)?;
             // The blocks were already released when the inode was deleted.

@@ -16,7 +16,7 @@
 //! methods.
 
 use super::effects::{Change, Effects};
-use super::error::OpError;
+use super::error::OpResult;
 use super::inode::{self, Inode};
 use super::superblock::Superblock;
 use crate::meta::WriteView;
@@ -55,7 +55,7 @@ pub(super) struct TxnOptions {
 impl Txn<'_, '_> {
     /// Loads a directory whose entries are to be changed.  Returns `Stale` for a removed directory,
     /// so that the kernel looks up its name again.
-    pub(super) fn dir(&self, ino: InodeNo) -> Result<Inode, OpError> {
+    pub(super) fn dir(&self, ino: InodeNo) -> OpResult<Inode> {
         let dir = inode::load(self.tx, ino)?;
         if !dir.is_dir() {
             return Err(FsError::NotDir.into());

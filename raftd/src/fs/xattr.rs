@@ -19,14 +19,14 @@
 
 use super::acl::Acl;
 use super::effects::Reply;
-use super::error::OpError;
+use super::error::{OpError, OpResult};
 use super::inode::{self, is_regular, Inode};
 use super::op::PermCheck;
 use super::payload::Payload;
 use super::setattr::must_own;
 use super::txn::Txn;
 use crate::meta::schema::{key, XATTR};
-use crate::meta::{MetaError, View};
+use crate::meta::{MetaError, MetaResult, View};
 use common::fs::{
     Cred, FsError, InodeNo, KillPriv, TreeNo, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFMT, S_ISGID,
 };
@@ -42,7 +42,7 @@ fn xattr_key(ino: InodeNo, name: &[u8]) -> Vec<u8> {
 }
 
 /// The value of one attribute.
-pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> Result<Vec<u8>, OpError> {
+pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> OpResult<Vec<u8>> {
     inode::load(v, ino)?;
     namespace(name)?;
     match v.get(&xattr_key(ino, name))? {
@@ -52,7 +52,7 @@ pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> Result<Vec<u8>, OpError> 
 }
 
 /// All attribute names, each terminated by a NUL, as listxattr(2) returns them.
-pub fn list(v: &View<'_>, ino: InodeNo) -> Result<Vec<u8>, OpError> {
+pub fn list(v: &View<'_>, ino: InodeNo) -> OpResult<Vec<u8>> {
     inode::load(v, ino)?;
     let mut list = Vec::new();
     for name in names(v, ino)? {
@@ -62,7 +62,7 @@ pub fn list(v: &View<'_>, ino: InodeNo) -> Result<Vec<u8>, OpError> {
     Ok(list)
 }
 
-fn names(v: &View<'_>, ino: InodeNo) -> Result<Vec<Vec<u8>>, MetaError> {
+fn names(v: &View<'_>, ino: InodeNo) -> MetaResult<Vec<Vec<u8>>> {
     let prefix = key(XATTR, ino.0);
     v.range(&[], &prefix)?
         .map(|item| {
@@ -121,7 +121,7 @@ impl Txn<'_, '_> {
         how: XattrMode,
         (cred, check): (Cred, &PermCheck),
         payload: &Payload,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         let namespace = namespace(name)?;
         if payload.len as usize > XATTR_SIZE_MAX {
@@ -150,7 +150,7 @@ impl Txn<'_, '_> {
         ino: InodeNo,
         name: &[u8],
         check: &PermCheck,
-    ) -> Result<Reply, OpError> {
+    ) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         let namespace = namespace(name)?;
         check_owner(namespace, &inode, check)?;
@@ -165,7 +165,7 @@ impl Txn<'_, '_> {
         self.finish_xattr_change(ino, inode)
     }
 
-    fn finish_xattr_change(&mut self, ino: InodeNo, mut inode: Inode) -> Result<Reply, OpError> {
+    fn finish_xattr_change(&mut self, ino: InodeNo, mut inode: Inode) -> OpResult<Reply> {
         inode.ctime = self.time;
         inode::put(self.tx, ino, &inode)?;
         self.inode_changed(ino, None);
@@ -180,7 +180,7 @@ impl Txn<'_, '_> {
         inode: &mut Inode,
         name: &[u8],
         value: Option<Vec<u8>>,
-    ) -> Result<(), OpError> {
+    ) -> OpResult<()> {
         let key = xattr_key(ino, name);
         let old = self.tx.get(&key)?.map(|old| cost(name, old));
         let new = value.as_ref().map(|new| cost(name, new));
@@ -215,7 +215,7 @@ impl Txn<'_, '_> {
 
     /// Recounts the bytes of all attributes except `but`, after `Inode::xattrs` was found to be
     /// wrong.
-    fn count_others(&mut self, ino: InodeNo, but: &[u8]) -> Result<u32, MetaError> {
+    fn count_others(&mut self, ino: InodeNo, but: &[u8]) -> MetaResult<u32> {
         self.miscounted = true;
         let mut bytes = 0;
         for name in names(self.tx, ino)?.iter().filter(|name| *name != but) {
@@ -232,7 +232,7 @@ impl Txn<'_, '_> {
         ino: InodeNo,
         inode: &mut Inode,
         how: KillPriv,
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         inode.kill_priv(how);
         match how {
             KillPriv::No => Ok(()),
@@ -241,11 +241,7 @@ impl Txn<'_, '_> {
     }
 
     /// Removes the file capabilities, which no change to a file may preserve, even one by root.
-    pub(super) fn drop_capability(
-        &mut self,
-        ino: InodeNo,
-        inode: &mut Inode,
-    ) -> Result<(), MetaError> {
+    pub(super) fn drop_capability(&mut self, ino: InodeNo, inode: &mut Inode) -> MetaResult<()> {
         if inode.xattrs == 0 || inode.is_dir() {
             return Ok(());
         }
@@ -258,7 +254,7 @@ impl Txn<'_, '_> {
     }
 
     /// Updates the inode's access ACL, if any, to match its new mode.
-    pub(super) fn chmod_acl(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
+    pub(super) fn chmod_acl(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         if inode.xattrs == 0 {
             return Ok(());
         }
@@ -281,7 +277,7 @@ impl Txn<'_, '_> {
         dir: &Inode,
         mode: &mut u32,
         umask: u32,
-    ) -> Result<InheritedAcls, MetaError> {
+    ) -> MetaResult<InheritedAcls> {
         let kind = *mode & S_IFMT;
         if kind == S_IFLNK {
             return Ok(InheritedAcls::default());
@@ -311,7 +307,7 @@ impl Txn<'_, '_> {
     }
 
     /// Deletes all attributes of a deleted inode, and releases their blocks.
-    pub(super) fn free_xattrs(&mut self, ino: InodeNo, inode: &Inode) -> Result<(), MetaError> {
+    pub(super) fn free_xattrs(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         if inode.xattrs == 0 {
             return Ok(());
         }
@@ -323,13 +319,13 @@ impl Txn<'_, '_> {
     }
 
     /// Charges blocks of attributes to the superblock and to the quota.
-    fn charge_records(&mut self, tree: TreeNo, blocks: u64) -> Result<(), MetaError> {
+    fn charge_records(&mut self, tree: TreeNo, blocks: u64) -> MetaResult<()> {
         self.sup.inline_blocks += blocks;
         self.sup.extra_records += blocks;
         self.charge(tree, blocks as i64, 0)
     }
 
-    fn release_records(&mut self, tree: TreeNo, blocks: u64) -> Result<(), MetaError> {
+    fn release_records(&mut self, tree: TreeNo, blocks: u64) -> MetaResult<()> {
         self.free_inline(blocks);
         self.free_records(blocks);
         self.charge(tree, -(blocks as i64), 0)
@@ -365,7 +361,7 @@ fn acl(value: &[u8]) -> Result<Acl, FsError> {
 }
 
 /// Decodes a stored ACL.  It was validated when it was set, so an error means corruption.
-fn stored(value: &[u8]) -> Result<Acl, MetaError> {
+fn stored(value: &[u8]) -> MetaResult<Acl> {
     Acl::decode(value).map_err(|_| MetaError::Corrupt("acl"))
 }
 

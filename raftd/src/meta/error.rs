@@ -20,6 +20,8 @@ use serde::de::DeserializeOwned;
 use serde::Serialize;
 use std::{fmt, io};
 
+pub type MetaResult<T> = Result<T, MetaError>;
+
 /// A failure of the metadata store.  During apply it is fatal, because the overlay may hold half of
 /// an entry's changes.
 #[non_exhaustive]
@@ -106,14 +108,14 @@ impl From<io::Error> for MetaError {
 }
 
 /// Decodes a value.  Trailing bytes count as corruption; `what` names the value in the error.
-pub fn decode<T: DeserializeOwned>(value: &[u8], what: &'static str) -> Result<T, MetaError> {
+pub fn decode<T: DeserializeOwned>(value: &[u8], what: &'static str) -> MetaResult<T> {
     match postcard::take_from_bytes(value) {
         Ok((v, [])) => Ok(v),
         _ => Err(MetaError::Corrupt(what)),
     }
 }
 
-pub fn encode<T: Serialize>(value: &T, what: &'static str) -> Result<Vec<u8>, MetaError> {
+pub fn encode<T: Serialize>(value: &T, what: &'static str) -> MetaResult<Vec<u8>> {
     // Allocate once and exactly, so that the overlay's byte count is accurate.
     let size = postcard::experimental::serialized_size(value);
     let bytes = size.and_then(|size| postcard::to_extend(value, Vec::with_capacity(size)));
@@ -121,6 +123,6 @@ pub fn encode<T: Serialize>(value: &T, what: &'static str) -> Result<Vec<u8>, Me
 }
 
 /// Decodes the big-endian u64 at offset `at` of a stored key or value.
-pub fn number(key: &[u8], at: usize) -> Result<u64, MetaError> {
+pub fn number(key: &[u8], at: usize) -> MetaResult<u64> {
     number_at(key, at).ok_or(MetaError::Corrupt("key"))
 }

@@ -15,7 +15,7 @@
 //! Reads all records of one checkpoint, over several calls, for a snapshot transfer or
 //! the scrub.
 
-use super::error::MetaError;
+use super::error::MetaResult;
 use super::lmdb::{Lmdb, ReadTxn};
 use super::lock::off_runtime;
 use super::record::verified_value;
@@ -71,7 +71,7 @@ impl Exporter {
     }
 
     /// Implements `Meta::begin_export`.  The caller holds the lock shared.
-    pub fn begin(&self, lmdb: &Lmdb, id: u64) -> Result<bool, MetaError> {
+    pub fn begin(&self, lmdb: &Lmdb, id: u64) -> MetaResult<bool> {
         let mut export = self.0.lock();
         // A peer's export preempts the scrub, which can run again later.
         let is_in_use =
@@ -95,7 +95,7 @@ impl Exporter {
         id: u64,
         from: &[u8],
         mut take: impl FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<bool, MetaError> {
+    ) -> MetaResult<bool> {
         let mut slot = self.0.lock();
         let Some(export) = slot.as_mut().filter(|export| export.id == id) else {
             return Ok(false);

@@ -16,7 +16,7 @@
 //! record checksums.
 
 use super::digest::DigestSum;
-use super::error::MetaError;
+use super::error::{MetaError, MetaResult};
 use super::flush::{self, durably, Flush};
 use super::lock::off_runtime;
 use super::pages;
@@ -86,7 +86,7 @@ pub(super) struct Lmdb {
 
 impl Lmdb {
     /// Opens or creates the database in `dir`.
-    pub fn open(dir: &Path, map_size: usize, write_map: bool) -> Result<Lmdb, MetaError> {
+    pub fn open(dir: &Path, map_size: usize, write_map: bool) -> MetaResult<Lmdb> {
         let begin = match write_map {
             true => preallocate(dir, map_size.min(GROWTH_STEP))?,
             false => map_size,
@@ -120,7 +120,7 @@ impl Lmdb {
         })
     }
 
-    pub fn compute_digest(&self) -> Result<DigestSum, MetaError> {
+    pub fn compute_digest(&self) -> MetaResult<DigestSum> {
         let txn = self.env.read_txn()?;
         let mut sum = DigestSum::default();
         for record in self.db.iter(&txn)? {
@@ -131,7 +131,7 @@ impl Lmdb {
     }
 
     /// Verifies all records except block checksums, which can be recomputed.
-    pub fn verify_records(&self) -> Result<(), MetaError> {
+    pub fn verify_records(&self) -> MetaResult<()> {
         let txn = self.env.read_txn()?;
         for record in self.db.iter(&txn)? {
             let (key, stored) = record.map_err(|e| self.damaged(FORMAT_KEY, Some(e)))?;
@@ -167,7 +167,7 @@ impl Lmdb {
     }
 
     /// Returns the verified value of `key`.
-    pub fn find<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> Result<Option<&'t [u8]>, MetaError> {
+    pub fn find<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> MetaResult<Option<&'t [u8]>> {
         let Some(stored) = self.stored(txn, key)? else {
             return Ok(None);
         };
@@ -184,7 +184,7 @@ impl Lmdb {
     }
 
     /// Whether LMDB has the key, even with a corrupt value.
-    pub fn has(&self, txn: &RoTxn<'_>, key: &[u8]) -> Result<bool, MetaError> {
+    pub fn has(&self, txn: &RoTxn<'_>, key: &[u8]) -> MetaResult<bool> {
         match self.stored(txn, key)? {
             Some(stored) if !is_key_intact(key, stored) => Err(self.damaged(key, None)),
             stored => Ok(stored.is_some()),
@@ -193,11 +193,7 @@ impl Lmdb {
 
     /// Returns the record with its checksums, unverified.  Reports a key as absent only if its
     /// neighbors are intact and in order.
-    pub fn stored<'t>(
-        &self,
-        txn: &'t RoTxn<'_>,
-        key: &[u8],
-    ) -> Result<Option<&'t [u8]>, MetaError> {
+    pub fn stored<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> MetaResult<Option<&'t [u8]>> {
         if self.lost.has(key) {
             return Err(MetaError::Corrupt("record"));
         }
@@ -217,7 +213,7 @@ impl Lmdb {
         &self,
         key: &[u8],
         found: Neighbor<'t>,
-    ) -> Result<Option<&'t [u8]>, MetaError> {
+    ) -> MetaResult<Option<&'t [u8]>> {
         match found {
             Ok(Some((near, stored))) if is_key_intact(near, stored) => Ok(Some(near)),
             Ok(Some((near, _))) => Err(self.damaged(near, None)),
@@ -227,14 +223,14 @@ impl Lmdb {
     }
 
     /// Takes an idle read transaction, or begins one.  The caller holds the store's lock.
-    pub fn take_read(&self) -> Result<ReadTxn, MetaError> {
+    pub fn take_read(&self) -> MetaResult<ReadTxn> {
         let idle = self.idle.lock().pop();
         idle.map_or_else(|| off_runtime(|| self.begin_reads()), Ok)
     }
 
     /// Begins a read transaction, and some idle ones.  Beginning one writes to the mapped lock
     /// file, which blocks while the disk is stalled; using an idle one does not.
-    fn begin_reads(&self) -> Result<ReadTxn, MetaError> {
+    fn begin_reads(&self) -> MetaResult<ReadTxn> {
         for _ in 0..SPARE_READS {
             let spare = self.env.clone().static_read_txn()?;
             self.idle.lock().push(spare);
@@ -257,7 +253,7 @@ pub(super) fn open_env(
     dir: &Path,
     map_size: usize,
     write_map: bool,
-) -> Result<Env<WithoutTls>, MetaError> {
+) -> MetaResult<Env<WithoutTls>> {
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     options
         .map_size(map_size)
@@ -274,7 +270,7 @@ pub(super) fn open_env(
     Ok(unsafe { options.open(dir) }?)
 }
 
-pub(super) fn decode_format(value: Option<&[u8]>) -> Result<u32, MetaError> {
+pub(super) fn decode_format(value: Option<&[u8]>) -> MetaResult<u32> {
     let bytes = value.and_then(|v| v.try_into().ok());
     bytes
         .map(u32::from_be_bytes)
@@ -295,7 +291,7 @@ pub(super) fn put(
 
 /// Creates or extends the file of a writable map to at least `map_size` bytes.  Returns the size to
 /// map, which is larger if the file already is: a map never shrinks.
-pub(super) fn preallocate(dir: &Path, map_size: usize) -> Result<usize, MetaError> {
+pub(super) fn preallocate(dir: &Path, map_size: usize) -> MetaResult<usize> {
     let path = dir.join("data.mdb");
     if path.exists() {
         return preallocate_to(&path, map_size);
@@ -326,7 +322,7 @@ pub(super) fn preallocate(dir: &Path, map_size: usize) -> Result<usize, MetaErro
 
 /// Extends the file with written zeros, and returns its size.  A hole would not do: storing into
 /// one through the map raises SIGBUS if the disk is full.
-pub(super) fn preallocate_to(path: &Path, map_size: usize) -> Result<usize, MetaError> {
+pub(super) fn preallocate_to(path: &Path, map_size: usize) -> MetaResult<usize> {
     let file = file::open_retrying(File::options().write(true), path)?;
     let len = file.metadata()?.len();
     let size = map_size.max(len as usize).next_multiple_of(HEAD);

@@ -24,7 +24,7 @@
 use super::digest::DigestSum;
 use super::lmdb::{decode_format, open_env, RecordDb, HEAD, WRITE_MAP};
 use super::schema::{DIGEST, FORMAT_KEY, LAST_APPLIED, RECORDS};
-use super::{digest_of, Meta, MetaError, MAP_SIZE};
+use super::{digest_of, Meta, MetaError, MetaResult, MAP_SIZE};
 use crate::env::file::sync_dir;
 use crate::util::ignore_missing;
 use heed::types::Bytes;
@@ -41,7 +41,7 @@ const BATCH: usize = 4 << 20;
 
 /// Durably converts the database in `dir` from format 1.  Does nothing if it is already converted
 /// or does not exist.
-pub fn add_checksums(dir: &Path) -> Result<(), MetaError> {
+pub fn add_checksums(dir: &Path) -> MetaResult<()> {
     let copy = dir.join(COPY);
     ignore_missing(fs::remove_dir_all(&copy))?;
     let replaced = convert(dir, &copy).and_then(|is_converted| match is_converted {
@@ -56,7 +56,7 @@ pub fn add_checksums(dir: &Path) -> Result<(), MetaError> {
 }
 
 /// Returns whether there was anything to convert.
-fn convert(dir: &Path, copy: &Path) -> Result<bool, MetaError> {
+fn convert(dir: &Path, copy: &Path) -> MetaResult<bool> {
     let len = match fs::metadata(dir.join(FILE)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
         found => found?.len() as usize,
@@ -85,7 +85,7 @@ fn convert(dir: &Path, copy: &Path) -> Result<bool, MetaError> {
     Ok(true)
 }
 
-fn copy_records(old: &RecordDb, txn: &RoTxn<'_>, new: &Meta) -> Result<(), MetaError> {
+fn copy_records(old: &RecordDb, txn: &RoTxn<'_>, new: &Meta) -> MetaResult<()> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     let (mut sum, mut previous, mut count) = (DigestSum::default(), None, 0);
     for record in old.iter(txn)? {

@@ -56,7 +56,7 @@ pub mod schema;
 mod tests;
 mod view;
 
-pub use error::{decode, encode, number, MetaError};
+pub use error::{decode, encode, number, MetaError, MetaResult};
 pub use export::SCRUB_EXPORT;
 pub use lmdb::{MAP_PATH, MAP_SIZE};
 pub use record::digest_of;
@@ -105,11 +105,11 @@ pub struct Meta {
 impl Meta {
     /// Opens or creates the store in `dir`.  The map may grow to `map_size` bytes; a larger
     /// existing map keeps its size.
-    pub fn open(dir: &Path, map_size: usize) -> Result<Meta, MetaError> {
+    pub fn open(dir: &Path, map_size: usize) -> MetaResult<Meta> {
         Meta::open_as(dir, map_size, WRITE_MAP)
     }
 
-    fn open_as(dir: &Path, map_size: usize, write_map: bool) -> Result<Meta, MetaError> {
+    fn open_as(dir: &Path, map_size: usize, write_map: bool) -> MetaResult<Meta> {
         let meta = Meta {
             layers: FairLock::default(),
             bytes: AtomicUsize::new(0),
@@ -137,10 +137,7 @@ impl Meta {
     }
 
     /// Runs `write` in one durable LMDB transaction.  If the map is full, grows it and retries.
-    fn commit<T>(
-        &self,
-        write: impl Fn(&mut RwTxn<'_>) -> Result<T, MetaError>,
-    ) -> Result<T, MetaError> {
+    fn commit<T>(&self, write: impl Fn(&mut RwTxn<'_>) -> MetaResult<T>) -> MetaResult<T> {
         loop {
             let mut txn = self.lmdb.env.write_txn()?;
             let done = write(&mut txn).and_then(|done| {
@@ -157,7 +154,7 @@ impl Meta {
     /// Enlarges the map, after allocating the new part on disk.  The caller must have no LMDB
     /// transaction open.
     #[allow(unsafe_code)]
-    fn grow(&self) -> Result<(), MetaError> {
+    fn grow(&self) -> MetaResult<()> {
         let size = self.lmdb.env.info().map_size;
         if size >= self.lmdb.map_size {
             return Err(MetaError::Full { map_size: size });
@@ -222,7 +219,7 @@ impl Meta {
 
     /// Estimates the space left for metadata.  A checkpoint copies every page that it changes, so
     /// it needs free pages even if it adds nothing.
-    pub fn space(&self) -> Result<MapSpace, MetaError> {
+    pub fn space(&self) -> MetaResult<MapSpace> {
         let view = self.read();
         let layers = view.layers();
         let frozen = layers.frozen.as_ref().map_or(0, |f| f.bytes);
@@ -246,7 +243,7 @@ impl Meta {
 
     /// Recomputes the state digest from all records, blocking readers and apply meanwhile.  The
     /// incremental digest does not notice records that have changed on disk.
-    pub fn recompute_digest(&self) -> Result<(), MetaError> {
+    pub fn recompute_digest(&self) -> MetaResult<()> {
         let mut tx = self.write();
         let mut sum = DigestSum::default();
         for record in tx.range(b"", b"")? {
@@ -296,7 +293,7 @@ impl Meta {
     /// Second step of a checkpoint: writes the frozen overlay, if any, to LMDB in one transaction,
     /// while readers and apply continue.  After an error the process must exit, unless the disk is
     /// full: then nothing has changed, and the call may be retried.
-    pub fn commit_frozen(&self) -> Result<(), MetaError> {
+    pub fn commit_frozen(&self) -> MetaResult<()> {
         let Some(frozen) = self.layers.shared().frozen.clone() else {
             return Ok(());
         };
@@ -329,7 +326,7 @@ impl Meta {
 
     /// Starts an export of the last checkpoint, identified by `number`.  Returns false if a peer is
     /// still reading another export.
-    pub fn begin_export(&self, number: u64) -> Result<bool, MetaError> {
+    pub fn begin_export(&self, number: u64) -> MetaResult<bool> {
         off_runtime(|| {
             let _no_resize = self.layers.shared();
             self.export.begin(&self.lmdb, number)
@@ -343,7 +340,7 @@ impl Meta {
         number: u64,
         from: &[u8],
         take: impl FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<bool, MetaError> {
+    ) -> MetaResult<bool> {
         self.export.read(&self.lmdb, number, from, take)
     }
 
@@ -354,7 +351,7 @@ impl Meta {
     }
 
     /// Writes records, as exported by another node, durably to LMDB.
-    pub fn import(&self, records: &[(&[u8], &[u8])]) -> Result<(), MetaError> {
+    pub fn import(&self, records: &[(&[u8], &[u8])]) -> MetaResult<()> {
         self.commit(|txn| {
             for (key, value) in records {
                 put(&self.lmdb.db, txn, key, value)?;
@@ -364,18 +361,18 @@ impl Meta {
     }
 
     /// Reads all records of the last checkpoint, and fails at the first corrupt one.
-    pub fn verify_records(&self) -> Result<(), MetaError> {
+    pub fn verify_records(&self) -> MetaResult<()> {
         self.lmdb.verify_records()
     }
 
     /// Whether the records in LMDB add up to the saved digest, as they do after a complete import.
-    pub fn matches_digest(&self) -> Result<bool, MetaError> {
+    pub fn matches_digest(&self) -> MetaResult<bool> {
         let sum = self.saved_digest();
         Ok(sum.is_some() && sum == Some(self.lmdb.compute_digest()?))
     }
 
     /// Returns the value as of the last checkpoint, ignoring the overlays.
-    pub fn get_checkpointed(&self, key: &[u8]) -> Result<Option<Vec<u8>>, MetaError> {
+    pub fn get_checkpointed(&self, key: &[u8]) -> MetaResult<Option<Vec<u8>>> {
         let _no_resize = self.layers.shared();
         let txn = self.lmdb.env.read_txn()?;
         Ok(self.lmdb.find(&txn, key)?.map(<[u8]>::to_vec))

@@ -15,7 +15,7 @@
 //! Consistent views that merge the overlays with LMDB: point reads, range scans and writes.
 
 use super::digest::DigestSum;
-use super::error::{decode, encode, MetaError};
+use super::error::{decode, encode, MetaError, MetaResult};
 use super::key::Key;
 use super::lmdb::{Lmdb, ReadTxn};
 use super::overlay::{Layers, Overlay, SpeculativeOverlay};
@@ -57,7 +57,7 @@ impl<'m> View<'m> {
         }
     }
 
-    pub fn get(&self, key: &[u8]) -> Result<Option<&[u8]>, MetaError> {
+    pub fn get(&self, key: &[u8]) -> MetaResult<Option<&[u8]>> {
         let (layers, key) = (self.layers(), &Key::new(key));
         if self.speculative_op.is_some() {
             if let Some((value, _)) = layers.speculative.map.get(key) {
@@ -78,12 +78,12 @@ impl<'m> View<'m> {
         &self,
         key: &[u8],
         what: &'static str,
-    ) -> Result<Option<T>, MetaError> {
+    ) -> MetaResult<Option<T>> {
         self.get(key)?.map(|v| decode(v, what)).transpose()
     }
 
     /// Iterates in order over the records with this key prefix, starting at key `from`.
-    pub fn range(&self, from: &[u8], prefix: &[u8]) -> Result<Scan<'_>, MetaError> {
+    pub fn range(&self, from: &[u8], prefix: &[u8]) -> MetaResult<Scan<'_>> {
         let first = from.max(prefix);
         if self.lmdb.lost.intersects(first, prefix) {
             return Err(MetaError::Corrupt("record"));
@@ -97,7 +97,7 @@ impl<'m> View<'m> {
     }
 
     /// Like `range`, but a corrupt key may cause the first records to be skipped without an error.
-    pub fn scan(&self, from: &[u8], prefix: &[u8]) -> Result<Scan<'_>, MetaError> {
+    pub fn scan(&self, from: &[u8], prefix: &[u8]) -> MetaResult<Scan<'_>> {
         let from = from.max(prefix);
         let bounds = (Bound::Included(from), Bound::Unbounded);
         let layers = self.layers();
@@ -129,7 +129,7 @@ impl<'m> View<'m> {
     }
 
     /// The digest contribution of `key` in the frozen overlay or LMDB; None if it is absent there.
-    fn digest_below(&self, key: &[u8]) -> Result<Option<DigestSum>, MetaError> {
+    fn digest_below(&self, key: &[u8]) -> MetaResult<Option<DigestSum>> {
         let frozen = self.layers().frozen.as_ref();
         if let Some(value) = frozen.and_then(|f| f.map.get(&Key::new(key))) {
             return Ok(value.as_deref().map(|value| digest_of(key, Some(value))));
@@ -152,7 +152,7 @@ impl<'m> View<'m> {
         }
     }
 
-    pub(super) fn txn(&self) -> Result<&ReadTxn, MetaError> {
+    pub(super) fn txn(&self) -> MetaResult<&ReadTxn> {
         if let Some(txn) = self.txn.get() {
             return Ok(txn);
         }
@@ -253,7 +253,7 @@ impl<'m> WriteView<'m> {
 
     /// Deletes a record.  One that exists only in the active overlay leaves no tombstone, so
     /// short-lived records (replies, temporary files) never reach the disk.
-    pub fn delete(&mut self, key: &[u8]) -> Result<(), MetaError> {
+    pub fn delete(&mut self, key: &[u8]) -> MetaResult<()> {
         if let Some((speculative, number)) = self.speculative() {
             speculative.set(key, None, number);
             return Ok(());
@@ -284,7 +284,7 @@ impl<'m> WriteView<'m> {
         key: &[u8],
         value: &T,
         what: &'static str,
-    ) -> Result<(), MetaError> {
+    ) -> MetaResult<()> {
         self.put(key, encode(value, what)?);
         Ok(())
     }
@@ -316,7 +316,7 @@ struct LmdbScan<'v> {
 }
 
 impl<'v> Iterator for LmdbScan<'v> {
-    type Item = Result<(&'v [u8], &'v [u8]), MetaError>;
+    type Item = MetaResult<(&'v [u8], &'v [u8])>;
 
     fn next(&mut self) -> Option<Self::Item> {
         Some(match self.records.next()? {
@@ -340,7 +340,7 @@ pub struct Scan<'v> {
 impl<'v> Scan<'v> {
     /// Advances to the lowest key of any layer; None at the end of the range.  A value from LMDB is
     /// verified only if no overlay hides it.
-    fn step(&mut self) -> Result<Option<Merged<'v>>, MetaError> {
+    fn step(&mut self) -> MetaResult<Option<Merged<'v>>> {
         let lmdb = match self.records.next_if(Result::is_err) {
             Some(Err(e)) => return Err(e),
             _ => self.records.peek().and_then(|r| r.as_ref().ok()).copied(),
@@ -386,7 +386,7 @@ impl<'v> Scan<'v> {
 }
 
 impl<'v> Iterator for Scan<'v> {
-    type Item = Result<(&'v [u8], &'v [u8]), MetaError>;
+    type Item = MetaResult<(&'v [u8], &'v [u8])>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
