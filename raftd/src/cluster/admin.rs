@@ -12,7 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl leave, remove, promote, demote and address.
+//! Membership commands: dfsctl leave, remove, promote, demote and address.
+//!
+//! Each edits the member table; reconcile.rs does the rest. An error is the text for dfsctl.
 
 use super::membership::{
     can_spare, commit, find_member, has_left, has_voter_slot, is_voter, member_table,
@@ -26,12 +28,13 @@ use common::ctl::MemberRole;
 use common::fs::NodeId;
 use std::net::SocketAddr;
 
+/// Read barrier, so that the checks of a command see the current member table.
 async fn sync(consensus: &Consensus) -> Result<(), String> {
     let current = consensus.sync(TIMEOUT).await;
     current.map_err(|e| format!("{e}: start the missing nodes, or see dfsctl recover"))
 }
 
-/// This node wants to be no member any more; it can stop when this returns.
+/// Removes this node from the cluster. When this returns Ok, the node can stop.
 pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(), String> {
     let node = consensus.id();
     if has_left(consensus) {
@@ -40,13 +43,14 @@ pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(
     sync(consensus).await?;
     find_member(consensus, node)?;
     check_remaining(consensus, node)?;
-    // What has been answered would be lost behind that.
+    // Commit the operations that were acknowledged early: after the removal they would be lost.
     delegations.stop().await;
     let role = MemberRole::Leaving;
     commit(consensus, Op::SetRole { node, role }).await?;
     wait_until(|| has_left(consensus)).await
 }
 
+/// Fails unless the cluster can continue when node `without` no longer votes.
 fn check_remaining(consensus: &Consensus, without: NodeId) -> Result<(), String> {
     let members = consensus.metrics().membership_config;
     if members.voter_ids().all(|id| id == without) {
@@ -58,7 +62,7 @@ fn check_remaining(consensus: &Consensus, without: NodeId) -> Result<(), String>
     }
 }
 
-/// Whether another member reaches the node that this one does not.
+/// Asks member `other` whether it can reach `node`.
 async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -> bool {
     let peers = &consensus.peers;
     let is_up = other != node && peers.view(other).is_some_and(|view| view.up);
@@ -71,10 +75,10 @@ async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -
     }
 }
 
-/// A node that is down shall be no member any more.
+/// Removes `node`, which must be unreachable from every member, and waits until that is done.
 pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     sync(consensus).await?;
-    // One that was late for a ping is not down.
+    // Ping it now: a node that has only missed one ping is not down.
     if node == consensus.id() || consensus.peers.is_alive(node).await {
         return Err("the node is up: run dfsctl leave there".into());
     }
@@ -91,14 +95,14 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     }
     check_remaining(consensus, node)?;
     if let Some(version) = next_cluster_version(consensus, Some(node)) {
-        // Nobody waits for it to be upgraded.
+        // The dead node must not hold back the cluster version, which the removal may need.
         commit(consensus, Op::SetClusterVersion(version)).await?;
         wait_until(|| find_member(consensus, node).is_ok()).await?;
     }
     let member = find_member(consensus, node)?;
     let role = MemberRole::Leaving;
     for (next, other) in member_table(consensus) {
-        // Under another number it is awaited, and as dead.
+        // If the node was about to rejoin under a new ID (same key), remove that ID too.
         let is_same_node = other.identity.key == member.identity.key && next != node;
         let is_active = !matches!(other.role, MemberRole::Leaving | MemberRole::Removed);
         if is_same_node && is_active && !consensus.peers.is_alive(next).await {
@@ -109,7 +113,7 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     wait_until(|| find_member(consensus, node).is_err()).await
 }
 
-/// Whether it shall vote.
+/// Promotes `node` to voter or demotes it to learner, and waits until that is in effect.
 pub async fn set_voter(consensus: &Consensus, node: NodeId, votes: bool) -> Result<(), String> {
     sync(consensus).await?;
     let member = find_member(consensus, node)?;
@@ -133,7 +137,7 @@ pub async fn set_voter(consensus: &Consensus, node: NodeId, votes: bool) -> Resu
     wait_until(|| is_voter(&consensus.metrics(), node) == votes).await
 }
 
-/// The others reach it there from now on.
+/// Records a new address for `node` in the member table.
 pub async fn set_address(
     consensus: &Consensus,
     node: NodeId,

@@ -12,27 +12,28 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Members that are not where they were: whatever address a source of dfsd.conf proposes
-//! is tried until they answer.  raftd only.  Who answers there must prove that he is the
-//! member that is missing (peer/hello.rs), so no source can bring anybody in; and one
-//! that knows less than before keeps nobody out.
+//! Finds members whose address has changed.
 //!
-//! Most sources are asked by a child of the parent (src/discover.rs).  In a group the
-//! members tell each other where they are, with a datagram from there:
+//! While a member is unreachable, every address that a `discover` source of dfsd.conf returns is
+//! tried. The node at that address must authenticate as the missing member (peer/handshake.rs), so
+//! a source cannot add a node. A source that returns fewer addresses than before removes none.
+//!
+//! A child of the parent process queries most sources (src/discover.rs). In a multicast group, the
+//! members exchange this datagram; integers are little-endian:
 //!
 //! ```text
 //!  offset size
 //!       0    8  "dfsdhere"
-//!       8    8  id of the sender, little-endian as what follows
-//!      16    2  port where it accepts peers
-//!      18   16  address where it does, of IPv4 as IPv6 has them; 0: any
-//!      34    1  1: and where are you?  0: the answer
-//!      35    8  number of the question, random
-//!      43   64  signature of what is before it, by its key (store/key.rs)
+//!       8    8  node ID of the sender
+//!      16    2  its peer port
+//!      18   16  its address, IPv4 mapped to IPv6; 0: the source of the datagram
+//!      34    1  1: query, 0: reply
+//!      35    8  random nonce of the query
+//!      43   64  signature of the bytes above with its node key (store/datadir/key.rs)
 //! ```
 //!
-//! Only the answers to one's own question count, so that nobody can send old ones from
-//! another place.
+//! Only replies with the nonce of this node's last query count, so an old reply cannot be replayed
+//! from another address.
 
 use crate::env::clock::{sleep, sleep_until, timeout_at, Instant};
 use crate::env::net::UdpSocket;
@@ -58,15 +59,15 @@ use tokio::net::UnixStream;
 use tokio::sync::{watch, Notify};
 use tokio::task::JoinSet;
 
-/// Between looks for members that are missing, each time twice as long.
+/// The interval between searches doubles, within these bounds, while a member is missing.
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// A source that takes longer has no answer now.
+/// A source that takes longer is reported as not answering.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The members of a group have so long to answer, and do not answer more often.
+/// How long multicast replies are collected, and the least time between two own replies.
 const MULTICAST_WAIT: Duration = Duration::from_secs(1);
 const REPLY_INTERVAL: Duration = Duration::from_millis(50);
-/// Addresses that are tried at a time.
+/// Addresses that are tried at the same time.
 const PARALLEL: usize = 16;
 const LINE_MAX: u64 = 65536;
 
@@ -76,6 +77,7 @@ const DATAGRAM_LEN: usize = 107;
 
 pub struct Discovery(Vec<Arc<SourceTask>>);
 
+/// The task that queries one source, whenever `requested` is notified.
 struct SourceTask {
     source: Source,
     requested: Notify,
@@ -84,13 +86,13 @@ struct SourceTask {
 
 #[derive(Default)]
 struct QueryResult {
-    /// The last that there were.
+    /// The last list of addresses that was not empty.
     found: Vec<SocketAddr>,
     error: Option<String>,
 }
 
 impl Discovery {
-    /// `ways` are to the sources, in the order of dfsd.conf.
+    /// Starts one task per source. `sockets` connect to the sources, in the order of dfsd.conf.
     pub fn start(peers: &Arc<Peers>, conf: Conf, sockets: Vec<OwnedFd>) -> Arc<Discovery> {
         let begin = |(source, socket)| {
             let task = Arc::new(SourceTask {
@@ -110,7 +112,7 @@ impl Discovery {
         discovery
     }
 
-    /// Asks all sources.
+    /// Queries all sources, and returns the latest addresses and error of each.
     pub async fn query(&self) -> Vec<CtlSource> {
         let until = Instant::now() + QUERY_TIMEOUT;
         let results: Vec<_> = self.0.iter().map(|s| s.result.subscribe()).collect();
@@ -129,6 +131,7 @@ impl Discovery {
         known
     }
 
+    /// Task: while members are unreachable, tries the addresses from all sources.
     async fn search(self: Arc<Self>, peers: Arc<Peers>) {
         let mut pause = SEARCH_INTERVAL_MIN;
         loop {
@@ -148,6 +151,7 @@ impl Discovery {
     }
 }
 
+/// Checks whether one of the unreachable members listens at `addr`.
 async fn try_address(peers: Arc<Peers>, addr: SocketAddr) {
     for node in peers.missing() {
         if peers.try_addr(node, addr).await {
@@ -157,6 +161,7 @@ async fn try_address(peers: Arc<Peers>, addr: SocketAddr) {
 }
 
 impl SourceTask {
+    /// Serves queries until the socket fails, and from then on answers each with that error.
     async fn run(self: Arc<Self>, peers: Arc<Peers>, own: SocketAddr, socket: OwnedFd) {
         let ended = match self.source {
             Source::Multicast(group) => self.query_multicast(&peers, (group, own), socket).await,
@@ -173,6 +178,7 @@ impl SourceTask {
         }
     }
 
+    /// Sends "?" to the discovery process for each query, and reads one line in reply.
     async fn query_child(&self, socket: OwnedFd) -> io::Result<Infallible> {
         let (read, mut write) = UnixStream::from_std(socket.into())?.into_split();
         let (mut read, mut line, mut is_waiting) = (BufReader::new(read), Vec::new(), false);
@@ -183,7 +189,7 @@ impl SourceTask {
                     write.write_all(b"?").await?;
                     is_waiting = true;
                 }
-                // The first may be for the raftd before this one.
+                // Read even without a query: the first line may answer an earlier raftd.
                 got = rest.read_until(b'\n', &mut line) => {
                     got?;
                     if line.pop() != Some(b'\n') {
@@ -197,6 +203,7 @@ impl SourceTask {
         }
     }
 
+    /// A line is "!" and an error message, or addresses separated by spaces.
     fn parse_line(&self, line: &str) {
         match line.strip_prefix('!') {
             Some(why) => self
@@ -206,6 +213,7 @@ impl SourceTask {
         }
     }
 
+    /// Reports a successful query. An empty result keeps the previous addresses.
     fn publish(&self, found: impl Iterator<Item = SocketAddr>) {
         let found: Vec<SocketAddr> = found.collect();
         self.result.send_modify(|result| {
@@ -216,6 +224,8 @@ impl SourceTask {
         });
     }
 
+    /// Sends this node's queries to the group, collects the replies, and answers other members.
+    /// `own` is the address at which this node listens for peers.
     async fn query_multicast(
         &self,
         peers: &Peers,
@@ -266,6 +276,7 @@ impl SourceTask {
     }
 }
 
+/// Builds and signs a datagram in the format described at the top of this file.
 fn encode_datagram(
     me: NodeId,
     own: SocketAddr,
@@ -289,8 +300,8 @@ fn encode_datagram(
     Ok(datagram)
 }
 
-/// Another member, as its key proves, where it accepts peers, whether it asks, and the
-/// number of the question.
+/// Parses a datagram and checks that another member has signed it. Returns its node ID, its
+/// address, whether it is a query, and the nonce.
 fn verify_datagram(peers: &Peers, datagram: &[u8]) -> Option<(NodeId, SocketAddr, bool, u64)> {
     let (mut fields, signature) = datagram.split_at_checked(SIGNED_LEN)?;
     let signed = fields;

@@ -12,15 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Whether this node is fit to lead.  raftd only.
+//! Decides whether this node may lead, and drives the leader's heartbeats.
 //!
-//! A majority commits without the leader's disk.  So one whose disk is full, or
-//! stands still, or is much slower than the others' would lead on, and keep in
-//! memory what it has not flushed.  It hands over instead, and does not run for
-//! leader before it has been well for some time.  So does one whose way to the
-//! others is much longer than theirs to each other.  Where all are sick somebody
-//! has to lead all the same, and so where nobody leads: this one may have what
-//! the others lack.
+//! A majority can commit without the leader's disk. A leader whose disk is full, stalled or much
+//! slower than the others would therefore stay leader, and its unflushed entries would fill its
+//! memory. Instead it transfers leadership, and does not stand for election until it has been
+//! healthy for a while. So does a node with much higher latency to a quorum than another voter.
+//!
+//! An unhealthy node still stands for election if no voter is healthy, or if there is no leader: it
+//! may be the only node with the newest entries.
 
 use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::block_in_place;
@@ -36,18 +36,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// What is committed must be in the leader's own log after so long.
+/// A committed entry must be flushed to the local log within this time.
 const FLUSH_LAG_MAX: Duration = Duration::from_secs(1);
 const HEALTHY_AFTER: Duration = Duration::from_secs(10);
-/// Others have been elected by then, if they can be.
+/// Without a leader for this long, no healthy node can be elected.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(2);
-/// A way can be long for a moment.
+/// High latency counts only when it lasts this long.
 const FAR_AFTER: Duration = Duration::from_secs(5);
-/// So many bytes within a second are bulk traffic, which fills the queues of a slow link.
+/// This many bytes within a second are bulk traffic, which fills the queues of a slow link.
 const BULK: u64 = 256 << 10;
-/// Before a leader that was to hand over tries again.
+/// The time between two attempts to transfer leadership.
 const TRANSFER_RETRY: Duration = Duration::from_secs(2);
-/// All others have heard by then that this node is sick.
+/// A diverged node waits this long, until its peers know that it is unhealthy, before it recomputes
+/// its state digest.
 const RECOMPUTE_AFTER: Duration = Duration::from_secs(3);
 
 /// A new node checks this often whether it has met all its peers, and logs the missing ones
@@ -70,14 +71,15 @@ impl Health {
     }
 }
 
-/// How the log keeps up with what the others have committed.
+/// Detects a local log that is flushed too long after the commit.
 #[derive(Default)]
 struct FlushLag {
-    /// What it did not have at some time, and when that was.
+    /// A commit index that was not flushed locally, and when that was first seen.
     behind: Option<(u64, Instant)>,
 }
 
 impl FlushLag {
+    /// Whether an entry that was committed `FLUSH_LAG_MAX` ago is still not flushed.
     fn is_lagging(&mut self, flushed: u64, committed: u64, now: Instant) -> bool {
         if self.behind.is_none_or(|(index, _)| flushed >= index) {
             self.behind = (flushed < committed).then_some((committed, now));
@@ -87,7 +89,7 @@ impl FlushLag {
     }
 }
 
-/// Whether this node is much farther from a quorum than another voter.
+/// Detects lasting high latency to a quorum, compared with another voter.
 struct Latency {
     near_at: Instant,
     /// `frame::traffic` at the start of the present second.
@@ -104,7 +106,8 @@ impl Latency {
         }
     }
 
-    /// Bulk traffic never makes a node far: it would delay any other leader as much.
+    /// Whether latency has been high (`seems_far`) for `FAR_AFTER`. `traffic` counts the bytes
+    /// exchanged with peers. Time under bulk traffic does not count: it would delay any leader.
     fn is_far(&mut self, seems_far: bool, traffic: u64, now: Instant) -> bool {
         if traffic - self.sample.0 >= BULK {
             self.bulk_at = Some(now);
@@ -120,7 +123,8 @@ impl Latency {
     }
 }
 
-/// Runs for leader once all peers were met, and while it is fit to.
+/// Task: enables elections once this node may vote (raft/vote_guard.rs), then watches its health. A
+/// node that is being resynced never stands for election.
 pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
     if consensus.store.is_resyncing() {
         return;
@@ -148,7 +152,8 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
     watch(&consensus, &health).await;
 }
 
-/// The task, which looks for ever.
+/// Checks this node's health periodically: publishes it to the peers and in `health`, enables or
+/// disables elections, and transfers leadership away if necessary.
 async fn watch(consensus: &Consensus, health: &Health) {
     let mut lag = FlushLag::default();
     let mut unhealthy_at = None;
@@ -167,7 +172,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
             _ if is_rolled_back => Some("rolled back to an old copy of the data directory"),
             true => Some("log: disk is much slower than those of the peers"),
             false if consensus.store.log().stats().stalled => Some(NO_ROOM),
-            // Who leads must have applied what there was before, or nobody reads.
+            // A leader that cannot apply entries would block all reads.
             false if consensus.store.alarm().is_some() => {
                 Some("disk: cannot apply committed entries")
             }
@@ -189,7 +194,8 @@ async fn watch(consensus: &Consensus, health: &Health) {
         // Not by `current_leader`, which names a dead leader until the next election.
         let has_leader =
             consensus.leases.since_leader_contact().min(now - led_at) < LEADERLESS_AFTER;
-        // Whoever has what this one has forgotten must lead, and be it later.
+        // A rolled-back node always declines. A node that has the missing entries must lead, even
+        // if the election takes longer.
         let declines =
             is_rolled_back || is_unhealthy && has_leader && consensus.peers.has_healthy_voter();
         if declines == logged.is_empty() {
@@ -210,8 +216,8 @@ async fn watch(consensus: &Consensus, health: &Health) {
         is_recomputed &= has_diverged;
         let is_due = diverged_at.is_some_and(|since| now.duration_since(since) >= RECOMPUTE_AFTER);
         if is_due && !is_recomputed && !consensus.raft.is_leader() {
-            // From then on its sum is that of what it has, and right when that is.
-            // That can take a while in which it applies nothing.
+            // Recompute the digest from the records, in case only the digest was wrong. Apply
+            // pauses meanwhile, so the leader does not do this.
             if let Err(e) = block_in_place(|| consensus.store.meta().recompute_digest()) {
                 log_warn!(e, "state digest");
             }
@@ -221,12 +227,13 @@ async fn watch(consensus: &Consensus, health: &Health) {
     }
 }
 
+/// Whether the log records that other programs have filled this node's disk.
 fn has_disk_pressure(consensus: &Consensus) -> bool {
     capacity::has_disk_pressure(&consensus.store.meta().read(), consensus.id()).unwrap_or(false)
 }
 
-/// Logs why this node steps back, each reason once, for the first need not be the one
-/// that lasts.  `told` has them, and is empty unless it steps back.
+/// Logs each reason to decline leadership once, and the return to health. `logged` holds the
+/// reasons logged so far, and is empty unless this node declines.
 fn log_reason(logged: &mut Vec<&'static str>, declines: bool, why: Option<&'static str>) {
     if declines {
         let why = why.or(logged.is_empty().then_some("recently unhealthy"));
@@ -240,9 +247,9 @@ fn log_reason(logged: &mut Vec<&'static str>, declines: bool, why: Option<&'stat
     }
 }
 
-/// The task that sends the heartbeats of a leader, and lets openraft's clock stand as long
-/// as there is one: that wakes a node 50 times a second.  Without heartbeats it goes on
-/// before the shortest time is over after which somebody stands for election.
+/// Task: triggers the leader's heartbeats, and stops openraft's timer while there is a leader,
+/// because that timer wakes a node 50 times a second. When heartbeats cease, the timer resumes
+/// before the shortest election timeout has passed.
 pub async fn send_heartbeats(consensus: Consensus) {
     let raft = &consensus.raft;
     loop {
@@ -262,7 +269,7 @@ pub async fn send_heartbeats(consensus: Consensus) {
 mod tests {
     use super::*;
 
-    /// The seconds in which a node that seems far all the time counts as far.
+    /// The seconds in which a node with constantly high latency counts as far.
     fn far_from(bytes_in_second: impl Fn(u64) -> u64) -> Vec<u64> {
         let start = Instant::now();
         let (mut latency, mut traffic) = (Latency::new(0, start), 0);
@@ -289,7 +296,7 @@ mod tests {
         assert!(!lag.is_lagging(7, 9, at(100)));
         assert!(!lag.is_lagging(8, 50, at(900)));
         assert!(lag.is_lagging(8, 90, at(1100)));
-        // It goes on, always a little behind.
+        // The flush advances, always a little behind.
         assert!(!lag.is_lagging(9, 99, at(1200)));
         assert!(!lag.is_lagging(98, 200, at(2100)));
         assert!(!lag.is_lagging(150, 300, at(2190)));

@@ -12,22 +12,19 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! How a node comes into a cluster: the first one by itself (dfsctl init), every other by
-//! a token (dfsctl token, dfsctl join).  raftd only.
+//! Creates a cluster (dfsctl init) and adds nodes to it (dfsctl token, dfsctl join).
 //!
 //! ```text
-//!  new node                        who has made the token
-//!    hello, with the secret  --->  looks whether the tree knows it, has the node taken
-//!                                  down as a member, and the token as used
-//!    <-------------  JoinRep       its number, and all members
+//!  new node                             issuer of the token
+//!    handshake with the secret  --->    checks the token; commits Op::Join, which
+//!                                       adds the member and marks the token as used
+//!    <----------------  JoinRep         the new node ID, and all members
 //! ```
 //!
-//! Then the new node is in the cluster, and takes the tree of the others (resync.rs).
-//! If it does not hear the answer it may ask again, since it has the same key.
+//! The new node then restarts and copies the file system (repair/resync.rs). If the reply is lost
+//! it may ask again: its key identifies it.
 //!
-//! ```text
-//! token, in hexadecimal: Token in postcard, and its CRC-32C, 4 bytes, little-endian
-//! ```
+//! A token is hexadecimal: `Token` in postcard, then its CRC-32C (4 bytes, little-endian).
 
 use super::admin;
 use super::membership::{self, own_addr};
@@ -57,16 +54,16 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a token is good for, in seconds.
+/// How long a token is valid, in seconds.
 const LIFETIME: i64 = 3600;
-/// What the log of the others may come to when dfsd.conf does not say.
+/// Bytes that a witness needs for the log if dfsd.conf sets no log limit.
 const WITNESS_SPACE: u64 = 4 << 30;
 
-/// What a token tells to who has it.
+/// The contents of a join token.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Token {
     secret: [u8; 16],
-    /// The beginning of the SHA-256 of the public key of whom to ask.
+    /// The first half of the SHA-256 of the issuer's public key.
     fingerprint: [u8; 16],
     addr: SocketAddr,
     cluster: String,
@@ -79,6 +76,7 @@ impl Token {
         Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
+    /// Decodes a token; None if it is truncated or mistyped.
     fn parse(text: &str) -> Option<Token> {
         let bytes = parse_hex(text)?;
         let (token, crc) = bytes.split_last_chunk()?;
@@ -109,7 +107,8 @@ fn check_unused(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     }
 }
 
-/// Makes a cluster of this node alone, from the next start on.
+/// Makes this node the only member, node 1, of a new cluster; raftd must then restart. Peers will
+/// reach it at `addr`, or else at the address on which it listens.
 pub fn init(
     consensus: &Consensus,
     conf: &Conf,
@@ -148,14 +147,15 @@ pub fn init(
     made.map_err(|e| reason(&e))
 }
 
-/// Lets another node join once, in place of that one if it is down.
+/// Creates a token with which one node can join. If `lost` names a member, which must be down, that
+/// member is removed first.
 pub async fn create_token(
     consensus: &Consensus,
     conf: &Conf,
     lost: Option<NodeId>,
 ) -> Result<String, String> {
     if conf.peers.len() == 1 {
-        // With an empty directory it would begin another cluster of that name.
+        // If this node lost its data directory, it would create a second cluster of this name.
         return Err("remove cluster, node and peer from dfsd.conf first, and restart".into());
     }
 
@@ -193,7 +193,8 @@ pub async fn create_token(
         .ok_or_else(|| "token: cannot encode it".into())
 }
 
-/// Serves a new node that has connected from there.
+/// Serves the join request of a node that has connected from address `from`. `proof` begins with
+/// the token's secret; `key` is the node's public key.
 pub async fn admit(
     consensus: &Consensus,
     conf: &Conf,
@@ -226,6 +227,7 @@ pub async fn admit(
     writer.write(id, PeerMsg::JoinRep(joined)).await
 }
 
+/// Checks a join request, commits the new member, and returns the reply for it.
 async fn add_member(
     consensus: &Consensus,
     conf: &Conf,
@@ -242,16 +244,16 @@ async fn add_member(
         return Err(Denied::Failed);
     }
     let token = sha256(secret);
-    // Strangers cost no entry of the log.
+    // Check locally first, so that an invalid token costs no log entry.
     let known = member::check_token(&consensus.store.meta().read(), &token, &identity, now());
     known.map_err(fs_error)?;
     let members = member::list(&consensus.store.meta().read()).unwrap_or_default();
-    // One that asks again is counted already.
+    // A node that repeats its request already has its voter slot.
     let is_known = members.iter().any(|(_, m)| m.identity.key == identity.key);
     if role != MemberRole::Learner && !is_known && !membership::has_voter_slot(consensus) {
         return Err(Denied::Full);
     }
-    // It would fill, and never vote.
+    // An unreachable node would copy the file system and never become a voter.
     match timeout(CONNECT_TIMEOUT, TcpStream::connect(identity.addr)).await {
         Ok(Ok(_)) => {}
         _ => return Err(Denied::Unreachable(identity.addr)),
@@ -266,7 +268,7 @@ async fn add_member(
     Ok(join_reply(consensus, |other| other.key == identity.key)?)
 }
 
-/// Lower numbers belong, or have belonged, to nodes of dfsd.conf.
+/// The lowest ID for a new member. Lower ones may belong to nodes of dfsd.conf.
 pub fn min_new_id(consensus: &Consensus, conf: &Conf) -> NodeId {
     let members = consensus.metrics().membership_config;
     let ids = members.nodes().map(|(id, _)| *id);
@@ -274,7 +276,7 @@ pub fn min_new_id(consensus: &Consensus, conf: &Conf) -> NodeId {
     NodeId(last.map_or(1, |last| last.0 + 1))
 }
 
-/// What a new member is told: the last one that is it.
+/// The reply for a new member, which is the newest one whose identity `matches`.
 pub fn join_reply(
     consensus: &Consensus,
     matches: impl Fn(&Identity) -> bool,
@@ -292,7 +294,7 @@ pub fn join_reply(
     })
 }
 
-/// Becomes a member of the cluster that the token tells, from the next start on.
+/// Joins the cluster that issued `token`; raftd must then restart.
 pub async fn join(
     consensus: &Consensus,
     conf: &Conf,
@@ -326,7 +328,7 @@ pub async fn join(
         for (node, identity) in &joined.members {
             me.store.known_peers().pin_member(*node, identity)?;
         }
-        // In this order: a node of that cluster with an empty log would make its own.
+        // Mark the resync first: a member with an empty log would initialize a new cluster.
         me.store.begin_resync()?;
         let is_witness = joined.role == MemberRole::Witness;
         me.store
@@ -335,7 +337,7 @@ pub async fn join(
     done.map_err(|e| reason(&e))
 }
 
-/// It keeps the log like all others, whatever the size of its disk.
+/// Fails if this node has mounts, or too little space: a witness stores the full log.
 fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     if !conf.mounts.is_empty() {
         return Err("a witness has no file data to mount: remove the mounts from dfsd.conf".into());
@@ -358,6 +360,7 @@ fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     }
 }
 
+/// Connects to the issuer of the token, checks its key, and asks it to add this node.
 async fn request_join(
     consensus: &Consensus,
     conf: &Conf,

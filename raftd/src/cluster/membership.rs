@@ -12,12 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Has openraft follow the members that the tree has (fs/member.rs), and does what an
-//! administrator wants of them.  raftd only.
-//!
-//! The leader takes one step at a time, each of which can be taken again; what the next
-//! one is can be seen in the tree and in openraft's members, so that any leader goes on.
-//! No voter goes before a majority of those that stay is there.
+//! Queries about the members, and single changes of the Raft membership.
 
 use crate::env::clock::{sleep, Instant};
 use crate::fs::op::{Identity, Op};
@@ -36,10 +31,10 @@ use std::time::Duration;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub const TIMEOUT: Duration = Duration::from_secs(10);
-/// Who lacks no more entries than this can vote without a delay for others.
+/// A learner that is at most this many entries behind can vote without delaying commits.
 const MAX_LAG: u64 = 1000;
 
-/// The members that have not left, where this node reaches them.
+/// The members that have not been removed, each with the address at which this node reaches it.
 pub fn current_members(consensus: &Consensus) -> Vec<(NodeId, Identity)> {
     let members = member_table(consensus).into_iter();
     let current = members.filter(|(_, member)| member.role != MemberRole::Removed);
@@ -50,7 +45,7 @@ pub fn current_members(consensus: &Consensus) -> Vec<(NodeId, Identity)> {
     current.map(now).collect()
 }
 
-/// Whether another node can vote, with those that are to.
+/// Whether another voter may be added. Members that are yet to be promoted count as voters.
 pub fn has_voter_slot(consensus: &Consensus) -> bool {
     let votes = |role| matches!(role, MemberRole::Voter | MemberRole::Witness);
     let table = member_table(consensus).into_iter();
@@ -59,13 +54,13 @@ pub fn has_voter_slot(consensus: &Consensus) -> bool {
     table.max(voters) < VOTERS_MAX
 }
 
-/// What the tree has.
+/// The member table of the replicated state; empty if it cannot be read.
 pub(super) fn member_table(consensus: &Consensus) -> Vec<(NodeId, Member)> {
     member::list(&consensus.store.meta().read()).unwrap_or_default()
 }
 
-/// Whether a node that is cut off may count on locks, which end with its session: until
-/// the leader has taken them away, when its lease has run out (lease.rs).
+/// Whether a session of `node` holds locks. Such a node must not be removed until its lease has
+/// expired (session/expiry.rs): if it is only partitioned, it still relies on them.
 pub fn has_locks(consensus: &Consensus, node: NodeId) -> bool {
     let mut sessions = expiry::sessions(&consensus.store).into_iter();
     sessions.any(|(_, session, has_locks)| session.node == node && has_locks)
@@ -79,12 +74,13 @@ pub(super) fn is_member(m: &RaftMetrics<TypeConfig>, node: NodeId) -> bool {
     m.membership_config.nodes().any(|(id, _)| *id == node)
 }
 
+/// The last index that the leader knows to be in the log of `node`; 0 on a follower.
 fn matched(m: &RaftMetrics<TypeConfig>, node: NodeId) -> u64 {
     let matched = m.replication.as_ref().and_then(|all| all.get(&node));
     matched.copied().flatten().map_or(0, |id| id.index)
 }
 
-/// Whether a learner has all but a little.
+/// On the leader: whether `node` is up, is not being resynced, and has nearly the entire log.
 pub fn is_caught_up(consensus: &Consensus, node: NodeId) -> bool {
     let m = consensus.metrics();
     let matched = matched(&m, node);
@@ -94,8 +90,8 @@ pub fn is_caught_up(consensus: &Consensus, node: NodeId) -> bool {
     matched > 0 && is_complete && last.saturating_sub(matched) <= MAX_LAG
 }
 
-/// Whether the other voters can go on without that one, as far as this node hears of
-/// them: a majority that takes entries, and somebody who has the contents.
+/// Whether the cluster can continue without `node`, as seen from here: a majority of the other
+/// voters is up and needs no resync, and at least one of those stores file data.
 pub fn can_spare(consensus: &Consensus, node: NodeId) -> bool {
     let peers = &consensus.peers;
     let (me, store) = (peers.me.node, &consensus.store);
@@ -114,6 +110,7 @@ pub fn can_spare(consensus: &Consensus, node: NodeId) -> bool {
     2 * complete.len() > others.len() && complete.iter().any(|id| !is_witness(id))
 }
 
+/// Changes the Raft membership. With `retain`, removed voters stay as learners.
 pub async fn change_membership(
     consensus: &Consensus,
     how: ChangeMembers<NodeId, PeerNode>,
@@ -128,11 +125,11 @@ pub(super) async fn commit(consensus: &Consensus, op: Op) -> Result<(), String> 
     done.map_err(|e| e.to_string())
 }
 
-/// The version that all members speak, but maybe one that is about to go, if the tree may
-/// have what it brought by now.
+/// The highest protocol version that all members support, ignoring node `without`. None if that is
+/// not above the cluster version, or if a member is not connected.
 pub(super) fn next_cluster_version(consensus: &Consensus, without: Option<NodeId>) -> Option<u16> {
     let (peers, members) = (&consensus.peers, consensus.metrics().membership_config);
-    // One that has only just stopped may come back with another.
+    // A node that has just stopped may come back with a different version.
     let is_connected = |node| peers.control(node).is_ok_and(|link| link.check().is_ok());
     let version_of = |node: NodeId| match peers.view(node) {
         _ if node == peers.me.node || Some(node) == without => Some(*VERSIONS.end()),
@@ -144,7 +141,7 @@ pub(super) fn next_cluster_version(consensus: &Consensus, without: Option<NodeId
     (lowest > consensus.store.cluster_version()).then_some(lowest)
 }
 
-/// The member, or why there is none.
+/// The table entry of `node`; an error if there is none or it was removed.
 pub(super) fn find_member(consensus: &Consensus, node: NodeId) -> Result<Member, String> {
     let found = member::get(&consensus.store.meta().read(), node);
     let found = found.map_err(|e| e.to_string())?;
@@ -152,9 +149,9 @@ pub(super) fn find_member(consensus: &Consensus, node: NodeId) -> Result<Member,
     found.ok_or("no such node".into())
 }
 
-/// Waits until the tree or openraft says so.
+/// Polls until `is_done` returns true, or fails after a timeout.
 pub(super) async fn wait_until(is_done: impl Fn() -> bool) -> Result<(), String> {
-    // Locks that nobody renews last as long as that.
+    // Long enough for the lock lease of a dead node to expire.
     let end = Instant::now() + 2 * TIMEOUT;
     while !is_done() {
         if Instant::now() > end {
@@ -165,7 +162,7 @@ pub(super) async fn wait_until(is_done: impl Fn() -> bool) -> Result<(), String>
     Ok(())
 }
 
-/// Whether this node wanted to leave, and others go on without it.
+/// Whether this node has asked to leave, and a committed membership no longer has it as a voter.
 pub fn has_left(consensus: &Consensus) -> bool {
     let node = consensus.id();
     let own = member::get(&consensus.store.meta().read(), node)
@@ -176,7 +173,8 @@ pub fn has_left(consensus: &Consensus) -> bool {
     leaves && !members.voter_ids().any(|id| id == node)
 }
 
-/// Where others reach this node, if anything says so.
+/// The address at which peers reach this node: from its `peer` statement, else as recorded in the
+/// data directory, else from `listen on`. None if that is a wildcard.
 pub fn own_addr(consensus: &Consensus, conf: &Conf) -> Option<SocketAddr> {
     let me = &consensus.peers.me;
     let known = me.store.known_peers().addresses();

@@ -12,7 +12,22 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Cluster membership.
+//! Cluster membership, and whether this node may lead.
+//!
+//! The member table in the replicated state (fs/member.rs) says what each node should be. Commands
+//! only edit that table. The leader then changes openraft's membership to match it, one repeatable
+//! step at a time, so that any later leader can continue.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `membership` | queries and single changes, shared by the other modules |
+//! | `reconcile` | makes the Raft membership follow the member table |
+//! | `admin` | dfsctl leave, remove, promote, demote and address |
+//! | `join`, `rejoin` | dfsctl init, token and join; readmission after the loss of Raft state |
+//! | `replace` | dfsctl replace: a node of dfsd.conf returns with an empty disk |
+//! | `recover`, `expelled` | forced recovery without a majority; stopping a removed node |
+//! | `discovery` | finds members whose address has changed |
+//! | `health` | declines leadership while this node is unhealthy |
 
 pub mod admin;
 pub mod discovery;

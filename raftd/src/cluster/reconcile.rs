@@ -12,7 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Makes the Raft membership follow the member table.
+//! Makes the Raft membership follow the member table (fs/member.rs).
+//!
+//! The leader derives each step from the table and from openraft's membership alone, and every step
+//! can be repeated, so a new leader continues where the last one stopped. A voter is removed only
+//! if a majority of the remaining ones is up.
 
 use super::membership::{
     can_spare, change_membership, commit, has_locks, is_caught_up, is_member, is_voter,
@@ -37,17 +41,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// An election is over by then.
+/// Longer than an election takes.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 
-/// The task, which runs for ever.
+/// Task: keeps the peer connections up to date and, on the leader, takes the next steps.
 pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let (mut logged, mut last_leader) = (String::new(), Instant::now());
     loop {
         tick(POLL_INTERVAL).await;
         keep_links(&consensus);
         let my_addr = own_addr(&consensus, &conf.borrow());
-        // The last one that it has heard of may be anywhere.
+        // `current_leader` still names a leader that is dead or has moved.
         let leader = consensus.metrics().current_leader;
         if leader.is_some_and(|leader| consensus.is_up(leader)) {
             last_leader = Instant::now();
@@ -64,7 +68,7 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
         if !has_work(&consensus, my_addr) {
             continue;
         }
-        // A new leader may not have applied what it knows of the members.
+        // A new leader may not yet have applied the latest changes to the member table.
         if consensus.sync(TIMEOUT).await.is_err() {
             continue;
         }
@@ -80,8 +84,8 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
     }
 }
 
-/// Who leads may have come while this node was away, and is a stranger to it; or it is at
-/// another address, which some other member knows.
+/// Asks every peer for the members and their addresses. The leader may have joined while this node
+/// was down, or may have moved to an address that only another member knows.
 async fn refresh_members(consensus: &Consensus) {
     let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
     for node in peers.nodes().into_keys() {
@@ -102,8 +106,9 @@ async fn refresh_members(consensus: &Consensus) {
     }
 }
 
-/// A node of dfsd.conf that has lost its directory comes with the secret of the cluster.
-/// A leader that came by a token has none, and takes another member's word for it.
+/// On a follower: commits the identity of a replaced node that has connected with its new data
+/// directory. That node authenticates with the cluster secret, which a leader that joined with a
+/// token does not have.
 async fn introduce_replaced(
     consensus: &Consensus,
     my_addr: Option<SocketAddr>,
@@ -129,7 +134,7 @@ async fn introduce_replaced(
     Ok(())
 }
 
-/// Whether there may be anything to do.
+/// Whether `step` may have anything to do. Needs no read barrier.
 fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
     let table = member_table(consensus);
     let m = consensus.metrics();
@@ -152,11 +157,11 @@ fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
         || !table.iter().all(is_in_effect)
 }
 
-/// All that can be done now, one after the other.
+/// On the leader: takes the next step of every pending membership change.
 async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), String> {
     let config = consensus.metrics().membership_config;
     if config.get_joint_config().len() > 1 {
-        // A leader was lost in the middle of a change.
+        // The previous leader failed during joint consensus; an empty change completes it.
         return change_membership(consensus, ChangeMembers::AddVoterIds([].into()), true).await;
     }
     if let Some(version) = next_cluster_version(consensus, None) {
@@ -170,7 +175,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
         replace::begin(consensus, node, store).await?;
     }
     let replaced = replace::unfinished(consensus);
-    // One that has to wait holds up no other.
+    // An error for one node must not hold up the others.
     let mut done = Ok(());
     for (store, lost) in &replaced {
         done = replace::advance(consensus, *store, *lost).await.and(done);
@@ -184,7 +189,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
     for (node, member) in &table {
         let (node, member) = (*node, *member);
         let is_replaced = replaced.iter().any(|(_, lost)| lost.node == node);
-        // One that has forgotten may not have heard its new number yet.
+        // A rejoining node keeps its old ID until it is up under the new one.
         let is_awaited = member.role == MemberRole::Leaving
             && table.iter().any(|(next, other)| {
                 let is_same_node = other.identity.key == member.identity.key && *next != node;
@@ -200,7 +205,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
     done
 }
 
-/// The tree shall know for ever that this node has gone on alone.
+/// Records a forced recovery, and the nodes `lost` by it, in the replicated state.
 async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> Result<(), String> {
     let members = consensus.metrics().membership_config;
     let op = Op::Recover {
@@ -209,7 +214,7 @@ async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> R
         lost: lost.iter().map(|(node, store)| (*node, store.0)).collect(),
     };
     commit(consensus, op).await?;
-    // Until the disk has that, only this file tells who is refused.
+    // Until a checkpoint covers that entry, only the recovery marker lists the lost nodes.
     let (store, mut checkpoints) = (&consensus.store, consensus.store.checkpoints());
     let applied = store.visible_index();
     while checkpoints.borrow_and_update().index() < Some(applied) {
@@ -220,7 +225,7 @@ async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> R
     ended.map_err(|e| e.to_string())
 }
 
-/// Has a member be what the tree says, or a step nearer to it.
+/// Takes one step to give `node` in the Raft membership the `role` that the table has for it.
 async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Result<(), String> {
     let m = consensus.metrics();
     let members = &m.membership_config;
@@ -269,14 +274,15 @@ async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Resu
     Ok(())
 }
 
-/// Whether a node knows that it votes no more, and that this is agreed; or is down.
+/// Whether `node` has applied the latest membership change, or is down and cannot.
 fn knows_removal(consensus: &Consensus, m: &RaftMetrics<TypeConfig>, node: NodeId) -> bool {
     let is_up = consensus.peers.view(node).is_some_and(|view| view.up);
     let changed = m.membership_config.log_id().map_or(0, |id| id.index);
     !is_up || consensus.peers.applied(node) >= changed
 }
 
-/// Members of which the tree does not know enough, and what this node knows of them.
+/// The members whose store ID, key or address is missing or outdated in `table`, each with the
+/// identity that this node knows. `my_addr` is the address of this node.
 fn outdated_identities(
     consensus: &Consensus,
     my_addr: Option<SocketAddr>,

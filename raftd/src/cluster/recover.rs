@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl recover.
+//! dfsctl recover: forced recovery as a one-node cluster after the loss of a majority.
 
 use super::membership::{wait_until, TIMEOUT};
 use crate::env::clock::{sleep, Instant};
@@ -24,10 +24,11 @@ use crate::raft::Consensus;
 use common::fs::NodeId;
 use std::time::Duration;
 
-/// After its start a node has heard by then who is there, or refuses it.
+/// This long after the start, every live peer has connected or has refused this node.
 const CONTACT_TIME: Duration = Duration::from_secs(4);
 
-/// A majority is lost for good: from the next start on this node is all members.
+/// Marks the data directory so that this node is the only member from its next start. Fails if its
+/// copy is incomplete, if a majority is up, or if a live peer has a newer log.
 pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> Result<(), String> {
     let (me, peers) = (&consensus.peers.me, &consensus.peers);
     if me.node == NO_NODE_ID || cluster != me.cluster {
@@ -38,7 +39,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     }
     let store = &consensus.store;
     if !store.is_resyncing() && store.resync_upto() > 0 {
-        // A checkpoint will say that it has all.
+        // A resync counts as complete only after a checkpoint.
         store.trigger_checkpoint();
         let _ = wait_until(|| store.resync_upto() == 0).await;
     }
@@ -50,9 +51,8 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     if members.voter_ids().all(|id| id == me.node) {
         return Err("this node is the only voter: nothing to recover".into());
     }
-    // By then it has tried to reach them.
     sleep(CONTACT_TIME.saturating_sub(started.elapsed())).await;
-    // Who has forgotten or takes the tree of others is there, and of no help.
+    // A node that lost its Raft state or is being resynced cannot help to form a quorum.
     let is_up = |id: &NodeId| {
         let is_complete = |p: PeerView| p.up && p.resync.is_none();
         *id == me.node || peers.view(*id).is_some_and(is_complete)
@@ -75,8 +75,8 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     marked.map_err(|e| e.to_string())
 }
 
-/// Refuses if another node that is up has entries that this one lacks, or later ones in
-/// their place: the question is that of a candidate, which changes nothing.
+/// Fails if one of `nodes` is up and has a newer log than this node. It asks with a pre-vote
+/// request, which changes no state.
 async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<(), String> {
     let (m, peers) = (consensus.metrics(), &consensus.peers);
     let own = consensus.store.log().last().map(LogId::from);

@@ -12,13 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A node that has forgotten (store/forgot.rs) becomes a member again, under another
-//! number.  raftd only.
+//! Readmits a node that has lost its Raft state (store/datadir/quarantine.rs) under a new ID.
 //!
-//! Until then it says nothing but that it is there: it neither votes, nor follows, nor
-//! reads.  Who asks for it proves by its key that it is the one that it was; so nobody has
-//! to look for a token.  Then it takes the tree as every new node does (resync.rs), of the
-//! contents of its files no more than what is wrong.
+//! Until then the node answers only pings: it does not vote, replicate or serve reads. Its key
+//! proves that it was a member, so it needs no token. It then resyncs like a new node
+//! (repair/resync.rs), but fetches only the file data that differ.
 
 use super::join;
 use super::membership::TIMEOUT;
@@ -35,7 +33,8 @@ use std::time::Duration;
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Until others have taken this node in; the next start goes on from there.
+/// Asks the peers in turn until one has readmitted this node with the new store ID `store`. raftd
+/// must then restart.
 pub async fn rejoin(consensus: &Consensus, store: u64) {
     log_warnx!("log or metadata are lost: rejoining with a new node ID");
     loop {
@@ -59,6 +58,7 @@ pub async fn rejoin(consensus: &Consensus, store: u64) {
     }
 }
 
+/// Records the members and this node's new ID in the data directory.
 fn adopt_membership(consensus: &Consensus, joined: &Joined) -> io::Result<()> {
     let store = &consensus.store;
     for (node, identity) in &joined.members {
@@ -67,7 +67,7 @@ fn adopt_membership(consensus: &Consensus, joined: &Joined) -> io::Result<()> {
     store.set_node_id(joined.node)
 }
 
-/// On behalf of that member, whose next store this is.
+/// Serves a rejoin request: gives member `node` a new node ID for its new store ID `store`.
 pub async fn readmit(
     consensus: &Consensus,
     conf: &Conf,

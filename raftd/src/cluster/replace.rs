@@ -12,17 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl replace: a node that has lost its data directory comes back with an empty
-//! one.  raftd only.  The same is done, without anybody asking for it, for a node of
-//! dfsd.conf that has lost only its log or its database: it still has its key.
+//! dfsctl replace: a node of dfsd.conf returns with an empty data directory and its old ID.
 //!
-//! It has forgotten what it acknowledged and for whom it voted.  So it must leave
-//! before it can join again: a majority of the others then knows all that was ever
-//! agreed on with its help.  The nodes talk to the new one only when they have applied
-//! that (fs/replace.rs), and it talks to no other.  It learns first, by the log or as
-//! resync.rs has it, and votes when it has nearly all.
+//! The same happens automatically to such a node if it has lost only its log or its metadata,
+//! because it still has its key.
 //!
-//! The leader takes the steps, as members.rs has it.
+//! The node no longer knows which entries it acknowledged or how it voted, so it must leave the
+//! Raft membership before it joins again. A majority of the other voters then has every entry that
+//! was committed with its help. A peer accepts the new data directory only after it has applied
+//! that removal (fs/replace.rs). The node returns as a learner, catches up through the log or a
+//! resync, and is then promoted.
+//!
+//! The leader takes the steps, from reconcile.rs.
 
 use super::membership::{self, change_membership, commit, is_member, is_voter, TIMEOUT};
 use crate::env::clock::{sleep, Instant};
@@ -40,30 +41,30 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Those that have not come back.
+/// The replacements in progress, by the ID of the lost store.
 pub fn unfinished(consensus: &Consensus) -> Vec<(u64, Replacement)> {
     let mut lost = replace::list(&consensus.store.meta().read()).unwrap_or_default();
     lost.retain(|(_, lost)| lost.step != ReplaceStep::Member);
     lost
 }
 
-/// Those that have lost their logs, and the stores that they had.
+/// The peers that have reported the loss of their log, each with the ID of its old store.
 pub fn lost_logs(consensus: &Consensus) -> Vec<(NodeId, u64)> {
     let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
     let mut forgot = known_peers.awaiting_rejoin();
-    // What is there as well is no copy of a disk, but the node.
+    // If the node is also up with its old store, the report came from a copy of its disk.
     forgot.retain(|node| peers.view(*node).is_some_and(|view| !view.up));
     let store = |node| Some((node, known_peers.store_of(node)?.0));
     forgot.into_iter().filter_map(store).collect()
 }
 
-/// Begins with such a node.
+/// Starts the replacement of `node`, whose lost store has the ID `store`.
 pub async fn begin(consensus: &Consensus, node: NodeId, store: u64) -> Result<(), String> {
     let step = ReplaceStep::Leaving;
     commit(consensus, Op::ReplaceStore { node, store, step }).await
 }
 
-/// Takes the next step.
+/// On the leader: takes the next step in the replacement of the lost store `store`.
 pub async fn advance(
     consensus: &Consensus,
     store: u64,
@@ -115,8 +116,7 @@ pub async fn advance(
     Ok(())
 }
 
-/// On behalf of an administrator who says that the data of that node are lost: until
-/// it can come back.
+/// Serves dfsctl replace. Returns when `node` may be started with an empty data directory.
 pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlResult {
     let deadline = Instant::now() + TIMEOUT;
     if let Err(e) = consensus.barrier.wait(deadline).await {
@@ -138,7 +138,7 @@ pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlRes
         .any(|(_, lost)| lost.node == node);
     let store = match peers.me.store.known_peers().store_of(node) {
         Some(store) if is_member || is_begun => store.0,
-        // It can join: that is when nobody knows its directory any more.
+        // The old store is already retired, so the node can join.
         None if is_begun => return CtlResult::Ok,
         None if is_member => return CtlResult::UnknownPeer,
         _ => return CtlResult::NoSuchNode,
@@ -160,13 +160,13 @@ pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlRes
     }
     loop {
         match step() {
-            // Locks that nobody renews last as long as that.
+            // Long enough for the lock lease of the lost node to expire.
             Some(ReplaceStep::Leaving) if Instant::now() < deadline + TIMEOUT => {
                 sleep(POLL_INTERVAL).await
             }
             Some(ReplaceStep::Leaving) => return CtlResult::Refused(FsError::TimedOut),
             Some(_) => return CtlResult::Ok,
-            // The leader hears it.
+            // The leader has reached the node, and has cancelled the replacement.
             None => return CtlResult::NodeIsUp,
         }
     }

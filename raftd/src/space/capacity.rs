@@ -13,6 +13,9 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Measures this node's disk and reports its capacity through the log.
+//!
+//! The file system is as large as the smallest reported disk (fs/capacity.rs). A disk that other
+//! programs have filled is reported as under pressure instead, so that it stalls only its node.
 
 use super::overwrites;
 use crate::env::clock::{sleep, tick, timeout};
@@ -33,28 +36,29 @@ use tokio::sync::watch;
 
 const CAPACITY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// With fewer bytes left, writers can use them up within that interval.  The disk is then
-/// measured again when this part of them is written, but not sooner than after CHECK.
+/// With less than `HEADROOM_LOW` bytes left, writers can use them up within one interval. The disk
+/// is then measured again when 1/`HEADROOM_SHARE` of them is written, but at most once per
+/// `CHECK_INTERVAL`.
 const HEADROOM_LOW: u64 = 2 << 30;
 
 const HEADROOM_SHARE: u64 = 8;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Inexact measurements that are skipped in a row.
 const INEXACT_MAX: u32 = 3;
 
-/// A new node's users wait until it has said what its disk can hold.
+/// The interval until this node has a session. A new node's mounts wait for its first report.
 const FIRST_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A change of the room smaller than this is not worth an entry, nor one
-/// smaller than a fiftieth of it and an eighth of what is left.
+/// A change of capacity smaller than this is not worth a log entry.
 const CAPACITY_STEP: u64 = 4 << 20;
 
-/// Proposals of raftd itself may wait as long as it takes.
+/// Reports are retried without a deadline.
 const FOREVER: Duration = Duration::from_secs(365 * 86400);
 
-/// Tells the log what this node's disk can hold for the tree: what the tree
-/// has of it, and what is left; and whether others have taken it.
+/// Task: measures the disk periodically, and proposes its capacity, disk pressure and overwrite
+/// limit when they change. A witness reports nothing.
 pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let node = consensus.id();
     if consensus.store.is_witness() {
@@ -79,13 +83,14 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             }
         }
         if let Some(room) = room.filter(|room| !detector.should_wait(room, &consensus.store)) {
-            // While apply stands the tree does not hear what it was told.
+            // Prefer the last proposal: while apply is stalled, the state does not show it.
             let applied = || capacity::has_disk_pressure(&consensus.store.meta().read(), node);
             let was_active = reported_pressure.unwrap_or_else(|| applied().unwrap_or(false));
             let active = detector.has_pressure(&room, was_active);
             let mut mark = (active != was_active).then_some(Op::DiskPressure { node, active });
             let (mut ops, Capacity { bytes, inodes }) = (Vec::new(), room.capacity);
-            // Nobody shall go by the little that there is while others have the rest.
+            // Report pressure before the capacity, and its end after it, so that the reduced
+            // capacity never limits the cluster.
             ops.extend(mark.take_if(|_| active));
             if room.is_consistent
                 && is_worth_reporting(reported, room.capacity, room.free, room.reserve)
@@ -130,21 +135,21 @@ async fn until_written(consensus: &Consensus, due: u64) {
     }
 }
 
-/// The disk of this node.
+/// One measurement of this node's disk.
 struct Measurement {
-    /// What it can hold of the tree.
+    /// The space available to the file system, used and free.
     capacity: Capacity,
-    /// What of that is free.
+    /// The free part of `capacity`.
     free: Capacity,
     reserve: u64,
-    /// Apply is between two entries: all of this belongs together.
+    /// Apply was paused between two entries, so the figures belong together.
     is_consistent: bool,
-    /// Bytes of the files of the tree.
+    /// Bytes of file data in the file system.
     file_bytes: u64,
-    /// That, the log, the metadata, and all that is free: what others do not have.
-    /// None while files are removed.
+    /// Bytes not used by other programs: file data, log, metadata and free space. None while
+    /// backing files are being removed.
     ours: Option<u64>,
-    /// Bytes written since the start.
+    /// Bytes written to backing files since the start.
     written: u64,
     /// Bytes that may be overwritten; None if that takes no space.
     budget: Option<u64>,
@@ -152,7 +157,7 @@ struct Measurement {
 }
 
 impl Measurement {
-    /// After how many written bytes the disk must be measured again, if that can be soon.
+    /// The bytes after which to measure again; None unless space is low.
     fn step(&self) -> Option<u64> {
         let left = [Some(self.free.bytes), self.budget].into_iter().flatten();
         let headroom = left
@@ -162,21 +167,20 @@ impl Measurement {
     }
 }
 
-/// Whether others have filled the disk.  The room of the smallest disk is that of the
-/// tree, but what else is put there shall hold up this node alone.
+/// Detects that other programs, not the file system, have filled the disk.
 #[derive(Default)]
 struct PressureDetector {
-    /// The most that was ours since the start, and the least that the tree had.
+    /// The highest `Measurement::ours` and the lowest `file_bytes` since the start.
     extremes: Option<(u64, u64)>,
-    /// `Room::ours` and `Room::written` at the last look that knew both.
+    /// `Measurement::ours` and `written` of the last measurement that had both.
     last: (u64, u64),
-    /// For so many looks nobody knows who has what.
+    /// Consecutive measurements with little free space and without `ours`.
     inexact: u32,
 }
 
 impl PressureDetector {
-    /// There is little room, and some comes back with the next checkpoint.  That is
-    /// waited for, but not long: others could go on removing.
+    /// Whether to skip a measurement: space is low, and the next checkpoint will free some. Only a
+    /// few are skipped, because removals could continue indefinitely.
     fn should_wait(&mut self, room: &Measurement, store: &Store) -> bool {
         if room.ours.is_some() || room.free.bytes >= superblock::LOW_SPACE / 2 {
             self.inexact = 0;
@@ -189,8 +193,9 @@ impl PressureDetector {
         self.inexact <= INEXACT_MAX
     }
 
-    /// They have when there is no room to speak of, and they took more than the tree;
-    /// until there is some again, and apply has gone on with it.
+    /// Whether the disk is under pressure. That begins when it is nearly full and other programs
+    /// have taken more than the file system has grown. It ends when there is free space again and
+    /// apply has resumed.
     fn has_pressure(&mut self, room: &Measurement, was_active: bool) -> bool {
         let mut others_took_more = false;
         if let Some(ours) = room.ours {
@@ -203,7 +208,7 @@ impl PressureDetector {
             let most = most.saturating_sub(room.budget.map_or(0, |_| copies));
             let (most, least) = (most.max(ours), least.min(room.file_bytes));
             self.extremes = Some((most, least));
-            // Neither is exact.
+            // The margin allows for the inexactness of both figures.
             others_took_more = most - ours > room.file_bytes - least + superblock::LOW_SPACE / 4;
         }
         let free = room.free.bytes;
@@ -214,14 +219,15 @@ impl PressureDetector {
     }
 }
 
+/// Pauses apply, if possible, and measures the disk. None after an error.
 async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Measurement> {
     let store = &consensus.store;
     let is_cow = store.data().is_cow();
     if is_cow {
-        // Before apply is paused.  An error comes again below.
+        // Do the slow part before apply is paused. An error recurs below.
         let _ = block_in_place(|| store.data().exact_free_space());
     }
-    // What an entry takes is charged before the disk has it.
+    // Pause apply: an entry's blocks are counted before they are written.
     let between = store.between_entries().await;
     let measured = || {
         io::Result::Ok((
@@ -249,15 +255,14 @@ async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<
     let reserve = limits::reserve(conf.borrow().reserve, room.all);
     let placed = store.log().indirect().bytes();
     let kept = reserve.saturating_add(room.reserve_deficit + placed);
-    // A disk that is full of contents still has room for names: half of the
-    // reserve is theirs.
+    // Metadata may use half of the reserve, so that a full disk still takes new names.
     let grows = map.growth.min(room.bytes.saturating_sub(reserve / 2));
     let metadata = map.free.saturating_add(grows).saturating_sub(map.needed);
     let free = Capacity {
         bytes: room.bytes.saturating_sub(kept),
         inodes: room.inodes.min(metadata / BLOCK),
     };
-    // What is gone of the reserve is restored before anything else is taken.
+    // Any shortfall of the reserve reduces the capacity.
     let bytes = totals.disk_blocks().saturating_mul(BLOCK);
     let bytes = bytes.saturating_add(room.bytes).saturating_sub(kept);
     let inodes = totals.records().saturating_add(free.inodes);
@@ -276,7 +281,8 @@ async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<
     })
 }
 
-/// The less is left, the more exact it has to be.
+/// Whether the capacity has changed enough since the last report: by more than a fixed step, and by
+/// more than 1/50 of it or 1/8 of the free space, whichever is less.
 fn is_worth_reporting(
     reported: Option<Capacity>,
     now: Capacity,
@@ -289,7 +295,7 @@ fn is_worth_reporting(
     match reported {
         None => true,
         Some(reported) => {
-            // Beyond the reserve one operation could take what is not there.
+            // With a larger error, one operation could need more than the reserve covers.
             reported.bytes > now.bytes.saturating_add(reserve / 2)
                 || moved(reported.bytes, now.bytes, free.bytes, CAPACITY_STEP)
                 || moved(reported.inodes, now.inodes, free.inodes, 1024)
@@ -323,15 +329,15 @@ mod tests {
             };
             detector.has_pressure(&room, was_active)
         };
-        // It was full before anybody looked.
+        // The disk was full before the first measurement.
         assert!(!active(0, Some(900), 500, false) && active(0, Some(900), 500, true));
-        // The tree takes the last, and a little goes elsewhere.
+        // The file system takes the rest, and other programs a little.
         assert!(!active(100, Some(1000), 500, true));
         assert!(!active(0, Some(950), 550, false));
-        // A file is removed, and then it is gone.
+        // During the removal of a file, and after it.
         assert!(!active(0, None, 500, false) && !active(50, Some(950), 500, false));
         assert!(!active(64, None, 500, true));
-        // Others take it, and the tree what they leave, or gives back.
+        // Other programs take the space; the file system takes the rest or frees some.
         assert!(!active(40, Some(930), 500, false) && active(0, Some(930), 500, false));
         assert!(active(0, Some(930), 530, true) && active(63, Some(930), 500, true));
         assert!(!active(64, Some(930), 499, true) && active(0, Some(930), 530, false));

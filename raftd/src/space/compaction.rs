@@ -12,19 +12,17 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Room on the disks: what this node's can hold, as the log must know it, and
-//! how the log itself is freed.  raftd only.
+//! Log compaction.
 //!
-//! The log up to an index may go when a checkpoint of this node has it, and
-//! no peer needs it.  The second is the floor, which the leader finds and
-//! puts into the log, so that whoever leads next has not freed more.  Peers tell
-//! it to each other as well, and what they have applied: the disk of a node that
-//! was away need not hold all that it has missed before it comes to that entry.
-//! A dead peer holds the floor until the log has reached its limit; then it is
-//! given up, and needs a resync.  So is one that lives and takes less than is
-//! written.  The leader judges that, by the limit of its own
-//! dfsd.conf, or else by the smallest disk among the nodes that are up: when that
-//! one is full, the cluster may stand still.
+//! The log can be freed up to an index that a local checkpoint covers and that no peer needs. The
+//! leader determines the latter, the compaction index, and commits it, so that no later leader has
+//! freed more. Peers also send it to each other with their applied index. A node that was down can
+//! thus free log before it has replayed up to that entry.
+//!
+//! A dead peer holds back the compaction index until the log reaches its limit. Then the log is no
+//! longer retained for it, and it needs a resync. The same goes for a live peer that keeps falling
+//! behind. The limit comes from the leader's dfsd.conf, or else from the smallest disk of a live
+//! node, because the cluster may stall when that disk is full.
 
 use crate::env::clock::{tick, timeout, Instant};
 use crate::fs::op::Op;
@@ -44,17 +42,18 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How much log makes a new floor worth an entry.
+/// A new compaction index is proposed when it frees this many entries, or when this many bytes were
+/// logged since the last one.
 const ADVANCE_ENTRIES: u64 = 4096;
 const ADVANCE_BYTES: u64 = 64 << 20;
 const ADVANCE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A peer is not given up for a moment's silence, since that is for good.
+/// How long a peer may be silent or stuck before its log is dropped, which forces a resync.
 const RETENTION_GRACE: Duration = Duration::from_secs(60);
 const PEAK_WINDOW: Duration = Duration::from_secs(3600);
-/// For openraft to take notice of a checkpoint, unless the log stands still.
+/// How long to wait for openraft to register a checkpoint as its snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The leader's task: moves the floor behind the peers.
+/// Task: on the leader, proposes a higher compaction index as the peers advance.
 pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLimit>) {
     let logged = || {
         let stats = consensus.store.log().stats();
@@ -65,7 +64,7 @@ pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLi
     let mut lags = HashMap::new();
     loop {
         tick(POLL_INTERVAL).await;
-        // Also while another node leads: this one may be the next.
+        // Followers also call this, to keep the disk history that they need as leader.
         let limit = log_limit.get(&consensus);
         let Some(index) = unneeded_index(&consensus, limit, &mut lags) else {
             continue;
@@ -78,7 +77,7 @@ pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLi
             written = bytes;
             log_debug!("log: compaction index {index}");
             proposed = index;
-            // Not later: what it was judged by may have changed.
+            // Use a short timeout: later, a peer may need those entries again.
             consensus
                 .submit(Op::SetCompactionIndex { index }, ADVANCE_TIMEOUT)
                 .await;
@@ -119,8 +118,8 @@ impl LogLimit {
     }
 }
 
-/// The most that a disk could hold in the last hour, or up to two.  What others
-/// put there may go again, but a peer that is given up does not come back.
+/// The highest capacity of a disk in the last one to two hours. A disk that is full only for a
+/// while must not lower the log limit, since dropping a peer's log cannot be undone.
 #[derive(Debug, Default)]
 struct RecentPeak {
     previous: u64,
@@ -129,6 +128,7 @@ struct RecentPeak {
 }
 
 impl RecentPeak {
+    /// Adds a sample and returns the peak.
     fn update(&mut self, capacity: u64, now: Instant) -> u64 {
         if now.duration_since(*self.since.get_or_insert(now)) >= PEAK_WINDOW {
             (self.previous, self.current, self.since) = (self.current, 0, Some(now));
@@ -138,14 +138,14 @@ impl RecentPeak {
     }
 }
 
-/// A peer for which the log is kept beyond its limit: how many entries it lacked,
-/// at the least, and since when.
+/// The progress of a peer while the log is over its limit: the fewest entries that it has been
+/// missing, and when it reached that number.
 #[derive(Debug, Default)]
 struct PeerLag(Option<(u64, Instant)>);
 
 impl PeerLag {
-    /// Whether it lives and comes no nearer, for as long as a dead one may be
-    /// silent.  What most of the log is not kept for is no reason.
+    /// Whether the peer has been `missing` more than half of the log's `entries`, without getting
+    /// closer, for `RETENTION_GRACE`.
     fn is_stuck(&mut self, missing: u64, entries: u64, now: Instant) -> bool {
         let (least, since) = match self.0 {
             _ if missing <= entries / 2 => {
@@ -160,8 +160,9 @@ impl PeerLag {
     }
 }
 
-/// Up to where no peer needs the log; None when this node does not lead, or
-/// hears of too few to judge.
+/// The highest index up to which no peer needs the log. If the log exceeds `limit` bytes, dead and
+/// stuck peers are marked as needing a resync and are ignored. None if this node is not the leader
+/// or does not reach a majority.
 fn unneeded_index(
     consensus: &Consensus,
     limit: u64,
@@ -193,7 +194,7 @@ fn unneeded_index(
         let index = matched.map_or(0, |id| id.index);
         let view = peers.view(*id).filter(|_| *id != peers.me.node);
         match view {
-            // What it takes from others, or has taken, must be followed by some log.
+            // A peer in or after a resync needs the log that follows its snapshot.
             Some(view) if view.needs_resync && index + 1 < first => {
                 let has = match view.resync {
                     Some(0) => first.saturating_sub(1),
@@ -215,18 +216,17 @@ fn unneeded_index(
     Some(lowest.unwrap_or(applied).min(applied))
 }
 
-/// Up to where nobody needs the log, as far as this node knows: what is agreed
-/// says so, here or where a peer is, or all have told that they have applied
-/// it.  The last needs no agreement and no leader, so that it counts also when
-/// no disk has room for an entry.
+/// The highest index up to which this node knows that no member needs the log: the compaction
+/// index, as applied here or reported by a peer, or the index that all members have applied. The
+/// latter needs no commit, so it also works when no disk has space for another entry.
 fn purgeable_index(consensus: &Consensus) -> u64 {
     let (peers, m) = (&consensus.peers, consensus.metrics());
     let committed = consensus.store.compaction_index();
-    // Those that learn as well.
+    // Learners count too.
     let members = m.membership_config.nodes();
     let everywhere = members.map(|(id, _)| peers.applied(*id)).min().unwrap_or(0);
-    // A peer can have told more than its answers, which may be lost.  Its leader
-    // goes on behind the last one that came, and finds no log there.
+    // Replies to appends can be lost, so a peer may have applied more than the leader has matched.
+    // The leader resends from the matched index and needs the log from there.
     let wants = |(id, matched): (&NodeId, &Option<LogId>)| {
         let gone = peers.view(*id).is_some_and(|view| view.needs_resync);
         matched.filter(|_| !gone).map(|matched| matched.index)
@@ -236,7 +236,7 @@ fn purgeable_index(consensus: &Consensus) -> u64 {
     committed.max(peers.compaction_index()).max(everywhere)
 }
 
-/// Frees the log behind checkpoint and floor.
+/// Task: frees the local log up to the checkpoint or `purgeable_index`, whichever is lower.
 pub async fn purge(consensus: Consensus) {
     let mut checkpoints = consensus.store.checkpoints();
     let mut purged = 0;
@@ -246,7 +246,7 @@ pub async fn purge(consensus: Consensus) {
         let upto = checkpoint.min(purgeable_index(&consensus));
         let log = consensus.store.log();
         if log.stats().stalled {
-            // Apply waits for the log, and openraft for apply.
+            // Bypass openraft: it waits for apply, which waits for space in the log.
             consensus.store.trigger_checkpoint();
             debug_assert!(upto <= checkpoint, "freeing log that no checkpoint covers");
             if let Err(e) = log.release(upto) {
@@ -266,8 +266,8 @@ pub async fn purge(consensus: Consensus) {
     }
 }
 
-/// Makes openraft see that a checkpoint has the log up to there: to it that
-/// is a snapshot, and it purges nothing beyond its last one.
+/// Makes openraft register a checkpoint at or after `upto` as its snapshot, since it purges only up
+/// to its last snapshot. False on timeout or if the log stalls.
 async fn register_snapshot(consensus: &Consensus, upto: u64) -> bool {
     let mut metrics = consensus.raft.metrics();
     let has = |at: Option<LogId>| at.is_some_and(|id| id.index >= upto);
@@ -299,10 +299,10 @@ mod tests {
         let mut at = |s, missing| peer.is_stuck(missing, 1000, start + Duration::from_secs(s));
         assert!(!at(0, 900) && !at(60, 950));
         assert!(at(61, 999));
-        // It comes nearer, if slowly.
+        // It catches up, if slowly.
         assert!(!at(62, 890) && !at(120, 880) && !at(180, 890));
         assert!(at(181, 880));
-        // The log is kept for another.
+        // The log is long because of another peer.
         assert!(!at(182, 10) && !at(300, 10) && !at(301, 900) && !at(302, 900));
     }
 

@@ -12,9 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What is done to the tree bit by bit, so that no entry of the log is long:
-//! the leader proposes the next bits when the last ones are applied.  raftd only.
-//! Where it has come to is in the tree, so that whoever leads next goes on.
+//! Garbage collection in small steps, so that no log entry takes long to apply.
+//!
+//! The leader proposes the next steps when the previous ones are applied. Progress is part of the
+//! replicated state, so a new leader continues the work.
 
 use crate::env::clock::{tick, Instant};
 use crate::env::task::block_in_place;
@@ -30,23 +31,22 @@ use std::iter::repeat_n;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the leader looks whether there is something to do.  Whoever has cut
-/// a long file waits for it.
+/// How often the leader checks for work. A caller that truncates a large file waits for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Orphans or names that are looked at at a time.
+/// Orphans or directory entries per step.
 const BATCH: u32 = 500;
-/// Trim entries on their way: the log takes longer than apply.
+/// Trim operations in flight: a commit takes longer than its apply.
 const TRIMS: usize = 8;
-/// For one bit.
+/// The timeout of one step.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// All wait while the counters are made anew, so not again and again.
+/// The least time between two recounts, each of which blocks all other operations.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(600);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The task, which runs for ever.
+/// Task: on the leader, commits the operations that `due_ops` returns.
 pub async fn run(consensus: Consensus) {
     let mut recounted: Option<Instant> = None;
-    // As of which entry there was nothing to do.
+    // The state in which there was last nothing to do; it need not be scanned again.
     let mut idle_at = None;
     loop {
         let may_recount = recounted.is_none_or(|at| at.elapsed() > RECOUNT_INTERVAL);
@@ -80,10 +80,10 @@ pub async fn run(consensus: Consensus) {
     }
 }
 
-/// All that can be done beside each other.
+/// The maintenance operations that are due. They can be in flight together.
 fn due_ops(v: &View<'_>, may_recount: bool) -> Result<Vec<Op>, MetaError> {
     let mut ops = Vec::new();
-    // Damage there stops nothing else.
+    // A corrupt trim record must not stop the other work.
     if trim::is_due(v).unwrap_or(false) {
         ops.extend(repeat_n(Op::Trim, TRIMS));
     }
@@ -99,7 +99,7 @@ fn due_ops(v: &View<'_>, may_recount: bool) -> Result<Vec<Op>, MetaError> {
     Ok(ops)
 }
 
-/// Frees what the log has left in and beside backing files.
+/// Task: periodically frees what indirect writes have left in and beside the backing files.
 pub async fn sweep(store: Arc<Store>) {
     loop {
         tick(SWEEP_INTERVAL).await;

@@ -12,7 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Disk space: log compaction and garbage collection.
+//! Background tasks that account for disk space and free it.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `capacity` | reports this node's disk through the log, so that all decide ENOSPC alike |
+//! | `overwrites` | limits overwrites on a copy-on-write disk, where they take space |
+//! | `compaction` | frees the log that no checkpoint and no peer needs |
+//! | `gc` | frees deleted file data and orphans in small steps |
 
 pub mod capacity;
 pub mod compaction;

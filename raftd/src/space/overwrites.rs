@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Decides when to propose the overwrite limits of fs/overwrite.rs.  raftd only.
+//! Decides when to propose the overwrite limits of fs/overwrite.rs.
 
 use crate::env::clock::Instant;
 use crate::fs::op::Op;
@@ -66,6 +66,7 @@ impl Reporter {
         own.into_iter().chain(removals).collect()
     }
 
+    /// This node's new limit, if the current one is too far from the blocks written plus `budget`.
     fn own(
         &mut self,
         node: NodeId,
