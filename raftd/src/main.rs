@@ -12,9 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! raftd, the raft engine: consensus, the store, and the network.  Executed
-//! by dfsd(8), which hands it its sockets; runs as _dfsd, with the data
-//! directory as its root.  It never mounts, and never opens a file outside.
+//! raftd: consensus, the store and the network. See lib.rs for an overview.
+//!
+//! dfsd(8) executes it and passes it its sockets. It runs as _dfsd, chrooted to the data directory;
+//! it never mounts, and never opens a file outside.
 
 #![forbid(unsafe_code)]
 
@@ -35,18 +36,17 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::net::UnixListener;
 
-/// Descriptors that are asked for.  What there is goes into parts: one each for
-/// peers, clients of root, of others, and those with locks, two for backing
-/// files, and the rest for the log, the mounts, and what is passed on.
+/// The descriptor limit that is requested. The result is divided into `PARTS`: one each for peers,
+/// control clients of root, of other users, and lock clients; two for backing files; the rest for
+/// the log, the mounts and passed descriptors.
 const NOFILE: u64 = 4096;
 const PARTS: u64 = 9;
 const PART_MAX: u64 = 128;
-/// When nobody knows.
+/// The limit that is assumed if it cannot be raised.
 const NOFILE_LEAST: u64 = 256;
-/// Threads of the runtime, one for so many processors.  What it does are many
-/// small steps that follow each other, and a step that goes over to another
-/// thread costs more than most of them do; the flushes, the lanes of fused and
-/// large copies have threads of their own.
+/// Processors per runtime thread. The runtime's work is many small consecutive steps, most of which
+/// cost less than a move to another thread. Log flushes, the channels of fused and large copies
+/// have threads of their own.
 const CPUS_PER_WORKER: usize = 2;
 const WORKERS_MAX: usize = 4;
 /// Backing files that a salvage keeps open.
@@ -71,7 +71,7 @@ fn main() {
     channel.allow_fdpass();
     let mut startup = parent::startup(&mut channel);
 
-    // As root for the last time: the limit, and the way into the chroot.
+    // The last steps as root: raise the descriptor limit and enter the chroot.
     sys::maps::open();
     let files = sys::rlimit::raise_nofile(NOFILE).unwrap_or_else(|e| {
         common::log_warn!(e, "setrlimit");
@@ -102,14 +102,15 @@ fn main() {
         Ok(runtime) => {
             runtime.block_on(run(channel, startup, store, part, debug));
             log_info!("raft engine exiting");
-            // Not through the runtime's end: a task may be waiting for a disk.
+            // Do not drop the runtime: that would wait for tasks that are blocked on a disk.
             std::process::exit(0);
         }
         Err(e) => fatal!(e, "runtime"),
     }
 }
 
-/// dfsd -s, or with the name of the cluster dfsd -S.
+/// Salvages a damaged data directory and prints the report: dfsd -s, or dfsd -S if `cluster` is
+/// given.
 fn salvage(data: &Path, cluster: Option<&str>) -> ! {
     common::log::log_init("raftd", true, false);
     if !sys::file::ORDERS_ALLOCATION {
@@ -134,6 +135,7 @@ fn salvage(data: &Path, cluster: Option<&str>) -> ! {
     }
 }
 
+/// Parses the arguments; returns whether -d and -v were given.
 fn flags() -> (bool, bool) {
     let (mut debug, mut verbose) = (false, false);
     for arg in std::env::args().skip(1) {
@@ -167,8 +169,8 @@ fn pledge() {
     }
 }
 
-/// Without peers in dfsd.conf a new directory is in no cluster, and another one says
-/// itself in which it is.
+/// Opens the data directory, and exits if it does not fit dfsd.conf. Without `peer` statements, a
+/// new directory is in no cluster, and an existing one names its own.
 fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     let conf = &startup.conf;
     let dir = Path::new("/");
@@ -181,7 +183,7 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     let data = conf.data.display();
     let store = match store {
         Ok(store) => store,
-        // Paths in the error begin at the data directory.
+        // Paths in the error are relative to the data directory.
         Err(e) if e.is_damage() => fatalx!("{data}: {e}: see \"Salvage\" in dfsd(8)"),
         Err(e) => fatalx!("{data}: {e}"),
     };
@@ -208,6 +210,7 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     Arc::new(store)
 }
 
+/// Starts the node and serves the parent until it closes the channel; then shuts down.
 async fn run(
     channel: ParentChannel,
     startup: Startup,

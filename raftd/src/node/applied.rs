@@ -33,14 +33,17 @@ use common::{fatal, log_warn};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
-/// Those who learn of every applied entry.
+/// The services that are told of each applied entry. They are created after openraft, which already
+/// needs the callback.
 pub(super) struct Subscribers {
     pub proposer: Arc<Proposer>,
     pub delegations: Arc<Delegations>,
     pub mounts: Arc<Mounts>,
 }
 
-/// Callers may have been answered by `known` before the start.
+/// Builds the callback that the state machine calls after each entry, in log order. It updates
+/// leases and peers, tells the `subscribers`, and then publishes the index in `applied`. Entries up
+/// to `replayed_upto` were committed before the start.
 pub(super) fn apply_callback(
     subscribers: Arc<OnceLock<Subscribers>>,
     leases: Arc<Leases>,
@@ -65,7 +68,7 @@ pub(super) fn apply_callback(
         leases
             .granted
             .applied(peers.me.store.meta(), &entry.changes);
-        // Nobody waits for what is replayed, nor has seen what was before.
+        // No caller waits for a replayed entry, and no mount has cached the state before it.
         if let Some(subscribers) = subscribers.get().filter(|_| index > replayed_upto) {
             let from = subscribers.proposer.client_of(&entry);
             subscribers.mounts.changed(&entry, from);
@@ -77,19 +80,19 @@ pub(super) fn apply_callback(
     })
 }
 
-/// Before a checkpoint can have that entry, or a crash would make this node the only
-/// one that knows the old directory.  It is rare enough to wait for the disk.
+/// Records on disk that a peer's old store must be refused, and resets its connections. This waits
+/// for the disk, because it must be durable before a checkpoint covers the entry.
 fn retire_store(peers: &Peers, node: NodeId, store: u64) {
     let known_peers = peers.me.store.known_peers();
-    // The next start does it again.
+    // After an error, `restore_members` repeats this at the next start.
     if let Err(e) = block_in_place(|| known_peers.retire_store(node, StoreId(store))) {
         log_warn!(e, "peers");
     }
     peers.reset(node);
 }
 
-/// What the tree had of the members at the last checkpoint, and what this node alone
-/// knows: with whom it does not go on.
+/// At the start: restores the peer table from the last checkpoint, and from the marker of a forced
+/// recovery that is not committed yet. Restarts for a resync if those are unreadable.
 pub(super) fn restore_members(peers: &Peers) {
     let store = &peers.me.store;
     let read = || {
@@ -124,7 +127,8 @@ pub(super) fn restore_members(peers: &Peers) {
     record_cluster_version(peers, store.cluster_version());
 }
 
-/// Before a checkpoint can have that entry; the next start does it again.
+/// Copies a changed member to the peer table and to the file of known peers. After an error,
+/// `restore_members` repeats this at the next start.
 fn record_member(peers: &Peers, node: NodeId, member: &Member) {
     let known_peers = peers.me.store.known_peers();
     if member.role == MemberRole::Removed {
@@ -141,8 +145,8 @@ fn record_member(peers: &Peers, node: NodeId, member: &Member) {
     );
 }
 
-/// An older release would not know what the log has from now on.  The next start does it
-/// again.
+/// Records the cluster version in the data directory, so that an older release refuses to open a
+/// log that it cannot read. After an error, this is repeated at the next start.
 fn record_cluster_version(peers: &Peers, version: u16) {
     if let Err(e) = block_in_place(|| peers.me.store.set_cluster_version(version)) {
         log_warn!(e, "identity");

@@ -12,11 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The control socket: serves dfsctl(8) and mount_dfs(8).  raftd only.  Who
-//! a client is comes from the kernel; what it may ask depends on that.  A
-//! client that sends nonsense is closed, and nothing else happens.  Nobody can
-//! keep others out: whoever makes raftd wait is closed soon, and where there
-//! are too many the newest takes the place of the oldest, root only of root.
+//! The control socket, which serves dfsctl(8) and mount_dfs(8).
+//!
+//! The kernel tells the client's user ID: root may do everything, other users may only show. A
+//! malformed request closes its connection and nothing else. No client can lock others out: idle
+//! ones are closed, and when there are too many, a new one evicts the oldest. Root and the other
+//! users have separate slots.
 
 use super::parent::{Parent, ACTION_TIMEOUT};
 use super::socket::{read_ready, readiness, write_ready};
@@ -46,7 +47,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot, Semaphore};
 use tokio::task::JoinSet;
 
-/// A client that takes longer to ask, or to read an answer, is closed.
+/// A client that takes longer to send a request, or to read a reply, is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
@@ -55,12 +56,11 @@ pub struct Control {
     parent: Arc<Parent>,
     discovery: Arc<Discovery>,
 
-    /// So many of root are served, as many of all others, and as many that hold
-    /// a lock or wait for one.
+    /// The limit for each of: clients of root, clients of other users, and lock clients.
     clients: usize,
     lock_slots: Arc<Semaphore>,
     verifying: Arc<Semaphore>,
-    /// Taken for good by who has raftd start anew.
+    /// Never released once a command has requested a restart of raftd.
     restarting: Arc<Semaphore>,
 }
 
@@ -83,7 +83,7 @@ impl Control {
         }
     }
 
-    /// Accepts for ever.
+    /// Task: accepts clients, and serves each in a task of its own.
     pub async fn serve(self, listener: UnixListener) {
         let (mut root, mut others) = (ClientSlots::default(), ClientSlots::default());
         loop {
@@ -108,8 +108,8 @@ impl Control {
         }
     }
 
-    /// As long as it has its place.  With a lock, or in the wait for one, it
-    /// needs none.
+    /// Serves one client until it closes or is evicted. A client in a long-running request, such as
+    /// a lock, cannot be evicted.
     async fn serve_client(
         &self,
         fd: OwnedFd,
@@ -134,7 +134,8 @@ impl Control {
         }
     }
 
-    /// Until the client has gone, or wants what lasts as long as it stays.
+    /// Answers requests until the client closes. Returns early with a request that takes over the
+    /// connection.
     async fn serve_requests(
         &self,
         client: &mut CtlClient,
@@ -164,6 +165,7 @@ impl Control {
         }
     }
 
+    /// Collects the records for a request that changes nothing.
     async fn show(&self, req: CtlReq) -> Result<Vec<CtlRep>, CtlResult> {
         let local = &self.local;
         let peers = || local.show_peers().into_iter().map(CtlRep::Peer);
@@ -197,6 +199,7 @@ impl Control {
         })
     }
 
+    /// Executes an action. Those that raftd does not handle go to the parent process.
     async fn execute(&self, req: CtlReq) -> Vec<CtlRep> {
         let (local, conf) = (&self.local, &self.local.conf());
         let consensus = &local.consensus;
@@ -248,8 +251,8 @@ impl Control {
         vec![CtlRep::Result(result)]
     }
 
-    /// From here on the client has the lock, or waits for it, as long as it
-    /// stays; nothing else is heard from it.
+    /// Serves dfsctl lock: an exclusive lock on the whole file, held or awaited until the client
+    /// disconnects.
     async fn serve_lock(
         &self,
         mut client: CtlClient,
@@ -296,7 +299,7 @@ impl Control {
         served
     }
 
-    /// What this node is when raftd has started anew.
+    /// Serves init, join and recover, which change the data directory and then restart raftd.
     async fn serve_restart(&self, mut client: CtlClient, req: CtlReq) -> Result<(), ImsgError> {
         let Ok(permit) = self.restarting.try_acquire() else {
             return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
@@ -319,7 +322,7 @@ impl Control {
         sent
     }
 
-    /// One at a time; it ends when the client goes.
+    /// Serves dfsctl verify, for one client at a time. The run ends if the client disconnects.
     async fn serve_verify(&self, mut client: CtlClient) -> Result<(), ImsgError> {
         let Ok(_permit) = self.verifying.try_acquire() else {
             return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
@@ -341,14 +344,15 @@ impl Control {
     }
 }
 
-/// Who is served now, the oldest first.
+/// The connected clients, oldest first. Dropping a sender evicts its client.
 #[derive(Default)]
 struct ClientSlots(VecDeque<oneshot::Sender<()>>);
 
-/// Comes to its end when another client needs it.
+/// Completes when a newer client needs the slot.
 type Eviction = oneshot::Receiver<()>;
 
 impl ClientSlots {
+    /// Takes a slot; evicts the oldest client if `max` are in use.
     fn enter(&mut self, max: usize) -> Eviction {
         self.0.retain(|client| !client.is_closed());
         if self.0.len() >= max {
@@ -360,7 +364,7 @@ impl ClientSlots {
     }
 }
 
-/// The next client, and the user who it is.
+/// Accepts a client, and returns its socket and user ID.
 async fn accept(listener: &UnixListener) -> io::Result<(OwnedFd, u32)> {
     let (stream, _) = listener.accept().await?;
     let fd = OwnedFd::from(stream.into_std()?);
@@ -368,7 +372,7 @@ async fn accept(listener: &UnixListener) -> io::Result<(OwnedFd, u32)> {
     Ok((fd, uid))
 }
 
-/// Whether the client stays for long, or this raftd does not.
+/// Whether the request is the last on its connection: it runs for long, or restarts raftd.
 fn takes_over_connection(req: &CtlReq) -> bool {
     matches!(
         req,
@@ -408,6 +412,7 @@ struct CtlClient {
 }
 
 impl CtlClient {
+    /// Reads the next request; None if the client has closed.
     async fn next(&mut self) -> Result<Option<CtlReq>, ImsgError> {
         let next = async {
             loop {
@@ -423,7 +428,7 @@ impl CtlClient {
         timeout(IDLE_TIMEOUT, next).await.map_err(io::Error::from)?
     }
 
-    /// Passes on what happens until the client goes or has an error.
+    /// Forwards the events of a lock until the lock fails or is lost, or the client disconnects.
     async fn serve_events(
         &mut self,
         local: &Node,
@@ -439,7 +444,7 @@ impl CtlClient {
             };
             let is_last = !matches!(rep, CtlRep::Locked(_));
             if !is_last {
-                // The command shall see what was done under the lock before.
+                // The command must see everything that the previous holder of the lock wrote.
                 local.mounts.fence().await;
             }
             self.send(vec![rep]).await?;
@@ -449,7 +454,7 @@ impl CtlClient {
         }
     }
 
-    /// Waits for its end; whatever it says is one, too.
+    /// Returns when the client closes the connection or sends anything more.
     async fn closed(&mut self) -> Result<(), ImsgError> {
         loop {
             if self.imsgbuf.get()?.is_some() {

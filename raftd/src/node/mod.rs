@@ -12,8 +12,17 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The raft engine put together: everything of this node that lives as long
-//! as raftd does, how it is wired, and what dfsctl is shown of it.
+//! The top layer: `Node` owns all services, and connects them to the parent process, dfsctl and the
+//! peers. No lower layer knows this module.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `start` | starts and stops openraft and all tasks |
+//! | `applied` | hands each applied entry to the services |
+//! | `rpc` | routes the requests of peers |
+//! | `control`, `status`, `quota` | the control socket; dfsctl show; dfsctl quota |
+//! | `parent` | the channel to the parent process |
+//! | `socket` | waiting for imsg sockets in the runtime |
 
 mod applied;
 pub mod control;
@@ -48,6 +57,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// The services of one raftd process.
 pub struct Node {
     conf: watch::Sender<Conf>,
     pub consensus: Consensus,
@@ -59,9 +69,8 @@ pub struct Node {
     started: Instant,
     log_limit: Arc<LogLimit>,
     health: Arc<Health>,
-    /// openraft's end is not a failure any more.
+    /// Set at shutdown, after which openraft is expected to stop.
     stopping: AtomicBool,
-    /// What has come of the tree of others.
     resync_progress: Progress,
     differences: Arc<verify::Differences>,
 }
@@ -75,8 +84,8 @@ impl Node {
         &self.mounts.delegations
     }
 
-    /// A new configuration; the parent has made sure that only what may
-    /// change at run time does.
+    /// Applies a reloaded configuration. The parent has already refused changes that need a
+    /// restart.
     pub fn reconf(&self, mut conf: Conf) {
         self.consensus.peers.reconf(&conf.peers);
         self.mounts.clear_loss_alarm();
@@ -93,7 +102,7 @@ impl Node {
         self.conf.send_replace(conf);
     }
 
-    /// A fused is there to be served.
+    /// Starts to serve the fused process of `mount` on its two sockets.
     pub fn attach(&self, mount: MountId, control: OwnedFd, bulk: OwnedFd) {
         let Some(conf) = self.conf().mount(mount).cloned() else {
             log_warnx!("dispatch_parent: IMSG_SOCKET_IPC for unknown mount {mount}");
@@ -104,8 +113,8 @@ impl Node {
         }
     }
 
-    /// What is at a path of this system, if that is at or beneath a mount point
-    /// of dfsd.conf, or else at that path of the tree.
+    /// The inode at `path` in the local state. A path at or below a mount point of dfsd.conf is
+    /// resolved through that mount; any other is relative to the root of the file system.
     pub fn resolve(&self, path: &Path) -> Result<InodeNo, OpError> {
         if path.components().any(|c| c == Component::ParentDir) {
             return Err(FsError::Invalid.into());
@@ -126,7 +135,7 @@ impl Node {
         )
     }
 
-    /// The same, as it is everywhere by now.
+    /// Resolves `path` once this node has applied every change acknowledged on any node.
     pub async fn resolve_current(
         &self,
         path: &Path,

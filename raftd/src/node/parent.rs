@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Messages from the parent.  raftd only.  Whatever is wrong with one is
-//! fatal: it is a bug, or an attack.
+//! The channel to the parent process. A malformed message is fatal: it is a bug or an attack.
 
 use super::socket::{read_ready, readiness};
 use super::Node;
@@ -35,24 +34,24 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 
-/// The parent answers an action at the latest when a start has timed out.
+/// The parent answers an action within this time, even if a mount fails to start.
 pub const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub type ParentChannel = Imsgbuf<RaftdToParent, ParentToRaftd>;
 
-/// What the parent sends before STARTUP.
+/// What the parent sends before IMSG_STARTUP.
 pub struct Startup {
     pub conf: Conf,
     pub secret: Option<Secret>,
     pub listener: OwnedFd,
     pub control: OwnedFd,
-    /// The ways to the sources of dfsd.conf, in its order.
+    /// One socket per `discover` source, in the order of dfsd.conf.
     pub sources: Vec<OwnedFd>,
-    /// Sockets of mounts that came early.
+    /// Messages with sockets of mounts, to be handled once the node runs.
     pub sockets: Vec<Imsg<ParentToRaftd>>,
 }
 
-/// A configuration on its way, in pieces.
+/// A configuration that is being received, in several messages.
 #[derive(Default)]
 struct Reconf {
     conf: Option<Conf>,
@@ -61,7 +60,7 @@ struct Reconf {
 }
 
 impl Reconf {
-    /// Takes one piece; the whole with the last.
+    /// Adds one message; returns the configuration after the last one.
     fn add(&mut self, msg: ParentToRaftd) -> Option<Conf> {
         match msg {
             ParentToRaftd::ReconfConf(conf) => {
@@ -100,7 +99,7 @@ fn fatal_imsg(e: ImsgError) -> ! {
     fatal!(e, "parent")
 }
 
-/// Receives all that comes before STARTUP, as root and without threads.
+/// Receives everything up to IMSG_STARTUP. Runs as root, before any thread exists.
 pub fn startup(channel: &mut ParentChannel) -> Startup {
     let mut reconf = Reconf::default();
     let (mut conf, mut secret, mut listener, mut control) = (None, None, None, None);
@@ -108,7 +107,7 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
     loop {
         let mut imsg = match channel.recv_blocking() {
             Ok(Some(imsg)) => imsg,
-            // The parent gave up; it has said why.
+            // The parent has exited, and has logged why.
             Ok(None) => exit::success(),
             Err(e) => fatal_imsg(e),
         };
@@ -142,8 +141,7 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
     }
 }
 
-/// The channel to the parent once the runtime is there: read by one task,
-/// written by whoever has something to say.
+/// The channel to the parent inside the runtime. One task reads it; any may send.
 pub struct Parent {
     channel: Mutex<ParentChannel>,
     socket: UnixStream,
@@ -164,7 +162,8 @@ impl Parent {
         }))
     }
 
-    /// Messages to the parent are small and few: the socket has room.
+    /// Sends a message and blocks until it is written. Messages are small and rare, so the socket
+    /// has space.
     pub fn send(&self, msg: &RaftdToParent) {
         let mut channel = self.channel.lock();
         let sent = channel.compose(msg, 0, None, &[]);
@@ -176,7 +175,7 @@ impl Parent {
         }
     }
 
-    /// Has the parent do it, and waits for what it says.
+    /// Forwards a request of dfsctl to the parent, and waits for the result.
     pub async fn ask(&self, req: CtlReq) -> CtlRep {
         let client = self.next.fetch_add(1, Ordering::Relaxed);
         let msg = match req {
@@ -205,7 +204,8 @@ impl Parent {
         }
     }
 
-    /// Serves the parent until it closes its end, which means: stop.
+    /// Handles the `early` messages and then all further ones. Returns when the parent closes the
+    /// channel, which tells raftd to stop.
     pub async fn serve(&self, node: &Arc<Node>, early: Vec<Imsg<ParentToRaftd>>) {
         let mut dispatch = Dispatch {
             reconf: Reconf::default(),
@@ -234,7 +234,7 @@ impl Parent {
 
 struct Dispatch {
     reconf: Reconf,
-    /// Sockets of mounts of which the second has not come yet.
+    /// Mounts of which only one socket has arrived.
     pairs: HashMap<MountId, SocketPair>,
 }
 
@@ -275,7 +275,7 @@ impl Dispatch {
     }
 }
 
-/// Which of the two sockets of a fused has come so far.
+/// Collects the two sockets of one fused process.
 #[derive(Default)]
 struct SocketPair {
     control: Option<OwnedFd>,
@@ -283,7 +283,7 @@ struct SocketPair {
 }
 
 impl SocketPair {
-    /// Both, control first, once they are there.
+    /// Adds one socket; returns the control and the bulk socket once both have arrived.
     fn add(&mut self, lane: ChannelKind, fd: OwnedFd) -> Option<(OwnedFd, OwnedFd)> {
         match lane {
             ChannelKind::Control => self.control = Some(fd),

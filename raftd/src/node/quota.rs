@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Quotas as dfsctl sets and shows them.  raftd only; the rules are in
-//! fs/quota.rs.
+//! dfsctl quota. The rules are in fs/quota.rs.
 
 use super::Node;
 use crate::fs::op::Op;
@@ -25,20 +24,19 @@ use common::fs::{FsError, InodeNo, BLOCK};
 use std::path::Path;
 use std::time::Duration;
 
-/// For an operation to be carried out.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn refused(e: OpError) -> CtlResult {
     CtlResult::Refused(fs_error(e))
 }
 
-/// What the path means, with all that was done before the call.
+/// The inode at `path`, taking every acknowledged change into account.
 async fn resolve(node: &Node, path: &Path) -> Result<InodeNo, CtlResult> {
     let found = node.resolve_current(path, TIMEOUT).await;
     found.map_err(CtlResult::Refused)
 }
 
-/// Sets or takes away the quota of what is at the path.
+/// Sets or removes a quota: commits the operation that `op` builds for the inode at `path`.
 pub async fn change(node: &Node, path: &Path, op: impl FnOnce(InodeNo) -> Op) -> CtlResult {
     let ino = match resolve(node, path).await {
         Ok(ino) => ino,
@@ -54,8 +52,7 @@ pub async fn change(node: &Node, path: &Path, op: impl FnOnce(InodeNo) -> Op) ->
     }
 }
 
-/// The quota of the tree that the path lies in, or without one all of them,
-/// that of the whole first.
+/// The quota that applies to `path`. Without a path: the global quota, then all others.
 pub async fn show(node: &Node, path: Option<&Path>) -> Result<Vec<CtlQuota>, CtlResult> {
     let ino = resolve(node, path.unwrap_or(Path::new("/"))).await?;
     let quotas = quotas_of(node, path.map(|_| ino)).map_err(refused)?;
@@ -64,7 +61,7 @@ pub async fn show(node: &Node, path: Option<&Path>) -> Result<Vec<CtlQuota>, Ctl
         records.push(global_quota(node).map_err(refused)?);
     }
     for quota in quotas {
-        // A directory that was removed meanwhile has no name.
+        // A directory that was removed meanwhile has no path.
         if let Some(path) = path::of_directory(node.consensus.store.meta(), quota.root) {
             records.push(CtlQuota {
                 path: String::from_utf8_lossy(&path).into_owned(),
@@ -79,6 +76,7 @@ pub async fn show(node: &Node, path: Option<&Path>) -> Result<Vec<CtlQuota>, Ctl
     Ok(records)
 }
 
+/// The directory quota that covers `ino`, if any; without an inode, all directory quotas.
 fn quotas_of(node: &Node, ino: Option<InodeNo>) -> Result<Vec<Quota>, OpError> {
     let reader = node.consensus.store.meta().read();
     match ino {

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Readiness of the Unix sockets that imsg reads and writes, for the runtime.
-//! raftd only.
+//! Lets tasks wait for the Unix sockets that imsg reads and writes.
 
 use common::imsg::ReadStatus;
 use std::io;
@@ -21,12 +20,12 @@ use std::os::fd::OwnedFd;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-/// The runtime's view of a socket that imsg reads and writes.
+/// Registers a duplicate of `socket` with the runtime, only to wait for readiness.
 pub fn readiness(socket: &OwnedFd) -> io::Result<UnixStream> {
     UnixStream::from_std(std::os::unix::net::UnixStream::from(socket.try_clone()?))
 }
 
-/// Waits until there is something to read, and reads.
+/// Calls `read` whenever the socket is readable, until it no longer would block.
 pub async fn read_ready(
     socket: &UnixStream,
     mut read: impl FnMut() -> io::Result<ReadStatus>,
@@ -44,7 +43,7 @@ pub async fn read_ready(
     }
 }
 
-/// Writes until all is written, waiting for room as often as it takes.
+/// Calls `write` whenever the socket is writable, until it reports that all is written.
 pub async fn write_ready(
     socket: &UnixStream,
     mut write: impl FnMut() -> io::Result<bool>,

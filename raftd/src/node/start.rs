@@ -56,12 +56,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// For a leader that stops to see another one take over.
+/// How long a shutdown waits for openraft to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
-    /// Starts openraft and every task but those that need a descriptor of the
-    /// parent.
+    /// Starts openraft and all tasks, except those that need a socket from the parent.
     pub async fn start(conf: Conf, me: LocalNode, incarnation: u64) -> Arc<Node> {
         let store = me.store.clone();
         let is_resyncing = store.is_resyncing();
@@ -136,7 +135,7 @@ impl Node {
                 peers.warn_not_member(peer.id);
             }
         }
-        // What it proposed would never be seen to be done.
+        // A node in a resync applies nothing, so its proposals would never complete.
         if !is_resyncing {
             spawn(proposer.clone().run());
         }
@@ -186,6 +185,7 @@ impl Node {
         node
     }
 
+    /// Starts the maintenance tasks. Repair and scrub need a complete local copy.
     fn start_tasks(self: &Arc<Self>, is_resyncing: bool) {
         let (consensus, conf) = (|| self.consensus.clone(), || self.conf.subscribe());
         spawn(capacity::report_capacity(consensus(), conf()));
@@ -207,8 +207,8 @@ impl Node {
         spawn(self.clone().watch_leader());
     }
 
-    /// Opens the peer port at once.  The task serves it, and runs for leader, one lease
-    /// after the start: a voter that has restarted does not know whom it promised to follow.
+    /// Listens on the peer port at once, but serves it and stands for election only one leader
+    /// lease after the start: a restarted voter has forgotten which leader it promised to follow.
     pub fn serve_peers(self: Arc<Self>, listener: OwnedFd, connections: usize) {
         let listener = std::net::TcpListener::from(listener);
         let listening =
@@ -238,7 +238,7 @@ impl Node {
         });
     }
 
-    /// Logs who leads, whenever that changes.
+    /// Task: logs each new leader and term, and ends raftd if openraft stops unexpectedly.
     async fn watch_leader(self: Arc<Self>) {
         let mut metrics = self.consensus.raft.server_metrics();
         let mut logged = None;
@@ -265,8 +265,7 @@ impl Node {
         }
     }
 
-    /// Hands leadership over and stops openraft; what is applied then is what
-    /// the last checkpoint holds.
+    /// Returns delegations, transfers leadership, stops openraft and takes a final checkpoint.
     pub async fn shutdown(&self, checkpoint: Checkpoint) {
         self.delegations().stop().await;
         self.mounts.abandon();
@@ -277,6 +276,7 @@ impl Node {
     }
 }
 
+/// Starts openraft with elections disabled, and initializes the log of a new cluster.
 async fn start_raft(
     conf: &Conf,
     store: &Arc<Store>,
@@ -296,9 +296,8 @@ async fn start_raft(
         Err(e) => fatal!(e, "raft"),
     };
     raft.runtime_config().elect(false);
-    // Every node of a cluster that dfsd.conf has begins with the same first entry, so
-    // that it does not matter which of them is first, nor that all are.  Who has come
-    // by a token takes the tree, and what is behind it from the leader.
+    // All nodes listed in dfsd.conf write the same first entry, so they can start in any order. A
+    // node that joined with a token gets a snapshot and the log from its peers instead.
     match raft.is_initialized().await {
         Ok(true) => {}
         Ok(false) if conf.node == NO_NODE_ID || store.is_resyncing() => {}
@@ -314,7 +313,7 @@ async fn start_raft(
     raft
 }
 
-/// The nodes of the cluster, and those of them that vote.
+/// The members in openraft's effective configuration, and the voters among them.
 async fn raft_members(raft: &Raft) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
     let members = raft.with_raft_state(|state| {
         let members = state.membership_state.effective();
@@ -327,7 +326,7 @@ async fn raft_members(raft: &Raft) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
     }
 }
 
-/// openraft stopped by itself, which it does when the store has failed.
+/// Exits with the error that has stopped openraft, normally a failure of the store.
 fn fatal_raft_stopped(raft: &Raft) -> ! {
     let m = raft.metrics();
     let state = m.borrow_watched().running_state.clone();

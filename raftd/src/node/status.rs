@@ -42,6 +42,7 @@ const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
 const COUNTERS_WRONG: &str = "metadata: usage counters are wrong: waiting for a recount";
 
 impl Node {
+    /// The first line of dfsctl status. Tries a read barrier to learn if this node is current.
     pub async fn show_summary(&self) -> CtlSummary {
         let is_current = self
             .consensus
@@ -62,7 +63,8 @@ impl Node {
             term: m.current_term,
             applied,
             committed: m.local_committed.map_or(0, |id| id.index),
-            // As the mounts have it: who is told of a quorum can write.
+            // The same flag that the mounts use, so that a reported quorum means writes are
+            // accepted.
             quorum,
             current: is_current,
             age: self.staleness.get().map(|age| age.as_secs()),
@@ -76,8 +78,7 @@ impl Node {
         }
     }
 
-    /// Why nothing is applied here, if that is this node's disk, or what it has
-    /// not kept.
+    /// The most urgent condition that needs an administrator's attention, if any.
     fn alarm(&self) -> Option<String> {
         if self.consensus.id() == NO_NODE_ID {
             return Some(NO_CLUSTER.into());
@@ -136,7 +137,7 @@ impl Node {
         })
     }
 
-    /// All members, and who else is in dfsd.conf.
+    /// One record for each member, and for each other node in dfsd.conf.
     pub fn show_peers(&self) -> Vec<CtlPeer> {
         let m = self.consensus.metrics();
         let wanted = member::list(&self.consensus.store.meta().read()).unwrap_or_default();
@@ -148,6 +149,7 @@ impl Node {
         nodes.collect()
     }
 
+    /// The record of one node. `member` is its role in the member table.
     fn show_peer(
         &self,
         m: &RaftMetrics<TypeConfig>,
@@ -206,14 +208,14 @@ impl Node {
         }
     }
 
-    /// How far this node has come with the tree of others, if it takes it.
+    /// The progress of this node's resync, if there is one.
     pub fn show_local_resync(&self) -> Option<CtlSync> {
         let is_resyncing = self.consensus.store.is_resyncing();
         let seconds = self.started.elapsed().as_secs();
         is_resyncing.then(|| self.resync_progress.show(self.consensus.id(), seconds))
     }
 
-    /// The same of all members that say so.
+    /// The progress of the resyncs on all nodes that reply.
     pub async fn show_resyncs(&self) -> Vec<CtlSync> {
         let peers = self.consensus.peers.nodes().into_keys();
         let replies = peers.map(|id| async move {
@@ -242,7 +244,7 @@ impl Node {
         self.mounts.show(&self.conf().mounts)
     }
 
-    /// All locks of all nodes, as of what is applied here.
+    /// All held and awaited locks in the cluster, as of the local state.
     pub fn show_locks(&self) -> Vec<CtlLock> {
         let meta = self.consensus.store.meta().read();
         let sessions = session::sessions(&meta).unwrap_or_default();
@@ -269,7 +271,8 @@ impl Node {
         let m = self.consensus.metrics();
         let log: &LogStore = self.consensus.store.log();
         let stats = log.stats();
-        // Not both at once: who has the order may wait for apply, and apply for the other.
+        // Do not hold both locks: the holder of the order lock may wait for apply, which needs the
+        // other.
         let ahead = *self.consensus.proposer.order();
         let applied = *self.applied.borrow();
         CtlLog {

@@ -18,18 +18,18 @@ use crate::env::clock::{sleep, Instant};
 use crate::store::Store;
 use std::time::Duration;
 
-/// For a peer to apply what this node has, to read, and to be there again.
+/// How long `wait_applied` waits.
 pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) const POLL: Duration = Duration::from_millis(10);
 
-/// All entries up to there are applied.
+/// The index of the last entry that is completely applied.
 pub fn applied_index(store: &Store) -> u64 {
     let last = store.digests().last().map_or(0, |digest| digest.index);
     last.max(store.checkpointed().index().unwrap_or(0))
 }
 
-/// Waits for that; false if it does not come.
+/// Waits until entry `index` is applied; false after a timeout.
 pub async fn wait_applied(store: &Store, index: u64) -> bool {
     let began = Instant::now();
     while applied_index(store) < index {
@@ -41,7 +41,8 @@ pub async fn wait_applied(store: &Store, index: u64) -> bool {
     true
 }
 
-/// After a crash files are as later entries have left them, until these are applied.
+/// Waits until the entries that were committed before the start are applied again. Until then,
+/// after a crash, backing files can be newer than the metadata.
 pub(super) async fn wait_replayed(store: &Store) {
     let known = store.log().recovered().committed.map_or(0, |id| id.index);
     while !wait_applied(store, known).await {}

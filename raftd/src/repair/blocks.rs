@@ -12,16 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Contents that this node's disk has changed: finds them by their checksums
-//! (store/sums.rs), and gets them from other nodes.  raftd only.
+//! Repairs blocks that fail their checksum (store/checksum.rs) with copies from peers.
 //!
-//! Who reads what is wrong waits until it is right again.  What nobody reads is looked at
-//! now and then, as fast as dfsd.conf allows.
-//!
-//! A part of a file that another node gives is as of an entry that this one may not have
-//! come to yet.  So it is put into the file when this node has applied that one as well,
-//! only the blocks that are wrong here, and of these only what no entry has written in
-//! between.  Where there is a checksum, what comes must have it.
+//! Readers and the scrub report damaged extents (store/damage.rs); a reader then waits for the
+//! repair. A peer's copy is as of an entry that this node may not have applied yet. So the repair
+//! first waits for that entry, and then writes only the blocks that are corrupt here and that no
+//! entry has written since they were examined. If a block has a recorded checksum, the peer's copy
+//! must match it.
 
 use super::applied::{applied_index, is_replaying, wait_applied, wait_replayed};
 use super::fetch::request;
@@ -43,9 +40,9 @@ use common::{log_debug, log_info, log_warnx};
 use std::io;
 use std::time::Duration;
 
-/// Somebody has written there; that may go on.
+/// The pause after a write has interfered with a repair.
 pub(super) const RETRY_SOON: Duration = Duration::from_millis(20);
-/// What is only doubted is believed when nobody could tell for so long.
+/// An unverified block is accepted if no peer could check it for this long.
 const UNVERIFIED_MAX: Duration = Duration::from_secs(10);
 
 /// Whether these bytes of an extent have a checksum mismatch.  Unverified blocks have none.
@@ -79,7 +76,7 @@ pub fn is_corrupt(store: &Store, at: ExtentId) -> bool {
     })
 }
 
-/// The task that repairs, for ever.
+/// Task: repairs the reported extents one by one, and postpones those that fail.
 pub async fn run(consensus: Consensus) {
     wait_replayed(&consensus.store).await;
     let wrong = &consensus.store.damage;
@@ -115,31 +112,32 @@ pub async fn run(consensus: Consensus) {
 }
 
 enum RepairOutcome {
-    /// There was nothing to do.
+    /// No block was corrupt.
     Intact,
     Repaired,
-    /// Something was written meanwhile, or is just now.
+    /// Apply wrote to the extent during the repair, or could not be paused.
     Retry,
 }
 
-/// An extent as the disk has it.
+/// The state of one extent on the local disk.
 struct LocalExtent {
     len: u32,
-    /// Of each block, as far as they are known.
+    /// The recorded checksum of each block, or `UNKNOWN`.
     recorded: Vec<u32>,
-    /// For others to compare; nothing that a block can have where it cannot be read.
+    /// The hash of each block, for a peer to compare; zeros if the block is unreadable.
     sums: Vec<BlockSum>,
+    /// The blocks that are unreadable, unverified or fail their checksum.
     suspect: Vec<usize>,
 }
 
 impl LocalExtent {
-    /// After a crash the disk may have just what it should.
+    /// Whether all suspect blocks are merely unverified after a crash, and so may be intact.
     fn is_only_unverified(&self) -> bool {
         let recorded = |n: &usize| self.recorded.get(*n) == Some(&UNVERIFIED);
         self.suspect.iter().all(recorded)
     }
 
-    /// What is only doubted is what it should be.
+    /// A stand-in for a peer's reply that confirms the unverified blocks and no others.
     fn accept_unverified(&self) -> Blocks {
         let state = |recorded: &u32| match *recorded {
             UNVERIFIED => Block::Same,
@@ -153,6 +151,7 @@ impl LocalExtent {
     }
 }
 
+/// Reads an extent block by block, and finds the blocks that need repair.
 fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
     let len = extent_len(store, ino, extent)?;
     let blocks = u64::from(len).div_ceil(BLOCK);
@@ -162,15 +161,15 @@ fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
     for (n, recorded) in recorded.iter().enumerate() {
         let begin = n as u64 * BLOCK;
         let (at, size) = (extent * EXTENT_BYTES + begin, BLOCK as usize);
-        // Memory may have something else, and that is what others read.
+        // Check the page cache too: readers get its copy, which may differ from the disk's.
         let (disk, memory) = (
             store.data().read_direct(ino, at, size),
             store.data().read(ino, at, size),
         );
         let rest = (u64::from(len) - begin).min(BLOCK) as usize;
-        // Readers take a file that ends too early for corrupt, also where it had zeros.
+        // Readers treat a backing file that is too short as corrupt, even where it had zeros.
         let memory = memory.ok().filter(|memory| memory.len() >= rest);
-        // The last block of a file is short, and only the first of these is padded.
+        // `read_disk` pads the last block of a file with zeros; `read` does not.
         let memory = memory.map(|mut memory| {
             memory.resize(size, 0);
             memory
@@ -198,7 +197,7 @@ fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
     })
 }
 
-/// How much of an extent its file has.
+/// The number of bytes that a file has in `extent`; 0 if it has no backing file.
 pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result<u32> {
     let size = match inode::get(&store.meta().read(), ino).map_err(io::Error::other)? {
         Some(inode) => match inode.contents {
@@ -210,6 +209,7 @@ pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result
     Ok(size.saturating_sub(extent * EXTENT_BYTES).min(EXTENT_BYTES) as u32)
 }
 
+/// Examines one extent, and asks the peers in turn for its suspect blocks.
 async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome> {
     let (store, (ino, extent)) = (&consensus.store, at);
     let after = match store.between_entries().await {
@@ -220,7 +220,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         }
         None => return Ok(RepairOutcome::Retry),
     };
-    // A bad disk takes long, and nobody else shall wait for it.
+    // Apply continues meanwhile, since a failing disk can take long.
     let local = block_in_place(|| examine(store, at))?;
     if local.suspect.is_empty() {
         return Ok(RepairOutcome::Intact);
@@ -264,7 +264,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
                 continue;
             }
         };
-        // The entry behind may be on its way there, and never come.
+        // The last of these entries is only an upper bound, and may never be committed.
         if !wait_applied(store, blocks.upto.saturating_sub(1)).await {
             return Ok(RepairOutcome::Retry);
         }
@@ -279,6 +279,8 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     Err(last)
 }
 
+/// Repairs the suspect blocks of `local` from a peer's reply, and records their checksums. Apply
+/// must be paused. An error means that this reply could not repair all of them.
 fn write_blocks(
     store: &Store,
     at: ExtentId,
@@ -323,13 +325,13 @@ fn write_blocks(
                 .map(|own| block_checksum(&own))
         };
         let is_own = match state {
-            // The other has changed its copy, and knows what that was.
+            // The peer's block is corrupt, but its recorded checksum confirms the local block.
             Block::Corrupt(was) if *was > UNVERIFIED && own().is_ok_and(|own| own == *was) => true,
             Block::Corrupt(_) => {
                 failed = Some("corrupt on the peer too");
                 continue;
             }
-            // It was the checksum that was wrong, or nothing.
+            // The peer has the same bytes, so at most the local checksum was wrong.
             Block::Same => true,
             _ if *recorded > UNVERIFIED && block_checksum(&given) != *recorded => {
                 failed = Some("the peer's block fails the local checksum");
@@ -345,7 +347,7 @@ fn write_blocks(
         let mut block = given.to_vec();
         block.resize(size, 0);
         match data.repair(ino, at, &block) {
-            // A part of a block cannot be written where the rest cannot be read.
+            // A partial write to an unreadable block fails, so overwrite all of it first.
             Err(e) if is_unreadable(&e) => {
                 data.zero_block(ino, at)?;
                 data.repair(ino, at, &block)?;

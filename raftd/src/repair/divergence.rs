@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reacts to a mismatch of state digests.
+//! Resyncs a node whose state digest differs from that of the majority.
 
 use crate::cluster::membership::can_spare;
 use crate::env::clock::{sleep, tick, Instant};
@@ -25,14 +25,14 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// An odd one has summed up its records by then.
+/// By then a diverged node has recomputed its digest, which may have cured the mismatch.
 const REQUEST_AFTER: Duration = Duration::from_secs(8);
 
-/// If that did not help, the next time will not soon.
+/// The least time between two requests to one node: if one resync did not help, nor will more.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The task by which a leader tells a member that has another tree than the majority to
-/// take theirs: one at a time, for some error could make all differ.
+/// Task: on the leader, tells a diverged member to resync. It tells only one at a time, and only if
+/// the cluster can spare it, because a bug could make all nodes diverge.
 pub async fn watch_peers(consensus: Consensus) {
     let mut diverged: Option<(NodeId, Instant)> = None;
     let mut requested: HashMap<NodeId, Instant> = HashMap::new();
@@ -69,7 +69,8 @@ pub async fn watch_peers(consensus: Consensus) {
 
 const EXCHANGE_TIME: Duration = Duration::from_secs(3);
 
-/// Until the leader has told so, and it is still true when all records are summed up.
+/// Returns when the leader has reported that this node has diverged, that still holds with a
+/// recomputed digest, and the cluster can spare this node.
 pub(super) async fn wait_diverged(consensus: &Consensus) {
     let (peers, meta) = (&consensus.peers, consensus.store.meta());
     loop {
@@ -77,7 +78,7 @@ pub(super) async fn wait_diverged(consensus: &Consensus) {
         if let Err(e) = block_in_place(|| meta.recompute_digest()) {
             log_warn!(e, "state digest");
         }
-        // By then all have told their sums again.
+        // Wait until the peers have exchanged digests again.
         sleep(EXCHANGE_TIME).await;
         if peers.has_diverged() && can_spare(consensus, peers.me.node) {
             return;

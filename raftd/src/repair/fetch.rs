@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Requests to a node that serves a snapshot or blocks.
+//! Requests to a peer that serves a snapshot or blocks (source.rs).
 
 use crate::env::clock::sleep;
 use crate::peer::wire::{Block, Blocks, Fetch, PeerMsg};
@@ -26,14 +26,15 @@ pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
-/// Asks a node for what may take a while.
+/// Sends a request on the link for bulk data, and waits for the reply.
 pub async fn request(consensus: &Consensus, node: NodeId, msg: PeerMsg) -> io::Result<PeerMsg> {
     let link = consensus.peers.entries(node)?;
     let answer = link.call(msg, REPLY_TIMEOUT).await;
     answer.map_err(|e| io::Error::new(e.kind(), format!("node {node}: {e}")))
 }
 
-/// Contents from whoever can give them, for as long as nobody can.
+/// Fetches file data from the peers in turn, beginning with number `attempt`, until one replies. A
+/// reply with corrupt blocks is accepted only after two tries per peer.
 pub(super) async fn fetch_blocks(
     consensus: &Consensus,
     mut attempt: usize,
@@ -46,8 +47,8 @@ pub(super) async fn fetch_blocks(
             if let Ok(PeerMsg::FetchRep(blocks)) =
                 request(consensus, *node, PeerMsg::Fetch(fetch.clone())).await
             {
-                // Another one may have it right.
-                // After a crash it soon verifies the blocks that it cannot vouch for yet.
+                // Another peer may have intact copies. A reply with unverified blocks does not
+                // count as a try: after a crash, that peer soon verifies them.
                 let mut states = blocks.states.iter().flatten();
                 tried += usize::from(!states.any(|state| *state == Block::Corrupt(UNVERIFIED)));
                 let is_intact = blocks

@@ -12,7 +12,20 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Resync, scrub and repair.
+//! Detects and repairs damage to this node's copy of the file system.
+//!
+//! A corrupt block is fetched from a peer. Corrupt or diverged metadata, and a log that ends before
+//! the entries the leader still has, are repaired by a resync (snapshot transfer).
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `resync`, `resync_data` | when to resync, and the transfer of metadata; then of file data |
+//! | `source`, `fetch` | serves snapshots and blocks to peers; requests them |
+//! | `blocks` | repairs blocks that failed their checksum |
+//! | `scrub` | reads everything in the background to find damage |
+//! | `divergence` | resyncs a node whose state digest differs from the majority's |
+//! | `verify` | dfsctl verify: compares the disks of all nodes |
+//! | `applied` | how far this node has applied the log |
 
 mod applied;
 pub mod blocks;

@@ -12,26 +12,27 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A node that lacks entries which no log has any more takes the tree of the others; so
-//! do a new one, and one whose disk has changed its database.  raftd only.
+//! Resync: replaces this node's state with a snapshot from a peer.
+//!
+//! A node resyncs when it is new, when the entries that it lacks have been compacted, and when its
+//! metadata are corrupt or have diverged.
 //!
 //! ```text
-//!  leader                          this node
-//!    LogGone  ------------------>  notes that it resyncs, and starts anew
-//!  any that has the tree
-//!    <------------------  Borrow   all metadata as of a checkpoint, part by part
-//!    <------------------  Fetch    contents of the files that are others here
-//!                                  notes that all has come, and starts anew
+//!  leader                              this node
+//!    LogGone  ---------------------->  marks the resync on disk, and restarts
+//!  any peer with a complete copy
+//!    <--------------  SnapshotRequest  all metadata as of a checkpoint, in parts
+//!    <------------------------  Fetch  the file data that differ (resync_data.rs)
+//!                                      marks the transfer complete, and restarts
 //!  leader
-//!    Append   ------------------>  the log behind that checkpoint
+//!    Append   ---------------------->  the log after that checkpoint
 //! ```
 //!
-//! What that is on the disk, and why it can end anywhere, is in store/resync.rs, and what
-//! the others do for it in lend.rs.
-//! Meanwhile this node votes and hears who leads, but takes no entries, and nothing
-//! is read here.  Contents are given as they are by then, later than the checkpoint:
-//! the log brings the rest to that.  It is kept for this node within its limit
-//! (log_space.rs); when that was not enough, all begins anew, with less to fetch.
+//! store/datadir/resync.rs explains why a crash at any point is safe; source.rs is the peer's side.
+//! During the transfer this node votes and takes heartbeats, but accepts no entries and serves no
+//! reads. File data are copied as they are at the time, newer than the checkpoint; replaying the
+//! log makes them consistent. The leader retains that log up to its limit (space/compaction.rs). If
+//! that is not enough the resync starts over, with less to fetch.
 
 use super::divergence::wait_diverged;
 use super::fetch::{request, RETRY};
@@ -51,11 +52,12 @@ use std::io;
 use std::time::Duration;
 
 const TRIES: u32 = 5;
-/// Before all begins anew, which costs the others something.
+/// The pause before a failed resync starts over doubles within these bounds.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// The task: waits until this node is left behind, or does what follows from that.
+/// Returns when raftd must restart: after this node has found that it needs a resync and has marked
+/// that on disk, or, if it was started so marked, after the rejoin or the transfer.
 pub async fn watch(consensus: &Consensus, progress: &Progress) {
     match consensus.store.is_resyncing() {
         true => match consensus.store.rejoin_id() {
@@ -74,8 +76,8 @@ pub async fn watch(consensus: &Consensus, progress: &Progress) {
     }
 }
 
-/// Until no log has what this node lacks, and somebody has the tree: if not, what is here
-/// may be the last one.
+/// Returns when the leader has compacted entries that this node lacks, and a peer can serve a
+/// snapshot. Without such a peer, the local copy may be the last one and must stay.
 async fn wait_log_gone(consensus: &Consensus) {
     let peers = &consensus.peers;
     peers.left_behind.notified().await;
@@ -84,7 +86,8 @@ async fn wait_log_gone(consensus: &Consensus) {
     }
 }
 
-/// Until a record is wrong, and others can go on meanwhile.
+/// Returns when the metadata are corrupt and the cluster can spare this node. Under the same
+/// condition, quarantines a corrupt log.
 async fn wait_corrupt(consensus: &Consensus) {
     let me = consensus.id();
     while consensus.store.meta().alarm().is_none() || !can_spare(consensus, me) {
@@ -95,6 +98,7 @@ async fn wait_corrupt(consensus: &Consensus) {
     }
 }
 
+/// Repeats a blocking disk operation until it succeeds.
 async fn retry(mut what: impl FnMut() -> io::Result<()>) {
     while let Err(e) = block_in_place(&mut what) {
         log_warn!(e, "resync");
@@ -102,7 +106,7 @@ async fn retry(mut what: impl FnMut() -> io::Result<()>) {
     }
 }
 
-/// However often something comes between.
+/// Transfers metadata and file data, starting over after each error, and marks them complete.
 async fn resync(consensus: &Consensus, progress: &Progress) {
     let mut logged = String::new();
     let (mut attempt, mut pause) = (0, PAUSE_MIN / 2);
@@ -115,7 +119,7 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
             Ok(upto) => break upto,
             Err(e) => e,
         };
-        // The others shall keep all the log again, and know it before it goes on.
+        // Ask the peers to retain their entire log again; the pause lets them learn of that.
         consensus.peers.set_resync_index(0);
         attempt += 1;
         pause = PAUSE_MAX.min(2 * pause);
@@ -130,7 +134,8 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
     log_info!("resync: complete");
 }
 
-/// First from the leader, who keeps the log, and another time from another.
+/// Copies a peer's checkpoint into a new database and checks its digest. The first attempt asks the
+/// leader, which retains the log; later ones ask the other peers in turn.
 async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<Meta> {
     let mut sources = consensus.peers.sources();
     let leader = consensus.metrics().current_leader;
@@ -156,7 +161,7 @@ async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<
                     "node {node}: busy serving another resync"
                 )))
             }
-            // The loan lasts longer than it takes to connect anew.
+            // The peer keeps the snapshot open for longer than a reconnection takes.
             Err(_) if tries < TRIES => {
                 tries += 1;
                 sleep(RETRY).await;
@@ -187,6 +192,7 @@ async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<
     }
 }
 
+/// Writes received parts of a snapshot to the new database.
 fn import(new: &Meta, parts: &[Bytes]) -> io::Result<()> {
     let mut records = Vec::new();
     for part in parts {

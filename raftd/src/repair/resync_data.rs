@@ -12,7 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The second phase of a resync: file data.
+//! The second phase of a resync: brings the backing files up to the new metadata.
+//!
+//! Files whose data version is unchanged are kept. For the others, this node sends the hashes of
+//! its blocks, and the peer returns only the blocks that differ.
 
 use super::fetch::fetch_blocks;
 use super::source::{self, EXTENTS_MAX, FETCH_BYTES_MAX};
@@ -39,33 +42,33 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
-/// Metadata that are on the disk in one step.
+/// Bytes of metadata that are committed to the new database at a time.
 pub(super) const BATCH_BYTES: usize = 16 << 20;
 
-/// Questions for contents that are under way.  More would take too long on a narrow link.
+/// Concurrent fetches. More would time out on a slow link.
 const IN_FLIGHT: usize = 8;
 
-/// Inodes that are looked at at a time.
+/// Inodes that are compared at a time.
 const INODES: usize = 256;
 
-/// After so much the disk has all of it, and sooner when others write: their flushes wait
-/// for whatever the disk is given at once.
+/// Backing files are synced after this many bytes or files. The limit is lower while the cluster is
+/// busy, because log flushes on the same disk wait behind a large sync.
 const SYNC_BYTES: u64 = 256 << 20;
 
 const SYNC_BYTES_BUSY: u64 = 16 << 20;
 
 const SYNC_FILES: u64 = 4096;
 
-/// How often is looked whether others write, which is more than so many entries.
+/// The cluster is busy if it logs more than `IDLE_ENTRIES` in `LOAD_INTERVAL`.
 const LOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 const IDLE_ENTRIES: u64 = 20;
 
-/// Then it pauses for so long after each millisecond that it has worked.  Where all nodes
-/// share two processors and a disk writers keep five sixths of their rate with that.
+/// While the cluster is busy, the transfer pauses this long per millisecond of its work. With all
+/// nodes on two processors and one disk, writers then keep 5/6 of their rate.
 const PAUSE: Duration = Duration::from_millis(9);
 
-/// How much has come, for people.
+/// The progress of a resync, for dfsctl.
 #[derive(Default)]
 pub struct Progress {
     files: AtomicU64,
@@ -105,42 +108,44 @@ impl fmt::Display for Progress {
     }
 }
 
-/// A file of which this node has another version, or none.
+/// A file whose local backing file is outdated or missing.
 struct StaleFile {
     ino: InodeNo,
     size: u64,
     blocks: u64,
-    /// There are contents here that may be right.
+    /// A local backing file exists, and parts of it may be current.
     exists: bool,
-    /// The next extent, and up to which byte all is asked for or a hole.
+    /// The next extent to request. Below byte `done`, everything is requested or is a hole.
     extent: u64,
     done: u64,
 }
 
-/// An extent that is asked for, and which of its blocks the log has given to it.
+/// An extent that has been requested from a peer.
 struct RequestedExtent {
     extent: ExtentRequest,
-    /// The checksums of the blocks that are here, as store/sums.rs has them.
+    /// The checksums of the local blocks (store/checksum.rs).
     own: Vec<u32>,
     exists: bool,
     blocks: u64,
+    /// The blocks of the extent that the metadata count as allocated.
     bitmap: Bitmap,
 }
 
+/// The transfer of file data for the metadata in `new`.
 pub(super) struct DataTransfer<'a> {
     consensus: &'a Consensus,
     progress: &'a Progress,
     new: Meta,
-    /// The metadata are as of that entry, the contents as of others, up to this one.
+    /// The metadata are as of this entry. File data are as of entries from there to `upto`.
     snapshot_index: u64,
     upto: u64,
-    /// Where the search for files goes on.
+    /// The inode at which the search for stale files continues; None when it is finished.
     next: Option<InodeNo>,
     files: VecDeque<StaleFile>,
     unsynced_bytes: u64,
     unsynced_files: u64,
     requests: usize,
-    /// The last entry of the others some time ago, and whether they write.
+    /// The peers' last log index at the previous check for load, and the time of that check.
     last_sample: (u64, Instant),
     is_busy: bool,
 }
@@ -163,14 +168,15 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Answers the last entry of which there may be something in the files.
+    /// Fetches all stale files and syncs them. Returns the last entry whose effects they may
+    /// contain; this node must not serve reads before it has applied that entry.
     pub async fn run(mut self) -> io::Result<u64> {
         debug_assert!(
             self.consensus.store.is_resyncing(),
             "files change outside the log"
         );
         self.snapshot_index = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
-        // One that lags behind may have less than this node had.
+        // A lagging peer may have less than this node had.
         if Some(self.snapshot_index) < self.consensus.store.checkpointed().index() {
             return Err(io::Error::other(
                 "the snapshot is older than the local state",
@@ -232,7 +238,7 @@ impl<'a> DataTransfer<'a> {
         Ok(self.upto)
     }
 
-    /// Whether others write, and have disks and links to share.
+    /// Whether the cluster is writing, so that the transfer must leave disks and links to it.
     fn is_busy(&mut self) -> bool {
         let (before, since) = self.last_sample;
         if since.elapsed() > LOAD_INTERVAL {
@@ -243,7 +249,7 @@ impl<'a> DataTransfer<'a> {
         self.is_busy
     }
 
-    /// What is not there any more gives back its room first.
+    /// Removes or shortens backing files as the new metadata say, before more space is needed.
     fn free_space(&mut self) -> io::Result<()> {
         let data = self.consensus.store.data();
         for dir in 0..=u8::MAX {
@@ -264,7 +270,7 @@ impl<'a> DataTransfer<'a> {
         Ok(())
     }
 
-    /// The next extents to ask for; none when all is asked for.
+    /// The extents for the next fetch; empty when everything has been requested.
     fn next_extents(&mut self) -> io::Result<Vec<RequestedExtent>> {
         let (mut requested, mut bytes) = (Vec::new(), 0);
         while bytes < FETCH_BYTES_MAX && requested.len() < EXTENTS_MAX {
@@ -310,7 +316,7 @@ impl<'a> DataTransfer<'a> {
         Ok(requested)
     }
 
-    /// The file that is next, of its size by now.
+    /// The next stale file. On its first visit, its backing file is set to the new size.
     fn next_file(&mut self) -> io::Result<Option<StaleFile>> {
         while self.files.is_empty() {
             let Some(from) = self.next else {
@@ -328,7 +334,8 @@ impl<'a> DataTransfer<'a> {
         Ok(file)
     }
 
-    /// Finds some files that differ.
+    /// Compares a batch of inodes, starting at `from`, with the old metadata, and queues the files
+    /// that differ.
     fn find_stale_files(&mut self, from: InodeNo) -> Result<(), MetaError> {
         let inodes = inode::list(&self.new.read(), from, INODES)?;
         self.next = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
@@ -339,7 +346,7 @@ impl<'a> DataTransfer<'a> {
                 files += 1;
                 continue;
             };
-            // One that cannot be read says nothing of the contents.
+            // If the old inode is unreadable, the file counts as stale.
             let was = inode::get(&old, ino).ok().flatten();
             let is_same = was.is_some_and(|was| {
                 was.data_version == inode.data_version && was.contents == inode.contents
@@ -366,7 +373,7 @@ impl<'a> DataTransfer<'a> {
         self.keep_checksums(&same).map_err(MetaError::Io)
     }
 
-    /// What does not change must be as right as before.
+    /// Copies the checksums of unchanged files to the new database.
     fn keep_checksums(&self, same: &[InodeNo]) -> io::Result<()> {
         let store = &self.consensus.store;
         for ino in same {
@@ -381,6 +388,7 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
+    /// Commits the checksums collected so far to the new database.
     fn commit_checksums(&self) -> io::Result<()> {
         match self.new.overlay_bytes() > 0 && self.new.freeze() {
             true => self.new.commit_frozen().map_err(io::Error::other),
@@ -388,7 +396,8 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// From the disk: memory may have what never got there.
+    /// The hash and the checksum of each local block in a range; none after a read error. Reads the
+    /// disk, because the page cache may hold data that never reached it.
     fn read_local(&self, ino: InodeNo, offset: u64, len: u64) -> (Vec<BlockSum>, Vec<u32>) {
         let data = self.consensus.store.data();
         match data.read_direct(ino, offset, len as usize) {
@@ -405,7 +414,7 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// From what is done up to there the file has a hole.
+    /// Zeroes the range between the last requested extent and byte `upto`, which is a hole.
     fn punch_hole(&self, file: &StaleFile, upto: u64) -> io::Result<()> {
         match file.exists && upto > file.done {
             true => {
@@ -416,7 +425,7 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Puts what has come into the files.
+    /// Writes a peer's reply to the backing files, and syncs them from time to time.
     fn store_blocks(&mut self, requested: &[RequestedExtent], blocks: &Blocks) -> io::Result<()> {
         let mut bytes = blocks.bytes.bytes()?;
         if requested.len() != blocks.states.len() {
@@ -451,7 +460,8 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// With the checksums: who reads before the scrub comes there has nothing else.
+    /// Writes the blocks of one extent, taking their data from the front of `bytes`. Also records
+    /// their checksums, so that reads are verified from the start.
     fn store_extent(
         &self,
         requested: &RequestedExtent,
@@ -503,8 +513,8 @@ impl<'a> DataTransfer<'a> {
         )
     }
 
-    /// No other node has them right.  This one may; otherwise whoever reads them gets an
-    /// error, until somebody has.
+    /// The checksums for `count` blocks that no peer has intact. A local block that matches the
+    /// peer's checksum `known` is kept; any other is marked so that reading it fails.
     fn judge_corrupt(&self, ino: InodeNo, from: u64, count: u64, known: u32) -> Vec<u32> {
         let data = self.consensus.store.data();
         let sum = |block| {
@@ -526,7 +536,7 @@ impl<'a> DataTransfer<'a> {
         sums
     }
 
-    /// The room that the log has given to the file is there, whatever it has in it.
+    /// Allocates disk space for the blocks that the metadata count as allocated, even if zero.
     fn reserve(&self, requested: &RequestedExtent) -> io::Result<()> {
         let (data, extent) = (self.consensus.store.data(), &requested.extent);
         let mut at = 0;
@@ -546,6 +556,7 @@ impl<'a> DataTransfer<'a> {
         Ok(())
     }
 
+    /// Makes the changed backing files durable, and unlinks the removed ones.
     fn sync(&mut self) {
         let data = self.consensus.store.data();
         let dirty = data.take_dirty();

@@ -12,7 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Background scrub.
+//! Background scrub: reads file data, metadata and the log to find damage that no reader meets.
+//!
+//! Its rate and hours come from dfsd.conf. It reports damaged blocks to blocks.rs; damaged metadata
+//! or log lead to a resync. It also records checksums for blocks that have none.
 
 use super::applied::wait_replayed;
 use super::blocks::{extent_len, RETRY_SOON};
@@ -39,19 +42,19 @@ const RETRY: Duration = Duration::from_secs(1);
 
 const IDLE: Duration = Duration::from_secs(10);
 
-/// Inodes that are looked at at a time.
+/// Inodes that are listed at a time.
 const INODES: usize = 64;
 
 const TIME_SLICE: Duration = Duration::from_millis(1);
 
-/// What those of one extent take, about.
+/// The approximate size of the checksums of one extent.
 const CHECKSUM_BYTES: usize = 256;
 
-/// New checksums that are not on the disk yet.
+/// Bytes of new checksums after which a checkpoint is requested.
 const UNSYNCED_MAX: usize = 4 << 20;
 
-/// The task that looks at what nobody reads, for ever.  It begins anywhere, so that it
-/// comes to everything however often raftd is started.
+/// Task: scrubs all files, then the metadata and the log, and repeats. It begins at a random inode,
+/// so that everything is covered even if raftd restarts often.
 pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     let (store, conf) = (&*store, &conf);
     wait_replayed(store).await;
@@ -61,11 +64,11 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     loop {
         wait_for_schedule(conf).await;
         if unsynced > UNSYNCED_MAX {
-            // No entry may come that brings them to the disk.
+            // On an idle node nothing else would trigger one.
             store.trigger_checkpoint();
             unsynced = 0;
         }
-        // Most of them may be small, and nothing to look at.
+        // Inline files cause no throttling, so pause between batches.
         sleep(RETRY_SOON).await;
         let Some(first) = from.filter(|_| !store.is_witness()) else {
             from = Some(InodeNo(0));
@@ -76,7 +79,7 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
         };
         let listed = block_in_place(|| inode::list(&store.meta().read(), first, INODES));
         let Ok(inodes) = listed else {
-            // Damaged records are another matter.
+            // Skip the damaged records; `scrub_metadata` deals with them.
             from = Some(InodeNo(first.0 + INODES as u64));
             sleep(RETRY).await;
             continue;
@@ -90,8 +93,7 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     }
 }
 
-/// What others may need when they come back, and this node when it starts.  If it is
-/// wrong, what follows is in resync.rs as well.
+/// Verifies the log segments, which lagging peers and the next start depend on.
 async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
     let (mut after, mut at) = (SegmentId::default(), SegmentId::default());
     let mut from = ScrubPos::default();
@@ -104,20 +106,20 @@ async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
             Ok(next) => next,
             Err(e) => return log_warn!(e, "log"),
         };
-        // The last entries can have been dropped meanwhile.
+        // The end of the log may have been truncated meanwhile.
         let bytes_read = next.map_or(last, |next| next.at).saturating_sub(from.at);
         match next {
             Some(next) => from = next,
             None => after = id,
         }
-        // As long as somebody has it, it is not used again.
+        // Do not keep the segment from being recycled during the pause.
         drop(segment);
         throttle(conf, bytes_read, began).await;
     }
 }
 
-/// To read a record is to see whether it is right, and the sum of all whether any is
-/// missing; what follows if not is in resync.rs.
+/// Reads every record of the last checkpoint, which verifies its checksum, and compares the digest
+/// of all records with the stored one, which detects missing records.
 async fn scrub_metadata(store: &Store) {
     let meta = store.meta();
     let (mut scan, mut is_open) = (MetaScan::default(), meta.begin_export(SCRUB_EXPORT));
@@ -134,19 +136,19 @@ async fn scrub_metadata(store: &Store) {
     }
 }
 
-/// What was seen of the records as of a checkpoint.
+/// The state of a scan over the records of one checkpoint.
 #[derive(Default)]
 struct MetaScan {
-    /// Where others begin; empty at the end.
+    /// The key at which to continue; empty at the end.
     next: Vec<u8>,
     sum: DigestSum,
-    /// As it was noted, with the entry of which it is.
+    /// The stored digest, followed by the log position that it belongs to.
     digest: Vec<u8>,
     applied: Vec<u8>,
 }
 
 impl MetaScan {
-    /// Reads on for a millisecond.  False if somebody else needs the loan.
+    /// Reads records for one time slice. False if the export was taken over for a resync.
     fn advance(&mut self, meta: &Meta, began: Instant) -> Result<bool, MetaError> {
         let from = std::mem::take(&mut self.next);
         meta.read_export(SCRUB_EXPORT, &from, |key, value| {
@@ -164,6 +166,7 @@ impl MetaScan {
         })
     }
 
+    /// Whether the checkpoint has a digest for its position, and the records do not match it.
     fn has_mismatch(&self) -> bool {
         let stored = self.digest.split_first_chunk();
         let stored = stored.filter(|(_, applied)| *applied == self.applied);
@@ -171,7 +174,7 @@ impl MetaScan {
     }
 }
 
-/// Answers how much of checksums is new.
+/// Scrubs the extents of one file. Returns the approximate size of the new checksums.
 async fn scrub_file(store: &Store, conf: &watch::Receiver<Conf>, ino: InodeNo) -> usize {
     let (mut next, mut unsynced) = (0, 0);
     loop {
@@ -181,21 +184,21 @@ async fn scrub_file(store: &Store, conf: &watch::Receiver<Conf>, ino: InodeNo) -
         };
         next = extent + 1;
         let began = Instant::now();
-        // Removed or changed meanwhile; the next time comes.
+        // Ignore errors: the file may have been removed, and the next pass tries again.
         let (bytes_read, new) = scrub_extent(store, ino, extent).await.unwrap_or_default();
         unsynced += new;
         throttle(conf, bytes_read, began).await;
     }
 }
 
-/// After so many bytes: the disk is for others at least as long.
+/// Sleeps to keep to the configured rate, and at least as long as the read has taken.
 async fn throttle(conf: &watch::Receiver<Conf>, bytes_read: u64, began: Instant) {
     let took = began.elapsed();
     let pause = bytes_read as f64 / wait_for_schedule(conf).await as f64;
     sleep(Duration::from_secs_f64(pause).max(2 * took) - took).await;
 }
 
-/// Until dfsd.conf lets it look; answers how many bytes a second.
+/// Waits until dfsd.conf allows scrubbing; returns the rate in bytes per second.
 async fn wait_for_schedule(conf: &watch::Receiver<Conf>) -> u64 {
     loop {
         let conf = conf.borrow().clone();
@@ -207,7 +210,7 @@ async fn wait_for_schedule(conf: &watch::Receiver<Conf>) -> u64 {
     }
 }
 
-/// Whether the hour is one of those; the first may be later than the last, over midnight.
+/// Whether `hour` is in the range `hours`, which may wrap past midnight. None means always.
 fn is_within(hours: Option<(u64, u64)>, hour: u64) -> bool {
     hours.is_none_or(|(begin, end)| match begin <= end {
         true => (begin..end).contains(&hour),
@@ -215,7 +218,8 @@ fn is_within(hours: Option<(u64, u64)>, hour: u64) -> bool {
     })
 }
 
-/// Answers how much was read, and what new checksums take.
+/// Verifies one extent, reports it if damaged, and records missing checksums. An extent that is
+/// written meanwhile is skipped. Returns the bytes read and the size of new checksums.
 async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usize)> {
     let (at, len) = ((ino, extent), extent_len(store, ino, extent)?);
     if len == 0 {

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The tree of this node for one that takes it (resync.rs): all metadata as of a
-//! checkpoint, and contents as they are by now.  raftd only.
+//! Serves a resync or a block repair of a peer: the metadata as of a checkpoint, and current file
+//! data.
 
 use super::applied::{applied_index, wait_applied};
 use crate::env::clock::timeout;
@@ -36,21 +36,21 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Metadata that go in one message.
+/// Bytes of metadata per reply.
 const PART_BYTES: usize = 512 << 10;
-/// Contents that are asked for at a time, of so many extents at most.
+/// The limits of one fetch, in bytes and in extents.
 pub const FETCH_BYTES_MAX: u64 = EXTENT_BYTES;
 pub const EXTENTS_MAX: usize = 256;
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a block is known by: nobody finds two that have the same.
+/// The collision-resistant hash by which two nodes compare a block.
 pub fn block_hash(block: &[u8]) -> BlockSum {
     let digest = digest(&SHA256, block);
     digest.as_ref().first_chunk().copied().unwrap_or_default()
 }
 
-/// The metadata from that key on, of the loan with that number, or of a new one.
-/// None: not now.
+/// Returns one part of a snapshot, beginning at key `from`, for peer `to`. Without a `snapshot` ID,
+/// opens a new snapshot first. None if the peer must try again later.
 pub async fn serve_metadata(
     consensus: &Consensus,
     to: NodeId,
@@ -72,9 +72,9 @@ pub async fn serve_metadata(
     }
 }
 
-/// The log must not be freed behind the checkpoint.  From now on the leader lets
-/// nobody free more of it, and what it has said before was applied by then: so the
-/// checkpoint has to be as of now.
+/// Opens a snapshot for peer `to` and returns its ID. The peer will need the log after it. From now
+/// on the leader retains the log, but an earlier compaction index may already be committed, so the
+/// snapshot must be a checkpoint of at least the current commit index.
 async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
     let Consensus {
         raft,
@@ -105,6 +105,8 @@ async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
     }
 }
 
+/// Encodes records from key `from` on, up to `PART_BYTES`. Each is its key length and value length
+/// (4 bytes each, little-endian), its key and its value. None if the snapshot is closed.
 fn pack(meta: &Meta, snapshot: u64, from: &[u8]) -> Result<Option<Records>, MetaError> {
     let (mut records, mut next) = (Vec::with_capacity(PART_BYTES), None);
     let is_open = meta.read_export(snapshot, from, |key, value| {
@@ -127,7 +129,7 @@ fn pack(meta: &Meta, snapshot: u64, from: &[u8]) -> Result<Option<Records>, Meta
     }))
 }
 
-/// None if that is nothing which pack() has made.
+/// Decodes the keys and values that `pack` has encoded; None if they are malformed.
 pub fn unpack(mut bytes: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
     let mut records = Vec::new();
     while !bytes.is_empty() {
@@ -138,7 +140,8 @@ pub fn unpack(mut bytes: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
     Some(records)
 }
 
-/// Contents, once that entry is applied.  None: not now.
+/// Returns the requested extents once this node has applied entry `fetch.after`. None if the
+/// request is too large or cannot be served now.
 pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
     let lens = fetch.extents.iter().map(|extent| u64::from(extent.len));
     let is_too_much = lens.sum::<u64>() > FETCH_BYTES_MAX || fetch.extents.len() > EXTENTS_MAX;
@@ -151,7 +154,7 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
             states.push(read_extent(&store, extent, &mut bytes)?);
         }
         io::Result::Ok(Blocks {
-            // The next one may be on its way.
+            // The next entry may be partly applied.
             upto: applied_index(&store) + 1,
             states,
             bytes: Payload::new(bytes.into()),
@@ -166,14 +169,15 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
     }
 }
 
-/// Adds the blocks that the other node does not have.  What is wrong here must not spread.
+/// Classifies each block of an extent for the requesting peer, and appends to `bytes` those that it
+/// lacks. A block that is corrupt here is never sent, and is reported for repair.
 fn read_extent(
     store: &Store,
     extent: &ExtentRequest,
     bytes: &mut Vec<u8>,
 ) -> io::Result<Vec<Block>> {
     let (ino, len) = (extent.ino, extent.len as usize);
-    // The checksum of the last block is of all that the file has there by now.
+    // Read whole blocks: the file may have grown, and a checksum covers the entire block.
     let whole = len.next_multiple_of(BLOCK as usize);
     let (offset, count) = (
         extent.extent.saturating_mul(EXTENT_BYTES),
@@ -181,7 +185,7 @@ fn read_extent(
     );
     let read = || match store.data().read(ino, offset, whole) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok((Vec::new(), vec![BAD; count])),
-        // The disk says itself what it has lost.
+        // Find out which blocks are unreadable.
         Err(e) if is_unreadable(&e) => {
             let blocks = (0..count as u64).map(|n| {
                 let read = store.data().read(ino, offset + n * BLOCK, BLOCK as usize);
@@ -197,14 +201,14 @@ fn read_extent(
     };
     let (mut found, mut recorded) = read()?;
     if !verify_blocks(&found, &recorded) {
-        // An entry that is being applied may do that.
+        // A write in progress also causes a mismatch, so read again with apply paused.
         let between = store.between_entries_blocking();
         let _between = between.ok_or(io::Error::other("an entry is partly applied"))?;
         (found, recorded) = read()?;
         let inode = inode::get(&store.meta().read(), ino).map_err(io::Error::other)?;
         let contents = inode.map(|inode| inode.contents);
         if !matches!(contents, Some(Contents::Backing { .. })) {
-            // Removed since; the log says so.
+            // The file has been removed; the peer will learn that from the log.
             (found, recorded) = Default::default();
         }
     }
@@ -218,7 +222,7 @@ fn read_extent(
         let theirs = extent.sums.get(n);
         let is_same = theirs.is_some_and(|theirs| *theirs == block_hash(block));
         states.push(match block.iter().all(|byte| *byte == 0) {
-            // No two disks change a block alike.
+            // Two disks do not corrupt a block in the same way, so a match verifies it.
             _ if is_same && (is_intact || recorded == UNVERIFIED) => Block::Same,
             _ if !is_intact => Block::Corrupt(recorded),
             true => Block::Zeros,

@@ -12,28 +12,27 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl verify: whether all nodes have the same on their disks.  Runs in the raftd
-//! that was asked, which goes through its tree and has the others sum up the same.
+//! dfsctl verify: compares what all nodes have on their disks.
 //!
-//! What is compared stands in one order, that of its keys:
+//! The node that was asked walks its state in key order, range by range, and has each peer compute
+//! the digest of the same range:
 //!
 //! ```text
-//! key               what                                        summed up
-//! c, d, e, i, q, x  records of names, inodes and so on, as      key and value
-//!                   fs/inode.rs has them
-//! | ino:8 extent:8  1 MiB of a backing file, or what it has     key and bytes
-//!                   of that, where the log has given it blocks
+//! key               item                                       digest of
+//! c, d, e, i, q, x  a metadata record (meta/schema.rs)         key and value
+//! | ino:8 extent:8  an allocated extent of a backing file,     key and bytes
+//!                   1 MiB or up to the end of the file
 //! ```
 //!
-//! Records that change with every entry are left out: digest.rs watches over them.
+//! Records that change with every entry are left out; the state digest covers them.
 //!
-//! Nothing stands still meanwhile.  So what differs is asked for again and again,
-//! each time when all have applied what any had seen the last time, until it is
-//! the same everywhere, or has been what it was on every node for some rounds.
+//! Writes continue meanwhile. A key that differs is therefore requested repeatedly, each time after
+//! all nodes have applied what any had applied in the previous round. That ends when the digests
+//! agree, or when each node's digest has stayed the same for several rounds.
 //!
-//! A checksum mismatch needs no comparison, so it is found on a single node too.  The node
-//! answers with a sum reserved for that.  It starts the repair only when it is asked for
-//! the sum of each key, or the damage would be gone before it could be named.
+//! A checksum mismatch needs no comparison, so it is found on a single node too. The node returns a
+//! digest reserved for that. It starts the repair only when it is asked for the digest of each key,
+//! or the damage would be gone before it could be named.
 
 use super::applied::{applied_index, wait_applied};
 use super::blocks;
@@ -60,28 +59,28 @@ use tokio::sync::mpsc::Sender;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-/// Tags of the records, in their order.
+/// The tags of the compared records, in key order.
 const TAGS: &[u8] = b"cdeiqx";
 const CONTENTS: u8 = b'|';
-/// Behind all keys.
+/// Sorts after every key.
 const END: &[u8] = &[0xff];
 /// Longer than any key.
 const KEY_MAX: usize = 300;
-/// What is summed up at a time: records, so many of them while apply waits, and
-/// extents.
+/// A range has at most `RECORDS` records or `EXTENTS` extents. `STEP` records are read under one
+/// lock, which blocks apply.
 const RECORDS: usize = 1000;
 const STEP: usize = 50;
 const EXTENTS: usize = 16;
-/// A peer may have more than this node in the same range.
+/// A peer reads up to this many times as much, since it may have more keys in a range.
 const PEER_FACTOR: usize = 4;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// So often must each node say the same again, of so many times that all are asked.
+/// A difference is real if all digests stay the same for `STABLE_ROUNDS` of at most `ROUNDS`.
 const STABLE_ROUNDS: usize = 3;
 const ROUNDS: usize = 30;
 const ROUND: Duration = Duration::from_millis(100);
-/// After so many something else is wrong.
+/// Verification stops after this many differences.
 const DIFFERENCES_MAX: usize = 100;
 /// Between two checks of whether a difference has been repaired.
 const RECHECK: Duration = Duration::from_secs(2);
@@ -90,12 +89,12 @@ const PATH_MAX: usize = 4096;
 
 type KeyDigest = (Vec<u8>, DigestSum);
 
-/// What there is in a range, in the order of its keys.
+/// The digest of each key in a range, in key order.
 #[derive(Default)]
 struct KeyDigests {
     items: Vec<KeyDigest>,
     bytes: u64,
-    /// Where the rest begins.
+    /// The key at which the next range begins; None at the end.
     next: Option<Vec<u8>>,
 }
 
@@ -106,17 +105,18 @@ impl KeyDigests {
     }
 }
 
-/// What cannot be read is like nothing on any other node.
+/// The digest that `node` gives for an unreadable extent; it differs from every other node's.
 fn unreadable(node: NodeId) -> DigestSum {
     DigestSum(u64::MAX - node.0)
 }
 
-/// The sum that a node gives for a record or extent with a checksum mismatch.
+/// The digest that `node` gives for a record or extent with a checksum mismatch.
 fn corrupt(node: NodeId) -> DigestSum {
     DigestSum(u64::MAX / 2 - node.0)
 }
 
-/// From that key up to another, so many records or extents at most.
+/// Digests the keys from `from` up to `to`: either records or extents, at most `factor` times the
+/// usual number.
 fn read_range(
     store: &Store,
     node: NodeId,
@@ -134,7 +134,7 @@ fn read_range(
     }
     match found.items.is_empty() {
         true => read_contents(store, node, from, to, factor * EXTENTS),
-        // What is behind them comes with the next part.
+        // The extents come in a later range.
         false => {
             found.next.get_or_insert_with(|| vec![CONTENTS]);
             Ok(found)
@@ -142,7 +142,7 @@ fn read_range(
     }
 }
 
-/// The next records, while apply waits.  Answers where others begin.
+/// Adds the digests of up to `STEP` records to `items`. Returns the key at which to continue.
 fn read_records(
     store: &Store,
     node: NodeId,
@@ -155,7 +155,7 @@ fn read_records(
     for tag in TAGS {
         for record in v.scan(from, &[*tag])? {
             let (key, value) = match record {
-                // The key may be what has changed, and end no range.
+                // The key itself may be damaged, so it must not end the range.
                 Err(MetaError::Damaged { key, cause: None }) => {
                     if key.as_slice() < to {
                         items.push((key, corrupt(node)));
@@ -177,13 +177,14 @@ fn read_records(
     Ok(None)
 }
 
-/// An extent of a file, and how much of it the file has.
+/// The bytes of a backing file in one extent.
 struct DataRange {
     ino: InodeNo,
     offset: u64,
     len: usize,
 }
 
+/// Digests up to `max` extents of backing files, reading the disk and not the page cache.
 fn read_contents(
     store: &Store,
     node: NodeId,
@@ -216,7 +217,7 @@ fn read_contents(
     Ok(found)
 }
 
-/// The next extents that have blocks, by the records of these.
+/// Lists up to `max` allocated extents between two keys, and sets `next` if there are more.
 fn extents(
     store: &Store,
     from: &[u8],
@@ -234,7 +235,7 @@ fn extents(
     let mut file = None;
     for (count, record) in v.scan(&from, &[EXTENT])?.enumerate() {
         let record = match record {
-            // It was found among the records.
+            // Already reported with the records.
             Err(MetaError::Damaged { cause: None, .. }) => continue,
             record => record?.0,
         };
@@ -265,7 +266,8 @@ fn extents(
     Ok(found)
 }
 
-/// Does what another node asks.  None: this one cannot.
+/// Serves a verify request: the digest of a key range, and of each key if `range.each`. None if
+/// this node cannot answer.
 pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> Option<RangeDigest> {
     if range.from.len().max(range.to.len()) > KEY_MAX {
         return None;
@@ -301,15 +303,15 @@ struct Difference {
     nodes: Vec<NodeId>,
 }
 
-/// The work, and who is told of it.
+/// One run of dfsctl verify, which sends its results to `client`.
 pub struct Verify {
     consensus: Consensus,
     differences: Arc<Differences>,
-    /// All that are compared, this node among them.
+    /// The nodes that are compared, including this one.
     nodes: BTreeSet<NodeId>,
     totals: CtlVerified,
     client: Sender<CtlRep>,
-    /// The first difference of each file or record, by the key of that.
+    /// The first difference of each file or record, by `file_of` its key.
     recorded: BTreeMap<Vec<u8>, Difference>,
 }
 
@@ -329,7 +331,7 @@ impl Verify {
         }
     }
 
-    /// To the end, or until the client has gone.
+    /// Compares all ranges, unless the client disconnects or there are too many differences.
     pub async fn run(mut self) {
         let mut from = Vec::new();
         while !self.nodes.is_empty() && self.recorded.len() < DIFFERENCES_MAX {
@@ -349,7 +351,7 @@ impl Verify {
             if self.send_progress().await.is_err() {
                 return;
             }
-            // Half of the time the disks are for others.
+            // Leave the disks idle for half of the time.
             sleep(began.elapsed()).await;
         }
         self.send_differences().await;
@@ -379,7 +381,7 @@ impl Verify {
         }
     }
 
-    /// Notes a difference, and raises the alarm until it is gone.
+    /// Records and logs a difference on `nodes`, and raises the alarm until it is gone.
     fn record(&mut self, key: Vec<u8>, nodes: Vec<NodeId>) {
         if self.is_recorded(&key) {
             return;
@@ -396,6 +398,7 @@ impl Verify {
             .insert(file_of(&key), Difference { key, nodes });
     }
 
+    /// Whether a difference at `key` can be skipped: its file has one, or the limit is reached.
     fn is_recorded(&self, key: &[u8]) -> bool {
         self.recorded.contains_key(&file_of(key)) || self.recorded.len() >= DIFFERENCES_MAX
     }
@@ -406,14 +409,13 @@ impl Verify {
         self.client.send(totals).await.map_err(drop)
     }
 
-    /// A node that is not compared any more.
+    /// Stops comparing `node`, and reports it as missing.
     fn exclude(&mut self, node: NodeId) {
         self.nodes.remove(&node);
         self.totals.missing.push(node);
     }
 
-    /// One part of this node's, with that of the others.  Answers where the next
-    /// begins.
+    /// Compares the range that begins at `from` on all nodes. Returns the start of the next one.
     async fn compare(&mut self, from: Vec<u8>) -> Result<Option<Vec<u8>>, MetaError> {
         let (store, node) = (self.consensus.store.clone(), self.consensus.id());
         let part = {
@@ -445,7 +447,7 @@ impl Verify {
                     },
                 )
                 .await;
-            // There may be more by now than anybody tells at a time.
+            // The range may have grown beyond what a node returns in one reply.
             let ends = each.values().filter_map(|digest| digest.next.clone());
             next = ends.chain(next).min();
             if next.as_ref().is_some_and(|next| *next <= from) {
@@ -469,7 +471,7 @@ impl Verify {
         Ok(next)
     }
 
-    /// These nodes at once.  One that does not answer is lost.
+    /// Requests a range from `nodes` concurrently. Excludes each node that does not reply.
     async fn request_all(
         &mut self,
         nodes: &BTreeSet<NodeId>,
@@ -490,7 +492,7 @@ impl Verify {
         answers
     }
 
-    /// Whether the record, or the part of a file, differs in truth.
+    /// Records a difference at `key` if it persists, and is not an effect of concurrent writes.
     async fn confirm_difference(&mut self, key: Vec<u8>) {
         if self.is_recorded(&key) {
             return;
@@ -568,6 +570,7 @@ pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
     }
 }
 
+/// The range that contains only `key`.
 fn range_of(key: &[u8]) -> KeyRange {
     KeyRange {
         after: 0,
@@ -591,6 +594,7 @@ fn inode_of(key: &[u8]) -> Option<InodeNo> {
     (*tag != b'q').then_some(InodeNo(u64::from_be_bytes(*rest.first_chunk()?)))
 }
 
+/// Gets the digest of a range from `node`, which may be this one; None if it does not reply.
 async fn request(consensus: &Consensus, node: NodeId, range: KeyRange) -> Option<RangeDigest> {
     let peers = &consensus.peers;
     if node == peers.me.node {
@@ -607,7 +611,7 @@ async fn request(consensus: &Consensus, node: NodeId, range: KeyRange) -> Option
                 return Some(digest);
             }
             _ if began.elapsed() > RECONNECT_TIMEOUT => return None,
-            // A connection that was lost is soon there again.
+            // Wait for the link to reconnect.
             _ => sleep(RECONNECT_TIMEOUT / 10).await,
         }
     }
@@ -618,7 +622,7 @@ fn is_same(mut sums: impl Iterator<Item = DigestSum>) -> bool {
     sums.all(|sum| Some(sum) == first)
 }
 
-/// The keys that not all have, or not with the same sum.
+/// The keys that are missing on some node, or whose digests differ.
 fn differing(nodes: impl Iterator<Item = RangeDigest>) -> Vec<Vec<u8>> {
     let mut sums = BTreeMap::<Vec<u8>, Vec<DigestSum>>::new();
     let mut count = 0;
@@ -633,7 +637,7 @@ fn differing(nodes: impl Iterator<Item = RangeDigest>) -> Vec<Vec<u8>> {
     differing.map(|(key, _)| key).collect()
 }
 
-/// Those that have it otherwise than a majority, or all where there is none.
+/// The nodes whose digest differs from the majority's; all nodes if there is no majority.
 fn minority(sums: &BTreeMap<NodeId, DigestSum>) -> Vec<NodeId> {
     let count = |sum: &DigestSum| sums.values().filter(|other| *other == sum).count();
     let max = sums.values().find(|sum| 2 * count(sum) > sums.len());
@@ -641,6 +645,7 @@ fn minority(sums: &BTreeMap<NodeId, DigestSum>) -> Vec<NodeId> {
     minority.map(|(node, _)| *node).collect()
 }
 
+/// Names the record or the byte range that a key stands for, for messages.
 fn describe_key(key: &[u8]) -> String {
     match key.first() {
         Some(&CONTENTS) => match extent_at(key) {
