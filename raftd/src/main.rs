@@ -151,7 +151,9 @@ fn flags() -> (bool, bool) {
     (debug, verbose)
 }
 
-/// stdio: memory, sockets that are there, threads, clocks, syslog.
+/// Restricts raftd to these pledge(2) promises.
+///
+/// stdio: memory, open sockets, threads, clocks, syslog.
 /// rpath wpath cpath: segments of the log, LMDB, backing files.
 /// flock: LMDB's readers, and the lock of the data directory.
 /// inet: accepts from peers, and connects to them.

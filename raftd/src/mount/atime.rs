@@ -12,12 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Times of access: what was read is collected for a while and told to the log
-//! in one entry for many, for which nobody waits.  raftd only.
+//! Access times. Reads are collected for a while and proposed in batches, for which no caller
+//! waits.
 //!
-//! fused says so once for what it knows of an inode, and what it knows may be
-//! old: whether the time has to move is judged here, before it costs an entry,
-//! and by apply in the end.
+//! fused reports an access from its cached attributes, which may be old. Whether the atime is due
+//! is therefore checked here, before it costs a log entry, and finally by apply.
 
 use super::{Client, Mounts};
 use crate::env::clock::{now, sleep, Instant};
@@ -34,14 +33,13 @@ use tokio::sync::Notify;
 
 /// How long accesses are collected.
 const ACCESS_DELAY: Duration = Duration::from_secs(3);
-/// Inodes of one entry.
+/// Inodes per log entry.
 const ACCESS_MAX: usize = 1024;
-/// Beyond so many, accesses are not noted until the next entry.
+/// Accesses beyond this many are dropped until the next batch.
 const ACCESSES_MAX: usize = 65536;
-/// How long the proposal of an entry is tried.
 const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What was read since the last entry, each with its ctime then.
+/// The inodes read since the last batch, each with its ctime at that moment.
 #[derive(Default)]
 pub(super) struct Accesses {
     inodes: Mutex<BTreeMap<InodeNo, Time>>,
@@ -49,6 +47,7 @@ pub(super) struct Accesses {
 }
 
 impl Client {
+    /// Queues an update of the atime of `ino`, if the mount wants one and it is due.
     pub(super) fn accessed(&self, ino: InodeNo) {
         let mounts = &self.mounts;
         if self.conf.read_only || self.conf.noatime || !mounts.can_propose_atime() {
@@ -70,12 +69,12 @@ impl Client {
 }
 
 impl Mounts {
-    /// What happens without a quorum is not worth to be told later.
+    /// Accesses without a quorum are dropped, not saved for later.
     fn can_propose_atime(&self) -> bool {
         *self.recovered.borrow() && *self.quorum.borrow()
     }
 
-    /// The task that proposes what was read.
+    /// Task: proposes the collected accesses.
     pub(super) async fn propose_atimes(self: Arc<Self>) {
         loop {
             self.accesses.some.notified().await;
@@ -85,8 +84,7 @@ impl Mounts {
             while all.peek().is_some() && self.can_propose_atime() {
                 let inodes: Vec<_> = all.by_ref().take(ACCESS_MAX).collect();
                 let permit = self.proposer.acquire(0).await;
-                // Not from the mount that read: its kernel is to see the new
-                // time as all others do.
+                // No client is named, so that the mount that read is invalidated too.
                 let options = ProposeOptions {
                     deadline: Instant::now() + ACCESS_TIMEOUT,
                     client: None,

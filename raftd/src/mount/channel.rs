@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! One socket to a fused: a thread reads it, whoever has an answer writes it.
-//! raftd only.  A fused that sends nonsense is cut off; it is ours, so that
-//! is a bug or an attack.
+//! One socket to a fused process. A dedicated thread reads it; any task or thread writes. A
+//! malformed message closes the socket: it is a bug or an attack.
 
 use crate::env::clock::sleep;
 use crate::env::task::{spawn, spawn_blocking};
@@ -30,21 +29,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// What nobody waits for waits so long for an answer to go with: every message
-/// alone wakes a thread of fused.
+/// How long a message that no caller waits for is held back, to be sent together with another. Each
+/// separate write wakes a thread of fused.
 const COALESCE_DELAY: Duration = Duration::from_millis(1);
-/// A fused that lets so much pile up has stopped reading.
+/// With this many bytes queued, fused has stopped reading, and the socket is closed.
 const QUEUE_MAX: usize = 64 << 20;
 
 pub struct Channel {
     socket: Arc<OwnedFd>,
     writer: Mutex<ImsgWriter<RaftdToFused>>,
-    /// Something is queued that the socket would not take, or that waits.
+    /// Wakes `drain`, because messages are queued.
     wake: Notify,
     soon: AtomicBool,
 }
 
-/// The receiving half; the thread that reads the lane owns it.
+/// The receiving half, which the channel's thread owns.
 pub type Reader = ImsgReader<FusedToRaftd>;
 
 impl Channel {
@@ -64,8 +63,7 @@ impl Channel {
         Ok((channel, reader))
     }
 
-    /// Sends at once what the socket takes, and the rest from the task: so
-    /// an answer costs no task switch, and nobody who answers ever waits.
+    /// Sends a message without blocking. What the socket does not take at once is left to `drain`.
     pub fn send(&self, msg: &RaftdToFused, fd: Option<OwnedFd>, bulk: bytes::Bytes) {
         let mut writer = self.writer.lock();
         let composed = match bulk.is_empty() {
@@ -80,12 +78,12 @@ impl Channel {
         match writer.write() {
             Ok(true) => {}
             Ok(false) if !full => self.wake.notify_one(),
-            // The reading thread notices, and takes the mount down.
+            // The reading thread notices the shutdown and detaches the client.
             Ok(false) | Err(_) => drop(writer.shutdown()),
         }
     }
 
-    /// Sends behind the next message, or after a moment.
+    /// Queues a message to go with the next one, or after `COALESCE_DELAY`.
     pub fn send_soon(&self, msg: &RaftdToFused) {
         if let Err(e) = self.writer.lock().compose(msg, 0, None, &[]) {
             log_warnx!("fused: {e}");
@@ -95,6 +93,7 @@ impl Channel {
         }
     }
 
+    /// Task: writes the queued messages.
     async fn drain(self: Arc<Self>) {
         loop {
             self.wake.notified().await;
@@ -113,8 +112,8 @@ impl Channel {
         }
     }
 
-    /// Waits for room as often as it takes.  On a thread: if the runtime watched the
-    /// socket, every message would wake it.
+    /// Writes until the queue is empty. It blocks a thread, because a socket that the runtime
+    /// watches would wake the runtime for every message.
     async fn write_rest(self: &Arc<Self>) -> io::Result<()> {
         let channel = self.clone();
         let write = move || {

@@ -12,7 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The connection to one fused.
+//! The connection to one fused process: dispatch, replies, and the mapping of inode numbers.
+//!
+//! A mount can show a subtree. Its root then has the mount-local number 1; every other inode has
+//! the same number in the mount as globally.
 
 use super::{channel, Client};
 use crate::env::task::spawn_thread;
@@ -31,9 +34,8 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 impl Client {
-    /// A lane is read by a thread of its own: what is answered from memory
-    /// then costs no more than two switches between the processes, a fifth of
-    /// what it takes through the runtime's poller.
+    /// Starts the thread that reads a channel. A request that is answered from memory then costs
+    /// two process switches, a fifth of the time that it takes through the runtime's poller.
     pub(super) fn start(
         self: Arc<Self>,
         channel: ChannelKind,
@@ -50,7 +52,7 @@ impl Client {
         Ok(())
     }
 
-    /// Serves one lane until the other end is gone.
+    /// Dispatches the messages of one channel until it closes.
     pub(super) fn serve(
         self: &Arc<Self>,
         channel: ChannelKind,
@@ -72,7 +74,7 @@ impl Client {
                 let bulk = Bytes::from(imsg.frame).slice(imsg.bulk_at..);
                 self.request_by_path(id, cred, (op, seen), bulk, channel);
             }
-            // Nothing is revoked: raftd starts anew when it takes another tree.
+            // raftd never revokes a descriptor: it restarts for a resync instead.
             FusedToRaftd::RevokeAck { ino } => {
                 log_warnx!("dispatch_fused: unexpected IMSG_FS_REVOKE_ACK for {ino}");
             }
@@ -93,6 +95,7 @@ impl Client {
         self.bulk.shutdown();
     }
 
+    /// Sends a message on the control channel.
     pub(super) fn push(&self, msg: &RaftdToFused) {
         self.control.send(msg, None, Bytes::new());
     }
@@ -101,14 +104,14 @@ impl Client {
         self.open.lock().contains_key(&ino)
     }
 
-    /// Whether fused reads backing files itself: not where raftd is to judge
+    /// Whether fused may read backing files itself. With `strict` or `maxage`, raftd must check
     /// every read.
     pub(super) fn reads_directly(&self) -> bool {
         !self.conf.strict && self.conf.maxage.is_none()
     }
 
-    /// The number by which the mount knows the inode: its root is always 1.
-    /// None for an inode that it cannot see.
+    /// Maps a global inode number to the mount's. None for the global root if the mount shows only
+    /// a subtree.
     pub(super) fn to_local_ino(&self, ino: InodeNo) -> Option<InodeNo> {
         match self.root() {
             Some(root) if ino == root => Some(InodeNo::ROOT),
@@ -116,13 +119,14 @@ impl Client {
         }
     }
 
+    /// The global inode number of the mount's root, if it has been found.
     pub(super) fn root(&self) -> Option<InodeNo> {
         let root = self.root.load(Ordering::SeqCst);
         (root != 0).then_some(InodeNo(root))
     }
 
-    /// The directory at the path of the subtree: as with other mounts that one
-    /// stays when it is renamed, but when it is removed it is looked for again.
+    /// Looks up the mount's subtree and makes it the root. The root stays when the directory is
+    /// renamed; when it is removed, the path is looked up again.
     pub(super) fn find_root(&self) -> Result<InodeNo, FsError> {
         let meta = self.mounts.store.meta();
         let path = self.conf.subtree.as_os_str().as_bytes();
@@ -130,13 +134,13 @@ impl Client {
         let root = found.map_err(fs_error)?;
         self.known.lock().add(root);
         let was = self.root.swap(root.0, Ordering::SeqCst);
-        // It may have been removed in between, and nobody told.
+        // Check again: a removal before the root was set would have gone unnoticed.
         let attr = inode::getattr(&meta.read(), root);
         if attr.map_or(true, |attr| attr.nlink == 0) {
             self.root.store(0, Ordering::SeqCst);
             return Err(FsError::NotFound);
         }
-        // Others may have found it at the same time.
+        // Another thread may have set it already.
         if was != root.0 {
             let index = *self.mounts.applied.borrow();
             self.push(&RaftdToFused::InvalAll { index });
@@ -144,11 +148,10 @@ impl Client {
         Ok(root)
     }
 
-    /// The other way round.
+    /// Maps the mount's inode number to the global one.
     pub(super) fn to_global_ino(&self, ino: InodeNo) -> Result<InodeNo, FsError> {
         if ino != InodeNo::ROOT {
-            // What this kernel was never told of it cannot mean, not even to
-            // reach beyond its subtree.
+            // Refuse inodes that this client was never given, so that it stays in its subtree.
             return match self.known.lock().has(ino) {
                 true => Ok(ino),
                 false => Err(FsError::Stale),
@@ -157,9 +160,8 @@ impl Client {
         self.root().map_or_else(|| self.find_root(), Ok)
     }
 
-    /// The attributes of an inode as the mount may cache them.  For an inode
-    /// that its kernel hears of for the first time they are read again: a
-    /// change before it counted as told was not pushed.
+    /// Prepares attributes for a reply: marks the inode as known, and maps its number. For a newly
+    /// known inode they are read again, because a change just before was not pushed.
     pub(super) fn to_local_attr(&self, mut attr: Attr) -> Attr {
         if self.known.lock().add(attr.ino) {
             let meta = self.mounts.store.meta();
@@ -169,11 +171,12 @@ impl Client {
         attr
     }
 
+    /// Replies to request `id` with a result that is valid as of log index `index`.
     pub(super) fn reply(&self, id: ReqId, index: u64, result: Result<FsRep, FsError>) {
         self.reply_with(id, index, result, None, Bytes::new());
     }
 
-    /// To a request that the kernel has been told to be done.
+    /// Replies without urgency, to a request that the kernel already considers complete.
     pub(super) fn reply_soon(&self, id: ReqId, index: u64, result: Result<FsRep, FsError>) {
         self.control.send_soon(&RaftdToFused::Rep {
             id,
@@ -183,6 +186,7 @@ impl Client {
         });
     }
 
+    /// Replies with a descriptor or with bulk data attached. Data go on the bulk channel.
     pub(super) fn reply_with(
         &self,
         id: ReqId,
@@ -204,8 +208,8 @@ impl Client {
         channel.send(&rep, fd, bulk);
     }
 
-    /// To a change of names in these directories: its kernel will want to know what it
-    /// has made of them.
+    /// Replies to a mutation of the directories `dirs`. Their new attributes are included, since
+    /// the kernel would ask for them next.
     pub(super) fn reply_change(
         &self,
         id: ReqId,

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Cache invalidation and fences.
+//! Keeps the caches of fused and the kernel current: invalidations, fences and quorum changes.
 
 use super::{Client, DirtyReads, Mounts};
 use crate::env::clock::{tick, timeout_at, Instant};
@@ -30,15 +30,15 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often is looked whether what mounts show is too old.
+/// How often `maxage` is checked.
 const AGE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A kernel drops what is old within so long, or hangs.
+/// A mount that has not acknowledged a fence in this time is hung.
 const FENCE_MAX: Duration = Duration::from_secs(5);
 
 impl Mounts {
-    /// Pushes what an entry changed; called in log order, before the answer
-    /// to whoever asked for it.  `from` is the fused that did.
+    /// Handles the changes of one applied entry: invalidates caches, updates locks and releases
+    /// orphans. Called in log order, before the reply to `from`, the client that proposed it.
     pub fn changed(&self, applied: &Applied, from: Option<ClientId>) {
         if applied.changes.is_empty() {
             return;
@@ -61,7 +61,7 @@ impl Mounts {
                 client.push_change(change, applied.index, from == Some(client.id));
             }
             match change {
-                // One that has been detached meanwhile lets nothing go.
+                // The inode is not open here, so no close will release it.
                 Change::Orphan { ino } if !self.has_open(*ino) => self.queue_release(*ino),
                 Change::Deleted { ino } => {
                     self.orphans.lock().released.remove(ino);
@@ -71,8 +71,8 @@ impl Mounts {
         }
     }
 
-    /// Waits until no kernel of this node shows anything older than what is
-    /// applied now; for a mount that hangs not for ever.
+    /// Waits until no mount of this node caches anything older than the applied state. A hung mount
+    /// is logged and skipped after `FENCE_MAX`.
     pub async fn fence(&self) {
         let number = self.last_fence.fetch_add(1, Ordering::Relaxed) + 1;
         let until = Instant::now() + FENCE_MAX;
@@ -93,7 +93,7 @@ impl Mounts {
         }
     }
 
-    /// Tells every fused when the quorum is lost or found.
+    /// Task: tells every client when the quorum is lost or regained.
     pub(super) async fn watch_quorum(self: Arc<Self>) {
         let mut quorum = self.quorum.clone();
         while quorum.changed().await.is_ok() {
@@ -113,8 +113,7 @@ impl Mounts {
         }
     }
 
-    /// Takes from the kernels what mounts with `maxage` have shown, once it is
-    /// too old.
+    /// Task: drops the caches of a `dirty` mount when the local state exceeds its `maxage`.
     pub(super) async fn watch_age(self: Arc<Self>) {
         let mut was_old: HashSet<MountId> = HashSet::new();
         loop {
@@ -127,7 +126,7 @@ impl Mounts {
                 };
                 if old && client.conf.dirty && !known {
                     client.log_age();
-                    // What is on its way as of now is too old as well.
+                    // One more, so that replies in flight are not cached either.
                     let index = *self.applied.borrow() + 1;
                     client.push(&RaftdToFused::InvalAll { index });
                 }
@@ -137,7 +136,7 @@ impl Mounts {
 }
 
 impl Client {
-    /// What a mount that goes on without a quorum shows.
+    /// Logs how old the state of a `dirty` mount is, and whether it is still served.
     pub(super) fn log_age(&self) {
         let point = self.conf.point.display();
         let DirtyReads { staleness, .. } = &self.mounts.dirty;
@@ -151,6 +150,8 @@ impl Client {
         }
     }
 
+    /// Sends this client the invalidation for one change at log index `index`. With `own`, the
+    /// client made the change itself and learns of it from the reply.
     pub(super) fn push_change(&self, change: &Change, index: u64, own: bool) {
         let known = |ino: InodeNo| {
             self.to_local_ino(ino)
@@ -200,7 +201,7 @@ impl Client {
         }
     }
 
-    /// Offers the new backing file to a mount that has the inode open.
+    /// Passes the new backing file of a formerly inline file, if this client has it open.
     pub(super) fn spilled(&self, ino: InodeNo) {
         let open = self.reads_directly() && self.has_open(ino);
         let Some(local) = self.to_local_ino(ino).filter(|_| open) else {

@@ -12,9 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Locks that a fused asks for.  A wait for one is the only request without a
-//! bound: it ends with the lock, by a signal or dfsctl(8), with the mount or with
-//! the session's lease.
+//! File lock requests of a mount.
+//!
+//! Waiting for a lock is the only request without a deadline. It ends with the grant, a signal,
+//! dfsctl(8), the end of the mount or the expiry of the session's lease.
 
 use super::Client;
 use crate::env::clock::Instant;
@@ -26,7 +27,8 @@ use common::lock::{LockKind, LockRange};
 use common::msg::{FsOp, FsRep, RaftdToFused};
 use std::sync::{Arc, Weak};
 
-/// What is done when an owner of that mount has lost its locks of an inode.
+/// The callback that tells a client that a lock owner has lost its locks on an inode. It returns
+/// whether the message was sent, so that an acknowledgement will follow.
 pub(super) fn lost(client: Weak<Client>) -> OnLoss {
     Box::new(move |ino, owner| {
         let Some(client) = client.upgrade() else {
@@ -41,13 +43,15 @@ pub(super) fn lost(client: Weak<Client>) -> OnLoss {
 }
 
 impl Client {
+    /// fused has acknowledged that `owner` lost its locks on `ino`.
     pub(super) fn lock_lost_ack(&self, ino: InodeNo, owner: u64) {
         if let Ok(ino) = self.to_global_ino(ino) {
             self.mounts.locks.loss_acked(self.locker, ino, owner);
         }
     }
 
-    /// Only one that is known to wait; until then fused tells again.
+    /// Cancels the waiting lock request `id`. Does nothing if that is not queued in the log yet;
+    /// fused repeats the cancellation.
     pub(super) fn cancel_lock(&self, id: ReqId, ino: InodeNo) {
         let locks = self.mounts.locks.clone();
         let Ok(ino) = self.to_global_ino(ino) else {
@@ -58,6 +62,7 @@ impl Client {
         }
     }
 
+    /// Serves a request to lock, unlock or test a lock.
     pub(super) async fn lock_request(self: Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         match op {
             FsOp::Lock {
@@ -116,6 +121,7 @@ impl Client {
         locks.unlock(self.locker, ino, owner, range, done).await;
     }
 
+    /// Returns a lock that conflicts with the given one, if any, after a read barrier.
     async fn test_lock(
         &self,
         ino: InodeNo,

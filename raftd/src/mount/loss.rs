@@ -12,12 +12,12 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Operations that were acknowledged early and cannot be committed.  raftd only.
+//! Operations that were acknowledged early and cannot be committed.
 //!
-//! The mounts stay.  The speculative state and the kernels' caches are dropped, and the loss
-//! is reported four ways: each path in syslog, an alarm, EIO from the next fsync(2) on the
-//! mount, and EIO from the next fsync(2), rename(2) or link(2) of each file concerned and of each
-//! directory above it, in case another program has taken the first error.
+//! The mounts stay. The speculative state and the kernels' caches are dropped, and the loss is
+//! reported four ways: each path in syslog, an alarm, EIO from the next fsync(2) on the mount, and
+//! EIO from the next fsync(2), rename(2) or link(2) of each file concerned and of each directory
+//! above it, in case another program has taken the first error.
 
 use super::{Client, Mounts};
 use crate::env::task::block_in_place;
@@ -44,6 +44,7 @@ pub(super) struct Losses {
 }
 
 impl Mounts {
+    /// Discards the speculative state if the log has rejected an operation of a revoked delegation.
     /// Called for each applied entry, after the proposer has resolved what it could.
     pub fn check_loss(&self, applied: &Applied) {
         let lost = applied
@@ -61,7 +62,8 @@ impl Mounts {
         }
     }
 
-    /// Before raftd ends.  The operations may be in the log, but this node cannot tell.
+    /// Before raftd exits: reports uncommitted speculative operations as possibly lost. They may be
+    /// in the log, but this node cannot tell.
     pub fn abandon(&self) {
         if self.proposer.has_speculative() {
             let applied = *self.applied.borrow();
@@ -87,7 +89,7 @@ impl Mounts {
         self.invalidate(index);
     }
 
-    /// Every directory above a lost change is incomplete.
+    /// Makes the next fsync(2) fail for every directory above a lost change.
     fn mark_directories(&self) {
         let parents: Vec<InodeNo> = (self.losses.lock().unlogged.iter())
             .map(|place| place.parent)
@@ -104,12 +106,14 @@ impl Mounts {
         self.losses.lock().unsynced.extend(dirs);
     }
 
+    /// Makes every mount drop everything that it has cached before log index `index`.
     pub(super) fn invalidate(&self, index: u64) {
         for client in self.all() {
             client.push(&RaftdToFused::InvalAll { index });
         }
     }
 
+    /// Logs the number and the paths of the new losses; `state` is "lost" or "possibly lost".
     fn log_losses(&self, state: &str) {
         let places = std::mem::take(&mut self.losses.lock().unlogged);
         log_warnx!(
@@ -187,7 +191,8 @@ impl Client {
         losses.count += 1;
     }
 
-    /// For fsync(2) of `ino`, after all pending operations are resolved.
+    /// For fsync(2) of `ino`, after all pending operations are resolved: fails once if this mount
+    /// or this inode has lost an operation.
     pub(super) fn take_loss(&self, ino: InodeNo) -> Result<(), FsError> {
         let of_mount = self.has_lost.swap(false, Ordering::SeqCst);
         let of_inode = self.mounts.losses.lock().unsynced.remove(&ino);

@@ -12,9 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Where little room is left.  A write there is answered when it is applied, so
-//! that write(2) itself tells of the error: many programs do not ask close(2).
-//! Elsewhere it is answered when it is queued.  raftd only.
+//! Tracks whether the disk, or a directory quota, is nearly full.
+//!
+//! A write is normally acknowledged when it is queued. Where space is low it is acknowledged only
+//! when applied, so that write(2) itself reports the error: many programs ignore close(2).
 
 use super::{Client, Mounts};
 use crate::env::clock::sleep;
@@ -27,10 +28,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often is looked whether something was applied.  Who writes more than
-/// superblock::LOW_SPACE within that time hears of the error from fsync(2) or close(2).
+/// The least time between two checks. A program that writes more than `superblock::LOW_SPACE` in
+/// this time gets its error from fsync(2) or close(2).
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Where space is low: in the entire file system, or under these directory quotas.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct LowSpace {
     disk: bool,
@@ -44,7 +46,7 @@ impl LowSpace {
 }
 
 impl Mounts {
-    /// Keeps account of it, and tells every fused whether there is any.
+    /// Task: updates the low-space state after entries are applied.
     pub(super) async fn watch_space(self: Arc<Self>) {
         let mut applied = self.applied.clone();
         loop {
@@ -58,7 +60,8 @@ impl Mounts {
         }
     }
 
-    /// Told under the lock, so that the last that a fused hears is true.
+    /// Stores the state, and tells the clients if it has changed. That happens under the lock, so
+    /// that the last message to each client is the current one.
     fn set_low_space(&self, found: LowSpace) {
         let mut low_space = self.low_space.lock();
         let was = std::mem::replace(&mut *low_space, found).is_any();
@@ -90,6 +93,7 @@ impl Mounts {
         self.low_space.lock().is_any()
     }
 
+    /// Whether the file system, or the quota that covers `ino`, is nearly full.
     pub(super) fn is_low_on_space(&self, ino: InodeNo) -> bool {
         {
             let low_space = self.low_space.lock();

@@ -12,12 +12,27 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The fused processes of this node: who has what open, what must be told to
-//! whom, and (request.rs) what they ask for.  raftd only.
+//! Serves the mounts of this node. Each mount is one fused process, a `Client`; `Mounts` has what
+//! they share.
 //!
-//! A change that this node applied is pushed to every fused but the one that
-//! asked for it, before that one has its answer; and only if that kernel was
-//! ever told of the inode, since it cannot cache what it does not know.
+//! Each applied change is pushed as a cache invalidation to every client except the one that
+//! requested it, before that one gets its reply. It is pushed only if the client's kernel knows the
+//! inode, since it cannot have cached any other.
+//!
+//! A reply carries a log index, and the state in it is at least as new as that index. The index is
+//! therefore read before the state.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `channel`, `client` | the sockets to one fused; dispatch, replies, inode numbers |
+//! | `request` | routes each request, once this node may serve it |
+//! | `read`, `seek` | read-only requests |
+//! | `open`, `orphan` | open files; the release of unlinked ones |
+//! | `write`, `multi_entry` | mutations; those that take several log entries |
+//! | `pending`, `pace` | accepted mutations that are not applied yet, and their limit |
+//! | `speculate`, `loss` | mutations under a write delegation; reporting their loss |
+//! | `invalidate` | cache invalidation and fences |
+//! | `lock`, `atime`, `low_space` | file locks; access times; writes when space is low |
 
 mod atime;
 mod channel;
@@ -66,7 +81,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{watch, Notify};
 use write::Mutation;
 
-/// Beyond so many inodes a kernel counts as knowing all.
+/// With more known inodes than this, a kernel is assumed to know all.
 const KNOWN_MAX: usize = 1 << 18;
 
 /// All mounts of this node, and what they share.
@@ -77,12 +92,12 @@ pub struct Mounts {
     pub barrier: ReadIndex,
     pub delegations: Arc<Delegations>,
     pub dirty: DirtyReads,
-    /// True once this node has applied all that was in its log at the start
-    /// and committed: before that it would show the past; and the log knows
-    /// the room of its disk.
+    /// Set once this node has applied everything that was committed before its start, and has
+    /// reported its disk capacity. Until then only `dirty` mounts serve requests.
     pub recovered: watch::Receiver<bool>,
+    /// Whether a quorum has answered recently.
     pub quorum: watch::Receiver<bool>,
-    /// Highest index applied here.
+    /// The highest index that is applied, and whose invalidations have been pushed.
     pub applied: watch::Receiver<u64>,
     table: RwLock<BTreeMap<MountId, Arc<Client>>>,
     next_client_id: AtomicU64,
@@ -90,7 +105,7 @@ pub struct Mounts {
     pending: Mutex<HashMap<InodeNo, PendingMutations>>,
     orphans: Mutex<Orphans>,
     orphaned: Notify,
-    /// The others take this node for dead.
+    /// The leader has presumed this node dead and evicted its session.
     evicted: watch::Sender<bool>,
     accesses: Accesses,
     low_space: Mutex<LowSpace>,
@@ -98,44 +113,45 @@ pub struct Mounts {
     losses: Mutex<Losses>,
 }
 
-/// What mounts must know that show what this node has without asking others.
+/// The state that `dirty` mounts need. They serve local state without a read barrier.
 pub struct DirtyReads {
     pub staleness: Arc<Staleness>,
-    /// What this node knew to be committed at the start: before it has applied
-    /// that it would show the past.
+    /// The commit index known at the start. Serving before it is applied would go back in time.
     pub committed: u64,
-    /// What may have changed, as long as this node has not recovered.
+    /// Inodes that entries of unknown fate at the end of the log may have changed. Reading them
+    /// fails until this node has recovered.
     pub uncertain: HashSet<InodeNo>,
 }
 
-/// One mount.
+/// One fused process, which serves one mount.
 pub struct Client {
     mounts: Arc<Mounts>,
     id: ClientId,
-    /// Its number among those that may lock.
+    /// Its ID in `Locks`.
     locker: u64,
     pub conf: Mount,
     control: Arc<Channel>,
     bulk: Arc<Channel>,
-    /// The directory that is the mount's root; 0 while it has not been found.
+    /// The inode number of the mount's root directory; 0 while that is not known.
     root: AtomicU64,
     open: Mutex<HashMap<InodeNo, OpenCount>>,
     known: Mutex<KnownInodes>,
-    /// How often it was told that others have taken a name away.
+    /// The number of pushed invalidations by which a name lost its inode.
     moved: AtomicU64,
-    /// The last fence that it has passed.
+    /// The last fence that the client has acknowledged.
     fenced: watch::Sender<u64>,
     /// An acknowledged operation of this mount was lost, and no fsync(2) has failed since.
     has_lost: AtomicBool,
     /// When speculation last waited in vain for ordinary mutations to end.
     drain_failed_at: Mutex<Option<Instant>>,
     handles: AtomicU64,
-    /// Changes that wait for room in the window, in their order.
+    /// Mutations that wait for a permit of the proposer's window, in order.
     backlog: Mutex<VecDeque<Mutation>>,
     backlogged: Notify,
     backlog_shrunk: Condvar,
 }
 
+/// The handles of one inode in one mount.
 #[derive(Default)]
 struct OpenCount {
     count: u32,
@@ -183,7 +199,7 @@ impl Mounts {
         })
     }
 
-    /// The tasks that last as long as raftd.
+    /// Starts the background tasks of the mounts.
     pub fn start(self: &Arc<Self>) {
         spawn(self.clone().watch_quorum());
         spawn(self.clone().watch_age());
@@ -198,7 +214,8 @@ impl Mounts {
         table.values().cloned().collect()
     }
 
-    /// A fused has both its sockets: serve it.
+    /// Starts to serve a fused process on its two sockets. It replaces any earlier one of the same
+    /// mount.
     pub fn attach(
         self: &Arc<Self>,
         conf: Mount,
@@ -253,7 +270,7 @@ impl Mounts {
         !table.values().any(|f| Arc::ptr_eq(f, client))
     }
 
-    /// A lane has ended: the mount is gone, and what it held open with it.
+    /// Removes a client whose channel has closed, and closes all its handles.
     fn detach(&self, client: &Arc<Client>) {
         client.shutdown();
         let mut table = self.table.write();
@@ -269,7 +286,7 @@ impl Mounts {
         held.into_iter().for_each(|ino| self.closed(ino));
     }
 
-    /// The directory that a mount shows as its root.
+    /// The inode that is the root of the mount `conf`, whether or not it is attached.
     pub fn root(&self, conf: &Mount) -> Result<InodeNo, OpError> {
         let table = self.table.read();
         match table.get(&conf.id).and_then(|client| client.root()) {
@@ -293,6 +310,7 @@ impl Mounts {
         ))
     }
 
+    /// The record of each configured mount, for dfsctl.
     pub fn show(&self, confs: &[Mount]) -> Vec<CtlMount> {
         let table = self.table.read();
         confs
@@ -317,7 +335,7 @@ impl Mounts {
 }
 
 impl KnownInodes {
-    /// True if it is new.
+    /// Adds an inode; true if it was not known before.
     fn add(&mut self, ino: InodeNo) -> bool {
         let KnownInodes::Some(set) = self else {
             return false;

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Changes of long files, which take more than one entry: what they need beyond
-//! the first, before their caller is answered.  raftd only.
+//! Completes fallocate and truncate of large files, which take several log entries, before the
+//! caller gets its reply.
 
 use super::Client;
 use crate::env::clock::{sleep, Instant};
@@ -27,15 +27,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Entries of one fallocate that are on their way.
+/// Concurrent entries of one fallocate.
 const IN_FLIGHT: usize = 16;
-/// How often is looked whether the leader has had all freed.
+/// How often a truncate checks whether its blocks have been freed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The work that is left after the first entry of a mutation.
 #[derive(Clone, Copy)]
 pub(super) enum Remainder {
     Fallocate(InodeNo, Fallocate),
-    /// What a truncate has cut is freed by the leader.
+    /// The leader frees the blocks that a truncate has cut off (space/gc.rs).
     Trim(InodeNo),
 }
 
@@ -50,7 +51,7 @@ impl Remainder {
 }
 
 impl Client {
-    /// Whether there is any, after the first entry.
+    /// Whether work is left after the first entry, whose result is `outcome`.
     pub(super) fn has_remainder(&self, rest: &Remainder, outcome: &Outcome) -> bool {
         outcome.is_ok()
             && match rest {
@@ -63,7 +64,7 @@ impl Client {
         trim::has_leftover(&self.mounts.store.meta().read(), ino).unwrap_or(false)
     }
 
-    /// Does the rest, and answers.
+    /// Does the remaining work, and replies. `first` is the index and result of the first entry.
     pub(super) async fn finish(
         self: Arc<Self>,
         id: ReqId,
@@ -74,13 +75,13 @@ impl Client {
         let (index, outcome) = match rest {
             Remainder::Fallocate(ino, what) => self.fallocate(ino, what, deadline, first).await,
             Remainder::Trim(ino) => {
-                // The file is as it should be; only its room is not all there yet.
+                // The truncate is complete; wait a limited time for its space to become free.
                 let patience = deadline.saturating_duration_since(Instant::now()) / 2;
                 let until = Instant::now() + patience;
                 while self.has_leftover(ino) && Instant::now() < until {
                     sleep(POLL_INTERVAL).await;
                 }
-                // Before the state is read: it may be newer, never older.
+                // Read the index first: the state may be newer than it, never older.
                 let index = self.applied();
                 match inode::getattr(&self.mounts.store.meta().read(), ino) {
                     Ok(attr) => (index, Ok(Reply::Attr(attr))),
@@ -91,6 +92,8 @@ impl Client {
         self.reply(id, index, self.to_reply(outcome, false));
     }
 
+    /// Commits the rest of a fallocate, in batches. Returns the index and result of the first
+    /// failed step, or else of the last one.
     async fn fallocate(
         &self,
         ino: InodeNo,
@@ -116,7 +119,7 @@ impl Client {
         last
     }
 
-    /// Where there are no blocks, none can be given back.
+    /// For a hole punch, skips the part at the start that is a hole already. None if that is all.
     fn skip_hole(&self, ino: InodeNo, what: Fallocate) -> Option<Fallocate> {
         if what.how != FallocateMode::Punch {
             return Some(what);
@@ -137,6 +140,7 @@ impl Client {
         })
     }
 
+    /// Proposes one operation, and waits for its log index and result.
     async fn step(&self, op: Op, deadline: Instant) -> (u64, Outcome) {
         let permit = self.mounts.proposer.acquire(0).await;
         let (tx, rx) = oneshot::channel();

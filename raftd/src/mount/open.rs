@@ -12,8 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What a mount holds open: OPEN and the names that are held, and their end.
-//! raftd only.
+//! Open files: open, release and fsync, and lookups that pin an inode.
+//!
+//! Handles are counted per mount and inode. An unlinked inode stays while it has one (orphan.rs).
 
 use super::read::lookup;
 use super::request::FsResult;
@@ -30,17 +31,18 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-/// How often a name is looked up again that means something else each time.
+/// How often a pinning lookup is repeated if the name keeps being replaced.
 const PIN_TRIES: usize = 16;
 
 impl Client {
-    /// A request that waits for the log without adding to it.
+    /// Serves the requests that propose nothing, but wait for a read barrier or for pending
+    /// mutations.
     pub(super) async fn serve_waiting(self: Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let answer = match op {
             FsOp::Open { ino, held, .. } => return self.open(id, ino, held, deadline).await,
             FsOp::LookupPin { parent, name } => {
                 let passed = self.pass_barrier(&InodeSet::all(), deadline).await;
-                // Before the state is read: it may be newer, never older.
+                // Read the index first: the state may be newer than it, never older.
                 let index = self.applied();
                 let found = match passed {
                     Ok(()) => {
@@ -66,7 +68,8 @@ impl Client {
         self.reply(id, index, answer.map(|()| FsRep::Done));
     }
 
-    /// Waits for the data of the file, and for all that this node has acknowledged early.
+    /// Waits until the file's pending writes, and everything that this node has acknowledged early,
+    /// are committed. Fails if any of that was lost.
     async fn fsync(&self, ino: InodeNo, deadline: Instant) -> Result<(), FsError> {
         let ino = self.to_global_ino(ino)?;
         self.mounts.delegations.synced(ino);
@@ -75,8 +78,8 @@ impl Client {
         self.take_loss(ino)
     }
 
-    /// What the name means, held as if it were open.  One that is let go of
-    /// before it is counted has lost the name meanwhile.
+    /// Looks up a name and pins its inode as an open would. If the inode is unlinked before the pin
+    /// is counted, the lookup is repeated.
     async fn lookup_pin(&self, parent: InodeNo, name: &[u8], deadline: Instant) -> FsResult {
         let parent = self.to_global_ino(parent)?;
         for _ in 0..PIN_TRIES {
@@ -94,7 +97,7 @@ impl Client {
                     return Err(e);
                 }
             }
-            // From here on it stays, whatever becomes of the name.
+            // From here on the inode stays, even if it is unlinked.
             let settled = self.mounts.wait_pending(ino, deadline).await;
             let found = settled.and_then(|()| match self.is_too_stale() {
                 true => Err(FsError::NoQuorum),
@@ -109,8 +112,8 @@ impl Client {
         Err(FsError::TimedOut)
     }
 
-    /// OPEN names an inode: after the barrier it must still be what some name
-    /// means, or be held open here.
+    /// Opens an inode after a read barrier. Fails with ESTALE, so that the kernel looks the name up
+    /// again, if the inode has no link left and is neither open nor pinned (`held`) here.
     async fn open(self: Arc<Self>, id: ReqId, ino: InodeNo, held: bool, deadline: Instant) {
         let ready = async {
             let ino = self.to_global_ino(ino)?;
@@ -126,7 +129,7 @@ impl Client {
             Err(e) => return self.reply(id, 0, Err(e)),
         };
         let _order = self.order_lock();
-        // Counted before it is looked at: from here on nobody lets it go.
+        // Count the handle before reading the inode, so that it cannot be released in between.
         let others = self.opened(ino);
         let index = self.read_point().index(|| InodeSet::of([ino]));
         let found = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
@@ -146,28 +149,28 @@ impl Client {
         }
     }
 
+    /// Replies to a successful open with the attributes and, if fused may read the file itself, its
+    /// backing file and first checksums.
     fn reply_opened(&self, id: ReqId, index: u64, attr: Attr) {
         self.confirm(attr.ino);
         let fd = self.backing_fd(&attr);
         let attr = self.to_local_attr(attr);
-        // What it reads first it can judge at once.
         let sums = fd
             .as_ref()
             .map(|_| self.sums(attr.ino, 0, CHECKSUMS_AT_OPEN));
         let sums = match sums {
             None => Vec::new(),
             Some(Ok((size, sums))) if size == attr.size => sums,
-            // That size is only foreseen: it shall believe nothing, and ask.
+            // The size is speculative. Checksums that never match make fused read through raftd.
             Some(_) => vec![BAD; CHECKSUMS_AT_OPEN as usize],
         };
         let opened = FsRep::Opened { attr, sums };
         self.reply_with(id, index, Ok(opened), fd, Bytes::new());
     }
 
-    /// The backing file, if the contents are in one; without it fused reads
-    /// through us, so that no failure here matters.
+    /// A read-only descriptor of the backing file, if fused may have one. Errors are ignored:
+    /// without it, fused reads through raftd.
     fn backing_fd(&self, attr: &Attr) -> Option<OwnedFd> {
-        // Before every read is a barrier, or may be: it is ours to make.
         if !attr.is_file() || !self.reads_directly() {
             return None;
         }
@@ -178,7 +181,7 @@ impl Client {
         }
     }
 
-    /// Counts a handle; true if somebody was told of one before.
+    /// Counts a new handle. True if an earlier open of the inode has succeeded and is not closed.
     pub(super) fn opened(&self, ino: InodeNo) -> bool {
         let mut open = self.open.lock();
         let entry = open.entry(ino).or_default();
@@ -187,20 +190,21 @@ impl Client {
         entry.confirmed
     }
 
-    /// The handle will be used.
+    /// Records that an open of `ino` has succeeded.
     pub(super) fn confirm(&self, ino: InodeNo) {
         if let Some(entry) = self.open.lock().get_mut(&ino) {
             entry.confirmed = true;
         }
     }
 
-    /// Whether an orphan that is being opened by no name stays: a LookupPin of
-    /// the same call has it, or it has not been let go of yet.
+    /// Whether an unlinked inode may still be opened: an earlier lookup has pinned it, or its
+    /// release is only queued and can be cancelled.
     fn pins_orphan(&self, ino: InodeNo) -> bool {
         let count = self.open.lock().get(&ino).map_or(0, |entry| entry.count);
         self.mounts.cancel_release(ino, count > 1)
     }
 
+    /// Drops one handle of the global inode `ino`.
     fn forget_open(&self, ino: InodeNo) {
         let last = {
             let mut open = self.open.lock();

@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Releases unlinked files.
+//! Releases orphans: inodes without a link, which stay until every session has released them
+//! (fs/orphan.rs). Also reinstates an evicted session, which no longer keeps orphans alive.
 
 use super::Mounts;
 use crate::env::clock::{sleep, timeout_at, Instant};
@@ -26,21 +27,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Orphans that nobody here holds are let go in batches, of some milliseconds of
-/// apply.
+/// Releases are collected for this long, in batches that take a few milliseconds to apply.
 const RELEASE_DELAY: Duration = Duration::from_millis(100);
 
 const RELEASE_MAX: usize = 500;
 
-/// They are let go once; until that is in the log it is tried.
+/// A release is queued only once, so its proposal is retried without a deadline.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(365 * 86400);
 
-/// Orphans that nobody here holds open.
+/// Orphans that no mount of this node has open.
 #[derive(Default)]
 pub(super) struct Orphans {
-    /// The log is to be told.
+    /// Their release is yet to be proposed.
     queued: HashSet<InodeNo>,
-    /// It has been told, and they may be gone any time: nobody opens them again.
+    /// Their release has been proposed. They may be deleted at any time, and must not be opened.
     pub released: HashSet<InodeNo>,
 }
 
@@ -49,7 +49,7 @@ impl Mounts {
         self.all().iter().any(|client| client.has_open(ino))
     }
 
-    /// Nobody here holds the orphan: the log must know.
+    /// Queues the release of an orphan that is not open on this node.
     pub(super) fn queue_release(&self, ino: InodeNo) {
         let mut orphans = self.orphans.lock();
         if !orphans.released.contains(&ino) && orphans.queued.insert(ino) {
@@ -57,14 +57,14 @@ impl Mounts {
         }
     }
 
-    /// The other way round; false if it is too late for that, or if nobody has
-    /// held it until now.
+    /// Whether an orphan can still be opened: its release was not yet proposed, and it was either
+    /// queued, which this cancels, or is `held` by a handle.
     pub(super) fn cancel_release(&self, ino: InodeNo, held: bool) -> bool {
         let mut orphans = self.orphans.lock();
         !orphans.released.contains(&ino) && (orphans.queued.remove(&ino) || held)
     }
 
-    /// A mount has closed its last handle of the inode.
+    /// Called when a mount has closed its last handle of `ino`; releases it if it is an orphan.
     pub(super) fn closed(&self, ino: InodeNo) {
         if self.has_open(ino) {
             return;
@@ -75,11 +75,11 @@ impl Mounts {
         }
     }
 
-    /// Some of those left, which are released with that.
+    /// Takes a batch of queued orphans, and marks them as released.
     pub(super) fn take_release_batch(&self) -> Vec<InodeNo> {
         let mut orphans = self.orphans.lock();
         let some = orphans.queued.extract_if(|_| true).take(RELEASE_MAX);
-        // Opened meanwhile: its close lets it go.
+        // An orphan that was opened meanwhile is queued again when it is closed.
         let some: Vec<InodeNo> = some.filter(|ino| !self.has_open(*ino)).collect();
         debug_assert!(
             some.iter().all(|ino| !orphans.released.contains(ino)),
@@ -89,7 +89,7 @@ impl Mounts {
         some
     }
 
-    /// The task that proposes the release of orphans.
+    /// Task: proposes the queued releases.
     pub(super) async fn release_orphans(self: Arc<Self>) {
         loop {
             self.orphaned.notified().await;
@@ -113,8 +113,7 @@ impl Mounts {
         }
     }
 
-    /// The task that shows the others, whenever they have taken this node for
-    /// dead, that it is not.
+    /// Task: after each eviction of this node's session, commits a no-op, which reinstates it.
     pub(super) async fn reinstate_session(self: Arc<Self>) {
         let mut evicted = self.evicted.subscribe();
         while evicted.wait_for(|&evicted| evicted).await.is_ok() {
@@ -126,7 +125,7 @@ impl Mounts {
             };
             let (mounts, back) = (self.clone(), Arc::new(Notify::new()));
             let told = back.clone();
-            // In the order of the log: it may be away once more behind that.
+            // Clear the flag in log order, because a later entry may evict the session again.
             let done = Box::new(move |_, _| {
                 mounts.evicted.send_replace(false);
                 told.notify_one();
@@ -137,8 +136,8 @@ impl Mounts {
         }
     }
 
-    /// Until the others count with this node: what they remove before that would
-    /// be gone, though it is open here.
+    /// Waits until this node's session is not evicted. During an eviction, a file that another node
+    /// unlinks is deleted even if it is open here.
     pub(super) async fn wait_reinstated(&self, deadline: Instant) -> Result<(), FsError> {
         if !*self.evicted.borrow() {
             return Ok(());

@@ -12,11 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Limits queued writes to what the cluster commits in a few seconds.  raftd only.
+//! Limits queued writes to what the cluster commits in a few seconds.
 //!
-//! A large write is acknowledged when it is queued, and fails if it is not committed within
-//! the mount's timeout.  Queues that keep a fast link busy would take a slow one longer
-//! than that.  So beyond the limit a writer waits for its commit.
+//! A large write is acknowledged when it is queued, and fails if it is not committed within the
+//! mount's timeout. Queues that keep a fast link busy would take a slow one longer than that. So
+//! beyond the limit a writer waits for its commit.
 
 use crate::env::clock::Instant;
 use crate::util::Mutex;
@@ -40,13 +40,14 @@ struct Meter {
     period_start: Option<Instant>,
 }
 
-/// Counts as queued until it is dropped.
+/// The bytes of one write, which count as queued until this is dropped.
 pub(super) struct PacedBytes {
     pace: Pace,
     len: usize,
 }
 
 impl Meter {
+    /// Starts a new period if the current one is over.
     fn advance(&mut self, now: Instant) {
         let staleness = now.duration_since(*self.period_start.get_or_insert(now));
         if staleness >= PERIOD {
@@ -65,7 +66,8 @@ impl Meter {
         self.current += len;
     }
 
-    /// The factor lets the limit grow within a few round trips on a fast link.
+    /// The bytes that may be queued: twice what was resolved in a recent period. The factor lets
+    /// the limit grow within a few round trips on a fast link.
     fn limit(&mut self, now: Instant) -> usize {
         self.advance(now);
         LIMIT_MIN.max(2 * self.current.max(self.previous))

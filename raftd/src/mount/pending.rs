@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Mutations that are accepted and not yet applied.
+//! Tracks, per inode, the mutations that are accepted but not yet applied, so that later requests
+//! on this node can wait for them (read your writes).
 
 use super::Mounts;
 use crate::env::clock::{timeout_at, Instant};
@@ -22,20 +23,20 @@ use std::collections::hash_map::Entry;
 use std::collections::HashSet;
 use tokio::sync::watch;
 
-/// Mutations of an inode that are accepted and not yet applied.
+/// The pending mutations of one inode. They are numbered from 1 and resolve in order.
 pub(super) struct PendingMutations {
     count: u32,
-    /// Ticket of the last of them, see Mounts::settled.
+    /// The number of the newest one.
     last: u64,
-    /// Moves as they are resolved.
+    /// The number of the last one that is resolved.
     resolved: watch::Sender<u64>,
-    /// The attributes as they will be.
+    /// The attributes that the inode will have after all of them.
     attr: Option<Attr>,
 }
 
 impl Mounts {
-    /// Notes a mutation that is accepted, and what it makes of the
-    /// attributes; returns them.
+    /// Adds a pending mutation, whose effect on the attributes is `change`. Returns the attributes
+    /// that result.
     pub(super) fn add_pending(&self, ino: InodeNo, change: impl FnOnce(&mut Attr)) -> Option<Attr> {
         let mut pending = self.pending.lock();
         let entry = match pending.entry(ino) {
@@ -55,7 +56,7 @@ impl Mounts {
         entry.attr.clone()
     }
 
-    /// One of the inode's queued mutations is resolved; they are in order.
+    /// Marks the oldest pending mutation of `ino` as resolved.
     pub(super) fn remove_pending(&self, ino: InodeNo) {
         let mut pending = self.pending.lock();
         if let Some(entry) = pending.get_mut(&ino) {
@@ -77,7 +78,7 @@ impl Mounts {
         self.pending.lock().contains_key(&ino)
     }
 
-    /// Waits until all that is queued for the inode now is resolved.
+    /// Waits until the mutations of `ino` that are pending now are resolved.
     pub(super) async fn wait_pending(
         &self,
         ino: InodeNo,
@@ -94,7 +95,7 @@ impl Mounts {
         self.proposer.hurry();
         let wait = resolved.wait_for(|&r| r >= last);
         let waited = timeout_at(deadline, wait).await;
-        // The sender is gone when the last one is resolved.
+        // The sender is dropped when the last one is resolved, which also counts as success.
         waited.map(drop).map_err(|_| FsError::TimedOut)
     }
 }

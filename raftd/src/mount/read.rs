@@ -12,9 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Requests that only look, answered from the applied state: at once, or when
-//! what the mount itself has changed is applied, or behind a barrier.  raftd
-//! only.
+//! Read-only requests, answered from local state.
+//!
+//! A request first waits for the pending mutations of its inode. A read barrier precedes it on a
+//! `strict` mount, and before a name is reported as missing.
 
 use super::request::{run_or_spawn, FsResult};
 use super::Client;
@@ -32,18 +33,18 @@ use common::msg::{FsOp, FsRep, CHECKSUM_WINDOW};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An answer that is right in itself waits no longer.
+/// How long a getattr reply waits for the invalidations that should precede it.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Bytes that ride behind their reply.
+/// Puts `bytes` into `bulk`, to be sent after the reply, and returns that reply.
 fn data(bytes: Bytes, bulk: &mut Bytes) -> FsRep {
     let len = bytes.len() as u32;
     *bulk = bytes;
     FsRep::Data { len }
 }
 
-/// What the name means.  Stale if the directory is removed, in which nothing is:
-/// its own name may mean another one by now.
+/// Looks up `name` in `dir`. If `dir` has been removed the error is ESTALE, not ENOENT, because its
+/// path may now lead to another directory.
 pub(super) fn lookup(v: &View<'_>, dir: InodeNo, name: &[u8]) -> Result<Attr, FsError> {
     let found = dirent::lookup(v, dir, name).map_err(fs_error);
     let is_removed = || inode::getattr(v, dir).is_ok_and(|attr| attr.nlink == 0);
@@ -54,8 +55,7 @@ pub(super) fn lookup(v: &View<'_>, dir: InodeNo, name: &[u8]) -> Result<Attr, Fs
 }
 
 impl Client {
-    /// A request that reads the applied state, once nothing is queued for
-    /// its inode.
+    /// Serves a read-only request; on a `strict` mount, after a read barrier.
     pub(super) fn serve_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         if !self.conf.strict || op == FsOp::Statfs {
             return self.read_when_ready(id, op, deadline);
@@ -69,6 +69,7 @@ impl Client {
         });
     }
 
+    /// Replies once the pending mutations that the request must see are applied.
     fn read_when_ready(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         match self.pending_inode(&op) {
             None => self.reply_to_read(id, op, deadline),
@@ -84,8 +85,8 @@ impl Client {
         }
     }
 
-    /// The inode whose queued changes the request must see.  What is foreseen has
-    /// them but for the bytes.
+    /// The inode whose pending mutations `op` must wait for, if any. The speculative state already
+    /// has their metadata, so under a delegation only reads of file data wait.
     fn pending_inode(&self, op: &FsOp) -> Option<InodeNo> {
         let is_speculating = self.mounts.delegations.is_speculating();
         let ino = match op {
@@ -106,6 +107,7 @@ impl Client {
         self.mounts.has_pending(ino).then_some(ino)
     }
 
+    /// Executes a read-only request against the local state, and replies.
     fn reply_to_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         if self.is_too_stale() {
             return self.reply(id, 0, Err(FsError::NoQuorum));
@@ -157,8 +159,8 @@ impl Client {
             _ => Err(FsError::Unsupported),
         };
         let index = seen.index(|| self.inodes_in_reply(&op, &answer));
-        // The program is given these attributes, whatever the kernel keeps; so
-        // it must hear first that what it keeps is older.
+        // The caller sees these attributes whatever the kernel has cached, so older cached data
+        // must be invalidated first.
         if matches!(op, FsOp::Getattr { .. }) && self.visible_index() > index {
             let client = self.clone();
             return run_or_spawn(async move {
@@ -171,7 +173,7 @@ impl Client {
         self.reply_with(id, index, answer, None, bulk);
     }
 
-    /// The inodes of which an answer tells something.
+    /// The inodes that a request and its reply depend on.
     fn inodes_in_reply(&self, op: &FsOp, answer: &FsResult) -> InodeSet {
         let mut scope = match answer {
             Ok(FsRep::Entry { attr, .. }) => self.to_inode_set([attr.ino]),
@@ -185,13 +187,14 @@ impl Client {
         scope
     }
 
-    /// What was read is not what was written.  An entry that is being applied may do
-    /// that; otherwise the disk has, and another node has it right.
+    /// Repeats a read that failed its checksum. It first reads with apply paused, since a write in
+    /// progress also causes a mismatch. If the data are corrupt, it reports them and waits for
+    /// their repair, or fails with EIO at the deadline.
     fn read_after_repair(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let client = self.clone();
         run_or_spawn(async move {
             let store = &client.mounts.store;
-            // A change may be foreseen since it was looked for.
+            // A speculative write may have arrived since the first attempt.
             if let Some(ino) = client.pending_inode(&op) {
                 let _ = client.mounts.wait_pending(ino, deadline).await;
             }
@@ -219,7 +222,7 @@ impl Client {
         });
     }
 
-    /// The extents of which the request wants something.
+    /// Reports the extents that a failed read covers, so that they are repaired.
     fn report_damage(&self, op: &FsOp) {
         let (ino, offset, size) = match op {
             FsOp::Read { ino, offset, size } => {
@@ -239,8 +242,8 @@ impl Client {
         }
     }
 
-    /// Of files, and the bytes that ride behind.  None: the disk has something else than
-    /// was written.
+    /// Executes a request for file data; returns the reply and its bulk bytes. None on a checksum
+    /// mismatch.
     fn contents(&self, op: &FsOp) -> Result<Option<(FsRep, Bytes)>, FsError> {
         let mut bulk = Bytes::new();
         let rep = match op {
@@ -254,7 +257,8 @@ impl Client {
         Ok(rep.map(|rep| (rep, bulk)))
     }
 
-    /// As fused wants them, with the size up to which it may read.
+    /// The checksums of `count` blocks from `block` on, and the applied size of the file, up to
+    /// which fused may read the backing file.
     pub(super) fn sums(
         &self,
         ino: InodeNo,
@@ -272,8 +276,8 @@ impl Client {
                 common::log_warn!(e, "inode {ino}: checksums");
                 FsError::Io
             })?;
-        // The kernel may know of a size that is only foreseen, and would take a short read
-        // for the end.  What fits no checksum fused reads through us, and that waits.
+        // The kernel may know a larger, speculative size, and would take a short read for the end
+        // of the file. Checksums that never match make fused read through raftd, which waits.
         let foreseen = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
         if foreseen.is_ok_and(|attr| attr.size > size) {
             let whole = (size / BLOCK).saturating_sub(block).min(count);
@@ -283,7 +287,7 @@ impl Client {
         Ok((size, sums))
     }
 
-    /// Size and version of what apply has put into the backing file, if there is one yet.
+    /// The applied size and data version of a file; None if it has no backing file yet.
     fn applied_file(&self, ino: InodeNo) -> Result<Option<(u64, u64)>, FsError> {
         let inode = inode::get(&self.mounts.store.meta().read(), ino);
         let inode = inode.map_err(fs_error)?;
@@ -291,9 +295,9 @@ impl Client {
         Ok(file.map(|inode| (inode.size(), inode.data_version)))
     }
 
-    /// A name is not there only behind a barrier: whoever was told of it by
-    /// the node that made it must find it here, and OPEN, which has a barrier
-    /// of its own, gets only to names that are found.
+    /// Serves a lookup or walk after a read barrier. A name created on another node must be found
+    /// here as soon as it was acknowledged there. The barrier of open does not ensure that, since
+    /// the kernel opens only names that it has found.
     fn lookup_after_barrier(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let client = self.clone();
         run_or_spawn(async move {
@@ -315,7 +319,8 @@ impl Client {
         });
     }
 
-    /// That a directory is gone the mount hears after which name it has lost.
+    /// Delays an ESTALE result until the invalidations are pushed, so that the client first learns
+    /// which name is stale.
     pub(super) async fn invalidate_before_stale(
         &self,
         found: FsResult,
@@ -330,20 +335,18 @@ impl Client {
         }
     }
 
-    /// The last entry that the state may show; of which the mounts perhaps have
-    /// not been told yet.
+    /// The newest entry whose effects a read may see. Its invalidations may not be pushed yet.
     fn visible_index(&self) -> u64 {
         let seen = self.mounts.store.visible_index();
-        // Of an entry that waits for the disk they are told when it is over: that may
-        // take days.  Till then a directory that it has removed may still have its name.
+        // An entry that is stalled on the disk may take days to complete, so do not wait for it.
+        // Until then, a directory that it has removed may keep its cached name.
         match self.mounts.store.alarm() {
             Some(_) => seen.saturating_sub(1),
             None => seen,
         }
     }
 
-    /// The mounts have been told of all that the state shows; false if not in
-    /// time.
+    /// Waits until the invalidations of all visible entries are pushed; false on timeout.
     async fn wait_invalidated(&self, deadline: Instant) -> bool {
         let seen = self.visible_index();
         let mut applied = self.mounts.applied.clone();
@@ -354,7 +357,7 @@ impl Client {
 
     fn lookup(&self, parent: InodeNo, name: &[u8]) -> FsResult {
         let name = match (parent, name) {
-            // Nothing of the tree is seen above the mount.
+            // Nothing above the mount's root is visible.
             (InodeNo::ROOT, b"..") => b".",
             (_, name) => name,
         };
@@ -370,6 +373,7 @@ impl Client {
         })
     }
 
+    /// Looks up the path components `names` from `dir` on, stopping at a symbolic link.
     fn walk(&self, dir: InodeNo, names: &[Vec<u8>]) -> FsResult {
         let dir = self.to_global_ino(dir)?;
         let attr = {
@@ -405,7 +409,7 @@ impl Client {
         target.map(FsRep::Target).map_err(fs_error)
     }
 
-    /// None: it is not what was written.
+    /// Reads up to `size` bytes of a file. None if they must be read again; see `read_backing`.
     fn read(&self, ino: InodeNo, offset: u64, size: u32) -> Result<Option<Bytes>, FsError> {
         let ino = self.to_global_ino(ino)?;
         let size = (size as usize).min(IO_MAX);
@@ -424,7 +428,8 @@ impl Client {
         }
     }
 
-    /// Nothing of what it has behind the end of the inode, before or after a change.
+    /// Reads and verifies data from a backing file, never beyond the applied size: indirect writes
+    /// may lie there. None on a checksum mismatch, or if the file changed meanwhile.
     fn read_backing(
         &self,
         ino: InodeNo,
@@ -432,7 +437,7 @@ impl Client {
         len: usize,
     ) -> Result<Option<Bytes>, FsError> {
         let Some(file @ (size, _)) = self.applied_file(ino)? else {
-            // It is foreseen, and not there yet.
+            // The backing file exists only in the speculative state so far.
             return Ok(None);
         };
         let len = size.saturating_sub(offset).min(len as u64) as usize;
@@ -452,8 +457,9 @@ impl Client {
         Ok(read.filter(|_| is_still).map(Bytes::from))
     }
 
+    /// The size and the last byte of a file. None on a checksum mismatch.
     fn end(&self, ino: InodeNo) -> Result<Option<FsRep>, FsError> {
-        // What was foreseen while this waited has no last byte yet.
+        // Prefer the applied size: a speculative write has no data in the file yet.
         let size = match self.applied_file(self.to_global_ino(ino)?)? {
             Some((size, _)) => size,
             None => self.getattr(ino)?.size,
@@ -481,11 +487,13 @@ impl Client {
         list.map(Bytes::from).map_err(fs_error)
     }
 
+    /// Lists entries of a directory after cookie `after`. With `plus` it includes attributes,
+    /// except those that a pending mutation or an uncertain entry may change.
     fn readdir(&self, ino: InodeNo, after: Cookie, size: u32, plus: bool) -> FsResult {
         let ino = self.to_global_ino(ino)?;
         let size = (size as usize).min(IO_MAX);
-        // Before the state is read: what is resolved meanwhile may be missing
-        // in it, and the kernel knows a larger size already.
+        // Note the pending inodes first. A write that resolves during the listing may be missing
+        // from it, while the kernel already knows the larger size.
         let is_speculating = self.mounts.delegations.is_speculating();
         let queued = self.mounts.pending_inodes();
         let (mut entries, last) = {

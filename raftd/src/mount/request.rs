@@ -12,12 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What a fused asks for, by what it is handed to: look.rs, open.rs, lock.rs or
-//! change.rs; and when this node may answer at all.  raftd only.
+//! Routes the requests of a mount to read.rs, open.rs, lock.rs or write.rs, once this node may
+//! serve them.
 //!
-//! A request that cannot be answered at once (this node has not recovered,
-//! the window is full, its inode has changes queued, a barrier is needed)
-//! waits in a task of its own, so that none holds up another.
+//! A request that must wait (for recovery, a permit, pending mutations or a read barrier) does so
+//! in a task of its own, so that it delays no other.
 
 use super::{Client, DirtyReads};
 use crate::env::clock::{timeout_at, Instant};
@@ -34,14 +33,14 @@ use std::sync::Arc;
 
 pub(super) type FsResult = Result<FsRep, FsError>;
 
-/// By when a request must be answered, and how it came.
+/// The deadline of a request, and the channel on which it arrived.
 #[derive(Clone, Copy)]
 pub(super) struct RequestContext {
     pub(super) deadline: Instant,
     pub(super) channel: ChannelKind,
 }
 
-/// Does on this thread what need not wait, and the rest in a task.
+/// Runs `work` on this thread until it has to wait, and then continues it in a task.
 pub(super) fn run_or_spawn(work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     if work.as_mut().now_or_never().is_none() {
@@ -50,6 +49,8 @@ pub(super) fn run_or_spawn(work: impl Future<Output = ()> + Send + 'static) {
 }
 
 impl Client {
+    /// Admits a request. Until this node has recovered, it waits, unless it is a read on a `dirty`
+    /// mount.
     pub(super) fn request(
         self: &Arc<Self>,
         id: ReqId,
@@ -67,7 +68,8 @@ impl Client {
         let deadline = Instant::now() + self.conf.timeout;
         let context = RequestContext { deadline, channel };
         let recovered = *self.mounts.recovered.borrow();
-        // Writes would wait for that each on its own, and in no order.
+        // An open for writing must wait for recovery. Otherwise each write would wait on its own,
+        // and they would lose their order.
         let writes = matches!(op, FsOp::Open { write: true, .. });
         let dirty = self.conf.dirty && op.is_read_only() && (recovered || !writes);
         let known = self.mounts.dirty.committed;
@@ -102,9 +104,8 @@ impl Client {
         });
     }
 
-    /// The kernel came to what it wants to change by names that it keeps, and
-    /// others may have given them a new meaning.  What they were told to be done
-    /// is applied here behind the barrier, and the mount has been told of it.
+    /// Admits a mutation whose path the kernel resolved from cached names. After a read barrier, it
+    /// fails with `Moved` if more name invalidations were pushed than the client has `seen`.
     pub(super) fn request_by_path(
         self: &Arc<Self>,
         id: ReqId,
@@ -126,6 +127,7 @@ impl Client {
         });
     }
 
+    /// Hands an admitted request to the module that serves it.
     pub(super) fn begin(
         self: &Arc<Self>,
         id: ReqId,
@@ -184,7 +186,8 @@ impl Client {
         }
     }
 
-    /// Why even a mount that shows what is here does not show this.
+    /// The error for a read that a `dirty` mount must not serve: the state exceeds `maxage`, or the
+    /// inode is uncertain before recovery.
     fn refuse_dirty(&self, op: &FsOp) -> Option<FsError> {
         let DirtyReads {
             staleness,
@@ -217,7 +220,7 @@ impl Client {
         uncertain.then_some(FsError::Io)
     }
 
-    /// The directory, or what the name means in it.
+    /// EIO if the directory `parent`, or the inode that `name` refers to, is uncertain.
     fn refuse_uncertain_name(&self, parent: InodeNo, name: &[u8]) -> Option<FsError> {
         let DirtyReads { uncertain, .. } = &self.mounts.dirty;
         let parent = self.to_global_ino(parent).ok()?;
@@ -227,17 +230,19 @@ impl Client {
         (child || uncertain.contains(&parent)).then_some(FsError::Io)
     }
 
+    /// Whether an entry of unknown fate may have changed `ino`, and this node has not recovered.
     pub(super) fn is_uncertain(&self, ino: InodeNo) -> bool {
         self.mounts.dirty.uncertain.contains(&ino) && !*self.mounts.recovered.borrow()
     }
 
-    /// What was waited for may have taken long.
+    /// Whether this is a `dirty` mount whose state is older than its `maxage`.
     pub(super) fn is_too_stale(&self) -> bool {
         self.conf.dirty && !self.mounts.dirty.staleness.is_within(self.conf.maxage)
     }
 
-    /// Waits until this node has applied all that was acknowledged before of these inodes,
-    /// and each directory that has moved; or not, where what is here is shown.
+    /// Read barrier for the inodes in `scope`: waits until this node has applied every change to
+    /// them, and every directory rename, that any node has acknowledged. That can require recalling
+    /// a delegation. A `dirty` mount skips the barrier.
     pub(super) async fn pass_barrier(
         &self,
         scope: &InodeSet,
@@ -260,7 +265,7 @@ impl Client {
         self.mounts.wait_reinstated(deadline).await
     }
 
-    /// The inodes on which the request depends; all, if it comes to others by names.
+    /// The inodes that a request depends on; all of them if that cannot be narrowed down.
     pub(super) fn inodes_of(&self, op: &FsOp) -> InodeSet {
         match op {
             FsOp::Lookup { parent, .. }
@@ -286,7 +291,8 @@ impl Client {
         }
     }
 
-    /// Of inodes as the mount knows them.  Its root, if that is not there, anybody may make.
+    /// The set of these mount-local inodes. If it includes a root that does not exist yet, the
+    /// result is all inodes, since any change may create it.
     pub(super) fn to_inode_set(&self, local: impl IntoIterator<Item = InodeNo>) -> InodeSet {
         let real = local.into_iter().map(|ino| match ino {
             InodeNo::ROOT => self.root(),
@@ -300,7 +306,8 @@ impl Client {
         *self.mounts.applied.borrow()
     }
 
-    /// Whether nothing has to be waited for.  What is answered ahead can be a name.
+    /// Whether a close or fsync of `ino` can succeed at once. With delegations enabled an fsync
+    /// never can, because any name may still be uncommitted.
     fn has_nothing_pending(&self, ino: InodeNo, op: &FsOp) -> bool {
         let is_agreed = !self.mounts.delegations.is_enabled() || !matches!(op, FsOp::Fsync { .. });
         is_agreed

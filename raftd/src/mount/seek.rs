@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Where the holes of a file are, from the blocks that the log has given it.
-//! raftd only.
+//! SEEK_DATA and SEEK_HOLE, answered from the block bitmaps in the metadata.
 
 use super::Client;
 use crate::fs::extent::{self, SearchResult};
@@ -23,10 +22,10 @@ use crate::store::read_error::fs_error;
 use common::fs::{FsError, InodeNo, BLOCK};
 use common::msg::FsRep;
 
-/// Extents that are looked at without letting apply go on in between.
+/// Extents that are searched under one lock, which blocks apply.
 const STEP: usize = 4096;
 
-/// The size, and whether there are blocks: what is inline is all data.
+/// The size of a file, and whether it has a backing file. An inline file has no holes.
 fn shape(contents: &Contents) -> Result<(u64, bool), FsError> {
     match contents {
         Contents::Inline(bytes) => Ok((bytes.len() as u64, false)),
@@ -37,7 +36,8 @@ fn shape(contents: &Contents) -> Result<(u64, bool), FsError> {
 }
 
 impl Client {
-    /// Nothing is found at or behind the end.
+    /// Finds the next hole (if `hole`) or data at or after `offset`. The end of the file counts as
+    /// a hole; an `offset` at or beyond it is an error.
     pub(super) fn seek(&self, ino: InodeNo, offset: u64, hole: bool) -> Result<FsRep, FsError> {
         let ino = self.to_global_ino(ino)?;
         let mut from = offset / BLOCK;
@@ -62,6 +62,7 @@ impl Client {
         }
     }
 
+    /// Searches up to `STEP` extents from block `from` on; also returns the file's size.
     fn search(&self, ino: InodeNo, from: u64, hole: bool) -> Result<(u64, SearchResult), OpError> {
         let reader = self.mounts.store.meta().read_speculative();
         let (size, has_blocks) = shape(&inode::contents(&reader, ino)?)?;

@@ -12,10 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Mutations that are acknowledged before their commit (../ahead.rs).  raftd only.
+//! Mutations that are acknowledged before their commit, under a write delegation
+//! (session/delegation/).
 //!
-//! All replies about delegated inodes carry the same index until the next entry is applied.
-//! They are sent under the proposer's order lock, so that a newer one is never overtaken.
+//! All replies about delegated inodes carry the same index until the next entry is applied. They
+//! are sent under the proposer's order lock, so that a newer one is never overtaken.
 
 use super::pace::PacedBytes;
 use super::request::RequestContext;
@@ -69,7 +70,7 @@ struct Predicted {
     paced: Option<PacedBytes>,
 }
 
-/// How far this node is, at one moment.
+/// The applied index and the delegation of this node, at one moment.
 pub(super) struct ReadPoint {
     applied: u64,
     delegation: Option<Arc<Delegation>>,
@@ -89,13 +90,13 @@ impl ReadPoint {
     }
 }
 
-/// Blocks the thread of the lane.
+/// Blocks the channel's thread until the future completes.
 fn wait<T>(for_it: impl Future<Output = T>) -> T {
     block_in_place(|| Handle::current().block_on(for_it))
 }
 
-/// Compares two outcomes, apart from the time of access, which reads on other nodes move, and
-/// the blocks, which the leader frees.
+/// Compares two outcomes, ignoring the atime, which reads on other nodes change, and the block
+/// count, which the leader's trimming changes.
 fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
     let lasting = |outcome: &Outcome| {
         let mut outcome = outcome.clone();
@@ -110,8 +111,8 @@ fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
 }
 
 impl MutationRequest {
-    /// Whether it must be committed first, wherever it is.  Truncation and fallocate(2) can
-    /// take several entries.
+    /// Whether the mutation must be committed before its reply even under a delegation. Truncation
+    /// and fallocate(2) can take several entries.
     fn needs_commit(&self) -> bool {
         match &self.op {
             Op::Fallocate { .. } => true,
@@ -128,7 +129,8 @@ impl Client {
         is_delegated.then(|| self.mounts.proposer.order())
     }
 
-    /// To be called before the state is read, which may be newer, never older.
+    /// Captures the index for a reply. Call this before reading the state, which may then be newer
+    /// than the index, never older.
     pub(super) fn read_point(&self) -> ReadPoint {
         ReadPoint {
             applied: self.applied(),
@@ -136,7 +138,7 @@ impl Client {
         }
     }
 
-    /// The other mounts of this node show the speculative state too.
+    /// Invalidates the caches of this node's other mounts, which see the speculative state too.
     fn invalidate_other_mounts(self: &Arc<Self>, changes: &[Change], index: u64) {
         let local = changes.iter().filter(|change| {
             matches!(
@@ -152,7 +154,7 @@ impl Client {
         }
     }
 
-    /// Acknowledges the mutation early if that is allowed; otherwise gives it back.
+    /// Acknowledges the mutation early if that is allowed; otherwise returns it to the caller.
     pub(super) fn try_speculate(
         self: &Arc<Self>,
         request: MutationRequest,
@@ -194,6 +196,8 @@ impl Client {
         }
     }
 
+    /// Asks for a delegation of the directory if the mutation creates a name in it. Always returns
+    /// the request, to be committed in the ordinary way.
     fn request_delegation(&self, request: MutationRequest) -> Option<MutationRequest> {
         if let Some((dir, _)) = request.op.entry().filter(|_| request.op.creates()) {
             self.mounts.delegations.request(dir);
@@ -201,7 +205,8 @@ impl Client {
         Some(request)
     }
 
-    /// An orphan can be freed at any time, whether or not it is delegated.
+    /// Whether `op` changes an inode without links. That can be freed at any time, even if it is
+    /// delegated, so its result cannot be predicted.
     fn is_for_orphan(&self, op: &Op) -> bool {
         let meta = self.mounts.store.meta().read_speculative();
         let is_linked = |ino| matches!(inode::get(&meta, ino), Ok(Some(inode)) if inode.nlink > 0);
@@ -229,6 +234,8 @@ impl Client {
         order
     }
 
+    /// A permit of the proposer's window. Blocks while too many operations are uncommitted; None if
+    /// that outlasts `deadline` or the lease.
     fn speculation_permit(&self, bytes: usize, deadline: Instant) -> Option<Permit> {
         let proposer = &self.mounts.proposer;
         if let Some(permit) = proposer
@@ -246,6 +253,8 @@ impl Client {
         wait(timeout_at(until, permit)).ok()
     }
 
+    /// Executes the mutation speculatively, proposes it and replies. Returns the request if only
+    /// the log can decide its result. `order` is the locked count of speculative operations.
     fn acknowledge_early(
         self: &Arc<Self>,
         request: MutationRequest,
@@ -324,6 +333,8 @@ impl Client {
         }
     }
 
+    /// The callback for the committed result of a speculative mutation. It reports a loss, drops
+    /// the caches after a wrong prediction, and sends the final reply to a write.
     fn when_resolved(self: Arc<Self>, predicted: Predicted) -> Done {
         Box::new(move |index, outcome| {
             drop(predicted.paced);

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Requests that change the tree: proposed in the order of their lane, and
-//! answered when this node has applied them.  raftd only.
+//! Mutations. They are proposed in the order of their channel, and get their final reply when this
+//! node has applied them. Most writes are also acknowledged earlier, once queued.
 
 use super::multi_entry::Remainder;
 use super::pace::PacedBytes;
@@ -35,31 +35,31 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes of writes that wait for room in the window, of one mount.
+/// Bytes of writes per mount that may wait for a permit of the proposer's window.
 const BACKLOG_MAX: usize = 16 << 20;
 
-/// How often a lane looks whether it may go on.
+/// How often a blocked channel thread checks the backlog.
 const BACKLOG_WAIT: Duration = Duration::from_millis(100);
 
-/// A request as an operation of the log.
+/// A mutation that is ready to be proposed.
 pub(super) struct Mutation {
     id: ReqId,
     op: Op,
     bulk: Bytes,
     deadline: Instant,
-    /// Its result is a file that is open then.
+    /// It creates a file and opens it.
     opens: bool,
-    /// Its caller waits for it.
+    /// The caller waits for the result.
     awaited: bool,
-    /// The inode that counts it as queued.
+    /// The inode for which it counts as pending.
     queued: Option<InodeNo>,
-    /// What is to be done behind it.
+    /// The work that is left after its first log entry.
     rest: Option<Remainder>,
-    /// Its bytes, while they count as queued.
+    /// Its bytes, which count against the limit of pace.rs.
     paced: Option<PacedBytes>,
 }
 
-/// Whether the kernel judges ownership and the sticky bit before it asks.
+/// Who checks ownership and the sticky bit: the kernel on Linux, apply on OpenBSD.
 fn check(cred: Cred) -> PermCheck {
     match cfg!(target_os = "openbsd") {
         true => PermCheck::Apply(cred),
@@ -68,9 +68,8 @@ fn check(cred: Cred) -> PermCheck {
 }
 
 impl Client {
-    /// A request that changes the tree.  When the window is full, those of the
-    /// bulk lane wait in their order; of the control lane's only those wait
-    /// behind them whose inode has changes there.
+    /// Serves a mutation: speculatively if possible, otherwise through the log, after recalling
+    /// other nodes' delegations that conflict with it.
     pub(super) fn mutate(
         self: &Arc<Self>,
         id: ReqId,
@@ -107,8 +106,9 @@ impl Client {
         let Some(request) = self.try_speculate(request) else {
             return;
         };
-        // Refused by the log, it would block every later mutation of this node.  Writes and
-        // early attributes must keep their order, and their file was recalled at open(2).
+        // If the log rejected it for a conflict, it would block every later mutation of this node.
+        // Writes and early attributes must keep their order, and their file was recalled at
+        // open(2).
         let conflicts = match early || matches!(request.op, Op::Write { .. }) {
             true => Vec::new(),
             false => self.mounts.delegations.conflicting(&request.op),
@@ -129,7 +129,9 @@ impl Client {
         });
     }
 
-    /// Answered when it is agreed, or when it is queued unless its caller `waits`.
+    /// Proposes a mutation, or appends it to the backlog if the window is full. Mutations from the
+    /// bulk channel keep their order; those from the control channel overtake the backlog unless
+    /// `must_keep_order`. With `waits`, a write is not acknowledged before it is applied.
     fn mutate_ordered(self: &Arc<Self>, request: MutationRequest, waits: bool) {
         let MutationRequest {
             id,
@@ -170,14 +172,14 @@ impl Client {
                 self.backlogged.notify_one();
             }
         }
-        // Only now: what its caller asks for next comes behind it.
+        // Acknowledge only now, so that the caller's next request is ordered after this one.
         if let Some(accepted) = accepted {
             self.push(&accepted);
         }
         self.apply_backpressure(backlog, context.channel);
     }
 
-    /// Whether the operation must not overtake what is queued for its inode.
+    /// Whether `op` must not overtake the pending mutations of its inode.
     fn must_keep_order(&self, op: &Op) -> bool {
         match op {
             Op::Write { ino, .. }
@@ -186,7 +188,7 @@ impl Client {
             | Op::Fallocate { ino, .. }
             | Op::SetXattr { ino, .. }
             | Op::RemoveXattr { ino, .. } => self.mounts.has_pending(*ino),
-            // A file that takes another's place shall not do it empty.
+            // A file that replaces another must have its data first.
             Op::Rename { parent, name, .. } => {
                 let found =
                     dirent::lookup(&self.mounts.store.meta().read_speculative(), *parent, name);
@@ -196,9 +198,8 @@ impl Client {
         }
     }
 
-    /// The thread of the bulk lane waits while too much does: then the socket
-    /// fills, and writers wait in fused.  That of the control lane, by which
-    /// large writes come only behind small ones, does so much later.
+    /// Blocks the channel's thread while the backlog is too large. The socket then fills, and
+    /// writers wait in fused. The control channel, which other requests share, has a higher limit.
     fn apply_backpressure(
         &self,
         mut backlog: MutexGuard<'_, VecDeque<Mutation>>,
@@ -215,7 +216,8 @@ impl Client {
         }
     }
 
-    /// The task that proposes what had to wait.
+    /// Task: proposes the backlog in order as permits become free. Ends after the client is
+    /// detached and the backlog is empty.
     pub(super) async fn drain_backlog(self: Arc<Self>) {
         loop {
             let next = self
@@ -225,15 +227,15 @@ impl Client {
                 .map(|c| (c.bulk.len(), c.deadline));
             let Some((bytes, deadline)) = next else {
                 if self.mounts.is_detached(&self) {
-                    // Behind all that was written under its locks.
+                    // Release the client's locks only after everything that it wrote under them.
                     return self.mounts.locks.unregister(self.locker);
                 }
                 self.backlogged.notified().await;
                 continue;
             };
             let permit = timeout_at(deadline, self.mounts.proposer.acquire(bytes)).await;
-            // Under the lock until it is proposed, or a later one, which
-            // finds the backlog empty, would overtake it.
+            // Hold the lock until it is proposed, or a later mutation could find the backlog empty
+            // and overtake it.
             let mut backlog = self.backlog.lock();
             let Some(mutation) = backlog.pop_front() else {
                 continue;
@@ -254,10 +256,9 @@ impl Client {
         }
     }
 
-    /// Notes a change that its caller shall not wait for: a write whose place
-    /// does not depend on the log, or attributes that are set `early`, so that
-    /// tar pays no round for each.  The inode, if it is one or any write, and
-    /// what its caller is to be told.
+    /// Registers a write, or an `early` setattr, as pending. The latter saves tar(1) a round trip
+    /// per attribute. Returns the inode, and the early acknowledgement to send, if any; a write
+    /// gets one only with `accepts`.
     fn track_pending(
         &self,
         id: ReqId,
@@ -290,6 +291,7 @@ impl Client {
         }
     }
 
+    /// Proposes a mutation, with a callback that replies when it is applied.
     fn propose_mutation(self: &Arc<Self>, mutation: Mutation, permit: Permit) {
         let client = self.clone();
         let Mutation {
@@ -327,7 +329,7 @@ impl Client {
                 true => client.reply_change(id, index, answer, &dirs),
                 false => client.reply_soon(id, index, answer),
             }
-            // Now, or the answer to whoever waits for this would overtake it.
+            // Only after the reply, which a request that waits for this mutation must not overtake.
             if let Some(ino) = queued {
                 client.mounts.remove_pending(ino);
             }
@@ -335,6 +337,7 @@ impl Client {
         self.propose(op, bulk, deadline, awaited, permit, done);
     }
 
+    /// Proposes `op` on behalf of this client; `done` gets its log index and result.
     pub(super) fn propose(
         &self,
         op: Op,
@@ -355,6 +358,7 @@ impl Client {
         proposer.propose_checked(op, bulk, options, permit, Box::new(done), check);
     }
 
+    /// Converts the result of apply to a reply. With `opens`, also counts the new handle.
     pub(super) fn to_reply(&self, outcome: Outcome, opens: bool) -> FsResult {
         outcome.and_then(|reply| match reply {
             Reply::Done | Reply::SessionStarted | Reply::Locked { .. } | Reply::Waiting { .. } => {
@@ -366,8 +370,8 @@ impl Client {
                 Ok(FsRep::Written { offset, attr })
             }
             Reply::Entry { attr, created } => {
-                // Somebody else was first, and nobody has asked whether the
-                // caller may open that file: the kernel shall look again.
+                // The file already existed, and the kernel has not checked that the caller may open
+                // it. ESTALE makes it look the name up again.
                 if opens && !created {
                     return Err(FsError::Stale);
                 }
@@ -381,7 +385,7 @@ impl Client {
         })
     }
 
-    /// The operation as the log says it.
+    /// Converts a request of fused to a log operation, with global inode numbers.
     fn to_log_op(&self, cred: Cred, op: FsOp) -> Result<Op, FsError> {
         let check = check(cred);
         let judged = |by: Option<u32>| match (check, by) {
