@@ -96,13 +96,13 @@ async fn route(
         PeerMsg::LogGone { from, first } => {
             check_leader(peer, &from)?;
             if inbound.has_gap_before(first) {
-                peers.left_behind.notify_one();
+                peers.log_gone.notify_one();
             }
             return Ok(());
         }
         PeerMsg::Diverged(from) => {
             check_leader(peer, &from)?;
-            peers.differs.notify_one();
+            peers.diverged.notify_one();
             return Ok(());
         }
         PeerMsg::Ping => PeerMsg::Pong(peers.own_status()),
@@ -294,7 +294,7 @@ mod tests {
     }
 
     /// Well-formed messages that no correct member would send.
-    fn nonsense() -> Vec<PeerMsg> {
+    fn invalid_messages() -> Vec<PeerMsg> {
         let vote = |node, committed| Vote {
             term: u64::MAX / 2,
             node: NodeId(node),
@@ -342,10 +342,10 @@ mod tests {
 
     /// An authenticated peer sends invalid frames and messages.
     #[test]
-    fn a_mad_peer_harms_nobody() {
+    fn invalid_requests_only_close_the_connection() {
         run(async {
             let (node, addr, dir) = start().await;
-            let mad = me(2);
+            let faulty = me(2);
 
             let mut said = vec![
                 frame(u32::MAX, 0, &[]),
@@ -356,29 +356,29 @@ mod tests {
                 frame(1, 0, &[0x7f]),
                 frame(1, 1000, &[11; 1001]),
             ];
-            said.extend(nonsense().iter().map(message));
+            said.extend(invalid_messages().iter().map(message));
             for bytes in said {
-                let conn = connect(&mad.identity, NodeId(1), addr, LIMIT).await;
+                let conn = connect(&faulty.identity, NodeId(1), addr, LIMIT).await;
                 let mut conn = conn.expect("connect");
                 say(&mut conn, &bytes).await;
                 assert!(is_closed(&mut conn).await, "{bytes:?}");
             }
             for _ in 0..200 {
-                let conn = connect(&mad.identity, NodeId(1), addr, LIMIT).await;
+                let conn = connect(&faulty.identity, NodeId(1), addr, LIMIT).await;
                 let mut conn = conn.expect("connect");
                 let words: Vec<u64> = (0..20).map(|_| random_u64().expect("random")).collect();
                 let mut head: Vec<u8> = words.iter().flat_map(|w| w.to_le_bytes()).collect();
                 head[0] %= 15;
                 say(&mut conn, &frame(head.len() as u32, 0, &head)).await;
             }
-            assert!(answers(&mad.identity, addr).await);
+            assert!(answers(&faulty.identity, addr).await);
             drop((node, dir));
         });
     }
 
     /// An AppendOwn omits a payload that this node does not have.
     #[test]
-    fn what_is_not_kept_is_refused() {
+    fn append_own_without_the_payload_is_refused() {
         run(async {
             let (node, addr, dir) = start().await;
             let conn = connect(&me(2).identity, NodeId(1), addr, LIMIT).await;
@@ -427,7 +427,7 @@ mod tests {
 
     /// Silent callers must not lock out a peer.
     #[test]
-    fn the_silent_make_room() {
+    fn silent_callers_do_not_lock_out_a_peer() {
         run(async {
             let (node, addr, dir) = start().await;
             let other = me(2);
@@ -443,7 +443,7 @@ mod tests {
 
     /// Callers from unknown addresses must not displace a slow handshake from a peer's address.
     #[test]
-    fn strangers_make_room_for_their_own() {
+    fn unknown_callers_displace_only_each_other() {
         run(async {
             let (node, addr, dir) = start().await;
             let peer = TcpStream::connect(addr).await.expect("connect");

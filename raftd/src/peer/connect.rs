@@ -55,12 +55,7 @@ impl Peers {
 
     /// Opens both links to a member and starts pinging it, unless the links are already open.
     fn open_links(self: &Arc<Self>, id: NodeId) {
-        if self
-            .table
-            .lock()
-            .get(&id)
-            .is_none_or(|peer| peer.links.is_some())
-        {
+        if self.get(id, |peer| peer.links.is_some()) != Some(false) {
             return;
         }
         let links = Links {
@@ -81,11 +76,7 @@ impl Peers {
     }
 
     fn links(&self, id: NodeId) -> io::Result<Links> {
-        let links = self
-            .table
-            .lock()
-            .get(&id)
-            .and_then(|peer| peer.links.clone());
+        let links = self.get(id, |peer| peer.links.clone()).flatten();
         links.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "not a member"))
     }
 
@@ -124,7 +115,7 @@ impl Peers {
         to: NodeId,
         limit: Duration,
     ) -> io::Result<(Conn, Option<SocketAddr>)> {
-        let Some(addr) = self.table.lock().get(&to).map(|peer| peer.addr) else {
+        let Some(addr) = self.get(to, |peer| peer.addr) else {
             return Err(io::Error::new(io::ErrorKind::NotFound, "no such peer"));
         };
         let at = |addr| async move { (addr, handshake::connect(&self.me, to, addr, limit).await) };
@@ -132,8 +123,8 @@ impl Peers {
         let (mut tried, mut error) = (vec![addr], None);
         loop {
             match timeout(dial::STAGGER, attempts.next()).await {
-                Ok(Some((there, Ok(conn)))) if there == addr => return Ok((conn, None)),
-                Ok(Some((there, Ok(conn)))) => {
+                Ok(Some((candidate, Ok(conn)))) if candidate == addr => return Ok((conn, None)),
+                Ok(Some((candidate, Ok(conn)))) => {
                     // Prefer the known address: a peer that has just started is slow to answer at
                     // all of its addresses.
                     let known = async {
@@ -146,21 +137,21 @@ impl Peers {
                     };
                     return Ok(match timeout(dial::STAGGER, known).await {
                         Ok(Some(conn)) => (conn, None),
-                        _ => (conn, Some(there)),
+                        _ => (conn, Some(candidate)),
                     });
                 }
-                Ok(Some((there, Err(e)))) if there == addr => match e.kind() {
+                Ok(Some((candidate, Err(e)))) if candidate == addr => match e.kind() {
                     io::ErrorKind::InvalidData => return Err(e),
                     _ => error = Some(e),
                 },
                 Ok(None) => return Err(error.unwrap_or_else(|| io::ErrorKind::TimedOut.into())),
                 Ok(Some(_)) | Err(_) => {}
             }
-            let others = self.table.lock().get(&to).map(Peer::other_addrs);
-            for there in others.into_iter().flatten() {
-                if !tried.contains(&there) {
-                    tried.push(there);
-                    attempts.push(at(there));
+            let others = self.get(to, Peer::other_addrs);
+            for candidate in others.into_iter().flatten() {
+                if !tried.contains(&candidate) {
+                    tried.push(candidate);
+                    attempts.push(at(candidate));
                 }
             }
         }
@@ -176,11 +167,7 @@ impl Peers {
         if self.me.store.known_peers().is_removed(id) {
             return PeerStatus::Removed;
         }
-        let known = self
-            .table
-            .lock()
-            .get(&id)
-            .map(|peer| (peer.incarnation, peer.links.clone()));
+        let known = self.get(id, |peer| (peer.incarnation, peer.links.clone()));
         let (other, links) = match known {
             None => return PeerStatus::Unknown,
             Some((other, Some(links))) if other.differs_from(incarnation) => (other, links),
@@ -188,13 +175,9 @@ impl Peers {
         };
         // The link may still be up although the old incarnation has ended, so ping it.
         let pong = links.control.call(PeerMsg::Ping, PING_INTERVAL).await;
-        let is_there = self
-            .table
-            .lock()
-            .get(&id)
-            .is_some_and(|peer| peer.incarnation == other);
+        let is_running = self.get(id, |peer| peer.incarnation == other) == Some(true);
         match pong {
-            Ok(_) if is_there => PeerStatus::Duplicate,
+            Ok(_) if is_running => PeerStatus::Duplicate,
             _ => PeerStatus::Known,
         }
     }
@@ -240,17 +223,17 @@ impl Peers {
     }
 
     /// Tests whether member `id` answers at a new address, and if so uses that address from now on.
-    pub async fn try_addr(&self, id: NodeId, there: SocketAddr) -> bool {
-        let is_tried = |(of, p): (&NodeId, &Peer)| p.addr == there && (p.up || *of == id);
+    pub async fn try_addr(&self, id: NodeId, candidate: SocketAddr) -> bool {
+        let is_tried = |(of, p): (&NodeId, &Peer)| p.addr == candidate && (p.up || *of == id);
         if self.table.lock().iter().any(is_tried) {
             return false;
         }
-        let found = match handshake::connect(&self.me, id, there, PROBE_TIMEOUT).await {
+        let found = match handshake::connect(&self.me, id, candidate, PROBE_TIMEOUT).await {
             Ok(conn) => self.status_of(id, conn.incarnation).await == PeerStatus::Known,
             Err(_) => false,
         };
         if found {
-            self.set_moved(id, there);
+            self.set_moved(id, candidate);
         }
         found
     }

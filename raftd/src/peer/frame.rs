@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn payloads_ride_behind() {
+    fn payloads_follow_the_head() {
         run(async {
             let (mut a, mut b) = pair().await;
             let batch = vec![proposal(b"one"), proposal(b""), proposal(b"three")];

@@ -257,20 +257,20 @@ impl LocalNode {
     /// then pins its key and store ID.  Fails if either node has another data directory than the
     /// one that was pinned.  Call it only for nodes in the peer table.
     fn verify_or_pin(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
-        let met = self.store.known_peers();
+        let known_peers = self.store.known_peers();
         if hello.store.0 == 0 {
             return Err(invalid("handshake: no store ID"));
         }
-        let known = met.key_of(hello.from).is_some();
+        let known = known_peers.key_of(hello.from).is_some();
         // A member that lost its Raft state keeps the key that the member table has for it.
-        let was = member::get(&self.store.meta().read(), hello.from);
-        let has_key = was.is_ok_and(|was| was.is_some_and(|was| was.identity.key == key.0));
-        // Format 5 had neither keys nor a secret.  Unless a secret has been added since,
-        // a node trusts what answers at a peer's address with its store id.  A caller
-        // could be anywhere, and learns the store ids from our own hello.
+        let member = member::get(&self.store.meta().read(), hello.from);
+        let has_key = member.is_ok_and(|m| m.is_some_and(|m| m.identity.key == key.0));
+        // Data directory format 5 had neither keys nor a secret.  Unless a secret has been added
+        // since, trust a server that has the peer's address and store ID.  Never trust a client
+        // so: it could be anywhere, and can learn the store IDs from this node's hello.
         let is_migrated = self.secret.is_none()
             && matches!(from, Side::Server)
-            && met.store_of(hello.from) == Some(hello.store)
+            && known_peers.store_of(hello.from) == Some(hello.store)
             && hello.pinned_store == self.store.id().0;
         if !known && !hello.proven && !has_key && !is_migrated {
             return Err(invalid("cluster secrets differ: use the same key file"));
@@ -278,11 +278,15 @@ impl LocalNode {
         match hello.pinned_store {
             0 => {}
             // Believe a removal only from a node that has the pinned key, if one is pinned.
-            REMOVED if met.key_of(hello.from).is_none_or(|known| known == key) => {
+            REMOVED
+                if known_peers
+                    .key_of(hello.from)
+                    .is_none_or(|known| known == key) =>
+            {
                 return Err(invalid(EXPELLED))
             }
             REMOVED => return Err(invalid("its node key has changed")),
-            DUPLICATE if met.key_of(hello.from) == Some(key) => self.exit_as_clone(),
+            DUPLICATE if known_peers.key_of(hello.from) == Some(key) => self.exit_as_clone(),
             DUPLICATE => return Err(invalid("data directory: clone of a running node")),
             ours if ours == self.store.id().0 => {}
             _ => {
@@ -291,12 +295,12 @@ impl LocalNode {
                 ))
             }
         }
-        let meet = || met.verify_or_pin(hello.from, hello.store, key);
-        let meeting = match known {
-            true => meet(),
-            false => block_in_place(meet),
+        let verify = || known_peers.verify_or_pin(hello.from, hello.store, key);
+        let result = match known {
+            true => verify(),
+            false => block_in_place(verify),
         };
-        match meeting? {
+        match result? {
             PinResult::Pinned | PinResult::Matches => Ok(()),
             PinResult::StoreMismatch => Err(invalid(
                 "its data directory has changed: see dfsctl replace",
@@ -477,7 +481,7 @@ pub(crate) mod tests {
             self
         }
 
-        fn has_met(&self, node: u64) -> bool {
+        fn has_pinned(&self, node: u64) -> bool {
             self.identity
                 .store
                 .known_peers()
@@ -555,12 +559,12 @@ pub(crate) mod tests {
             .block_on(f)
     }
 
-    fn why(met: io::Result<Conn>) -> String {
-        met.err().expect("refused").to_string()
+    fn why(conn: io::Result<Conn>) -> String {
+        conn.err().expect("refused").to_string()
     }
 
     #[test]
-    fn strangers_are_refused() {
+    fn unknown_nodes_are_refused() {
         run(async {
             let at = me(2);
             for (from, to) in [(node_of("other", 1), 2), (me(1), 3), (me(7), 2)] {
@@ -568,12 +572,12 @@ pub(crate) mod tests {
                 assert!(client.is_err());
                 assert!(server.is_err());
             }
-            assert!(!at.has_met(1));
+            assert!(!at.has_pinned(1));
         });
     }
 
     #[test]
-    fn who_is_refused_learns_why() {
+    fn a_refused_node_learns_the_reason() {
         run(async {
             let at = me(2);
             for (from, said) in [
@@ -582,7 +586,7 @@ pub(crate) mod tests {
             ] {
                 let (client, server) = greet(&me(from), NodeId(2), &at).await;
                 assert_eq!(why(client), said);
-                assert!(server.is_err() && !at.has_met(from));
+                assert!(server.is_err() && !at.has_pinned(from));
             }
         });
     }
@@ -620,14 +624,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_first_meeting_takes_the_secret() {
+    fn the_first_handshake_needs_the_secret() {
         run(async {
             for secret in [None, Some(Secret([8; 32]))] {
                 let (a, b) = (me(1).with_secret(secret), me(2));
                 let (client, server) = greet(&a, NodeId(2), &b).await;
                 assert_eq!(why(client), "cluster secrets differ: use the same key file");
                 assert_eq!(why(server), "cluster secrets differ: use the same key file");
-                assert!(!a.has_met(2) && !b.has_met(1));
+                assert!(!a.has_pinned(2) && !b.has_pinned(1));
             }
         });
     }
@@ -664,7 +668,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_key_counts_from_then_on() {
+    fn later_handshakes_need_the_pinned_key() {
         run(async {
             let (a, b) = (me(1), me(2));
             let (client, server) = greet(&a, NodeId(2), &b).await;
@@ -711,12 +715,12 @@ pub(crate) mod tests {
             );
             assert_eq!(why(client), "cluster secrets differ: use the same key file");
             assert_eq!(why(server), "cluster secrets differ: use the same key file");
-            assert!(!a.has_met(2) && !b.has_met(1));
+            assert!(!a.has_pinned(2) && !b.has_pinned(1));
         });
     }
 
     #[test]
-    fn in_clear_there_is_no_answer() {
+    fn a_plaintext_hello_gets_no_reply() {
         run(async {
             let at = me(2);
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");

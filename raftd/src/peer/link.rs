@@ -220,7 +220,7 @@ async fn exchange(
     conn: &mut Conn,
     requests: &mut mpsc::Receiver<Request>,
     state: &watch::Sender<State>,
-    met: &KnownPeers,
+    known_peers: &KnownPeers,
 ) -> io::Result<Infallible> {
     let (reader, writer, store) = (&mut conn.reader, &mut conn.writer, conn.store);
     let waiting = Mutex::<Waiting>::default();
@@ -246,7 +246,7 @@ async fn exchange(
                     Request { msg, answer }
                 }
             };
-            if met.is_retired(store) {
+            if known_peers.is_retired(store) {
                 return Err(lost());
             }
             if sends_keep_alives.load(Ordering::Relaxed) {

@@ -65,9 +65,9 @@ pub struct Peers {
     /// This node is unhealthy and should not lead.  Reported in every pong.
     unhealthy: AtomicBool,
     /// Notified when the leader reports that the entries this node lacks have been purged.
-    pub left_behind: Notify,
+    pub log_gone: Notify,
     /// Notified when the leader reports that this node's state differs from the majority's.
-    pub differs: Notify,
+    pub diverged: Notify,
     /// The log index of the snapshot that this node is receiving; 0 while it is unknown.
     resync_index: AtomicU64,
     /// Results of the rollback check (rollback.rs): the highest index that this node ever told a
@@ -158,8 +158,8 @@ impl Peers {
             table: Mutex::new(HashMap::new()),
             compaction_index: AtomicU64::new(0),
             unhealthy: AtomicBool::new(false),
-            left_behind: Notify::new(),
-            differs: Notify::new(),
+            log_gone: Notify::new(),
+            diverged: Notify::new(),
             resync_index: AtomicU64::new(0),
             once_applied: AtomicU64::new(0),
             known_committed: AtomicU64::new(0),
@@ -170,6 +170,11 @@ impl Peers {
             peers.set_member(node, addr, false);
         }
         Arc::new(peers)
+    }
+
+    /// Applies `f` to the entry of peer `id`, if there is one, under the table lock.
+    fn get<T>(&self, id: NodeId, f: impl FnOnce(&Peer) -> T) -> Option<T> {
+        self.table.lock().get(&id).map(f)
     }
 
     /// Takes addresses and descriptions from dfsd.conf, at startup and on reload.
@@ -218,7 +223,7 @@ impl Peers {
 
     /// The peer's highest protocol version; None before the first handshake since startup.
     pub fn version(&self, id: NodeId) -> Option<u16> {
-        let version = self.table.lock().get(&id).map(|peer| peer.version);
+        let version = self.get(id, |peer| peer.version);
         version.filter(|version| *version > 0)
     }
 
@@ -230,7 +235,7 @@ impl Peers {
     }
 
     pub fn view(&self, id: NodeId) -> Option<PeerView> {
-        self.table.lock().get(&id).map(|p| PeerView {
+        self.get(id, |p| PeerView {
             up: p.up,
             needs_resync: p.needs_resync,
             unhealthy: p.unhealthy,
@@ -245,10 +250,7 @@ impl Peers {
 
     /// Whether dfsd.conf names this peer.
     pub fn is_configured(&self, id: NodeId) -> bool {
-        self.table
-            .lock()
-            .get(&id)
-            .is_some_and(|p| p.configured_addr.is_some())
+        self.get(id, |p| p.configured_addr.is_some()) == Some(true)
     }
 
     /// The last index of this node's log.
@@ -285,7 +287,7 @@ impl Peers {
     pub fn applied(&self, id: NodeId) -> u64 {
         match id == self.me.node {
             true => self.me.store.committed(),
-            false => self.table.lock().get(&id).map_or(0, |p| p.applied),
+            false => self.get(id, |p| p.applied).unwrap_or(0),
         }
     }
 

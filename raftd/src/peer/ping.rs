@@ -55,11 +55,7 @@ impl Peers {
                 self.compare_digest(id, pong.digest);
             }
             self.record_ping(id, pong, sent.elapsed());
-            let is_checked = self
-                .table
-                .lock()
-                .get(&id)
-                .is_some_and(|p| p.rollback_checked);
+            let is_checked = self.get(id, |p| p.rollback_checked) == Some(true);
             drop(control);
             tick(match is_checked {
                 true => PING_INTERVAL,
@@ -177,8 +173,8 @@ impl Peers {
     }
 
     /// Sets whether this node tells its peers that it should not lead.
-    pub fn set_unhealthy(&self, sick: bool) {
-        self.unhealthy.store(sick, Ordering::Relaxed);
+    pub fn set_unhealthy(&self, unhealthy: bool) {
+        self.unhealthy.store(unhealthy, Ordering::Relaxed);
     }
 
     pub fn is_unhealthy(&self) -> bool {
@@ -222,8 +218,8 @@ impl Peers {
         fit.any(|p| p.quorum_rtt.is_some_and(is_much_less))
     }
 
-    /// Whether a majority of one of the voter sets has been out of reach for some time.  There
-    /// are two sets during a membership change.
+    /// Whether so many voters have been out of reach for some time that the rest are no majority.
+    /// During a membership change `voters` has two sets, and both need a majority.
     pub fn lacks_quorum(&self, voters: &[BTreeSet<NodeId>]) -> bool {
         let table = self.table.lock();
         let is_lost = |p: &Peer| {

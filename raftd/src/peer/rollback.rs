@@ -37,12 +37,7 @@ impl Peers {
     /// Asks the peer how much of the log this node once had.  Does so once per connection, since
     /// neither node can restart without a new one.
     pub(super) async fn check_rollback(&self, id: NodeId, control: &Link) {
-        if self
-            .table
-            .lock()
-            .get(&id)
-            .is_none_or(|peer| peer.rollback_checked)
-        {
+        if self.get(id, |peer| peer.rollback_checked) != Some(false) {
             return;
         }
         let Ok(PeerMsg::RollbackCheckRep {
@@ -68,10 +63,7 @@ impl Peers {
 
     /// The highest index that the peer has ever reported as applied.
     pub fn once_applied(&self, id: NodeId) -> u64 {
-        self.table
-            .lock()
-            .get(&id)
-            .map_or(0, |p| p.once_applied.max(p.applied))
+        self.get(id, |p| p.once_applied.max(p.applied)).unwrap_or(0)
     }
 
     /// Whether the rollback check with one of `voters` is still to come.  A voter that refuses
@@ -134,7 +126,7 @@ mod tests {
     use crate::peer::handshake::tests::me;
 
     #[test]
-    fn the_vote_of_an_old_copy_does_not_count() {
+    fn the_vote_of_a_rolled_back_peer_does_not_count() {
         let node = me(1);
         let it = common::conf::Peer {
             id: NodeId(2),

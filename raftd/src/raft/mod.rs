@@ -12,7 +12,21 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Consensus.
+//! The replicated log: openraft, and what raftd adds to it for writes and linearizable reads.
+//!
+//! ```text
+//! config, convert     openraft's settings; its types to and from those on the wire
+//! network             outgoing Raft RPCs
+//! inbound, heartbeat  incoming Raft RPCs and their validation
+//! vote_guard          no vote from a new or rolled-back data directory
+//! proposer, submit    a write: queued here, sent to the leader, appended there
+//! read_index          a read: waits until the leader's read index is applied here
+//! leader_lease        lets the leader answer that without a round of heartbeats
+//! read_lease          lets a follower skip the request, except for the inodes in write_set
+//! transfer            leadership transfer
+//! ```
+//!
+//! Higher layers reach all of it through `Consensus`.
 
 pub mod config;
 mod convert;

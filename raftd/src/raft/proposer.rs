@@ -90,6 +90,8 @@ const SPECULATIVE_DELAY: BatchDelay = BatchDelay {
 const TICK: Duration = Duration::from_millis(200);
 /// The pause before a failed send to the leader is retried.
 const RETRY: Duration = Duration::from_millis(20);
+/// The timeout of an operation that must never be abandoned.
+pub const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
 
 /// An operation's deadline, the client that requested it, and whether a caller waits for its
 /// result.  An awaited operation is sent at once; others may wait to form a batch.
@@ -368,7 +370,7 @@ impl Proposer {
             true => window.batch(),
             false => (Vec::new(), None),
         };
-        // tokio's task budget must not stop it halfway: the task would log all again.
+        // If tokio's task budget interrupted this, the sending task would submit the batch again.
         let taken = unconstrained(submit(&self.raft, &self.leases, batch));
         match last {
             Some(seq) if taken.now_or_never() == Some(true) => {

@@ -249,7 +249,7 @@ mod tests {
     use common::fs::InodeNo;
 
     #[test]
-    fn what_has_ended_does_not_begin_again() {
+    fn a_revoked_lease_stays_revoked() {
         let held = HeldLease::default();
         let now = || boottime().unwrap();
         let [read, busy] = [2, 3].map(|ino| InodeSet::of([InodeNo(ino)]));
@@ -265,9 +265,13 @@ mod tests {
         held.accept(id(2, 1), 9, busy.clone(), now());
         assert_eq!(held.check(&read), Some(9));
         held.revoke(id(1, 3));
-        assert_eq!(held.check(&read), Some(9), "of a leader that was");
+        assert_eq!(
+            held.check(&read),
+            Some(9),
+            "revocation from an earlier term"
+        );
         held.accept(id(2, 2), 9, busy.clone(), now() - LENGTH);
-        assert_eq!(held.check(&read), None, "it took too long");
+        assert_eq!(held.check(&read), None, "expired on arrival");
         assert!(!held.is_read_heavy());
         for _ in 0..READ_HEAVY {
             held.check(&read);

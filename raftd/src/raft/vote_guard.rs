@@ -36,15 +36,18 @@ pub fn may_vote(raft: &Raft, peers: &Peers, last: u64) -> bool {
 pub fn unknown_voters(raft: &Raft, peers: &Peers) -> Vec<NodeId> {
     let m = raft.metrics();
     let m = m.borrow_watched();
-    let met = peers.me.store.known_peers();
-    if met.is_replaced(peers.me.node) {
+    let known_peers = peers.me.store.known_peers();
+    if known_peers.is_replaced(peers.me.node) {
         return Vec::new();
     }
-    let is_unmet =
-        |id| peers.is_configured(id) && met.store_of(id).is_none() && !met.is_replaced(id);
+    let is_unknown = |id| {
+        peers.is_configured(id)
+            && known_peers.store_of(id).is_none()
+            && !known_peers.is_replaced(id)
+    };
     let voters = m.membership_config.voter_ids();
     voters
-        .filter(|id| *id != peers.me.node && is_unmet(*id))
+        .filter(|id| *id != peers.me.node && is_unknown(*id))
         .collect()
 }
 

@@ -74,7 +74,7 @@ const EXCHANGE_TIME: Duration = Duration::from_secs(3);
 pub(super) async fn wait_diverged(consensus: &Consensus) {
     let (peers, meta) = (&consensus.peers, consensus.store.meta());
     loop {
-        peers.differs.notified().await;
+        peers.diverged.notified().await;
         if let Err(e) = block_in_place(|| meta.recompute_digest()) {
             log_warn!(e, "state digest");
         }

@@ -80,7 +80,7 @@ pub async fn watch(consensus: &Consensus, progress: &Progress) {
 /// snapshot. Without such a peer, the local copy may be the last one and must stay.
 async fn wait_log_gone(consensus: &Consensus) {
     let peers = &consensus.peers;
-    peers.left_behind.notified().await;
+    peers.log_gone.notified().await;
     while peers.sources().is_empty() {
         sleep(RETRY).await;
     }

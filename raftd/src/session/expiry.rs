@@ -24,7 +24,7 @@
 //! ```
 //!
 //! Renewals are not logged, so a new leader, or one that was stalled, first gives every node a full
-//! lease.  From such a decision until it is applied, the leader answers no ReadIndex request of
+//! lease.  From a decision in this table until it is applied, the leader answers no ReadIndex request of
 //! that node: the answer would renew a lease without showing the node what it has lost.
 
 use super::lease::{now, DELEGATION_LEASE};
@@ -262,7 +262,7 @@ fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId
     };
     let now = now();
     let since = table.begin_check(term, now);
-    let mut silent = Vec::new();
+    let mut expired = Vec::new();
     for (session, record, has_locks) in sessions {
         if record.node == peers.me.node {
             continue;
@@ -270,10 +270,10 @@ fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId
         if !has_locks {
             table.expiring.remove(&record.node);
         } else if table.expires_locks(&record, since, now) {
-            silent.push((record.node, session));
+            expired.push((record.node, session));
         }
     }
-    silent
+    expired
 }
 
 /// The sessions whose delegations are to be revoked now.  Call it after `expired_locks`.
@@ -284,18 +284,12 @@ fn expired_delegations(peers: &Peers, liveness: &Liveness) -> Vec<(NodeId, Sessi
         table.revoking.clear();
         return Vec::new();
     };
-    let is_there = |id: &SessionId| {
-        delegations
-            .iter()
-            .any(|(_, delegation)| delegation.session == *id)
-    };
-    table.revoking.retain(|id, _| is_there(id));
+    let exists = |id: &SessionId| delegations.iter().any(|(_, d)| d.session == *id);
+    table.revoking.retain(|id, _| exists(id));
     delegations.retain(|(node, delegation)| {
         *node != peers.me.node && table.revokes(delegation, *node, since, now())
     });
-    let sessions = delegations
-        .iter()
-        .map(|(node, delegation)| (*node, delegation.session));
+    let sessions = delegations.iter().map(|(node, d)| (*node, d.session));
     sessions.collect()
 }
 
@@ -315,7 +309,7 @@ fn dead_sessions(
     dead_after: Duration,
 ) -> Vec<(NodeId, SessionId)> {
     let store = &peers.me.store;
-    let here = {
+    let active = {
         let meta = store.meta().read();
         let mut sessions = session::sessions(&meta).unwrap_or_default();
         sessions.retain(|(id, _)| !session::is_evicted(&meta, *id).unwrap_or(true));
@@ -334,11 +328,11 @@ fn dead_sessions(
     };
     table
         .evicting
-        .retain(|id, _| here.iter().any(|(session, _)| session == id));
+        .retain(|id, _| active.iter().any(|(session, _)| session == id));
     let now = now();
     let settled = now.saturating_sub(SETTLED.min(dead_after));
     let mut dead = Vec::new();
-    for (session, SessionRecord { node, .. }) in here {
+    for (session, SessionRecord { node, .. }) in active {
         let contact = table.last_contact.get(&node).copied().unwrap_or_default();
         let is_dead = node != peers.me.node
             && since < settled
@@ -382,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn each_has_its_own_lease() {
+    fn each_session_has_its_own_lease_length() {
         let [short, long, ever] = [5 * S, 100 * S, Duration::MAX];
         let sessions = [(2, short), (3, long), (4, ever)];
         let [short, long, ever] = sessions.map(|(node, lease)| session(NodeId(node), lease));
@@ -396,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_the_tree_keeps_it_unless_others_want_it() {
+    fn a_global_delegation_is_revoked_only_if_wanted() {
         let (liveness, node) = (Liveness::default(), NodeId(2));
         liveness.table.lock().last_contact.insert(node, 100 * S);
         let delegation = Delegation {
@@ -408,7 +402,7 @@ mod tests {
         liveness.table.lock().wanted.insert(NodeId(3), 101 * S);
         assert!(!revokes(999));
         liveness.table.lock().wanted.insert(node, 99 * S);
-        assert!(!revokes(110), "it was there since");
+        assert!(!revokes(110), "renewed since the recall");
         liveness.table.lock().wanted.insert(node, 101 * S);
         assert!(!revokes(101));
         assert!(revokes(103));
@@ -416,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_goes_in_the_end() {
+    fn a_partial_delegation_is_revoked_even_if_unwanted() {
         let delegation = Delegation {
             session: SessionId(7),
             since: 8,
@@ -428,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_is_refused_until_it_has_left() {
+    fn no_renewal_during_an_eviction() {
         let (liveness, session, node) = (Liveness::default(), SessionId(7), NodeId(2));
         let at = |s: u32, is_dead| liveness.table.lock().evicts(session, node, is_dead, s * S);
         assert!(!at(111, false));
@@ -436,13 +430,13 @@ mod tests {
         assert!(at(111, true));
         assert!(!liveness.renew(node) && liveness.renew(NodeId(3)));
         assert!(!at(116, false), "under way");
-        assert!(at(117, false), "it was lost");
+        assert!(at(117, false), "proposed again");
         liveness.session_evicted(session);
         assert!(liveness.renew(node));
     }
 
     #[test]
-    fn who_seems_to_be_dead() {
+    fn when_a_node_is_presumed_dead() {
         let view = |up, needs_resync, since| PeerView {
             up,
             needs_resync,
@@ -466,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_patient() {
+    fn a_new_or_stalled_leader_waits_a_full_lease() {
         let node = NodeId(2);
         let ten = &session(node, 10 * S);
         let mut table = Renewals::default();
@@ -476,8 +470,11 @@ mod tests {
             "a full lease first"
         );
         assert!(table.expires_locks(ten, since, 112 * S));
-        assert!(!table.expires_locks(ten, since, 113 * S), "it has begun");
-        assert!(table.expires_locks(ten, since, 118 * S), "it was lost");
+        assert!(
+            !table.expires_locks(ten, since, 113 * S),
+            "already proposed"
+        );
+        assert!(table.expires_locks(ten, since, 118 * S), "proposed again");
         table.last_contact.insert(node, 118 * S);
         assert!(!table.expires_locks(ten, since, 129 * S));
 

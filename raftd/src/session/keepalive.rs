@@ -28,18 +28,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often a node makes sure that there is a quorum.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for one probe.  The pause between two is a quarter of this.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The interval until this node has recovered, for which its mounts wait.
+/// The pause between probes until this node has recovered, because its mounts wait for that.
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A quorum counts as lost after so long; an election is over much sooner,
-/// and must not cost anybody an error.
+/// The quorum counts as lost after this long: an election is much shorter, and must cause no error.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
-/// Whether the log knows what this node's disk can hold.
-fn has_room(me: &LocalNode) -> bool {
+/// Whether this node's disk capacity is in the replicated state.  A witness needs none.
+fn has_reported_capacity(me: &LocalNode) -> bool {
     if me.store.is_witness() {
         return true;
     }
@@ -49,17 +48,18 @@ fn has_room(me: &LocalNode) -> bool {
     }
 }
 
-/// Finds out, again and again, whether a quorum answers, and so keeps the
-/// lease.  The first time that one does, this node has applied all that was
-/// acknowledged before it started, by itself or by others: it has recovered.
-/// A new node has not before the log knows what its disk can hold: what is
-/// reserved until then could have no room.
+/// The task that runs a read barrier several times a second.  Each one that succeeds renews the
+/// leases and resets the staleness; `quorum` tells whether any has succeeded lately.
+///
+/// `recovered` is set at the first success, when this node has applied all that was acknowledged
+/// before it started.  It also needs an open session, or the files that this node opens would not
+/// count as open, and a reported disk capacity, or space could be reserved that does not exist.
 pub async fn probe(
     barrier: ReadIndex,
     peers: Arc<Peers>,
     proposer: Arc<Proposer>,
-    age: Arc<Staleness>,
-    (lease, ahead): (Arc<Lease>, Arc<Delegations>),
+    staleness: Arc<Staleness>,
+    (lease, delegations): (Arc<Lease>, Arc<Delegations>),
     quorum: watch::Sender<bool>,
     recovered: watch::Sender<bool>,
 ) {
@@ -69,25 +69,24 @@ pub async fn probe(
     let mut awaited = None;
     loop {
         let (sent, asked) = (SentAt::now(), boottime());
-        let deadline = Instant::now() + PROBE_INTERVAL;
+        let deadline = Instant::now() + PROBE_TIMEOUT;
         let answer = barrier.index(deadline).await;
         awaited = awaited.or(answer.ok().map(|index| (index, sent, asked)));
-        let is_reached = match &awaited {
+        let is_applied = match &awaited {
             Some((index, ..)) => barrier.wait_applied(*index, deadline).await.is_ok(),
             None => false,
         };
         // A follower that is seconds behind on a slow link still has a quorum.
-        let has_moved = std::mem::replace(&mut applied, barrier.last_applied()) != applied;
-        if answer.is_ok() && (is_reached || has_moved) {
+        let has_progressed = std::mem::replace(&mut applied, barrier.last_applied()) != applied;
+        if answer.is_ok() && (is_applied || has_progressed) {
             last = Instant::now();
         }
-        if let Some((_, sent, asked)) = awaited.take_if(|_| is_reached) {
+        if let Some((_, sent, asked)) = awaited.take_if(|_| is_applied) {
             lease.renew(sent);
-            ahead.lease.renew(sent);
-            age.passed(asked.unwrap_or_default());
-            // And not before the log knows this run: what it holds open would be let go.
-            let is_known = proposer.session().is_some();
-            if !*recovered.borrow() && has_room(&peers.me) && is_known {
+            delegations.lease.renew(sent);
+            staleness.passed(asked.unwrap_or_default());
+            let has_session = proposer.session().is_some();
+            if !*recovered.borrow() && has_reported_capacity(&peers.me) && has_session {
                 recovered.send_replace(true);
                 log_info!("recovered");
             }
@@ -96,7 +95,7 @@ pub async fn probe(
         quorum.send_if_modified(|q| std::mem::replace(q, !lost) == lost);
         let interval = match answer.is_ok() && !*recovered.borrow() {
             true => RECOVERY_INTERVAL,
-            false => PROBE_INTERVAL / 4,
+            false => PROBE_TIMEOUT / 4,
         };
         tick(interval).await;
     }

@@ -32,7 +32,7 @@ use crate::env::task::spawn;
 use crate::fs::lock::{self, LockOwner};
 use crate::fs::op::{LockRequest, Op};
 use crate::fs::{Change, Outcome, Reply};
-use crate::raft::proposer::{ProposeOptions, Proposer};
+use crate::raft::proposer::{ProposeOptions, Proposer, NO_DEADLINE};
 use crate::store::read_error::fs_error;
 use crate::store::Store;
 use crate::util::Mutex;
@@ -47,8 +47,6 @@ use std::time::Duration;
 
 /// How often the lease is checked.
 const TICK: Duration = Duration::from_millis(100);
-/// Lock operations never time out.
-const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
 
 /// Called with the log index of the result, and the lock's fencing number or an error.
 pub type LockDone = Box<dyn FnOnce(u64, Result<u64, FsError>) + Send>;

@@ -12,7 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! This node's session, its locks and its delegations.
+//! This node's session, and what it holds in the cluster.
+//!
+//! Each run of raftd opens one session in the log (fs/session.rs).  Its file locks and its write
+//! delegation rest on leases, so that the other nodes can go on if this one dies.
+//!
+//! ```text
+//! lease, keepalive  the holder's side of the leases, and the task that renews them
+//! expiry            the leader's side: takes away what an unresponsive node holds
+//! locks             this node's lock requests
+//! delegation        acquires, returns and recalls write delegations
+//! staleness         how old the local state may be, for `dirty` mounts
+//! ```
 
 pub mod delegation;
 pub mod expiry;

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ages() {
+    fn staleness_counts_from_the_latest_barrier() {
         let age = Staleness::default();
         assert_eq!(age.get(), None);
         assert!(age.is_within(None));

@@ -17,7 +17,7 @@
 //! The speculative state must include every pending mutation.  So an ordinary mutation stops
 //! speculation, which can begin again when no mutation is pending.
 
-use super::{ClientId, Done, Permit, ProposeOptions, Proposer};
+use super::{ClientId, Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::batch;
 use crate::fs::inode_set::InodeSet;
@@ -29,8 +29,6 @@ use common::fs::{SessionId, Time};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// An acknowledged operation never times out.
-const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
 const NSEC: u64 = 1_000_000_000;
 /// An entry can be applied this many seconds late, so a smaller step back is not a clock change.
 const SET_BACK: i64 = 5;
@@ -61,11 +59,8 @@ impl Proposer {
     }
 
     fn has_mutations(&self) -> bool {
-        self.window
-            .lock()
-            .pending
-            .iter()
-            .any(|p| p.op.is_mutation())
+        let window = self.window.lock();
+        window.pending.iter().any(|p| p.op.is_mutation())
     }
 
     /// Sends what is held back, and waits until no mutation is pending, but not past `until`.
@@ -81,32 +76,26 @@ impl Proposer {
     pub fn propose_speculative(
         &self,
         number: u64,
-        (cmd, hold): (Command, u64),
-        from: ClientId,
+        (cmd, delegation): (Command, u64),
+        client: ClientId,
         permit: Permit,
         done: Done,
     ) {
         let op = match batch::item(&cmd) {
-            Ok(items) => Op::Batch {
-                delegation: hold,
-                items,
-            },
+            Ok(items) => Op::Batch { delegation, items },
             Err(e) => fatalx!("speculative operation: {e}"),
         };
         let options = ProposeOptions {
             deadline: Instant::now() + NO_DEADLINE,
-            client: Some(from),
+            client: Some(client),
             awaited: false,
         };
         self.queue(op, cmd.payload, options, permit, done, Some(number));
     }
 
     pub fn has_speculative(&self) -> bool {
-        self.window
-            .lock()
-            .pending
-            .iter()
-            .any(|p| p.speculative.is_some())
+        let window = self.window.lock();
+        window.pending.iter().any(|p| p.speculative.is_some())
     }
 
     /// The seq of the first pending operation.
@@ -153,11 +142,11 @@ impl Proposer {
     /// because programs detect a change to a file by its ctime.
     pub fn leader_time(&self) -> Time {
         let mut window = self.window.lock();
-        let (heard, at) = window.clock;
-        let now = later(heard, at.elapsed());
+        let (stamp, at) = window.clock;
+        let now = later(stamp, at.elapsed());
         // A new leader may have another time, and a clock may be set back.
-        let is_other = now.sec + SET_BACK < window.last_time.sec;
-        window.last_time = match is_other {
+        let was_set_back = now.sec + SET_BACK < window.last_time.sec;
+        window.last_time = match was_set_back {
             true => now,
             false => now.max(later(window.last_time, Duration::from_nanos(1))),
         };

@@ -43,7 +43,7 @@ use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, RenameHow};
 use crate::fs::{delegation, footprint, session, Change, Delegation, Verdict};
 use crate::peer::Peers;
-use crate::raft::proposer::{Done, Permit, ProposeOptions, Proposer};
+use crate::raft::proposer::{Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
 use crate::raft::read_index::ReadIndex;
 use crate::store::state_machine::Applied;
 use crate::store::Store;
@@ -60,7 +60,6 @@ const TICK: Duration = Duration::from_millis(100);
 const RECALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a clean stop waits for acknowledged operations to be committed.
 const STOP_MAX: Duration = Duration::from_secs(10);
-const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
 /// A delegation only grows.  At this age it is returned, so that finished directories leave it.
 const AGE_MAX: Duration = Duration::from_secs(5);
 /// A session whose operation was refused has sent it again by then, or its node is dead.
@@ -141,8 +140,8 @@ impl Delegations {
 
     /// The delegation, if the speculative state also includes every pending mutation.
     pub fn speculative(&self) -> Option<Arc<Delegation>> {
-        let is_on = self.proposer.is_speculating() && self.is_backlog_empty();
-        is_on.then(|| self.current())?
+        let is_complete = self.proposer.is_speculating() && self.is_backlog_empty();
+        is_complete.then(|| self.current())?
     }
 
     pub fn is_speculating(&self) -> bool {
@@ -175,13 +174,13 @@ impl Delegations {
         touched.unwrap_or_else(|_| InodeSet::all())
     }
 
-    /// A mount with `ahead yes` has created this inode as `name` in `parent`.
+    /// Records that a mount with `ahead yes` has created this inode as `name` in `parent`.
     pub fn created(&self, parent: InodeNo, name: &[u8], attr: &Attr) {
         let mut filling = self.filling.lock();
         filling.created(parent, name, attr.ino, attr.is_dir());
     }
 
-    /// Any mount is about to propose this operation.  Notes the names that it removes or moves.
+    /// Records the names that `op` removes or moves.  Every mount calls this before it proposes.
     pub fn note_proposal(&self, op: &Op) {
         match op {
             Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } => {
@@ -216,7 +215,7 @@ impl Delegations {
         }
     }
 
-    /// A program has called fsync(2) for this inode.
+    /// Records that a program has called fsync(2) on this inode.
     pub fn synced(&self, ino: InodeNo) {
         self.filling.lock().synced(ino);
     }
@@ -234,12 +233,12 @@ impl Delegations {
     /// Asks for a delegation of a directory that is being filled, and for inode numbers if
     /// these have run out.  The operations that follow are committed behind the request.
     pub fn request(&self, dir: InodeNo) {
-        let is_worth = match &*self.own.lock() {
+        let is_worthwhile = match &*self.own.lock() {
             OwnState::None => self.filling.lock().is_bulk(),
             OwnState::Held(..) => true,
             OwnState::Revoked | OwnState::Returning => false,
         };
-        if !is_worth || !self.may_acquire() {
+        if !is_worthwhile || !self.may_acquire() {
             return;
         }
         if let Some(permit) = self.proposer.try_acquire(0) {
@@ -341,11 +340,11 @@ impl Delegations {
     /// Before a clean stop: commits what was acknowledged, if a quorum answers in time.
     pub async fn stop(&self) {
         self.stopping.store(true, Ordering::SeqCst);
-        let delegations = !matches!(*self.own.lock(), OwnState::None);
+        let has_delegation = !matches!(*self.own.lock(), OwnState::None);
         self.release();
         let limit = match self.proposer.has_speculative() {
             true => STOP_MAX,
-            false if delegations => RECALL_TIMEOUT,
+            false if has_delegation => RECALL_TIMEOUT,
             false => return,
         };
         let _ = self.proposer.flush(Instant::now() + limit).await;

@@ -59,7 +59,7 @@ pub(super) struct Recalls {
 struct SentRecall {
     kind: RecallKind,
     callers: u64,
-    flushed: Option<u64>,
+    index: Option<u64>,
 }
 
 impl Delegations {
@@ -85,8 +85,8 @@ impl Delegations {
             self.filling.lock().clear();
             self.release();
         }
-        let flushed = self.proposer.flush(Instant::now() + RECALL_TIMEOUT);
-        flushed.await.ok()
+        let deadline = Instant::now() + RECALL_TIMEOUT;
+        self.proposer.flush(deadline).await.ok()
     }
 
     /// Waits until this node has applied what other nodes have acknowledged for these inodes under
@@ -98,7 +98,7 @@ impl Delegations {
             false => RecallKind::Return,
         };
         let mut delegations = self.of_others();
-        delegations.retain(|(_, delegation)| delegation.scope.intersects(scope));
+        delegations.retain(|(_, d)| d.scope.intersects(scope));
         self.recall_all(&delegations, kind, deadline).await
     }
 
@@ -107,7 +107,7 @@ impl Delegations {
         let mut delegations = self.of_others();
         if !delegations.is_empty() {
             let touched = self.touched(op);
-            delegations.retain(|(_, delegation)| delegation.scope.intersects(&touched));
+            delegations.retain(|(_, d)| d.scope.intersects(&touched));
         }
         delegations
     }
@@ -121,10 +121,7 @@ impl Delegations {
         deadline: Instant,
     ) -> Result<(), FsError> {
         let recall = |(node, delegation)| self.recall(node, delegation, kind, deadline);
-        let recalls = delegations
-            .iter()
-            .map(|(node, delegation)| (*node, delegation))
-            .map(recall);
+        let recalls = delegations.iter().map(|(node, d)| (*node, d)).map(recall);
         try_join_all(recalls.collect::<Vec<_>>()).await.map(drop)
     }
 
@@ -157,9 +154,7 @@ impl Delegations {
     /// Whether another node still has this delegation, as far as this node has applied the log.
     fn is_still_held(&self, delegation: &Delegation) -> bool {
         let delegations = self.of_others();
-        delegations
-            .iter()
-            .any(|(_, now)| now.since == delegation.since)
+        delegations.iter().any(|(_, d)| d.since == delegation.since)
     }
 
     /// Shares one recall among all callers that arrive while another is in flight.
@@ -176,19 +171,19 @@ impl Delegations {
         let is_enough = |wanted| wanted == kind || wanted == RecallKind::Return;
         let serves = |recall: &&SentRecall| is_enough(recall.kind) && recall.callers >= number;
         if let Some(recall) = sent.as_ref().filter(serves) {
-            return recall.flushed;
+            return recall.index;
         }
         if !self.is_still_held(delegation) {
             return None;
         }
         let callers = callers.load(Ordering::SeqCst);
-        let flushed = self.send_or_forward(holder, kind).await;
+        let index = self.send_or_forward(holder, kind).await;
         *sent = Some(SentRecall {
             kind,
             callers,
-            flushed,
+            index,
         });
-        flushed
+        index
     }
 
     /// Asks the holder directly, and through the leader if that fails.
@@ -202,7 +197,7 @@ impl Delegations {
                 let leader = self.barrier.leader()?;
                 self.send_recall(leader, holder, kind).await
             }
-            flushed => flushed,
+            index => index,
         }
     }
 
@@ -251,7 +246,7 @@ impl Delegations {
                 join_all(
                     delegations
                         .iter()
-                        .map(|(node, delegation)| self.recall_until_ended(*node, delegation)),
+                        .map(|(node, d)| self.recall_until_ended(*node, d)),
                 )
                 .await;
                 std::future::pending().await
