@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Makes the linker send LMDB's msync(2) calls to src/store/meta/flush.rs.
+//! Makes the linker send LMDB's msync(2) calls to src/meta/flush.rs.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
