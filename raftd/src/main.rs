@@ -12,10 +12,10 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! raftd: consensus, the store and the network. See lib.rs for an overview.
+//! raftd: consensus, the store and the network.  See lib.rs for an overview.
 //!
-//! dfsd(8) executes it and passes it its sockets. It runs as _dfsd, chrooted to the data directory;
-//! it never mounts, and never opens a file outside.
+//! dfsd(8) executes it and passes it its sockets.  It runs as _dfsd, chrooted to the data
+//! directory; it never mounts, and never opens a file outside.
 
 #![forbid(unsafe_code)]
 
@@ -36,7 +36,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::net::UnixListener;
 
-/// The descriptor limit that is requested. The result is divided into `PARTS`: one each for peers,
+/// The descriptor limit that is requested.  The result is divided into `PARTS`: one each for peers,
 /// control clients of root, of other users, and lock clients; two for backing files; the rest for
 /// the log, the mounts and passed descriptors.
 const NOFILE: u64 = 4096;
@@ -44,9 +44,9 @@ const PARTS: u64 = 9;
 const PART_MAX: u64 = 128;
 /// The limit that is assumed if it cannot be raised.
 const NOFILE_LEAST: u64 = 256;
-/// Processors per runtime thread. The runtime's work is many small consecutive steps, most of which
-/// cost less than a move to another thread. Log flushes, the channels of fused and large copies
-/// have threads of their own.
+/// Processors per runtime thread.  The runtime's work is many small consecutive steps, most of
+/// which cost less than a move to another thread.  Log flushes, the channels of fused and large
+/// copies have threads of their own.
 const CPUS_PER_WORKER: usize = 2;
 const WORKERS_MAX: usize = 4;
 /// Backing files that a salvage keeps open.
@@ -171,7 +171,7 @@ fn pledge() {
     }
 }
 
-/// Opens the data directory, and exits if it does not fit dfsd.conf. Without `peer` statements, a
+/// Opens the data directory, and exits if it does not fit dfsd.conf.  Without `peer` statements, a
 /// new directory is in no cluster, and an existing one names its own.
 fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     let conf = &startup.conf;

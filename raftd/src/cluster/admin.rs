@@ -14,7 +14,7 @@
 
 //! Membership commands: dfsctl leave, remove, promote, demote and address.
 //!
-//! Each edits the member table; reconcile.rs does the rest. An error is the text for dfsctl.
+//! Each edits the member table; reconcile.rs does the rest.  An error is the text for dfsctl.
 
 use super::membership::{
     can_spare, commit, find_member, has_left, has_voter_slot, is_voter, member_table,
@@ -34,7 +34,7 @@ async fn sync(consensus: &Consensus) -> Result<(), String> {
     current.map_err(|e| format!("{e}: start the missing nodes, or see dfsctl recover"))
 }
 
-/// Removes this node from the cluster. When this returns Ok, the node can stop.
+/// Removes this node from the cluster.  When this returns Ok, the node can stop.
 pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(), String> {
     let node = consensus.id();
     if has_left(consensus) {

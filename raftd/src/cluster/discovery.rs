@@ -15,10 +15,10 @@
 //! Finds members whose address has changed.
 //!
 //! While a member is unreachable, every address that a `discover` source of dfsd.conf returns is
-//! tried. The node at that address must authenticate as the missing member (peer/handshake.rs), so
-//! a source cannot add a node. A source that returns fewer addresses than before removes none.
+//! tried.  The node at that address must authenticate as the missing member (peer/handshake.rs), so
+//! a source cannot add a node.  A source that returns fewer addresses than before removes none.
 //!
-//! A child of the parent process queries most sources (src/discover.rs). In a multicast group, the
+//! A child of the parent process queries most sources (src/discover.rs).  In a multicast group, the
 //! members exchange this datagram; integers are little-endian:
 //!
 //! ```text
@@ -92,7 +92,7 @@ struct QueryResult {
 }
 
 impl Discovery {
-    /// Starts one task per source. `sockets` connect to the sources, in the order of dfsd.conf.
+    /// Starts one task per source.  `sockets` connect to the sources, in the order of dfsd.conf.
     pub fn start(peers: &Arc<Peers>, conf: Conf, sockets: Vec<OwnedFd>) -> Arc<Discovery> {
         let begin = |(source, socket)| {
             let task = Arc::new(SourceTask {
@@ -213,7 +213,7 @@ impl SourceTask {
         }
     }
 
-    /// Reports a successful query. An empty result keeps the previous addresses.
+    /// Reports a successful query.  An empty result keeps the previous addresses.
     fn publish(&self, found: impl Iterator<Item = SocketAddr>) {
         let found: Vec<SocketAddr> = found.collect();
         self.result.send_modify(|result| {
@@ -300,7 +300,7 @@ fn encode_datagram(
     Ok(datagram)
 }
 
-/// Parses a datagram and checks that another member has signed it. Returns its node ID, its
+/// Parses a datagram and checks that another member has signed it.  Returns its node ID, its
 /// address, whether it is a query, and the nonce.
 fn verify_datagram(peers: &Peers, datagram: &[u8]) -> Option<(NodeId, SocketAddr, bool, u64)> {
     let (mut fields, signature) = datagram.split_at_checked(SIGNED_LEN)?;

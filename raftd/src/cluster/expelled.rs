@@ -15,9 +15,9 @@
 //! Stops a node that the cluster has removed.
 //!
 //! After `dfsctl recover` the nodes that were taken for lost can return and form a majority of
-//! their own. A node that hears from a known peer that it is no longer a member records that in its
-//! data directory and restarts. From then on it neither stands for election nor accepts peers, so
-//! it is part of no quorum.
+//! their own.  A node that hears from a known peer that it is no longer a member records that in
+//! its data directory and restarts.  From then on it neither stands for election nor accepts peers,
+//! so it is part of no quorum.
 
 use super::membership;
 use crate::env::clock::tick;
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub const ALARM: &str = "removed from the cluster: not serving, see dfsd(8)";
 
 /// Returns when a peer has reported this node's removal and that is recorded on disk; the caller
-/// must then restart raftd. Never returns if the removal was recorded before the start.
+/// must then restart raftd.  Never returns if the removal was recorded before the start.
 pub async fn watch(consensus: &Consensus) {
     let (store, peers) = (&consensus.store, &consensus.peers);
     if store.is_expelled() {

@@ -14,10 +14,10 @@
 
 //! Decides whether this node may lead, and drives the leader's heartbeats.
 //!
-//! A majority can commit without the leader's disk. A leader whose disk is full, stalled or much
+//! A majority can commit without the leader's disk.  A leader whose disk is full, stalled or much
 //! slower than the others would therefore stay leader, and its unflushed entries would fill its
-//! memory. Instead it transfers leadership, and does not stand for election until it has been
-//! healthy for a while. So does a node with much higher latency to a quorum than another voter.
+//! memory.  Instead it transfers leadership, and does not stand for election until it has been
+//! healthy for a while.  So does a node with much higher latency to a quorum than another voter.
 //!
 //! An unhealthy node still stands for election if no voter is healthy, or if there is no leader: it
 //! may be the only node with the newest entries.
@@ -51,10 +51,10 @@ const TRANSFER_RETRY: Duration = Duration::from_secs(2);
 /// its state digest.
 const RECOMPUTE_AFTER: Duration = Duration::from_secs(3);
 
-/// A new node checks this often whether it has met all its peers, and logs the missing ones
-/// after `UNMET_AFTER`.
-const UNMET_POLL: Duration = Duration::from_millis(50);
-const UNMET_AFTER: Duration = Duration::from_secs(3);
+/// A new node checks this often whether it has had contact with all voters, and logs the missing
+/// ones after `CONTACT_WARNING`.
+const CONTACT_POLL: Duration = Duration::from_millis(50);
+const CONTACT_WARNING: Duration = Duration::from_secs(3);
 
 pub const NO_ROOM: &str = "log: no room for a segment: free disk space";
 const DISK_PRESSURE: &str = "disk: filled by other programs: free space, or this node falls behind";
@@ -106,8 +106,8 @@ impl Latency {
         }
     }
 
-    /// Whether latency has been high (`seems_far`) for `FAR_AFTER`. `traffic` counts the bytes
-    /// exchanged with peers. Time under bulk traffic does not count: it would delay any leader.
+    /// Whether latency has been high (`seems_far`) for `FAR_AFTER`.  `traffic` counts the bytes
+    /// exchanged with peers.  Time under bulk traffic does not count: it would delay any leader.
     fn is_far(&mut self, seems_far: bool, traffic: u64, now: Instant) -> bool {
         if traffic - self.sample.0 >= BULK {
             self.bulk_at = Some(now);
@@ -123,30 +123,30 @@ impl Latency {
     }
 }
 
-/// Task: enables elections once this node may vote (raft/vote_guard.rs), then watches its health. A
-/// node that is being resynced never stands for election.
+/// Task: enables elections once this node may vote (raft/vote_guard.rs), then watches its health.
+/// A node that is being resynced never stands for election.
 pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
     if consensus.store.is_resyncing() {
         return;
     }
     let mut logged = Vec::new();
     loop {
-        let unmet = vote_guard::unknown_voters(&consensus.raft, &consensus.peers);
-        if unmet.is_empty() {
+        let unknown = vote_guard::unknown_voters(&consensus.raft, &consensus.peers);
+        if unknown.is_empty() {
             break;
         }
-        if logged != unmet && started.elapsed() > UNMET_AFTER {
-            let nodes: Vec<String> = unmet.iter().map(NodeId::to_string).collect();
+        if logged != unknown && started.elapsed() > CONTACT_WARNING {
+            let nodes: Vec<String> = unknown.iter().map(NodeId::to_string).collect();
             log_info!(
                 "election: not voting before first contact with node {}",
                 nodes.join(", ")
             );
-            logged = unmet;
+            logged = unknown;
         }
-        sleep(UNMET_POLL).await;
+        sleep(CONTACT_POLL).await;
     }
     while vote_guard::awaits_rollback_check(&consensus.raft, &consensus.peers) {
-        sleep(UNMET_POLL).await;
+        sleep(CONTACT_POLL).await;
     }
     consensus.raft.runtime_config().elect(true);
     watch(&consensus, &health).await;
@@ -155,6 +155,7 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
 /// Checks this node's health periodically: publishes it to the peers and in `health`, enables or
 /// disables elections, and transfers leadership away if necessary.
 async fn watch(consensus: &Consensus, health: &Health) {
+    let (raft, store, peers) = (&consensus.raft, &consensus.store, &consensus.peers);
     let mut lag = FlushLag::default();
     let mut unhealthy_at = None;
     let mut logged = Vec::new();
@@ -164,49 +165,45 @@ async fn watch(consensus: &Consensus, health: &Health) {
     let mut latency = Latency::new(frame::traffic(), led_at);
     loop {
         let now = Instant::now();
-        let has_diverged = consensus.peers.has_diverged();
+        let has_diverged = peers.has_diverged();
         let committed = consensus.metrics().local_committed.map_or(0, |id| id.index);
-        let flushed = *consensus.store.log().flushed().borrow();
-        let is_rolled_back = consensus.peers.is_rolled_back();
+        let flushed = *store.log().flushed().borrow();
+        let is_rolled_back = peers.is_rolled_back();
         let why = match lag.is_lagging(flushed, committed, now) {
             _ if is_rolled_back => Some("rolled back to an old copy of the data directory"),
             true => Some("log: disk is much slower than those of the peers"),
-            false if consensus.store.log().stats().stalled => Some(NO_ROOM),
+            false if store.log().stats().stalled => Some(NO_ROOM),
             // A leader that cannot apply entries would block all reads.
-            false if consensus.store.alarm().is_some() => {
-                Some("disk: cannot apply committed entries")
-            }
+            false if store.alarm().is_some() => Some("disk: cannot apply committed entries"),
             false if has_diverged => Some(DIVERGED),
-            false if consensus.store.is_witness() => Some(WITNESS),
+            false if store.is_witness() => Some(WITNESS),
             false => has_disk_pressure(consensus).then_some(DISK_PRESSURE),
         };
         *health.0.lock() = why.filter(|why| *why != WITNESS);
-        let is_far = latency.is_far(consensus.peers.has_high_latency(), frame::traffic(), now);
+        let is_far = latency.is_far(peers.has_high_latency(), frame::traffic(), now);
         let why = why.or(is_far.then_some("network: high latency to the other voters"));
         if why.is_some() {
             unhealthy_at = Some(now);
         }
         let is_unhealthy = unhealthy_at.is_some_and(|at| now.duration_since(at) < HEALTHY_AFTER);
-        consensus.peers.set_unhealthy(is_unhealthy);
-        if consensus.raft.is_leader() {
+        peers.set_unhealthy(is_unhealthy);
+        if raft.is_leader() {
             led_at = now;
         }
         // Not by `current_leader`, which names a dead leader until the next election.
         let has_leader =
             consensus.leases.since_leader_contact().min(now - led_at) < LEADERLESS_AFTER;
-        // A rolled-back node always declines. A node that has the missing entries must lead, even
+        // A rolled-back node always declines.  A node that has the missing entries must lead, even
         // if the election takes longer.
-        let declines =
-            is_rolled_back || is_unhealthy && has_leader && consensus.peers.has_healthy_voter();
+        let declines = is_rolled_back || is_unhealthy && has_leader && peers.has_healthy_voter();
         if declines == logged.is_empty() {
-            consensus.raft.runtime_config().elect(!declines);
+            raft.runtime_config().elect(!declines);
         }
         log_reason(&mut logged, declines, why);
         let again = transferred_at.is_none_or(|at| now.duration_since(at) >= TRANSFER_RETRY);
-        let has_handed_over = consensus
-            .leases
-            .began_transfer(consensus.metrics().current_term);
-        if (declines || has_handed_over) && again && consensus.raft.is_leader() {
+        let term = consensus.metrics().current_term;
+        let is_transferring = consensus.leases.began_transfer(term);
+        if (declines || is_transferring) && again && raft.is_leader() {
             transferred_at = Some(now);
             consensus.transfer_leadership().await;
         }
@@ -215,10 +212,10 @@ async fn watch(consensus: &Consensus, health: &Health) {
             .or(has_diverged.then_some(now));
         is_recomputed &= has_diverged;
         let is_due = diverged_at.is_some_and(|since| now.duration_since(since) >= RECOMPUTE_AFTER);
-        if is_due && !is_recomputed && !consensus.raft.is_leader() {
-            // Recompute the digest from the records, in case only the digest was wrong. Apply
+        if is_due && !is_recomputed && !raft.is_leader() {
+            // Recompute the digest from the records, in case only the digest was wrong.  Apply
             // pauses meanwhile, so the leader does not do this.
-            if let Err(e) = block_in_place(|| consensus.store.meta().recompute_digest()) {
+            if let Err(e) = block_in_place(|| store.meta().recompute_digest()) {
                 log_warn!(e, "state digest");
             }
             is_recomputed = true;
@@ -232,7 +229,7 @@ fn has_disk_pressure(consensus: &Consensus) -> bool {
     capacity::has_disk_pressure(&consensus.store.meta().read(), consensus.id()).unwrap_or(false)
 }
 
-/// Logs each reason to decline leadership once, and the return to health. `logged` holds the
+/// Logs each reason to decline leadership once, and the return to health.  `logged` holds the
 /// reasons logged so far, and is empty unless this node declines.
 fn log_reason(logged: &mut Vec<&'static str>, declines: bool, why: Option<&'static str>) {
     if declines {
@@ -248,7 +245,7 @@ fn log_reason(logged: &mut Vec<&'static str>, declines: bool, why: Option<&'stat
 }
 
 /// Task: triggers the leader's heartbeats, and stops openraft's timer while there is a leader,
-/// because that timer wakes a node 50 times a second. When heartbeats cease, the timer resumes
+/// because that timer wakes a node 50 times a second.  When heartbeats cease, the timer resumes
 /// before the shortest election timeout has passed.
 pub async fn send_heartbeats(consensus: Consensus) {
     let raft = &consensus.raft;

@@ -21,7 +21,7 @@
 //!    <----------------  JoinRep         the new node ID, and all members
 //! ```
 //!
-//! The new node then restarts and copies the file system (repair/resync.rs). If the reply is lost
+//! The new node then restarts and copies the file system (repair/resync.rs).  If the reply is lost
 //! it may ask again: its key identifies it.
 //!
 //! A token is hexadecimal: `Token` in postcard, then its CRC-32C (4 bytes, little-endian).
@@ -107,7 +107,7 @@ fn check_unused(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     }
 }
 
-/// Makes this node the only member, node 1, of a new cluster; raftd must then restart. Peers will
+/// Makes this node the only member, node 1, of a new cluster; raftd must then restart.  Peers will
 /// reach it at `addr`, or else at the address on which it listens.
 pub fn init(
     consensus: &Consensus,
@@ -147,8 +147,8 @@ pub fn init(
     made.map_err(|e| reason(&e))
 }
 
-/// Creates a token with which one node can join. If `lost` names a member, which must be down, that
-/// member is removed first.
+/// Creates a token with which one node can join.  If `lost` names a member, which must be down,
+/// that member is removed first.
 pub async fn create_token(
     consensus: &Consensus,
     conf: &Conf,
@@ -193,7 +193,7 @@ pub async fn create_token(
         .ok_or_else(|| "token: cannot encode it".into())
 }
 
-/// Serves the join request of a node that has connected from address `from`. `proof` begins with
+/// Serves the join request of a node that has connected from address `from`.  `proof` begins with
 /// the token's secret; `key` is the node's public key.
 pub async fn admit(
     consensus: &Consensus,
@@ -210,8 +210,8 @@ pub async fn admit(
         ..
     } = conn;
     reader.restrict();
-    let asked = timeout(TIMEOUT, reader.read()).await?;
-    let Some((id, PeerMsg::Join(request))) = asked? else {
+    let frame = timeout(TIMEOUT, reader.read()).await?;
+    let Some((id, PeerMsg::Join(request))) = frame? else {
         return Err(invalid("expected a join request"));
     };
     let secret = proof.first_chunk::<16>().copied().unwrap_or_default();
@@ -268,7 +268,7 @@ async fn add_member(
     Ok(join_reply(consensus, |other| other.key == identity.key)?)
 }
 
-/// The lowest ID for a new member. Lower ones may belong to nodes of dfsd.conf.
+/// The lowest ID for a new member.  Lower ones may belong to nodes of dfsd.conf.
 pub fn min_new_id(consensus: &Consensus, conf: &Conf) -> NodeId {
     let members = consensus.metrics().membership_config;
     let ids = members.nodes().map(|(id, _)| *id);
@@ -342,7 +342,7 @@ fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     if !conf.mounts.is_empty() {
         return Err("a witness has no file data to mount: remove the mounts from dfsd.conf".into());
     }
-    let room = consensus
+    let free = consensus
         .store
         .data()
         .free_space()
@@ -351,7 +351,7 @@ fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
         0 => WITNESS_SPACE,
         limit => limit,
     };
-    match room.bytes < need {
+    match free.bytes < need {
         true => Err(format!(
             "a witness needs {} MB free for the log",
             need >> 20

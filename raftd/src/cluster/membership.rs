@@ -45,7 +45,7 @@ pub fn current_members(consensus: &Consensus) -> Vec<(NodeId, Identity)> {
     current.map(now).collect()
 }
 
-/// Whether another voter may be added. Members that are yet to be promoted count as voters.
+/// Whether another voter may be added.  Members that are yet to be promoted count as voters.
 pub fn has_voter_slot(consensus: &Consensus) -> bool {
     let votes = |role| matches!(role, MemberRole::Voter | MemberRole::Witness);
     let table = member_table(consensus).into_iter();
@@ -59,7 +59,7 @@ pub(super) fn member_table(consensus: &Consensus) -> Vec<(NodeId, Member)> {
     member::list(&consensus.store.meta().read()).unwrap_or_default()
 }
 
-/// Whether a session of `node` holds locks. Such a node must not be removed until its lease has
+/// Whether a session of `node` holds locks.  Such a node must not be removed until its lease has
 /// expired (session/expiry.rs): if it is only partitioned, it still relies on them.
 pub fn has_locks(consensus: &Consensus, node: NodeId) -> bool {
     let mut sessions = expiry::sessions(&consensus.store).into_iter();
@@ -110,13 +110,13 @@ pub fn can_spare(consensus: &Consensus, node: NodeId) -> bool {
     2 * complete.len() > others.len() && complete.iter().any(|id| !is_witness(id))
 }
 
-/// Changes the Raft membership. With `retain`, removed voters stay as learners.
+/// Changes the Raft membership.  With `retain`, removed voters stay as learners.
 pub async fn change_membership(
     consensus: &Consensus,
-    how: ChangeMembers<NodeId, PeerNode>,
+    change: ChangeMembers<NodeId, PeerNode>,
     retain: bool,
 ) -> Result<(), String> {
-    let changed = consensus.raft.change_membership(how, retain).await;
+    let changed = consensus.raft.change_membership(change, retain).await;
     changed.map(drop).map_err(|e| e.to_string())
 }
 
@@ -125,7 +125,7 @@ pub(super) async fn commit(consensus: &Consensus, op: Op) -> Result<(), String> 
     done.map_err(|e| e.to_string())
 }
 
-/// The highest protocol version that all members support, ignoring node `without`. None if that is
+/// The highest protocol version that all members support, ignoring node `without`.  None if that is
 /// not above the cluster version, or if a member is not connected.
 pub(super) fn next_cluster_version(consensus: &Consensus, without: Option<NodeId>) -> Option<u16> {
     let (peers, members) = (&consensus.peers, consensus.metrics().membership_config);
@@ -174,7 +174,7 @@ pub fn has_left(consensus: &Consensus) -> bool {
 }
 
 /// The address at which peers reach this node: from its `peer` statement, else as recorded in the
-/// data directory, else from `listen on`. None if that is a wildcard.
+/// data directory, else from `listen on`.  None if that is a wildcard.
 pub fn own_addr(consensus: &Consensus, conf: &Conf) -> Option<SocketAddr> {
     let me = &consensus.peers.me;
     let known = me.store.known_peers().addresses();

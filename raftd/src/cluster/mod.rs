@@ -14,8 +14,8 @@
 
 //! Cluster membership, and whether this node may lead.
 //!
-//! The member table in the replicated state (fs/member.rs) says what each node should be. Commands
-//! only edit that table. The leader then changes openraft's membership to match it, one repeatable
+//! The member table in the replicated state (fs/member.rs) says what each node should be.  Commands
+//! only edit that table.  The leader then changes openraft's membership to match it, one repeatable
 //! step at a time, so that any later leader can continue.
 //!
 //! | Module | Job |

@@ -15,7 +15,7 @@
 //! Makes the Raft membership follow the member table (fs/member.rs).
 //!
 //! The leader derives each step from the table and from openraft's membership alone, and every step
-//! can be repeated, so a new leader continues where the last one stopped. A voter is removed only
+//! can be repeated, so a new leader continues where the last one stopped.  A voter is removed only
 //! if a majority of the remaining ones is up.
 
 use super::membership::{
@@ -84,7 +84,7 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
     }
 }
 
-/// Asks every peer for the members and their addresses. The leader may have joined while this node
+/// Asks every peer for the members and their addresses.  The leader may have joined while this node
 /// was down, or may have moved to an address that only another member knows.
 async fn refresh_members(consensus: &Consensus) {
     let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
@@ -107,7 +107,7 @@ async fn refresh_members(consensus: &Consensus) {
 }
 
 /// On a follower: commits the identity of a replaced node that has connected with its new data
-/// directory. That node authenticates with the cluster secret, which a leader that joined with a
+/// directory.  That node authenticates with the cluster secret, which a leader that joined with a
 /// token does not have.
 async fn introduce_replaced(
     consensus: &Consensus,
@@ -134,7 +134,7 @@ async fn introduce_replaced(
     Ok(())
 }
 
-/// Whether `step` may have anything to do. Needs no read barrier.
+/// Whether `step` may have anything to do.  Needs no read barrier.
 fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
     let table = member_table(consensus);
     let m = consensus.metrics();
@@ -282,7 +282,7 @@ fn knows_removal(consensus: &Consensus, m: &RaftMetrics<TypeConfig>, node: NodeI
 }
 
 /// The members whose store ID, key or address is missing or outdated in `table`, each with the
-/// identity that this node knows. `my_addr` is the address of this node.
+/// identity that this node knows.  `my_addr` is the address of this node.
 fn outdated_identities(
     consensus: &Consensus,
     my_addr: Option<SocketAddr>,

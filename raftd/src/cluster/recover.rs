@@ -27,7 +27,7 @@ use std::time::Duration;
 /// This long after the start, every live peer has connected or has refused this node.
 const CONTACT_TIME: Duration = Duration::from_secs(4);
 
-/// Marks the data directory so that this node is the only member from its next start. Fails if its
+/// Marks the data directory so that this node is the only member from its next start.  Fails if its
 /// copy is incomplete, if a majority is up, or if a live peer has a newer log.
 pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> Result<(), String> {
     let (me, peers) = (&consensus.peers.me, &consensus.peers);
@@ -75,7 +75,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     marked.map_err(|e| e.to_string())
 }
 
-/// Fails if one of `nodes` is up and has a newer log than this node. It asks with a pre-vote
+/// Fails if one of `nodes` is up and has a newer log than this node.  It asks with a pre-vote
 /// request, which changes no state.
 async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<(), String> {
     let (m, peers) = (consensus.metrics(), &consensus.peers);

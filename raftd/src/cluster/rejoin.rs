@@ -14,8 +14,8 @@
 
 //! Readmits a node that has lost its Raft state (store/datadir/quarantine.rs) under a new ID.
 //!
-//! Until then the node answers only pings: it does not vote, replicate or serve reads. Its key
-//! proves that it was a member, so it needs no token. It then resyncs like a new node
+//! Until then the node answers only pings: it does not vote, replicate or serve reads.  Its key
+//! proves that it was a member, so it needs no token.  It then resyncs like a new node
 //! (repair/resync.rs), but fetches only the file data that differ.
 
 use super::join;
@@ -33,7 +33,7 @@ use std::time::Duration;
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Asks the peers in turn until one has readmitted this node with the new store ID `store`. raftd
+/// Asks the peers in turn until one has readmitted this node with the new store ID `store`.  raftd
 /// must then restart.
 pub async fn rejoin(consensus: &Consensus, store: u64) {
     log_warnx!("log or metadata are lost: rejoining with a new node ID");

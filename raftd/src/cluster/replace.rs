@@ -18,9 +18,9 @@
 //! because it still has its key.
 //!
 //! The node no longer knows which entries it acknowledged or how it voted, so it must leave the
-//! Raft membership before it joins again. A majority of the other voters then has every entry that
-//! was committed with its help. A peer accepts the new data directory only after it has applied
-//! that removal (fs/replace.rs). The node returns as a learner, catches up through the log or a
+//! Raft membership before it joins again.  A majority of the other voters then has every entry that
+//! was committed with its help.  A peer accepts the new data directory only after it has applied
+//! that removal (fs/replace.rs).  The node returns as a learner, catches up through the log or a
 //! resync, and is then promoted.
 //!
 //! The leader takes the steps, from reconcile.rs.
@@ -51,11 +51,11 @@ pub fn unfinished(consensus: &Consensus) -> Vec<(u64, Replacement)> {
 /// The peers that have reported the loss of their log, each with the ID of its old store.
 pub fn lost_logs(consensus: &Consensus) -> Vec<(NodeId, u64)> {
     let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
-    let mut forgot = known_peers.awaiting_rejoin();
+    let mut nodes = known_peers.awaiting_rejoin();
     // If the node is also up with its old store, the report came from a copy of its disk.
-    forgot.retain(|node| peers.view(*node).is_some_and(|view| !view.up));
+    nodes.retain(|node| peers.view(*node).is_some_and(|view| !view.up));
     let store = |node| Some((node, known_peers.store_of(node)?.0));
-    forgot.into_iter().filter_map(store).collect()
+    nodes.into_iter().filter_map(store).collect()
 }
 
 /// Starts the replacement of `node`, whose lost store has the ID `store`.
@@ -116,7 +116,7 @@ pub async fn advance(
     Ok(())
 }
 
-/// Serves dfsctl replace. Returns when `node` may be started with an empty data directory.
+/// Serves dfsctl replace.  Returns when `node` may be started with an empty data directory.
 pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlResult {
     let deadline = Instant::now() + TIMEOUT;
     if let Err(e) = consensus.barrier.wait(deadline).await {

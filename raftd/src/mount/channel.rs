@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! One socket to a fused process. A dedicated thread reads it; any task or thread writes. A
+//! One socket to a fused process.  A dedicated thread reads it; any task or thread writes.  A
 //! malformed message closes the socket: it is a bug or an attack.
 
 use crate::env::clock::sleep;
@@ -29,8 +29,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How long a message that no caller waits for is held back, to be sent together with another. Each
-/// separate write wakes a thread of fused.
+/// How long a message that no caller waits for is held back, to be sent together with another.
+/// Each separate write wakes a thread of fused.
 const COALESCE_DELAY: Duration = Duration::from_millis(1);
 /// With this many bytes queued, fused has stopped reading, and the socket is closed.
 const QUEUE_MAX: usize = 64 << 20;
@@ -63,7 +63,7 @@ impl Channel {
         Ok((channel, reader))
     }
 
-    /// Sends a message without blocking. What the socket does not take at once is left to `drain`.
+    /// Sends a message without blocking.  What the socket does not take at once is left to `drain`.
     pub fn send(&self, msg: &RaftdToFused, fd: Option<OwnedFd>, bulk: bytes::Bytes) {
         let mut writer = self.writer.lock();
         let composed = match bulk.is_empty() {
@@ -112,7 +112,7 @@ impl Channel {
         }
     }
 
-    /// Writes until the queue is empty. It blocks a thread, because a socket that the runtime
+    /// Writes until the queue is empty.  It blocks a thread, because a socket that the runtime
     /// watches would wake the runtime for every message.
     async fn write_rest(self: &Arc<Self>) -> io::Result<()> {
         let channel = self.clone();

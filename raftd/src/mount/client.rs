@@ -14,7 +14,7 @@
 
 //! The connection to one fused process: dispatch, replies, and the mapping of inode numbers.
 //!
-//! A mount can show a subtree. Its root then has the mount-local number 1; every other inode has
+//! A mount can show a subtree.  Its root then has the mount-local number 1; every other inode has
 //! the same number in the mount as globally.
 
 use super::{channel, Client};
@@ -34,7 +34,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 impl Client {
-    /// Starts the thread that reads a channel. A request that is answered from memory then costs
+    /// Starts the thread that reads a channel.  A request that is answered from memory then costs
     /// two process switches, a fifth of the time that it takes through the runtime's poller.
     pub(super) fn start(
         self: Arc<Self>,
@@ -104,13 +104,13 @@ impl Client {
         self.open.lock().contains_key(&ino)
     }
 
-    /// Whether fused may read backing files itself. With `strict` or `maxage`, raftd must check
+    /// Whether fused may read backing files itself.  With `strict` or `maxage`, raftd must check
     /// every read.
     pub(super) fn reads_directly(&self) -> bool {
         !self.conf.strict && self.conf.maxage.is_none()
     }
 
-    /// Maps a global inode number to the mount's. None for the global root if the mount shows only
+    /// Maps a global inode number to the mount's.  None for the global root if the mount shows only
     /// a subtree.
     pub(super) fn to_local_ino(&self, ino: InodeNo) -> Option<InodeNo> {
         match self.root() {
@@ -125,7 +125,7 @@ impl Client {
         (root != 0).then_some(InodeNo(root))
     }
 
-    /// Looks up the mount's subtree and makes it the root. The root stays when the directory is
+    /// Looks up the mount's subtree and makes it the root.  The root stays when the directory is
     /// renamed; when it is removed, the path is looked up again.
     pub(super) fn find_root(&self) -> Result<InodeNo, FsError> {
         let meta = self.mounts.store.meta();
@@ -160,7 +160,7 @@ impl Client {
         self.root().map_or_else(|| self.find_root(), Ok)
     }
 
-    /// Prepares attributes for a reply: marks the inode as known, and maps its number. For a newly
+    /// Prepares attributes for a reply: marks the inode as known, and maps its number.  For a newly
     /// known inode they are read again, because a change just before was not pushed.
     pub(super) fn to_local_attr(&self, mut attr: Attr) -> Attr {
         if self.known.lock().add(attr.ino) {
@@ -186,7 +186,7 @@ impl Client {
         });
     }
 
-    /// Replies with a descriptor or with bulk data attached. Data go on the bulk channel.
+    /// Replies with a descriptor or with bulk data attached.  Data go on the bulk channel.
     pub(super) fn reply_with(
         &self,
         id: ReqId,
@@ -208,7 +208,7 @@ impl Client {
         channel.send(&rep, fd, bulk);
     }
 
-    /// Replies to a mutation of the directories `dirs`. Their new attributes are included, since
+    /// Replies to a mutation of the directories `dirs`.  Their new attributes are included, since
     /// the kernel would ask for them next.
     pub(super) fn reply_change(
         &self,

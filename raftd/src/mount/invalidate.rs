@@ -32,13 +32,12 @@ use std::time::Duration;
 
 /// How often `maxage` is checked.
 const AGE_INTERVAL: Duration = Duration::from_millis(200);
-
 /// A mount that has not acknowledged a fence in this time is hung.
 const FENCE_MAX: Duration = Duration::from_secs(5);
 
 impl Mounts {
     /// Handles the changes of one applied entry: invalidates caches, updates locks and releases
-    /// orphans. Called in log order, before the reply to `from`, the client that proposed it.
+    /// orphans.  Called in log order, before the reply to `from`, the client that proposed it.
     pub fn changed(&self, applied: &Applied, from: Option<ClientId>) {
         if applied.changes.is_empty() {
             return;
@@ -71,8 +70,8 @@ impl Mounts {
         }
     }
 
-    /// Waits until no mount of this node caches anything older than the applied state. A hung mount
-    /// is logged and skipped after `FENCE_MAX`.
+    /// Waits until no mount of this node caches anything older than the applied state.  A hung
+    /// mount is logged and skipped after `FENCE_MAX`.
     pub async fn fence(&self) {
         let number = self.last_fence.fetch_add(1, Ordering::Relaxed) + 1;
         let until = Instant::now() + FENCE_MAX;
@@ -150,7 +149,7 @@ impl Client {
         }
     }
 
-    /// Sends this client the invalidation for one change at log index `index`. With `own`, the
+    /// Sends this client the invalidation for one change at log index `index`.  With `own`, the
     /// client made the change itself and learns of it from the reply.
     pub(super) fn push_change(&self, change: &Change, index: u64, own: bool) {
         let known = |ino: InodeNo| {

@@ -14,7 +14,7 @@
 
 //! File lock requests of a mount.
 //!
-//! Waiting for a lock is the only request without a deadline. It ends with the grant, a signal,
+//! Waiting for a lock is the only request without a deadline.  It ends with the grant, a signal,
 //! dfsctl(8), the end of the mount or the expiry of the session's lease.
 
 use super::Client;
@@ -27,7 +27,7 @@ use common::lock::{LockKind, LockRange};
 use common::msg::{FsOp, FsRep, RaftdToFused};
 use std::sync::{Arc, Weak};
 
-/// The callback that tells a client that a lock owner has lost its locks on an inode. It returns
+/// The callback that tells a client that a lock owner has lost its locks on an inode.  It returns
 /// whether the message was sent, so that an acknowledgement will follow.
 pub(super) fn lost(client: Weak<Client>) -> OnLoss {
     Box::new(move |ino, owner| {
@@ -50,7 +50,7 @@ impl Client {
         }
     }
 
-    /// Cancels the waiting lock request `id`. Does nothing if that is not queued in the log yet;
+    /// Cancels the waiting lock request `id`.  Does nothing if that is not queued in the log yet;
     /// fused repeats the cancellation.
     pub(super) fn cancel_lock(&self, id: ReqId, ino: InodeNo) {
         let locks = self.mounts.locks.clone();
@@ -73,13 +73,13 @@ impl Client {
                 kind,
                 wait,
             } => {
-                let wish = LockRequest {
+                let request = LockRequest {
                     owner,
                     pid,
                     range,
                     kind,
                 };
-                self.lock(id, ino, wish, wait).await;
+                self.lock(id, ino, request, wait).await;
             }
             FsOp::Unlock { ino, owner, range } => self.unlock(id, ino, owner, range).await,
             FsOp::TestLock {
@@ -95,7 +95,7 @@ impl Client {
         }
     }
 
-    async fn lock(self: &Arc<Self>, id: ReqId, ino: InodeNo, wish: LockRequest, wait: bool) {
+    async fn lock(self: &Arc<Self>, id: ReqId, ino: InodeNo, request: LockRequest, wait: bool) {
         let ino = match self.to_global_ino(ino) {
             Ok(ino) => ino,
             Err(e) => return self.reply(id, 0, Err(e)),
@@ -105,7 +105,9 @@ impl Client {
             client.reply(id, index, result.map(|_| FsRep::Done));
         });
         let locks = &self.mounts.locks;
-        locks.lock((self.locker, id), ino, wish, wait, done).await;
+        locks
+            .lock((self.locker, id), ino, request, wait, done)
+            .await;
     }
 
     async fn unlock(self: &Arc<Self>, id: ReqId, ino: InodeNo, owner: u64, range: LockRange) {
@@ -133,13 +135,13 @@ impl Client {
         let ino = self.to_global_ino(ino)?;
         self.mounts.barrier.wait(deadline).await?;
         let pid = 0;
-        let wish = LockRequest {
+        let request = LockRequest {
             owner,
             pid,
             range,
             kind,
         };
-        let found = self.mounts.locks.test(self.locker, ino, &wish)?;
+        let found = self.mounts.locks.test(self.locker, ino, &request)?;
         Ok(FsRep::Lock(found))
     }
 }

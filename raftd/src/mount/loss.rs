@@ -14,7 +14,7 @@
 
 //! Operations that were acknowledged early and cannot be committed.
 //!
-//! The mounts stay. The speculative state and the kernels' caches are dropped, and the loss is
+//! The mounts stay.  The speculative state and the kernels' caches are dropped, and the loss is
 //! reported four ways: each path in syslog, an alarm, EIO from the next fsync(2) on the mount, and
 //! EIO from the next fsync(2), rename(2) or link(2) of each file concerned and of each directory
 //! above it, in case another program has taken the first error.
@@ -62,8 +62,8 @@ impl Mounts {
         }
     }
 
-    /// Before raftd exits: reports uncommitted speculative operations as possibly lost. They may be
-    /// in the log, but this node cannot tell.
+    /// Before raftd exits: reports uncommitted speculative operations as possibly lost.  They may
+    /// be in the log, but this node cannot tell.
     pub fn abandon(&self) {
         if self.proposer.has_speculative() {
             let applied = *self.applied.borrow();
@@ -72,8 +72,8 @@ impl Mounts {
         }
     }
 
-    /// Fails the speculative operations, and the pending ones that build on them: a rename
-    /// must not publish an incomplete file or tree.
+    /// Fails the speculative operations, and the pending ones that build on them: a rename must not
+    /// publish an incomplete file or tree.
     fn discard(&self, index: u64) {
         let order = self.proposer.stop_speculation();
         let failed = self

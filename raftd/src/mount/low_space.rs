@@ -14,7 +14,7 @@
 
 //! Tracks whether the disk, or a directory quota, is nearly full.
 //!
-//! A write is normally acknowledged when it is queued. Where space is low it is acknowledged only
+//! A write is normally acknowledged when it is queued.  Where space is low it is acknowledged only
 //! when applied, so that write(2) itself reports the error: many programs ignore close(2).
 
 use super::{Client, Mounts};
@@ -28,7 +28,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The least time between two checks. A program that writes more than `superblock::LOW_SPACE` in
+/// The least time between two checks.  A program that writes more than `superblock::LOW_SPACE` in
 /// this time gets its error from fsync(2) or close(2).
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -60,7 +60,7 @@ impl Mounts {
         }
     }
 
-    /// Stores the state, and tells the clients if it has changed. That happens under the lock, so
+    /// Stores the state, and tells the clients if it has changed.  That happens under the lock, so
     /// that the last message to each client is the current one.
     fn set_low_space(&self, found: LowSpace) {
         let mut low_space = self.low_space.lock();

@@ -12,14 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Serves the mounts of this node. Each mount is one fused process, a `Client`; `Mounts` has what
+//! Serves the mounts of this node.  Each mount is one fused process, a `Client`; `Mounts` has what
 //! they share.
 //!
 //! Each applied change is pushed as a cache invalidation to every client except the one that
-//! requested it, before that one gets its reply. It is pushed only if the client's kernel knows the
-//! inode, since it cannot have cached any other.
+//! requested it, before that one gets its reply.  It is pushed only if the client's kernel knows
+//! the inode, since it cannot have cached any other.
 //!
-//! A reply carries a log index, and the state in it is at least as new as that index. The index is
+//! A reply carries a log index, and the state in it is at least as new as that index.  The index is
 //! therefore read before the state.
 //!
 //! | Module | Job |
@@ -93,7 +93,7 @@ pub struct Mounts {
     pub delegations: Arc<Delegations>,
     pub dirty: DirtyReads,
     /// Set once this node has applied everything that was committed before its start, and has
-    /// reported its disk capacity. Until then only `dirty` mounts serve requests.
+    /// reported its disk capacity.  Until then only `dirty` mounts serve requests.
     pub recovered: watch::Receiver<bool>,
     /// Whether a quorum has answered recently.
     pub quorum: watch::Receiver<bool>,
@@ -113,12 +113,12 @@ pub struct Mounts {
     losses: Mutex<Losses>,
 }
 
-/// The state that `dirty` mounts need. They serve local state without a read barrier.
+/// The state that `dirty` mounts need.  They serve local state without a read barrier.
 pub struct DirtyReads {
     pub staleness: Arc<Staleness>,
-    /// The commit index known at the start. Serving before it is applied would go back in time.
+    /// The commit index known at the start.  Serving before it is applied would go back in time.
     pub committed: u64,
-    /// Inodes that entries of unknown fate at the end of the log may have changed. Reading them
+    /// Inodes that entries of unknown fate at the end of the log may have changed.  Reading them
     /// fails until this node has recovered.
     pub uncertain: HashSet<InodeNo>,
 }
@@ -214,7 +214,7 @@ impl Mounts {
         table.values().cloned().collect()
     }
 
-    /// Starts to serve a fused process on its two sockets. It replaces any earlier one of the same
+    /// Starts to serve a fused process on its two sockets.  It replaces any earlier one of the same
     /// mount.
     pub fn attach(
         self: &Arc<Self>,

@@ -64,7 +64,7 @@ impl Client {
         trim::has_leftover(&self.mounts.store.meta().read(), ino).unwrap_or(false)
     }
 
-    /// Does the remaining work, and replies. `first` is the index and result of the first entry.
+    /// Does the remaining work, and replies.  `first` is the index and result of the first entry.
     pub(super) async fn finish(
         self: Arc<Self>,
         id: ReqId,
@@ -76,8 +76,8 @@ impl Client {
             Remainder::Fallocate(ino, what) => self.fallocate(ino, what, deadline, first).await,
             Remainder::Trim(ino) => {
                 // The truncate is complete; wait a limited time for its space to become free.
-                let patience = deadline.saturating_duration_since(Instant::now()) / 2;
-                let until = Instant::now() + patience;
+                let limit = deadline.saturating_duration_since(Instant::now()) / 2;
+                let until = Instant::now() + limit;
                 while self.has_leftover(ino) && Instant::now() < until {
                     sleep(POLL_INTERVAL).await;
                 }
@@ -92,7 +92,7 @@ impl Client {
         self.reply(id, index, self.to_reply(outcome, false));
     }
 
-    /// Commits the rest of a fallocate, in batches. Returns the index and result of the first
+    /// Commits the rest of a fallocate, in batches.  Returns the index and result of the first
     /// failed step, or else of the last one.
     async fn fallocate(
         &self,
@@ -119,7 +119,7 @@ impl Client {
         last
     }
 
-    /// For a hole punch, skips the part at the start that is a hole already. None if that is all.
+    /// For a hole punch, skips the part at the start that is a hole already.  None if that is all.
     fn skip_hole(&self, ino: InodeNo, what: Fallocate) -> Option<Fallocate> {
         if what.how != FallocateMode::Punch {
             return Some(what);

@@ -14,7 +14,7 @@
 
 //! Open files: open, release and fsync, and lookups that pin an inode.
 //!
-//! Handles are counted per mount and inode. An unlinked inode stays while it has one (orphan.rs).
+//! Handles are counted per mount and inode.  An unlinked inode stays while it has one (orphan.rs).
 
 use super::read::lookup;
 use super::request::FsResult;
@@ -69,7 +69,7 @@ impl Client {
     }
 
     /// Waits until the file's pending writes, and everything that this node has acknowledged early,
-    /// are committed. Fails if any of that was lost.
+    /// are committed.  Fails if any of that was lost.
     async fn fsync(&self, ino: InodeNo, deadline: Instant) -> Result<(), FsError> {
         let ino = self.to_global_ino(ino)?;
         self.mounts.delegations.synced(ino);
@@ -78,8 +78,8 @@ impl Client {
         self.take_loss(ino)
     }
 
-    /// Looks up a name and pins its inode as an open would. If the inode is unlinked before the pin
-    /// is counted, the lookup is repeated.
+    /// Looks up a name and pins its inode as an open would.  If the inode is unlinked before the
+    /// pin is counted, the lookup is repeated.
     async fn lookup_pin(&self, parent: InodeNo, name: &[u8], deadline: Instant) -> FsResult {
         let parent = self.to_global_ino(parent)?;
         for _ in 0..PIN_TRIES {
@@ -98,8 +98,8 @@ impl Client {
                 }
             }
             // From here on the inode stays, even if it is unlinked.
-            let settled = self.mounts.wait_pending(ino, deadline).await;
-            let found = settled.and_then(|()| match self.is_too_stale() {
+            let waited = self.mounts.wait_pending(ino, deadline).await;
+            let found = waited.and_then(|()| match self.is_too_stale() {
                 true => Err(FsError::NoQuorum),
                 false => self.getattr_global(ino),
             });
@@ -112,8 +112,8 @@ impl Client {
         Err(FsError::TimedOut)
     }
 
-    /// Opens an inode after a read barrier. Fails with ESTALE, so that the kernel looks the name up
-    /// again, if the inode has no link left and is neither open nor pinned (`held`) here.
+    /// Opens an inode after a read barrier.  Fails with ESTALE, so that the kernel looks the name
+    /// up again, if the inode has no link left and is neither open nor pinned (`held`) here.
     async fn open(self: Arc<Self>, id: ReqId, ino: InodeNo, held: bool, deadline: Instant) {
         let ready = async {
             let ino = self.to_global_ino(ino)?;
@@ -161,14 +161,14 @@ impl Client {
         let sums = match sums {
             None => Vec::new(),
             Some(Ok((size, sums))) if size == attr.size => sums,
-            // The size is speculative. Checksums that never match make fused read through raftd.
+            // The size is speculative.  Checksums that never match make fused read through raftd.
             Some(_) => vec![BAD; CHECKSUMS_AT_OPEN as usize],
         };
         let opened = FsRep::Opened { attr, sums };
         self.reply_with(id, index, Ok(opened), fd, Bytes::new());
     }
 
-    /// A read-only descriptor of the backing file, if fused may have one. Errors are ignored:
+    /// A read-only descriptor of the backing file, if fused may have one.  Errors are ignored:
     /// without it, fused reads through raftd.
     fn backing_fd(&self, attr: &Attr) -> Option<OwnedFd> {
         if !attr.is_file() || !self.reads_directly() {
@@ -181,7 +181,7 @@ impl Client {
         }
     }
 
-    /// Counts a new handle. True if an earlier open of the inode has succeeded and is not closed.
+    /// Counts a new handle.  True if an earlier open of the inode has succeeded and is not closed.
     pub(super) fn opened(&self, ino: InodeNo) -> bool {
         let mut open = self.open.lock();
         let entry = open.entry(ino).or_default();

@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Releases orphans: inodes without a link, which stay until every session has released them
-//! (fs/orphan.rs). Also reinstates an evicted session, which no longer keeps orphans alive.
+//! (fs/orphan.rs).  Also reinstates an evicted session, which no longer keeps orphans alive.
 
 use super::Mounts;
 use crate::env::clock::{sleep, timeout_at, Instant};
@@ -29,9 +29,7 @@ use tokio::sync::Notify;
 
 /// Releases are collected for this long, in batches that take a few milliseconds to apply.
 const RELEASE_DELAY: Duration = Duration::from_millis(100);
-
 const RELEASE_MAX: usize = 500;
-
 /// A release is queued only once, so its proposal is retried without a deadline.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(365 * 86400);
 
@@ -40,7 +38,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(365 * 86400);
 pub(super) struct Orphans {
     /// Their release is yet to be proposed.
     queued: HashSet<InodeNo>,
-    /// Their release has been proposed. They may be deleted at any time, and must not be opened.
+    /// Their release has been proposed.  They may be deleted at any time, and must not be opened.
     pub released: HashSet<InodeNo>,
 }
 
@@ -123,27 +121,27 @@ impl Mounts {
                 client: None,
                 awaited: true,
             };
-            let (mounts, back) = (self.clone(), Arc::new(Notify::new()));
-            let told = back.clone();
+            let (mounts, reinstated) = (self.clone(), Arc::new(Notify::new()));
+            let notify = reinstated.clone();
             // Clear the flag in log order, because a later entry may evict the session again.
             let done = Box::new(move |_, _| {
                 mounts.evicted.send_replace(false);
-                told.notify_one();
+                notify.notify_one();
             });
             self.proposer
                 .propose(Op::Nop, Bytes::new(), options, permit, done);
-            back.notified().await;
+            reinstated.notified().await;
         }
     }
 
-    /// Waits until this node's session is not evicted. During an eviction, a file that another node
-    /// unlinks is deleted even if it is open here.
+    /// Waits until this node's session is not evicted.  During an eviction, a file that another
+    /// node unlinks is deleted even if it is open here.
     pub(super) async fn wait_reinstated(&self, deadline: Instant) -> Result<(), FsError> {
         if !*self.evicted.borrow() {
             return Ok(());
         }
         let mut evicted = self.evicted.subscribe();
-        let back = timeout_at(deadline, evicted.wait_for(|&evicted| !evicted)).await;
-        back.map(drop).map_err(|_| FsError::TimedOut)
+        let reinstated = timeout_at(deadline, evicted.wait_for(|&evicted| !evicted)).await;
+        reinstated.map(drop).map_err(|_| FsError::TimedOut)
     }
 }

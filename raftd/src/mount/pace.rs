@@ -15,7 +15,7 @@
 //! Limits queued writes to what the cluster commits in a few seconds.
 //!
 //! A large write is acknowledged when it is queued, and fails if it is not committed within the
-//! mount's timeout. Queues that keep a fast link busy would take a slow one longer than that. So
+//! mount's timeout.  Queues that keep a fast link busy would take a slow one longer than that.  So
 //! beyond the limit a writer waits for its commit.
 
 use crate::env::clock::Instant;
@@ -66,7 +66,7 @@ impl Meter {
         self.current += len;
     }
 
-    /// The bytes that may be queued: twice what was resolved in a recent period. The factor lets
+    /// The bytes that may be queued: twice what was resolved in a recent period.  The factor lets
     /// the limit grow within a few round trips on a fast link.
     fn limit(&mut self, now: Instant) -> usize {
         self.advance(now);

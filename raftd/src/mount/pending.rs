@@ -23,7 +23,7 @@ use std::collections::hash_map::Entry;
 use std::collections::HashSet;
 use tokio::sync::watch;
 
-/// The pending mutations of one inode. They are numbered from 1 and resolve in order.
+/// The pending mutations of one inode.  They are numbered from 1 and resolve in order.
 pub(super) struct PendingMutations {
     count: u32,
     /// The number of the newest one.
@@ -35,7 +35,7 @@ pub(super) struct PendingMutations {
 }
 
 impl Mounts {
-    /// Adds a pending mutation, whose effect on the attributes is `change`. Returns the attributes
+    /// Adds a pending mutation, whose effect on the attributes is `change`.  Returns the attributes
     /// that result.
     pub(super) fn add_pending(&self, ino: InodeNo, change: impl FnOnce(&mut Attr)) -> Option<Attr> {
         let mut pending = self.pending.lock();

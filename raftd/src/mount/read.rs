@@ -14,7 +14,7 @@
 
 //! Read-only requests, answered from local state.
 //!
-//! A request first waits for the pending mutations of its inode. A read barrier precedes it on a
+//! A request first waits for the pending mutations of its inode.  A read barrier precedes it on a
 //! `strict` mount, and before a name is reported as missing.
 
 use super::request::{run_or_spawn, FsResult};
@@ -43,8 +43,8 @@ fn data(bytes: Bytes, bulk: &mut Bytes) -> FsRep {
     FsRep::Data { len }
 }
 
-/// Looks up `name` in `dir`. If `dir` has been removed the error is ESTALE, not ENOENT, because its
-/// path may now lead to another directory.
+/// Looks up `name` in `dir`.  If `dir` has been removed the error is ESTALE, not ENOENT, because
+/// its path may now lead to another directory.
 pub(super) fn lookup(v: &View<'_>, dir: InodeNo, name: &[u8]) -> Result<Attr, FsError> {
     let found = dirent::lookup(v, dir, name).map_err(fs_error);
     let is_removed = || inode::getattr(v, dir).is_ok_and(|attr| attr.nlink == 0);
@@ -85,7 +85,7 @@ impl Client {
         }
     }
 
-    /// The inode whose pending mutations `op` must wait for, if any. The speculative state already
+    /// The inode whose pending mutations `op` must wait for, if any.  The speculative state already
     /// has their metadata, so under a delegation only reads of file data wait.
     fn pending_inode(&self, op: &FsOp) -> Option<InodeNo> {
         let is_speculating = self.mounts.delegations.is_speculating();
@@ -112,11 +112,11 @@ impl Client {
         if self.is_too_stale() {
             return self.reply(id, 0, Err(FsError::NoQuorum));
         }
-        let tells = matches!(
+        let has_attrs = matches!(
             op,
             FsOp::Lookup { .. } | FsOp::Getattr { .. } | FsOp::Readdir { .. }
         );
-        let order = tells.then(|| self.order_lock());
+        let order = has_attrs.then(|| self.order_lock());
         let seen = self.read_point();
         let mut bulk = Bytes::new();
         let answer = match &op {
@@ -187,8 +187,8 @@ impl Client {
         scope
     }
 
-    /// Repeats a read that failed its checksum. It first reads with apply paused, since a write in
-    /// progress also causes a mismatch. If the data are corrupt, it reports them and waits for
+    /// Repeats a read that failed its checksum.  It first reads with apply paused, since a write in
+    /// progress also causes a mismatch.  If the data are corrupt, it reports them and waits for
     /// their repair, or fails with EIO at the deadline.
     fn read_after_repair(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let client = self.clone();
@@ -242,7 +242,7 @@ impl Client {
         }
     }
 
-    /// Executes a request for file data; returns the reply and its bulk bytes. None on a checksum
+    /// Executes a request for file data; returns the reply and its bulk bytes.  None on a checksum
     /// mismatch.
     fn contents(&self, op: &FsOp) -> Result<Option<(FsRep, Bytes)>, FsError> {
         let mut bulk = Bytes::new();
@@ -277,9 +277,9 @@ impl Client {
                 FsError::Io
             })?;
         // The kernel may know a larger, speculative size, and would take a short read for the end
-        // of the file. Checksums that never match make fused read through raftd, which waits.
-        let foreseen = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
-        if foreseen.is_ok_and(|attr| attr.size > size) {
+        // of the file.  Checksums that never match make fused read through raftd, which waits.
+        let speculative = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
+        if speculative.is_ok_and(|attr| attr.size > size) {
             let whole = (size / BLOCK).saturating_sub(block).min(count);
             sums.resize(whole as usize, UNKNOWN);
             sums.resize(count as usize, BAD);
@@ -295,8 +295,8 @@ impl Client {
         Ok(file.map(|inode| (inode.size(), inode.data_version)))
     }
 
-    /// Serves a lookup or walk after a read barrier. A name created on another node must be found
-    /// here as soon as it was acknowledged there. The barrier of open does not ensure that, since
+    /// Serves a lookup or walk after a read barrier.  A name created on another node must be found
+    /// here as soon as it was acknowledged there.  The barrier of open does not ensure that, since
     /// the kernel opens only names that it has found.
     fn lookup_after_barrier(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let client = self.clone();
@@ -335,7 +335,7 @@ impl Client {
         }
     }
 
-    /// The newest entry whose effects a read may see. Its invalidations may not be pushed yet.
+    /// The newest entry whose effects a read may see.  Its invalidations may not be pushed yet.
     fn visible_index(&self) -> u64 {
         let seen = self.mounts.store.visible_index();
         // An entry that is stalled on the disk may take days to complete, so do not wait for it.
@@ -350,8 +350,8 @@ impl Client {
     async fn wait_invalidated(&self, deadline: Instant) -> bool {
         let seen = self.visible_index();
         let mut applied = self.mounts.applied.clone();
-        let told = applied.wait_for(|applied| *applied >= seen);
-        let in_time = timeout_at(deadline, told).await;
+        let pushed = applied.wait_for(|applied| *applied >= seen);
+        let in_time = timeout_at(deadline, pushed).await;
         in_time.is_ok()
     }
 
@@ -409,7 +409,7 @@ impl Client {
         target.map(FsRep::Target).map_err(fs_error)
     }
 
-    /// Reads up to `size` bytes of a file. None if they must be read again; see `read_backing`.
+    /// Reads up to `size` bytes of a file.  None if they must be read again; see `read_backing`.
     fn read(&self, ino: InodeNo, offset: u64, size: u32) -> Result<Option<Bytes>, FsError> {
         let ino = self.to_global_ino(ino)?;
         let size = (size as usize).min(IO_MAX);
@@ -429,7 +429,7 @@ impl Client {
     }
 
     /// Reads and verifies data from a backing file, never beyond the applied size: indirect writes
-    /// may lie there. None on a checksum mismatch, or if the file changed meanwhile.
+    /// may lie there.  None on a checksum mismatch, or if the file changed meanwhile.
     fn read_backing(
         &self,
         ino: InodeNo,
@@ -457,7 +457,7 @@ impl Client {
         Ok(read.filter(|_| is_still).map(Bytes::from))
     }
 
-    /// The size and the last byte of a file. None on a checksum mismatch.
+    /// The size and the last byte of a file.  None on a checksum mismatch.
     fn end(&self, ino: InodeNo) -> Result<Option<FsRep>, FsError> {
         // Prefer the applied size: a speculative write has no data in the file yet.
         let size = match self.applied_file(self.to_global_ino(ino)?)? {
@@ -487,12 +487,12 @@ impl Client {
         list.map(Bytes::from).map_err(fs_error)
     }
 
-    /// Lists entries of a directory after cookie `after`. With `plus` it includes attributes,
+    /// Lists entries of a directory after cookie `after`.  With `plus` it includes attributes,
     /// except those that a pending mutation or an uncertain entry may change.
     fn readdir(&self, ino: InodeNo, after: Cookie, size: u32, plus: bool) -> FsResult {
         let ino = self.to_global_ino(ino)?;
         let size = (size as usize).min(IO_MAX);
-        // Note the pending inodes first. A write that resolves during the listing may be missing
+        // Note the pending inodes first.  A write that resolves during the listing may be missing
         // from it, while the kernel already knows the larger size.
         let is_speculating = self.mounts.delegations.is_speculating();
         let queued = self.mounts.pending_inodes();

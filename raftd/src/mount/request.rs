@@ -49,7 +49,7 @@ pub(super) fn run_or_spawn(work: impl Future<Output = ()> + Send + 'static) {
 }
 
 impl Client {
-    /// Admits a request. Until this node has recovered, it waits, unless it is a read on a `dirty`
+    /// Admits a request.  Until this node has recovered, it waits, unless it is a read on a `dirty`
     /// mount.
     pub(super) fn request(
         self: &Arc<Self>,
@@ -68,7 +68,7 @@ impl Client {
         let deadline = Instant::now() + self.conf.timeout;
         let context = RequestContext { deadline, channel };
         let recovered = *self.mounts.recovered.borrow();
-        // An open for writing must wait for recovery. Otherwise each write would wait on its own,
+        // An open for writing must wait for recovery.  Otherwise each write would wait on its own,
         // and they would lose their order.
         let writes = matches!(op, FsOp::Open { write: true, .. });
         let dirty = self.conf.dirty && op.is_read_only() && (recovered || !writes);
@@ -104,8 +104,8 @@ impl Client {
         });
     }
 
-    /// Admits a mutation whose path the kernel resolved from cached names. After a read barrier, it
-    /// fails with `Moved` if more name invalidations were pushed than the client has `seen`.
+    /// Admits a mutation whose path the kernel resolved from cached names.  After a read barrier,
+    /// it fails with `Moved` if more name invalidations were pushed than the client has `seen`.
     pub(super) fn request_by_path(
         self: &Arc<Self>,
         id: ReqId,
@@ -241,8 +241,8 @@ impl Client {
     }
 
     /// Read barrier for the inodes in `scope`: waits until this node has applied every change to
-    /// them, and every directory rename, that any node has acknowledged. That can require recalling
-    /// a delegation. A `dirty` mount skips the barrier.
+    /// them, and every directory rename, that any node has acknowledged.  That can require
+    /// recalling a delegation.  A `dirty` mount skips the barrier.
     pub(super) async fn pass_barrier(
         &self,
         scope: &InodeSet,
@@ -291,7 +291,7 @@ impl Client {
         }
     }
 
-    /// The set of these mount-local inodes. If it includes a root that does not exist yet, the
+    /// The set of these mount-local inodes.  If it includes a root that does not exist yet, the
     /// result is all inodes, since any change may create it.
     pub(super) fn to_inode_set(&self, local: impl IntoIterator<Item = InodeNo>) -> InodeSet {
         let real = local.into_iter().map(|ino| match ino {
@@ -306,7 +306,7 @@ impl Client {
         *self.mounts.applied.borrow()
     }
 
-    /// Whether a close or fsync of `ino` can succeed at once. With delegations enabled an fsync
+    /// Whether a close or fsync of `ino` can succeed at once.  With delegations enabled an fsync
     /// never can, because any name may still be uncommitted.
     fn has_nothing_pending(&self, ino: InodeNo, op: &FsOp) -> bool {
         let is_agreed = !self.mounts.delegations.is_enabled() || !matches!(op, FsOp::Fsync { .. });

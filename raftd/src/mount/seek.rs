@@ -25,7 +25,7 @@ use common::msg::FsRep;
 /// Extents that are searched under one lock, which blocks apply.
 const STEP: usize = 4096;
 
-/// The size of a file, and whether it has a backing file. An inline file has no holes.
+/// The size of a file, and whether it has a backing file.  An inline file has no holes.
 fn shape(contents: &Contents) -> Result<(u64, bool), FsError> {
     match contents {
         Contents::Inline(bytes) => Ok((bytes.len() as u64, false)),
@@ -36,7 +36,7 @@ fn shape(contents: &Contents) -> Result<(u64, bool), FsError> {
 }
 
 impl Client {
-    /// Finds the next hole (if `hole`) or data at or after `offset`. The end of the file counts as
+    /// Finds the next hole (if `hole`) or data at or after `offset`.  The end of the file counts as
     /// a hole; an `offset` at or beyond it is an error.
     pub(super) fn seek(&self, ino: InodeNo, offset: u64, hole: bool) -> Result<FsRep, FsError> {
         let ino = self.to_global_ino(ino)?;

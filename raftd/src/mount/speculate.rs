@@ -15,7 +15,7 @@
 //! Mutations that are acknowledged before their commit, under a write delegation
 //! (session/delegation/).
 //!
-//! All replies about delegated inodes carry the same index until the next entry is applied. They
+//! All replies about delegated inodes carry the same index until the next entry is applied.  They
 //! are sent under the proposer's order lock, so that a newer one is never overtaken.
 
 use super::pace::PacedBytes;
@@ -64,8 +64,8 @@ struct Predicted {
     id: ReqId,
     outcome: Outcome,
     place: Place,
-    /// The backing file that it writes to.  The bytes are there only after the apply, so fused
-    /// gets the final reply then.
+    /// The backing file that it writes to.  The bytes are there only after the apply, so fused gets
+    /// the final reply then.
     written: Option<InodeNo>,
     paced: Option<PacedBytes>,
 }
@@ -83,8 +83,8 @@ impl ReadPoint {
         self.delegation.as_ref().is_some_and(covers)
     }
 
-    /// The index as of which a reply about these inodes is true.  Speculative changes come
-    /// after the last applied entry, and before any change by another node.
+    /// The index as of which a reply about these inodes is true.  Speculative changes come after
+    /// the last applied entry, and before any change by another node.
     pub fn index(&self, scope: impl FnOnce() -> InodeSet) -> u64 {
         self.applied + u64::from(self.is_latest(scope))
     }
@@ -111,7 +111,7 @@ fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
 }
 
 impl MutationRequest {
-    /// Whether the mutation must be committed before its reply even under a delegation. Truncation
+    /// Whether the mutation must be committed before its reply even under a delegation.  Truncation
     /// and fallocate(2) can take several entries.
     fn needs_commit(&self) -> bool {
         match &self.op {
@@ -129,7 +129,7 @@ impl Client {
         is_delegated.then(|| self.mounts.proposer.order())
     }
 
-    /// Captures the index for a reply. Call this before reading the state, which may then be newer
+    /// Captures the index for a reply.  Call this before reading the state, which may then be newer
     /// than the index, never older.
     pub(super) fn read_point(&self) -> ReadPoint {
         ReadPoint {
@@ -196,7 +196,7 @@ impl Client {
         }
     }
 
-    /// Asks for a delegation of the directory if the mutation creates a name in it. Always returns
+    /// Asks for a delegation of the directory if the mutation creates a name in it.  Always returns
     /// the request, to be committed in the ordinary way.
     fn request_delegation(&self, request: MutationRequest) -> Option<MutationRequest> {
         if let Some((dir, _)) = request.op.entry().filter(|_| request.op.creates()) {
@@ -205,7 +205,7 @@ impl Client {
         Some(request)
     }
 
-    /// Whether `op` changes an inode without links. That can be freed at any time, even if it is
+    /// Whether `op` changes an inode without links.  That can be freed at any time, even if it is
     /// delegated, so its result cannot be predicted.
     fn is_for_orphan(&self, op: &Op) -> bool {
         let meta = self.mounts.store.meta().read_speculative();
@@ -234,8 +234,8 @@ impl Client {
         order
     }
 
-    /// A permit of the proposer's window. Blocks while too many operations are uncommitted; None if
-    /// that outlasts `deadline` or the lease.
+    /// A permit of the proposer's window.  Blocks while too many operations are uncommitted; None
+    /// if that outlasts `deadline` or the lease.
     fn speculation_permit(&self, bytes: usize, deadline: Instant) -> Option<Permit> {
         let proposer = &self.mounts.proposer;
         if let Some(permit) = proposer
@@ -253,8 +253,8 @@ impl Client {
         wait(timeout_at(until, permit)).ok()
     }
 
-    /// Executes the mutation speculatively, proposes it and replies. Returns the request if only
-    /// the log can decide its result. `order` is the locked count of speculative operations.
+    /// Executes the mutation speculatively, proposes it and replies.  Returns the request if only
+    /// the log can decide its result.  `order` is the locked count of speculative operations.
     fn acknowledge_early(
         self: &Arc<Self>,
         request: MutationRequest,
@@ -329,11 +329,11 @@ impl Client {
         let mut tx = self.mounts.store.meta().speculate(order + 1);
         match apply::speculate(&mut tx, &cmd, delegation.session) {
             Ok((outcome, effects)) => (cmd, outcome, effects),
-            Err(e) => fatal!(e, "ahead"),
+            Err(e) => fatal!(e, "speculative apply"),
         }
     }
 
-    /// The callback for the committed result of a speculative mutation. It reports a loss, drops
+    /// The callback for the committed result of a speculative mutation.  It reports a loss, drops
     /// the caches after a wrong prediction, and sends the final reply to a write.
     fn when_resolved(self: Arc<Self>, predicted: Predicted) -> Done {
         Box::new(move |index, outcome| {

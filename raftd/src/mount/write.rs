@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Mutations. They are proposed in the order of their channel, and get their final reply when this
-//! node has applied them. Most writes are also acknowledged earlier, once queued.
+//! Mutations.  They are proposed in the order of their channel, and get their final reply when this
+//! node has applied them.  Most writes are also acknowledged earlier, once queued.
 
 use super::multi_entry::Remainder;
 use super::pace::PacedBytes;
@@ -52,7 +52,7 @@ pub(super) struct Mutation {
     /// The caller waits for the result.
     awaited: bool,
     /// The inode for which it counts as pending.
-    queued: Option<InodeNo>,
+    pending: Option<InodeNo>,
     /// The work that is left after its first log entry.
     rest: Option<Remainder>,
     /// Its bytes, which count against the limit of pace.rs.
@@ -129,9 +129,9 @@ impl Client {
         });
     }
 
-    /// Proposes a mutation, or appends it to the backlog if the window is full. Mutations from the
+    /// Proposes a mutation, or appends it to the backlog if the window is full.  Mutations from the
     /// bulk channel keep their order; those from the control channel overtake the backlog unless
-    /// `must_keep_order`. With `waits`, a write is not acknowledged before it is applied.
+    /// `must_keep_order`.  With `waits`, a write is not acknowledged before it is applied.
     fn mutate_ordered(self: &Arc<Self>, request: MutationRequest, waits: bool) {
         let MutationRequest {
             id,
@@ -147,7 +147,7 @@ impl Client {
         let asks = context.channel == ChannelKind::Bulk || self.mounts.is_any_low();
         let accepts = asks && !waits;
         let ordered = context.channel == ChannelKind::Bulk || self.must_keep_order(&op);
-        let (queued, accepted) = self.track_pending(id, &op, bulk.len() as u64, early, accepts);
+        let (pending, accepted) = self.track_pending(id, &op, bulk.len() as u64, early, accepts);
         let mutation = Mutation {
             id,
             paced: self.mounts.pace.add(bulk.len()),
@@ -156,8 +156,8 @@ impl Client {
             bulk,
             deadline: context.deadline,
             opens,
-            awaited: waits || queued.is_none(),
-            queued,
+            awaited: waits || pending.is_none(),
+            pending,
         };
         let mut backlog = self.backlog.lock();
         let permit = match backlog.is_empty() || !ordered {
@@ -198,8 +198,8 @@ impl Client {
         }
     }
 
-    /// Blocks the channel's thread while the backlog is too large. The socket then fills, and
-    /// writers wait in fused. The control channel, which other requests share, has a higher limit.
+    /// Blocks the channel's thread while the backlog is too large.  The socket then fills, and
+    /// writers wait in fused.  The control channel, which other requests share, has a higher limit.
     fn apply_backpressure(
         &self,
         mut backlog: MutexGuard<'_, VecDeque<Mutation>>,
@@ -216,7 +216,7 @@ impl Client {
         }
     }
 
-    /// Task: proposes the backlog in order as permits become free. Ends after the client is
+    /// Task: proposes the backlog in order as permits become free.  Ends after the client is
     /// detached and the backlog is empty.
     pub(super) async fn drain_backlog(self: Arc<Self>) {
         loop {
@@ -256,8 +256,8 @@ impl Client {
         }
     }
 
-    /// Registers a write, or an `early` setattr, as pending. The latter saves tar(1) a round trip
-    /// per attribute. Returns the inode, and the early acknowledgement to send, if any; a write
+    /// Registers a write, or an `early` setattr, as pending.  The latter saves tar(1) a round trip
+    /// per attribute.  Returns the inode, and the early acknowledgement to send, if any; a write
     /// gets one only with `accepts`.
     fn track_pending(
         &self,
@@ -286,7 +286,7 @@ impl Client {
     }
 
     fn forget_pending(&self, mutation: &Mutation) {
-        if let Some(ino) = mutation.queued {
+        if let Some(ino) = mutation.pending {
             self.mounts.remove_pending(ino);
         }
     }
@@ -302,7 +302,7 @@ impl Client {
             deadline,
             opens,
             awaited,
-            queued,
+            pending,
             rest,
         } = mutation;
         let dirs = op.dirs();
@@ -330,7 +330,7 @@ impl Client {
                 false => client.reply_soon(id, index, answer),
             }
             // Only after the reply, which a request that waits for this mutation must not overtake.
-            if let Some(ino) = queued {
+            if let Some(ino) = pending {
                 client.mounts.remove_pending(ino);
             }
         };
@@ -358,7 +358,7 @@ impl Client {
         proposer.propose_checked(op, bulk, options, permit, Box::new(done), check);
     }
 
-    /// Converts the result of apply to a reply. With `opens`, also counts the new handle.
+    /// Converts the result of apply to a reply.  With `opens`, also counts the new handle.
     pub(super) fn to_reply(&self, outcome: Outcome, opens: bool) -> FsResult {
         outcome.and_then(|reply| match reply {
             Reply::Done | Reply::SessionStarted | Reply::Locked { .. } | Reply::Waiting { .. } => {
@@ -371,7 +371,7 @@ impl Client {
             }
             Reply::Entry { attr, created } => {
                 // The file already existed, and the kernel has not checked that the caller may open
-                // it. ESTALE makes it look the name up again.
+                // it.  ESTALE makes it look the name up again.
                 if opens && !created {
                     return Err(FsError::Stale);
                 }

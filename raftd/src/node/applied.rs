@@ -33,17 +33,17 @@ use common::{fatal, log_warn};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
-/// The services that are told of each applied entry. They are created after openraft, which already
-/// needs the callback.
+/// The services that are told of each applied entry.  They are created after openraft, which
+/// already needs the callback.
 pub(super) struct Subscribers {
     pub proposer: Arc<Proposer>,
     pub delegations: Arc<Delegations>,
     pub mounts: Arc<Mounts>,
 }
 
-/// Builds the callback that the state machine calls after each entry, in log order. It updates
-/// leases and peers, tells the `subscribers`, and then publishes the index in `applied`. Entries up
-/// to `replayed_upto` were committed before the start.
+/// Builds the callback that the state machine calls after each entry, in log order.  It updates
+/// leases and peers, tells the `subscribers`, and then publishes the index in `applied`.  Entries
+/// up to `replayed_upto` were committed before the start.
 pub(super) fn apply_callback(
     subscribers: Arc<OnceLock<Subscribers>>,
     leases: Arc<Leases>,
@@ -80,7 +80,7 @@ pub(super) fn apply_callback(
     })
 }
 
-/// Records on disk that a peer's old store must be refused, and resets its connections. This waits
+/// Records on disk that a peer's old store must be refused, and resets its connections.  This waits
 /// for the disk, because it must be durable before a checkpoint covers the entry.
 fn retire_store(peers: &Peers, node: NodeId, store: u64) {
     let known_peers = peers.me.store.known_peers();
@@ -92,7 +92,7 @@ fn retire_store(peers: &Peers, node: NodeId, store: u64) {
 }
 
 /// At the start: restores the peer table from the last checkpoint, and from the marker of a forced
-/// recovery that is not committed yet. Restarts for a resync if those are unreadable.
+/// recovery that is not committed yet.  Restarts for a resync if those are unreadable.
 pub(super) fn restore_members(peers: &Peers) {
     let store = &peers.me.store;
     let read = || {
@@ -127,7 +127,7 @@ pub(super) fn restore_members(peers: &Peers) {
     record_cluster_version(peers, store.cluster_version());
 }
 
-/// Copies a changed member to the peer table and to the file of known peers. After an error,
+/// Copies a changed member to the peer table and to the file of known peers.  After an error,
 /// `restore_members` repeats this at the next start.
 fn record_member(peers: &Peers, node: NodeId, member: &Member) {
     let known_peers = peers.me.store.known_peers();
@@ -146,7 +146,7 @@ fn record_member(peers: &Peers, node: NodeId, member: &Member) {
 }
 
 /// Records the cluster version in the data directory, so that an older release refuses to open a
-/// log that it cannot read. After an error, this is repeated at the next start.
+/// log that it cannot read.  After an error, this is repeated at the next start.
 fn record_cluster_version(peers: &Peers, version: u16) {
     if let Err(e) = block_in_place(|| peers.me.store.set_cluster_version(version)) {
         log_warn!(e, "identity");

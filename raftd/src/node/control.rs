@@ -14,9 +14,9 @@
 
 //! The control socket, which serves dfsctl(8) and mount_dfs(8).
 //!
-//! The kernel tells the client's user ID: root may do everything, other users may only show. A
-//! malformed request closes its connection and nothing else. No client can lock others out: idle
-//! ones are closed, and when there are too many, a new one evicts the oldest. Root and the other
+//! The kernel tells the client's user ID: root may do everything, other users may only show.  A
+//! malformed request closes its connection and nothing else.  No client can lock others out: idle
+//! ones are closed, and when there are too many, a new one evicts the oldest.  Root and the other
 //! users have separate slots.
 
 use super::parent::{Parent, ACTION_TIMEOUT};
@@ -108,8 +108,8 @@ impl Control {
         }
     }
 
-    /// Serves one client until it closes or is evicted. A client in a long-running request, such as
-    /// a lock, cannot be evicted.
+    /// Serves one client until it closes or is evicted.  A client in a long-running request, such
+    /// as a lock, cannot be evicted.
     async fn serve_client(
         &self,
         fd: OwnedFd,
@@ -134,7 +134,7 @@ impl Control {
         }
     }
 
-    /// Answers requests until the client closes. Returns early with a request that takes over the
+    /// Answers requests until the client closes.  Returns early with a request that takes over the
     /// connection.
     async fn serve_requests(
         &self,
@@ -199,7 +199,7 @@ impl Control {
         })
     }
 
-    /// Executes an action. Those that raftd does not handle go to the parent process.
+    /// Executes an action.  Those that raftd does not handle go to the parent process.
     async fn execute(&self, req: CtlReq) -> Vec<CtlRep> {
         let (local, conf) = (&self.local, &self.local.conf());
         let consensus = &local.consensus;
@@ -322,7 +322,7 @@ impl Control {
         sent
     }
 
-    /// Serves dfsctl verify, for one client at a time. The run ends if the client disconnects.
+    /// Serves dfsctl verify, for one client at a time.  The run ends if the client disconnects.
     async fn serve_verify(&self, mut client: CtlClient) -> Result<(), ImsgError> {
         let Ok(_permit) = self.verifying.try_acquire() else {
             return client.send(vec![CtlRep::Result(CtlResult::Busy)]).await;
@@ -344,7 +344,7 @@ impl Control {
     }
 }
 
-/// The connected clients, oldest first. Dropping a sender evicts its client.
+/// The connected clients, oldest first.  Dropping a sender evicts its client.
 #[derive(Default)]
 struct ClientSlots(VecDeque<oneshot::Sender<()>>);
 

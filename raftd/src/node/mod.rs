@@ -13,7 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! The top layer: `Node` owns all services, and connects them to the parent process, dfsctl and the
-//! peers. No lower layer knows this module.
+//! peers.  No lower layer knows this module.
 //!
 //! | Module | Job |
 //! | --- | --- |
@@ -84,7 +84,7 @@ impl Node {
         &self.mounts.delegations
     }
 
-    /// Applies a reloaded configuration. The parent has already refused changes that need a
+    /// Applies a reloaded configuration.  The parent has already refused changes that need a
     /// restart.
     pub fn reconf(&self, mut conf: Conf) {
         self.consensus.peers.reconf(&conf.peers);
@@ -113,7 +113,7 @@ impl Node {
         }
     }
 
-    /// The inode at `path` in the local state. A path at or below a mount point of dfsd.conf is
+    /// The inode at `path` in the local state.  A path at or below a mount point of dfsd.conf is
     /// resolved through that mount; any other is relative to the root of the file system.
     pub fn resolve(&self, path: &Path) -> Result<InodeNo, OpError> {
         if path.components().any(|c| c == Component::ParentDir) {

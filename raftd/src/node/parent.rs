@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The channel to the parent process. A malformed message is fatal: it is a bug or an attack.
+//! The channel to the parent process.  A malformed message is fatal: it is a bug or an attack.
 
 use super::socket::{read_ready, readiness};
 use super::Node;
@@ -99,7 +99,7 @@ fn fatal_imsg(e: ImsgError) -> ! {
     fatal!(e, "parent")
 }
 
-/// Receives everything up to IMSG_STARTUP. Runs as root, before any thread exists.
+/// Receives everything up to IMSG_STARTUP.  Runs as root, before any thread exists.
 pub fn startup(channel: &mut ParentChannel) -> Startup {
     let mut reconf = Reconf::default();
     let (mut conf, mut secret, mut listener, mut control) = (None, None, None, None);
@@ -141,7 +141,7 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
     }
 }
 
-/// The channel to the parent inside the runtime. One task reads it; any may send.
+/// The channel to the parent inside the runtime.  One task reads it; any may send.
 pub struct Parent {
     channel: Mutex<ParentChannel>,
     socket: UnixStream,
@@ -162,7 +162,7 @@ impl Parent {
         }))
     }
 
-    /// Sends a message and blocks until it is written. Messages are small and rare, so the socket
+    /// Sends a message and blocks until it is written.  Messages are small and rare, so the socket
     /// has space.
     pub fn send(&self, msg: &RaftdToParent) {
         let mut channel = self.channel.lock();
@@ -204,7 +204,7 @@ impl Parent {
         }
     }
 
-    /// Handles the `early` messages and then all further ones. Returns when the parent closes the
+    /// Handles the `early` messages and then all further ones.  Returns when the parent closes the
     /// channel, which tells raftd to stop.
     pub async fn serve(&self, node: &Arc<Node>, early: Vec<Imsg<ParentToRaftd>>) {
         let mut dispatch = Dispatch {
@@ -284,8 +284,8 @@ struct SocketPair {
 
 impl SocketPair {
     /// Adds one socket; returns the control and the bulk socket once both have arrived.
-    fn add(&mut self, lane: ChannelKind, fd: OwnedFd) -> Option<(OwnedFd, OwnedFd)> {
-        match lane {
+    fn add(&mut self, channel: ChannelKind, fd: OwnedFd) -> Option<(OwnedFd, OwnedFd)> {
+        match channel {
             ChannelKind::Control => self.control = Some(fd),
             ChannelKind::Bulk => self.bulk = Some(fd),
         }

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl quota. The rules are in fs/quota.rs.
+//! dfsctl quota.  The rules are in fs/quota.rs.
 
 use super::Node;
 use crate::fs::op::Op;
@@ -52,7 +52,7 @@ pub async fn change(node: &Node, path: &Path, op: impl FnOnce(InodeNo) -> Op) ->
     }
 }
 
-/// The quota that applies to `path`. Without a path: the global quota, then all others.
+/// The quota that applies to `path`.  Without a path: the global quota, then all others.
 pub async fn show(node: &Node, path: Option<&Path>) -> Result<Vec<CtlQuota>, CtlResult> {
     let ino = resolve(node, path.unwrap_or(Path::new("/"))).await?;
     let quotas = quotas_of(node, path.map(|_| ino)).map_err(refused)?;

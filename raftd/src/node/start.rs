@@ -185,7 +185,7 @@ impl Node {
         node
     }
 
-    /// Starts the maintenance tasks. Repair and scrub need a complete local copy.
+    /// Starts the maintenance tasks.  Repair and scrub need a complete local copy.
     fn start_tasks(self: &Arc<Self>, is_resyncing: bool) {
         let (consensus, conf) = (|| self.consensus.clone(), || self.conf.subscribe());
         spawn(capacity::report_capacity(consensus(), conf()));
@@ -222,8 +222,8 @@ impl Node {
         });
     }
 
-    /// Starts the tasks that ask the parent to restart raftd: before and after a resync, and
-    /// when the cluster has removed this node.
+    /// Starts the tasks that ask the parent to restart raftd: before and after a resync, and when
+    /// the cluster has removed this node.
     pub fn watch_for_restart(self: &Arc<Self>, parent: &Arc<Parent>) {
         let (node, to) = (self.clone(), parent.clone());
         spawn(async move {
@@ -296,7 +296,7 @@ async fn start_raft(
         Err(e) => fatal!(e, "raft"),
     };
     raft.runtime_config().elect(false);
-    // All nodes listed in dfsd.conf write the same first entry, so they can start in any order. A
+    // All nodes listed in dfsd.conf write the same first entry, so they can start in any order.  A
     // node that joined with a token gets a snapshot and the log from its peers instead.
     match raft.is_initialized().await {
         Ok(true) => {}

@@ -35,14 +35,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
-
 pub const NO_CLUSTER: &str = "in no cluster: use dfsctl init or dfsctl join";
 const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
-
 const COUNTERS_WRONG: &str = "metadata: usage counters are wrong: waiting for a recount";
 
 impl Node {
-    /// The first line of dfsctl status. Tries a read barrier to learn if this node is current.
+    /// The first line of dfsctl status.  Tries a read barrier to learn if this node is current.
     pub async fn show_summary(&self) -> CtlSummary {
         let is_current = self
             .consensus
@@ -80,46 +78,35 @@ impl Node {
 
     /// The most urgent condition that needs an administrator's attention, if any.
     fn alarm(&self) -> Option<String> {
+        let store = &self.consensus.store;
         if self.consensus.id() == NO_NODE_ID {
             return Some(NO_CLUSTER.into());
         }
         if membership::has_left(&self.consensus) {
             return Some("has left the cluster: stop dfsd and empty the data directory".into());
         }
-        if self.consensus.store.is_expelled() {
+        if store.is_expelled() {
             return Some(expelled::ALARM.into());
         }
-        if self.consensus.store.is_resyncing() {
+        if store.is_resyncing() {
             return Some(self.resync_progress.to_string());
         }
-        let is_stalled = self.consensus.store.log().stats().stalled;
+        let is_stalled = store.log().stats().stalled;
         let log = is_stalled
             .then_some(health::NO_ROOM)
             .or(self.health.alarm());
         let log = log.map(str::to_string);
-        let miscounted = recount::is_due(&self.consensus.store.meta().read()).unwrap_or(false);
+        let miscounted = recount::is_due(&store.meta().read()).unwrap_or(false);
         let miscounted = miscounted.then(|| COUNTERS_WRONG.to_string());
-        let corrupt_log = self
-            .consensus
-            .store
-            .log()
-            .is_damaged()
-            .then(|| LOG_CORRUPT.to_string());
-        let meta = self.consensus.store.meta().alarm().or(corrupt_log);
-        let wrong = match self.consensus.store.damage.count() {
+        let corrupt_log = store.log().is_damaged().then(|| LOG_CORRUPT.to_string());
+        let meta = store.meta().alarm().or(corrupt_log);
+        let wrong = match store.damage.count() {
             0 => None,
             n => Some(format!(
                 "file data: {n} MB with corrupt blocks: not repaired yet"
             )),
         };
-        let alarm = self
-            .consensus
-            .store
-            .alarm()
-            .or(meta)
-            .or(log)
-            .or(miscounted)
-            .or(wrong);
+        let alarm = store.alarm().or(meta).or(log).or(miscounted).or(wrong);
         let alarm = alarm.or_else(|| self.divergence_alarm());
         let alarm = alarm.or_else(|| self.mounts.loss_alarm());
         let alarm = alarm.or_else(|| self.differences.alarm());
@@ -149,7 +136,7 @@ impl Node {
         nodes.collect()
     }
 
-    /// The record of one node. `member` is its role in the member table.
+    /// The record of one node.  `member` is its role in the member table.
     fn show_peer(
         &self,
         m: &RaftMetrics<TypeConfig>,
@@ -268,8 +255,9 @@ impl Node {
     }
 
     pub fn show_log(&self) -> CtlLog {
+        let store = &self.consensus.store;
         let m = self.consensus.metrics();
-        let log: &LogStore = self.consensus.store.log();
+        let log: &LogStore = store.log();
         let stats = log.stats();
         // Do not hold both locks: the holder of the order lock may wait for apply, which needs the
         // other.
@@ -281,8 +269,8 @@ impl Node {
             flushed: *log.flushed().borrow(),
             committed: m.local_committed.map_or(0, |id| id.index),
             applied,
-            checkpoint: self.consensus.store.checkpointed().index().unwrap_or(0),
-            floor: self.consensus.store.compaction_index(),
+            checkpoint: store.checkpointed().index().unwrap_or(0),
+            floor: store.compaction_index(),
             segments: stats.segments,
             spare: stats.spare,
             bytes: log.bytes(),
@@ -290,7 +278,7 @@ impl Node {
             groups: stats.groups,
             flushes: stats.flushes,
             written: stats.written,
-            checkpoints: self.consensus.store.checkpoint_count(),
+            checkpoints: store.checkpoint_count(),
             ahead,
             recalls: self.delegations().recalls(),
             unasked: self
@@ -313,8 +301,8 @@ fn role(state: ServerState) -> Role {
     }
 }
 
-/// The last index that the leader knows to be in a peer's log, or else the one that the peer
-/// has reported.
+/// The last index that the leader knows to be in a peer's log, or else the one that the peer has
+/// reported.
 fn matched(m: &RaftMetrics<TypeConfig>, id: NodeId, reported: u64) -> u64 {
     match m.replication.as_ref().and_then(|all| all.get(&id)) {
         Some(matched) => matched.map_or(0, |id| id.index),

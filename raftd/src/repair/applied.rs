@@ -20,7 +20,6 @@ use std::time::Duration;
 
 /// How long `wait_applied` waits.
 pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
-
 pub(super) const POLL: Duration = Duration::from_millis(10);
 
 /// The index of the last entry that is completely applied.
@@ -41,15 +40,15 @@ pub async fn wait_applied(store: &Store, index: u64) -> bool {
     true
 }
 
-/// Waits until the entries that were committed before the start are applied again. Until then,
+/// Waits until the entries that were committed before the start are applied again.  Until then,
 /// after a crash, backing files can be newer than the metadata.
 pub(super) async fn wait_replayed(store: &Store) {
     let known = store.log().recovered().committed.map_or(0, |id| id.index);
     while !wait_applied(store, known).await {}
 }
 
-/// Whether files may be newer than their checksums.  Before a crash, apply may have gone
-/// beyond the commit index that the log has recorded.
+/// Whether files may be newer than their checksums.  Before a crash, apply may have gone beyond the
+/// commit index that the log has recorded.
 pub(super) fn is_replaying(store: &Store) -> bool {
     let last = [store.log().recovered().last, store.log().last()];
     let tail = last.map(|id| id.map_or(0, |id| id.index)).into_iter().min();

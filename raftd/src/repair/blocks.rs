@@ -15,9 +15,9 @@
 //! Repairs blocks that fail their checksum (store/checksum.rs) with copies from peers.
 //!
 //! Readers and the scrub report damaged extents (store/damage.rs); a reader then waits for the
-//! repair. A peer's copy is as of an entry that this node may not have applied yet. So the repair
+//! repair.  A peer's copy is as of an entry that this node may not have applied yet.  So the repair
 //! first waits for that entry, and then writes only the blocks that are corrupt here and that no
-//! entry has written since they were examined. If a block has a recorded checksum, the peer's copy
+//! entry has written since they were examined.  If a block has a recorded checksum, the peer's copy
 //! must match it.
 
 use super::applied::{applied_index, is_replaying, wait_applied, wait_replayed};
@@ -66,45 +66,40 @@ pub fn is_corrupt(store: &Store, at: ExtentId) -> bool {
     if between.is_none() || store.is_witness() || store.is_resyncing() || is_replaying(store) {
         return false;
     }
-    extent_len(store, ino, extent).is_ok_and(|len| {
-        let read = || {
-            store
-                .data()
-                .read_direct(ino, extent * EXTENT_BYTES, len as usize)
-        };
-        len > 0 && mismatches(store, at, &read())
-    })
+    let (data, offset) = (store.data(), extent * EXTENT_BYTES);
+    let fails = |len| mismatches(store, at, &data.read_direct(ino, offset, len as usize));
+    extent_len(store, ino, extent).is_ok_and(|len| len > 0 && fails(len))
 }
 
 /// Task: repairs the reported extents one by one, and postpones those that fail.
 pub async fn run(consensus: Consensus) {
     wait_replayed(&consensus.store).await;
-    let wrong = &consensus.store.damage;
+    let damage = &consensus.store.damage;
     let mut last = None;
     loop {
-        let at = match wrong.next(last) {
+        let at = match damage.next(last) {
             Ok(at) => at,
             Err(Some(due)) => {
-                let _ = timeout_at(due, wrong.reported.notified()).await;
+                let _ = timeout_at(due, damage.reported.notified()).await;
                 continue;
             }
             Err(None) => {
-                wrong.reported.notified().await;
+                damage.reported.notified().await;
                 continue;
             }
         };
         last = Some(at);
         let (ino, extent) = at;
         match repair(&consensus, at).await {
-            Ok(RepairOutcome::Intact) => wrong.resolve(at),
+            Ok(RepairOutcome::Intact) => damage.resolve(at),
             Ok(RepairOutcome::Repaired) => {
-                wrong.resolve(at);
+                damage.resolve(at);
                 log_info!("inode {ino}: megabyte {extent}: repaired");
             }
             Ok(RepairOutcome::Retry) => sleep(RETRY_SOON).await,
             Err(e) => {
                 log_debug!("inode {ino}: megabyte {extent}: {e}");
-                wrong.postpone(at);
+                damage.postpone(at);
                 sleep(RETRY_SOON).await;
             }
         }
@@ -125,7 +120,7 @@ struct LocalExtent {
     /// The recorded checksum of each block, or `UNKNOWN`.
     recorded: Vec<u32>,
     /// The hash of each block, for a peer to compare; zeros if the block is unreadable.
-    sums: Vec<BlockSum>,
+    hashes: Vec<BlockSum>,
     /// The blocks that are unreadable, unverified or fail their checksum.
     suspect: Vec<usize>,
 }
@@ -157,7 +152,7 @@ fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
     let blocks = u64::from(len).div_ceil(BLOCK);
     let mut recorded = store.checksums(ino, extent * EXTENT_BYTES / BLOCK, blocks)?;
     recorded.resize(blocks as usize, UNKNOWN);
-    let (mut sums, mut suspect) = (Vec::with_capacity(recorded.len()), Vec::new());
+    let (mut hashes, mut suspect) = (Vec::with_capacity(recorded.len()), Vec::new());
     for (n, recorded) in recorded.iter().enumerate() {
         let begin = n as u64 * BLOCK;
         let (at, size) = (extent * EXTENT_BYTES + begin, BLOCK as usize);
@@ -169,42 +164,36 @@ fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
         let rest = (u64::from(len) - begin).min(BLOCK) as usize;
         // Readers treat a backing file that is too short as corrupt, even where it had zeros.
         let memory = memory.ok().filter(|memory| memory.len() >= rest);
-        // `read_disk` pads the last block of a file with zeros; `read` does not.
+        // `read_direct` pads the last block of a file with zeros; `read` does not.
         let memory = memory.map(|mut memory| {
             memory.resize(size, 0);
             memory
         });
-        let local = disk
-            .ok()
-            .filter(|disk| memory.is_some_and(|memory| memory == *disk));
-        if !local
-            .as_ref()
-            .is_some_and(|local| verify_blocks(local, &[*recorded]))
-        {
+        let block = disk.ok().filter(|disk| memory.as_ref() == Some(disk));
+        let is_intact = |block: &Vec<u8>| verify_blocks(block, &[*recorded]);
+        if !block.as_ref().is_some_and(is_intact) {
             suspect.push(n);
         }
-        let sum = local.map(|mut local| {
-            local.resize(rest, 0);
-            source::block_hash(&local)
+        let hash = block.map(|mut block| {
+            block.resize(rest, 0);
+            source::block_hash(&block)
         });
-        sums.push(sum.unwrap_or_default());
+        hashes.push(hash.unwrap_or_default());
     }
     Ok(LocalExtent {
         len,
         recorded,
-        sums,
+        hashes,
         suspect,
     })
 }
 
 /// The number of bytes that a file has in `extent`; 0 if it has no backing file.
 pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result<u32> {
-    let size = match inode::get(&store.meta().read(), ino).map_err(io::Error::other)? {
-        Some(inode) => match inode.contents {
-            Contents::Backing { size, .. } => size,
-            _ => 0,
-        },
-        None => 0,
+    let inode = inode::get(&store.meta().read(), ino).map_err(io::Error::other)?;
+    let size = match inode.map(|inode| inode.contents) {
+        Some(Contents::Backing { size, .. }) => size,
+        _ => 0,
     };
     Ok(size.saturating_sub(extent * EXTENT_BYTES).min(EXTENT_BYTES) as u32)
 }
@@ -250,7 +239,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
         ino,
         extent,
         len: local.len,
-        sums: local.sums.clone(),
+        sums: local.hashes.clone(),
     };
     let extents = vec![wanted];
     let fetch = Fetch { after, extents };
@@ -279,8 +268,8 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     Err(last)
 }
 
-/// Repairs the suspect blocks of `local` from a peer's reply, and records their checksums. Apply
-/// must be paused. An error means that this reply could not repair all of them.
+/// Repairs the suspect blocks of `local` from a peer's reply, and records their checksums.  Apply
+/// must be paused.  An error means that this reply could not repair all of them.
 fn write_blocks(
     store: &Store,
     at: ExtentId,
@@ -304,7 +293,7 @@ fn write_blocks(
     for (n, (state, recorded)) in states.iter().zip(&local.recorded).enumerate() {
         let begin = n as u64 * BLOCK;
         let size = (u64::from(local.len) - begin).min(BLOCK) as usize;
-        let given = match state {
+        let received = match state {
             Block::Included if size <= rest.len() => rest.split_to(size),
             Block::Included => return Err(invalid("reply is too short")),
             _ => bytes::Bytes::new(),
@@ -333,7 +322,7 @@ fn write_blocks(
             }
             // The peer has the same bytes, so at most the local checksum was wrong.
             Block::Same => true,
-            _ if *recorded > UNVERIFIED && block_checksum(&given) != *recorded => {
+            _ if *recorded > UNVERIFIED && block_checksum(&received) != *recorded => {
                 failed = Some("the peer's block fails the local checksum");
                 continue;
             }
@@ -344,7 +333,7 @@ fn write_blocks(
             is_repaired |= *recorded != UNVERIFIED;
             continue;
         }
-        let mut block = given.to_vec();
+        let mut block = received.to_vec();
         block.resize(size, 0);
         match data.repair(ino, at, &block) {
             // A partial write to an unreadable block fails, so overwrite all of it first.
@@ -357,7 +346,7 @@ fn write_blocks(
         if size < BLOCK as usize {
             data.shorten(ino, at + size as u64)?;
         }
-        store.set_checksums(ino, number, &[block_checksum(&given)])?;
+        store.set_checksums(ino, number, &[block_checksum(&received)])?;
         is_repaired = true;
     }
     if let Some(why) = failed {

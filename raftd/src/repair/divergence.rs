@@ -27,12 +27,11 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// By then a diverged node has recomputed its digest, which may have cured the mismatch.
 const REQUEST_AFTER: Duration = Duration::from_secs(8);
-
 /// The least time between two requests to one node: if one resync did not help, nor will more.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Task: on the leader, tells a diverged member to resync. It tells only one at a time, and only if
-/// the cluster can spare it, because a bug could make all nodes diverge.
+/// Task: on the leader, tells a diverged member to resync.  It tells only one at a time, and only
+/// if the cluster can spare it, because a bug could make all nodes diverge.
 pub async fn watch_peers(consensus: Consensus) {
     let mut diverged: Option<(NodeId, Instant)> = None;
     let mut requested: HashMap<NodeId, Instant> = HashMap::new();

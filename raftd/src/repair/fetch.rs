@@ -23,7 +23,6 @@ use std::io;
 use std::time::Duration;
 
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
 /// Sends a request on the link for bulk data, and waits for the reply.
@@ -33,7 +32,7 @@ pub async fn request(consensus: &Consensus, node: NodeId, msg: PeerMsg) -> io::R
     answer.map_err(|e| io::Error::new(e.kind(), format!("node {node}: {e}")))
 }
 
-/// Fetches file data from the peers in turn, beginning with number `attempt`, until one replies. A
+/// Fetches file data from the peers in turn, beginning with number `attempt`, until one replies.  A
 /// reply with corrupt blocks is accepted only after two tries per peer.
 pub(super) async fn fetch_blocks(
     consensus: &Consensus,
@@ -47,7 +46,7 @@ pub(super) async fn fetch_blocks(
             if let Ok(PeerMsg::FetchRep(blocks)) =
                 request(consensus, *node, PeerMsg::Fetch(fetch.clone())).await
             {
-                // Another peer may have intact copies. A reply with unverified blocks does not
+                // Another peer may have intact copies.  A reply with unverified blocks does not
                 // count as a try: after a crash, that peer soon verifies them.
                 let mut states = blocks.states.iter().flatten();
                 tried += usize::from(!states.any(|state| *state == Block::Corrupt(UNVERIFIED)));

@@ -14,8 +14,8 @@
 
 //! Detects and repairs damage to this node's copy of the file system.
 //!
-//! A corrupt block is fetched from a peer. Corrupt or diverged metadata, and a log that ends before
-//! the entries the leader still has, are repaired by a resync (snapshot transfer).
+//! A corrupt block is fetched from a peer.  Corrupt or diverged metadata, and a log that ends
+//! before the entries the leader still has, are repaired by a resync (snapshot transfer).
 //!
 //! | Module | Job |
 //! | --- | --- |

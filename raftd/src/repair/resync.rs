@@ -30,9 +30,9 @@
 //!
 //! store/datadir/resync.rs explains why a crash at any point is safe; source.rs is the peer's side.
 //! During the transfer this node votes and takes heartbeats, but accepts no entries and serves no
-//! reads. File data are copied as they are at the time, newer than the checkpoint; replaying the
-//! log makes them consistent. The leader retains that log up to its limit (space/compaction.rs). If
-//! that is not enough the resync starts over, with less to fetch.
+//! reads.  File data are copied as they are at the time, newer than the checkpoint; replaying the
+//! log makes them consistent.  The leader retains that log up to its limit (space/compaction.rs).
+//! If that is not enough the resync starts over, with less to fetch.
 
 use super::divergence::wait_diverged;
 use super::fetch::{request, RETRY};
@@ -77,7 +77,7 @@ pub async fn watch(consensus: &Consensus, progress: &Progress) {
 }
 
 /// Returns when the leader has compacted entries that this node lacks, and a peer can serve a
-/// snapshot. Without such a peer, the local copy may be the last one and must stay.
+/// snapshot.  Without such a peer, the local copy may be the last one and must stay.
 async fn wait_log_gone(consensus: &Consensus) {
     let peers = &consensus.peers;
     peers.log_gone.notified().await;
@@ -86,7 +86,7 @@ async fn wait_log_gone(consensus: &Consensus) {
     }
 }
 
-/// Returns when the metadata are corrupt and the cluster can spare this node. Under the same
+/// Returns when the metadata are corrupt and the cluster can spare this node.  Under the same
 /// condition, quarantines a corrupt log.
 async fn wait_corrupt(consensus: &Consensus) {
     let me = consensus.id();
@@ -134,8 +134,8 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
     log_info!("resync: complete");
 }
 
-/// Copies a peer's checkpoint into a new database and checks its digest. The first attempt asks the
-/// leader, which retains the log; later ones ask the other peers in turn.
+/// Copies a peer's checkpoint into a new database and checks its digest.  The first attempt asks
+/// the leader, which retains the log; later ones ask the other peers in turn.
 async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<Meta> {
     let mut sources = consensus.peers.sources();
     let leader = consensus.metrics().current_leader;

@@ -14,7 +14,7 @@
 
 //! The second phase of a resync: brings the backing files up to the new metadata.
 //!
-//! Files whose data version is unchanged are kept. For the others, this node sends the hashes of
+//! Files whose data version is unchanged are kept.  For the others, this node sends the hashes of
 //! its blocks, and the peer returns only the blocks that differ.
 
 use super::fetch::fetch_blocks;
@@ -28,7 +28,7 @@ use crate::meta::{Meta, MetaError};
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch};
 use crate::raft::Consensus;
 use crate::store::checksum::IN_RECORD;
-use crate::store::position;
+use crate::store::{position, Store};
 use crate::util::invalid;
 use bytes::Bytes;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN};
@@ -44,27 +44,19 @@ use std::{fmt, io};
 
 /// Bytes of metadata that are committed to the new database at a time.
 pub(super) const BATCH_BYTES: usize = 16 << 20;
-
-/// Concurrent fetches. More would time out on a slow link.
+/// Concurrent fetches.  More would time out on a slow link.
 const IN_FLIGHT: usize = 8;
-
 /// Inodes that are compared at a time.
 const INODES: usize = 256;
-
-/// Backing files are synced after this many bytes or files. The limit is lower while the cluster is
-/// busy, because log flushes on the same disk wait behind a large sync.
+/// Backing files are synced after this many bytes or files.  The limit is lower while the cluster
+/// is busy, because log flushes on the same disk wait behind a large sync.
 const SYNC_BYTES: u64 = 256 << 20;
-
 const SYNC_BYTES_BUSY: u64 = 16 << 20;
-
 const SYNC_FILES: u64 = 4096;
-
 /// The cluster is busy if it logs more than `IDLE_ENTRIES` in `LOAD_INTERVAL`.
 const LOAD_INTERVAL: Duration = Duration::from_secs(2);
-
 const IDLE_ENTRIES: u64 = 20;
-
-/// While the cluster is busy, the transfer pauses this long per millisecond of its work. With all
+/// While the cluster is busy, the transfer pauses this long per millisecond of its work.  With all
 /// nodes on two processors and one disk, writers then keep 5/6 of their rate.
 const PAUSE: Duration = Duration::from_millis(9);
 
@@ -115,7 +107,7 @@ struct StaleFile {
     blocks: u64,
     /// A local backing file exists, and parts of it may be current.
     exists: bool,
-    /// The next extent to request. Below byte `done`, everything is requested or is a hole.
+    /// The next extent to request.  Below byte `done`, everything is requested or is a hole.
     extent: u64,
     done: u64,
 }
@@ -134,9 +126,10 @@ struct RequestedExtent {
 /// The transfer of file data for the metadata in `new`.
 pub(super) struct DataTransfer<'a> {
     consensus: &'a Consensus,
+    store: &'a Store,
     progress: &'a Progress,
     new: Meta,
-    /// The metadata are as of this entry. File data are as of entries from there to `upto`.
+    /// The metadata are as of this entry.  File data are as of entries from there to `upto`.
     snapshot_index: u64,
     upto: u64,
     /// The inode at which the search for stale files continues; None when it is finished.
@@ -154,6 +147,7 @@ impl<'a> DataTransfer<'a> {
     pub fn new(consensus: &'a Consensus, progress: &'a Progress, new: Meta) -> DataTransfer<'a> {
         DataTransfer {
             consensus,
+            store: &consensus.store,
             progress,
             new,
             snapshot_index: 0,
@@ -168,23 +162,20 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Fetches all stale files and syncs them. Returns the last entry whose effects they may
+    /// Fetches all stale files and syncs them.  Returns the last entry whose effects they may
     /// contain; this node must not serve reads before it has applied that entry.
     pub async fn run(mut self) -> io::Result<u64> {
-        debug_assert!(
-            self.consensus.store.is_resyncing(),
-            "files change outside the log"
-        );
+        debug_assert!(self.store.is_resyncing(), "files change outside the log");
         self.snapshot_index = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
         // A lagging peer may have less than this node had.
-        if Some(self.snapshot_index) < self.consensus.store.checkpointed().index() {
+        if Some(self.snapshot_index) < self.store.checkpointed().index() {
             return Err(io::Error::other(
                 "the snapshot is older than the local state",
             ));
         }
         self.consensus.peers.set_resync_index(self.snapshot_index);
         self.upto = self.snapshot_index;
-        if self.consensus.store.is_witness() {
+        if self.store.is_witness() {
             return Ok(self.upto);
         }
         let totals = superblock::load(&self.new.read()).map_err(io::Error::other)?;
@@ -251,7 +242,7 @@ impl<'a> DataTransfer<'a> {
 
     /// Removes or shortens backing files as the new metadata say, before more space is needed.
     fn free_space(&mut self) -> io::Result<()> {
-        let data = self.consensus.store.data();
+        let data = self.store.data();
         for dir in 0..=u8::MAX {
             for ino in data.inodes(dir)? {
                 let ino = ino?;
@@ -316,7 +307,7 @@ impl<'a> DataTransfer<'a> {
         Ok(requested)
     }
 
-    /// The next stale file. On its first visit, its backing file is set to the new size.
+    /// The next stale file.  On its first visit, its backing file is set to the new size.
     fn next_file(&mut self) -> io::Result<Option<StaleFile>> {
         while self.files.is_empty() {
             let Some(from) = self.next else {
@@ -326,7 +317,7 @@ impl<'a> DataTransfer<'a> {
         }
         let file = self.files.pop_front();
         if let Some(file) = file.as_ref().filter(|file| file.extent == 0) {
-            let data = self.consensus.store.data();
+            let data = self.store.data();
             data.truncate(file.ino, file.size)?;
             data.clear_checksums(file.ino)?;
             self.unsynced_files += 1;
@@ -339,7 +330,7 @@ impl<'a> DataTransfer<'a> {
     fn find_stale_files(&mut self, from: InodeNo) -> Result<(), MetaError> {
         let inodes = inode::list(&self.new.read(), from, INODES)?;
         self.next = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
-        let old = self.consensus.store.meta().read();
+        let old = self.store.meta().read();
         let (mut files, mut blocks_same, mut same) = (0, 0, Vec::new());
         for (ino, inode) in inodes {
             let Contents::Backing { size, blocks } = inode.contents else {
@@ -351,7 +342,7 @@ impl<'a> DataTransfer<'a> {
             let is_same = was.is_some_and(|was| {
                 was.data_version == inode.data_version && was.contents == inode.contents
             });
-            if is_same && self.consensus.store.data().exists(ino) {
+            if is_same && self.store.data().exists(ino) {
                 files += 1;
                 blocks_same += blocks;
                 same.push(ino);
@@ -361,7 +352,7 @@ impl<'a> DataTransfer<'a> {
                 ino,
                 size,
                 blocks,
-                exists: self.consensus.store.data().exists(ino),
+                exists: self.store.data().exists(ino),
                 extent: 0,
                 done: 0,
             });
@@ -375,7 +366,7 @@ impl<'a> DataTransfer<'a> {
 
     /// Copies the checksums of unchanged files to the new database.
     fn keep_checksums(&self, same: &[InodeNo]) -> io::Result<()> {
-        let store = &self.consensus.store;
+        let store = self.store;
         for ino in same {
             let sums = store.checksums(*ino, 0, IN_RECORD)?;
             if !sums.is_empty() {
@@ -396,10 +387,10 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// The hash and the checksum of each local block in a range; none after a read error. Reads the
-    /// disk, because the page cache may hold data that never reached it.
+    /// The hash and the checksum of each local block in a range; none after a read error.  Reads
+    /// the disk, because the page cache may hold data that never reached it.
     fn read_local(&self, ino: InodeNo, offset: u64, len: u64) -> (Vec<BlockSum>, Vec<u32>) {
-        let data = self.consensus.store.data();
+        let data = self.store.data();
         match data.read_direct(ino, offset, len as usize) {
             Ok(bytes) => {
                 let blocks = bytes.chunks(BLOCK as usize);
@@ -418,7 +409,7 @@ impl<'a> DataTransfer<'a> {
     fn punch_hole(&self, file: &StaleFile, upto: u64) -> io::Result<()> {
         match file.exists && upto > file.done {
             true => {
-                let data = self.consensus.store.data();
+                let data = self.store.data();
                 data.zero(file.ino, file.done, upto - file.done)
             }
             false => Ok(()),
@@ -460,7 +451,7 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Writes the blocks of one extent, taking their data from the front of `bytes`. Also records
+    /// Writes the blocks of one extent, taking their data from the front of `bytes`.  Also records
     /// their checksums, so that reads are verified from the start.
     fn store_extent(
         &self,
@@ -468,7 +459,7 @@ impl<'a> DataTransfer<'a> {
         states: &[Block],
         bytes: &mut Bytes,
     ) -> io::Result<()> {
-        let (store, ino) = (&self.consensus.store, requested.extent.ino);
+        let (store, ino) = (self.store, requested.extent.ino);
         let (data, mut sums) = (store.data(), Vec::with_capacity(states.len()));
         let len = u64::from(requested.extent.len);
         if states.len() as u64 != len.div_ceil(BLOCK) {
@@ -513,10 +504,10 @@ impl<'a> DataTransfer<'a> {
         )
     }
 
-    /// The checksums for `count` blocks that no peer has intact. A local block that matches the
+    /// The checksums for `count` blocks that no peer has intact.  A local block that matches the
     /// peer's checksum `known` is kept; any other is marked so that reading it fails.
     fn judge_corrupt(&self, ino: InodeNo, from: u64, count: u64, known: u32) -> Vec<u32> {
-        let data = self.consensus.store.data();
+        let data = self.store.data();
         let sum = |block| {
             let own = data.read(ino, block * BLOCK, BLOCK as usize);
             let is_right = known > BAD && own.is_ok_and(|own| verify_blocks(&own, &[known]));
@@ -538,7 +529,7 @@ impl<'a> DataTransfer<'a> {
 
     /// Allocates disk space for the blocks that the metadata count as allocated, even if zero.
     fn reserve(&self, requested: &RequestedExtent) -> io::Result<()> {
-        let (data, extent) = (self.consensus.store.data(), &requested.extent);
+        let (data, extent) = (self.store.data(), &requested.extent);
         let mut at = 0;
         while at < EXTENT_BLOCKS {
             let state = requested.bitmap.has(at);
@@ -558,7 +549,7 @@ impl<'a> DataTransfer<'a> {
 
     /// Makes the changed backing files durable, and unlinks the removed ones.
     fn sync(&mut self) {
-        let data = self.consensus.store.data();
+        let data = self.store.data();
         let dirty = data.take_dirty();
         if let Err(e) = data.sync(&dirty) {
             fatal!(e, "resync");

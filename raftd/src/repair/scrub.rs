@@ -14,8 +14,8 @@
 
 //! Background scrub: reads file data, metadata and the log to find damage that no reader meets.
 //!
-//! Its rate and hours come from dfsd.conf. It reports damaged blocks to blocks.rs; damaged metadata
-//! or log lead to a resync. It also records checksums for blocks that have none.
+//! Its rate and hours come from dfsd.conf.  It reports damaged blocks to blocks.rs; damaged
+//! metadata or log lead to a resync.  It also records checksums for blocks that have none.
 
 use super::applied::wait_replayed;
 use super::blocks::{extent_len, RETRY_SOON};
@@ -39,26 +39,21 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const RETRY: Duration = Duration::from_secs(1);
-
 const IDLE: Duration = Duration::from_secs(10);
-
 /// Inodes that are listed at a time.
 const INODES: usize = 64;
-
 const TIME_SLICE: Duration = Duration::from_millis(1);
-
 /// The approximate size of the checksums of one extent.
 const CHECKSUM_BYTES: usize = 256;
-
 /// Bytes of new checksums after which a checkpoint is requested.
 const UNSYNCED_MAX: usize = 4 << 20;
 
-/// Task: scrubs all files, then the metadata and the log, and repeats. It begins at a random inode,
-/// so that everything is covered even if raftd restarts often.
+/// Task: scrubs all files, then the metadata and the log, and repeats.  It begins at a random
+/// inode, so that everything is covered even if raftd restarts often.
 pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     let (store, conf) = (&*store, &conf);
     wait_replayed(store).await;
-    let next = superblock::load(&store.meta().read()).map_or(1, |tree| tree.next_ino.0);
+    let next = superblock::load(&store.meta().read()).map_or(1, |totals| totals.next_ino.0);
     let mut from = Some(InodeNo(random_u64().unwrap_or(0) % next.max(1)));
     let mut unsynced = 0;
     loop {
@@ -148,7 +143,7 @@ struct MetaScan {
 }
 
 impl MetaScan {
-    /// Reads records for one time slice. False if the export was taken over for a resync.
+    /// Reads records for one time slice.  False if the export was taken over for a resync.
     fn advance(&mut self, meta: &Meta, began: Instant) -> Result<bool, MetaError> {
         let from = std::mem::take(&mut self.next);
         meta.read_export(SCRUB_EXPORT, &from, |key, value| {
@@ -174,7 +169,7 @@ impl MetaScan {
     }
 }
 
-/// Scrubs the extents of one file. Returns the approximate size of the new checksums.
+/// Scrubs the extents of one file.  Returns the approximate size of the new checksums.
 async fn scrub_file(store: &Store, conf: &watch::Receiver<Conf>, ino: InodeNo) -> usize {
     let (mut next, mut unsynced) = (0, 0);
     loop {
@@ -210,7 +205,7 @@ async fn wait_for_schedule(conf: &watch::Receiver<Conf>) -> u64 {
     }
 }
 
-/// Whether `hour` is in the range `hours`, which may wrap past midnight. None means always.
+/// Whether `hour` is in the range `hours`, which may wrap past midnight.  None means always.
 fn is_within(hours: Option<(u64, u64)>, hour: u64) -> bool {
     hours.is_none_or(|(begin, end)| match begin <= end {
         true => (begin..end).contains(&hour),
@@ -218,8 +213,8 @@ fn is_within(hours: Option<(u64, u64)>, hour: u64) -> bool {
     })
 }
 
-/// Verifies one extent, reports it if damaged, and records missing checksums. An extent that is
-/// written meanwhile is skipped. Returns the bytes read and the size of new checksums.
+/// Verifies one extent, reports it if damaged, and records missing checksums.  An extent that is
+/// written meanwhile is skipped.  Returns the bytes read and the size of new checksums.
 async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usize)> {
     let (at, len) = ((ino, extent), extent_len(store, ino, extent)?);
     if len == 0 {

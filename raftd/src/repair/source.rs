@@ -49,8 +49,8 @@ pub fn block_hash(block: &[u8]) -> BlockSum {
     digest.as_ref().first_chunk().copied().unwrap_or_default()
 }
 
-/// Returns one part of a snapshot, beginning at key `from`, for peer `to`. Without a `snapshot` ID,
-/// opens a new snapshot first. None if the peer must try again later.
+/// Returns one part of a snapshot, beginning at key `from`, for peer `to`.  Without a `snapshot`
+/// ID, opens a new snapshot first.  None if the peer must try again later.
 pub async fn serve_metadata(
     consensus: &Consensus,
     to: NodeId,
@@ -72,9 +72,9 @@ pub async fn serve_metadata(
     }
 }
 
-/// Opens a snapshot for peer `to` and returns its ID. The peer will need the log after it. From now
-/// on the leader retains the log, but an earlier compaction index may already be committed, so the
-/// snapshot must be a checkpoint of at least the current commit index.
+/// Opens a snapshot for peer `to` and returns its ID.  The peer will need the log after it.  From
+/// now on the leader retains the log, but an earlier compaction index may already be committed, so
+/// the snapshot must be a checkpoint of at least the current commit index.
 async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
     let Consensus {
         raft,
@@ -105,8 +105,8 @@ async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
     }
 }
 
-/// Encodes records from key `from` on, up to `PART_BYTES`. Each is its key length and value length
-/// (4 bytes each, little-endian), its key and its value. None if the snapshot is closed.
+/// Encodes records from key `from` on, up to `PART_BYTES`.  Each is its key length and value length
+/// (4 bytes each, little-endian), its key and its value.  None if the snapshot is closed.
 fn pack(meta: &Meta, snapshot: u64, from: &[u8]) -> Result<Option<Records>, MetaError> {
     let (mut records, mut next) = (Vec::with_capacity(PART_BYTES), None);
     let is_open = meta.read_export(snapshot, from, |key, value| {
@@ -140,7 +140,7 @@ pub fn unpack(mut bytes: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
     Some(records)
 }
 
-/// Returns the requested extents once this node has applied entry `fetch.after`. None if the
+/// Returns the requested extents once this node has applied entry `fetch.after`.  None if the
 /// request is too large or cannot be served now.
 pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
     let lens = fetch.extents.iter().map(|extent| u64::from(extent.len));
@@ -170,7 +170,7 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
 }
 
 /// Classifies each block of an extent for the requesting peer, and appends to `bytes` those that it
-/// lacks. A block that is corrupt here is never sent, and is reported for repair.
+/// lacks.  A block that is corrupt here is never sent, and is reported for repair.
 fn read_extent(
     store: &Store,
     extent: &ExtentRequest,

@@ -26,13 +26,13 @@
 //!
 //! Records that change with every entry are left out; the state digest covers them.
 //!
-//! Writes continue meanwhile. A key that differs is therefore requested repeatedly, each time after
-//! all nodes have applied what any had applied in the previous round. That ends when the digests
-//! agree, or when each node's digest has stayed the same for several rounds.
+//! Writes continue meanwhile.  A key that differs is therefore requested repeatedly, each time
+//! after all nodes have applied what any had applied in the previous round.  That ends when the
+//! digests agree, or when each node's digest has stayed the same for several rounds.
 //!
-//! A checksum mismatch needs no comparison, so it is found on a single node too. The node returns a
-//! digest reserved for that. It starts the repair only when it is asked for the digest of each key,
-//! or the damage would be gone before it could be named.
+//! A checksum mismatch needs no comparison, so it is found on a single node too.  The node returns
+//! a digest reserved for that.  It starts the repair only when it is asked for the digest of each
+//! key, or the damage would be gone before it could be named.
 
 use super::applied::{applied_index, wait_applied};
 use super::blocks;
@@ -66,7 +66,7 @@ const CONTENTS: u8 = b'|';
 const END: &[u8] = &[0xff];
 /// Longer than any key.
 const KEY_MAX: usize = 300;
-/// A range has at most `RECORDS` records or `EXTENTS` extents. `STEP` records are read under one
+/// A range has at most `RECORDS` records or `EXTENTS` extents.  `STEP` records are read under one
 /// lock, which blocks apply.
 const RECORDS: usize = 1000;
 const STEP: usize = 50;
@@ -142,7 +142,7 @@ fn read_range(
     }
 }
 
-/// Adds the digests of up to `STEP` records to `items`. Returns the key at which to continue.
+/// Adds the digests of up to `STEP` records to `items`.  Returns the key at which to continue.
 fn read_records(
     store: &Store,
     node: NodeId,
@@ -266,7 +266,7 @@ fn extents(
     Ok(found)
 }
 
-/// Serves a verify request: the digest of a key range, and of each key if `range.each`. None if
+/// Serves a verify request: the digest of a key range, and of each key if `range.each`.  None if
 /// this node cannot answer.
 pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> Option<RangeDigest> {
     if range.from.len().max(range.to.len()) > KEY_MAX {
@@ -415,7 +415,7 @@ impl Verify {
         self.totals.missing.push(node);
     }
 
-    /// Compares the range that begins at `from` on all nodes. Returns the start of the next one.
+    /// Compares the range that begins at `from` on all nodes.  Returns the start of the next one.
     async fn compare(&mut self, from: Vec<u8>) -> Result<Option<Vec<u8>>, MetaError> {
         let (store, node) = (self.consensus.store.clone(), self.consensus.id());
         let part = {
@@ -471,19 +471,19 @@ impl Verify {
         Ok(next)
     }
 
-    /// Requests a range from `nodes` concurrently. Excludes each node that does not reply.
+    /// Requests a range from `nodes` concurrently.  Excludes each node that does not reply.
     async fn request_all(
         &mut self,
         nodes: &BTreeSet<NodeId>,
         range: &KeyRange,
     ) -> BTreeMap<NodeId, RangeDigest> {
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         for node in nodes.iter().copied() {
             let (consensus, range) = (self.consensus.clone(), range.clone());
-            asked.spawn(async move { (node, request(&consensus, node, range).await) });
+            requests.spawn(async move { (node, request(&consensus, node, range).await) });
         }
         let mut answers = BTreeMap::new();
-        for (node, answer) in asked.join_all().await {
+        for (node, answer) in requests.join_all().await {
             match answer {
                 Some(digest) => drop(answers.insert(node, digest)),
                 None => self.exclude(node),
@@ -546,8 +546,8 @@ impl Differences {
     }
 }
 
-/// The task that clears the alarm.  It checks one key until all nodes agree on it, so
-/// that damage beyond repair costs little.
+/// The task that clears the alarm.  It checks one key until all nodes agree on it, so that damage
+/// beyond repair costs little.
 pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
     loop {
         let Some(key) = differences.keys.lock().first().cloned() else {

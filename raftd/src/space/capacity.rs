@@ -14,7 +14,7 @@
 
 //! Measures this node's disk and reports its capacity through the log.
 //!
-//! The file system is as large as the smallest reported disk (fs/capacity.rs). A disk that other
+//! The file system is as large as the smallest reported disk (fs/capacity.rs).  A disk that other
 //! programs have filled is reported as under pressure instead, so that it stalls only its node.
 
 use super::overwrites;
@@ -35,30 +35,23 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const CAPACITY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// With less than `HEADROOM_LOW` bytes left, writers can use them up within one interval. The disk
+/// With less than `HEADROOM_LOW` bytes left, writers can use them up within one interval.  The disk
 /// is then measured again when 1/`HEADROOM_SHARE` of them is written, but at most once per
 /// `CHECK_INTERVAL`.
 const HEADROOM_LOW: u64 = 2 << 30;
-
 const HEADROOM_SHARE: u64 = 8;
-
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-
 /// Inexact measurements that are skipped in a row.
 const INEXACT_MAX: u32 = 3;
-
-/// The interval until this node has a session. A new node's mounts wait for its first report.
+/// The interval until this node has a session.  A new node's mounts wait for its first report.
 const FIRST_INTERVAL: Duration = Duration::from_millis(20);
-
 /// A change of capacity smaller than this is not worth a log entry.
 const CAPACITY_STEP: u64 = 4 << 20;
-
 /// Reports are retried without a deadline.
 const FOREVER: Duration = Duration::from_secs(365 * 86400);
 
 /// Task: measures the disk periodically, and proposes its capacity, disk pressure and overwrite
-/// limit when they change. A witness reports nothing.
+/// limit when they change.  A witness reports nothing.
 pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let node = consensus.id();
     if consensus.store.is_witness() {
@@ -69,33 +62,33 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
     let mut overwrites = overwrites::Reporter::default();
     loop {
         let (session, start) = (consensus.proposer.session(), traffic(&consensus));
-        let room = match session {
+        let disk = match session {
             Some(_) => measure(&consensus, &conf).await,
             None => None,
         };
-        let due = room
+        let due = disk
             .as_ref()
             .and_then(Measurement::step)
             .map(|step| start + step);
-        if let Some(room) = room.as_ref().filter(|room| room.is_consistent) {
-            for op in overwrites.report(&consensus, &room.limits, room.budget) {
+        if let Some(disk) = disk.as_ref().filter(|disk| disk.is_consistent) {
+            for op in overwrites.report(&consensus, &disk.limits, disk.budget) {
                 consensus.submit(op, FOREVER).await;
             }
         }
-        if let Some(room) = room.filter(|room| !detector.should_wait(room, &consensus.store)) {
+        if let Some(disk) = disk.filter(|disk| !detector.should_wait(disk, &consensus.store)) {
             // Prefer the last proposal: while apply is stalled, the state does not show it.
             let applied = || capacity::has_disk_pressure(&consensus.store.meta().read(), node);
             let was_active = reported_pressure.unwrap_or_else(|| applied().unwrap_or(false));
-            let active = detector.has_pressure(&room, was_active);
+            let active = detector.has_pressure(&disk, was_active);
             let mut mark = (active != was_active).then_some(Op::DiskPressure { node, active });
-            let (mut ops, Capacity { bytes, inodes }) = (Vec::new(), room.capacity);
+            let (mut ops, Capacity { bytes, inodes }) = (Vec::new(), disk.capacity);
             // Report pressure before the capacity, and its end after it, so that the reduced
             // capacity never limits the cluster.
             ops.extend(mark.take_if(|_| active));
-            if room.is_consistent
-                && is_worth_reporting(reported, room.capacity, room.free, room.reserve)
+            if disk.is_consistent
+                && is_worth_reporting(reported, disk.capacity, disk.free, disk.reserve)
             {
-                reported = Some(room.capacity);
+                reported = Some(disk.capacity);
                 ops.push(Op::Capacity {
                     node,
                     bytes,
@@ -146,7 +139,7 @@ struct Measurement {
     is_consistent: bool,
     /// Bytes of file data in the file system.
     file_bytes: u64,
-    /// Bytes not used by other programs: file data, log, metadata and free space. None while
+    /// Bytes not used by other programs: file data, log, metadata and free space.  None while
     /// backing files are being removed.
     ours: Option<u64>,
     /// Bytes written to backing files since the start.
@@ -179,10 +172,10 @@ struct PressureDetector {
 }
 
 impl PressureDetector {
-    /// Whether to skip a measurement: space is low, and the next checkpoint will free some. Only a
+    /// Whether to skip a measurement: space is low, and the next checkpoint will free some.  Only a
     /// few are skipped, because removals could continue indefinitely.
-    fn should_wait(&mut self, room: &Measurement, store: &Store) -> bool {
-        if room.ours.is_some() || room.free.bytes >= superblock::LOW_SPACE / 2 {
+    fn should_wait(&mut self, disk: &Measurement, store: &Store) -> bool {
+        if disk.ours.is_some() || disk.free.bytes >= superblock::LOW_SPACE / 2 {
             self.inexact = 0;
             return false;
         }
@@ -193,90 +186,74 @@ impl PressureDetector {
         self.inexact <= INEXACT_MAX
     }
 
-    /// Whether the disk is under pressure. That begins when it is nearly full and other programs
-    /// have taken more than the file system has grown. It ends when there is free space again and
+    /// Whether the disk is under pressure.  That begins when it is nearly full and other programs
+    /// have taken more than the file system has grown.  It ends when there is free space again and
     /// apply has resumed.
-    fn has_pressure(&mut self, room: &Measurement, was_active: bool) -> bool {
+    fn has_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
         let mut others_took_more = false;
-        if let Some(ours) = room.ours {
-            let (most, least) = self.extremes.unwrap_or((ours, room.file_bytes));
+        if let Some(ours) = disk.ours {
+            let (most, least) = self.extremes.unwrap_or((ours, disk.file_bytes));
             // Space that vanishes as files are overwritten was not taken by other programs.
-            let (was_ours, was_written) = std::mem::replace(&mut self.last, (ours, room.written));
+            let (was_ours, was_written) = std::mem::replace(&mut self.last, (ours, disk.written));
             let copies = was_ours
                 .saturating_sub(ours)
-                .min(room.written - was_written);
-            let most = most.saturating_sub(room.budget.map_or(0, |_| copies));
-            let (most, least) = (most.max(ours), least.min(room.file_bytes));
+                .min(disk.written - was_written);
+            let most = most.saturating_sub(disk.budget.map_or(0, |_| copies));
+            let (most, least) = (most.max(ours), least.min(disk.file_bytes));
             self.extremes = Some((most, least));
             // The margin allows for the inexactness of both figures.
-            others_took_more = most - ours > room.file_bytes - least + superblock::LOW_SPACE / 4;
+            others_took_more = most - ours > disk.file_bytes - least + superblock::LOW_SPACE / 4;
         }
-        let free = room.free.bytes;
+        let free = disk.free.bytes;
         match was_active {
-            true => free < superblock::LOW_SPACE || !room.is_consistent,
+            true => free < superblock::LOW_SPACE || !disk.is_consistent,
             false => free < superblock::LOW_SPACE / 2 && others_took_more,
         }
     }
 }
 
-/// Pauses apply, if possible, and measures the disk. None after an error.
+/// Pauses apply, if possible, and measures the disk.  None after an error.
 async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Measurement> {
     let store = &consensus.store;
     let is_cow = store.data().is_cow();
     if is_cow {
-        // Do the slow part before apply is paused. An error recurs below.
+        // Do the slow part before apply is paused.  An error recurs below.
         let _ = block_in_place(|| store.data().exact_free_space());
     }
     // Pause apply: an entry's blocks are counted before they are written.
     let between = store.between_entries().await;
-    let measured = || {
-        io::Result::Ok((
-            store.log_and_meta_bytes()?,
-            store.data().free_space()?,
-            store.log_and_meta_bytes()?,
-        ))
-    };
-    let (taken, room, still) = match measured() {
-        Ok(measured) => measured,
-        Err(e) => {
-            log_warn!(e, "disk");
-            return None;
-        }
-    };
-    let map = match store.meta().space() {
-        Ok(map) => map,
-        Err(e) => {
-            log_warn!(e, "metadata");
-            return None;
-        }
-    };
+    let own_bytes = || store.log_and_meta_bytes();
+    let measured = || io::Result::Ok((own_bytes()?, store.data().free_space()?, own_bytes()?));
+    let (before, disk, after) = measured().inspect_err(|e| log_warn!(e, "disk")).ok()?;
+    let map = store.meta().space();
+    let map = map.inspect_err(|e| log_warn!(e, "metadata")).ok()?;
     let totals = superblock::load(&store.meta().read()).ok()?;
     let limits = overwrite::load(&store.meta().read()).ok()?;
-    let reserve = limits::reserve(conf.borrow().reserve, room.all);
-    let placed = store.log().indirect().bytes();
-    let kept = reserve.saturating_add(room.reserve_deficit + placed);
+    let reserve = limits::reserve(conf.borrow().reserve, disk.all);
+    let indirect = store.log().indirect().bytes();
+    let kept = reserve.saturating_add(disk.reserve_deficit + indirect);
     // Metadata may use half of the reserve, so that a full disk still takes new names.
-    let grows = map.growth.min(room.bytes.saturating_sub(reserve / 2));
+    let grows = map.growth.min(disk.bytes.saturating_sub(reserve / 2));
     let metadata = map.free.saturating_add(grows).saturating_sub(map.needed);
     let free = Capacity {
-        bytes: room.bytes.saturating_sub(kept),
-        inodes: room.inodes.min(metadata / BLOCK),
+        bytes: disk.bytes.saturating_sub(kept),
+        inodes: disk.inodes.min(metadata / BLOCK),
     };
     // Any shortfall of the reserve reduces the capacity.
     let bytes = totals.disk_blocks().saturating_mul(BLOCK);
-    let bytes = bytes.saturating_add(room.bytes).saturating_sub(kept);
+    let bytes = bytes.saturating_add(disk.bytes).saturating_sub(kept);
     let inodes = totals.records().saturating_add(free.inodes);
     let files = totals.used_blocks.saturating_mul(BLOCK);
-    let ours = files.saturating_add(taken).saturating_add(room.bytes);
+    let ours = files.saturating_add(before).saturating_add(disk.bytes);
     Some(Measurement {
         capacity: Capacity { bytes, inodes },
         free,
         reserve,
         is_consistent: between.is_some(),
         file_bytes: files,
-        ours: (taken == still && store.data().is_reclaimed()).then_some(ours),
+        ours: (before == after && store.data().is_reclaimed()).then_some(ours),
         written: store.data().written(),
-        budget: is_cow.then(|| overwrites::budget(room.bytes.saturating_sub(placed), reserve)),
+        budget: is_cow.then(|| overwrites::budget(disk.bytes.saturating_sub(indirect), reserve)),
         limits,
     })
 }
@@ -316,7 +293,7 @@ mod tests {
                 bytes: mib * MIB,
                 inodes: 9,
             };
-            let room = Measurement {
+            let disk = Measurement {
                 capacity: capacity(0),
                 free: capacity(free),
                 reserve: 0,
@@ -327,7 +304,7 @@ mod tests {
                 budget: None,
                 limits: OverwriteLimits::default(),
             };
-            detector.has_pressure(&room, was_active)
+            detector.has_pressure(&disk, was_active)
         };
         // The disk was full before the first measurement.
         assert!(!active(0, Some(900), 500, false) && active(0, Some(900), 500, true));

@@ -14,14 +14,14 @@
 
 //! Log compaction.
 //!
-//! The log can be freed up to an index that a local checkpoint covers and that no peer needs. The
+//! The log can be freed up to an index that a local checkpoint covers and that no peer needs.  The
 //! leader determines the latter, the compaction index, and commits it, so that no later leader has
-//! freed more. Peers also send it to each other with their applied index. A node that was down can
-//! thus free log before it has replayed up to that entry.
+//! freed more.  Peers also send it to each other with their applied index.  A node that was down
+//! can thus free log before it has replayed up to that entry.
 //!
-//! A dead peer holds back the compaction index until the log reaches its limit. Then the log is no
-//! longer retained for it, and it needs a resync. The same goes for a live peer that keeps falling
-//! behind. The limit comes from the leader's dfsd.conf, or else from the smallest disk of a live
+//! A dead peer holds back the compaction index until the log reaches its limit.  Then the log is no
+//! longer retained for it, and it needs a resync.  The same goes for a live peer that keeps falling
+//! behind.  The limit comes from the leader's dfsd.conf, or else from the smallest disk of a live
 //! node, because the cluster may stall when that disk is full.
 
 use crate::env::clock::{tick, timeout, Instant};
@@ -118,7 +118,7 @@ impl LogLimit {
     }
 }
 
-/// The highest capacity of a disk in the last one to two hours. A disk that is full only for a
+/// The highest capacity of a disk in the last one to two hours.  A disk that is full only for a
 /// while must not lower the log limit, since dropping a peer's log cannot be undone.
 #[derive(Debug, Default)]
 struct RecentPeak {
@@ -160,8 +160,8 @@ impl PeerLag {
     }
 }
 
-/// The highest index up to which no peer needs the log. If the log exceeds `limit` bytes, dead and
-/// stuck peers are marked as needing a resync and are ignored. None if this node is not the leader
+/// The highest index up to which no peer needs the log.  If the log exceeds `limit` bytes, dead and
+/// stuck peers are marked as needing a resync and are ignored.  None if this node is not the leader
 /// or does not reach a majority.
 fn unneeded_index(
     consensus: &Consensus,
@@ -217,7 +217,7 @@ fn unneeded_index(
 }
 
 /// The highest index up to which this node knows that no member needs the log: the compaction
-/// index, as applied here or reported by a peer, or the index that all members have applied. The
+/// index, as applied here or reported by a peer, or the index that all members have applied.  The
 /// latter needs no commit, so it also works when no disk has space for another entry.
 fn purgeable_index(consensus: &Consensus) -> u64 {
     let (peers, m) = (&consensus.peers, consensus.metrics());
@@ -267,7 +267,7 @@ pub async fn purge(consensus: Consensus) {
 }
 
 /// Makes openraft register a checkpoint at or after `upto` as its snapshot, since it purges only up
-/// to its last snapshot. False on timeout or if the log stalls.
+/// to its last snapshot.  False on timeout or if the log stalls.
 async fn register_snapshot(consensus: &Consensus, upto: u64) -> bool {
     let mut metrics = consensus.raft.metrics();
     let has = |at: Option<LogId>| at.is_some_and(|id| id.index >= upto);

@@ -14,7 +14,7 @@
 
 //! Garbage collection in small steps, so that no log entry takes long to apply.
 //!
-//! The leader proposes the next steps when the previous ones are applied. Progress is part of the
+//! The leader proposes the next steps when the previous ones are applied.  Progress is part of the
 //! replicated state, so a new leader continues the work.
 
 use crate::env::clock::{tick, Instant};
@@ -31,7 +31,7 @@ use std::iter::repeat_n;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the leader checks for work. A caller that truncates a large file waits for it.
+/// How often the leader checks for work.  A caller that truncates a large file waits for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Orphans or directory entries per step.
 const BATCH: u32 = 500;
@@ -80,7 +80,7 @@ pub async fn run(consensus: Consensus) {
     }
 }
 
-/// The maintenance operations that are due. They can be in flight together.
+/// The maintenance operations that are due.  They can be in flight together.
 fn due_ops(v: &View<'_>, may_recount: bool) -> Result<Vec<Op>, MetaError> {
     let mut ops = Vec::new();
     // A corrupt trim record must not stop the other work.

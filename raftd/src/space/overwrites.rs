@@ -28,9 +28,9 @@ const DOWN_AFTER: Duration = Duration::from_secs(1);
 /// The limit is renewed when it is off by this part of the budget.
 const STEP_SHARE: u64 = 8;
 
-/// Bytes that may be written before the next report, given the bytes that apply may still
-/// take.  Half of the reserve is included, so that a full file system can be overwritten
-/// where that takes no space.  Half of the result is left to the log, which takes space too.
+/// Bytes that may be written before the next report, given the bytes that apply may still take.
+/// Half of the reserve is included, so that a full file system can be overwritten where that takes
+/// no space.  Half of the result is left to the log, which takes space too.
 pub fn budget(free: u64, reserve: u64) -> u64 {
     free.saturating_sub(reserve / 2) / 2
 }
@@ -42,8 +42,8 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// The operations to propose.  `budget` is None if this node overwrites in place, and
-    /// was measured together with `limits`.
+    /// The operations to propose.  `budget` is None if this node overwrites in place, and was
+    /// measured together with `limits`.
     pub fn report(
         &mut self,
         consensus: &Consensus,
