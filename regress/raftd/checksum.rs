@@ -12,15 +12,14 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The disk cannot read a block of a file of checksums when some of it is read, written,
-//! cut or zeroed, and says so once: strace(1) does.  Apply goes on, what is left of the
-//! checksums is right, and the file as well.
+//! strace(1) injects one I/O error while a checksum file is read, written, truncated or zeroed.
+//! Apply continues, and both the file and its remaining checksums are correct.
 
 use super::*;
 use common::checksum::{block_checksum, UNKNOWN};
 
 const INO: InodeNo = InodeNo(2);
-/// The checksums of more than the first 1040 blocks are in a second one.
+/// Checksums from block 1040 on are in the second block of the checksum file.
 const BLOCKS: u64 = 1500;
 
 fn allocate(how: FallocateMode, offset: u64, len: u64) -> Op {
@@ -34,8 +33,8 @@ fn allocate(how: FallocateMode, offset: u64, len: u64) -> Op {
     Op::Fallocate { ino: INO, what }
 }
 
-/// What is done to the file, and which call on that of its checksums fails first.  All of
-/// it is within the first block of these.
+/// The test cases: the system call that fails on the checksum file, and the operation that causes
+/// it.  All stay within the first block of that file.
 fn changes() -> Vec<(&'static str, Op, Vec<u8>)> {
     let at = |block| WriteAt::Offset(block * BLOCK);
     let bytes = vec![7; 3 * BLOCK as usize];
@@ -51,7 +50,7 @@ fn changes() -> Vec<(&'static str, Op, Vec<u8>)> {
     ]
 }
 
-/// Not a test but the process with that disk.
+/// Not a test: the child that runs under strace(1).
 #[test]
 fn change() {
     let Ok(n) = std::env::var("DFSD_REGRESS_CHANGE") else {
@@ -82,7 +81,7 @@ fn checksums_that_cannot_be_read() {
         return;
     }
     let disk = Dir::new("sums");
-    // Others would be slower.
+    // tmpfs, for speed.
     let _tmpfs = Tmpfs::mount(disk.0.clone(), "256m");
     let [file, dir, other] = ["file", "dir", "other"].map(|name| disk.0.join(name));
     fs::create_dir(&file).unwrap();
@@ -113,7 +112,7 @@ fn checksums_that_cannot_be_read() {
         let is_known = |n: usize| known.get(n).is_some_and(|known| *known != UNKNOWN);
         for (n, right) in right.iter().enumerate() {
             assert!(!is_known(n) || known[n] == *right, "{call}: block {n}");
-            // Those in the metadata and in the second block.
+            // The checksums in the metadata and in the second block survive.
             assert!(is_known(n) || (16..1040).contains(&n), "{call}: block {n}");
         }
         drop((node, good));

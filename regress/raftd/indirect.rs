@@ -12,16 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Large appends, which the log puts into backing files before anybody has agreed on them:
-//! files are what they would be otherwise, the log gives back what it was given, and nothing
-//! is left over.
+//! Indirect writes, which put large appends into backing files before they are committed.  Files
+//! end up as they would otherwise, the log returns the payloads intact, and nothing is left over.
 
 use super::*;
 use common::checksum::verify_blocks;
 
 const MIB: u64 = 1 << 20;
 
-/// A node that places, and has applied nothing since its checkpoint.
+/// A node with indirect writes enabled that has applied nothing since its checkpoint.
 fn placing(dir: &Path) -> Node {
     let node = Node::unapplied(dir);
     node.store
@@ -38,7 +37,7 @@ fn with_file() -> (Dir, Node, InodeNo) {
     (dir, node, ino)
 }
 
-/// No two blocks alike, and quickly made.
+/// Cheap test data in which no two blocks are equal.
 fn bytes(seed: u64, len: u64) -> Vec<u8> {
     let mut bytes = Random::new(seed)
         .bytes(4099)
@@ -47,7 +46,7 @@ fn bytes(seed: u64, len: u64) -> Vec<u8> {
     bytes
 }
 
-/// How many files of the log have such a name.
+/// The number of files in wal/ whose names begin with `prefix`.
 fn count(dir: &Dir, prefix: &str) -> usize {
     let names = fs::read_dir(dir.0.join("wal")).unwrap();
     let names = names.map(|file| file.unwrap().file_name().into_string().unwrap());
@@ -78,17 +77,17 @@ impl Node {
         self.rt.block_on(cut).unwrap();
     }
 
-    /// Frees all that the checkpoint has.
+    /// Purges the log up to the checkpoint.
     fn purge(&mut self) {
         if let Some(id) = self.store.checkpointed().last_applied {
             self.rt.block_on(self.log.purge(id)).unwrap();
         }
-        // It is on the disk with that.
+        // Saving a vote waits until the purge is durable.
         let vote = Vote::new(1, ME);
         self.rt.block_on(self.log.save_vote(&vote)).unwrap();
     }
 
-    /// Without the wait for a purge, which nobody makes here.
+    /// Makes a final checkpoint, which does not wait for a purge; these tests would make none.
     fn last_checkpoint(&self) {
         Checkpoint::start(self.store.clone()).unwrap().shutdown();
     }
@@ -143,7 +142,7 @@ fn what_is_taken_back_never_shows() {
         node.append(vec![stray(index, ino), stray(index + 1, nobody)]);
         assert_eq!(node.log.stats().indirect, 2 * MIB);
         node.take_back(index);
-        // As after a crash between the bytes and their record.
+        // Simulate a crash between the data and its record.
         drop(node);
         let mut node = Node::open(&dir.0);
         node.op(write(ino, WriteAt::Offset(gap)), b"x").unwrap();
@@ -205,7 +204,7 @@ fn a_file_that_refuses_fails_no_append() {
     assert!(node.read(ino) == want);
 }
 
-/// Mostly appends, to a file that is taken to end there.
+/// A random operation, usually an append at the presumed end of the file.
 fn change(r: &mut Random, ino: InodeNo, end: &mut u64) -> (Op, Vec<u8>) {
     let large = [MIB, MIB, MIB - r.below(9000), 200_000][r.below(4) as usize];
     let (small, inside, was) = (1 + r.below(9000), r.below(*end + 1), *end);
@@ -244,14 +243,14 @@ fn change(r: &mut Random, ino: InodeNo, end: &mut u64) -> (Op, Vec<u8>) {
     (write(ino, how(at)), bytes(r.below(50), len))
 }
 
-/// A node that places, and one that does not and is given only what is agreed.
+/// A node with indirect writes, and a reference node without them that gets only committed entries.
 struct Twins {
     node: Node,
     plain: Node,
     log: Vec<Entry>,
-    /// The file that is written, and where it is taken to end.
+    /// The file that is being written, and its presumed size.
     file: (InodeNo, u64),
-    /// Since then checksums may be in doubt.
+    /// After a replay, checksums may be unverified.
     has_replayed: bool,
 }
 
@@ -300,7 +299,7 @@ impl Twins {
     }
 }
 
-/// SEEDS in the environment says how often.
+/// The environment variable SEEDS sets the number of runs.
 #[test]
 fn in_any_order() {
     let seeds = std::env::var("SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
@@ -308,7 +307,7 @@ fn in_any_order() {
     assert!(placed.iter().sum::<u64>() > 10 * MIB && copies.iter().sum::<usize>() > 0);
 }
 
-/// Answers how much was placed, and how many copies were seen.
+/// Returns the bytes written indirectly, and the number of saved copies seen.
 fn any_order(seed: u64) -> (u64, usize) {
     println!("seed {seed}");
     let ((dir, node, ino), plain_dir) = (with_file(), Dir::new("plain"));

@@ -12,10 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! openraft's own suite on the log store.  The suite makes node ids of
-//! integers, so an adapter puts a second type configuration over the store:
-//! both have the same serialized form.  The state machine is the least one
-//! that the suite accepts, in memory.
+//! Runs openraft's storage test suite on the log store.  The suite needs integer node IDs, so an
+//! adapter puts a second type configuration, with the same serialized form, over the store.  The
+//! state machine is a minimal one in memory.
 
 use crate::dir::Dir;
 use common::fs::{InodeNo, NodeId, SetAttr, Time};
@@ -265,7 +264,7 @@ async fn suite() {
     run(8 << 20).await;
 }
 
-/// The same with nothing in memory that is on disk.
+/// Runs the suite without a cache, so that durable entries are read from the disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn suite_from_disk() {
     run(0).await;
@@ -291,7 +290,7 @@ fn setattr(index: u64, ino: u64) -> Entry {
     Entry::new(log_id(index), EntryPayload::Normal(cmd))
 }
 
-/// What entries touch that may not be committed nobody can be sure of.
+/// After a start, the inodes touched by entries that may be uncommitted are uncertain.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsure_after_a_start() {
     let dir = Dir::new("unsure");
@@ -300,7 +299,7 @@ async fn unsure_after_a_start() {
     let first: Vec<Entry> = (0..4).map(|i| setattr(i, 10 + i)).collect();
     log.blocking_append(first).await.unwrap();
     log.save_committed(Some(log_id(2))).await.unwrap();
-    // Takes down with it how far it was committed.
+    // This append also persists the commit index.
     log.blocking_append(vec![setattr(4, 20), setattr(5, 13)])
         .await
         .unwrap();

@@ -12,16 +12,15 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! raftd is killed at each step of a start that finds its log or its database lost, or
-//! that puts the tree of others in its place: whatever that leaves, the next start opens it
-//! and comes to the same.
+//! Kills raftd at each step of a start that quarantines its log or database, or installs a resync.
+//! The next start must open whatever is left, and reach the same state.
 
 use super::*;
 use raftd::fs::op::Identity;
 use std::os::unix::process::ExitStatusExt;
 
-/// What moves, makes, removes and cuts files, or has written to the log.  fsync(2) comes
-/// between two of these, and changes nothing.
+/// The system calls that move, create, remove or truncate files, or follow a write to the log.
+/// fsync(2) comes between two of them and changes nothing visible.
 const CALLS: [&str; 6] = [
     "/^rename",
     "/^mkdir",
@@ -31,7 +30,7 @@ const CALLS: [&str; 6] = [
     "fdatasync",
 ];
 
-/// Not a test but the process that is killed.
+/// Not a test: the child that is killed.
 #[test]
 fn start() {
     if let Ok(dir) = std::env::var("DFSD_REGRESS_START") {
@@ -39,8 +38,8 @@ fn start() {
     }
 }
 
-/// Whether strace(1) has killed that test when one of its threads came to that call so many
-/// times.
+/// Runs `test` under strace(1), which kills it at the `when`th `call` of a thread.  Returns whether
+/// it was killed.
 fn is_killed(test: &str, dir: &Path, call: &str, when: u32) -> bool {
     let inject = format!("inject={call}:signal=KILL:when={when}");
     let mut strace = Process::new("strace");
@@ -57,7 +56,7 @@ fn is_killed(test: &str, dir: &Path, call: &str, when: u32) -> bool {
     is_killed
 }
 
-/// Kills it wherever it can be, each time with another copy of that directory.
+/// Kills a start at every possible step, each time on a fresh copy of `dir`.
 fn at_each_step(dir: &Path, check: impl Fn(&Path)) {
     kill_at_each_step("quarantine::start", dir, check);
 }
@@ -69,7 +68,7 @@ pub fn kill_at_each_step(test: &str, dir: &Path, check: impl Fn(&Path)) {
         return;
     }
     let disk = Dir::new("forgot");
-    // Others would be slower.
+    // tmpfs, for speed.
     let _tmpfs = Tmpfs::mount(disk.0.clone(), "256m");
     let copy = disk.0.join("copy");
     let began = Instant::now();
@@ -94,7 +93,7 @@ pub fn kill_at_each_step(test: &str, dir: &Path, check: impl Fn(&Path)) {
 
 const FILES: u64 = 9;
 
-/// The directory of a node that another one can take in again, and its id.
+/// The directory of a node that could rejoin through a peer, and its store ID.
 fn member() -> (Dir, StoreId) {
     let dir = Dir::new("forgot");
     let mut node = Node::open(&dir.0);
@@ -120,7 +119,7 @@ fn files(node: &mut Node, numbers: std::ops::Range<u64>) {
     node.checkpoint();
 }
 
-/// It has an id that no other node has met, an empty log, and nothing that it shows.
+/// Asserts that the node has a new store ID and an empty log, and waits for a resync.
 fn has_forgotten(dir: &Path, was: StoreId) {
     let mut ids = Vec::new();
     for _ in 0..2 {
@@ -150,7 +149,7 @@ fn a_log_that_is_gone() {
     at_each_step(&dir.0, |dir| has_forgotten(dir, id));
 }
 
-/// raftd has died of it, and once more when it read all of it.
+/// raftd has crashed on the database, and again while verifying it.
 #[test]
 fn a_database_that_is_damaged() {
     let (dir, id) = member();
@@ -164,7 +163,7 @@ fn a_database_that_is_damaged() {
     at_each_step(&dir.0, |dir| has_forgotten(dir, id));
 }
 
-/// Only the log tells that there was one.
+/// Only the log shows that there was a database.
 #[test]
 fn a_database_that_is_gone() {
     let (dir, id) = member();
@@ -176,7 +175,7 @@ fn a_database_that_is_gone() {
     at_each_step(&dir.0, |dir| has_forgotten(dir, id));
 }
 
-/// The log goes on where that tree ends, and is not empty any more.
+/// After a resync the log continues at the snapshot, and no longer counts as empty.
 #[test]
 fn the_tree_of_others() {
     let (dir, id) = member();
@@ -189,7 +188,7 @@ fn the_tree_of_others() {
     fs::rename(other.0.join("meta"), dir.0.join("meta.new")).unwrap();
     copy_to(&other.0.join("data"), &dir.0.join("data"));
     fs::write(dir.0.join("resync"), format!("whole {last}\n")).unwrap();
-    // It had lost its log before.
+    // The node had lost its log before the resync.
     fs::write(dir.0.join("forgot"), format!("{id}\n")).unwrap();
     fs::rename(dir.0.join("wal"), dir.0.join("wal.bad")).unwrap();
     at_each_step(&dir.0, |dir| {

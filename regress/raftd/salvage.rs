@@ -57,7 +57,7 @@ impl Scratch {
     }
 }
 
-/// Makes a directory with so many files, of which every third has a backing file.
+/// Creates a directory with `count` files, of which every third has a backing file.
 fn populate(node: &mut Node, dir: &str, count: u64) {
     let mkdir = Op::Mkdir {
         parent: ROOT,
@@ -151,7 +151,7 @@ fn files(node: &Node) -> Files {
     files
 }
 
-/// The files that the node has when it has started.
+/// Starts the node and returns its files.
 fn started(dir: &Path) -> Files {
     let mut node = Node::unapplied(dir);
     node.rt.block_on(node.sm.replay()).unwrap();
@@ -189,7 +189,7 @@ fn flip(dir: &Path, at: usize) {
     change(&dir.join("wal/000001"), |bytes| bytes[at] ^= 1 << (at % 7));
 }
 
-/// Flips a bit in the body of that entry.
+/// Flips a bit in the body of entry `index`.
 fn damage_entry(dir: &Path, index: u64) {
     let mut records = records(dir).into_iter();
     let (at, ..) = records.rfind(|r| (r.1, r.2) == (ENTRY, index)).unwrap();
@@ -206,7 +206,8 @@ fn a_flipped_bit_that_the_checkpoint_covers() {
         assert_eq!(kinds, (1..=8).collect());
         let mut places = vec![0, 8, 16, 24, 32];
         for (n, &(at, kind, index, len)) in records.iter().enumerate() {
-            // Those at the end of the log hide most; of the others, one field each.
+            // Damage at the end of the log is hardest to detect.  In the other records, damage one
+            // field each.
             let fields = [0, 4, 8, 16, 24, 28, 32].into_iter().enumerate();
             let is_tried = |field| n == 0 || n + 6 > records.len() || field == n % 7;
             places.extend(fields.filter(|f| is_tried(f.0)).map(|f| at + f.1));
@@ -354,7 +355,7 @@ fn the_log_makes_up_for_an_old_or_missing_database() {
     }
 }
 
-/// Where the database has these bytes.
+/// The offsets at which `what` occurs in `bytes`.
 fn places(bytes: &[u8], what: &[u8]) -> Vec<usize> {
     let found = bytes.windows(what.len()).enumerate();
     found
@@ -368,7 +369,7 @@ fn a_damaged_record_costs_only_itself() {
     let scratch = Scratch::new();
     let (mut want, _) = history(&scratch.node(), 9, 4);
     let dir = scratch.node();
-    // The log no longer reaches from the beginning.
+    // Keep the log from being replayed from its beginning.
     damage_entry(&dir, FIRST);
     change(&dir.join("meta/data.mdb"), |bytes| {
         // A small file, the inode of a large one, and one of the two records of a name.
@@ -395,7 +396,7 @@ fn a_database_that_is_damaged_anywhere() {
     populate(&mut node, "new", 3);
     let want = files(&node);
     drop(node);
-    // Neither the empty state nor the checkpoint before the last reach to the end.
+    // The log reaches its end neither from the empty state nor from the previous checkpoint.
     let last = records(&scratch.node())
         .into_iter()
         .rfind(|r| r.1 == ENTRY)
@@ -436,7 +437,7 @@ fn a_database_that_is_damaged_anywhere() {
     }
 }
 
-/// Not a test but the process that is killed.
+/// Not a test: the child that is killed.
 #[test]
 fn run() {
     if let Ok(dir) = std::env::var("DFSD_REGRESS_START") {

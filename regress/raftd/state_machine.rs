@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The state machine on a real store: contents and metadata through restarts,
-//! crashes at any point and checkpoints at any other; files that may not go
-//! yet; a directory that is not ours; a disk that is full for a while.
+//! The state machine on a real store: file data and metadata across restarts, crashes and
+//! checkpoints at any point; deferred unlinking; foreign directories; a temporarily full disk.
 
 use crate::dir::{Dir, Tmpfs};
 use bytes::Bytes;
@@ -68,13 +67,13 @@ const SUPER: Cred = Cred { uid: 0, gid: 0 };
 const ME: NodeId = NodeId(1);
 const MAP: usize = 16 << 20;
 const LEASE: Duration = Duration::from_secs(10);
-/// Index of the entry that opens the session of all others.
+/// Index of the entry that opens the session which all later entries use.
 const SESSION: u64 = 2;
-/// The log's entries before those of the session.
+/// Index of the first entry in that session.
 const FIRST: u64 = SESSION + 1;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A store that is made in no time, and small.
+/// Options for a small store that is quick to create.
 fn options() -> Options {
     let wal = wal::Options {
         segment_size: 4 << 20,
@@ -103,7 +102,7 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// A store with its state machine, as in raftd, but fed by hand.
+/// A store with its state machine, as in raftd, but driven by the test instead of openraft.
 struct Node {
     rt: Runtime,
     sm: StateMachine,
@@ -146,7 +145,7 @@ impl Node {
         state.0.map(|id| id.index)
     }
 
-    /// The index after the last of the log.
+    /// The index after the last entry of the log.
     fn end(&mut self) -> u64 {
         let state = self.rt.block_on(self.log.get_log_state()).unwrap();
         state.last_log_id.map_or(0, |id| id.index + 1)
@@ -156,7 +155,7 @@ impl Node {
         self.rt.block_on(self.log.blocking_append(entries)).unwrap();
     }
 
-    /// From the log, as openraft does.
+    /// Applies the log from index `from`, as openraft does.
     fn apply(&mut self, from: u64) {
         let to = self.end();
         self.apply_until(from, to);
@@ -185,7 +184,7 @@ impl Node {
         std::mem::take(&mut *self.seen.lock().unwrap())
     }
 
-    /// One operation of the session, which must be the next.
+    /// Appends and applies the session's next operation.
     fn op(&mut self, op: Op, bytes: &[u8]) -> Outcome {
         let index = self.end();
         let applied = self.run(vec![normal(index, op, bytes)]).pop();
@@ -221,7 +220,7 @@ impl Node {
         }
     }
 
-    /// All metadata that is not this node's own, and a checksum of all files.
+    /// All replicated metadata, and a checksum of each file.
     fn dump(&self) -> (BTreeMap<Vec<u8>, Vec<u8>>, BTreeMap<InodeNo, u32>) {
         let mut keys = BTreeMap::new();
         for item in self.store.meta().read().range(&[], &[]).unwrap() {
@@ -270,7 +269,7 @@ fn normal(index: u64, op: Op, bytes: &[u8]) -> Entry {
     Entry::new(log_id(index), EntryPayload::Normal(cmd))
 }
 
-/// What every log begins with.
+/// The entries with which every test log begins.
 fn head() -> Vec<Entry> {
     let members = openraft::Membership::new_with_defaults(vec![BTreeSet::from([ME])], [ME]);
     let open = Op::OpenSession {
@@ -344,7 +343,7 @@ impl Random {
     }
 }
 
-/// The entry at this place of the log with this seed.
+/// The pseudo-random entry for this seed and index.
 fn random_entry(seed: u64, index: u64) -> Entry {
     if let Some(entry) = head().into_iter().nth(index as usize) {
         return entry;
@@ -407,7 +406,7 @@ fn random_entries(seed: u64, range: std::ops::Range<u64>) -> Vec<Entry> {
     range.map(|index| random_entry(seed, index)).collect()
 }
 
-/// What files must contain, as far as the replies tell.
+/// The expected contents of the files, derived from the replies.
 #[derive(Default)]
 struct Model(BTreeMap<InodeNo, Vec<u8>>);
 
@@ -452,7 +451,7 @@ impl Model {
     }
 }
 
-/// A run of the same log that nothing disturbs, checked against the model.
+/// An undisturbed run of the log, checked against the model.
 fn clean(seed: u64, len: u64) -> (Dir, Node) {
     let dir = Dir::new("sm");
     let mut node = Node::open(&dir.0);
@@ -471,7 +470,7 @@ fn clean(seed: u64, len: u64) -> (Dir, Node) {
     (dir, node)
 }
 
-/// Backing files, by the number in their names, without those of checksums.
+/// The backing files by inode number, without the checksum files.
 fn backing_files(dir: &Path) -> BTreeMap<u64, PathBuf> {
     let mut found = BTreeMap::new();
     for sub in fs::read_dir(dir.join("data")).unwrap() {
@@ -486,8 +485,7 @@ fn backing_files(dir: &Path) -> BTreeMap<u64, PathBuf> {
     found
 }
 
-/// Same tree, same contents; and after a checkpoint just the files that belong
-/// to it.
+/// Asserts equal metadata and file data, and that a checkpoint leaves no surplus backing files.
 fn assert_same(dir: &Path, node: &Node, clean: &Node) {
     let (keys, files) = node.dump();
     let (clean_keys, clean_files) = clean.dump();
@@ -546,16 +544,15 @@ fn restart_without_checkpoint_replays() {
     let mut node = Node::open(&dir.0);
     assert_eq!(node.applied(), Some(299));
     assert_same(&dir.0, &node, &clean);
-    // And with one there is nothing to replay.
+    // After a checkpoint there is nothing to replay.
     drop(node);
     let node = Node::open(&dir.0);
     assert_eq!(node.store.checkpointed().index(), Some(299));
     assert_same(&dir.0, &node, &clean);
 }
 
-/// What a power cut may leave of the files written since the checkpoint of
-/// which `saved` is a copy: of each block the old or the new contents, and
-/// either size; of a new file perhaps nothing.
+/// Simulates a power cut.  `saved` has the files as of the last checkpoint.  Each block keeps its
+/// old or new contents, each file its old or new size, and a new file may vanish.
 fn lose(dir: &Path, saved: &BTreeMap<u64, Vec<u8>>, r: &mut Random) {
     for (ino, path) in backing_files(dir) {
         let new = fs::read(&path).unwrap();
@@ -640,8 +637,8 @@ fn crashes_and_checkpoints_anywhere() {
     }
 }
 
-/// Not a test but the process that `killed` kills: applies and checkpoints
-/// for ever, and says how far it is.
+/// Not a test: the child that `killed` kills.  Applies and checkpoints endlessly, and prints its
+/// progress.
 #[test]
 fn child() {
     let Ok(dir) = std::env::var("DFSD_REGRESS_DIR") else {
@@ -662,7 +659,7 @@ fn child() {
     }
 }
 
-/// That process; it does not outlive its owner.
+/// The child process, which is killed on drop.
 struct Victim(std::process::Child);
 
 impl Victim {
@@ -675,7 +672,7 @@ impl Victim {
         Victim(child.unwrap())
     }
 
-    /// Lets it apply up to this index.
+    /// Waits until the child has applied index `want`.
     fn wait(&mut self, want: u64) {
         for line in BufReader::new(self.0.stdout.take().unwrap()).lines() {
             let line = line.unwrap();
@@ -727,13 +724,13 @@ fn removed_files_go_after_the_checkpoint() {
     node.op(release, b"").unwrap();
     assert!(inode::getattr(&node.store.meta().read(), ino).is_err());
     assert!(backing_files(&dir.0).contains_key(&ino.0));
-    // Not with a crash before the checkpoint either.
+    // The file also survives a crash before the checkpoint.
     drop(node);
     let node = Node::open(&dir.0);
     assert!(backing_files(&dir.0).contains_key(&ino.0));
     node.checkpoint();
     assert!(backing_files(&dir.0).is_empty());
-    // A crash between commit and unlink leaves the file to the next one.
+    // After a crash between commit and unlink, the next checkpoint unlinks the file.
     let path = dir.0.join(format!("data/{:02x}/{:x}", ino.0 & 0xff, ino.0));
     fs::write(&path, b"left").unwrap();
     drop(node);
@@ -741,7 +738,7 @@ fn removed_files_go_after_the_checkpoint() {
     node.create("g");
     node.checkpoint();
     assert!(!path.exists());
-    // And the one after that forgets it.
+    // The checkpoint after that drops it from the list.
     node.create("h");
     node.checkpoint();
     drop(node);
@@ -870,7 +867,7 @@ fn foreign_directories() {
     refused(&dir.0, ": format 14, need format 13");
     fs::write(&identity, text.replace("format 12", "format 4")).unwrap();
     refused(&dir.0, ": format 4, need format 13");
-    // The version before the last is taken over, though something was in the way.
+    // An older format is upgraded, even if a temporary file was left behind.
     fs::write(&identity, text.replace("format 12", "format 10")).unwrap();
     fs::write(dir.0.join("identity.new"), b"dfsd da").unwrap();
     drop(open(&dir.0).unwrap());
@@ -889,7 +886,7 @@ fn foreign_directories() {
     }
 }
 
-/// Takes room until it is dropped.
+/// A file that occupies disk space until it is dropped.
 struct Guest(PathBuf);
 
 impl Drop for Guest {
@@ -898,7 +895,7 @@ impl Drop for Guest {
     }
 }
 
-/// A store whose data is on a disk of 16 MiB: that and the node's directory.
+/// A store whose data/ is on a 16 MiB disk.  Returns the node's directory and that disk.
 fn small_disk() -> Option<(Dir, PathBuf, Tmpfs)> {
     let dir = Dir::new("sm");
     drop(open(&dir.0).unwrap());
@@ -940,12 +937,12 @@ fn full_disk_stops_apply_until_there_is_room() {
         wait_until("alarm", || store.alarm().is_some());
         let alarm = store.alarm().unwrap();
         assert!(alarm.contains(&format!("inode {ino}: ")), "{alarm}");
-        // Readers go on, and see no size without its bytes.
+        // Reads continue, and never see a size without its data.
         let attr = inode::getattr(&store.meta().read(), ino).unwrap();
         let file = fs::File::from(store.data().open_read(ino).unwrap());
         assert!(file.metadata().unwrap().len() >= attr.size);
         assert!(attr.size >= MIB && attr.size < 11 * MIB);
-        // Half an entry is never checkpointed, and does not hold up the end.
+        // A partly applied entry is never checkpointed, and does not block shutdown.
         let before = store.checkpointed().index();
         let checkpoint = Checkpoint::start(store.clone()).unwrap();
         let rt = tokio::runtime::Builder::new_current_thread().build();
@@ -964,8 +961,7 @@ fn full_disk_stops_apply_until_there_is_room() {
     drop(node);
 }
 
-/// What a file had reserved, and has given back, others have since: a replay
-/// must not stand still for it.
+/// Replay must not stall for space that a file once reserved and other files now use.
 #[test]
 fn replay_reserves_what_there_is() {
     const MIB: u64 = 1 << 20;
@@ -1134,8 +1130,8 @@ fn command(op: Op, bytes: &[u8]) -> Command {
     }
 }
 
-/// A power cut has left contents in the log alone, and there is no room for them
-/// again: the node votes and leads, and has them when there is.
+/// After a power cut, file data is only in the log, and there is no space to write it again.  The
+/// node still votes and leads, and applies the data once there is space.
 #[test]
 fn a_start_does_not_wait_for_the_disk() {
     let Some((dir, data, _tmpfs)) = small_disk() else {
@@ -1160,7 +1156,7 @@ fn a_start_does_not_wait_for_the_disk() {
     rt.block_on(async {
         let raft = tokio::time::timeout(PATIENCE, raft(&store)).await.unwrap();
         tokio::task::block_in_place(|| wait_until("alarm", || store.alarm().is_some()));
-        // Nobody sees a size without its bytes.
+        // No reader sees a size without its data.
         let attr = inode::getattr(&store.meta().read(), ino).unwrap();
         assert_eq!(attr.size, 0);
         drop((guest, file));
@@ -1171,7 +1167,7 @@ fn a_start_does_not_wait_for_the_disk() {
     });
 }
 
-/// A replay has had its room before: the reserve does not count.
+/// Replay ignores the reserve, because its data may already occupy the space.
 #[test]
 fn replay_needs_no_room_for_what_is_there() {
     let Some((dir, data, _tmpfs)) = small_disk() else {
@@ -1194,12 +1190,12 @@ fn replay_needs_no_room_for_what_is_there() {
     assert_eq!(node.applied(), applied);
     assert_eq!(node.store.alarm(), None);
     assert!(node.read(ino) == [1; IO_MAX]);
-    // A full disk is no reason to count a run twice.
+    // Incarnation numbers increase even on a full disk.
     let run = node.store.next_incarnation().unwrap();
     assert_eq!(node.store.next_incarnation().unwrap(), run + 1);
 }
 
-/// What the owner of the Raft does after a checkpoint, as checkpoint.rs says.
+/// Follows the purge procedure that checkpoint.rs describes.
 #[test]
 fn openraft_purges_behind_the_checkpoint() {
     let dir = Dir::new("sm");
@@ -1233,7 +1229,7 @@ fn openraft_purges_behind_the_checkpoint() {
             let purged =
                 |m: &openraft::RaftMetrics<TypeConfig>| m.purged.is_some_and(|id| id.index == upto);
             wait.metrics(purged, "purged").await.unwrap();
-            // Some more, for the next start to replay.
+            // More entries, for the next start to replay.
             tokio::task::block_in_place(|| checkpoint.shutdown());
             let cmd = command(write(ino, WriteAt::Offset(0)), &[round as u8 + 10; 5000]);
             raft.client_write(cmd).await.unwrap();

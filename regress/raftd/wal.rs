@@ -43,7 +43,7 @@ use std::time::{Duration, Instant};
 
 mod dir;
 
-/// No mark of its own within the life of a test.
+/// An idle time that no test reaches, so that no standalone mark is written.
 const NEVER: Duration = Duration::from_secs(3600);
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -55,7 +55,7 @@ fn image(dir: &Path) -> Image {
     for dirent in fs::read_dir(dir).unwrap() {
         let path = dirent.unwrap().path();
         let name = PathBuf::from(path.file_name().unwrap());
-        // A spare in the making may be renamed meanwhile.
+        // A spare that is being created may be renamed meanwhile.
         if let Ok(bytes) = fs::read(&path) {
             if name != Path::new("new") {
                 image.insert(name, bytes);
@@ -109,7 +109,7 @@ fn vote(term: u64) -> Vote {
     }
 }
 
-/// Bytes that belong to one index and one term only.
+/// Payload bytes that differ for each index and term.
 fn contents(term: u64, index: u64, len: usize) -> Bytes {
     let mut x = index.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ term << 32 | 1;
     let bytes = std::iter::repeat_with(|| {
@@ -137,7 +137,7 @@ fn entry(term: u64, index: u64, len: usize) -> Entry {
     }
 }
 
-/// The entry must be what `entry` made, to the last byte.
+/// Asserts that the entry equals what `entry` made.  Returns its term.
 fn check(entry: &Entry, index: u64) -> u64 {
     assert_eq!(entry.log_id.index, index);
     let EntryPayload::Normal(command) = &entry.payload else {
@@ -179,7 +179,7 @@ fn last_index(log: &mut LogStore) -> Option<u64> {
     state.last_log_id.map(|id| id.index)
 }
 
-/// Checks every entry of the log; the terms by index.
+/// Checks every entry of the log.  Returns the term of each index.
 fn check_all(log: &mut LogStore) -> BTreeMap<u64, u64> {
     let entries = read(log);
     let indexes = entries.iter().map(|entry| entry.log_id.index);
@@ -195,7 +195,7 @@ fn open(dir: &Dir) -> LogStore {
     LogStore::open_with(&dir.0, &small()).unwrap()
 }
 
-/// For tests of the log alone.
+/// An index that ignores all records, for tests of the WAL alone.
 struct Nobody;
 
 impl WalIndex for Nobody {
@@ -251,7 +251,7 @@ fn a_lone_append_costs_one_flush() {
     let after = log.stats();
     assert_eq!(after.flushes - before.flushes, 8);
     assert_eq!(after.payload - before.payload, 8 * 4096);
-    // The page a record begins in and those it goes on in.
+    // A group writes only the pages that its records touch.
     assert!(after.written - before.written <= 8 * 3 * 4096);
 }
 
@@ -272,7 +272,7 @@ fn everything_is_there_after_reopening() {
     append(&mut log, vec![entry(3, 50, 100)]);
     assert_eq!(*log.flushed().borrow(), 50);
     drop(log);
-    // With and without a clean stop before.
+    // With and without a preceding clean stop.
     for _ in 0..3 {
         let mut log = open(&dir);
         let recovered = log.recovered().clone();
@@ -285,7 +285,7 @@ fn everything_is_there_after_reopening() {
     }
 }
 
-/// A node that stands still knows after a crash what it knew to be committed.
+/// An idle node still knows its commit index after a crash.
 #[test]
 fn a_commit_that_comes_late_reaches_the_disk() {
     let dir = Dir::new("late");
@@ -315,7 +315,7 @@ fn entries_can_be_read_before_they_are_written() {
     for done in done {
         block(done).unwrap();
     }
-    // The cache is of size zero: nothing is left in memory.
+    // The cache has size zero, so these are read from the disk.
     let entries = read(&mut log);
     for (index, entry) in entries.iter().enumerate() {
         check(entry, index as u64);
@@ -346,7 +346,7 @@ fn batches_are_bounded_by_bytes() {
     assert_eq!(next, 40);
 }
 
-/// A peer takes what it gets for what follows the entry before.
+/// A peer assumes that the entries it receives follow the previous one.
 #[test]
 fn nothing_is_sent_behind_a_hole() {
     let dir = Dir::new("hole");
@@ -393,7 +393,7 @@ fn truncated_entries_stay_away() {
     assert_eq!(*log.flushed().borrow(), 20);
     append(&mut log, (21..30).map(|i| entry(2, i, 1500)).collect());
     assert_eq!(*log.flushed().borrow(), 29);
-    // What was queued when it was truncated does not count as flushed.
+    // An entry that was truncated while it was queued does not count as flushed.
     let old = start_append(&mut log, vec![entry(2, 30, 100)]);
     block(log.truncate_after(Some(log_id(2, 29)))).unwrap();
     let new = start_append(&mut log, vec![entry(4, 30, 200)]);
@@ -419,8 +419,8 @@ fn truncated_entries_stay_away() {
     assert_eq!(check_all(&mut open(&dir)).len(), 1);
 }
 
-/// Whatever was appended, truncated and purged before, on disk or on its way
-/// there: an entry that is read is the last one that came with its index.
+/// After any appends, truncations and purges, durable or not, a read returns the last entry that
+/// was appended at each index.
 #[test]
 fn the_last_of_each_index_is_read() {
     for seed in 1..=6u64 {
@@ -450,7 +450,7 @@ fn the_last_of_each_index_is_read() {
                     terms = terms.split_off(&some);
                 }
                 2 => {
-                    // The end of the log does not wait for segments.
+                    // Flushing must not stall for lack of segments.
                     wait_until("all is on disk", || *log.flushed().borrow() + 1 >= next);
                     drop(log);
                     log = LogStore::open_with(&dir.0, &opts).unwrap();
@@ -501,7 +501,7 @@ fn a_torn_tail_is_cut_at_every_byte() {
         let dir = restore(&torn);
         let mut log = open(&dir);
         let there = check_all(&mut log).len();
-        // More bytes, not fewer entries.
+        // A longer prefix of the file never yields fewer entries.
         assert!(there >= 5 && there >= most, "cut at {cut}: {there}");
         most = there;
         append(&mut log, vec![entry(2, there as u64, 50)]);
@@ -526,7 +526,7 @@ fn a_flipped_bit_below_the_mark_is_named() {
         .find(|i| whole[&name][*i] != more[&name][*i])
         .unwrap();
     let mut harmless = 0;
-    // The first page holds 36 bytes.
+    // Only the first 36 bytes of the first page are used.
     for at in (0..36).chain(4096..marked) {
         let mut bad = more.clone();
         let byte = &mut bad.get_mut(&name).unwrap()[at];
@@ -538,7 +538,7 @@ fn a_flipped_bit_below_the_mark_is_named() {
                 assert!(offset <= at as u64);
             }
             Err(err) => panic!("byte {at}: {err}"),
-            // Padding; nothing is lost by it.
+            // The bit was in padding, so nothing is lost.
             Ok(mut log) => {
                 assert_eq!(check_all(&mut log).len(), 5);
                 harmless += 1;
@@ -549,7 +549,7 @@ fn a_flipped_bit_below_the_mark_is_named() {
     assert!(harmless < 300);
 }
 
-/// Where the payload of each entry is.
+/// The segment that holds the payload of each entry.
 fn segments(log: &mut LogStore) -> Vec<u64> {
     let segment = |entry: &Entry| match &entry.payload {
         EntryPayload::Normal(command) => match &command.payload.at {
@@ -584,15 +584,15 @@ fn what_no_mark_covers_is_written_anew() {
     let marked = image(&killed.0);
     drop(log);
 
-    // Stopped before the base of the fresh segment was there.
+    // A crash before the base of the fresh segment was written.
     let mut bad = moved.clone();
     bad.get_mut(Path::new("000002")).unwrap()[4096..4200].fill(0);
     assert_eq!(check_all(&mut open(&restore(&bad))).len(), 3);
-    // Stopped with it: nothing but a mark makes it durable for certain.
+    // A crash after it was written: only a mark proves the copied tail durable.
     let again = restore(&moved);
     assert_eq!(segments(&mut open(&again)), [1, 3, 3]);
     assert_eq!(check_all(&mut open(&again)).len(), 3);
-    // The old tail does not count any more, and the new one does.
+    // Damage to the old tail is ignored, and damage to the new one is detected.
     let mut bad = marked.clone();
     let old = bad.get_mut(Path::new("000001")).unwrap();
     let last = old.iter().rposition(|byte| *byte != 0).unwrap();
@@ -627,8 +627,8 @@ fn a_missing_segment_is_named() {
     }
 }
 
-/// Many lives of few segments, stopped at any moment: what an earlier life
-/// has left never comes back, and what was purged stays purged.
+/// Recycles a few segments many times, with crashes at any moment.  Records from an earlier use of
+/// a file never reappear, and purged entries stay purged.
 #[test]
 fn stale_records_never_validate() {
     let dir = Dir::new("stale");
@@ -683,7 +683,7 @@ fn a_reader_keeps_its_segment() {
     wait_until("segments are retired", || log.stats().segments <= 2);
     check(&held, 1);
     assert_eq!(inode("000001"), first);
-    // The log is whole with the stray segment in its directory.
+    // A stray segment in the directory does not affect the log.
     let copy = restore(&image(&dir.0));
     let mut other = open(&copy);
     assert_eq!(check_all(&mut other).len(), 2);
@@ -697,7 +697,7 @@ fn a_reader_keeps_its_segment() {
     assert_eq!(log.recovered().first, Some(29));
     assert_eq!(log.recovered().last, Some(log_id(1, 30)));
     assert_eq!(log.first_index(), 29);
-    // Purged beyond its end, as by a snapshot.
+    // A purge beyond the end of the log, as after a snapshot.
     block(log.purge(log_id(2, 99))).unwrap();
     assert_eq!(*log.flushed().borrow(), 99);
     append(&mut log, vec![entry(2, 100, 10)]);
@@ -737,7 +737,7 @@ fn what_does_not_fit_is_refused() {
     assert!(block(log.append(vec![large], IOFlushed::signal(done))).is_err());
 }
 
-/// More than one group and one pwritev(2) take.
+/// Appends more than fits in one group or one pwritev(2).
 #[test]
 fn large_groups() {
     let dir = Dir::new("groups");
@@ -755,7 +755,7 @@ fn large_groups() {
     assert_eq!(check_all(&mut open(&dir)).len(), 6030);
 }
 
-/// A disk for so few segments that a log fills it.
+/// A disk that holds only a few segments.
 fn small_disk() -> Option<(Dir, PathBuf, Tmpfs)> {
     let dir = Dir::new("full");
     let Some(tmpfs) = Tmpfs::mount(dir.0.clone(), "512k") else {
@@ -766,7 +766,7 @@ fn small_disk() -> Option<(Dir, PathBuf, Tmpfs)> {
     Some((dir, wal, tmpfs))
 }
 
-/// A disk that is full: the log stands still, and goes on when there is room.
+/// On a full disk the log stalls, and it resumes when space is freed.
 #[test]
 fn a_full_disk() {
     let Some((dir, wal, _tmpfs)) = small_disk() else {
@@ -780,11 +780,11 @@ fn a_full_disk() {
         .collect();
     wait_until("the log stands still", || log.stats().stalled);
     assert_eq!(log.stats().spare, 1);
-    // What waits can be read, and can not count as flushed.
+    // Waiting entries are readable, but do not count as flushed.
     assert_eq!(check_all(&mut log).len(), 40);
     let flushed = *log.flushed().borrow();
     assert!(flushed > 5 && flushed < 39);
-    // It opens on the full disk, too, and has what was acknowledged.
+    // The log opens on the full disk too, with all acknowledged entries.
     drop(log);
     for (index, done) in (0..).zip(done) {
         assert_eq!(block(done).is_ok(), index <= flushed, "entry {index}");
@@ -795,7 +795,7 @@ fn a_full_disk() {
         .map(|index| start_append(&mut log, vec![entry(1, index, 20_000)]))
         .collect();
     wait_until("the disk is still full", || log.stats().stalled);
-    // Room that others give back.
+    // Make space available from outside.
     let remount = std::process::Command::new("mount")
         .args(["-o", "remount,size=4096k"])
         .arg(&dir.0)
@@ -811,8 +811,8 @@ fn a_full_disk() {
     assert_eq!(check_all(&mut log).len(), 40);
 }
 
-/// A log that has filled its disk by itself: what frees it is a record of its
-/// own, behind entries for which there is no room.
+/// When the log itself has filled the disk, the purge record that frees it must overtake the
+/// entries that wait for space.
 #[test]
 fn a_log_that_fills_its_disk_can_be_purged() {
     let Some((_dir, wal, _tmpfs)) = small_disk() else {
@@ -823,8 +823,7 @@ fn a_log_that_fills_its_disk_can_be_purged() {
         .map(|index| start_append(&mut log, vec![entry(1, index, 20_000)]))
         .collect();
     wait_until("the log stands still", || log.stats().stalled);
-    // The raft engine waits for that: it says that the entries before are on
-    // disk as well.
+    // A vote must not overtake: to openraft it means that the earlier entries are durable too.
     let (voted, wait) = mpsc::channel();
     let voter = thread::spawn({
         let mut log = log.clone();
@@ -850,10 +849,11 @@ fn a_log_that_fills_its_disk_can_be_purged() {
     assert_eq!(log.recovered().vote, Some(vote(2)));
 }
 
-/// The log as it was, on a disk that is full with it.
+/// Restores an image of the log, on a disk that it fills.
 fn put_back(image: &Image, dir: &Dir) {
     let wal = dir.0.join("wal");
-    // A child of another test may have them open, between fork and exec, and so their room.
+    // Another test's child may hold the files open between fork and exec, and with them their
+    // space.
     for file in fs::read_dir(&wal).unwrap() {
         fs::File::create(file.unwrap().path()).unwrap();
     }
@@ -866,7 +866,7 @@ fn put_back(image: &Image, dir: &Dir) {
     while others.write_all(&[1; 4096]).is_ok() {}
 }
 
-/// Appends until there is no room; the last index on disk.
+/// Appends until the log stalls.  Returns the last durable index.
 fn fill(log: &mut LogStore) -> u64 {
     for index in 0.. {
         drop(start_append(log, vec![entry(1, index, 500)]));
@@ -881,7 +881,7 @@ fn fill(log: &mut LogStore) -> u64 {
     flushed
 }
 
-/// A stop after a purge was written, and before any file was used again.
+/// A stop after a purge was written, but before any segment was recycled.
 #[test]
 fn what_was_purged_before_a_stop_is_freed_after_it() {
     let Some((dir, wal, _tmpfs)) = small_disk() else {
@@ -906,8 +906,7 @@ fn what_was_purged_before_a_stop_is_freed_after_it() {
     block(done).unwrap();
 }
 
-/// What is kept for purges is not used up by those that free nothing, nor by
-/// votes.
+/// Neither votes nor purges that free nothing use up the space reserved for purges.
 #[test]
 fn there_is_room_for_the_purge_that_helps() {
     let Some((_dir, wal, _tmpfs)) = small_disk() else {
@@ -917,7 +916,7 @@ fn there_is_room_for_the_purge_that_helps() {
     let flushed = fill(&mut log);
     drop(log);
     let mut log = LogStore::open_with(&wal, &small()).unwrap();
-    // Nothing is before it that would have to be written first.
+    // No earlier record is pending, so the vote may use the reserve.
     let (voted, wait) = mpsc::channel();
     let voter = thread::spawn({
         let mut log = log.clone();
@@ -947,8 +946,8 @@ fn there_is_room_for_the_purge_that_helps() {
     block(done).unwrap();
 }
 
-/// A crash with a tail that no mark covers, when there is no room for another
-/// segment: twice, for the first takes the one that was kept for it.
+/// Crashes with an unmarked tail when there is no space for another segment.  Does it twice,
+/// because the first recovery uses the spare that was kept for it.
 #[test]
 fn a_tail_on_a_full_disk() {
     let Some((dir, wal, _tmpfs)) = small_disk() else {
@@ -956,7 +955,7 @@ fn a_tail_on_a_full_disk() {
     };
     let small_entry = |index| vec![entry(1, index, 500)];
     let mut log = LogStore::open_with(&wal, &small()).unwrap();
-    // How many there is room for.
+    // Find how many entries fit.
     let mut most = 0;
     while !log.stats().stalled {
         drop(start_append(&mut log, small_entry(most + 1)));
@@ -967,7 +966,7 @@ fn a_tail_on_a_full_disk() {
     }
     drop(log);
     fs::remove_dir_all(&wal).unwrap();
-    // In the last of the segments, and no mark of its own yet.
+    // The tail is in the last segment, and has no standalone mark yet.
     let mut log = LogStore::open_with(&wal, &small()).unwrap();
     for index in 1..most - 3 {
         append(&mut log, small_entry(index));
@@ -988,7 +987,7 @@ fn a_tail_on_a_full_disk() {
 
 const FEW: &str = "DFSD_WAL_FEW";
 
-/// Not a test but what the next one runs where few files can be open.
+/// Not a test: the child that the next test runs with a low limit on open files.
 #[test]
 fn many_segments() {
     const EACH: u64 = 60;
@@ -1021,7 +1020,7 @@ fn a_log_has_more_segments_than_files_can_be_open() {
 const CHILD: &str = "DFSD_WAL_CHILD";
 const FULL: &str = "DFSD_WAL_FULL";
 
-/// What the killed process runs: appends for ever and tells what is on disk.
+/// Not a test: the child that is killed.  Appends endlessly and prints the durable index.
 #[test]
 fn child() {
     let Some(dir) = std::env::var_os(CHILD) else {
@@ -1055,7 +1054,7 @@ fn child() {
     }
 }
 
-/// Purges only when the log stands still.
+/// The child's variant that purges only when the log is stalled.
 fn child_on_a_full_disk(dir: &Path) {
     let mut opts = small();
     opts.wal.idle = Duration::from_millis(3);
