@@ -29,7 +29,7 @@ use raftd::node::Node;
 use raftd::peer::handshake::{LocalNode, NO_NODE_ID};
 use raftd::store::checkpoint::Checkpoint;
 use raftd::store::datadir::crash;
-use raftd::store::{self, Options, Store};
+use raftd::store::{self, Store, StoreOptions};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -120,7 +120,7 @@ fn salvage(data: &Path, cluster: Option<&str>) -> ! {
         fatalx!("{e}");
     }
     pledge();
-    let opts = Options {
+    let opts = StoreOptions {
         map_size: raftd::meta::MAP_SIZE,
         open_files: SALVAGE_FILES,
         log: Default::default(),
@@ -180,8 +180,8 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
         true => ("", NO_NODE_ID),
         false => (conf.cluster.as_str(), conf.node),
     };
-    let store =
-        Options::new(dir, conf, open_files).and_then(|opts| Store::open(dir, cluster, node, &opts));
+    let store = StoreOptions::new(dir, conf, open_files)
+        .and_then(|opts| Store::open(dir, cluster, node, &opts));
     let data = conf.data.display();
     let store = match store {
         Ok(store) => store,

@@ -23,17 +23,17 @@ use raftd::store::datadir::crash;
 use raftd::store::datadir::key::{self, PublicKey};
 use raftd::store::datadir::known_peers::{KnownPeers, StoreId};
 use raftd::store::indirect::IndirectRange;
-use raftd::store::{log_store, Options, Store, StoreError};
+use raftd::store::{log_store, Store, StoreError, StoreOptions};
 use std::fs;
 use std::path::Path;
 
 const SEGMENT_SIZE: u64 = 1 << 16;
 
 fn open(dir: &Path, node: u64) -> Result<Store, StoreError> {
-    let mut opts = Options {
+    let mut opts = StoreOptions {
         map_size: 1 << 20,
         open_files: 16,
-        log: log_store::Options::default(),
+        log: log_store::LogOptions::default(),
     };
     opts.log.wal.segment_size = SEGMENT_SIZE;
     Store::open(dir, "test", NodeId(node), &opts)

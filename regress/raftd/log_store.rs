@@ -33,7 +33,7 @@ use openraft::{OptionalSend, RaftLogReader, StorageError};
 use raftd::fs::op::{Command, Op, PermCheck};
 use raftd::fs::payload::Payload;
 use raftd::session::staleness::uncertain_inodes;
-use raftd::store::log_store::{LogReader, LogStore, Options};
+use raftd::store::log_store::{LogOptions, LogReader, LogStore};
 use raftd::store::types::{Entry, EntryPayload, LogId, PeerNode, TypeConfig};
 use raftd::store::wal;
 use serde::de::DeserializeOwned;
@@ -243,10 +243,10 @@ struct Builder {
 impl StoreBuilder<C, Store, StateMachine, Dir> for Builder {
     async fn build(&self) -> Result<(Dir, Store, StateMachine), StorageError<C>> {
         let dir = Dir::new("suite");
-        let opts = Options {
-            wal: wal::Options {
+        let opts = LogOptions {
+            wal: wal::WalOptions {
                 segment_size: 64 << 10,
-                ..wal::Options::default()
+                ..wal::WalOptions::default()
             },
             cache_bytes: self.cache_bytes,
         };

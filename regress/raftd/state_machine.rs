@@ -41,7 +41,7 @@ use raftd::store::datadir::known_peers::StoreId;
 use raftd::store::log_store::{self, LogStore};
 use raftd::store::state_machine::{Applied, StateMachine};
 use raftd::store::types::{Entry, EntryPayload, LogId, PeerNode, TypeConfig, Vote};
-use raftd::store::{wal, Options, Store, StoreError};
+use raftd::store::{wal, Store, StoreError, StoreOptions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::future::Future;
@@ -74,16 +74,16 @@ const FIRST: u64 = SESSION + 1;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Options for a small store that is quick to create.
-fn options() -> Options {
-    let wal = wal::Options {
+fn options() -> StoreOptions {
+    let wal = wal::WalOptions {
         segment_size: 4 << 20,
-        ..wal::Options::default()
+        ..wal::WalOptions::default()
     };
-    let log = log_store::Options {
+    let log = log_store::LogOptions {
         wal,
-        ..log_store::Options::default()
+        ..log_store::LogOptions::default()
     };
-    Options {
+    StoreOptions {
         map_size: MAP,
         open_files: 16,
         log,

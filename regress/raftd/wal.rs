@@ -25,7 +25,7 @@ use openraft::type_config::TypeConfigExt;
 use raftd::fs::op::{Command, Op};
 use raftd::fs::payload::{Location, Payload};
 use raftd::store::log_store::payload::LoggedPayload;
-use raftd::store::log_store::{LogStore, Options};
+use raftd::store::log_store::{LogOptions, LogStore};
 use raftd::store::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 use raftd::store::wal::{
     self, Kind, Record, ReplayError, ReplayedRecord, SegmentId, Wal, WalError, WalIndex,
@@ -73,12 +73,12 @@ fn restore(image: &Image) -> Dir {
     dir
 }
 
-fn small() -> Options {
-    Options {
-        wal: wal::Options {
+fn small() -> LogOptions {
+    LogOptions {
+        wal: wal::WalOptions {
             segment_size: 64 << 10,
             idle: NEVER,
-            ..wal::Options::default()
+            ..wal::WalOptions::default()
         },
         cache_bytes: 0,
     }
@@ -211,10 +211,10 @@ fn one_flush_for_all_that_wait() {
     const WRITERS: u64 = 64;
     const EACH: u64 = 25;
     let dir = Dir::new("group");
-    let opts = wal::Options {
+    let opts = wal::WalOptions {
         segment_size: 1 << 20,
         idle: NEVER,
-        ..wal::Options::default()
+        ..wal::WalOptions::default()
     };
     let wal = Wal::open(&dir.0, &opts, Arc::new(Nobody)).unwrap();
     let start = Barrier::new(WRITERS as usize);

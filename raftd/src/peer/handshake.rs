@@ -447,7 +447,7 @@ pub async fn accept<F: Future<Output = PeerStatus>>(
 pub(crate) mod tests {
     use super::*;
     use crate::env::net::TcpListener;
-    use crate::store::{log_store, Options};
+    use crate::store::{log_store, StoreOptions};
     use std::future::ready;
     use std::path::PathBuf;
     use std::sync::atomic::{AtomicU64, Ordering};
@@ -500,10 +500,10 @@ pub(crate) mod tests {
     }
 
     fn open_node(dir: Dir, cluster: &str, node: u64) -> Node {
-        let mut opts = Options {
+        let mut opts = StoreOptions {
             map_size: 1 << 20,
             open_files: 16,
-            log: log_store::Options::default(),
+            log: log_store::LogOptions::default(),
         };
         opts.log.wal.segment_size = 1 << 16;
         let store = Store::open(&dir.0, cluster, NodeId(node), &opts).expect("store");

@@ -59,7 +59,7 @@ const SYNC_ALL: usize = 16;
 
 /// The changes that the next checkpoint must make durable.
 #[derive(Debug, Default)]
-pub struct Dirty {
+pub struct DirtyFiles {
     /// Files written since the last checkpoint.
     files: BTreeSet<InodeNo>,
     /// Files created since then, which a replay rewrites completely.  Only kept for ffs.rs.
@@ -91,7 +91,7 @@ struct FileTable {
     open: HashMap<InodeNo, OpenFile>,
     /// A use counter, to find the least recently used file.
     uses: u64,
-    dirty: Dirty,
+    dirty: DirtyFiles,
     /// A checkpoint is about to unlink files.
     is_unlinking: bool,
     /// Bytes written since free space was last checked.
@@ -367,7 +367,7 @@ impl Data {
 
     /// Takes the changes since the last call.  Call it between two entries, together with the
     /// freeze of the metadata.
-    pub fn take_dirty(&self) -> Dirty {
+    pub fn take_dirty(&self) -> DirtyFiles {
         let mut files = self.files.lock();
         files.is_unlinking |= !files.dirty.dead.is_empty();
         mem::take(&mut files.dirty)
@@ -386,7 +386,7 @@ impl Data {
 
     /// Makes the dirty files and directories durable.  They may be written meanwhile.  After an
     /// error the process must exit, because the kernel may have dropped the unwritten data.
-    pub fn sync(&self, dirty: &Dirty) -> io::Result<()> {
+    pub fn sync(&self, dirty: &DirtyFiles) -> io::Result<()> {
         // On a copy-on-write file system, syncfs(2) also updates the count of free space.
         if dirty.files.len() >= SYNC_ALL || self.is_cow() {
             let written = self.written();
@@ -423,10 +423,10 @@ impl Data {
 
     /// Makes the checksum file of `ino` durable, if it has one.
     pub(super) fn sync_checksums(&self, ino: InodeNo) -> io::Result<()> {
-        self.sync(&Dirty {
+        self.sync(&DirtyFiles {
             files: [checksum_file(ino)].into(),
             dirs: [dir_of(checksum_file(ino))].into(),
-            ..Dirty::default()
+            ..DirtyFiles::default()
         })
     }
 

@@ -94,15 +94,15 @@ pub fn reserve(conf: u64, all: u64) -> u64 {
     }
 }
 
-/// The log limit in bytes: `conf`, or if that is 0 a default.  `holds` is the smallest node's
-/// capacity for log and file system together, and `tree` the part that the file system uses.  The
+/// The log limit in bytes: `conf`, or if that is 0 a default.  `capacity` is the smallest node's
+/// capacity for log and file system together, and `used` the part that the file system uses.  The
 /// default is all unused capacity beyond a quarter, and at least a quarter, within LOG_LIMIT.
-pub fn log_limit(conf: u64, holds: u64, tree: u64) -> u64 {
-    let share = holds / LOG_LIMIT_SHARE;
+pub fn log_limit(conf: u64, capacity: u64, used: u64) -> u64 {
+    let share = capacity / LOG_LIMIT_SHARE;
     let (least, most) = LOG_LIMIT;
     match conf {
-        0 => (holds - share)
-            .saturating_sub(tree)
+        0 => (capacity - share)
+            .saturating_sub(used)
             .max(share)
             .clamp(least, most),
         conf => conf,

@@ -182,18 +182,18 @@ impl From<TooSmall> for StoreError {
 
 /// Resource limits of a store.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct StoreOptions {
     /// The largest size of LMDB's memory map, in bytes.
     pub map_size: usize,
     /// The most backing files that are kept open.
     pub open_files: usize,
-    pub log: log_store::Options,
+    pub log: log_store::LogOptions,
 }
 
-impl Options {
+impl StoreOptions {
     /// The default options.  Fails if `dir` is a new data directory on a disk that is too small for
     /// a node, or for the limits in `conf`.
-    pub fn new(dir: &Path, conf: &Conf, open_files: usize) -> Result<Options, StoreError> {
+    pub fn new(dir: &Path, conf: &Conf, open_files: usize) -> Result<StoreOptions, StoreError> {
         let disk = Disk::of(dir).map_err(at(dir))?;
         let fits = disk.check_conf(conf.log_limit, conf.reserve);
         if dir.join(identity::IDENTITY).exists() {
@@ -206,10 +206,10 @@ impl Options {
             let reserve = limits::reserve(conf.reserve, disk.all);
             disk.check_new(reserve)?;
         }
-        Ok(Options {
+        Ok(StoreOptions {
             map_size: meta::MAP_SIZE,
             open_files,
-            log: log_store::Options::default(),
+            log: log_store::LogOptions::default(),
         })
     }
 }
@@ -221,7 +221,7 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> StoreError + '_ {
 
 pub struct Store {
     dir: PathBuf,
-    owner: StoreIdentity,
+    identity: StoreIdentity,
     /// Cached from the metadata (fs/member.rs).
     cluster_version: AtomicU16,
     known_peers: KnownPeers,
@@ -259,14 +259,14 @@ impl Store {
         dir: &Path,
         cluster: &str,
         node: NodeId,
-        opts: &Options,
+        opts: &StoreOptions,
     ) -> Result<Store, StoreError> {
-        let (lock, owner) = identity::claim(dir, cluster, node)?;
+        let (lock, identity) = identity::claim(dir, cluster, node)?;
         if dir.join(CLONE_MARKER).exists() {
             return Err(StoreError::Cloned(dir.to_owned()));
         }
         cow::disable(dir);
-        let mut found = Markers::of(dir, owner)?;
+        let mut found = Markers::of(dir, identity)?;
         let OpenedStore {
             log,
             meta,
@@ -287,7 +287,7 @@ impl Store {
             Err(e) => log_warn!(e, "metadata: cannot read the list of removed files"),
         }
         let Markers {
-            owner,
+            identity,
             known_peers,
             resync,
             lost_peers,
@@ -296,7 +296,7 @@ impl Store {
         } = found;
         Ok(Store {
             dir: dir.to_owned(),
-            owner,
+            identity,
             cluster_version: AtomicU16::new(cluster_version),
             known_peers,
             meta,
@@ -351,16 +351,16 @@ impl Store {
     }
 
     pub fn id(&self) -> StoreId {
-        self.owner.store
+        self.identity.store
     }
 
     pub fn identity(&self) -> &StoreIdentity {
-        &self.owner
+        &self.identity
     }
 
     /// Whether this node is a witness, which stores no file data.
     pub fn is_witness(&self) -> bool {
-        self.owner.is_witness
+        self.identity.is_witness
     }
 
     /// The store ID with which this node will rejoin, if it has lost its log and vote.  Until it
@@ -371,7 +371,7 @@ impl Store {
 
     /// Whether this node could discard its log and rejoin through another voter.
     pub fn can_rejoin(&self) -> bool {
-        let node = self.owner.node;
+        let node = self.identity.node;
         node != NodeId(0) && self.lost_peers().is_none() && self.known_peers.has_other_voter(node)
     }
 
@@ -391,24 +391,24 @@ impl Store {
     /// Durably records the node ID under which this node has rejoined.  Takes effect at the next
     /// start.
     pub fn set_node_id(&self, node: NodeId) -> io::Result<()> {
-        let store = self.rejoin_id.unwrap_or(self.owner.store);
-        let owner = StoreIdentity {
+        let store = self.rejoin_id.unwrap_or(self.identity.store);
+        let identity = StoreIdentity {
             node,
             store,
-            ..self.owner.clone()
+            ..self.identity.clone()
         };
-        owner.save(&self.dir)
+        identity.save(&self.dir)
     }
 
     /// Durably records the cluster and the node's ID and role.  Takes effect at the next start.
     pub fn set_cluster(&self, cluster: &str, node: NodeId, is_witness: bool) -> io::Result<()> {
-        let owner = StoreIdentity {
+        let identity = StoreIdentity {
             node,
             cluster: cluster.to_owned(),
             is_witness,
-            ..self.owner.clone()
+            ..self.identity.clone()
         };
-        owner.save(&self.dir)
+        identity.save(&self.dir)
     }
 
     /// The cluster version: the highest protocol version that all members support.
@@ -421,9 +421,9 @@ impl Store {
     pub fn set_cluster_version(&self, cluster_version: u16) -> io::Result<()> {
         self.cluster_version
             .store(cluster_version, Ordering::Relaxed);
-        let (format, owner) = (identity::FORMAT, self.owner.clone());
-        if cluster_version >= identity::FORMAT_SINCE && owner.format != format {
-            StoreIdentity { format, ..owner }.save(&self.dir)?;
+        let (format, identity) = (identity::FORMAT, self.identity.clone());
+        if cluster_version >= identity::FORMAT_SINCE && identity.format != format {
+            StoreIdentity { format, ..identity }.save(&self.dir)?;
         }
         if cluster_version >= indirect::SINCE && !self.is_witness() && !self.is_resyncing() {
             self.log.indirect().allow();

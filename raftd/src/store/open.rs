@@ -29,7 +29,7 @@ use super::datadir::resync::{self, Resync};
 use super::datadir::{quarantine, recover};
 use super::log_store::LogStore;
 use super::position::Position;
-use super::{at, salvage, Options, StoreError};
+use super::{at, salvage, StoreError, StoreOptions};
 use crate::fs;
 use crate::meta::{Meta, MetaError};
 use common::fs::NodeId;
@@ -39,7 +39,7 @@ use std::path::{Path, PathBuf};
 /// The contents of the data directory's small files, read before the log and the database.
 pub(super) struct Markers {
     dir: PathBuf,
-    pub owner: StoreIdentity,
+    pub identity: StoreIdentity,
     pub known_peers: KnownPeers,
     pub resync: Option<Resync>,
     /// The peers that a pending forced recovery excludes.
@@ -61,10 +61,10 @@ pub(super) struct OpenedStore {
 }
 
 impl Markers {
-    pub fn of(dir: &Path, owner: StoreIdentity) -> Result<Markers, StoreError> {
+    pub fn of(dir: &Path, identity: StoreIdentity) -> Result<Markers, StoreError> {
         salvage::finish(dir).map_err(at(dir))?;
         Data::create(&dir.join("data")).map_err(at(dir))?;
-        let resync = match owner.node {
+        let resync = match identity.node {
             // A join was interrupted before the node got its ID.
             NodeId(0) => resync::end(dir).map(|()| None),
             _ => Resync::of(dir),
@@ -75,32 +75,32 @@ impl Markers {
             quarantine::make(dir).map_err(at(dir))?;
         }
         let has_state = matches!(resync, None | Some(Resync::Upto(_)));
-        if rejoin_id == Some(owner.store) && has_state {
+        if rejoin_id == Some(identity.store) && has_state {
             // The resync is complete, so the quarantined files cannot be the last copy.
             quarantine::end(dir).map_err(at(dir))?;
             rejoin_id = None;
         }
         Ok(Markers {
             lost_state: rejoin_id.is_some(),
-            rejoin_id: rejoin_id.filter(|store| *store != owner.store),
+            rejoin_id: rejoin_id.filter(|store| *store != identity.store),
             known_peers: KnownPeers::open(dir).map_err(at(&dir.join("peers")))?,
             lost_peers: recover::load(dir).map_err(at(&dir.join("recover")))?,
             database: crash::found(dir).map_err(at(dir))?,
             dir: dir.to_owned(),
-            owner,
+            identity,
             resync,
         })
     }
 
     /// Whether another voter can readmit this node, or a resync is already under way.
     fn may_rejoin(&self) -> bool {
-        let node = self.owner.node;
+        let node = self.identity.node;
         let has_source =
             self.known_peers.has_other_voter(node) || self.resync == Some(Resync::Begun);
         node != NodeId(0) && self.lost_peers.is_none() && has_source
     }
 
-    pub fn open(&mut self, opts: &Options) -> Result<OpenedStore, StoreError> {
+    pub fn open(&mut self, opts: &StoreOptions) -> Result<OpenedStore, StoreError> {
         match self.try_open(opts) {
             Err(e) if self.may_rejoin() && !damaged_parts(&e).is_empty() => {
                 self.quarantine(&e)?;
@@ -121,13 +121,13 @@ impl Markers {
                 self.database = DatabaseHealth::Good;
             }
         }
-        self.rejoin_id = Some(store).filter(|store| *store != self.owner.store);
+        self.rejoin_id = Some(store).filter(|store| *store != self.identity.store);
         self.lost_state = true;
         self.resync = Some(Resync::Begun);
         Ok(())
     }
 
-    fn try_open(&self, opts: &Options) -> Result<OpenedStore, StoreError> {
+    fn try_open(&self, opts: &StoreOptions) -> Result<OpenedStore, StoreError> {
         let meta = self.open_meta(opts.map_size)?;
         // Does nothing if the database is already initialized.
         fs::apply::init(&mut meta.write())?;
@@ -161,7 +161,7 @@ impl Markers {
         Ok(meta)
     }
 
-    fn open_log(&self, opts: &Options, position: &Position) -> Result<LogStore, StoreError> {
+    fn open_log(&self, opts: &StoreOptions, position: &Position) -> Result<LogStore, StoreError> {
         let wal = self.dir.join("wal");
         let mut opts = opts.log.clone();
         opts.wal.data = self.dir.join("data");
@@ -169,7 +169,7 @@ impl Markers {
         let mut log = match open() {
             Err(e) if e.is_damage() && !self.may_rejoin() && self.resync != Some(Resync::Begun) => {
                 log_warnx!("{e}");
-                let node = self.owner.node;
+                let node = self.identity.node;
                 match salvage::rebuild_log(&self.dir, node, position, &opts).map_err(at(&wal))? {
                     true => open()?,
                     false => return Err(e),
@@ -178,7 +178,8 @@ impl Markers {
             opened => opened?,
         };
         if self.lost_peers.is_some() {
-            log.force_single_node(self.owner.node).map_err(at(&wal))?;
+            log.force_single_node(self.identity.node)
+                .map_err(at(&wal))?;
             drop(log);
             log = open()?;
         }
@@ -188,7 +189,7 @@ impl Markers {
             _ => None,
         };
         let has_state = position.last_applied.is_some() && snapshot.is_none();
-        let has_voted = has_state || self.known_peers.has_other_voter(self.owner.node);
+        let has_voted = has_state || self.known_peers.has_other_voter(self.identity.node);
         if is_empty && has_voted && !self.lost_state {
             return Err(StoreError::LogGone(wal));
         }
@@ -221,8 +222,8 @@ impl Markers {
             if is_static {
                 // Peers recognize the new store ID, as after a disk replacement.
                 log_warnx!("data directory: log or metadata are lost: waiting to rejoin");
-                self.owner.store = store;
-                self.owner.save(dir).map_err(at(dir))?;
+                self.identity.store = store;
+                self.identity.save(dir).map_err(at(dir))?;
                 self.rejoin_id = None;
             }
         }

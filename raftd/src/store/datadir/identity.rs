@@ -145,8 +145,8 @@ pub(crate) fn claim(
     if !names.iter().any(|n| n == IDENTITY) {
         make(dir, cluster, node)?;
     }
-    let owner = check(dir, cluster, node)?;
-    Ok((lock, owner))
+    let identity = check(dir, cluster, node)?;
+    Ok((lock, identity))
 }
 
 /// Lists the directory.  Fails unless it is a data directory or empty.
@@ -186,7 +186,7 @@ fn lock(dir: &Path) -> Result<Flock<File>, StoreError> {
 
 /// Initializes the data directory, removing whatever an interrupted attempt has left.
 fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
-    let owner = StoreIdentity {
+    let identity = StoreIdentity {
         // Peers may still run the previous release.
         format: LAST_FORMAT,
         node,
@@ -196,7 +196,7 @@ fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     };
     let new = dir.join(IDENTITY_NEW);
     let mut file = File::create(&new).map_err(at(&new))?;
-    file.write_all(owner.to_string().as_bytes())
+    file.write_all(identity.to_string().as_bytes())
         .map_err(at(&new))?;
     file.sync_all().map_err(at(&new))?;
     file::sync_dir(dir).map_err(at(dir))?;
@@ -228,25 +228,25 @@ fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, Store
     if !(OLDEST_FORMAT..=FORMAT).contains(&found.format) {
         return Err(StoreError::Format(dir.to_owned(), found.format));
     }
-    let mut owner = StoreIdentity {
+    let mut identity = StoreIdentity {
         format: found.format.max(LAST_FORMAT),
         ..found.clone()
     };
     if found.node == NodeId(0) {
         // The directory is unused, so it takes the configured identity.
-        (owner.cluster, owner.node) = (cluster.to_owned(), node);
+        (identity.cluster, identity.node) = (cluster.to_owned(), node);
     }
-    if !cluster.is_empty() && owner.cluster != cluster {
-        return Err(StoreError::Cluster(dir.to_owned(), owner.cluster));
+    if !cluster.is_empty() && identity.cluster != cluster {
+        return Err(StoreError::Cluster(dir.to_owned(), identity.cluster));
     }
-    if !cluster.is_empty() && owner.node != node {
-        return Err(StoreError::Node(dir.to_owned(), owner.node));
+    if !cluster.is_empty() && identity.node != node {
+        return Err(StoreError::Node(dir.to_owned(), identity.node));
     }
     migrate::run(dir, found.format)?;
-    if owner != found {
-        owner.save(dir).map_err(at(path))?;
+    if identity != found {
+        identity.save(dir).map_err(at(path))?;
     }
-    Ok(owner)
+    Ok(identity)
 }
 
 #[cfg(test)]
@@ -255,27 +255,27 @@ mod tests {
 
     #[test]
     fn text_round_trip() {
-        let owner = StoreIdentity {
+        let identity = StoreIdentity {
             format: 10,
             node: NodeId(4),
             store: StoreId(0xab),
             cluster: "prod".into(),
             is_witness: false,
         };
-        let text = owner.to_string();
+        let text = identity.to_string();
         let want = "dfsd data directory\nformat 10\nnode 4\nstore 00000000000000ab\ncluster prod\n";
         assert_eq!(text, want);
-        assert_eq!(StoreIdentity::parse(&text), Some(owner.clone()));
+        assert_eq!(StoreIdentity::parse(&text), Some(identity.clone()));
         let nobody = StoreIdentity {
             node: NodeId(0),
             cluster: String::new(),
-            ..owner.clone()
+            ..identity.clone()
         };
         assert_eq!(StoreIdentity::parse(&nobody.to_string()), Some(nobody));
         let is_witness = true;
         let witness = StoreIdentity {
             is_witness,
-            ..owner
+            ..identity
         };
         assert_eq!(StoreIdentity::parse(&witness.to_string()), Some(witness));
         for bad in [text.replace("node", "Node"), text + "more\n", String::new()] {

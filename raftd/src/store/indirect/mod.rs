@@ -79,13 +79,13 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 pub(super) const MARK: &str = "file.";
 
 /// The payload of entry `index`, and the file offset at which it is expected.
-pub(super) struct Append<'a> {
+pub(super) struct IndirectAppend<'a> {
     pub index: u64,
     pub offset: u64,
     pub bytes: &'a [u8],
 }
 
-impl Append<'_> {
+impl IndirectAppend<'_> {
     /// The file offsets of the whole blocks that the append covers.
     fn blocks(&self) -> Range<u64> {
         let end = self.offset + self.bytes.len() as u64;
@@ -194,7 +194,7 @@ impl IndirectWrites {
     pub(super) fn write_appends(
         self: &Arc<Self>,
         ino: InodeNo,
-        appends: &[Append<'_>],
+        appends: &[IndirectAppend<'_>],
     ) -> io::Result<Vec<Option<Arc<IndirectRange>>>> {
         let bytes: u64 = appends.iter().map(|a| a.bytes.len() as u64).sum();
         let is_worthwhile = bytes >= GROUP_MIN
@@ -240,7 +240,7 @@ impl IndirectWrites {
 
     /// For each append, whether it lies beyond the end of the file.  Empty if those that do total
     /// less than GROUP_MIN.
-    fn fitting(&self, ino: InodeNo, appends: &[Append<'_>]) -> Vec<bool> {
+    fn fitting(&self, ino: InodeNo, appends: &[IndirectAppend<'_>]) -> Vec<bool> {
         let mut end = match fs::metadata(self.path(ino)) {
             Ok(file) => file.len(),
             Err(e) if e.kind() == io::ErrorKind::NotFound => 0,
@@ -286,7 +286,7 @@ impl IndirectWrites {
         self: &Arc<Self>,
         ino: InodeNo,
         file: &File,
-        append: &Append<'_>,
+        append: &IndirectAppend<'_>,
     ) -> io::Result<Arc<IndirectRange>> {
         let range = IndirectRange::new(self, ino, append)?;
         let (_, bytes, _) = range.split(append.bytes);

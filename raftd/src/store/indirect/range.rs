@@ -32,7 +32,7 @@
 //!
 //! A copy's name ends in `.new` until its contents are durable.
 
-use super::{Append, IndirectWrites};
+use super::{IndirectAppend, IndirectWrites};
 use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir};
 use crate::env::random::random_u64;
 use crate::util::{invalid, ByteReader};
@@ -67,7 +67,7 @@ impl IndirectRange {
     pub(super) fn new(
         indirect: &Arc<IndirectWrites>,
         ino: InodeNo,
-        append: &Append<'_>,
+        append: &IndirectAppend<'_>,
     ) -> io::Result<Arc<IndirectRange>> {
         let at = append.blocks();
         debug_assert!(!at.is_empty(), "an indirect write has a whole block");

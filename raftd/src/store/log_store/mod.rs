@@ -53,16 +53,16 @@ use std::{io, vec};
 use tokio::sync::{oneshot, watch};
 
 #[derive(Clone, Debug)]
-pub struct Options {
-    pub wal: wal::Options,
+pub struct LogOptions {
+    pub wal: wal::WalOptions,
     /// Recent entries are kept decoded up to this many bytes.
     pub cache_bytes: usize,
 }
 
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            wal: wal::Options::default(),
+impl Default for LogOptions {
+    fn default() -> LogOptions {
+        LogOptions {
+            wal: wal::WalOptions::default(),
             cache_bytes: 8 << 20,
         }
     }
@@ -77,7 +77,7 @@ pub struct LogStore {
 }
 
 struct LogShared {
-    table: Mutex<LogIndex>,
+    log_index: Mutex<LogIndex>,
     flushed: watch::Sender<u64>,
     cache_bytes: usize,
 }
@@ -85,12 +85,12 @@ struct LogShared {
 impl LogStore {
     /// Opens the log in `dir` with default options, creating it if necessary.
     pub fn open(dir: &Path) -> io::Result<LogStore> {
-        Ok(LogStore::open_with(dir, &Options::default())?)
+        Ok(LogStore::open_with(dir, &LogOptions::default())?)
     }
 
-    pub fn open_with(dir: &Path, opts: &Options) -> Result<LogStore, WalError> {
+    pub fn open_with(dir: &Path, opts: &LogOptions) -> Result<LogStore, WalError> {
         let shared = Arc::new(LogShared {
-            table: Mutex::default(),
+            log_index: Mutex::default(),
             flushed: watch::Sender::new(0),
             cache_bytes: opts.cache_bytes,
         });
@@ -107,8 +107,8 @@ impl LogStore {
     /// Makes the log continue after `applied`, the last entry of an installed snapshot.  If the log
     /// lacks that entry, all its entries are discarded.
     pub fn follow(&self, applied: LogId) -> io::Result<()> {
-        let has = |table: &LogIndex| {
-            table.purged >= Some(applied) || table.log_id(applied.index) == Some(applied)
+        let has = |log_index: &LogIndex| {
+            log_index.purged >= Some(applied) || log_index.log_id(applied.index) == Some(applied)
         };
         if has(&self.shared.lock()) {
             return Ok(());
@@ -121,8 +121,8 @@ impl LogStore {
     /// whole log as committed.  The caller must reopen the log.
     pub fn force_single_node(&self, node: NodeId) -> io::Result<()> {
         let (last, vote) = {
-            let table = self.shared.lock();
-            (table.last(), table.vote)
+            let log_index = self.shared.lock();
+            (log_index.last(), log_index.vote)
         };
         let terms = [
             last.map(|id| id.leader_id.term),
@@ -209,8 +209,11 @@ impl LogStore {
     /// For the scrub: the first segment after `after` that has durable entries, and the offset of
     /// one of its last entries.  The segment is not recycled while the caller holds it.
     pub fn next_segment(&self, after: SegmentId) -> Option<(Arc<Segment>, u64)> {
-        let table = self.shared.lock();
-        let mut ranges = table.ranges.iter().filter(|span| !span.samples.is_empty());
+        let log_index = self.shared.lock();
+        let mut ranges = log_index
+            .ranges
+            .iter()
+            .filter(|span| !span.samples.is_empty());
         let segment = ranges.clone().find(|span| span.segment.id() > after)?;
         let segment = segment.segment.clone();
         let (_, last) = ranges
@@ -233,12 +236,12 @@ impl LogStore {
 
 impl LogShared {
     fn lock(&self) -> MutexGuard<'_, LogIndex> {
-        self.table.lock()
+        self.log_index.lock()
     }
 
-    /// Publishes the highest durable index.  The caller holds the lock of `table`.
-    fn publish(&self, table: &LogIndex) {
-        let now = table.flushed.unwrap_or(0);
+    /// Publishes the highest durable index.  The caller holds the lock of `log_index`.
+    fn publish(&self, log_index: &LogIndex) {
+        let now = log_index.flushed.unwrap_or(0);
         self.flushed
             .send_if_modified(|flushed| std::mem::replace(flushed, now) != now);
     }
@@ -253,11 +256,11 @@ impl LogShared {
             return Ok(());
         };
         last.done = Some(done);
-        let mut table = self.lock();
-        table.tag += 1;
-        let tag = table.tag;
+        let mut log_index = self.lock();
+        log_index.tag += 1;
+        let tag = log_index.tag;
         for (entry, record) in entries.into_iter().zip(&mut records) {
-            if !table.continues(record.index) {
+            if !log_index.continues(record.index) {
                 return Err(invalid(format!(
                     "append: hole before entry {}",
                     record.index
@@ -265,31 +268,31 @@ impl LogShared {
             }
             record.tag = tag;
             let cost = cost(record.body.len(), record.payload.len());
-            table.push(entry.log_id);
-            table.recent_cost += cost;
-            table.recent.push_back(CachedEntry { entry, tag, cost });
+            log_index.push(entry.log_id);
+            log_index.recent_cost += cost;
+            log_index.recent.push_back(CachedEntry { entry, tag, cost });
         }
         // Push under the lock, so that the WAL has the same order as the index.
         wal.push(records)
     }
 
     fn truncate(&self, wal: &Wal, from: u64) -> io::Result<()> {
-        let mut table = self.lock();
-        if from >= table.next {
+        let mut log_index = self.lock();
+        if from >= log_index.next {
             return Ok(());
         }
-        table.truncate(from);
-        self.publish(&table);
+        log_index.truncate(from);
+        self.publish(&log_index);
         wal.push(vec![Record::new(Kind::Truncate, from, Vec::new())])
     }
 
     fn purge(&self, wal: &Wal, id: LogId) -> io::Result<()> {
-        let mut table = self.lock();
-        if table.purged >= Some(id) {
+        let mut log_index = self.lock();
+        if log_index.purged >= Some(id) {
             return Ok(());
         }
-        table.purge(id);
-        self.publish(&table);
+        log_index.purge(id);
+        self.publish(&log_index);
         wal.push(vec![Record::new(Kind::Purge, id.index, encode(&id)?)])
     }
 }
@@ -300,12 +303,12 @@ impl WalIndex for LogShared {
     }
 
     fn flushed(&self, entries: &[WrittenEntry]) {
-        let mut table = self.lock();
+        let mut log_index = self.lock();
         for written in entries {
-            table.written(written);
+            log_index.written(written);
         }
-        table.evict(self.cache_bytes);
-        self.publish(&table);
+        log_index.evict(self.cache_bytes);
+        self.publish(&log_index);
     }
 }
 
@@ -313,10 +316,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let table = self.shared.lock();
+        let log_index = self.shared.lock();
         Ok(LogState {
-            last_purged_log_id: table.purged,
-            last_log_id: table.last(),
+            last_purged_log_id: log_index.purged,
+            last_log_id: log_index.last(),
         })
     }
 
@@ -380,10 +383,10 @@ mod tests {
 
     /// Asserts that the index of a durable log grows with its bytes, not with its entries.
     fn is_sparse(log: &LogStore) {
-        let table = log.shared.lock();
-        assert!(table.recent.is_empty());
-        assert_eq!(table.leaders.len(), 1);
-        let samples: usize = table.ranges.iter().map(|span| span.samples.len()).sum();
+        let log_index = log.shared.lock();
+        assert!(log_index.recent.is_empty());
+        assert_eq!(log_index.leaders.len(), 1);
+        let samples: usize = log_index.ranges.iter().map(|span| span.samples.len()).sum();
         let most = log.bytes() / SPARSE;
         assert!(samples as u64 <= most, "{samples} places, {most} expected");
     }
@@ -393,10 +396,10 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("dfsd-sparse-{}", std::process::id()));
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir(&dir).unwrap();
-        let opts = Options {
-            wal: wal::Options {
+        let opts = LogOptions {
+            wal: wal::WalOptions {
                 segment_size: 1 << 20,
-                ..wal::Options::default()
+                ..wal::WalOptions::default()
             },
             cache_bytes: 0,
         };

@@ -17,11 +17,11 @@
 //! may need them.
 
 use super::codec::{decode, encode, payload};
-use super::{LogStore, Options};
+use super::{LogOptions, LogStore};
 use crate::env::file::sync_dir;
 use crate::store::indirect::{IndirectRange, IndirectWrites, MARK};
 use crate::store::types::{Entry, EntryPayload, LogId, Vote};
-use crate::store::wal::scan::{body_offset, scan, Item};
+use crate::store::wal::scan::{body_offset, scan, ScanItem};
 use crate::store::wal::{Kind, Record, SegmentId};
 use crate::util::invalid;
 use std::collections::BTreeMap;
@@ -95,18 +95,18 @@ impl DamagedLog {
         &mut self,
         segment: SegmentId,
         at: u64,
-        item: Item<'_>,
+        item: ScanItem<'_>,
         stored: Option<PayloadPos>,
     ) -> Option<PayloadPos> {
-        let Item::Record { kind, index, body } = item else {
+        let ScanItem::Record { kind, index, body } = item else {
             self.damage.push((segment, at));
             match item {
-                Item::Gap => self.is_open_ended = true,
-                Item::Damaged {
+                ScanItem::Gap => self.is_open_ended = true,
+                ScanItem::Damaged {
                     kind: Kind::Entry,
                     index,
                 } => self.push(index, None, None),
-                Item::Damaged {
+                ScanItem::Damaged {
                     kind: Kind::Purge,
                     index,
                 } => self.committed = self.committed.max(index.saturating_add(1)),
@@ -235,7 +235,7 @@ impl DamagedLog {
     pub fn write(
         &self,
         dir: &Path,
-        opts: &Options,
+        opts: &LogOptions,
         vote: Vote,
         (purged, last): (Option<LogId>, Option<LogId>),
     ) -> io::Result<()> {

@@ -28,7 +28,7 @@
 
 use super::next;
 use crate::env::file::{self, sync_dir};
-use crate::store::log_store::{remains::DamagedLog, Options};
+use crate::store::log_store::{remains::DamagedLog, LogOptions};
 use crate::store::position::Position;
 use crate::store::types::{EntryPayload, Vote};
 use crate::util::ignore_missing;
@@ -174,7 +174,7 @@ pub fn finish(dir: &Path) -> io::Result<()> {
 /// Rebuilds the damaged log of a sole voter, if every entry after the checkpoint is intact.
 /// Returns whether it did.  The checkpoint and those entries determine the membership.  A lost vote
 /// can only have been for this node, which votes again in a later term.
-pub fn rebuild_log(dir: &Path, node: NodeId, at: &Position, opts: &Options) -> io::Result<bool> {
+pub fn rebuild_log(dir: &Path, node: NodeId, at: &Position, opts: &LogOptions) -> io::Result<bool> {
     let from = at.index().unwrap_or(0);
     let log = DamagedLog::read(&dir.join("wal"), &dir.join("data"), from)?;
     let last = log.reach(at.last_applied);

@@ -41,7 +41,7 @@ use super::datadir::known_peers::{KnownPeers, StoreId};
 use super::datadir::{quarantine, recover};
 use super::log_store::remains::DamagedLog;
 use super::types::{self, LogId, StoredMembership, Vote};
-use super::{at, checkpoint, Options, StoreError};
+use super::{at, checkpoint, StoreError, StoreOptions};
 use crate::env::clock::unix_time;
 use crate::fs::fsck::{self, Notes, Subject};
 use crate::fs::{self, member, path};
@@ -94,28 +94,28 @@ impl Salvage<'_> {
 
 /// Salvages the data directory and returns the report.  `cluster` confirms the cluster's name;
 /// without it, this is a dry run.
-pub fn run(dir: &Path, cluster: Option<&str>, opts: &Options) -> Result<String, StoreError> {
+pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<String, StoreError> {
     if !dir.join(identity::IDENTITY).exists() {
         return Err(refused(dir, "not a dfsd data directory"));
     }
-    let (_lock, owner) = identity::claim(dir, "", NodeId(0))?;
-    if owner.is_witness {
+    let (_lock, identity) = identity::claim(dir, "", NodeId(0))?;
+    if identity.is_witness {
         return Err(refused(
             dir,
             "a witness has no file data: salvage another node",
         ));
     }
-    if owner.node == NodeId(0) {
+    if identity.node == NodeId(0) {
         return Err(refused(dir, "in no cluster"));
     }
-    if cluster.is_some_and(|cluster| cluster != owner.cluster) {
-        return Err(StoreError::Cluster(dir.to_owned(), owner.cluster));
+    if cluster.is_some_and(|cluster| cluster != identity.cluster) {
+        return Err(StoreError::Cluster(dir.to_owned(), identity.cluster));
     }
     if let Some(report) = install::resume(dir).map_err(at(dir))? {
         return Ok(report);
     }
     let stage = Stage::new(dir).map_err(at(dir))?;
-    let report = build(dir, &owner, &stage, cluster.is_some(), opts);
+    let report = build(dir, &identity, &stage, cluster.is_some(), opts);
     let done = match &report {
         Ok(report) if cluster.is_some() => stage.commit(report),
         _ => stage.discard(),
@@ -127,10 +127,10 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &Options) -> Result<String, 
 
 fn build(
     dir: &Path,
-    owner: &StoreIdentity,
+    identity: &StoreIdentity,
     stage: &Stage<'_>,
     may_write: bool,
-    opts: &Options,
+    opts: &StoreOptions,
 ) -> Result<String, StoreError> {
     let files = dir.join("data");
     Data::create(&files).map_err(at(&files))?;
@@ -186,7 +186,7 @@ fn build(
     salvage.dead.extend(unlinked);
     salvage.note_lost_entries(next(last));
 
-    let mut report = format!("node {} of cluster {}\n", owner.node, owner.cluster);
+    let mut report = format!("node {} of cluster {}\n", identity.node, identity.cluster);
     report += &format!("database: {database}\n");
     report += &describe_log(log_name, &log, next(last));
     report += &salvage.listing();
@@ -200,7 +200,7 @@ fn build(
     report += &format!("state: term {term}, entry {index}, {inodes} inodes, {losses}\n");
     if may_write {
         salvage.remove_dead().map_err(at(&files))?;
-        let vote = Vote::new(log.term.max(term) + 1, owner.node);
+        let vote = Vote::new(log.term.max(term) + 1, identity.node);
         let id = LogId {
             leader_id: vote.leader_id,
             index: match salvage.is_complete {
@@ -208,10 +208,10 @@ fn build(
                 false => index.max(log.end()) + SKIP,
             },
         };
-        seal(&meta, owner.node, id)?;
+        seal(&meta, identity.node, id)?;
         let written = log.write(&stage.wal(), &opts.log, vote, (Some(id), Some(id)));
         written.map_err(at(&stage.wal()))?;
-        recover::save(dir, &others(dir, &meta, owner.node)?).map_err(at(dir))?;
+        recover::save(dir, &others(dir, &meta, identity.node)?).map_err(at(dir))?;
     }
     Ok(report)
 }

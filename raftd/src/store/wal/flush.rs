@@ -22,12 +22,12 @@ use super::record::{
 use super::recovery::{LiveSegment, RecoveredWal};
 use super::segment::{Segment, SegmentPool, Spare, KEPT};
 use super::{
-    add, Failure, FlushCallback, Kind, Options, Record, WalIndex, WalShared, WrittenEntry,
+    add, Failure, FlushCallback, Kind, Record, WalIndex, WalOptions, WalShared, WrittenEntry,
     GROUP_MAX,
 };
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::random::random_u64;
-use crate::store::indirect::{Append, IndirectRange, IndirectRanges};
+use crate::store::indirect::{IndirectAppend, IndirectRange, IndirectRanges};
 use bytes::Bytes;
 use common::{log_info, log_warn, log_warnx};
 use nix::errno::Errno;
@@ -107,7 +107,7 @@ impl Flusher {
         shared: Arc<WalShared>,
         pool: Arc<SegmentPool>,
         index: Arc<dyn WalIndex>,
-        opts: &Options,
+        opts: &WalOptions,
         opened: RecoveredWal,
     ) -> io::Result<Flusher> {
         let last = opened.ring.back().map(|live| live.segment.clone());
@@ -238,7 +238,7 @@ impl Flusher {
             indirect, counters, ..
         } = &*self.shared;
         for (ino, records) in files {
-            let appends = records.iter().map(|(offset, record)| Append {
+            let appends = records.iter().map(|(offset, record)| IndirectAppend {
                 index: record.index,
                 offset: *offset,
                 bytes: &record.payload,

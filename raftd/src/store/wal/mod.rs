@@ -105,7 +105,7 @@ use std::{fmt, io};
 const GROUP_MAX: usize = 16 << 20;
 
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct WalOptions {
     /// Bytes per segment, a multiple of 4096.  An entry can take at most half of it.
     pub segment_size: u64,
     /// Idle time after which a standalone mark is written.
@@ -116,9 +116,9 @@ pub struct Options {
     pub fail_sync_after: Option<u64>,
 }
 
-impl Default for Options {
-    fn default() -> Options {
-        Options {
+impl Default for WalOptions {
+    fn default() -> WalOptions {
+        WalOptions {
             segment_size: 64 << 20,
             idle: Duration::from_millis(100),
             data: PathBuf::new(),
@@ -375,7 +375,7 @@ impl Failure {
 }
 
 impl Wal {
-    pub fn open(dir: &Path, opts: &Options, index: Arc<dyn WalIndex>) -> Result<Wal, WalError> {
+    pub fn open(dir: &Path, opts: &WalOptions, index: Arc<dyn WalIndex>) -> Result<Wal, WalError> {
         let pool = SegmentPool::new(dir, opts.segment_size)?;
         let indirect = IndirectWrites::new(dir, &opts.data);
         let opened = recovery::recover(&pool, &indirect, &*index)?;

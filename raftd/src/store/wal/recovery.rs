@@ -307,7 +307,7 @@ impl Recovery<'_> {
         }
         self.pool
             .start(SegmentId(newest_id.0 + 1), self.free.drain(..));
-        let tail = Tail {
+        let tail = WalTail {
             from: tail,
             chain: tail_chain,
             end: found.end,
@@ -501,7 +501,7 @@ impl Recovery<'_> {
     fn rewrite(
         &mut self,
         newest: &Segment,
-        tail: Tail,
+        tail: WalTail,
         prev: WalPos,
         prev_chain: u32,
     ) -> Result<(u64, u32), WalError> {
@@ -540,7 +540,7 @@ impl Recovery<'_> {
 }
 
 /// The records of a segment that no mark covers.
-struct Tail {
+struct WalTail {
     from: u64,
     chain: u32,
     end: u64,
@@ -548,7 +548,7 @@ struct Tail {
 
 fn copy_tail(
     segment: &Segment,
-    tail: &Tail,
+    tail: &WalTail,
     image: &mut Vec<u8>,
     salt: u64,
     mut new_chain: u32,

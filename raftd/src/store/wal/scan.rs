@@ -37,7 +37,7 @@ static ZEROS: [u8; PAGE] = [0; PAGE];
 /// A base is smaller than this; a base followed by an entry is not.
 const BASE_AND_ENTRY: usize = 144;
 
-pub enum Item<'a> {
+pub enum ScanItem<'a> {
     Record {
         kind: Kind,
         index: u64,
@@ -53,7 +53,7 @@ pub enum Item<'a> {
 /// segments that contain no record.
 pub fn scan(
     dir: &Path,
-    mut each: impl FnMut(SegmentId, u64, Item<'_>),
+    mut each: impl FnMut(SegmentId, u64, ScanItem<'_>),
 ) -> io::Result<Vec<SegmentId>> {
     let mut ids = Vec::new();
     for entry in read_dir(dir)? {
@@ -78,7 +78,7 @@ pub fn scan(
             match header(&bytes).is_some() || follows_spare {
                 // It was being recycled, or is a spare itself.
                 true => unused.push(id),
-                false => each(id, 0, Item::Gap),
+                false => each(id, 0, ScanItem::Gap),
             }
             continue;
         };
@@ -88,7 +88,11 @@ pub fn scan(
         let is_short = header(&bytes).is_some_and(|(_, _, size)| (bytes.len() as u64) < size);
         let missing = is_short.then_some(bytes.len()).or(unreadable);
         let last = items.last().map_or(0, |(at, _)| *at);
-        items.extend(missing.filter(|at| *at > last).map(|at| (at, Item::Gap)));
+        items.extend(
+            missing
+                .filter(|at| *at > last)
+                .map(|at| (at, ScanItem::Gap)),
+        );
         if items.is_empty() {
             unused.push(id);
         }
@@ -98,7 +102,7 @@ pub fn scan(
                 (Kind::Vote, 0, &state.vote),
                 (Kind::Committed, 0, &state.committed),
             ] {
-                each(id, SEGMENT_HEADER, Item::Record { kind, index, body });
+                each(id, SEGMENT_HEADER, ScanItem::Record { kind, index, body });
             }
         }
         for (at, item) in items {
@@ -178,7 +182,7 @@ fn durable(id: SegmentId, at: usize, kind: Kind, body: &[u8]) -> Option<usize> {
 }
 
 /// The items of one segment.  `end` is its end according to the next segment's base.
-fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usize, Item<'_>)> {
+fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usize, ScanItem<'_>)> {
     let (mut items, mut durable_to) = (Vec::new(), end.unwrap_or(0));
     let (mut at, mut chain) = (START, None);
     while at < end.unwrap_or(usize::MAX) {
@@ -194,7 +198,7 @@ fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usi
         });
         let Some(head) = head else {
             if chain.take().is_some() || at == START {
-                items.push((at, Item::Gap));
+                items.push((at, ScanItem::Gap));
             }
             match raw {
                 Some(_) if at % PAGE == 0 && bytes.get(at..at + PAGE) == Some(&ZEROS) => at += PAGE,
@@ -203,23 +207,25 @@ fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usi
             }
             continue;
         };
-        if let ([(START, first @ Item::Gap)], true) = (&mut items[..], at < START + BASE_AND_ENTRY)
+        if let ([(START, first @ ScanItem::Gap)], true) =
+            (&mut items[..], at < START + BASE_AND_ENTRY)
         {
             let (kind, index) = (Kind::Base, 0);
-            *first = Item::Damaged { kind, index };
+            *first = ScanItem::Damaged { kind, index };
         }
         let RecordHeader { kind, index, .. } = head;
         match body(bytes, at, &head) {
             Some(body) => {
                 durable_to = durable_to.max(durable(id, at, kind, body).unwrap_or(0));
-                items.push((at, Item::Record { kind, index, body }));
+                items.push((at, ScanItem::Record { kind, index, body }));
             }
-            None => items.push((at, Item::Damaged { kind, index })),
+            None => items.push((at, ScanItem::Damaged { kind, index })),
         }
         (at, chain) = (head.next(at as u64) as usize, Some(head.chain));
     }
-    let is_torn =
-        |(at, item): &(usize, Item<'_>)| *at >= durable_to && !matches!(item, Item::Record { .. });
+    let is_torn = |(at, item): &(usize, ScanItem<'_>)| {
+        *at >= durable_to && !matches!(item, ScanItem::Record { .. })
+    };
     items.truncate(items.iter().position(is_torn).unwrap_or(usize::MAX));
     items
 }
