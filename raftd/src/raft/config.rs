@@ -48,7 +48,7 @@ pub fn config(cluster: &str) -> Config {
         // leader then probes again for the last matching entry.  peer/rollback.rs keeps such a
         // follower from causing harm.
         allow_log_reversion: Some(true),
-        // store/log_store.rs also limits a batch by its size in bytes.
+        // store/log_store/reader.rs also limits a batch by its size in bytes.
         max_payload_entries: 1024,
         // A follower catches up from the log, however far behind it is.
         replication_lag_threshold: u64::MAX,
