@@ -175,7 +175,8 @@ impl Meta {
         self.export.end();
         // SAFETY: no transaction is open.  Read transactions are created and dropped under the
         // lock, or were just dropped above, and the only write transaction, this thread's, has
-        // ended.
+        // ended.  `verify_records` and `matches_digest` take no lock, but run only while a single
+        // thread uses the database.
         if let Err(e) = unsafe { self.lmdb.env.resize(larger) } {
             // The old map is gone, and readers are waiting for it.
             fatal!(e, "metadata");
