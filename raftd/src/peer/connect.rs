@@ -267,3 +267,52 @@ impl Peer {
         others
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::handshake::tests::{greet, me, run};
+    use super::*;
+    use crate::env::net::TcpListener;
+    use std::cell::Cell;
+    use std::future::{poll_fn, ready, Future};
+    use std::pin::pin;
+
+    #[test]
+    fn the_known_address_wins_although_it_answers_later() {
+        // Nothing drives this runtime, so a timer that is created in its context never expires.
+        let mut frozen = tokio::runtime::Builder::new_current_thread();
+        let frozen = frozen.enable_all().build().unwrap();
+        run(async {
+            let (client, server, id) = (me(1), me(2), NodeId(2));
+            greet(&client, id, &server).await.0.unwrap();
+            let known = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let addr = known.local_addr().unwrap();
+            let mut peer = Peer::new(addr);
+            peer.member_addr = Some(other.local_addr().unwrap());
+            let peers = Peers::new(client.identity, &[]);
+            peers.table.lock().insert(id, peer);
+
+            // Time stops for the client once it has dialled both addresses.
+            let is_frozen = Cell::new(false);
+            let mut connect = pin!(peers.connect(id, Duration::from_secs(60)));
+            let connect = poll_fn(|cx| {
+                let _context = is_frozen.get().then(|| frozen.enter());
+                connect.as_mut().poll(cx)
+            });
+            let answer = async {
+                let late = known.accept().await.unwrap().0;
+                let early = other.accept().await.unwrap().0;
+                is_frozen.set(true);
+                let status_of = |_, _| ready(PeerStatus::Known);
+                let early = handshake::accept(&server.identity, status_of, early).await;
+                let late = handshake::accept(&server.identity, status_of, late).await;
+                (early, late)
+            };
+            let (conn, (early, late)) = tokio::join!(connect, answer);
+            assert!(conn.is_ok() && early.is_ok());
+            assert_eq!(peers.nodes()[&id].0, addr);
+            assert!(late.is_ok());
+        });
+    }
+}
