@@ -460,7 +460,7 @@ pub(crate) mod tests {
         pub dir: Dir,
     }
 
-    pub struct Dir(PathBuf);
+    pub struct Dir(pub PathBuf);
 
     impl Drop for Dir {
         fn drop(&mut self) {

@@ -73,3 +73,83 @@ pub async fn answer(
     }
     Some(answer)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::clock::timeout;
+    use crate::peer::handshake::tests::{me, run};
+    use crate::peer::Peers;
+    use crate::raft::{config, network::NetworkFactory};
+    use crate::store::state_machine::StateMachine;
+    use crate::store::types::{Entry, EntryPayload, LeaderId, LogId, Vote};
+    use common::fs::NodeId;
+    use openraft::entry::RaftEntry;
+    use openraft::vote::RaftLeaderId;
+    use std::pin::pin;
+
+    const LEADER: NodeId = NodeId(2);
+
+    fn append(count: u64) -> AppendEntriesRequest<TypeConfig> {
+        let id = |index| LogId::new(LeaderId::new(1, LEADER).to_committed(), index);
+        let entry = |index| Entry::new(id(index), EntryPayload::Blank);
+        AppendEntriesRequest {
+            vote: Vote::new_committed(1, LEADER),
+            prev_log_id: None,
+            entries: (0..count).map(entry).collect(),
+            leader_commit: None,
+        }
+    }
+
+    async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+        let poll = async {
+            while !condition() {
+                sleep(FLUSH_WAIT).await;
+            }
+        };
+        timeout(Duration::from_secs(60), poll).await.expect(what);
+    }
+
+    /// An unhealthy follower declines leadership only while it hears a leader (cluster/health.rs).
+    #[test]
+    fn a_follower_with_a_full_log_notes_the_leader() {
+        run(async {
+            let node = me(1);
+            let store = node.identity.store.clone();
+            let leases = Leases::new(Peers::new(node.identity, &[]));
+            let config = config::checked(config::config("test")).unwrap();
+            let network = NetworkFactory {
+                leases: leases.clone(),
+            };
+            let (log, machine) = (
+                store.log(),
+                StateMachine::new(store.clone(), Box::new(drop)),
+            );
+            let raft = Raft::new(NodeId(1), config, network, log.clone(), machine);
+            let raft = raft.await.unwrap();
+            raft.append_entries(append(0)).await.unwrap();
+
+            // No segment can be created while a directory has its temporary name.
+            let obstacle = node.dir.0.join("wal/new");
+            wait_until("mkdir", || std::fs::create_dir(&obstacle).is_ok()).await;
+            // More entries than the spare segments can hold.
+            let mut appended = pin!(raft.append_entries(append(20_000)));
+            tokio::select! {
+                _ = &mut appended => panic!("the log is not full"),
+                () = wait_until("a stalled log", || log.stats().stalled) => {}
+            }
+
+            let has_contact = || leases.since_leader_contact() < Duration::MAX;
+            assert!(!has_contact());
+            tokio::select! {
+                biased;
+                _ = answer(&raft, &leases, append(0)) => panic!("a full log has answered"),
+                () = wait_until("contact with the leader", has_contact) => {}
+            }
+
+            std::fs::remove_dir(obstacle).unwrap();
+            appended.await.unwrap();
+            raft.shutdown().await.unwrap();
+        });
+    }
+}
