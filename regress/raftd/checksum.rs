@@ -121,3 +121,51 @@ fn checksums_that_cannot_be_read() {
         }
     }
 }
+
+/// Not a test but the traced process of the next one.
+#[test]
+fn recreate() {
+    if let Ok(dir) = std::env::var("DFSD_REGRESS_RECREATE") {
+        let node = Node::open(Path::new(&dir));
+        node.store.recreate_missing(INO).unwrap();
+    }
+}
+
+/// Otherwise a power cut could leave zeros that no checksum contradicts.
+#[test]
+fn markers_are_synced_before_a_missing_file_becomes_a_hole() {
+    if Process::new("strace").arg("-V").output().is_err() {
+        eprintln!("SKIPPED: no strace");
+        return;
+    }
+    let disk = Dir::new("missing");
+    let _tmpfs = Tmpfs::mount(disk.0.clone(), "256m");
+    let (dir, trace) = (disk.0.join("node"), disk.0.join("trace"));
+    fs::create_dir(&dir).unwrap();
+    make_file(&dir);
+    for name in ["data/02/2", "data/02/2.sums"] {
+        fs::remove_file(dir.join(name)).unwrap();
+    }
+    let mut strace = Process::new("strace");
+    strace.arg("-fqqyo").arg(&trace);
+    strace.args(["-e", "trace=pwrite64,fdatasync,fsync,syncfs,ftruncate"]);
+    strace.arg(std::env::current_exe().unwrap());
+    strace.args(["--exact", "checksum::recreate"]);
+    let done = strace.env("DFSD_REGRESS_RECREATE", &dir).output().unwrap();
+    assert!(done.status.success(), "{done:?}");
+
+    let trace = fs::read_to_string(trace).unwrap();
+    let calls: Vec<&str> = trace.lines().collect();
+    let last = |call: &str, file: &str| {
+        let is_it = |line: &&str| line.contains(call) && line.contains(file);
+        calls.iter().rposition(is_it).expect(&trace)
+    };
+    let marked = last("pwrite64(", "/02/2.sums>");
+    let hole = last("ftruncate(", "/02/2>");
+    let between = calls.get(marked..hole).expect(&trace);
+    for file in ["/02/2.sums>", "/data/02>"] {
+        // A copy-on-write file system is synced as a whole.
+        let syncs = |c: &&str| c.contains("sync(") && c.contains(file) || c.contains("syncfs(");
+        assert!(between.iter().any(syncs), "{file}: {trace}");
+    }
+}
