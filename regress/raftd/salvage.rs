@@ -470,3 +470,41 @@ fn a_rebuild_of_the_log_that_is_killed() {
         assert!(started(dir) == want)
     });
 }
+
+/// No later mark proves that the last page was durable, so only the read error distinguishes it
+/// from a torn tail.
+#[test]
+fn an_unreadable_last_page_is_not_a_torn_tail() {
+    if Process::new("strace").arg("-V").output().is_err() {
+        eprintln!("SKIPPED: no strace");
+        return;
+    }
+    let scratch = Scratch::new();
+    history(&scratch.node(), 2, 4);
+    let (intact, _) = salvaged(&scratch.copy());
+    assert!(!intact.contains("the end is missing"), "{intact}");
+
+    // Make the page on which the last entry begins the last one.
+    let dir = scratch.copy();
+    let (entry, ..) = records(&dir).into_iter().rfind(|r| r.1 == ENTRY).unwrap();
+    let (segment, page) = (dir.join("wal/000001"), entry / PAGE);
+    change(&segment, |bytes| bytes[(page + 1) * PAGE..].fill(0));
+    // The scan reads the header, then the whole segment and, if that fails, each page.
+    let inject = format!("inject=pread64:error=EIO:when=2..{}+{}", page + 3, page + 1);
+    let trace = scratch.dir.0.join("trace");
+    let mut strace = Process::new("strace");
+    strace.arg("-fqqP").arg(&segment).arg("-o").arg(&trace);
+    strace.args(["-e", "trace=pread64", "-e", &inject]);
+    strace.arg(std::env::current_exe().unwrap());
+    strace.args(["--exact", "salvage::run"]);
+    let done = strace.env("DFSD_REGRESS_START", &dir).output().unwrap();
+    assert!(done.status.success(), "{done:?}");
+    let trace = fs::read_to_string(trace).unwrap();
+    let read = format!(", {PAGE}, {})", page * PAGE);
+    let has_failed = |call: &str| call.contains(&read) && call.ends_with("(INJECTED)");
+    assert!(trace.lines().any(has_failed), "{trace}");
+
+    let report = fs::read_to_string(dir.join("salvage.1")).unwrap();
+    assert!(report.contains("the end is missing"), "{report}");
+    assert!(!report.contains("has lost nothing"), "{report}");
+}
