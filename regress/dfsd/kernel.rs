@@ -331,3 +331,29 @@ fn device_numbers_are_given_again() {
         }
     }
 }
+
+/// `dfsctl init` restarts raftd, which replaces the mount.  The second open of the FUSE device is
+/// the one for that replacement.
+#[test]
+fn a_failed_remount_at_a_restart_is_retried() {
+    if skip("a_failed_remount_at_a_restart_is_retried") {
+        return;
+    }
+    let dir = Dir::new("restart");
+    let conf = dir.conf();
+    let mut lines: Vec<&str> = conf.split_inclusive('\n').collect();
+    lines.retain(|line| !matches!(line.split(' ').next(), Some("cluster" | "node" | "peer")));
+    dir.put("conf", &lines.concat());
+    let inject = "inject=openat:error=ENFILE:when=2";
+    let mut dfsd = start_traced(&dir, &["-P", "/dev/fuse", "-e", inject]);
+    wait_until("the control socket", || {
+        dfsctl(&dir, &["show", "mounts"]).status.success()
+    });
+    let init = dfsctl(&dir, &["init", "test"]);
+    assert!(init.status.success(), "{}", text(&init));
+    dfsd.wait_for("FUSE device: Too many open files in system");
+    dfsd.wait_for("serving");
+    wait_current(&dir);
+    fs::write(dir.mnt().join("file"), "").expect("write");
+    assert_eq!(count_mounts(&dir.mnt()), 1);
+}
