@@ -46,7 +46,8 @@ struct Export {
 }
 
 impl Export {
-    /// Exports must expire, because LMDB reuses no page while their transaction is open.
+    /// Whether the export is idle, or the file has grown too much since it began: LMDB reuses no
+    /// page while its read transaction is open.
     fn is_expired(&self, env: &Env<WithoutTls>) -> bool {
         let grown = env.info().last_page_number.saturating_sub(self.pages);
         self.used.elapsed() >= IDLE_MAX || grown > GROWTH_PAGES.max(self.pages)
@@ -70,7 +71,8 @@ impl Exporter {
         self.0.lock().take_if(|export| export.is_expired(&lmdb.env));
     }
 
-    /// Implements `Meta::begin_export`.  The caller holds the lock shared.
+    /// Opens a read transaction on the last checkpoint as export `id`.  False if a peer is still
+    /// reading another export.  The caller holds the store's lock shared.
     pub fn begin(&self, lmdb: &Lmdb, id: u64) -> MetaResult<bool> {
         let mut export = self.0.lock();
         // A peer's export preempts the scrub, which can run again later.
@@ -88,7 +90,8 @@ impl Exporter {
         Ok(true)
     }
 
-    /// Implements `Meta::read_export`.
+    /// Passes the records of export `id` from key `from` on to `take`, until that returns false.
+    /// Omits node-local records.  The export ends after its last record; false if it already has.
     pub fn read(
         &self,
         lmdb: &Lmdb,

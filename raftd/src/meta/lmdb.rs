@@ -85,7 +85,8 @@ pub(super) struct Lmdb {
 }
 
 impl Lmdb {
-    /// Opens or creates the database in `dir`.
+    /// Opens or creates the database in `dir`.  With `write_map` (OpenBSD), LMDB writes through its
+    /// map, which starts small and is preallocated on disk.
     pub fn open(dir: &Path, map_size: usize, write_map: bool) -> MetaResult<Lmdb> {
         let begin = match write_map {
             true => preallocate(dir, map_size.min(GROWTH_STEP))?,
@@ -120,6 +121,8 @@ impl Lmdb {
         })
     }
 
+    /// Adds up the stored checksums of all replicated records, giving the digest that nodes
+    /// compare.
     pub fn compute_digest(&self) -> MetaResult<DigestSum> {
         let txn = self.env.read_txn()?;
         let mut sum = DigestSum::default();
@@ -192,7 +195,7 @@ impl Lmdb {
     }
 
     /// Returns the record with its checksums, unverified.  Reports a key as absent only if its
-    /// neighbors are intact and in order.
+    /// neighbors are intact and in order, since a corrupt key can mislead LMDB's search.
     pub fn stored<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> MetaResult<Option<&'t [u8]>> {
         if self.lost.has(key) {
             return Err(MetaError::Corrupt("record"));
@@ -277,6 +280,7 @@ pub(super) fn decode_format(value: Option<&[u8]>) -> MetaResult<u32> {
         .ok_or(MetaError::Corrupt("format"))
 }
 
+/// Writes a record, with its checksums before the value.
 pub(super) fn put(
     db: &Database<'_, Bytes, Bytes>,
     txn: &mut RwTxn<'_>,
@@ -334,6 +338,7 @@ pub(super) fn preallocate_to(path: &Path, map_size: usize) -> MetaResult<usize> 
     Ok(size)
 }
 
+/// Writes zeros to bytes `from..to` of the file, and syncs it.
 fn fill(file: &File, from: u64, to: u64) -> io::Result<()> {
     let zeros = vec![0; 1 << 20];
     let mut at = from;

@@ -55,7 +55,8 @@ pub fn add_checksums(dir: &Path) -> MetaResult<()> {
     Ok(sync_dir(dir)?)
 }
 
-/// Returns whether there was anything to convert.
+/// Copies a database of format 1, which has no checksums, to a new one in `copy`.  Returns whether
+/// there was anything to convert.
 fn convert(dir: &Path, copy: &Path) -> MetaResult<bool> {
     let len = match fs::metadata(dir.join(FILE)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -85,6 +86,7 @@ fn convert(dir: &Path, copy: &Path) -> MetaResult<bool> {
     Ok(true)
 }
 
+/// Copies all records to `new` in batches, which adds their checksums, and saves their digest.
 fn copy_records(old: &RecordDb, txn: &RoTxn<'_>, new: &Meta) -> MetaResult<()> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     let (mut sum, mut previous, mut count) = (DigestSum::default(), None, 0);

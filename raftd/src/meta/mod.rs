@@ -109,6 +109,8 @@ impl Meta {
         Meta::open_as(dir, map_size, WRITE_MAP)
     }
 
+    /// Opens the store, checks its format, and loads or recomputes the digest of its records.
+    /// `write_map` makes LMDB write through its map, as OpenBSD requires.
     fn open_as(dir: &Path, map_size: usize, write_map: bool) -> MetaResult<Meta> {
         let meta = Meta {
             layers: FairLock::default(),
@@ -159,8 +161,8 @@ impl Meta {
         if size >= self.lmdb.map_size {
             return Err(MetaError::Full { map_size: size });
         }
-        // An export keeps LMDB from reusing pages, and growing aborts the export.  Double the map,
-        // so that the next attempt is likely to finish.
+        // An export's long read transaction keeps LMDB from reusing pages, and growing aborts it.
+        // Double the map, so that the next export is likely to finish.
         let step = match self.export.is_active() {
             true => size.max(GROWTH_STEP),
             false => GROWTH_STEP,
@@ -196,13 +198,14 @@ impl Meta {
         WriteView::new(&self.lmdb, &self.bytes, self.layers.exclusive(), None)
     }
 
-    /// Like `read`, but the view also includes the speculative overlay.
+    /// Like `read`, but the view also shows the predicted results of this node's operations that
+    /// are acknowledged but not yet applied.
     pub fn read_speculative(&self) -> ReadView<'_> {
         ReadView::new(&self.lmdb, self.layers.shared(), true)
     }
 
-    /// Returns an exclusive view that writes to the speculative overlay.  `number` is the position
-    /// of the operation among this node's speculative operations.
+    /// Returns an exclusive view for the predicted changes of an operation that is acknowledged
+    /// before its commit.  They stay in memory.  `number` orders this node's such operations.
     pub fn speculate(&self, number: u64) -> WriteView<'_> {
         WriteView::new(
             &self.lmdb,
@@ -212,14 +215,14 @@ impl Meta {
         )
     }
 
-    /// Drops the speculative changes of the operations up to and including `number`, because they
-    /// have been applied or lost.
+    /// Drops the predicted changes of the early-acknowledged operations up to and including
+    /// `number`, because they have been applied or lost.
     pub fn drop_speculative(&self, number: u64) {
         self.layers.exclusive().speculative.forget(number);
     }
 
-    /// Estimates the space left for metadata.  A checkpoint copies every page that it changes, so
-    /// it needs free pages even if it adds nothing.
+    /// Estimates the space left for metadata.  A checkpoint copies every LMDB page that it changes,
+    /// so it needs free pages even if it adds nothing, besides those for the in-memory overlays.
     pub fn space(&self) -> MetaResult<MapSpace> {
         let view = self.read();
         let layers = view.layers();
@@ -268,9 +271,9 @@ impl Meta {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// First step of a checkpoint, called between two log entries: freezes the active overlay, so
-    /// that later writes belong to the next checkpoint.  Returns false if the previous frozen
-    /// overlay is not committed yet.
+    /// First step of a checkpoint, called between two log entries: freezes the in-memory changes
+    /// (the active overlay) with their state digest, so that later writes belong to the next
+    /// checkpoint.  Returns false if the previous frozen overlay is not committed yet.
     pub fn freeze(&self) -> bool {
         let mut layers = self.layers.exclusive();
         if layers.frozen.is_some() {
@@ -325,8 +328,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Starts an export of the last checkpoint, identified by `number`.  Returns false if a peer is
-    /// still reading another export.
+    /// Opens a read transaction on the last checkpoint, identified by `number`, for a snapshot
+    /// transfer or the scrub.  Returns false if a peer is still reading another such export.
     pub fn begin_export(&self, number: u64) -> MetaResult<bool> {
         off_runtime(|| {
             let _no_resize = self.layers.shared();

@@ -39,6 +39,7 @@ impl Overlay {
         }
     }
 
+    /// Removes `key` without leaving a tombstone.
     pub fn forget(&mut self, key: &[u8]) {
         if let Some(value) = self.map.remove(&Key::new(key)) {
             self.bytes -= key.len() + ENTRY_COST + value.map_or(0, |v| v.len());
@@ -56,6 +57,7 @@ pub(super) struct SpeculativeOverlay {
 }
 
 impl SpeculativeOverlay {
+    /// Records the predicted value of `key` after operation `number`, which is not yet committed.
     pub fn set(&mut self, key: &[u8], value: Option<Vec<u8>>, number: u64) {
         debug_assert!(!is_local(key), "speculation writes only replicated records");
         let before = self.map.insert(Key::new(key), (value, number));

@@ -97,6 +97,8 @@ pub struct WalkResult {
 }
 
 impl WalkResult {
+    /// If the walk has passed damage since the last intact key, records the keys up to `key` as
+    /// lost.
     fn end_gap(&mut self, key: &[u8]) {
         if std::mem::take(&mut self.is_in_gap) {
             self.lost.0.push(self.next.clone()..key.to_vec());
@@ -139,6 +141,7 @@ impl PageNode<'_> {
         })
     }
 
+    /// The child page number in an LMDB branch node, which is stored in the size and flags fields.
     fn child(&self) -> usize {
         self.size | self.flags.checked_shl(32).unwrap_or(0)
     }
@@ -154,6 +157,7 @@ impl PageNode<'_> {
     }
 }
 
+/// The nodes of an LMDB page; None for one that does not lie within the page.
 fn nodes(page: &[u8]) -> Vec<Option<PageNode<'_>>> {
     let end = int(page, W + 4, 2).unwrap_or(0).min(page.len());
     let node = |slot| PageNode::at(page, int(page, slot, 2)?);
@@ -161,7 +165,8 @@ fn nodes(page: &[u8]) -> Vec<Option<PageNode<'_>>> {
 }
 
 impl Pages {
-    /// Opens the database file in `dir`; None if there is none.
+    /// Opens the database file in `dir`; None if there is none.  The page size is taken from the
+    /// position of the second meta page, or else from the first.
     pub fn open(dir: &Path) -> io::Result<Option<Pages>> {
         let file = match File::open(dir.join("data.mdb")) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -232,8 +237,8 @@ impl Pages {
         walked
     }
 
-    /// Walks the subtree at page `number`, whose keys must lie in `keys`, and notes any damage in
-    /// `w`.
+    /// Calls `each` for the valid records of the LMDB subtree at page `number`, whose keys must lie
+    /// in `keys`, and notes the key ranges lost to damage in `w`.  `depth` limits the recursion.
     fn descend(
         &self,
         number: usize,

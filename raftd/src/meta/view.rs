@@ -57,6 +57,8 @@ impl<'m> View<'m> {
         }
     }
 
+    /// Returns the value from the newest layer that has the key: uncommitted predictions if this
+    /// view shows them, changes since the last checkpoint, a checkpoint in progress, then LMDB.
     pub fn get(&self, key: &[u8]) -> MetaResult<Option<&[u8]>> {
         let (layers, key) = (self.layers(), &Key::new(key));
         if self.speculative_op.is_some() {
@@ -82,7 +84,8 @@ impl<'m> View<'m> {
         self.get(key)?.map(|v| decode(v, what)).transpose()
     }
 
-    /// Iterates in order over the records with this key prefix, starting at key `from`.
+    /// Iterates in order over the records with this key prefix, starting at key `from`.  During a
+    /// salvage, fails if any of them may have been lost.
     pub fn range(&self, from: &[u8], prefix: &[u8]) -> MetaResult<Scan<'_>> {
         let first = from.max(prefix);
         if self.lmdb.lost.intersects(first, prefix) {
@@ -96,7 +99,8 @@ impl<'m> View<'m> {
         self.scan(from, prefix)
     }
 
-    /// Like `range`, but a corrupt key may cause the first records to be skipped without an error.
+    /// Iterates over the records with this prefix from key `from` on, merging the in-memory layers
+    /// with LMDB.  Unlike in `range`, a corrupt key may hide the first records without an error.
     pub fn scan(&self, from: &[u8], prefix: &[u8]) -> MetaResult<Scan<'_>> {
         let from = from.max(prefix);
         let bounds = (Bound::Included(from), Bound::Unbounded);
@@ -128,7 +132,8 @@ impl<'m> View<'m> {
         })
     }
 
-    /// The digest contribution of `key` in the frozen overlay or LMDB; None if it is absent there.
+    /// What `key` adds to the state digest in the layers below the active overlay: a checkpoint in
+    /// progress (frozen), or LMDB.  None if it is absent there.
     fn digest_below(&self, key: &[u8]) -> MetaResult<Option<DigestSum>> {
         let frozen = self.layers().frozen.as_ref();
         if let Some(value) = frozen.and_then(|f| f.map.get(&Key::new(key))) {
@@ -152,6 +157,7 @@ impl<'m> View<'m> {
         }
     }
 
+    /// The view's LMDB read transaction, which is taken on first use.
     pub(super) fn txn(&self) -> MetaResult<&ReadTxn> {
         if let Some(txn) = self.txn.get() {
             return Ok(txn);
@@ -224,6 +230,8 @@ impl<'m> WriteView<'m> {
         }
     }
 
+    /// Stores a record in memory, and replaces the old value's share of the state digest by the new
+    /// one's.  A speculative view only records a prediction, which the digest does not cover.
     pub fn put(&mut self, key: &[u8], value: Vec<u8>) {
         if let Some((speculative, number)) = self.speculative() {
             return speculative.set(key, Some(value), number);
@@ -270,7 +278,7 @@ impl<'m> WriteView<'m> {
         Ok(())
     }
 
-    /// The speculative overlay and the operation number, if this view writes there.
+    /// If this view writes predictions of an uncommitted operation: their overlay, and its number.
     fn speculative(&mut self) -> Option<(&mut SpeculativeOverlay, u64)> {
         match (&mut self.view.guard, self.view.speculative_op) {
             (Guard::Exclusive(layers), Some(number)) => Some((&mut layers.speculative, number)),

@@ -111,7 +111,8 @@ struct TriggerState {
 }
 
 impl Trigger {
-    /// Counts an applied entry of `bytes` bytes.  `overlay` is the current size of the overlay.
+    /// Counts an applied entry of `bytes` bytes, and wakes the thread if a checkpoint is now due.
+    /// `overlay` is the size in bytes of the metadata changes that are only in memory.
     pub(super) fn count(&self, bytes: u64, overlay: usize) {
         let mut state = self.state.lock();
         state.entries += 1;
@@ -126,7 +127,7 @@ impl Trigger {
         }
     }
 
-    /// Counts bytes that apply found already in place because of an indirect write.
+    /// Counts applied bytes that the log had written straight to their backing file.
     pub(super) fn count_indirect(&self, bytes: u64) {
         self.state.lock().indirect += bytes;
     }
@@ -168,14 +169,15 @@ impl Trigger {
         self.state.lock().due = false;
     }
 
-    /// Sleeps for RETRY.  Returns true if the thread must stop.
+    /// Waits before a retry on a full disk.  Returns true if the thread must stop.
     fn pause(&self) -> bool {
         let state = self.state.lock();
         let woken = self.wake.wait_timeout_while(state, RETRY, |s| !s.stop);
         woken.0.stop
     }
 
-    /// Sleeps until a checkpoint is due.  Returns its waiters, and whether it is the final one.
+    /// Sleeps until a checkpoint is due or requested, or INTERVAL ends with entries applied.
+    /// Returns the requesters to notify, and whether this is the final checkpoint.
     fn wait(&self) -> (Vec<oneshot::Sender<bool>>, bool) {
         let mut end = Instant::now() + INTERVAL;
         let mut state = self.state.lock();
@@ -232,6 +234,7 @@ impl Checkpoint {
     }
 }
 
+/// The checkpoint thread's main loop.
 fn run(store: &Store) {
     loop {
         let (waiting, stop) = store.trigger.wait();
@@ -246,6 +249,9 @@ fn run(store: &Store) {
     }
 }
 
+/// Makes all applied entries durable, so that the log can be purged: freezes the in-memory metadata
+/// changes, syncs the backing files, commits the metadata, and unlinks the files of removed
+/// ("dead") inodes.  False if apply is stalled within an entry, or raftd stops on a full disk.
 fn checkpoint(store: &Store) -> bool {
     let began = Instant::now();
     let at = store.cursor.blocking_lock();
@@ -281,6 +287,7 @@ fn checkpoint(store: &Store) -> bool {
     if !commit(store, &dirty.dead) {
         return false;
     }
+    // Files that hold log payloads wait for the purge, or those would have to be copied out.
     let is_needed = |ino: &InodeNo| store.log.indirect().has_ranges(*ino);
     let (needed, dead): (Vec<_>, Vec<_>) = dirty.dead.into_iter().partition(is_needed);
     let mut left = store.data.unlink(&dead);
@@ -302,8 +309,8 @@ fn checkpoint(store: &Store) -> bool {
     true
 }
 
-/// Step 3.  Retries while the disk is full.  Returns false if raftd stops meanwhile; the log still
-/// has every change.
+/// Commits the frozen metadata changes to LMDB.  While the disk is full, empties the files of
+/// removed (`dead`) inodes and retries.  False if raftd stops meanwhile; the log has every change.
 fn commit(store: &Store, dead: &[InodeNo]) -> bool {
     let mut is_logged = false;
     loop {
@@ -342,7 +349,7 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
     true
 }
 
-/// Stores the list of dead files as one record, or deletes the record if the list is empty.
+/// Stores the list of removed inodes whose files await unlinking, or deletes it if it is empty.
 fn put_dead(meta: &Meta, dead: &[InodeNo]) -> Result<(), MetaError> {
     let mut tx = meta.write();
     if dead.is_empty() && tx.get(DEAD)?.is_none() {
@@ -354,7 +361,7 @@ fn put_dead(meta: &Meta, dead: &[InodeNo]) -> Result<(), MetaError> {
     }
 }
 
-/// The dead files that the last checkpoint may not have unlinked.
+/// The removed inodes whose backing files the last checkpoint may not have unlinked.
 pub(super) fn load_dead(meta: &Meta) -> Result<Vec<InodeNo>, MetaError> {
     match meta.get_checkpointed(DEAD)? {
         Some(value) => meta::decode(&value, "dead files"),

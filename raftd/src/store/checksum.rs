@@ -50,7 +50,7 @@ fn key(ino: InodeNo) -> Vec<u8> {
     [BLOCK_CHECKSUMS, &ino.0.to_be_bytes()].concat()
 }
 
-/// The checksum record of an inode.  A damaged record counts as missing, and is rebuilt.
+/// The record with the checksums of a file's first blocks.  A damaged one counts as missing.
 fn record<'v>(v: &'v View<'_>, ino: InodeNo) -> io::Result<Option<&'v [u8]>> {
     match v.get(&key(ino)) {
         Err(MetaError::Damaged { .. }) => Ok(None),
@@ -126,8 +126,8 @@ impl Store {
         Ok(Some(bytes))
     }
 
-    /// Replaces a missing backing file by a hole of the same size and queues it for repair.
-    /// The caller must keep apply from changing the file.
+    /// Replaces a missing backing file by a sparse one of the same size, and queues its extents for
+    /// repair from a peer.  The caller must keep apply from changing the file.
     pub fn recreate_missing(&self, ino: InodeNo) -> io::Result<()> {
         if !self.data.is_missing(ino) {
             return Ok(());
@@ -145,7 +145,8 @@ impl Store {
                 .min(EXTENT_BLOCKS);
             let mut sums = self.checksums(ino, first, count)?;
             sums.resize(count as usize, UNKNOWN);
-            // The checksums may be gone too, and without one the hole would pass for data.
+            // Mark allocated blocks that have no real checksum as corrupt, or the hole would pass
+            // for their data.
             for (block, sum) in (0..).zip(&mut sums) {
                 if bitmap.has(block) && *sum <= UNVERIFIED {
                     *sum = BAD;
@@ -162,10 +163,11 @@ impl Store {
         Ok(())
     }
 
-    /// Verifies the blocks that `op` will partly overwrite, and recreates a missing backing file.
-    /// Call it before the operation; `len` is the payload length.  None if no data will change.
+    /// Before `op` changes a file: returns the byte range it affects, and which of the partly
+    /// overwritten blocks at its two ends are corrupt, so that a new checksum does not hide that.
+    /// Recreates a missing backing file.  `len` is the payload length.  None if no data changes.
     pub(super) fn edges(&self, op: &DataOp, len: u64, is_replay: bool) -> Option<Edges> {
-        // Every backing file begins with a spill, also in a replay.
+        // A spill creates the backing file from inline data; it need not exist yet.
         let needs_file = !matches!(op, DataOp::Spill { .. } | DataOp::Remove { .. });
         if needs_file && !self.data.exists(op.ino()) {
             if let Err(e) = self.recreate_missing(op.ino()) {
@@ -205,9 +207,9 @@ impl Store {
         })
     }
 
-    /// Verifies a block before a partial overwrite.  On a mismatch, returns the marker to store in
-    /// place of its checksum.  An unreadable block cannot be partly written either, so it is
-    /// zeroed.
+    /// Verifies a block before a partial overwrite.  On a mismatch, returns the value to store in
+    /// place of its checksum: BAD, or UNVERIFIED in a replay, where the block may just hold later
+    /// writes.  An unreadable block cannot be partly written either, so it is zeroed.
     fn damage_marker(&self, ino: InodeNo, block: u64, is_replay: bool) -> Option<u32> {
         let known = self.checksums(ino, block, 1).unwrap_or_default();
         let is_intact = match self.data.read(ino, block * BLOCK, BLOCK as usize) {
@@ -229,7 +231,8 @@ impl Store {
         }
     }
 
-    /// Updates the checksums after `op` has been applied.  `edges` was taken before it.
+    /// Updates the checksums after `op` has been applied.  Partly overwritten blocks that `edges`
+    /// found corrupt beforehand get a BAD or UNVERIFIED marker instead, and are queued for repair.
     pub(super) fn update_checksums(
         &self,
         op: &DataOp,
@@ -303,8 +306,8 @@ impl Store {
         self.set_checksums(ino, blocks.start, &sums)
     }
 
-    /// Recomputes the checksum of the block that contains offset `at`, after a truncation or hole
-    /// that begins or ends there.
+    /// Recomputes the checksum of the block that a truncation or hole at offset `at` has partly
+    /// zeroed.  A block that has no checksum gets none.
     fn checksum_edge(&self, ino: InodeNo, at: u64) -> io::Result<()> {
         let block = at / BLOCK;
         let is_known =
@@ -324,8 +327,8 @@ pub(super) struct ChecksumTable<'a> {
 }
 
 impl ChecksumTable<'_> {
-    /// The checksums of `count` blocks, starting at block `from`.  Unknown ones at the end may be
-    /// omitted.
+    /// The checksums of `count` blocks from block `from` on: those below IN_RECORD from the
+    /// metadata, the others from the checksum file.  Unknown ones at the end may be omitted.
     pub fn checksums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
         let mut found = Vec::new();
         if from < IN_RECORD {
@@ -353,6 +356,8 @@ impl ChecksumTable<'_> {
         self.data.exists(checksum_file(ino))
     }
 
+    /// Stores checksums from block `from` on: those below IN_RECORD in the metadata, the others in
+    /// the checksum file.  Unreadable blocks of that file are zeroed to make them writable.
     pub fn put_checksums(&self, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
         let in_record = IN_RECORD.saturating_sub(from).min(sums.len() as u64) as usize;
         let (first, rest) = sums.split_at(in_record);
@@ -398,7 +403,9 @@ impl ChecksumTable<'_> {
         Ok(())
     }
 
-    /// Drops the checksums of blocks `from..to`, which have become holes.
+    /// Drops the checksums of blocks `from..to`, by zeroing them in the metadata record (blocks
+    /// below IN_RECORD) and the checksum file.  If `to` is u64::MAX, the caller truncates that
+    /// file.
     pub fn clear_checksums(&self, ino: InodeNo, from: u64, to: u64) -> io::Result<()> {
         if from >= to {
             return Ok(());

@@ -42,6 +42,7 @@ pub(super) fn disable(dir: &Path) {
     }
 }
 
+/// On btrfs, disables copy-on-write for new files in the data directory and its subdirectories.
 fn try_disable(dir: &Path) -> io::Result<()> {
     if FsKind::of(File::open(dir)?.as_fd()) != FsKind::Btrfs {
         return Ok(());
@@ -54,7 +55,8 @@ fn try_disable(dir: &Path) -> io::Result<()> {
             opened => set_nocow(opened?.as_fd())?,
         }
     }
-    // LMDB writes this file through a map, where a full disk is SIGBUS, and recreates it.
+    // Remove a copy-on-write lock file, which LMDB recreates: it is written through a map, where a
+    // full disk means SIGBUS.
     let lock = dir.join("meta/lock.mdb");
     let is_cow = File::open(&lock).is_ok_and(|file| lacks_nocow(&file, dir));
     if is_cow && Disk::of(dir)?.free >= LOCK_SPACE {

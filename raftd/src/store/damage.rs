@@ -138,6 +138,8 @@ impl DamageMap {
         extents.entry(at).or_insert_with(SuspectExtent::new).written = WrittenBlocks::default();
     }
 
+    /// The blocks of a queued extent that apply has written since `watch`, which makes a copy
+    /// fetched from a peer stale.
     pub fn written(&self, at: ExtentId) -> WrittenBlocks {
         let extents = self.extents.lock();
         let extent = extents.get(&at);
@@ -151,6 +153,7 @@ impl DamageMap {
         extent.map_or(Duration::ZERO, |extent| extent.since.elapsed())
     }
 
+    /// Removes an extent from the repair queue, and wakes the reads that wait for it.
     pub fn resolve(&self, at: ExtentId) {
         self.extents.lock().remove(&at);
         self.repaired.notify_waiters();
@@ -167,7 +170,8 @@ impl DamageMap {
         scrubbed.is_some_and(|(_, is_written)| !is_written)
     }
 
-    /// Records that apply has changed the bytes of `ino` from offset `from` to offset `to`.
+    /// Records that apply has changed bytes `from..to` of `ino`, so that a concurrent scrub or
+    /// repair of those extents does not rely on what it read earlier.
     pub(super) fn touch(&self, ino: InodeNo, from: u64, to: u64) {
         let touched = (ino, from / EXTENT_BYTES)..=(ino, to / EXTENT_BYTES);
         if let Some((_, is)) = self

@@ -172,8 +172,9 @@ impl Data {
         Ok(bytes)
     }
 
-    /// Applies `op` to its backing file.  `old_size` is the inode's size before the entry.  Returns
-    /// how many of `bytes` an indirect write had already put in place.
+    /// Applies `op` to its backing file.  `old_size` is the inode's size before the entry; the file
+    /// may be longer, because the log writes large appends into it ahead of apply.  Returns how
+    /// many of `bytes` were already in place that way.
     pub fn apply(&self, op: &DataOp, old_size: u64, bytes: &[u8]) -> io::Result<u64> {
         match *op {
             DataOp::Write { ino, offset } => {
@@ -182,7 +183,7 @@ impl Data {
                 guard.grow(&file, old_size, offset..offset + bytes.len() as u64)?;
                 let len = bytes.len() as u64;
                 if offset + len > old_size && self.allocates.load(Ordering::Relaxed) {
-                    // If this fails, the write reports the error.
+                    // Keep a nearly full XFS from allocating more.  The write reports any error.
                     let _ = preallocate(&*file, offset, len);
                 }
                 let range = offset..offset + len;
@@ -214,8 +215,7 @@ impl Data {
         Ok(0)
     }
 
-    /// Writes in place.  A hole is left before `offset` if the file is
-    /// shorter.
+    /// Writes in place, without syncing.  Leaves a hole before `offset` if the file is shorter.
     pub fn write(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.account_write(bytes.len() as u64)?;
         let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
@@ -259,7 +259,8 @@ impl Data {
         }
     }
 
-    /// Zeroes a range, as far as it lies within the file, by punching a hole if possible.
+    /// Zeroes a range, as far as it lies within the file, by punching a hole if possible.  First
+    /// saves any data there that the log still refers to.
     pub fn zero(&self, ino: InodeNo, offset: u64, len: u64) -> io::Result<()> {
         let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
         guard.save_ranges(&file, offset..offset.saturating_add(len))?;
@@ -290,7 +291,8 @@ impl Data {
         }
     }
 
-    /// Makes `contents` the entire file, when an inode's inline data moves to a backing file.
+    /// Makes `contents` the entire file, when an inode's inline data moves to a backing file.  On
+    /// FFS, notes that a replay rewrites the file completely, which spares later writes a sync.
     pub fn spill(&self, ino: InodeNo, contents: &[u8]) -> io::Result<()> {
         self.account_write(contents.len() as u64)?;
         let (guard, file) = (self.indirect.lock_file(ino), self.writable_new(ino)?);
@@ -336,7 +338,7 @@ impl Data {
         self.truncate_all(&dead);
     }
 
-    /// Truncates the given dead files to zero length, ignoring errors.
+    /// Truncates the files of these removed inodes to zero length, ignoring errors.
     pub fn truncate_all(&self, dead: &[InodeNo]) {
         for ino in dead {
             let guard = self.indirect.lock_file(*ino);
@@ -365,8 +367,8 @@ impl Data {
         }
     }
 
-    /// Takes the changes since the last call.  Call it between two entries, together with the
-    /// freeze of the metadata.
+    /// Takes the set of files and directories changed since the last call, for a checkpoint to
+    /// sync.  Call it between two entries, when the checkpoint freezes the metadata.
     pub fn take_dirty(&self) -> DirtyFiles {
         let mut files = self.files.lock();
         files.is_unlinking |= !files.dirty.dead.is_empty();
@@ -450,7 +452,8 @@ impl Data {
         left
     }
 
-    /// Queues dead files for the next checkpoint: those found at startup, or left by `unlink`.
+    /// Queues files of removed inodes for unlinking after the next checkpoint: those found at
+    /// startup, or those that the checkpoint now ending could not unlink.
     pub fn queue_unlink(&self, dead: Vec<InodeNo>) {
         let mut files = self.files.lock();
         files.is_unlinking = false;
@@ -505,8 +508,8 @@ impl Data {
         self.free_space()
     }
 
-    /// The current free space.  On a copy-on-write file system, assumes that all recent writes take
-    /// new space.
+    /// The current free space, less the reserve that apply leaves for the log and checkpoints.  On
+    /// a copy-on-write file system, assumes that writes since the last sync take new space.
     pub fn free_space(&self) -> io::Result<FreeSpace> {
         let st = nix::sys::statvfs::fstatvfs(&self.root)?;
         // The widths of these fields differ between systems.
@@ -534,19 +537,22 @@ impl Data {
         })
     }
 
-    /// Sets whether writes respect the reserve.  A replay does not: it must not stall for space
-    /// that its entries may already occupy.
+    /// Sets whether writes fail rather than use the disk's reserved space.  In a replay they do
+    /// not: it must not stall for space that its entries may already occupy.
     pub fn keep_reserve(&self, keep: bool) {
         self.keep_reserve.store(keep, Ordering::Relaxed);
     }
 
-    /// Accounts for a write of `len` bytes.  Fails if it would use the reserve.
+    /// Accounts for a write of `len` bytes.  Fails if it would use the disk's reserved space.
     fn account_write(&self, len: u64) -> io::Result<()> {
         self.check_reserve(len)?;
         self.written.fetch_add(len, Ordering::Relaxed);
         Ok(())
     }
 
+    /// Fails if writing `len` bytes would use the space reserved for the log and checkpoints.
+    /// Checks only once per SPACE_CHECK_BYTES.  On a nearly full XFS also turns on exact
+    /// preallocation, because XFS otherwise allocates far beyond the end of growing files.
     fn check_reserve(&self, len: u64) -> io::Result<()> {
         if !self.keep_reserve.load(Ordering::Relaxed) {
             return Ok(());
@@ -571,8 +577,9 @@ impl Data {
         Ok(())
     }
 
-    /// Runs `change`, which writes that range of the file or, if it is empty, sets the size,
-    /// so that a replay after a power cut restores the file.
+    /// Runs `change`, which writes `range` of the file or, if that is empty, sets the size.  On FFS
+    /// a power cut can leave garbage in newly allocated blocks, so the file is synced if a replay
+    /// would not overwrite them.  A replay completely rewrites a new (`spilled`) file.
     fn change<T>(
         &self,
         ino: InodeNo,
@@ -600,6 +607,8 @@ impl Data {
         self.open_dirty(ino, true)
     }
 
+    /// Marks a backing file dirty and returns it from the LRU cache, opening or creating it if
+    /// necessary.  `is_new` skips the attempt to open an existing file.
     fn open_dirty(&self, ino: InodeNo, is_new: bool) -> io::Result<Arc<File>> {
         let mut files = self.files.lock();
         files.dirty.files.insert(ino);
@@ -634,6 +643,7 @@ impl Data {
         Ok(file)
     }
 
+    /// The cached open file of `ino`, if any, which becomes the most recently used.
     fn cached(&self, files: &mut FileTable, ino: InodeNo) -> Option<Arc<File>> {
         files.uses += 1;
         let used = files.uses;
@@ -642,6 +652,7 @@ impl Data {
         Some(open.file.clone())
     }
 
+    /// Opens a backing file for reading and writing.  `create` also restores a lost subdirectory.
     fn open_write(&self, ino: InodeNo, create: bool) -> io::Result<File> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(create);

@@ -369,7 +369,8 @@ impl Store {
         self.rejoin_id
     }
 
-    /// Whether this node could discard its log and rejoin through another voter.
+    /// Whether this node could discard its log and get the state from another voter: it is a
+    /// cluster member, knows such a voter, and is not in a forced recovery.
     pub fn can_rejoin(&self) -> bool {
         let node = self.identity.node;
         node != NodeId(0) && self.lost_peers().is_none() && self.known_peers.has_other_voter(node)
@@ -466,14 +467,14 @@ impl Store {
         (!cursor.unfinished).then_some(cursor)
     }
 
-    /// Whether this run of raftd performs a resync.  It then neither applies the log nor serves
-    /// reads.
+    /// Whether this run of raftd copies the state of a peer.  It then neither applies the log nor
+    /// serves reads.
     pub fn is_resyncing(&self) -> bool {
         *self.resync.lock() == Some(Resync::Begun)
     }
 
-    /// After a resync: the highest entry whose effects the copied file data may contain.  0 once a
-    /// checkpoint has reached that entry.
+    /// After a copy of a peer's state: the highest entry whose effects the copied file data may
+    /// contain.  0 once a checkpoint has reached that entry.
     pub fn resync_upto(&self) -> u64 {
         match *self.resync.lock() {
             Some(Resync::Upto(upto)) => upto,
@@ -481,7 +482,7 @@ impl Store {
         }
     }
 
-    /// Durably schedules a resync for the next start.
+    /// Durably schedules a resync, a copy of a peer's state, for the next start.
     pub fn begin_resync(&self) -> io::Result<()> {
         Resync::Begun.mark(&self.dir)
     }
@@ -500,8 +501,8 @@ impl Store {
         Meta::open(&dir, self.map_size)
     }
 
-    /// Durably marks the resync as complete, with file data as of at most entry `upto`.  The next
-    /// start installs the new database.
+    /// Durably marks the copy of a peer's state as complete, with file data as of at most entry
+    /// `upto`.  The next start installs the new database.
     pub fn end_resync(&self, upto: u64) -> io::Result<()> {
         Resync::Whole(upto).mark(&self.dir)
     }
@@ -517,6 +518,7 @@ impl Store {
         lost_peers.clone()
     }
 
+    /// Ends a forced recovery, once the removal of the lost peers is committed.
     pub fn end_recovery(&self) -> io::Result<()> {
         recover::end(&self.dir)?;
         *self.lost_peers.lock() = None;
@@ -553,7 +555,8 @@ impl Store {
         self.syncing.load(Ordering::Relaxed)
     }
 
-    /// Removes the resync marker once the checkpoint at `position` covers all copied file data.
+    /// After a copy of a peer's state, file data may be ahead of the metadata.  Removes the marker
+    /// that says so, once the checkpoint at `position` has caught up.
     fn finish_resync_at(&self, position: &Position) {
         let upto = self.resync_upto();
         if upto > 0 && position.index() >= Some(upto) {
@@ -565,6 +568,7 @@ impl Store {
         }
     }
 
+    /// Announces a committed checkpoint, up to which the log may be purged.
     fn publish(&self, position: Position) {
         debug_assert!(
             position.index() >= self.checkpointed().index(),

@@ -61,6 +61,8 @@ pub(super) struct OpenedStore {
 }
 
 impl Markers {
+    /// Reads the marker files in `dir`, and completes what an interrupted salvage, resync (copy of
+    /// a peer's state) or quarantine of a damaged log has left to do.
     pub fn of(dir: &Path, identity: StoreIdentity) -> Result<Markers, StoreError> {
         salvage::finish(dir).map_err(at(dir))?;
         Data::create(&dir.join("data")).map_err(at(dir))?;
@@ -92,7 +94,8 @@ impl Markers {
         })
     }
 
-    /// Whether another voter can readmit this node, or a resync is already under way.
+    /// Whether a damaged log or database can be replaced with a peer's state: this node is a
+    /// member, is not in a forced recovery, and knows another voter or is already copying from one.
     fn may_rejoin(&self) -> bool {
         let node = self.identity.node;
         let has_source =
@@ -100,6 +103,8 @@ impl Markers {
         node != NodeId(0) && self.lost_peers.is_none() && has_source
     }
 
+    /// Opens the log and the database.  If one is damaged and a peer can supply the state, sets it
+    /// aside and opens an empty one.
     pub fn open(&mut self, opts: &StoreOptions) -> Result<OpenedStore, StoreError> {
         match self.try_open(opts) {
             Err(e) if self.may_rejoin() && !damaged_parts(&e).is_empty() => {
@@ -110,6 +115,8 @@ impl Markers {
         }
     }
 
+    /// Sets the damaged log or database aside and schedules a copy of a peer's state.  The node
+    /// loses its vote with the log, so it must rejoin under a new store ID.
     fn quarantine(&mut self, why: &StoreError) -> Result<(), StoreError> {
         log_warnx!("{why}");
         let store = quarantine::begin(&self.dir).map_err(at(&self.dir))?;
@@ -149,6 +156,8 @@ impl Markers {
         })
     }
 
+    /// Opens the database.  If raftd died by a signal, verifies it first; if that verification
+    /// crashed too (`Broken`), reports corruption without touching it.
     fn open_meta(&self, map_size: usize) -> Result<Meta, StoreError> {
         if self.database == DatabaseHealth::Broken {
             return Err(MetaError::Corrupt("database").into());
@@ -161,6 +170,10 @@ impl Markers {
         Ok(meta)
     }
 
+    /// Opens the log for a database at `position`.  Tries to rebuild a damaged log that no peer can
+    /// replace, performs a pending forced recovery, and aligns the log with a newly copied
+    /// snapshot.  An empty log is an error if the node may have voted, unless its loss is on
+    /// record.
     fn open_log(&self, opts: &StoreOptions, position: &Position) -> Result<LogStore, StoreError> {
         let wal = self.dir.join("wal");
         let mut opts = opts.log.clone();
@@ -202,8 +215,9 @@ impl Markers {
         open()
     }
 
-    /// Updates the marker files once the log and the database are open.  `is_static` means that
-    /// peers know this node from dfsd.conf, so that it keeps its node ID when it rejoins.
+    /// Updates the marker files once the log and the database are open: notes that a snapshot is
+    /// installed, or schedules one if the node has lost its log.  `is_static` means that peers know
+    /// this node from dfsd.conf, so that it keeps its node ID and takes its new store ID at once.
     pub fn finish(&mut self, is_static: bool) -> Result<(), StoreError> {
         let dir = &self.dir;
         if let Some(Resync::Whole(upto)) = self.resync {
@@ -231,7 +245,7 @@ impl Markers {
     }
 }
 
-/// The subdirectories that must be quarantined because of this error.
+/// The subdirectories to set aside because of this error.  A lost database takes the log with it.
 pub(super) fn damaged_parts(e: &StoreError) -> &'static [&'static str] {
     match e {
         StoreError::Meta(e) if e.is_damage() => &["wal", "meta"],

@@ -152,6 +152,7 @@ struct Applier {
 }
 
 impl Applier {
+    /// Applies the entries between the checkpoint and the commit index found at startup, once.
     async fn replay(&mut self) -> io::Result<()> {
         let Some(upto) = self.replay else {
             return Ok(());
@@ -167,6 +168,9 @@ impl Applier {
         Ok(())
     }
 
+    /// Applies an entry once it is durable locally, and passes its outcome to the sink.  While this
+    /// node holds a write delegation, uses `block_in_place`: a stalled disk would otherwise block
+    /// the runtime and its heartbeats, and the leader would revoke the delegation.
     async fn apply_next(&mut self, entry: Entry) -> io::Result<()> {
         self.wait_flushed(entry.log_id.index).await?;
         let applied = match self.has_delegation {
@@ -184,7 +188,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Step 1: waits until the entry at `index` is durable in the local log.
+    /// Waits until the entry at `index` is durable in the local log.
     async fn wait_flushed(&mut self, index: u64) -> io::Result<()> {
         if *self.flushed.borrow() >= index {
             return Ok(());
@@ -195,6 +199,8 @@ impl Applier {
         }
     }
 
+    /// Applies the next entry and returns its outcome.  The cursor lock keeps checkpoints from
+    /// seeing half of it.  `self.tail` is the last index that was in the log at startup.
     async fn apply_entry(&mut self, entry: Entry) -> io::Result<Applied> {
         let store = self.store.clone();
         let mut cursor = store.cursor.lock().await;
@@ -236,7 +242,9 @@ impl Applier {
         Ok(applied)
     }
 
-    /// Steps 2 and 3 for each operation of a command: changes the metadata, then the backing files.
+    /// Applies each operation of a command to the metadata, then to the backing files, and collects
+    /// the results in `applied`.  An inode record that would expose unwritten data is `deferred`:
+    /// it becomes visible only after the write.  A witness stores no file data.
     async fn apply_command<'s>(
         &mut self,
         mut cursor: MutexGuard<'s, ApplyCursor>,
@@ -295,8 +303,9 @@ impl Applier {
         }
     }
 
-    /// Step 2: applies one operation to the metadata.  `ends` is the entry's log ID if this is its
-    /// last operation.  Also returns the inode record to publish after the data is written, if any.
+    /// Applies one operation to the metadata; restarts or exits on an error.  `ends` is the entry's
+    /// log ID if this is its last operation.  Also returns the inode record to publish after the
+    /// data is written, if any.
     fn apply_metadata(
         &self,
         index: u64,
@@ -325,6 +334,10 @@ impl Applier {
         }
     }
 
+    /// Applies one operation to the metadata; `ends` is the entry's log ID if this is its last one.
+    /// If file data must be written first, restores the old inode record and returns the new one
+    /// for later, so that no reader sees the new size before the data.  `delegation` is set if the
+    /// operation was acknowledged before its commit.
     fn try_apply_metadata(
         &self,
         index: u64,
@@ -376,8 +389,8 @@ impl Applier {
         Ok((verdict, effects, deferred))
     }
 
-    /// Step 3: applies `ops` to the backing files, retrying until the disk accepts them.  While it
-    /// waits, the cursor is unlocked and marked unfinished.
+    /// Applies `ops` to the backing files, retrying until the disk accepts them.  While it waits,
+    /// the cursor is unlocked and marked unfinished, so that no checkpoint is taken.
     async fn apply_data<'s>(
         &mut self,
         mut cursor: MutexGuard<'s, ApplyCursor>,
@@ -390,7 +403,7 @@ impl Applier {
         let bytes = self.payload_bytes(index, ops, payload);
         let is_replay = Some(index) <= self.tail;
         for op in ops {
-            // Verify before the first attempt, which may write partly.
+            // Verify the blocks that `op` partly overwrites now: a failed attempt may change them.
             let edges = blocking(self.slow, || store.edges(op, bytes.len() as u64, is_replay));
             while let Err((ino, e)) = self.data_op(op, old_size, &bytes, edges) {
                 self.report_stall(index, ino, e);
@@ -410,6 +423,8 @@ impl Applier {
         cursor
     }
 
+    /// The entry's payload, which may have to be read from the log; empty if no operation writes
+    /// it.
     fn payload_bytes(&self, index: u64, ops: &[DataOp], payload: &Payload) -> Bytes {
         if !ops.iter().any(|op| matches!(op, DataOp::Write { .. })) {
             return Bytes::new();
@@ -427,6 +442,8 @@ impl Applier {
         fatal!(e, "apply {index}")
     }
 
+    /// Applies `op` to its backing file, and updates the checksums of the range in `edges`.  Runs
+    /// in `block_in_place` if it may be slow, or the previous operation was.
     fn data_op(
         &mut self,
         op: &DataOp,

@@ -55,7 +55,8 @@ struct Child {
 }
 
 impl Child {
-    /// False if a sync(2) that began after this call has not returned within `limit`.
+    /// Asks the child process to call sync(2), and waits for the answers to this and all earlier
+    /// requests.  False if they do not arrive within `limit`.
     fn sync(&mut self, limit: Duration) -> io::Result<bool> {
         let until = Instant::now() + limit;
         self.socket.write_all(&[0])?;
@@ -72,7 +73,8 @@ impl Child {
     }
 }
 
-/// Starts the child.  The caller is root, has one thread and knows no secret yet.
+/// Starts the child that calls sync(2) for raftd, whose pledge(2) forbids it.  The caller is root,
+/// has one thread and knows no secret yet.
 pub fn start() -> io::Result<()> {
     let (socket, theirs) = UnixStream::pair()?;
     fork_call(Some(theirs.into()), || {
@@ -88,7 +90,7 @@ pub fn start() -> io::Result<()> {
     Ok(())
 }
 
-/// Answers all requests that are waiting with one call.
+/// The child's loop: reads request bytes, calls `sync` once for all that wait, and echoes them.
 fn serve(mut raftd: UnixStream, mut sync: impl FnMut()) -> io::Result<()> {
     let mut requests = [0; 256];
     loop {
@@ -101,7 +103,8 @@ fn serve(mut raftd: UnixStream, mut sync: impl FnMut()) -> io::Result<()> {
     }
 }
 
-/// To be called after files were created and before anything depends on them.
+/// Makes newly created files survive fsck(8) on OpenBSD, where fsync(2) is not enough, by having a
+/// child call sync(2).  Call it before anything depends on them.  Does nothing on Linux.
 pub fn register() -> io::Result<()> {
     let Some(child) = CHILD.get() else {
         return Ok(());
@@ -111,7 +114,8 @@ pub fn register() -> io::Result<()> {
     synced.map_err(|e| io::Error::other(format!("sync process: {e}")))
 }
 
-/// `register` for a caller that has an alternative: fails if it would take longer than `limit`.
+/// Has the child call sync(2), so that new files survive fsck(8) on OpenBSD, for a caller that has
+/// an alternative: fails if the child is busy or takes longer than `limit`.
 pub fn register_within(limit: Duration) -> io::Result<()> {
     match CHILD.get().map(Mutex::try_lock) {
         None => Ok(()),

@@ -35,8 +35,10 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 /// Only a file of up to this many blocks can end in a fragment: NDADDR.
 const DIRECT_BLOCKS: u64 = 12;
 
-/// Runs `change`, which writes `bytes` of the file; an empty range sets the size.  Returns
-/// its result, and whether the file must be synced before anything else is allocated.
+/// Runs `change`, which writes `bytes` of the file; an empty range sets the size.  Returns its
+/// result, and whether the caller must sync: after a power cut a newly allocated FFS block can hold
+/// garbage, which replay overwrites only for an append that moves no fragment (partial last block).
+/// Before a gap, zeroes the rest of the last block for the same reason.
 pub fn guard<T>(
     file: &File,
     bytes: Range<u64>,

@@ -53,7 +53,8 @@ pub enum DatabaseHealth {
     Broken,
 }
 
-/// Determines the health of the database from the markers that earlier runs have left.
+/// Judges the database by the marker files of earlier runs.  After a death by a signal (FAULT) it
+/// is suspect and must be verified (READING); after a death during that, it is broken.
 pub fn found(dir: &Path) -> io::Result<DatabaseHealth> {
     wait_for_space(dir)?;
     match (dir.join(FAULT).exists(), dir.join(READING).exists()) {
@@ -74,7 +75,7 @@ pub fn found(dir: &Path) -> io::Result<DatabaseHealth> {
     }
 }
 
-/// After a death on a full disk, delays the next attempt.
+/// If the last run died on a full disk, waits a few seconds for free space and clears that marker.
 fn wait_for_space(dir: &Path) -> io::Result<()> {
     if !dir.join(NO_SPACE).exists() {
         return Ok(());
@@ -94,7 +95,8 @@ pub fn watch(dir: &Path) -> io::Result<()> {
     fault::note(&dir.join(FAULT), &dir.join(NO_SPACE), RESTART)
 }
 
-/// Removes the markers, after the database was verified or replaced.
+/// Removes the crash markers, after the database was verified or replaced.  If a suspect one was
+/// intact, the crash was a bug, so the next such signal kills raftd without a restart.
 pub fn end(dir: &Path, found: DatabaseHealth) -> io::Result<()> {
     if found == DatabaseHealth::Good {
         return Ok(());

@@ -167,6 +167,7 @@ fn names(dir: &Path) -> Result<Vec<String>, StoreError> {
     }
 }
 
+/// Locks the data directory with flock(2), waiting briefly for a previous raftd to exit.
 fn lock(dir: &Path) -> Result<Flock<File>, StoreError> {
     let path = dir.join(LOCK);
     let mut options = OpenOptions::new();
@@ -215,6 +216,8 @@ fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     file::sync_dir(dir).map_err(at(dir))
 }
 
+/// Reads the identity file and checks its format and, unless `cluster` is empty, that it names this
+/// cluster and node.  Migrates an older format, and saves the identity if that changes it.
 fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, StoreError> {
     let path = &dir.join(IDENTITY);
     let mut text = String::new();

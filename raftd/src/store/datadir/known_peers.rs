@@ -128,8 +128,8 @@ impl KnownPeers {
         self.peers.lock().get(&node)?.key
     }
 
-    /// Retires a lost data directory and durably unpins it.  The node's next directory is then
-    /// pinned like a new peer's.
+    /// Refuses a peer's lost data directory (`store`) from now on, and durably forgets its pinned
+    /// ID and key.  The node's next directory is then accepted like a new peer's.
     pub fn retire_store(&self, node: NodeId, store: StoreId) -> io::Result<()> {
         {
             let mut retired = self.retired.lock();
@@ -160,6 +160,7 @@ impl KnownPeers {
         self.awaiting_rejoin.lock().iter().copied().collect()
     }
 
+    /// Whether the cluster has declared this data directory lost, so that it must be refused.
     pub fn is_retired(&self, store: StoreId) -> bool {
         self.retired
             .lock()
@@ -207,8 +208,8 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// Durably pins a member's identity as the replicated member table has it, replacing any
-    /// earlier pin.  Ignores a retired store.
+    /// Durably records a member's store ID, key and address from the replicated member table,
+    /// replacing what was pinned before.  Ignores a data directory that was declared lost.
     pub fn pin_member(&self, node: NodeId, identity: &Identity) -> io::Result<()> {
         let store = StoreId(identity.store);
         if self.is_retired(store) {
@@ -232,8 +233,9 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// Checks a peer's store ID and key against the pinned ones.  On first contact pins them
-    /// durably, which blocks on the disk.
+    /// Checks a peer's store ID (that of its data directory) and key against those recorded at
+    /// first contact.  On first contact records them durably, which blocks on the disk.  The same
+    /// key with a new store ID means that the peer has lost its log and waits to rejoin.
     pub fn verify_or_pin(
         &self,
         node: NodeId,

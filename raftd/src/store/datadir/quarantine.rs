@@ -35,6 +35,7 @@ use std::path::Path;
 
 const NAME: &str = "forgot";
 
+/// If this node is marked as having lost its log, the new store ID with which it must rejoin.
 pub fn load(dir: &Path) -> io::Result<Option<StoreId>> {
     let parse = |text: String| StoreId::parse(text.trim_end()).ok_or(io::ErrorKind::InvalidData);
     let text = file::read_optional(&dir.join(NAME))?;

@@ -52,6 +52,7 @@ fn parse(line: &str) -> Option<(NodeId, StoreId)> {
     Some((NodeId(node.parse().ok()?), StoreId::parse(store)?))
 }
 
+/// Durably schedules a forced recovery as a one-node cluster, without the `lost` peers.
 pub fn save(dir: &Path, lost: &[(NodeId, StoreId)]) -> io::Result<()> {
     let lines = lost.iter().map(|(node, store)| format!("{node} {store}\n"));
     let text: String = lines.collect();
@@ -59,7 +60,7 @@ pub fn save(dir: &Path, lost: &[(NodeId, StoreId)]) -> io::Result<()> {
 }
 
 impl Store {
-    /// Whether this node had been expelled when raftd started.
+    /// Whether, when raftd started, a peer's forced recovery had excluded this node.
     pub fn is_expelled(&self) -> bool {
         self.is_expelled
     }
@@ -70,7 +71,8 @@ impl Store {
     }
 }
 
-/// Whether the node is expelled.  A recovery on this node clears that.
+/// Whether a peer's forced recovery has excluded this node.  A pending forced recovery on this node
+/// clears that marker.
 pub fn is_expelled(dir: &Path) -> io::Result<bool> {
     let is_expelled = dir.join(EXPELLED).try_exists()?;
     if is_expelled && dir.join(NAME).exists() {
@@ -81,6 +83,7 @@ pub fn is_expelled(dir: &Path) -> io::Result<bool> {
     Ok(is_expelled)
 }
 
+/// Durably removes the marker of a forced recovery that has completed.
 pub fn end(dir: &Path) -> io::Result<()> {
     remove_file(dir.join(NAME))?;
     file::sync_dir(dir)

@@ -65,8 +65,8 @@ impl Resync {
         }
     }
 
-    /// Reads the marker; None if there is none.  If the copy is complete, also installs the new
-    /// metadata.
+    /// Reads the marker of a resync (a copy of a peer's state); None if there is none.  If the copy
+    /// is complete (`Whole`), also installs the new metadata.
     pub fn of(dir: &Path) -> io::Result<Option<Resync>> {
         let Some(text) = file::read_optional(&dir.join(MARK))? else {
             return Ok(None);

@@ -42,6 +42,7 @@ pub struct FileGuard<'a> {
 }
 
 impl IndirectWrites {
+    /// Locks a backing file against changes by other threads, waiting as long as necessary.
     pub(in crate::store) fn lock_file(&self, ino: InodeNo) -> FileGuard<'_> {
         loop {
             if let Some(guard) = self.try_lock_file(ino) {
@@ -83,7 +84,7 @@ impl Drop for FileGuard<'_> {
 }
 
 impl FileGuard<'_> {
-    /// The ranges that overlap `within` and have no saved copy, sorted by offset.
+    /// The log payloads stored only in this file that overlap `within`, sorted by offset.
     fn ranges(&self, within: Range<u64>) -> Vec<Arc<IndirectRange>> {
         let mut ranges = Vec::new();
         if self.is_marked {
@@ -100,18 +101,20 @@ impl FileGuard<'_> {
         range.index > self.indirect.applied.load(Ordering::Relaxed)
     }
 
+    /// Durably copies log payloads out of `file`, so that their place may be overwritten.
     fn copy(&self, file: &File, ranges: &[Arc<IndirectRange>]) -> io::Result<()> {
         let mut some = ranges.chunks(COPY_MAX);
         some.try_for_each(|some| SavedCopy::make(self.indirect, file, some))
     }
 
-    /// Saves copies of the ranges that overlap `bytes`, so that those bytes may be changed.
+    /// Copies out any log payloads that are stored at `bytes`, so that those bytes may be changed.
     pub fn save_ranges(&self, file: &File, bytes: Range<u64>) -> io::Result<()> {
         self.copy(file, &self.ranges(bytes))
     }
 
-    /// Writes `bytes`, skipping the parts that an indirect write has already put there.  Ranges
-    /// with other contents are saved first.  Returns the number of bytes skipped.
+    /// Writes `bytes` to a file in which the log may have stored payloads (`ranges`) ahead of
+    /// apply.  Skips the parts that are already there, and returns their total length.  Payloads
+    /// with other contents are copied out first, as are the next applied ones, to save later syncs.
     pub fn write(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<u64> {
         let end = offset + bytes.len() as u64;
         let part = |at: Range<u64>| {
@@ -140,8 +143,8 @@ impl FileGuard<'_> {
         Ok(found)
     }
 
-    /// Overwrites corrupt data.  Ranges of applied entries should hold these same bytes, so they
-    /// are repaired too; those of unapplied entries are saved first.
+    /// Overwrites corrupt data.  Log payloads of applied entries that are stored there should hold
+    /// these same bytes, so they are repaired too; those of unapplied entries are copied out first.
     pub fn repair(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut ranges = self.ranges(offset..offset + bytes.len() as u64);
         ranges.retain(|range| self.is_unapplied(range));
@@ -149,8 +152,9 @@ impl FileGuard<'_> {
         file.write_all_at(bytes, offset)
     }
 
-    /// Prepares a file of `size` bytes for a write to `bytes`, which may be empty: zeroes the rest
-    /// of the blocks that the file gains (rule 4).
+    /// Prepares a write to `bytes`, which may be empty, that extends an inode of `size` bytes.  A
+    /// marked file may have log payloads beyond that size.  They must not become file data, so this
+    /// zeroes the gap before the write and the rest of its last block.
     pub fn grow(&self, file: &File, size: u64, bytes: Range<u64>) -> io::Result<()> {
         if !self.is_marked || bytes.end.div_ceil(BLOCK) <= size.div_ceil(BLOCK) {
             return Ok(());
@@ -165,6 +169,7 @@ impl FileGuard<'_> {
         self.clear(file, bytes.end..bytes.end.next_multiple_of(BLOCK))
     }
 
+    /// Zeroes `bytes` of the file, after copying out any log payloads that are stored there.
     fn clear(&self, file: &File, bytes: Range<u64>) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());
@@ -173,8 +178,9 @@ impl FileGuard<'_> {
         write_zeros(file, bytes.start, bytes.end - bytes.start)
     }
 
-    /// Truncates the file for an inode that now has `size` bytes.  Ranges of unapplied entries stay
-    /// in place if they end within BYTES_MAX of that size; the cluster counts the space as free.
+    /// Truncates the file for an inode that now has `size` bytes.  Payloads that the log has stored
+    /// beyond that for unapplied entries stay in place, but only within BYTES_MAX of the size,
+    /// because the cluster counts that space as free.
     pub fn truncate(&self, file: &File, size: u64) -> io::Result<()> {
         let whole = size.next_multiple_of(BLOCK);
         let behind = self.ranges(whole..u64::MAX).into_iter();
@@ -189,8 +195,8 @@ impl FileGuard<'_> {
         }
     }
 
-    /// Sets the file's length to `len`, saving the ranges beyond it.  Works backward, so that each
-    /// step frees the space that its copies took.
+    /// Sets the file's length to `len`, after copying out the log payloads stored beyond it.  Works
+    /// backward, so that each step frees the space that its copies took.
     pub fn cut(&self, file: &File, len: u64) -> io::Result<()> {
         for some in self.ranges(len..u64::MAX).rchunks(COPY_MAX) {
             self.copy(file, some)?;
@@ -199,6 +205,7 @@ impl FileGuard<'_> {
         file.set_len(len)
     }
 
+    /// Unlinks the backing file, after copying out the log payloads that are stored in it.
     pub fn unlink(&self) -> io::Result<()> {
         let path = self.indirect.path(self.ino);
         if self.indirect.has_ranges(self.ino) {
@@ -210,15 +217,16 @@ impl FileGuard<'_> {
         fs::remove_file(path)
     }
 
-    /// Starts a sweep of this file.  False if the log still needs it.
+    /// Starts the cleanup of a file in which the log has stored payloads, by forgetting their
+    /// ranges.  False if the log still needs one, or the file never had any.
     pub fn begin_sweep(&self) -> bool {
         let mut state = self.indirect.state.lock();
         let idle = state.marked.get_mut(&self.ino).filter(|m| m.is_idle());
         idle.map(|marked| marked.ranges.clear()).is_some()
     }
 
-    /// Removes the file's marker, unless there has been an indirect write since `begin_sweep`.  The
-    /// file must have been durably truncated to its inode's size.
+    /// Removes the marker which says that the file may be longer than its inode, unless the log has
+    /// written to it since `begin_sweep`.  The file must have been durably truncated.
     pub fn end_sweep(&self) -> io::Result<()> {
         let mut state = self.indirect.state.lock();
         if (state.marked.get(&self.ino)).is_some_and(|marked| !marked.ranges.is_empty()) {

@@ -132,6 +132,7 @@ impl MarkedFile {
             .filter(|range| !range.is_copied())
     }
 
+    /// Whether the log no longer needs any payload that is stored in this backing file.
     fn is_idle(&self) -> bool {
         self.ranges(0..u64::MAX).next().is_none()
     }
@@ -152,7 +153,8 @@ impl IndirectWrites {
         })
     }
 
-    /// Loads the markers and saved copies, after recovery has decoded all ranges.
+    /// At startup, once the log's indirect ranges are registered: loads the markers of files that
+    /// may be longer than their inodes, and attaches saved copies to the ranges that they hold.
     pub(super) fn recovered(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         let ranges = state.marked.values().flat_map(|m| m.ranges(0..u64::MAX));
@@ -183,14 +185,14 @@ impl IndirectWrites {
         self.is_allowed.store(true, Ordering::Relaxed);
     }
 
-    /// Records the last applied entry.  Ranges of later entries should stay in place for apply.
+    /// Records the last applied entry.  Payloads of later entries should stay in place for apply.
     pub(super) fn set_applied(&self, index: u64) {
         self.applied.store(index, Ordering::Relaxed);
     }
 
-    /// Durably writes those `appends` to their backing file that qualify.  Returns a range or None
-    /// for each, or an empty vector if none qualifies.  An error is a failed sync, after which the
-    /// process must exit.
+    /// Durably writes large `appends` straight to the backing file of `ino`, so that the log needs
+    /// only a reference, if that is worth an extra sync.  Returns the written range or None for
+    /// each, or an empty vector if all must go into the log.  An error is a failed sync, and fatal.
     pub(super) fn write_appends(
         self: &Arc<Self>,
         ino: InodeNo,
@@ -225,21 +227,21 @@ impl IndirectWrites {
         ranges.or_else(refused)
     }
 
-    /// The most disk space that saved copies could take, in bytes.
+    /// Total bytes of log payloads stored in backing files: the most that copying them could take.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether ranges of this file had to be saved recently.  New ones probably would be too, which
-    /// is slower than writing the data to a segment.
+    /// Whether log payloads recently had to be copied out of this file because it was overwritten.
+    /// New ones probably would be too, which is slower than writing the data to a segment.
     fn is_rewritten(&self, ino: InodeNo) -> bool {
         let state = self.state.lock();
         let mut copies = state.copies.iter().filter_map(|(_, copy)| copy.upgrade());
         copies.any(|copy| copy.of == Some(ino))
     }
 
-    /// For each append, whether it lies beyond the end of the file.  Empty if those that do total
-    /// less than GROUP_MIN.
+    /// For each append, whether its whole blocks lie beyond the end of the file and of earlier
+    /// appends, by at most GAP_MAX.  Empty if those that do are too few bytes to justify a sync.
     fn fitting(&self, ino: InodeNo, appends: &[IndirectAppend<'_>]) -> Vec<bool> {
         let mut end = match fs::metadata(self.path(ino)) {
             Ok(file) => file.len(),
@@ -262,8 +264,8 @@ impl IndirectWrites {
         fitting
     }
 
-    /// Creates the marker and opens the backing file.  Also returns the directories that must be
-    /// synced before the file is written.
+    /// Opens the backing file for an indirect write.  The first time, creates it and the marker
+    /// which says that it may be longer than its inode, and returns their directories to be synced.
     fn mark(&self, ino: InodeNo) -> io::Result<(File, Vec<File>)> {
         let (path, mut dirs) = (self.path(ino), Vec::new());
         let is_durable = self.state.lock().marked.entry(ino).or_default().is_durable;
@@ -282,6 +284,7 @@ impl IndirectWrites {
         Ok((file, dirs))
     }
 
+    /// Writes the whole blocks of an append to the backing file, without syncing.
     fn write(
         self: &Arc<Self>,
         ino: InodeNo,
@@ -294,7 +297,8 @@ impl IndirectWrites {
         Ok(range)
     }
 
-    /// Protects a range under rule 3 until it is dropped.
+    /// Tracks a log payload stored in a backing file.  Until it is dropped, any change of those
+    /// bytes copies them out first.
     fn register(&self, range: IndirectRange) -> Arc<IndirectRange> {
         self.bytes.fetch_add(range.size() as u64, Ordering::Relaxed);
         let (range, mut state) = (Arc::new(range), self.state.lock());
@@ -320,14 +324,14 @@ impl IndirectWrites {
             .is_some_and(|m| !m.is_idle())
     }
 
-    /// The marked files that the log no longer needs.
+    /// The files that may be longer than their inodes, but hold no payload that the log needs.
     pub(super) fn idle(&self) -> Vec<InodeNo> {
         let state = self.state.lock();
         let idle = state.marked.iter().filter(|(_, marked)| marked.is_idle());
         idle.map(|(ino, _)| *ino).collect()
     }
 
-    /// Whether there are no marked files and no saved copies to sweep.
+    /// Whether indirect writes have left nothing to clean up: no overlong files, no saved copies.
     pub fn is_empty(&self) -> bool {
         let state = self.state.lock();
         state.marked.is_empty() && state.copies.is_empty()

@@ -64,6 +64,7 @@ pub struct IndirectRange {
 }
 
 impl IndirectRange {
+    /// Registers the whole blocks of `append` as the part that goes straight to the backing file.
     pub(super) fn new(
         indirect: &Arc<IndirectWrites>,
         ino: InodeNo,
@@ -82,7 +83,8 @@ impl IndirectRange {
         }))
     }
 
-    /// The body of the WAL record that replaces `payload`.
+    /// The body of the WAL record that replaces `payload`: a reference to this range of the backing
+    /// file, then the payload bytes before and after the range.
     pub fn encode(&self, payload: &[u8]) -> Vec<u8> {
         let (head, _, tail) = self.split(payload);
         let words = [self.id, self.ino.0, self.at.start].map(u64::to_le_bytes);
@@ -90,8 +92,8 @@ impl IndirectRange {
         [&words.concat(), &lengths.concat(), head, tail].concat()
     }
 
-    /// Decodes and registers the range of a WAL record.  Also returns the length of the entire
-    /// payload.
+    /// Decodes a WAL record that refers to a payload in a backing file, and protects that range
+    /// from overwrites.  Also returns the length of the entire payload.
     pub fn decode(
         indirect: &Arc<IndirectWrites>,
         index: u64,
@@ -120,6 +122,7 @@ impl IndirectRange {
         (self.at.end - self.at.start) as usize
     }
 
+    /// Whether the data has been saved to a separate file, so that its place may be overwritten.
     pub(super) fn is_copied(&self) -> bool {
         self.copy.get().is_some()
     }
@@ -131,8 +134,8 @@ impl IndirectRange {
         (head, own, tail)
     }
 
-    /// Reads the range and joins it with `ends`, the payload bytes from the WAL record.  Fails with
-    /// InvalidData if the file is missing or too short.
+    /// Reassembles a payload: reads this range from the backing file or its saved copy, and adds
+    /// `ends`, the bytes before and after it.  InvalidData if the file is missing or too short.
     pub fn join(&self, ends: &[u8]) -> io::Result<Vec<u8>> {
         let (head, tail) = ends.split_at_checked(self.head).unwrap_or_default();
         let mut payload = Vec::with_capacity(ends.len() + self.size());
@@ -169,6 +172,7 @@ impl IndirectRanges {
         self.0.extend(range.cloned());
     }
 
+    /// The number of ranges that belong to entries before `index`.
     fn before(&self, index: u64) -> usize {
         self.0.partition_point(|range| range.index < index)
     }
@@ -178,6 +182,7 @@ impl IndirectRanges {
         next.filter(|range| range.index == index).cloned()
     }
 
+    /// The ranges that belong to these log entries.
     pub fn of(&self, entries: &Range<u64>) -> IndirectRanges {
         let from = self.0.range(self.before(entries.start)..);
         IndirectRanges(
@@ -230,7 +235,8 @@ pub(super) struct SavedCopy {
 }
 
 impl SavedCopy {
-    /// Durably saves up to COPY_MAX ranges of the backing file `from`.
+    /// Durably copies up to COPY_MAX log payloads (`ranges`) out of the backing file `from` into a
+    /// new file, and redirects their readers there, so that `from` may be overwritten.
     pub fn make(
         indirect: &IndirectWrites,
         from: &File,
@@ -273,7 +279,8 @@ impl SavedCopy {
         Ok(())
     }
 
-    /// Attaches a copy found at startup to the ranges that it contains.  `ranges` is keyed by ID.
+    /// At startup, redirects the log payloads in `ranges`, keyed by ID, to the copy at `path` if it
+    /// contains them.  The result is dangling if none does, or the copy is unfinished.
     pub fn recover(
         path: &Path,
         ranges: &HashMap<u64, Arc<IndirectRange>>,

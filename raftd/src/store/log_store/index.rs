@@ -63,6 +63,7 @@ impl EntryRange {
         }
     }
 
+    /// Adds the next entry, whose record is at `offset`.  Only one offset per SPARSE bytes is kept.
     pub fn push(&mut self, offset: u64) {
         let last = self.samples.last().map(|(_, at)| u64::from(*at));
         if last.is_none_or(|last| offset - last >= SPARSE) {
@@ -78,7 +79,8 @@ impl EntryRange {
         self.samples.retain(|(before, _)| u64::from(*before) < left);
     }
 
-    /// The read that fetches the entries of `range` that are in here, if there are any.
+    /// Plans the read of those entries of `range` that are in here, if any.  It starts at the last
+    /// sampled offset at or before the first of them.
     fn disk_read(&self, range: &Range<u64>, indirect_ranges: &IndirectRanges) -> Option<DiskRead> {
         let range = range.start.max(self.first)..range.end.min(self.end);
         if range.is_empty() {
@@ -197,6 +199,7 @@ impl LogIndex {
         }
     }
 
+    /// Appends a log ID.  The leader ID is stored only where it changes.
     pub fn push(&mut self, id: LogId) {
         if self.is_empty() {
             self.first = id.index;
@@ -213,7 +216,8 @@ impl LogIndex {
         self.next - self.recent.len() as u64
     }
 
-    /// Records the location of a durable entry, unless it was truncated or purged meanwhile.
+    /// Records the location of an entry that has become durable.  Ignores it if it was truncated or
+    /// purged meanwhile: it is then no longer cached with the `tag` of that append.
     pub fn written(&mut self, written: &WrittenEntry) {
         let at = written.index.checked_sub(self.recent_first());
         let recent = at.and_then(|at| self.recent.get(at as usize));
@@ -228,6 +232,8 @@ impl LogIndex {
         }
     }
 
+    /// Records where the durable entry `index` is on disk, by extending the last contiguous range
+    /// of entries or starting a new one.
     fn place(
         &mut self,
         index: u64,
@@ -309,12 +315,13 @@ impl LogIndex {
     }
 
     /// Splits a read of `range` into disk reads and the cached entries that follow them.  The
-    /// cached entries are limited to `budget` bytes, but include at least one.
+    /// cached entries are limited to `budget` bytes, but include at least one; usize::MAX is no
+    /// limit.
     pub fn take(&self, range: Range<u64>, budget: usize) -> (Vec<DiskRead>, Vec<Entry>) {
         let range = range.start.max(self.first)..range.end.min(self.next);
         let recent = self.recent_first();
         let on_disk = range.start..range.end.min(recent);
-        // A limited batch may end with its first range.
+        // With a limit, plan only one disk read: the batch may end early.
         let most = if budget == usize::MAX { budget } else { 1 };
         let ranges = self.ranges_from(on_disk.start).take(most);
         let disk_reads = ranges
@@ -350,6 +357,7 @@ impl LogIndex {
         Ok(())
     }
 
+    /// Indexes an entry found by recovery, if its index and payload match the WAL's records.
     fn replay_entry(&mut self, record: &ReplayedRecord<'_>) -> Result<(), ReplayError> {
         let entry: Entry = decode_replayed(record.body)?;
         let payload = payload(&entry).map_or((0, 0), |p| (p.len, p.crc));

@@ -42,6 +42,7 @@ pub struct LogReader {
 }
 
 impl LogShared {
+    /// Reads entries from the disk and the cache.  `budget` limits each part in bytes.
     async fn read(&self, range: Range<u64>, budget: usize) -> io::Result<Vec<Entry>> {
         let (disk_reads, recent) = self.lock().take(range, budget);
         if disk_reads.is_empty() {
@@ -80,6 +81,7 @@ fn read(disk_reads: &[DiskRead], budget: usize) -> io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
+/// Decodes an entry read from a segment.  Its payload is not read, only located.
 fn entry(disk_read: &DiskRead, place: EntryPos, body: &[u8]) -> io::Result<Entry> {
     let segment = &disk_read.segment;
     let mut entry: Entry = decode(body)

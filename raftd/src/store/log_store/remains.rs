@@ -89,8 +89,8 @@ impl DamagedLog {
         Ok(log)
     }
 
-    /// Processes one item of the scan.  `stored` is the payload directly before it.  Returns the
-    /// item's position if it is a payload itself.
+    /// Processes one item of the scan of a damaged log.  A payload record precedes its entry, so
+    /// this returns the position of a payload, which the caller passes back as `stored`.
     fn take(
         &mut self,
         segment: SegmentId,
@@ -152,8 +152,8 @@ impl DamagedLog {
         self.next = self.next.min(from);
     }
 
-    /// Adds an entry, or an unreadable one.  It replaces all entries from its index on, even if the
-    /// truncate record is lost.
+    /// Adds an entry, with the position of its payload; None if the entry is unreadable.  It
+    /// replaces all entries from its index on, even if the truncate record is lost.
     fn push(&mut self, index: u64, entry: Option<Entry>, stored: Option<PayloadPos>) {
         if index < self.next {
             self.truncate(index);
@@ -164,7 +164,8 @@ impl DamagedLog {
             let before = self.entries.last_key_value();
             let is_new = before.is_some_and(|(_, (last, _))| last.log_id.leader_id.term != term);
             if self.is_open_ended && is_new && !matches!(entry.payload, EntryPayload::Blank) {
-                // A term began in the gap, and may have replaced uncommitted entries.
+                // A term began in the unreadable part before this entry (a leader's first entry is
+                // blank), and may have replaced uncommitted entries.
                 self.entries.split_off(&self.committed);
             }
             self.term = self.term.max(term);
@@ -270,7 +271,8 @@ impl DamagedLog {
         flush()
     }
 
-    /// Copies the markers of indirect writes to the log in `dir`.
+    /// Copies to the log in `dir` the marker files of backing files that may be longer than their
+    /// inodes.
     pub fn copy_marks(&self, dir: &Path) -> io::Result<()> {
         for entry in read_dir(&self.dir)? {
             let name = entry?.file_name();

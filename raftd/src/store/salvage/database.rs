@@ -48,6 +48,8 @@ pub struct Database {
 }
 
 impl Database {
+    /// Picks, among the commits of all databases in `dir` and the empty state, the one from which
+    /// `log` can be replayed furthest.  Searches a damaged file for older intact commits too.
     pub fn choose(dir: &Path, log: &DamagedLog) -> io::Result<Database> {
         let mut best = Database {
             is_whole: true,
@@ -78,6 +80,7 @@ impl Database {
         Ok(best)
     }
 
+    /// Orders candidates: by how far the log replays from them, then intact first, then newest.
     fn rank(&self) -> (u64, bool, u64) {
         // If no entry can be applied, a few records rank above the empty state.
         let has_records = self.source.is_some() && !self.is_whole;
@@ -85,7 +88,9 @@ impl Database {
         (reach, self.is_whole, next(self.position))
     }
 
-    /// Examines the commit at `root` as a candidate.  None if it has no record of the file system.
+    /// Examines the LMDB commit at page `root` as a salvage candidate: its last applied entry,
+    /// whether its records add up to their saved digest (`is_whole`), and how far `log` can be
+    /// replayed on it (`reach`).  None if it has no replicated record, with a key from SHARED on.
     fn survey(
         name: &'static str,
         pages: Rc<Pages>,
@@ -173,7 +178,8 @@ impl Database {
         done.and_then(|()| load(batch))
     }
 
-    /// Fills in lost records from pages that are not in the B-tree.
+    /// Fills in lost records from pages that the B-tree no longer reaches, and notes the affected
+    /// inodes for the report, since such pages may be stale.
     pub fn add_strays(&self, meta: &Meta, notes: &mut Notes) -> Result<(), MetaError> {
         let Some((_, pages, _)) = &self.source else {
             return Ok(());

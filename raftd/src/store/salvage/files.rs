@@ -61,13 +61,15 @@ impl Salvage<'_> {
         Ok((file, len))
     }
 
-    /// Whether any data beyond the file's size is known to be only a leftover of indirect writes.
+    /// Whether data beyond the inode's size is known not to be file data: the salvage has lost no
+    /// entry, and the log has written payloads into this file ahead of apply.
     fn has_surplus(&self, ino: InodeNo) -> bool {
         self.is_complete && self.log.indirect.is_marked(ino)
     }
 
     /// Gives a backing file an inode, or makes its inline inode use it.  Does nothing if the inode
-    /// already does.
+    /// already does.  A file that is empty or holds only leftover log payloads is queued for
+    /// removal.
     fn adopt(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         let inode = inode::get(&self.meta.read(), ino)?;
         let what = match inode.map(|inode| inode.contents) {
@@ -85,6 +87,9 @@ impl Salvage<'_> {
         fsck::set_size(&mut self.meta.write(), ino, len, self.time)
     }
 
+    /// Makes an inode of `size` bytes agree with its backing file: takes over the file's length,
+    /// recomputes the checksums, and reports any difference.  Removes the inode if the file is
+    /// missing.  A dry run checks only that, and skips files that its replay would have created.
     fn check(&mut self, ino: InodeNo, size: u64) -> Result<(), MetaError> {
         if !self.may_write && self.spilled.contains(&ino) {
             return Ok(());

@@ -89,6 +89,7 @@ impl Stage<'_> {
         file::replace(self.0, MARK, 0o644, BEGUN.as_bytes())
     }
 
+    /// Saves the report and installs the staged log and database.
     pub fn commit(&self, report: &str) -> io::Result<()> {
         let number = self.number();
         sync_dir(&self.meta())?;
@@ -105,6 +106,8 @@ impl Stage<'_> {
         (1..u32::MAX).find(is_free).unwrap_or(0)
     }
 
+    /// Durably records that the staged "log", or "all" of log and database, is complete, then moves
+    /// it into place.  After a crash the next start finishes that.
     fn install(&self, what: &str, number: u32) -> io::Result<()> {
         // The staging directories must be durable before the marker.
         sync_dir(self.0)?;
@@ -113,6 +116,7 @@ impl Stage<'_> {
     }
 }
 
+/// The contents of the marker file of a salvage in progress, if there is one.
 fn mark(dir: &Path) -> io::Result<Option<String>> {
     file::read_optional(&dir.join(MARK))
 }
@@ -145,8 +149,9 @@ fn parse(text: &str) -> io::Result<(bool, u32)> {
     }
 }
 
-/// Completes the installation that the marker describes, if any.  Fails if a salvage was
-/// interrupted before its installation.
+/// Moves the salvaged log, and database if the marker file says so, into place, keeping the damaged
+/// ones under other names.  Does nothing without a marker, and is safe to repeat.  Fails if a
+/// salvage was interrupted before its results were complete.
 pub fn finish(dir: &Path) -> io::Result<()> {
     let Some(text) = mark(dir)? else {
         return Ok(());

@@ -125,6 +125,9 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<Str
     Ok(report)
 }
 
+/// Builds a consistent database and an empty log in `stage` from what is readable in `dir`, and
+/// returns the report of losses.  Without `may_write` it is a dry run.  If entries may be lost, the
+/// new log skips SKIP indexes, because indexes serve as fencing tokens and must not repeat.
 fn build(
     dir: &Path,
     identity: &StoreIdentity,

@@ -25,8 +25,9 @@ use common::fs::BLOCK;
 use std::io;
 use std::ops::Range;
 
-/// Applies an entry to the metadata.  Calls `each` for every change of a backing file, with the
-/// file's previous size and the payload.
+/// Applies an entry to the metadata; its operations may have been acknowledged early, under a write
+/// delegation.  Calls `each` for every change of a backing file, with the file's previous size and
+/// the payload.
 fn apply(
     meta: &Meta,
     log: &DamagedLog,
@@ -71,6 +72,8 @@ pub fn trial(
 }
 
 impl Salvage<'_> {
+    /// Applies these log entries to the salvaged metadata and, unless in a dry run, the backing
+    /// files.
     pub(super) fn replay(&mut self, indexes: Range<u64>) -> Result<(), MetaError> {
         let (meta, log) = (self.meta, self.log);
         for index in indexes {
@@ -83,7 +86,9 @@ impl Salvage<'_> {
         Ok(())
     }
 
-    /// Changes a backing file.  The checksums of the changed blocks are recomputed afterwards.
+    /// Redoes `op` on a backing file of `size` bytes, and drops the checksums of the changed
+    /// blocks, which are recomputed later.  A dry run only notes files that are created (`Spill`)
+    /// or removed.
     fn change(&mut self, op: &DataOp, size: u64, bytes: &[u8]) -> io::Result<()> {
         let ino = op.ino();
         let (offset, len) = match op {

@@ -150,6 +150,8 @@ impl Flusher {
         Ok(flusher)
     }
 
+    /// The flush thread's main loop: writes groups of records, and a durability marker (mark) after
+    /// the last group when the log is idle or closed.
     pub fn run(mut self) {
         let mut done = self.mark_tail();
         loop {
@@ -165,8 +167,8 @@ impl Flusher {
         }
     }
 
-    /// Moves the queued records to `pending`.  Sleeps until there are any, a mark is due, or the
-    /// log is closed.
+    /// Moves the queued records to `pending`.  Sleeps until there are any, the log is closed, or it
+    /// has been idle so long that a durability marker is due (`unmarked` is when one became owed).
     fn take_queue(&mut self) -> Next {
         let shared = self.shared.clone();
         let mut queue = shared.queue.lock();
@@ -199,7 +201,8 @@ impl Flusher {
         }
     }
 
-    /// Writes and syncs as many pending records as fit in one group.
+    /// Writes and syncs as many pending records as fit in one group.  Stops at a record that still
+    /// has a `target`: the next `write_indirect` may send its payload straight to that file.
     fn write_group(&mut self) -> io::Result<()> {
         self.write_indirect()?;
         let size = self.pending.front().map_or(0, Record::size);
@@ -264,6 +267,7 @@ impl Flusher {
         Ok(())
     }
 
+    /// Writes and syncs the assembled group, then reports its records as durable.
     fn end_group(&mut self) -> io::Result<()> {
         self.write()?;
         add(&self.shared.counters.groups, 1);
@@ -273,8 +277,8 @@ impl Flusher {
         Ok(())
     }
 
-    /// Writes a mark at once if no spare segment is ready: recovery would need one to rewrite an
-    /// unmarked tail.
+    /// Writes an owed durability marker at once if no spare segment is ready: after a crash,
+    /// recovery would need a spare to rewrite the records that no marker covers.
     fn mark_tail(&mut self) -> io::Result<()> {
         match self.unmarked.is_some() && self.pool.ready() == 0 && self.mark_fits() {
             true => self.mark(),
@@ -282,7 +286,8 @@ impl Flusher {
         }
     }
 
-    /// Writes and syncs a standalone mark, with the commit index if that has changed.
+    /// Writes and syncs a standalone durability marker (mark), which tells recovery that all
+    /// earlier records were durable.  Adds the commit index if that has changed.
     fn mark(&mut self) -> io::Result<()> {
         // Only a segment to which recovery has copied a tail can be this full.
         if !self.mark_fits() {
@@ -295,16 +300,19 @@ impl Flusher {
         Ok(())
     }
 
+    /// Whether `size` more bytes fit before the end of the segment that is reserved for a full
+    /// disk.
     fn fits(&self, size: usize) -> bool {
         self.offset + size as u64 <= self.segment.size() - RESERVE
     }
 
+    /// Whether the segment has space for one more durability marker, counting its reserved end.
     fn mark_fits(&self) -> bool {
         self.offset + MARKS <= self.segment.size()
     }
 
-    /// Waits for a spare segment.  Meanwhile writes purges and votes into the current one's
-    /// reserve.
+    /// Waits for a spare segment, leaving KEPT of them for recovery.  Meanwhile writes purges,
+    /// which free segments, and votes into the reserved end of the current one.
     fn wait_for_segment(&mut self) -> io::Result<Spare> {
         self.mark_and_retire()?;
         let shared = self.shared.clone();
@@ -339,7 +347,9 @@ impl Flusher {
         }
     }
 
-    /// Writes the pending records that may overtake the others, searching from position `from`.
+    /// While the log waits for a segment: writes the pending purges and votes that may overtake the
+    /// other records into the reserved end of the current one, searching from position `from`.
+    /// Both leave MARKS bytes for durability markers, and votes leave PURGES more for purges.
     fn write_ahead_of_queue(&mut self, from: usize) -> io::Result<()> {
         let (mut overtaking, mut size, mut at) = (Vec::new(), MARK, from);
         while let Some(record) = self.pending.get(at) {
@@ -372,8 +382,8 @@ impl Flusher {
         self.mark_and_retire()
     }
 
-    /// Writes marks until all records are covered and all purged segments are retired.  A purge
-    /// frees its segments only when a mark follows it.
+    /// Writes durability markers until they cover all records, and all purged segments are released
+    /// for recycling.  A purge frees its segments only when a marker follows it.
     fn mark_and_retire(&mut self) -> io::Result<()> {
         let dead =
             |oldest, live: Option<&LiveSegment>| live.is_some_and(|l| l.segment.id() < oldest);
@@ -399,7 +409,8 @@ impl Flusher {
         }
     }
 
-    /// Switches to the next segment and starts it with a base.  The old segment is already synced.
+    /// Switches to the next segment, and starts it with a base record: where the old, already
+    /// synced segment ends, and the log's state there.  Leaves KEPT spares for recovery.
     fn roll(&mut self) -> io::Result<()> {
         let next = match self.pool.take(KEPT) {
             Some(spare) => spare,
@@ -430,6 +441,7 @@ impl Flusher {
         Ok(())
     }
 
+    /// Starts a group of records with a durability marker, which says how far the log is synced.
     fn begin_group(&mut self) {
         if self.copied.is_empty() {
             self.start = self.offset;
@@ -443,12 +455,15 @@ impl Flusher {
         self.put(Kind::Mark, 0, &mark.encode());
     }
 
+    /// Adds a record to the group's buffer.
     fn put(&mut self, kind: Kind, index: u64, body: &[u8]) {
         let salt = self.segment.salt();
         put(&mut self.copied, salt, &mut self.chain, kind, index, body);
         self.offset += record_len(body.len()) as u64;
     }
 
+    /// Adds a record and its payload to the group, and updates which entries each segment holds.
+    /// Payloads in backing files that a truncation or purge drops stay protected until the sync.
     fn append(&mut self, record: Record) {
         let payload = record.payload;
         if !payload.is_empty() {
@@ -489,7 +504,8 @@ impl Flusher {
         self.callbacks.extend(record.done);
     }
 
-    /// Adds a payload record to the group.  `crc` is the payload's checksum.
+    /// Adds a payload record to the group.  `crc` is the payload's checksum.  A large payload is
+    /// not copied into the buffer, but gets its own iovec.
     fn append_payload(&mut self, kind: Kind, index: u64, payload: Bytes, crc: u32) {
         let len = payload.len();
         let salt = self.segment.salt();
@@ -516,7 +532,8 @@ impl Flusher {
         }
     }
 
-    /// Writes the assembled group and syncs it.
+    /// Writes the assembled group, padded to a whole page, and syncs it.  The large `payloads` are
+    /// spliced into the buffer `copied` at their offsets.
     fn write(&mut self) -> io::Result<()> {
         let end = self.offset.next_multiple_of(PAGE);
         let padding = (end - self.offset) as usize;
@@ -562,8 +579,8 @@ impl Flusher {
         self.file.sync_data()
     }
 
-    /// Retires the segments that had no live entries after the previous group, which the mark just
-    /// written covers.  Then finds the segments to retire next time.
+    /// Releases for recycling the segments that had no live entries after the previous group, now
+    /// that a durability marker covers it.  Then finds the segments to release next time.
     fn retire(&mut self) {
         while let Some(live) = self.ring.pop_front() {
             if live.segment.id() >= self.oldest {
@@ -578,6 +595,7 @@ impl Flusher {
         segments.store(count, Ordering::Relaxed);
     }
 
+    /// Sets `oldest` to the first segment with an entry that is neither purged nor truncated.
     fn find_oldest(&mut self) {
         let first = self.state.live.map(|(first, _)| first);
         let counts = |live: &LiveSegment| match (live.last_index, first) {
@@ -604,11 +622,11 @@ impl Flusher {
         queued.fetch_sub(taken, Ordering::Relaxed);
     }
 
-    /// Fails all queued and future records.  After an I/O error the disk's contents are unknown.
+    /// After an I/O error, fails all queued and future records: the disk's contents are unknown.
     fn fail(mut self, err: &io::Error) {
         log_warn!(err, "wal");
-        // Keep protecting all indirect writes: the next start may need any of them, and apply can
-        // still run for a moment.
+        // Leak these, so that payloads stored in backing files are not overwritten: the next start
+        // may need any of them, and apply can still run for a moment.
         std::mem::forget((self.indirect_ranges, self.dropped_ranges));
         let failure = Failure {
             kind: err.kind(),

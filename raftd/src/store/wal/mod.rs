@@ -375,6 +375,7 @@ impl Failure {
 }
 
 impl Wal {
+    /// Recovers the log in `dir`, replaying its records into `index`, and starts its threads.
     pub fn open(dir: &Path, opts: &WalOptions, index: Arc<dyn WalIndex>) -> Result<Wal, WalError> {
         let pool = SegmentPool::new(dir, opts.segment_size)?;
         let indirect = IndirectWrites::new(dir, &opts.data);
@@ -436,8 +437,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Queues the commit index for the next group, or for a standalone mark if no group comes.  An
-    /// idle node thus still knows its commit index after a restart.
+    /// Queues the encoded commit index.  It is written with the next records or, if none come, with
+    /// a durability marker, so that an idle node still knows it after a restart.
     pub fn set_committed(&self, body: Vec<u8>) {
         let mut queue = self.shared.queue.lock();
         queue.committed = Some(body);

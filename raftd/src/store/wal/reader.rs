@@ -52,8 +52,9 @@ impl Default for ScrubPos {
 }
 
 impl Segment {
-    /// Verifies about CHECK bytes of records on the disk, bypassing the page cache.  Returns where
-    /// to continue, or None when the record at offset `last` has been verified.
+    /// Verifies about CHECK bytes of records on the disk, bypassing the page cache: each body's
+    /// checksum, and the `chain` checksum that links each header to the previous one.  Returns
+    /// where to continue, or None when the record at offset `last` has been verified.
     pub fn check(&self, from: ScrubPos, last: u64) -> io::Result<Option<ScrubPos>> {
         let mut cursor = SegmentCursor::direct(self);
         let ScrubPos { mut at, mut chain } = from;
@@ -105,6 +106,7 @@ impl Segment {
         Ok(())
     }
 
+    /// Marks the log as damaged, and returns the error for the corrupt entry at `place`.
     fn damaged(&self, place: EntryPos) -> io::Error {
         self.note_damage();
         let EntryPos { index, offset } = place;
@@ -179,13 +181,15 @@ impl<'a> SegmentCursor<'a> {
         Ok(body.filter(|b| crc32c::crc32c(b) == head.crc))
     }
 
-    /// The record header at offset `at`, if it is valid and continues `chain`, where that is given.
+    /// The record header at offset `at`, if it is valid and its checksum continues `chain`, that of
+    /// the previous header, where that is given.
     pub fn next(&mut self, at: u64, chain: Option<u32>) -> io::Result<Option<RecordHeader>> {
         let follows = |head: &RecordHeader| chain.is_none_or(|chain| head.follows(chain));
         Ok(self.head(at)?.filter(follows))
     }
 
-    /// The header of the record at offset `at`, if it continues `chain` and its body is intact.
+    /// The header of the record at offset `at`, if its body is intact and its checksum continues
+    /// `chain`, that of the previous header.
     pub fn record(&mut self, at: u64, chain: u32) -> io::Result<Option<RecordHeader>> {
         match self.next(at, Some(chain))? {
             Some(head) => Ok(self.body(at, &head)?.is_some().then_some(head)),
@@ -193,7 +197,7 @@ impl<'a> SegmentCursor<'a> {
         }
     }
 
-    /// The base of the segment, with its header.
+    /// The segment's first record (base), which links it to the previous segment; None if invalid.
     pub fn base(&mut self) -> io::Result<Option<(RecordHeader, Base)>> {
         let at = SEGMENT_HEADER;
         let head = match self.head(at)? {
@@ -206,7 +210,8 @@ impl<'a> SegmentCursor<'a> {
             .map(|base| (head, base)))
     }
 
-    /// The mark at offset `at`, if there is one.  The chain is not checked.
+    /// The durability marker at offset `at`, if there is one.  Its link to the previous record is
+    /// not checked, so it can be found beyond damage.
     pub fn mark(&mut self, at: u64) -> io::Result<Option<Mark>> {
         let magic = MAGIC.to_le_bytes();
         if self.get(at, magic.len())? != Some(&magic[..]) {

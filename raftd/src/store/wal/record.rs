@@ -118,6 +118,8 @@ pub(super) struct RecordHeader {
 }
 
 impl RecordHeader {
+    /// None unless the header is well-formed and has the segment's `salt`, which excludes records
+    /// from an earlier use of the file.  Checksums are not verified here.
     pub fn decode(bytes: &[u8], salt: u64) -> Option<RecordHeader> {
         let mut take = ByteReader(bytes);
         if take.u32()? != MAGIC {
@@ -139,7 +141,8 @@ impl RecordHeader {
         (head.len as usize <= ENTRY_MAX).then_some(head)
     }
 
-    /// Whether this record directly follows the one whose chain checksum is `chain`.
+    /// Whether this record directly follows the one whose header checksum is `chain`.  Each
+    /// header's checksum is seeded with that of the previous one.
     pub fn follows(&self, chain: u32) -> bool {
         crc32c::crc32c_append(chain, &self.raw) == self.chain
     }
@@ -150,7 +153,8 @@ impl RecordHeader {
     }
 }
 
-/// Appends a record header to `out`, and advances `chain`.
+/// Appends a record header to `out`.  `crc` is the body's checksum.  `chain` is the previous
+/// header's checksum, which seeds this one's and is replaced by it.
 pub(super) fn put_header(
     out: &mut Vec<u8>,
     salt: u64,
@@ -172,7 +176,8 @@ pub(super) fn put_header(
     out.extend_from_slice(&[0; 4]);
 }
 
-/// Appends a record with header, body and padding to `out`, and advances `chain`.
+/// Appends a record with header, body and padding to `out`.  `chain` is the running checksum that
+/// links each header to the previous one.
 pub(super) fn put(
     out: &mut Vec<u8>,
     salt: u64,
@@ -274,6 +279,7 @@ pub(super) struct Base {
 }
 
 impl Base {
+    /// Encodes the first record of a segment.  An empty log has the range 1 to 0 of live entries.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(256);
         let (first, last) = self.state.live.unwrap_or((1, 0));

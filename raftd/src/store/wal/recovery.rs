@@ -51,6 +51,7 @@ pub(super) struct LiveSegment {
 }
 
 impl LiveSegment {
+    /// Lowers `last_index`, because the entries from index `first` on are truncated.
     pub fn truncate(&mut self, first: u64) {
         self.last_index = match (self.last_index, first.checked_sub(1)) {
             (Some(last_index), Some(last)) => Some(last_index.min(last)),
@@ -81,6 +82,7 @@ struct ActiveSegment {
 }
 
 impl ActiveSegment {
+    /// The offset of the first record after the segment's base record.
     fn first(&self) -> u64 {
         self.head.next(SEGMENT_HEADER)
     }
@@ -125,6 +127,7 @@ struct Recovery<'a> {
     prior: Option<(u64, u64)>,
 }
 
+/// Replays the existing log into `index`, or creates an empty log.
 pub(super) fn recover(
     pool: &Arc<SegmentPool>,
     indirect: &Arc<IndirectWrites>,
@@ -149,7 +152,8 @@ pub(super) fn recover(
     }
 }
 
-/// Removes the spare segments of a log that is about to be quarantined.
+/// Removes the unused segments at the end of a damaged log, to free space for a new log.  A used
+/// one has a first (base) record, or a durability marker that proves it had one.
 pub fn remove_spares(dir: &Path) -> io::Result<()> {
     let pool = SegmentPool::new(dir, 0)?;
     for (id, found) in pool.list()?.into_iter().rev() {
@@ -170,8 +174,9 @@ pub fn remove_spares(dir: &Path) -> io::Result<()> {
 }
 
 impl Recovery<'_> {
-    /// Sorts the files into active, old and free ones.  Fails if a damaged segment might be the
-    /// newest part of the log rather than a spare.
+    /// Sorts the files into active ones, which have a valid first (base) record, and unused ones
+    /// before (`old`) and after (`free`) the newest of those.  Fails if a damaged segment might be
+    /// the newest part of the log rather than a spare.
     fn classify(&mut self) -> Result<(), WalError> {
         let mut blank = Vec::new();
         let mut bad = Vec::new();
@@ -227,7 +232,8 @@ impl Recovery<'_> {
         self.finish(offset, chain)
     }
 
-    /// Encodes the base record of a new segment.  Also returns the chain checksum after it.
+    /// Encodes the base record that links a new segment to the log's end at `prev`, where the
+    /// running header checksum is `prev_chain`.  Also returns that checksum after the record.
     fn image(&self, segment: &Segment, prev: WalPos, prev_chain: u32) -> (Vec<u8>, u32) {
         let base = Base {
             prev,
@@ -240,6 +246,8 @@ impl Recovery<'_> {
         (image, chain)
     }
 
+    /// Recycles the unused files, prepares a spare segment, and returns the flush thread's state.
+    /// `offset` is the end of the log, and `chain` the running header checksum there.
     fn finish(self, offset: u64, chain: u32) -> Result<RecoveredWal, WalError> {
         for id in self.old {
             self.pool.release(id);
@@ -265,6 +273,10 @@ impl Recovery<'_> {
         })
     }
 
+    /// Replays an existing log up to its last durability marker.  Valid records after that (the
+    /// tail) may be only in the page cache, so they are copied to a fresh segment and synced.  An
+    /// invalid record ends the log as a torn write, unless a later marker proves that it was
+    /// durable.
     fn reopen(mut self, newest: SegmentId) -> Result<RecoveredWal, WalError> {
         let Some(newest) = self.active.remove(&newest) else {
             return Err(bit_rot(newest, SEGMENT_HEADER));
@@ -274,7 +286,8 @@ impl Recovery<'_> {
         if marked_beyond(&newest.segment, found.end)? {
             return Err(bit_rot(newest_id, found.end));
         }
-        // The position M, and the offset and chain checksum at which the tail begins.
+        // How far the log is known to be durable, and the offset and running header checksum at
+        // which the tail begins.
         let (durable, tail, tail_chain) = match found.mark {
             Some((offset, chain)) => (pos(newest_id, offset), offset, chain),
             None if newest.genesis() => {
@@ -291,8 +304,8 @@ impl Recovery<'_> {
         self.old
             .extend(self.active.keys().filter(|id| **id != newest_id));
         if !found.content {
-            // The next record goes to M.  A newest segment that begins after M would hide that
-            // record, so it is recycled first, which invalidates its base.
+            // The next record goes to `durable`.  A newest segment that begins after that would
+            // hide the record, so it is recycled first, which invalidates its base.
             self.check_prior()?;
             let next = newest_id.0 + u64::from(!dropped);
             let newest = dropped.then_some(newest_id).into_iter();
@@ -322,8 +335,8 @@ impl Recovery<'_> {
         Ok(opened)
     }
 
-    /// Replays the commit index found after the last mark.  That record need not have been durable:
-    /// a commit index stays true, and the tail has no entries.
+    /// Replays a commit index found after the last durability marker.  That record need not have
+    /// been durable: a commit index stays true, and no entries follow the marker.
     fn note_committed(
         &mut self,
         segment: &Arc<Segment>,
@@ -342,8 +355,8 @@ impl Recovery<'_> {
         taken.map_err(|e| replay_error(e, segment.id(), at))
     }
 
-    /// Replays the log from its oldest remaining segment up to `durable`.  Returns the chain
-    /// checksum there.
+    /// Replays the log up to `durable`.  Finds its segments by following the link in each one's
+    /// base record back to the oldest.  Returns the running header checksum (chain) at the end.
     fn replay_to(&mut self, durable: WalPos) -> Result<u32, WalError> {
         let mut spans = vec![Span {
             id: durable.segment,
@@ -378,7 +391,8 @@ impl Recovery<'_> {
         chain.ok_or(bit_rot(durable.segment, 0))
     }
 
-    /// Initializes the state from the base of the oldest remaining segment.
+    /// Initializes the state from the first (base) record of the oldest remaining segment, which
+    /// summarizes the segments before it, and replays its purge, vote and commit index.
     fn begin(&mut self, oldest: &ActiveSegment) -> Result<(), WalError> {
         self.state = oldest.base.state.clone();
         self.prior = self.state.live;
@@ -406,8 +420,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Replays the records between offsets `from` and `end`, which must all be valid.  Returns the
-    /// chain checksum at the end.
+    /// Replays the records between offsets `from` and `end` into the index; all must be valid.
+    /// `chain` is the running checksum that links record headers; returns its value at the end.
     fn replay(
         &mut self,
         segment: &Arc<Segment>,
@@ -463,7 +477,8 @@ impl Recovery<'_> {
         Ok(chain)
     }
 
-    /// Updates the recovered state with a record.  False if the record is invalid at this position.
+    /// Updates the recovered state with a record; false if it is invalid at this position.  `prior`
+    /// holds the entries of segments that are gone, until a purge or truncation removes them.
     fn track(&mut self, record: &ReplayedRecord<'_>) -> bool {
         let (kind, index) = (record.kind, record.index);
         match kind {
@@ -496,8 +511,9 @@ impl Recovery<'_> {
         true
     }
 
-    /// Copies the tail of the newest segment to a fresh one, links that into the log, and replays
-    /// it.  Returns the end offset and the chain checksum there.
+    /// Copies `tail`, the records not known to be durable, to a fresh segment that continues the
+    /// log at `prev`, and replays them.  The base record that links the segment in is synced last,
+    /// which makes this atomic.  Returns the end offset and the running header checksum there.
     fn rewrite(
         &mut self,
         newest: &Segment,
@@ -546,6 +562,8 @@ struct WalTail {
     end: u64,
 }
 
+/// Appends the records of `tail` to `image`, re-encoded with the `salt` and running header checksum
+/// of a new segment.  Omits durability markers, which refer to the old segment.
 fn copy_tail(
     segment: &Segment,
     tail: &WalTail,
@@ -575,6 +593,8 @@ fn copy_tail(
     Ok(())
 }
 
+/// Scans the newest segment up to its first invalid record.  Finds the last durability marker that
+/// covers everything before it, and what follows: records to keep, or only a commit index.
 fn scan_tail(newest: &ActiveSegment) -> Result<TailScan, WalError> {
     let mut found = TailScan {
         mark: None,
@@ -606,8 +626,9 @@ fn scan_tail(newest: &ActiveSegment) -> Result<TailScan, WalError> {
     Ok(found)
 }
 
-/// Whether a mark after offset `from` proves that the invalid record there was durable.  The search
-/// covers one group, since the next group begins with a mark.
+/// Whether a durability marker after offset `from` proves that the invalid record there was synced,
+/// and so is corrupt rather than torn.  Searches the length of one group of records, since the next
+/// group begins with a marker.
 fn marked_beyond(segment: &Segment, from: u64) -> io::Result<bool> {
     let beyond = pos(segment.id(), from);
     let end = segment

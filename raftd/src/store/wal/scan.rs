@@ -49,8 +49,9 @@ pub enum ScanItem<'a> {
     Gap,
 }
 
-/// Passes each item to `each` in log order, with its segment and offset.  Returns the
-/// segments that contain no record.
+/// Reads a damaged log, and passes each record or damaged part to `each` in log order, with its
+/// segment and offset.  Returns the segments that contain no record.  A first pass learns where
+/// each segment ends from the first (base) record of the next.
 pub fn scan(
     dir: &Path,
     mut each: impl FnMut(SegmentId, u64, ScanItem<'_>),
@@ -83,8 +84,8 @@ pub fn scan(
             continue;
         };
         let mut items = items(&bytes, id, salt, ends.get(&id).copied());
-        // A truncated or unreadable file may also have lost the marks that prove the missing
-        // records durable.
+        // A truncated or unreadable file may also have lost the durability markers that prove the
+        // missing records durable.
         let is_short = header(&bytes).is_some_and(|(_, _, size)| (bytes.len() as u64) < size);
         let missing = is_short.then_some(bytes.len()).or(unreadable);
         let last = items.last().map_or(0, |(at, _)| *at);
@@ -137,7 +138,7 @@ fn read(path: &Path, most: u64) -> io::Result<(Vec<u8>, Option<usize>)> {
     Ok((bytes, unreadable))
 }
 
-/// Decodes these bytes as they are, or with one bit flipped.
+/// Decodes these bytes as they are or, failing that, tries to correct one flipped bit.
 fn corrected<T>(bytes: &[u8], decode: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
     let mut flips = (0..8 * bytes.len()).map(|bit| {
         let mut flipped = bytes.to_vec();
@@ -147,12 +148,13 @@ fn corrected<T>(bytes: &[u8], decode: impl Fn(&[u8]) -> Option<T>) -> Option<T> 
     decode(bytes).or_else(|| flips.find_map(|decoded| decoded))
 }
 
+/// The ID, salt and size in a segment's header, with one flipped bit corrected.
 fn header(bytes: &[u8]) -> Option<(SegmentId, u64, u64)> {
     corrected(bytes.get(..SEGMENT_HEAD)?, decode_header)
 }
 
-/// The salt of a segment.  If the header is damaged, it is taken from a mark that names this
-/// segment; marks from an earlier use of the file name another.
+/// The salt of a segment: the random number in all its records.  If the header is damaged, it is
+/// taken from a durability marker that names this segment, not an earlier use of the file.
 fn salt(bytes: &[u8], id: SegmentId) -> Option<u64> {
     if let Some((named, salt, _)) = header(bytes) {
         return (named == id).then_some(salt);
@@ -169,19 +171,23 @@ fn body<'a>(bytes: &'a [u8], at: usize, head: &RecordHeader) -> Option<&'a [u8]>
     (crc32c::crc32c(body) == head.crc).then_some(body)
 }
 
+/// The segment's first record (base), which links it to the previous one; None if damaged.
 fn base(bytes: &[u8], salt: u64) -> Option<Base> {
     let head =
         RecordHeader::decode(bytes.get(START..)?, salt).filter(|head| head.kind == Kind::Base)?;
     Base::decode(body(bytes, START, &head)?)
 }
 
-/// If the record is a mark that refers to its own segment, the offset up to which that is durable.
+/// If the record is a durability marker for segment `id`, the offset up to which that was synced.
 fn durable(id: SegmentId, at: usize, kind: Kind, body: &[u8]) -> Option<usize> {
     let mark = Mark::decode(body).filter(|mark| mark.offset == at as u64)?;
     (kind == Kind::Mark && mark.durable.segment == id).then_some(mark.durable.offset as usize)
 }
 
-/// The items of one segment.  `end` is its end according to the next segment's base.
+/// The records and damaged parts of one segment, by offset; `end` is its end, if known.  While the
+/// previous header's checksum (`chain`) is known, one flipped bit in a header is corrected;
+/// otherwise the next intact record is searched for.  Damage beyond the part known to be durable is
+/// a torn write, and ends the list.
 fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usize, ScanItem<'_>)> {
     let (mut items, mut durable_to) = (Vec::new(), end.unwrap_or(0));
     let (mut at, mut chain) = (START, None);

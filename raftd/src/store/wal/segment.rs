@@ -90,6 +90,7 @@ impl Segment {
         self.salt
     }
 
+    /// Takes the segment out of the log.  Its file is recycled when the last reference is dropped.
     pub(super) fn retire(&self) {
         self.retired.store(true, Ordering::Release);
     }
@@ -369,7 +370,8 @@ impl SegmentPool {
         }
     }
 
-    /// Sleeps until a spare should be prepared.  Returns false when the pool is closed.
+    /// Sleeps until a spare segment should be prepared: at once if few are left or a file can be
+    /// recycled, otherwise one per REFILL_INTERVAL up to `wanted`.  False when the pool is closed.
     fn wait_for_work(&self) -> bool {
         let mut refill_at = Instant::now() + REFILL_INTERVAL;
         let mut spares = self.spares.lock();
@@ -397,6 +399,7 @@ impl SegmentPool {
         !spares.closed
     }
 
+    /// Whether the disk has plenty of space for a spare segment that is not needed yet.
     fn has_space_to_refill(&self) -> bool {
         let free = Disk::of(&self.files.dir).map_or(0, |disk| disk.free);
         free >= REFILL_FREE_MIN.saturating_add(self.size)
@@ -408,6 +411,8 @@ impl SegmentPool {
         has_free || self.has_space_for_new()
     }
 
+    /// Whether a new segment would leave a margin above the free space at which apply stalls: with
+    /// apply stalled, no checkpoint could free the log.  Copy-on-write needs a larger margin.
     fn has_space_for_new(&self) -> bool {
         let Ok(disk) = cow::exact_space(&self.files.dir) else {
             return true;
@@ -425,10 +430,12 @@ impl SegmentPool {
         spares.ready.len() < self.wanted.min(SPARES_MIN) || !spares.free.is_empty()
     }
 
+    /// The number of spare segments that are ready for use.
     pub fn ready(&self) -> usize {
         self.spares.lock().ready.len()
     }
 
+    /// After a failure to prepare a spare: logs it once, and waits RETRY or for a file to recycle.
     fn wait_for_space(&self, err: &io::Error) {
         let mut spares = self.spares.lock();
         if !spares.no_space && !spares.closed {
@@ -522,6 +529,8 @@ impl SegmentPool {
         made
     }
 
+    /// Builds a zero-filled segment under the temporary name `new`, syncs it, and renames it to
+    /// `id`.
     fn create_as(self: &Arc<SegmentPool>, new: &Path, id: SegmentId) -> io::Result<Spare> {
         let file = OpenOptions::new()
             .read(true)
@@ -570,6 +579,7 @@ fn encode_header(id: SegmentId, salt: u64, size: u64) -> Vec<u8> {
     out
 }
 
+/// The ID, salt and file size in a segment header; None if its checksum or magic is wrong.
 pub(super) fn decode_header(head: &[u8]) -> Option<(SegmentId, u64, u64)> {
     let mut take = ByteReader(head);
     let fields = take.bytes(32)?;
