@@ -65,6 +65,7 @@ impl Drop for Payload {
     }
 }
 
+/// Exits because raftd has closed its socket.  `linger` first delays that on OpenBSD.
 pub fn exit_lost_raftd() -> ! {
     linger();
     // Not logged as fatal: raftd also restarts after init, join and resync.  The dead mount then
@@ -74,6 +75,7 @@ pub fn exit_lost_raftd() -> ! {
 }
 
 impl RaftdChannel {
+    /// Sets up a socket to raftd and starts its writer thread.  Also returns the receiving half.
     pub fn new(socket: OwnedFd) -> (Arc<RaftdChannel>, Reader) {
         let mut imsgbuf = Imsgbuf::new(socket, FUSED_FRAME_MAX);
         imsgbuf.allow_fdpass();
@@ -101,7 +103,8 @@ impl RaftdChannel {
         self.send_with(msg, &[]);
     }
 
-    /// Sends `msg` followed by `payload`, without blocking.
+    /// Queues `msg` followed by `payload`, and never blocks.  If the queue was empty, tries to send
+    /// at once; otherwise the writer thread is already at work.
     pub fn send_with(&self, msg: &FusedToRaftd, payload: &[u8]) {
         let mut writer = lock(&self.writer);
         let idle = writer.queued_bytes() == 0;
@@ -123,6 +126,7 @@ impl RaftdChannel {
         }
     }
 
+    /// Copies `bytes` into a buffer from the pool, to save an allocation for each large WRITE.
     fn payload(&self, bytes: &[u8]) -> Payload {
         let mut own = lock(&self.spare).pop().unwrap_or_default();
         own.clear();

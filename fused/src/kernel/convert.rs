@@ -127,7 +127,8 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
     }
 }
 
-/// Returns a callback that writes the reply by calling `send`, in turn with other replies.
+/// Returns a callback that writes `reply` by calling `send`.  On OpenBSD it holds a global lock
+/// meanwhile, because that kernel cannot take concurrent replies.
 pub(super) fn serialized<R: Send + 'static, T: 'static>(
     reply: R,
     send: impl FnOnce(R, Result<T, nix::errno::Errno>) + Send + 'static,
@@ -136,7 +137,8 @@ pub(super) fn serialized<R: Send + 'static, T: 'static>(
     Box::new(move |result| reply.send(|reply| send(reply, result)))
 }
 
-/// The callback for a reply with an entry.  It fails while fused is exiting; see `util::linger`.
+/// The callback for a reply with a directory entry.  It fails while fused is exiting: OpenBSD would
+/// create a vnode, and leave it locked for ever when its first GETATTR fails.
 pub(super) fn entry_reply(reply: ReplyEntry) -> Reply<EntryOut> {
     serialized(reply, |reply, result: Result<EntryOut, _>| match result {
         Ok(_) if EXITING.load(Ordering::Relaxed) => reply.error(Errno::ENXIO),
@@ -225,7 +227,8 @@ fn is_dot(listed: &DirentOut) -> bool {
     matches!(listed.dirent.name.as_slice(), b"." | b"..")
 }
 
-/// Whether fuser can encode the entry in a READDIRPLUS reply.
+/// Whether fuser can encode the entry in a READDIRPLUS reply: it has attributes, or is "." or "..",
+/// whose attributes the kernel ignores.
 pub(super) fn has_attr(listed: &DirentOut) -> bool {
     listed.dirent.attr.is_some() || is_dot(listed)
 }

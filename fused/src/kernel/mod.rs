@@ -55,7 +55,9 @@ pub fn reader_count(device: &OwnedFd) -> usize {
     }
 }
 
-/// Answers the kernel's INIT.  Returns a function that serves requests until the unmount.
+/// Answers the kernel's INIT.  Returns a function that serves requests until the unmount.  Linux
+/// (`CacheMode::Kernel`) gets threads that send invalidations; on OpenBSD the device stays open
+/// until the unmount has finished.
 pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::Result<()>> {
     let raw = Arc::new(File::from(device.try_clone()?));
     let fs = Device {
@@ -80,8 +82,8 @@ pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::
     })
 }
 
-/// Handles INIT: requests features and chooses the cache mode.  Returns whether the kernel has
-/// FUSE_HANDLE_KILLPRIV_V2.
+/// Handles INIT: requests features, and chooses whether the kernel (Linux) or fused (OpenBSD)
+/// caches names and attributes.  Returns whether the kernel has FUSE_HANDLE_KILLPRIV_V2.
 fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
     // Ask for each feature separately, since the kernel may lack some.  FUSE_ATOMIC_O_TRUNC is left
     // out: it would truncate a file before the kernel checks whether it is being executed.
@@ -108,8 +110,7 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
             }
         }
     }
-    // A kernel with this feature accepts invalidations.  OpenBSD (protocol 7.19) offers no
-    // features.
+    // A kernel with this feature accepts invalidations.  OpenBSD (protocol 7.19) offers none.
     let explicit = InitFlags::FUSE_EXPLICIT_INVAL_DATA;
     let cache_mode = match config.capabilities().contains(explicit) {
         true => CacheMode::Kernel,

@@ -64,7 +64,9 @@ fn notify_inode(ops: &Ops, raw: &File) {
     }
 }
 
-/// Does the next task of the name queue, and resumes the replies that waited for it.
+/// Waits for the next dentry task and sends it to the kernel: invalidate all names (`Epoch`), evict
+/// unused inodes (`Prune`), or invalidate one name and its directory's cached listing.  Then
+/// resumes the replies that waited for it.
 fn notify_entry(ops: &Ops, raw: &File) {
     match ops.invalidations.next_entry() {
         EntryWork::Epoch(times) => {

@@ -56,7 +56,8 @@ const NOTIFY_PRUNE: i32 = 9;
 const OUT_HEADER: usize = 16;
 
 /// Replies to READDIRPLUS when some entries lack attributes because of pending changes, and returns
-/// how many entries fit.  fuser would give those inode number 0, which readdir(3) skips.
+/// how many entries fit in the smallest kernel buffer.  The reply is encoded here because fuser
+/// would give those entries inode number 0, which readdir(3) skips.
 pub(super) fn send_raw_dirents(
     reply: ReplyDirectoryPlus,
     raw: &File,
@@ -130,7 +131,8 @@ fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
     out.resize(out.len().next_multiple_of(8), 0);
 }
 
-/// Whether the current thread is one of the two in notify.rs, which may block in the kernel.
+/// Whether the current thread is one of the two that send invalidations.  No other may, because the
+/// kernel can block an invalidation until a request is answered.
 fn is_notifier() -> bool {
     matches!(std::thread::current().name(), Some("inodes" | "entries"))
 }

@@ -67,7 +67,8 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Identifies the thread behind a synchronous request, and records that it has sent one.
+    /// Identifies the thread behind a synchronous request.  Also tells `Ops` of it, because a new
+    /// request proves that the kernel has processed the thread's previous reply.
     fn caller(&self, req: &Request) -> Caller {
         self.ops.note_request(req.pid());
         Caller {
@@ -83,6 +84,7 @@ impl Filesystem for Device {
         Ok(())
     }
 
+    /// Stops further replies, so that on OpenBSD the one to DESTROY is the last.
     fn destroy(&self) {
         serial::close();
     }
@@ -249,6 +251,7 @@ impl Filesystem for Device {
         self.ops.open(self.caller(req), ino(inode), flags.0, reply);
     }
 
+    /// A short buffered read makes the kernel lower its file size, so that is recorded too.
     fn read(
         &self,
         req: &Request,
@@ -280,6 +283,8 @@ impl Filesystem for Device {
         self.ops.read(cred(req), at, size, buffered, reply);
     }
 
+    /// `mapped` is writeback from the page cache; `kills` says that set-ID bits must be cleared.  A
+    /// failure is recorded, because Linux may try to undo the write with a truncation.
     fn write(
         &self,
         req: &Request,
@@ -395,6 +400,7 @@ impl Filesystem for Device {
         Serial::new(reply).send(ReplyEmpty::ok);
     }
 
+    /// `partial_end` ends the stream without letting Linux cache the listing as complete.
     fn readdir(
         &self,
         req: &Request,
@@ -432,6 +438,8 @@ impl Filesystem for Device {
         );
     }
 
+    /// `partial_end` ends the stream without letting Linux cache the listing as complete.  `Ops`
+    /// has counted a lookup for each entry with attributes; that is undone for unsent ones.
     fn readdirplus(
         &self,
         req: &Request,
@@ -663,7 +671,8 @@ impl Filesystem for Device {
 }
 
 /// How many bytes of entries to request from raftd: the size of the kernel's buffer, since entries
-/// that do not fit are read again.  Linux 6.16 enlarged it from one page, and also added epochs.
+/// that do not fit are read again.  Linux 6.16 enlarged it from one page; that version is
+/// recognized by its support for FUSE_NOTIFY_INC_EPOCH.
 fn readdir_size(ops: &Ops) -> u32 {
     match ops.can_inc_epoch() {
         true => READDIR_SIZE,

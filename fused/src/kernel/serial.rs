@@ -27,7 +27,7 @@ static ENABLED: AtomicBool = AtomicBool::new(false);
 /// Held while a reply is written.  True after `close`.
 static CLOSED: Mutex<bool> = Mutex::new(false);
 
-/// To be called before the first request is read.
+/// Makes replies be written one at a time, as OpenBSD needs.  Call it before the first request.
 pub fn enable() {
     ENABLED.store(true, Ordering::Relaxed);
 }
@@ -38,8 +38,7 @@ pub fn close() {
     *lock(&CLOSED) = true;
 }
 
-/// A reply object of the FUSE library, which writes to the device when it is used or
-/// dropped.
+/// A reply object of the FUSE library, which writes to the device when it is used or dropped.
 pub struct Serial<R>(Option<R>);
 
 impl<R> Serial<R> {
@@ -47,11 +46,13 @@ impl<R> Serial<R> {
         Serial(Some(reply))
     }
 
-    /// `write` must take no other lock.
+    /// Sends the reply by calling `write`, which may run under a global lock and must take none.
     pub fn send(mut self, write: impl FnOnce(R)) {
         self.finish(write);
     }
 
+    /// Passes the reply to `write`, at most once; on OpenBSD (`ENABLED`), under a global lock.
+    /// After the session has closed, the reply is leaked, since dropping it would write an error.
     fn finish(&mut self, write: impl FnOnce(R)) {
         let Some(reply) = self.0.take() else {
             return;

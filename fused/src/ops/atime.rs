@@ -26,7 +26,8 @@ impl State {
         !mount.noatime && !mount.read_only && self.quorum
     }
 
-    /// Whether this read must be reported to raftd.  If so, it counts as reported from now on.
+    /// Whether this read must be reported to raftd to update the access time, as with relatime.  If
+    /// so, later reads are not reported until the inode changes.
     pub(super) fn take_atime_due(&mut self, mount: &Mount, ino: InodeNo) -> bool {
         let inode = match self.tracks_atime(mount) {
             true => self.inodes.get(ino),
@@ -55,7 +56,7 @@ impl State {
 }
 
 impl Ops {
-    /// Reports a read of `ino` to raftd, which sends no response.
+    /// Reports a read of `ino`, so that raftd updates its access time.  There is no response.
     pub(super) fn report_access(&self, ino: InodeNo) {
         self.control.send(&FusedToRaftd::Req {
             id: ReqId(0),

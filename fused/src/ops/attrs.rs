@@ -101,7 +101,8 @@ fn detect_touch(set: &mut SetAttr) {
 }
 
 impl Ops {
-    /// Handles GETATTR.  On OpenBSD, first waits until the parent of a directory is pinned.
+    /// Handles GETATTR.  On OpenBSD it may precede a step to "..", which hangs if the parent's
+    /// vnode is gone.  So it first waits briefly until a helper has opened (pinned) the parent.
     pub fn getattr(&self, caller: Caller, ino: InodeNo, reply: Reply<AttrOut>) {
         let now = Instant::now();
         let mut state = lock(&self.state);
@@ -123,8 +124,9 @@ impl Ops {
         }
     }
 
-    /// Replies with the attributes of `ino`, from fused's caches or from raftd.  If raftd fails,
-    /// the root and a new OpenBSD vnode fall back on their last known attributes.
+    /// Replies with the attributes of `ino`, from fused's caches or from raftd.  If raftd fails or
+    /// is slow, two cases use the last known attributes: the root, which every path walk needs (not
+    /// on a `strict` mount), and a new OpenBSD vnode, which an error would leave locked.
     fn getattr_now(&self, Caller { cred, pid }: Caller, ino: InodeNo, reply: Reply<AttrOut>) {
         let is_root = ino == InodeNo::ROOT;
         let mut state = lock(&self.state);
@@ -144,8 +146,7 @@ impl Ops {
             Some((_, timeout)) => Instant::now() + *timeout,
             None => self.fallback_deadline(cached),
         };
-        // Attributes from the directory cache may predate a change that has already been
-        // acknowledged.
+        // Attributes from the directory cache may predate an acknowledged change.
         let ttl_max = if recorded.is_some() { SHORT_TTL } else { TTL };
         let then = move |ops: &Ops, response: Response<'_>| {
             let mut state = lock(&ops.state);
@@ -206,7 +207,9 @@ impl Ops {
         }
     }
 
-    /// Handles SETATTR: chmod, chown, truncate and utimes.
+    /// Handles SETATTR: chmod, chown, truncate and utimes.  Before sending it to raftd, rejects a
+    /// truncation after a lost lock, skips one with which Linux undoes a failed WRITE, and returns
+    /// ESTALE if the kernel may have followed a stale dentry.
     pub fn setattr(
         &self,
         caller: Caller,
@@ -225,8 +228,8 @@ impl Ops {
         let set_to = set.size;
         let set_size = set_to.is_some();
         let mut state = lock(&self.state);
-        // The thread that created the file gets an early reply, also if it uses a path, as tar
-        // does.
+        // The thread that created the file is answered before the change is applied, also if it
+        // uses a path, as tar does.  Its close reports a failure.
         let created = state
             .inodes
             .if_active(ino)
@@ -271,7 +274,8 @@ impl Ops {
         self.send_setattr(state, cred, (op, resolution), setattr);
     }
 
-    /// Records a SETATTR as a pending mutation and sends it to raftd.
+    /// Sends a SETATTR to raftd, and records it as pending so that reads wait for a size change.
+    /// `resolution` says whether raftd must first check for stale dentries.
     fn send_setattr(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -323,7 +327,8 @@ impl Ops {
         });
     }
 
-    /// Handles the final response to a SETATTR, or its timeout.
+    /// Handles raftd's final response to a SETATTR, or its timeout: updates the caches, wakes the
+    /// requests that waited for it, and replies unless the kernel was answered early.
     pub(super) fn finish_setattr(&self, setattr: PendingSetattr, response: Response<'_>) {
         let ino = setattr.ino;
         let mut state = lock(&self.state);

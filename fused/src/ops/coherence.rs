@@ -59,8 +59,9 @@ impl State {
         self.inodes.get(ino).map_or(0, |inode| inode.size())
     }
 
-    /// Prepares `attr`, valid as of `index`, for the kernel, and records that it was sent.  The TTL
-    /// is zero if a newer change is known.
+    /// Prepares `attr`, valid as of log `index`, for the kernel, and records that it was sent.  The
+    /// TTL is zero if a newer change is known, if a remote change has suspended caching, on a
+    /// `strict` mount, and on OpenBSD (`CacheMode::Fused`), where fused caches it instead.
     pub(super) fn attr_out(&mut self, mut attr: Attr, index: u64) -> AttrOut {
         if let Some(inode) = self.inodes.get(attr.ino) {
             attr.size = inode.kernel_cache.newest_size(index, attr.size);
@@ -92,7 +93,7 @@ impl State {
         AttrOut { attr, ttl }
     }
 
-    /// `attr_out` for the reply to a mutation, always with a zero TTL: Linux accepts such
+    /// Prepares `attr` for the reply to a mutation, always with a zero TTL: Linux accepts such
     /// attributes even if the inode was invalidated in the meantime.
     pub(super) fn attr_out_of_mutation(&mut self, attr: Attr, index: u64) -> AttrOut {
         let out = self.attr_out(attr, index);
@@ -119,7 +120,8 @@ impl State {
         self.cached_attr(ino)
     }
 
-    /// Caches a lookup result that is valid as of `index`, unless it is stale (OpenBSD only).
+    /// Caches a lookup result (None: no such name) that is valid as of log `index`, unless the name
+    /// has changed since.  Only for OpenBSD, whose kernel has no name cache for FUSE.
     pub(super) fn cache_lookup(
         &mut self,
         parent: InodeNo,
@@ -133,8 +135,8 @@ impl State {
         }
     }
 
-    /// Updates fused's caches after a local change of `ino` at `index`, for which raftd sends no
-    /// invalidation.  `attr` has the new attributes, if they are known.
+    /// Updates fused's caches after this mount has changed `ino` at log `index`; raftd sends no
+    /// invalidation for that.  `attr` has the new attributes, if known.  Linux caches by itself.
     pub(super) fn local_inode_change(&mut self, ino: InodeNo, attr: Option<&Attr>, index: u64) {
         self.dir_cache.forget(ino);
         if self.cache_mode == CacheMode::Kernel {
@@ -173,8 +175,9 @@ impl State {
         self.name_cache.take(parent, name);
     }
 
-    /// Updates fused's caches after this mount's `op` was applied at `index`.  `dirs` has the new
-    /// attributes of the directories that it changed.
+    /// Updates fused's caches after this mount's `op` was applied at log `index`.  `dirs` has the
+    /// new attributes of the directories that it changed.  On OpenBSD (`CacheMode::Fused`),
+    /// `attr_out` stores them in fused's attribute cache.
     pub(super) fn local_mutation(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
         if self.cache_mode == CacheMode::Fused {
             self.drop_cached(op, index);
@@ -218,7 +221,8 @@ impl State {
         }
     }
 
-    /// Forgets the changes that no request in flight can predate.
+    /// Discards the records of changes that no request in flight can predate.  They exist only to
+    /// keep older responses out of the caches.
     pub(super) fn prune_changes(&mut self) {
         let oldest = self.inflight.oldest();
         self.changes.prune(oldest);

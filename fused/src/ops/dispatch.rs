@@ -42,6 +42,7 @@ pub fn start(ops: &Arc<Ops>, mut reader: Reader) {
     });
 }
 
+/// Routes one message from raftd: a response, a cache invalidation or a change of state.
 fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
     let fd = imsg.fd.take();
     match imsg.msg {
@@ -81,8 +82,8 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
 }
 
 impl State {
-    /// Called when raftd responds to `op` after its timeout.  If that was the inode's last late
-    /// mutation, returns the callbacks that waited for it.
+    /// Called when raftd responds to `op` after its timeout.  If its inode has no other timed-out
+    /// mutation outstanding, returns the callbacks, such as unlocks, that waited for that.
     fn take_late_waiters(&mut self, op: Option<&FsOp>) -> Vec<Wake> {
         let ino = op.and_then(changed_inode);
         match ino.filter(|ino| !self.inflight.has_late(*ino)) {
@@ -93,8 +94,8 @@ impl State {
 }
 
 impl Ops {
-    /// Handles `Accepted`: raftd has queued a WRITE or SETATTR, so the kernel can be answered
-    /// early.
+    /// Handles `Accepted`: raftd has queued a WRITE or SETATTR but not committed it.  The kernel is
+    /// answered now, except for a synchronous write; a later failure is stored in the handle.
     pub fn on_accepted(&self, id: ReqId, attr: Option<Attr>) {
         let mut state = lock(&self.state);
         let Some(request) = state.inflight.get(id) else {
@@ -130,7 +131,9 @@ impl Ops {
         }
     }
 
-    /// Handles raftd's final response to request `id`, which may have timed out already.
+    /// Handles raftd's final response to request `id`, valid as of log `index`.  `dirs` has the new
+    /// attributes of changed directories.  If the request has timed out, the kernel already has its
+    /// error, so this only updates the caches and releases what the operation acquired.
     pub fn on_response(
         &self,
         id: ReqId,
@@ -167,7 +170,8 @@ impl Ops {
         self.complete(request.completion, response);
     }
 
-    /// Runs the completion of a request that has got its response or has timed out.
+    /// Runs the completion of a request that has got its response or has timed out.  A `Deferred`
+    /// reply expects no response, so it gets here only by timing out.
     pub(super) fn complete(&self, then: Completion, response: Response<'_>) {
         match then {
             Completion::Callback(then) => then(self, response),
@@ -228,8 +232,9 @@ impl Ops {
         }
     }
 
-    /// Keeps raftd's reference to a removed directory until Linux forgets it.  On OpenBSD, or if
-    /// the kernel does not know the directory, releases it at once.
+    /// Handles the removal of a directory that programs may still be in.  raftd holds a reference
+    /// to it, which is kept until Linux forgets the inode.  On OpenBSD, or if the kernel does not
+    /// know the directory, it is released at once.
     pub fn on_orphan(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         let keeps = state.cache_mode == CacheMode::Kernel && state.inodes.keep_orphan(ino);
@@ -239,6 +244,7 @@ impl Ops {
         }
     }
 
+    /// Stores `fd`, raftd's data file for `ino`, so that reads can bypass raftd.
     pub fn on_backing(&self, ino: InodeNo, fd: OwnedFd) {
         let backing = Backing::new(fd, None);
         lock(&self.state).inodes.set_backing(ino, backing);

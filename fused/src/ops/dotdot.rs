@@ -32,7 +32,8 @@ use std::time::Instant;
 const ANCESTORS_MAX: usize = 500;
 
 impl Ops {
-    /// The thread that resumes deferred replies as the lookup process opens directories.
+    /// The thread that reads one byte for each directory that dfsd's lookup process has opened to
+    /// keep its vnode alive (OpenBSD), and resumes the GETATTR replies that waited for it.
     pub(super) fn read_lookup_acks(&self, mut lookups: File) {
         let mut done = [0];
         while poll::wait(lookups.as_fd(), PollFlags::POLLIN, None).is_ok() {
@@ -51,8 +52,9 @@ impl Ops {
         fatalx!("lookup process: connection closed: exiting");
     }
 
-    /// Finds where a remote rename has moved directory `ino`, by looking up ".." until it reaches a
-    /// directory with a known path.  `ancestors` has those found so far, topmost first.
+    /// Finds where a remote rename has moved directory `ino`, so that OpenBSD's ".." can be
+    /// corrected.  Looks up ".." in raftd until it reaches a directory with a known path.
+    /// `ancestors` has those found so far, topmost first.
     pub(super) fn find_new_ancestors(&self, ino: InodeNo, mut ancestors: Vec<InodeNo>) {
         let parent = ancestors.first().copied().unwrap_or(ino);
         let name = b"..".to_vec();

@@ -74,7 +74,7 @@ pub(super) fn error_reply<T: 'static>(reply: Reply<T>) -> Box<dyn FnOnce(Errno) 
 
 impl Ops {
     /// The errno for `e`.  If it is ESTALE, also records that the kernel will retry thread `pid`'s
-    /// call.
+    /// call, so that the lookups of that retry fetch current results.
     pub(super) fn errno_noting_retry(&self, pid: u32, e: FsError) -> Errno {
         let retries = |begin: fn(&mut EstaleRetries, u32, Instant)| {
             begin(&mut lock(&self.state).estale, pid, Instant::now());
@@ -87,8 +87,9 @@ impl Ops {
         errno(e)
     }
 
-    /// The errno for a failed change of names in `dirs`.  A removed directory gives ESTALE if a new
-    /// path walk could find its replacement, and ENOENT otherwise.
+    /// The errno for a failed create, remove or rename in `dirs`.  If a directory is gone
+    /// (`Stale`), Linux first gets ESTALE, since a new path walk may find its replacement.  A retry
+    /// that fails too gets ENOENT, as does OpenBSD (`CacheMode::Fused`) at once.
     pub(super) fn errno_for_dirs(&self, pid: u32, dirs: &[InodeNo], e: FsError) -> Errno {
         let mut state = lock(&self.state);
         let e = match e {

@@ -97,7 +97,8 @@ impl Inflight {
         self.late.remove(&id)
     }
 
-    /// Removes and returns one request whose deadline has passed.
+    /// Removes and returns one request whose deadline has passed.  If it may still take effect in
+    /// raftd, its operation is kept in `late`, to clean up when the response arrives.
     pub fn expire(&mut self, now: Instant) -> Option<(ReqId, InflightRequest)> {
         let (_, id) = *self.deadlines.first().filter(|(at, _)| *at <= now)?;
         let mut request = self.remove(id)?;

@@ -26,8 +26,9 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 impl Ops {
-    /// Handles a remote change of `ino` at `index`.  Linux is notified only if it may cache the
-    /// inode.
+    /// Handles a change of `ino` by another mount at log `index`, of its data from offset `data`.
+    /// Drops fused's cached state, and notifies Linux if it may cache the inode.  A file just
+    /// created here is invalidated again later: the creating reply may overwrite the first.
     pub fn inval_inode(&self, ino: InodeNo, data: Option<u64>, index: u64) {
         let mut state = lock(&self.state);
         state.prune_changes();
@@ -60,7 +61,9 @@ impl Ops {
         }
     }
 
-    /// Handles a remote change of a name at `index`.  `lost` is the inode that it used to refer to.
+    /// Handles a change of `name` by another mount at log `index`, and invalidates the dentry.
+    /// `lost` is the inode that it used to refer to.  On Linux, requests for that inode may now
+    /// need ESTALE; on OpenBSD (`CacheMode::Fused`), a moved directory needs its ".." corrected.
     pub fn inval_entry(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>, index: u64) {
         let mut state = lock(&self.state);
         let known = state.inodes.is_known(parent);
@@ -106,7 +109,7 @@ impl Ops {
         }
     }
 
-    /// Invalidates everything that fused or the kernel has cached from before `index`.
+    /// Invalidates everything that fused or the kernel has cached from before log `index`.
     pub fn inval_all(&self, index: u64) {
         let mut state = lock(&self.state);
         state.changes.record_all(index);
@@ -123,7 +126,8 @@ impl Ops {
         self.invalidations.push_all(&known, &listed);
     }
 
-    /// Acknowledges raftd's fence `number` once all earlier invalidations have reached the kernel.
+    /// Acknowledges raftd's fence `number` once all earlier invalidations have reached the kernel,
+    /// so that raftd knows that nothing older is cached.  After a timeout it sends nothing.
     pub fn fence(&self, number: u64) {
         let then = move |ops: &Ops, done: Result<(), Errno>| {
             if done.is_ok() {
@@ -140,7 +144,8 @@ impl Ops {
         self.drop_cached_inode(&mut state, ino, data);
     }
 
-    /// Drops the attributes of `ino`, and its data from offset `data`, wherever they are cached.
+    /// Drops the attributes of `ino`, and its data from offset `data`: from fused's own cache on
+    /// OpenBSD, or by queuing an invalidation for Linux.
     pub(super) fn drop_cached_inode(&self, state: &mut State, ino: InodeNo, data: Option<u64>) {
         match state.cache_mode {
             CacheMode::Fused => state.inodes.clear_cache(ino, data.is_some()),
@@ -153,7 +158,8 @@ impl Ops {
         }
     }
 
-    /// Invalidates a cached name.  `lost` is the inode that the name used to refer to.
+    /// Invalidates a name: in fused's own cache on OpenBSD, along with the attributes of the inodes
+    /// involved, or by queuing it for Linux.  `lost` is the inode that the name used to refer to.
     pub(super) fn invalidate_name(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>) {
         let mut state = lock(&self.state);
         match state.cache_mode {
@@ -190,8 +196,8 @@ impl Ops {
         }
     }
 
-    /// Calls `then` once all invalidations queued so far have reached the kernel, or with EIO at
-    /// `deadline`.
+    /// Calls `then` once all dentry and inode invalidations queued so far have reached the kernel,
+    /// or with EIO at `deadline`.
     pub(super) fn after_queues_notified(
         &self,
         id: ReqId,
@@ -206,6 +212,7 @@ impl Ops {
         }
     }
 
+    /// Whether the kernel can invalidate all dentries at once (FUSE_NOTIFY_INC_EPOCH).
     pub fn can_inc_epoch(&self) -> bool {
         self.can_inc_epoch.load(Ordering::Relaxed)
     }
@@ -227,6 +234,7 @@ impl Ops {
         }
     }
 
+    /// Examines the next `count` inodes, and returns those that the kernel may be asked to evict.
     pub fn prune_candidates(&self, count: usize) -> Vec<InodeNo> {
         lock(&self.state).inodes.prune_candidates(count)
     }
@@ -235,8 +243,8 @@ impl Ops {
         lock(&self.state).inodes.is_known(ino)
     }
 
-    /// Returns whether the kernel may have cached a listing of `dir`, which the caller must then
-    /// drop.
+    /// Returns whether the kernel may have cached a listing of `dir`, and records that it is gone:
+    /// the caller must then invalidate it.
     pub fn take_listed(&self, dir: InodeNo) -> bool {
         let mut state = lock(&self.state);
         let listed = state.inodes.get(dir).map(|inode| &mut inode.listed);
@@ -247,8 +255,8 @@ impl Ops {
         listed
     }
 
-    /// Resumes the replies that waited for the kernel to drop the stale dentries of the `lost`
-    /// inodes.  None stands for all dentries.
+    /// Records that the kernel has dropped stale dentries of the `lost` inodes (None: all
+    /// dentries), and resumes the replies that waited for that.
     pub fn names_dropped(&self, lost: &[Option<InodeNo>]) {
         let mut state = lock(&self.state);
         let next = state.inflight.next_id();

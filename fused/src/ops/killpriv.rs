@@ -29,7 +29,9 @@ impl Ops {
         Some(groups.contains(&group))
     }
 
-    /// The privileges that this caller's change removes from `ino`; none unless `kills` is set.
+    /// Which set-ID bits and capabilities the caller's change clears from `ino`; none unless
+    /// `kills`.  `Program` is the usual rule, which spares a set-group-ID bit without group
+    /// execute.  `NotInGroup` clears that too, for an unprivileged caller outside the file's group.
     pub fn kill_priv(&self, caller: Caller, ino: InodeNo, kills: bool) -> KillPriv {
         if !kills {
             return KillPriv::No;

@@ -68,6 +68,7 @@ pub struct LockOwners {
 }
 
 impl LockOwners {
+    /// Records a lock request in flight, so that a close of `fh` knows to unlock for `owner`.
     fn begin_request(&mut self, ino: InodeNo, owner: u64, fh: Fh) {
         let owned = self.table.entry((ino, owner)).or_default();
         owned.inflight += 1;
@@ -75,10 +76,12 @@ impl LockOwners {
         self.handles.entry(fh).or_default().insert(owner);
     }
 
-    /// Records the result of a lock request.  An owner with no lock and no request is removed.
+    /// Records the result of a lock request: `held` if it was granted.  An owner with no lock and
+    /// no request is removed.
     fn end_request(&mut self, ino: InodeNo, owner: u64, fh: Fh, held: bool) {
         if held {
-            // Register again: a close of another handle may have removed the owner meanwhile.
+            // Register again, since a close of another handle may have removed the owner meanwhile.
+            // That counts a second request, so two are subtracted below.
             self.begin_request(ino, owner, fh);
         }
         if let Some(owned) = self.table.get_mut(&(ino, owner)) {
@@ -115,8 +118,7 @@ impl LockOwners {
         owned.handles
     }
 
-    /// Records that the owner has unlocked the whole file.  Its entry stays if requests are in
-    /// flight.
+    /// Records that the owner has unlocked the whole file.  Requests in flight keep its entry.
     fn unlocked(&mut self, ino: InodeNo, owner: u64) {
         let owned = self.table.get_mut(&(ino, owner));
         match owned {
@@ -125,7 +127,8 @@ impl LockOwners {
         }
     }
 
-    /// Records that `fh` is closed.  Returns the owners that have no other handle left.
+    /// Records that `fh` is closed.  Returns the lock owners that have no other handle left, whose
+    /// locks the caller must release.
     pub(super) fn closed(&mut self, ino: InodeNo, fh: Fh) -> Vec<u64> {
         let owners = self.handles.remove(&fh).unwrap_or_default();
         let mut released = Vec::new();
@@ -190,7 +193,8 @@ impl Ops {
         self.control.send(&FusedToRaftd::Req { id, cred, op });
     }
 
-    /// Handles the response to a lock request.  Success is reported once the caches are current.
+    /// Handles raftd's response to a lock request.  Success is reported only once the kernel's
+    /// caches show the previous holder's writes; if that fails, the lock is released again.
     fn finish_lock(&self, pid: u32, lock_in: LockIn, response: Response<'_>, reply: Reply<()>) {
         let LockIn {
             ino,
@@ -252,6 +256,7 @@ impl Ops {
         self.unlock_after_writes(ino, owner, ALL, |ops, _| then(ops));
     }
 
+    /// Unlocks once the inode's pending writes are applied, so that the next holder sees them.
     fn unlock_after_writes(
         &self,
         ino: InodeNo,
@@ -315,8 +320,8 @@ impl Ops {
         }
     }
 
-    /// Handles the loss of an owner's locks.  Its handles fail with EIO from now on, and raftd gets
-    /// an acknowledgement when no write made under the locks is in flight.
+    /// Handles the expiry of an owner's locks.  Its handles fail with EIO from now on, and raftd
+    /// gets an acknowledgement when no write made under the locks is in flight.
     pub fn on_lock_lost(&self, ino: InodeNo, owner: u64) {
         let mut state = lock(&self.state);
         for fh in state.lock_owners.take(ino, owner) {

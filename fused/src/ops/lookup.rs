@@ -38,7 +38,8 @@ pub(super) fn is_dot(name: &[u8]) -> bool {
     name == b"." || name == b".."
 }
 
-/// Appends the components `below` to each lost name.  Each result is a directory and a path in it.
+/// Builds the paths by which the kernel may have come: each former name in `lost`, given with its
+/// directory, followed by the components `below`.
 fn candidate_paths(
     lost: Vec<(InodeNo, Vec<u8>)>,
     below: &[Vec<u8>],
@@ -62,7 +63,9 @@ struct StaleLookup {
 }
 
 impl Ops {
-    /// Handles LOOKUP, from fused's own cache if possible and otherwise through raftd.
+    /// Handles LOOKUP.  On OpenBSD, fused itself answers from its name cache, and resolves the
+    /// inode numbers that dfsd's lookup process uses as names.  Everything else goes to raftd, with
+    /// `pin` set if the kernel is retrying after ESTALE.
     pub fn lookup(&self, caller: Caller, parent: InodeNo, name: &[u8], reply: Reply<EntryOut>) {
         let mut state = lock(&self.state);
         let cache_mode = state.cache_mode;
@@ -93,9 +96,10 @@ impl Ops {
         self.request_lookup(caller, (parent, name.to_vec()), pin, LOOKUP_TRIES, reply);
     }
 
-    /// Looks `name` up in raftd, and repeats that up to `tries` times if a remote change overtakes
-    /// the response.  With `pin`, used after ESTALE, the lookup has a read barrier and pins the
-    /// inode.
+    /// Looks `name` up in raftd, again up to `tries` times if the name changes before the response
+    /// arrives.  With `pin`, used after ESTALE, the lookup has a read barrier and raftd keeps the
+    /// inode even if it is unlinked.  If the name is missing and `parent` may have been reached
+    /// through a stale dentry, `walk_lost_names` chooses between ENOENT and ESTALE.
     fn request_lookup(
         &self,
         caller: Caller,
@@ -165,8 +169,7 @@ impl Ops {
                 }
                 Err(e) => {
                     let e = match e {
-                        // This mount removed the directory, so the kernel has no stale dentry for
-                        // it.
+                        // This mount removed the directory, so no dentry of it is stale.
                         FsError::Stale => FsError::NotFound,
                         e => e,
                     };
@@ -180,16 +183,16 @@ impl Ops {
         });
     }
 
-    /// Chooses between ESTALE and ENOENT for `lost`.  ESTALE makes the kernel walk the path again,
-    /// but mkdir(2) and other calls fail with it.  So it is returned only if the name exists at a
-    /// path by which the kernel may have come.
+    /// Chooses the error for a failed LOOKUP whose directory the kernel may have reached through a
+    /// stale dentry.  ESTALE makes the kernel walk the path again, but mkdir(2) and other calls
+    /// fail with it.  So it is returned only if the name now exists at one of the candidate paths
+    /// by which the kernel may have come; otherwise ENOENT.
     fn walk_lost_names(&self, mut lost: StaleLookup) {
         let Some((dir, names)) = lost.candidates.pop() else {
             return self.fail_stale_lookup(lost, FsError::NotFound);
         };
         let (cred, deadline) = (lost.caller.cred, lost.deadline);
-        // One request resolves all components, since a remote rename could come between two
-        // lookups.
+        // One request resolves all components, or a remote rename could come between two lookups.
         let op = FsOp::Walk {
             dir,
             names: names.clone(),
@@ -203,8 +206,7 @@ impl Ops {
                         .stale_dentries
                         .names_of(dir, Instant::now());
                     match former_names.is_empty() && !lost.is_retry {
-                        // Its former names are forgotten, so let the kernel walk the path once
-                        // more.
+                        // Its former names are forgotten, so let the kernel walk the path again.
                         true => ops.fail_stale_lookup(lost, FsError::Stale),
                         false => {
                             lost.tries -= 1;
@@ -222,7 +224,8 @@ impl Ops {
         });
     }
 
-    /// Fails the lookup with `e`.  If that is ESTALE, records that the kernel will retry.
+    /// Fails a LOOKUP whose directory may have been reached through a stale dentry.  If `e` is
+    /// ESTALE, records that the kernel will retry the call.
     fn fail_stale_lookup(&self, lost: StaleLookup, e: FsError) {
         if e == FsError::Stale {
             let mut state = lock(&self.state);
@@ -244,7 +247,8 @@ impl Ops {
         }
     }
 
-    /// Records the pin that a lookup took for thread `pid`, and releases it when the retry is over.
+    /// Records the reference (pin) to `ino` that raftd took for a lookup in thread `pid`'s ESTALE
+    /// retry, and schedules its release for when the retry is over.
     fn pin_inode(&self, pid: u32, ino: InodeNo) {
         let mut state = lock(&self.state);
         let pin = state.inflight.next_id();
@@ -252,7 +256,8 @@ impl Ops {
         self.unpin_at(&mut state, (pid, ino), pin, Instant::now() + RETRY_WINDOW);
     }
 
-    /// Releases the pin on `ino` at `until`, or later if thread `pid` is still retrying then.
+    /// Sets a timer to release raftd's reference `pin` to `ino` at `until`.  If thread `pid` is
+    /// then still retrying its call after ESTALE, the timer is set again.
     fn unpin_at(&self, state: &mut State, (pid, ino): (u32, InodeNo), pin: ReqId, until: Instant) {
         self.defer_reply(state, ReqId(0), until, move |ops, _| {
             let mut state = lock(&ops.state);
@@ -266,6 +271,8 @@ impl Ops {
         });
     }
 
+    /// Handles FORGET.  When the lookup count reaches zero, drops the inode's state and, for a
+    /// removed directory, raftd's reference to it.
     pub fn forget(&self, ino: InodeNo, nlookup: u64) {
         let mut state = lock(&self.state);
         let orphan = state.inodes.forget(ino, nlookup);
@@ -281,7 +288,8 @@ impl Ops {
         }
     }
 
-    /// Builds the reply for a name that resolved to `attr` as of `index`, and counts the lookup.
+    /// Builds the reply for a name that resolved to `attr` as of log `index`, and raises the lookup
+    /// count.  Also records the inode's parent, unless the name is "." or "..".
     pub(super) fn entry_out(
         &self,
         parent: InodeNo,
@@ -310,7 +318,8 @@ impl Ops {
         }
     }
 
-    /// How long the kernel may cache a name that was resolved as of `index`.
+    /// How long the kernel may cache a name resolved as of log `index`: not at all if it has
+    /// changed since, and only briefly if the kernel cannot invalidate all names at once.
     pub(super) fn entry_ttl(
         &self,
         state: &State,

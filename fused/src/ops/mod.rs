@@ -188,8 +188,7 @@ struct State {
     lock_owners: LockOwners,
     lock_waiters: LockWaiters,
     parent_pins: ParentPins,
-    /// Files opened by MKNOD on OpenBSD: the creating thread, the handle, and the ID of its
-    /// timeout.
+    /// Files opened by MKNOD on OpenBSD: the creating thread, the handle, and its timer's ID.
     preopened: HashMap<InodeNo, (u32, Fh, ReqId)>,
 }
 

@@ -58,7 +58,7 @@ impl Ops {
     }
 
     /// Updates the caches after `op` has created a name, and builds the reply.  `dirs` has the new
-    /// attributes of the directory, as of `index`.
+    /// attributes of the directory, as of log `index`.
     fn finish_entry(
         &self,
         op: &FsOp,
@@ -172,7 +172,8 @@ impl Ops {
         self.make_entry(caller, parent, name, op, reply);
     }
 
-    /// Creates and opens a regular file.  `then` gets its entry and its handle.
+    /// Creates and opens a regular file.  `then` gets its entry and handle once the inode's queued
+    /// invalidations have reached the kernel.  If those time out, the handle is closed.
     #[allow(clippy::too_many_arguments)]
     pub fn create(
         &self,
@@ -206,7 +207,7 @@ impl Ops {
                         state.estale.end(pid);
                         let keep_cache = state.may_keep_cache(attr);
                         let opened = state.open_handle(ino, flags);
-                        // The creator's SETATTRs get early replies, and its close waits for them.
+                        // The creator's SETATTRs are acknowledged early, so its close waits.
                         state.handles.set_creator(opened.fh, pid);
                         state.inodes.get_or_new(ino).active().created_by = Some(opened.fh);
                         OpenOut {
@@ -302,8 +303,7 @@ impl Ops {
             }
             let result = response.result.map(drop);
             reply(result.map_err(|e| match (e, &done) {
-                // OpenBSD leaves the type check to the file system, and its unlink(2) returns
-                // EPERM.
+                // OpenBSD leaves the type check to the file system; its unlink(2) gives EPERM.
                 (FsError::IsDir, FsOp::Unlink { .. }) if ops.cache_mode() == CacheMode::Fused => {
                     Errno::EPERM
                 }

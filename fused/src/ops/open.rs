@@ -47,9 +47,8 @@ impl State {
     pub(super) fn open_handle(&mut self, ino: InodeNo, flags: i32) -> OpenOut {
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let sync = flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.strict;
-        // Use direct I/O where the kernel's file size may be stale and would do harm: for appends,
-        // after a remote change, and with O_DIRECT, where Linux truncates to that size if a write
-        // fails.
+        // Use direct I/O where a stale file size in the kernel would do harm: for appends, after a
+        // remote change, and with O_DIRECT, where Linux truncates to that size if a write fails.
         let inode = self.inodes.get_or_new(ino);
         let uncacheable = inode.kernel_cache.is_uncacheable();
         let direct = flags & (libc::O_APPEND | O_DIRECT) != 0 || self.strict || uncacheable;
@@ -63,8 +62,8 @@ impl State {
         }
     }
 
-    /// Records the data version being opened.  Returns whether the cached pages are of that
-    /// version.
+    /// Records the data version of a file being opened.  Returns whether the kernel may keep its
+    /// page cache: the version is unchanged, and no page invalidation is being delayed.
     pub(super) fn may_keep_cache(&mut self, attr: &Attr) -> bool {
         let version = Some(attr.data_version);
         let inode = self.inodes.get_or_new(attr.ino);
@@ -74,6 +73,8 @@ impl State {
 }
 
 impl Ops {
+    /// Handles OPEN.  `held` tells raftd that this is a retry after ESTALE for which the inode is
+    /// valid, even if it has been unlinked since.
     pub fn open(
         &self,
         Caller { cred, pid }: Caller,
@@ -95,7 +96,8 @@ impl Ops {
         });
     }
 
-    /// Keeps `fh`, with which thread `pid` has just created `ino`, for the OPEN that should follow.
+    /// Keeps `fh`, with which thread `pid` has just created `ino`, for the OPEN that OpenBSD sends
+    /// after MKNOD.  A timer closes it if none comes.
     pub(super) fn keep_preopened(&self, pid: u32, ino: InodeNo, fh: Fh) {
         let mut state = lock(&self.state);
         let until = Instant::now() + PREOPEN_TIMEOUT;
@@ -106,7 +108,8 @@ impl Ops {
         state.preopened.insert(ino, (pid, fh, id));
     }
 
-    /// Serves an OPEN without asking raftd, if `keep_preopened` has a handle for this thread.
+    /// Serves the OPEN that follows MKNOD on OpenBSD without asking raftd, if thread `pid` has just
+    /// created `ino`.  A handle with the real `flags` replaces the one kept from the creation.
     fn take_preopened(&self, pid: u32, ino: InodeNo, flags: i32) -> Option<OpenOut> {
         let mut state = lock(&self.state);
         let (creator, preopened, id) = *state.preopened.get(&ino)?;
@@ -130,8 +133,10 @@ impl Ops {
         })
     }
 
-    /// Handles raftd's response to OPEN: checks for stale dentries, creates the handle, and replies
-    /// once the kernel's cache is up to date.  `held` says that a lookup has pinned the inode.
+    /// Handles raftd's response to OPEN.  Fails with ESTALE if the kernel may have followed a stale
+    /// dentry, unless `held` says that a retry has confirmed the inode.  Otherwise creates the
+    /// handle, keeps the descriptor of raftd's data file for direct reads, and replies once the
+    /// kernel's cached attributes, pages and size can be trusted.
     fn finish_open(
         &self,
         (pid, held): (u32, bool),
@@ -193,7 +198,8 @@ impl Ops {
             }
             reply(done.map(|()| opened));
         };
-        // Other handles may be filling the page cache, which causes invalidations (see size.rs).
+        // Other handles may be filling the page cache.  The resulting invalidations can make Linux
+        // discard the size that it fetches, so `sync_size` pushes it.
         let active = state.inodes.if_active(ino);
         let is_shared = active.is_some_and(|active| active.opens > 1);
         drop(state);

@@ -74,7 +74,7 @@ impl ReadQueue {
     }
 }
 
-/// Starts the pool.  Each thread reuses one buffer.
+/// Starts the threads that read raftd's data files.  Each reuses one buffer.
 pub fn start(ops: &Arc<Ops>) {
     for _ in 0..THREADS {
         let ops = ops.clone();
@@ -104,7 +104,8 @@ fn prefix(data: &[u8], want: u32) -> &[u8] {
 }
 
 impl State {
-    /// Whether a READ uses readahead, which only a mount that caches in fused does.
+    /// Decides how readahead serves a READ.  fused reads ahead only on OpenBSD
+    /// (`CacheMode::Fused`), and never on a `strict` mount.
     fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> ReadPlan {
         match self.cache_mode {
             CacheMode::Kernel => ReadPlan::Bypass,
@@ -115,7 +116,8 @@ impl State {
 }
 
 impl Ops {
-    /// Handles READ, after overlapping pending writes.  `buffered` is false for direct I/O.
+    /// Handles READ, once raftd has applied the earlier writes that overlap it; `expedite` asks it
+    /// to hurry.  `buffered` is false for direct I/O.
     pub fn read(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
         let FilePos { ino, fh, offset } = at;
         let size = size.min(IO_MAX as u32);
@@ -142,7 +144,8 @@ impl Ops {
         }
     }
 
-    /// Serves a READ from the readahead buffer, the backing file or raftd, whichever comes first.
+    /// Serves a READ from the readahead buffer if possible, else from raftd's data file (backing
+    /// file) in the thread pool, and else by a request to raftd.
     fn read_now(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
         let FilePos { ino, offset, .. } = at;
         let mut state = lock(&self.state);
@@ -200,7 +203,7 @@ impl Ops {
         });
     }
 
-    /// Stores readahead data that is valid as of `index`.  If the read failed or the inode has
+    /// Stores readahead data that is valid as of log `index`.  If the read failed or the inode has
     /// changed since, clears the inode's cache instead.
     fn finish_readahead(
         &self,
@@ -219,8 +222,9 @@ impl Ops {
         }
     }
 
-    /// Reads from the backing file into `buf`, verifies the checksums and replies.  Runs in the
-    /// pool.
+    /// Serves a READ from raftd's data file (backing file), in a pool thread.  Reads whole blocks
+    /// into `buf` and verifies their checksums, which it fetches first if necessary.  Data that
+    /// cannot be read or verified is requested from raftd instead.
     pub fn read_backing(&self, read: BackingRead, buf: &mut [u8]) {
         let lead = read.offset % BLOCK;
         let begin = read.offset - lead;
@@ -312,7 +316,8 @@ impl Ops {
         );
     }
 
-    /// Fetches the checksums that `read` needs from raftd, then queues it again.
+    /// Fetches from raftd the checksums of the `CHECKSUM_WINDOW` blocks around `read`, caches them,
+    /// and queues the read again.  If that fails, raftd serves the read.
     fn fetch_checksums(&self, mut read: BackingRead) {
         let window = read.offset / BLOCK / CHECKSUM_WINDOW;
         // A read may extend into the next window.

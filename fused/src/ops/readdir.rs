@@ -47,8 +47,9 @@ pub struct ReaddirOut {
 }
 
 impl Ops {
-    /// Opens a directory without asking raftd.  Replies with the handle and whether the kernel may
-    /// cache the listing: remote changes invalidate it, and the kernel sees local ones itself.
+    /// Opens a directory without asking raftd, once its queued invalidations have reached the
+    /// kernel.  Replies with the handle and whether the kernel may cache the listing: remote
+    /// changes invalidate it, and the kernel sees local ones itself.
     pub fn opendir(&self, ino: InodeNo, reply: Reply<(Fh, bool)>) {
         let cacheable = lock(&self.state).kernel_caches_dirs();
         self.after_inode_notified(ino, ReqId(0), self.deadline(), move |ops, done| {
@@ -61,6 +62,8 @@ impl Ops {
     }
 
     /// Lists up to `size` bytes of entries that follow `after`, with attributes if `plus` is set.
+    /// Names created after the stream began are left out.  `partial_end` ends the stream without
+    /// letting Linux cache the listing as complete, which would mislead other streams.
     pub fn readdir(
         &self,
         cred: Cred,
@@ -108,8 +111,8 @@ impl Ops {
         });
     }
 
-    /// Prepares as many `entries` as fit in `size` bytes, and counts those with attributes as
-    /// lookups.
+    /// Prepares as many `entries` as fit in `size` bytes, and raises the lookup count of those with
+    /// attributes.  OpenBSD (`CacheMode::Fused`) needs one more byte for each name, for a NUL.
     fn dirents_out(
         &self,
         dir: InodeNo,

@@ -31,7 +31,8 @@ pub(super) const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often `drain` checks for requests in flight.
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 
-/// Whether `op` changes the file system, and so needs a writable mount and a quorum.
+/// Whether `op` changes the file system, and so needs a writable mount and a quorum.  Locks, syncs,
+/// releases and access time updates are exempt: they are sent from any mount.
 fn is_mutation(op: &FsOp) -> bool {
     let is_exempt = matches!(
         op,
@@ -118,7 +119,8 @@ impl Ops {
         });
     }
 
-    /// Enters `op` in the in-flight table.  The caller then sends it with the returned ID.
+    /// Enters `op` in the in-flight table; the caller then sends it with the returned ID.  An `op`
+    /// with side effects is stored too, to clean up if its response arrives after the timeout.
     pub(super) fn register(
         &self,
         state: &mut State,
@@ -160,8 +162,9 @@ impl Ops {
         self.control.send(&req);
     }
 
-    /// Stores `then` until `resume_reply` is called with the returned ID, or until `deadline`.
-    /// `id` is that of the completed request, or 0 to allocate a new one.
+    /// Stores `then` until `resume_reply` is called with the returned ID, or until `deadline`, when
+    /// it gets EIO; so this also serves as a timer.  `id` is that of a completed request to reuse,
+    /// or 0 to allocate a new one.
     pub(super) fn defer_reply(
         &self,
         state: &mut State,

@@ -47,7 +47,8 @@ impl State {
         self.stale_ancestor_path(ino).map(|(at, _)| at)
     }
 
-    /// Returns `stale_ancestor(ino)` and the names that lead down from it to directory `ino`.
+    /// Finds the nearest of `ino` and its ancestors that has lost a name through a remote change.
+    /// Returns it and the names that lead down from it to directory `ino`.
     pub(super) fn stale_ancestor_path(&self, ino: InodeNo) -> Option<(InodeNo, Vec<Vec<u8>>)> {
         if self.stale_dentries.is_empty() {
             return None;
@@ -85,8 +86,8 @@ impl State {
     }
 
     /// Reports one link for a deleted file that the kernel may have just reached through a stale
-    /// dentry.  With no links Linux would fail link(2) itself; this way it sends LINK and gets
-    /// ESTALE.
+    /// dentry.  With no links Linux would fail link(2) itself; this way it sends LINK, gets ESTALE
+    /// and looks the name up again.
     pub(super) fn mask_zero_nlink(&mut self, mut out: AttrOut) -> AttrOut {
         let ino = out.attr.ino;
         let is_nameless = out.attr.nlink == 0 && self.is_named_by_path(ino);
@@ -96,7 +97,9 @@ impl State {
         out
     }
 
-    /// Checks a mutation of `ino` itself.  Returns how to send it, or the error to fail it with.
+    /// Checks a mutation of `ino` itself for stale dentries.  Fails with `Moved` (ESTALE) if the
+    /// kernel may have followed one.  Returns `Cached` if raftd must check too, and `Verified` if
+    /// the inode may have been named by a descriptor or the call is already being retried.
     pub(super) fn check_path(
         &mut self,
         mount: &Mount,
@@ -118,7 +121,8 @@ impl State {
         }
     }
 
-    /// The message for `op`.  If cached dentries were used, it asks raftd to check for lost names.
+    /// The message for `op`.  If the kernel may have used cached dentries, it is `ReqByPath`, which
+    /// raftd rejects if other mounts have removed more names than the `seen` that fused knows of.
     pub(super) fn request_message(
         &self,
         resolution: Resolution,
@@ -137,7 +141,9 @@ impl State {
 }
 
 impl Ops {
-    /// Sends `op`, which creates a name in `parent`, unless the kernel must walk the path again.
+    /// Sends `op`, which creates a name in `parent`, or fails with `Moved` (ESTALE) if the path may
+    /// have had a stale dentry.  The preceding LOOKUP has brought fused up to date on `parent`;
+    /// only LINK needs raftd's check too, for its source inode.
     pub(super) fn request_new_entry(
         &self,
         caller: Caller,
@@ -164,7 +170,8 @@ impl Ops {
     }
 
     /// Sends `op`, whose targets `inodes` the kernel may have resolved from cached dentries.  Fails
-    /// with `Moved` if one of those is stale.
+    /// with `Moved` (ESTALE) if one of those is stale.  With `Resolution::Cached`, raftd first
+    /// checks for removals of names that fused has not heard of yet.
     pub(super) fn request_by_path(
         &self,
         deadline: Instant,

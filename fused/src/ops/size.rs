@@ -28,7 +28,9 @@ use std::sync::MutexGuard;
 use std::time::Instant;
 
 impl State {
-    /// Records that thread `pid` is sent the attributes of `ino` as of `index`.
+    /// Records that thread `pid` is sent the attributes of `ino` as of log `index`.  This matters
+    /// only while a remote change has suspended caching of the inode: caching resumes once the
+    /// kernel has accepted attributes that miss no known or pending change (`last`).
     pub(super) fn note_attr_reply(&mut self, pid: u32, ino: InodeNo, index: u64) {
         let stale = self.changes.inode_changed_since(ino, index);
         let Some(inode) = self
@@ -48,8 +50,9 @@ impl State {
 }
 
 impl Ops {
-    /// Records a synchronous request of thread `pid`, which proves that it has processed its last
-    /// reply.
+    /// Records a synchronous request of thread `pid`, which proves that the kernel has processed
+    /// its last reply.  If that had current attributes, they may be cached again, and page
+    /// invalidations that waited for the thread to get the file size can proceed.
     pub fn note_request(&self, pid: u32) {
         let mut state = lock(&self.state);
         if let Some((ino, round)) = state.threads.take_confirmed(pid) {
@@ -62,7 +65,8 @@ impl Ops {
         }
     }
 
-    /// Ends the thread's size check of `ino`, because it writes, unlocks or closes the file.
+    /// Stops delaying page invalidations of `ino` for thread `pid`.  They waited for it to fetch
+    /// the file size, but it now writes, unlocks or closes the file.
     pub fn end_size_check(&self, pid: u32, ino: InodeNo) {
         let mut state = lock(&self.state);
         if state.threads.end_size_check(pid, ino) {
@@ -70,7 +74,8 @@ impl Ops {
         }
     }
 
-    /// Counts one size check of `ino` as finished.  After the last, drops the postponed pages.
+    /// Records that one thread no longer delays page invalidations of `ino` in order to fetch the
+    /// file size.  After the last such thread, sends the delayed invalidation.
     fn size_checked(&self, mut state: MutexGuard<'_, State>, ino: InodeNo) {
         let inode = state.inodes.get(ino);
         if inode.is_some_and(|inode| inode.kernel_cache.end_size_check()) {
@@ -79,7 +84,8 @@ impl Ops {
         }
     }
 
-    /// Records that the kernel has processed an invalidation of `ino`.
+    /// Records that the kernel has processed an invalidation of `ino`.  If no other is queued,
+    /// notes the logical time: Linux accepts attributes only for requests sent after it.
     pub fn notified(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         let now = state.threads.tick();
@@ -90,7 +96,8 @@ impl Ops {
         }
     }
 
-    /// Invalidates the pages of `ino` from offset `from`: now, or when the running size checks end.
+    /// Invalidates the pages of `ino` from offset `from`.  If a thread is fetching the file size,
+    /// Linux would discard that reply, so this is delayed until it is done or a timer fires.
     pub(super) fn invalidate_pages(&self, state: &mut State, ino: InodeNo, from: u64) {
         let now = Instant::now();
         let inode = state.inodes.get(ino);
@@ -106,7 +113,8 @@ impl Ops {
         }
     }
 
-    /// Queues the postponed page invalidation of `ino` if it is due, and resumes its waiters.
+    /// Queues the page invalidation of `ino` that was delayed while threads fetched the file size,
+    /// and resumes the replies that waited for it.  Does nothing if it is not due yet.
     fn drop_stale_pages(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         // If the kernel has forgotten the inode, it has no pages to drop.
@@ -125,8 +133,8 @@ impl Ops {
         deferred.into_iter().for_each(|id| self.resume_reply(id));
     }
 
-    /// Calls `then` once the kernel has dropped all that is stale of `ino`, including postponed
-    /// pages.
+    /// Calls `then` once all invalidations of `ino` have reached the kernel.  If one is being
+    /// delayed while a thread fetches the file size, first waits until that is queued.
     pub(super) fn after_stale_pages(
         &self,
         ino: InodeNo,
@@ -147,6 +155,7 @@ impl Ops {
     }
 
     /// Calls `then` once the kernel has dropped all inodes, pages and names that are stale now.
+    /// `stale_page_waiters` has the inodes whose page invalidation is delayed and not yet queued.
     pub(super) fn after_all_invalidated(&self, id: ReqId, deadline: Instant, then: OnResume) {
         let stale = lock(&self.state)
             .stale_page_waiters
@@ -156,7 +165,8 @@ impl Ops {
         self.after_stale_pages_of(stale, id, deadline, then);
     }
 
-    /// Calls `then` after the postponed pages of each `stale` inode, and then all queues, are done.
+    /// Waits, one inode at a time, for the delayed page invalidations of the `stale` inodes, then
+    /// for all queued dentry and inode invalidations, and calls `then`.
     fn after_stale_pages_of(
         &self,
         mut stale: Vec<InodeNo>,
@@ -175,9 +185,9 @@ impl Ops {
     }
 
     /// Calls `then` once the kernel's size of `ino`, which thread `pid` has opened or locked, is at
-    /// least the real size.  Buffered reads stop at the kernel's size.  The kernel refreshes it
-    /// first, but discards the reply if another program writes meanwhile, so a larger size is
-    /// pushed.
+    /// least the real size, because buffered reads stop there.  The kernel refreshes the size
+    /// itself, but discards the reply if another program writes meanwhile.  So if a remote change
+    /// (`uncacheable`) has grown the file, the new size is pushed to the kernel.
     pub(super) fn sync_size(
         &self,
         (pid, ino): (u32, InodeNo),
@@ -225,7 +235,7 @@ impl Ops {
         });
     }
 
-    /// Asks raftd for the end of the file.  `then` gets the index, the size and the last byte.
+    /// Asks raftd for the end of the file.  `then` gets the log index, the size and the last byte.
     fn request_eof(
         &self,
         ino: InodeNo,
@@ -242,7 +252,9 @@ impl Ops {
         });
     }
 
-    /// Fetches the current end of the file, pushes it to the kernel, and begins a size check.
+    /// Raises the kernel's file size to the current one, by fetching the last byte from raftd and
+    /// queuing a FUSE_NOTIFY_STORE of it, which follows an invalidation of the attributes.
+    /// `begin_size_check` calls `then` once the kernel has processed both.
     fn push_eof(&self, (pid, ino): (u32, InodeNo), id: ReqId, deadline: Instant, then: OnResume) {
         self.request_eof(ino, deadline, move |ops, end| {
             let (size, last) = match end {
@@ -274,8 +286,10 @@ impl Ops {
         }
     }
 
-    /// Begins a size check for thread `pid`, which has opened or locked `ino`, and calls `then`
-    /// once no invalidation of the inode is in progress.
+    /// Calls `then` once the queued invalidations of `ino` have reached the kernel.  If the inode
+    /// was changed remotely (uncacheable), also begins a size check: later page invalidations wait
+    /// until thread `pid`, which has opened or locked the file, has fetched its size.  Linux would
+    /// otherwise discard that reply.  The thread's previous check ends.
     pub(super) fn begin_size_check(
         &self,
         (pid, ino): (u32, InodeNo),

@@ -65,6 +65,8 @@ fn validate(mode: i32, offset: u64, len: u64, kill_priv: KillPriv) -> Result<Fal
 }
 
 impl Ops {
+    /// Handles FALLOCATE.  A reservation above `RESERVE_MAX`, the limit for one log entry, is not
+    /// atomic, so the free space is checked first.
     #[allow(clippy::too_many_arguments)]
     pub fn fallocate(
         &self,
@@ -87,7 +89,8 @@ impl Ops {
         }
     }
 
-    /// Starts an allocation that takes several log entries, unless it exceeds the free space.
+    /// Starts an allocation that takes several log entries, or fails with ENOSPC if it exceeds the
+    /// free space plus what the file already has.  This avoids filling the disk only to fail.
     fn allocate_if_fits(
         &self,
         cred: Cred,
@@ -114,8 +117,8 @@ impl Ops {
         });
     }
 
-    /// Sends a FALLOCATE.  A long reservation goes in pieces; if one fails, the earlier ones
-    /// remain.
+    /// Sends a FALLOCATE to raftd.  A reservation above `RESERVE_MAX`, the limit for one log entry,
+    /// goes in pieces, each after the previous one's response.  If one fails, earlier ones remain.
     fn allocate(&self, cred: Cred, ino: InodeNo, fh: Fh, mut what: Fallocate, reply: Reply<()>) {
         let (offset, mut rest) = (what.offset, None);
         if what.how != FallocateMode::Punch && what.len > RESERVE_MAX {
@@ -162,7 +165,9 @@ impl Ops {
         channel.send(&FusedToRaftd::Req { id, cred, op });
     }
 
-    /// Handles the response to one FALLOCATE request, or its timeout.
+    /// Handles the response to one FALLOCATE request, or its timeout: updates the caches, wakes the
+    /// requests that waited, and replies.  The reply extends the kernel's file size to `end`.  If
+    /// the call cleared a set-ID bit, the kernel's cached attributes are invalidated.
     fn finish_fallocate(
         &self,
         ino: InodeNo,
@@ -196,7 +201,8 @@ impl Ops {
         reply(Ok(()));
     }
 
-    /// Handles SEEK_DATA and SEEK_HOLE.  The kernel does other seeks itself.
+    /// Handles SEEK_DATA and SEEK_HOLE, once earlier writes past `offset` are applied.  The kernel
+    /// does other seeks itself.
     pub fn lseek(&self, cred: Cred, ino: InodeNo, offset: i64, whence: i32, reply: Reply<i64>) {
         let hole = match whence {
             SEEK_DATA => false,

@@ -75,7 +75,8 @@ impl PendingWrite {
     }
 }
 
-/// What a write counts toward `UNAPPLIED_MAX`: its length, and raftd's overhead for each write.
+/// The bytes that a write of `len` counts toward `UNAPPLIED_MAX`, the limit on writes that are
+/// acknowledged at once: its length, and raftd's overhead for each write.
 fn control_cost(len: u32) -> u64 {
     u64::from(len) + 1024
 }
@@ -108,8 +109,8 @@ impl State {
 }
 
 impl Ops {
-    /// Handles WRITE: throttles it, reports an earlier write error if there is one, and else sends
-    /// it.
+    /// Handles WRITE: waits if too much data is queued for raftd, then sends it.  Fails instead if
+    /// an earlier, acknowledged write on the handle has failed, or the mount cannot be written.
     pub fn write(&self, cred: Cred, write: WriteIn<'_>, reply: Reply<u32>) {
         let deadline = self.deadline();
         let FilePos { ino, fh, offset } = write.at;
@@ -162,7 +163,11 @@ impl Ops {
         reply(Err(errno(e)));
     }
 
-    /// Records a write as pending and sends it to raftd.  A small one may be acknowledged at once.
+    /// Sends a write to raftd, and records it as pending so that reads wait for it.  It uses the
+    /// control socket if the inode has writes pending there, or if it is small and would not
+    /// overtake a timed-out (`late`) write on the bulk socket.  On the control socket it is
+    /// acknowledged at once, unless it is synchronous, appends, or space is low or the backlog
+    /// full.
     fn send_write(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -232,8 +237,9 @@ impl Ops {
         }
     }
 
-    /// Called when a WRITE fails.  If it would have extended the file, records the truncation with
-    /// which Linux may try to undo it (see `Handles::expect_rollback`).
+    /// Called when a WRITE fails.  If it would have extended the file, Linux may try to undo it by
+    /// truncating to a stale size, which would lose other nodes' data.  Records that truncation, so
+    /// that SETATTR can recognize and skip it.
     pub fn expect_rollback(&self, at: FilePos, len: u64, flags: i32, pid: u32, error: Errno) {
         let mut state = lock(&self.state);
         let kernel_size = state.kernel_size(at.ino);
@@ -274,7 +280,9 @@ impl Ops {
         room
     }
 
-    /// Handles the final response to a WRITE, or its timeout.
+    /// Handles raftd's final response to a WRITE, or its timeout: updates the caches, wakes the
+    /// requests that waited, and replies unless the kernel was answered early.  Invalidates pages
+    /// that a direct write bypassed, or if an append landed at another offset than the kernel's.
     pub(super) fn finish_write(&self, write: PendingWrite, response: Response<'_>) {
         debug_assert!(!write.sync || write.reply.is_some(), "acked early");
         let ino = write.ino;
@@ -319,8 +327,7 @@ impl Ops {
         };
         let len = write.len;
         match stale_pages && write.direct {
-            // A buffered write keeps its pages locked until the reply, so it cannot wait for their
-            // invalidation.
+            // A buffered write locks its pages until the reply, so it cannot await invalidation.
             false => reply(Ok(len)),
             true => self.after_inode_notified(ino, response.id, response.deadline, move |_, _| {
                 reply(Ok(len));
@@ -329,8 +336,7 @@ impl Ops {
     }
 
     /// Handles a failed mutation of `ino`: invalidates the inode, runs the `ready` waiters, and
-    /// sends the error to `reply`.  If the kernel has been answered already, the handle stores the
-    /// error.
+    /// sends the error to `reply`.  If the kernel was answered early, the handle stores it.
     pub(super) fn fail_mutation(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -355,8 +361,7 @@ impl Ops {
         }
     }
 
-    /// Calls `wake` once the inode's pending mutations that overlap `range` (None: all) are
-    /// complete.
+    /// Calls `wake` once the inode's pending mutations that overlap `range` (None: all) are done.
     pub(super) fn after_pending(&self, ino: InodeNo, range: Option<Range<u64>>, wake: Wake) {
         let waits = lock(&self.state).inodes.wait_pending(ino, range, wake);
         match waits {
@@ -365,16 +370,16 @@ impl Ops {
         }
     }
 
-    /// Tells raftd that a request now waits for the inode's mutations, which it may otherwise
-    /// delay.
+    /// Tells raftd that a request now waits for the inode's pending mutations, so that it commits
+    /// them without further delay.
     pub(super) fn expedite(&self, ino: InodeNo) {
         self.request(Cred::default(), FsOp::WaitPending { ino }, |_, _| ());
     }
 
     /// Handles FLUSH, which every close(2) sends: releases the locks of `owner` and reports write
-    /// errors.  It waits for the inode's pending mutations, unless the handle cannot have made any,
-    /// `async close` is set, or raftd vouches for them under a
-    /// delegation.
+    /// errors.  It waits until the inode's pending mutations are applied, unless the handle cannot
+    /// have made any, `async close` is set, or raftd answers `Speculative`: it holds a write
+    /// delegation, so other nodes will wait for those mutations before they read.
     pub fn flush(
         &self,
         Caller { cred, pid }: Caller,
@@ -437,6 +442,8 @@ impl Ops {
         }
     }
 
+    /// Handles FSYNC: waits until raftd has committed the file's changes, and reports the error of
+    /// any write that failed after it was acknowledged.
     pub fn fsync(&self, cred: Cred, ino: InodeNo, fh: Fh, reply: Reply<()>) {
         self.request(cred, FsOp::Fsync { ino }, move |ops, response| {
             ops.reply_after_pending(
@@ -449,7 +456,8 @@ impl Ops {
         });
     }
 
-    /// Matters only with `ahead yes`: otherwise a name is committed when its call returns.
+    /// Handles FSYNCDIR.  It matters only with the mount option `ahead yes`, which acknowledges
+    /// changes before they are committed.
     pub fn fsyncdir(&self, cred: Cred, ino: InodeNo, reply: Reply<()>) {
         self.request_status(cred, FsOp::Fsync { ino }, reply);
     }

@@ -30,6 +30,7 @@ use nix::errno::Errno;
 const XATTR_CREATE: i32 = 1;
 const XATTR_REPLACE: i32 = 2;
 
+/// Parses the flags of setxattr(2).
 fn how(flags: i32) -> Option<XattrMode> {
     match flags {
         0 => Some(XattrMode::Any),
@@ -69,8 +70,8 @@ impl State {
         }
     }
 
-    /// Updates the caches after a local change of an extended attribute at `index`.  Returns
-    /// whether it cleared a set-ID bit that the kernel still caches.
+    /// Updates the caches after this mount has changed an extended attribute at log `index`.
+    /// Returns whether that cleared a set-ID bit that the kernel still caches.
     fn xattr_changed(&mut self, attr: &Attr, index: u64) -> bool {
         let stale = self.changes.inode_changed_since(attr.ino, index);
         let suid_cleared = self.inodes.get(attr.ino).is_some_and(|inode| {
@@ -138,6 +139,7 @@ impl Ops {
     }
 
     /// Handles SETXATTR.  `flags` are those of setxattr(2).  `position` is for macOS and must be 0.
+    /// raftd is told the `owner` against which the kernel checked permission, as it may be stale.
     #[allow(clippy::too_many_arguments)]
     pub fn setxattr(
         &self,
@@ -212,8 +214,8 @@ impl Ops {
         self.change_xattr(caller, op, &[], |_, done| reply(done.map(drop)));
     }
 
-    /// Sends `op`, a SETXATTR or REMOVEXATTR, and updates the caches.  `then` gets the new
-    /// attributes.
+    /// Sends `op`, a SETXATTR or REMOVEXATTR, unless `check_path` finds that the kernel may have
+    /// followed a stale dentry.  Updates the caches, and passes the new attributes to `then`.
     fn change_xattr(
         &self,
         Caller { cred, pid }: Caller,

@@ -46,7 +46,8 @@ pub struct Checksums {
 }
 
 impl Checksums {
-    /// The checksums of `count` blocks from block `first`.  Missing values become `UNKNOWN`.
+    /// The checksums of `count` blocks from block `first`, for a file of `size` bytes.  The list is
+    /// padded with `UNKNOWN`, the value for a hole or a block without a checksum.
     pub fn new(first: u64, count: u64, (size, mut checksums): (u64, Vec<u32>)) -> Checksums {
         checksums.resize(count as usize, UNKNOWN);
         Checksums {
@@ -57,7 +58,8 @@ impl Checksums {
         }
     }
 
-    /// Cuts `bytes`, read at `offset`, off at the file size of the snapshot.
+    /// Cuts `bytes`, read at `offset`, off at the size that the file had when the checksums were
+    /// fetched.  Beyond that, raftd's data file may hold uncommitted data.
     pub fn clamp<'a>(&self, offset: u64, bytes: &'a [u8]) -> &'a [u8] {
         let len = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
         bytes.get(..len).unwrap_or(bytes)
@@ -69,7 +71,9 @@ impl Checksums {
         self.values.get(skip..skip.checked_add(count as usize)?)
     }
 
-    /// Verifies `bytes`, the result of reading `wanted` bytes at the block-aligned `offset`.
+    /// Verifies `bytes`, the result of reading `wanted` bytes at the block-aligned `offset`.  The
+    /// verdict is `Unknown` if these checksums cannot decide: the data extends past their file
+    /// size, is short after the file has changed, or has a non-zero block without a checksum.
     pub fn verify(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
         let count = wanted.div_ceil(BLOCK as usize) as u64;
         let Some(known) = self.slice(offset / BLOCK, count) else {
@@ -107,7 +111,8 @@ pub struct Backing {
 }
 
 impl Backing {
-    /// `first` is the file size and the checksums of the first blocks, if raftd has sent them.
+    /// Wraps a read-only descriptor of raftd's data file for one inode.  `first` is the file size
+    /// and the checksums of the first blocks, if raftd has sent them.
     pub fn new(fd: OwnedFd, first: Option<(u64, Vec<u32>)>) -> Arc<Self> {
         let backing = Backing {
             file: File::from(fd),
@@ -120,8 +125,8 @@ impl Backing {
         Arc::new(backing)
     }
 
-    /// Records a change from offset `from` on.  The inode may now end there while the backing file
-    /// still has old data, or be longer than the backing file.
+    /// Marks the cached checksums as stale after the file has changed from offset `from` on.  Data
+    /// past `from` is no longer trusted: it may be left over from before a truncation.
     pub fn invalidate(&self, from: u64) {
         let mut known = lock(&self.checksums);
         self.changes.fetch_add(1, Ordering::Relaxed);
@@ -135,7 +140,8 @@ impl Backing {
         self.changes.load(Ordering::Relaxed)
     }
 
-    /// Caches a window, unless the file has changed since `self.changes()` returned `changes`.
+    /// Caches the checksums of block range number `window`.  `changes` is the invalidation count
+    /// from before they were fetched; if it has moved, they may be stale and are dropped.
     pub fn cache_checksums(&self, window: u64, checksums: Checksums, changes: u64) {
         let mut known = lock(&self.checksums);
         if changes != self.changes() {
@@ -147,7 +153,8 @@ impl Backing {
         known.insert(window, checksums);
     }
 
-    /// Verifies `bytes` against the cached window, and drops that window unless they are valid.
+    /// Verifies `bytes`, a read of `wanted` bytes at `offset`, against the cached checksums.
+    /// Unless they are valid, evicts that range of checksums so that it is fetched again.
     pub fn verify(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
         let window = offset / BLOCK / CHECKSUM_WINDOW;
         let mut known = lock(&self.checksums);
@@ -168,8 +175,7 @@ impl Backing {
         checksums.is_some_and(|checksums| checksums.slice(first, count).is_some())
     }
 
-    /// Reads until `buf` is full or the file ends.  `uncached` asks the kernel not to cache the
-    /// data.
+    /// Reads until `buf` is full or the file ends.  `uncached` keeps it out of the page cache.
     pub fn read(&self, buf: &mut [u8], offset: u64, uncached: bool) -> io::Result<usize> {
         let file = &self.file;
         let mut n = 0;

@@ -53,12 +53,16 @@ pub struct RecentChanges {
 }
 
 impl RecentChanges {
+    /// Records that `ino` changed at log `index`, so that older responses are not cached.  The
+    /// record is kept while requests with IDs below `next` are in flight.
     pub fn record_inode(&mut self, ino: InodeNo, index: u64, next: ReqId) {
         let change = Change::or_later(self.inodes.get(&ino), index, next);
         self.inodes.insert(ino, change);
         self.push(index, next, Key::Inode(ino));
     }
 
+    /// Records that `name` changed at log `index`, so that older responses are not cached.  The
+    /// record is kept while requests with IDs below `next` are in flight.
     pub fn record_name(&mut self, parent: InodeNo, name: &[u8], index: u64, next: ReqId) {
         let names = self.names.entry(parent).or_default();
         let change = Change::or_later(names.get(name), index, next);
@@ -66,7 +70,8 @@ impl RecentChanges {
         self.push(index, next, Key::Name(parent, name.to_vec()));
     }
 
-    /// Treats every inode and name as changed, at `index` or at the highest index recorded.
+    /// Treats every inode and name as changed at log `index`, or at the highest index recorded if
+    /// that is later.  This replaces the individual records.
     pub fn record_all(&mut self, index: u64) {
         let highest = self.highest.max(index);
         *self = RecentChanges {
@@ -76,6 +81,8 @@ impl RecentChanges {
         };
     }
 
+    /// Queues `key` for pruning once all requests below `next` are done.  If the queue overflows,
+    /// everything is treated as changed instead.
     fn push(&mut self, index: u64, next: ReqId, key: Key) {
         self.highest = self.highest.max(index);
         self.order.push_back((next, key));
@@ -84,8 +91,8 @@ impl RecentChanges {
         }
     }
 
-    /// Forgets the changes that were reported before request `oldest`, the oldest in flight, was
-    /// sent.
+    /// Forgets the changes reported before request `oldest`, the oldest in flight, was sent: no
+    /// response can predate them.  A record with a different `next` is of a later change and stays.
     pub fn prune(&mut self, oldest: ReqId) {
         while self.order.front().is_some_and(|(next, _)| *next <= oldest) {
             let Some((next, key)) = self.order.pop_front() else {
@@ -102,7 +109,8 @@ impl RecentChanges {
         }
     }
 
-    /// Forgets the change of `name`, unless a later one has replaced it.
+    /// Forgets the change of `name` that was recorded with request ID `next`.  A record with
+    /// another ID is of a later change, and stays.
     fn prune_name(&mut self, parent: InodeNo, name: &[u8], next: ReqId) {
         let Some(names) = self.names.get_mut(&parent) else {
             return;
@@ -115,11 +123,13 @@ impl RecentChanges {
         }
     }
 
+    /// Whether a response as of log `index` misses a known change of `ino`.
     pub fn inode_changed_since(&self, ino: InodeNo, index: u64) -> bool {
         let at = self.inodes.get(&ino).map_or(0, |c| c.index);
         index < at.max(self.all_index)
     }
 
+    /// Whether a response as of log `index` misses a known change of `name`.
     pub fn name_changed_since(&self, parent: InodeNo, name: &[u8], index: u64) -> bool {
         let names = self.names.get(&parent);
         let at = names.and_then(|n| n.get(name)).map_or(0, |c| c.index);

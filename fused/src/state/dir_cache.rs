@@ -45,7 +45,8 @@ struct LastWriter {
 }
 
 impl DirCache {
-    /// Records that the local `op` was applied at `index`, and left the directories as in `dirs`.
+    /// Updates the cache after this mount's `op` was applied at log `index`: drops the entries that
+    /// it may have changed, and stores `dirs`, the new attributes from raftd's response.
     pub fn update(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
         match op {
             FsOp::Create { parent, .. }
@@ -64,7 +65,8 @@ impl DirCache {
         self.attrs.extend(known);
     }
 
-    /// Records that thread `pid` is about to get the reply to its change of `dirs`.
+    /// Records thread `pid` as the last to change `dirs`, just before it gets its reply.  This lets
+    /// `overtakes_writer` detect a GETATTR that races with that reply.
     pub fn record_writer(&mut self, pid: u32, dirs: &[Attr]) {
         if self.writers.len() >= DIRS_MAX {
             // Keep the most recent writers.  One change adds at most two entries.
@@ -79,9 +81,10 @@ impl DirCache {
         }
     }
 
-    /// Whether the directory must be invalidated before `attr` is sent to thread `pid`.  Linux
-    /// drops its cached attributes only when the writer runs again, and does not cache a reply that
-    /// another has overtaken.  Without the invalidation, the next stat(2) could go back in time.
+    /// Whether Linux's cached attributes of a directory must be invalidated before `attr` is sent
+    /// to thread `pid`.  True for the first GETATTR that shows a local change, if threads other
+    /// than the writer have asked too.  Linux drops the old attributes only when the writer runs
+    /// again, and may not cache this reply, so the next stat(2) could go back in time.
     pub fn overtakes_writer(&mut self, pid: u32, attr: &Attr) -> bool {
         let Some(writer) = self.writers.get_mut(&attr.ino) else {
             return false;

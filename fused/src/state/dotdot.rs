@@ -89,7 +89,8 @@ impl ParentPins {
         self.lookups.as_ref()?.try_clone().ok()
     }
 
-    /// Records that the kernel has found directory `ino` in `parent`.
+    /// Records that a lookup found directory `ino` in `parent`, and updates the child counts.  Only
+    /// for OpenBSD, where parents must be kept open for ".." to work.
     pub fn set_parent(&mut self, ino: InodeNo, parent: InodeNo) {
         if self.lookups.is_some() && ino != InodeNo::ROOT {
             let dir = self.dirs.entry(ino).or_default();
@@ -114,8 +115,9 @@ impl ParentPins {
         ino == InodeNo::ROOT || parent.is_some_and(|parent| parent != InodeNo::default())
     }
 
-    /// Makes the kernel look up `ino` at its new location, so that ".." leads to the new parent.
-    /// `ancestors` runs from a directory with a recorded path down to that parent.
+    /// After directory `ino` was moved, has dfsd's lookup process open it at its new location,
+    /// since OpenBSD updates ".." only on a lookup.  `ancestors` runs from a directory with a
+    /// recorded path down to the new parent.
     pub fn moved(&mut self, ino: InodeNo, ancestors: &[InodeNo], now: Instant) {
         let (Some(first), Some(dir)) = (ancestors.first(), self.dirs.get(&ino)) else {
             return;
@@ -133,8 +135,8 @@ impl ParentPins {
         self.send(path);
     }
 
-    /// Records a FORGET.  `known` is true if the kernel has looked the directory up again
-    /// meanwhile.
+    /// Records a FORGET of directory `ino`, whose next vnode will be a new one.  `known` is true if
+    /// the kernel has looked the directory up again meanwhile.
     pub fn forgotten(&mut self, ino: InodeNo, known: bool) {
         if let Some(dir) = self.dirs.get_mut(&ino) {
             (dir.known, dir.new) = (known, true);
@@ -142,7 +144,9 @@ impl ParentPins {
         }
     }
 
-    /// Returns the parent of `ino` if it must be pinned before `thread` gets its GETATTR reply.
+    /// Returns the parent of directory `ino` if the lookup process must open (pin) it before
+    /// `thread` gets its GETATTR reply.  OpenBSD may follow ".." next, and hangs if the parent's
+    /// vnode is gone.  A new vnode's first GETATTR is exempt: the parent is locked then.
     pub fn unpinned_parent(&mut self, ino: InodeNo, thread: u32, now: Instant) -> Option<InodeNo> {
         let dir = self.dirs.get_mut(&ino)?;
         if std::mem::take(&mut dir.new) {
@@ -154,20 +158,21 @@ impl ParentPins {
         (ino != InodeNo::ROOT && !is_open && self.lookup_thread != Some(thread)).then_some(parent)
     }
 
+    /// Whether the lookup process opened `ino` less than `since` ago, and so still holds it.
     fn is_open(&self, ino: InodeNo, now: Instant, since: Duration) -> bool {
         let mut open = self.open.iter();
         open.any(|(dir, at)| *dir == ino && now.duration_since(*at) < since)
     }
 
-    /// Asks the lookup process to open `ino`.  `done` then returns the deferred reply `id`; if the
-    /// process fails, that reply times out.
+    /// Asks the lookup process to open directory `ino` and its ancestors, which keeps their vnodes
+    /// alive.  The deferred reply `id` waits for that; if the process fails, the reply times out.
     pub fn pin(&mut self, ino: InodeNo, id: ReqId, now: Instant) {
         self.waiters.entry(ino).or_default().push(id);
         self.keep_open(&self.path(ino), now);
     }
 
-    /// Has the root and each directory on `path` opened, unless it stays open for half of
-    /// `OPEN_FOR`.
+    /// Asks the lookup process to open the root and each directory on `path`, top down, to keep
+    /// their vnodes alive.  Skips those that are already requested or were opened recently.
     fn keep_open(&mut self, path: &[InodeNo], now: Instant) {
         for len in 0..=path.len() {
             let path = path.get(..len).unwrap_or(path);
@@ -178,7 +183,8 @@ impl ParentPins {
         }
     }
 
-    /// Handles an acknowledgement of the lookup process.  Returns the deferred replies to resume.
+    /// Records that the lookup process has opened the oldest requested path.  Returns the deferred
+    /// replies that waited for that directory.
     pub fn done(&mut self, now: Instant) -> Vec<ReqId> {
         let Some(path) = self.sent.pop_front() else {
             return Vec::new();
@@ -191,8 +197,8 @@ impl ParentPins {
         self.waiters.remove(&ino).unwrap_or_default()
     }
 
-    /// Asks the lookup process to open `path`.  Does nothing if it is too long or the socket is
-    /// full.
+    /// Asks the lookup process to open `path`, sent as one line in which each component is the byte
+    /// `MARK` and an inode number.  Does nothing if the line is too long or the socket is full.
     fn send(&mut self, path: Vec<InodeNo>) {
         let name = |ino: &InodeNo| format!("{}{}", char::from(MARK), ino.0);
         let names: Vec<_> = path.iter().map(name).collect();
@@ -208,13 +214,14 @@ impl ParentPins {
         }
     }
 
-    /// Forgets the replies that wait for `ino`, after a timeout.
+    /// Forgets the replies that wait for the lookup process to open `ino`, after a timeout.
     pub fn cancel(&mut self, ino: InodeNo) {
         self.waiters.remove(&ino);
     }
 
-    /// Resolves a numeric name of an outstanding path, and remembers `thread` as the lookup
-    /// process.
+    /// Resolves a name of the form `MARK` + inode number, which dfsd's lookup process uses to open
+    /// a directory.  Only inodes on a path that fused has asked for resolve.  Remembers `thread` as
+    /// that process, so that its own requests are never made to wait for it.
     pub fn resolve_numeric(&mut self, name: &[u8], thread: u32) -> Option<InodeNo> {
         let (&MARK, digits) = name.split_first()? else {
             return None;
@@ -246,7 +253,8 @@ impl ParentPins {
         }
     }
 
-    /// Removes `ino` if it is forgotten and has no children, and likewise its ancestors.
+    /// Removes directory `ino` if the kernel has forgotten it and it is no other entry's parent,
+    /// and likewise its ancestors.
     fn drop_if_unused(&mut self, mut ino: InodeNo) {
         while let Some(dir) = self.dirs.get(&ino) {
             if dir.known || dir.children > 0 {

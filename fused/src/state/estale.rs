@@ -32,8 +32,7 @@ struct Retry {
     until: Instant,
     /// When the retry last looked up a name.  None if it has not yet.
     last_lookup: Option<Instant>,
-    /// Pinned inodes, each with the ID of its pin, because pins of earlier calls expire on their
-    /// own.
+    /// Pinned inodes, each with the ID of its pin, because pins of earlier calls expire too.
     pins: Vec<(ReqId, InodeNo)>,
     /// The inodes for which the call got ESTALE.
     failed_dirs: Vec<InodeNo>,
@@ -46,7 +45,8 @@ struct Retry {
 pub struct EstaleRetries(HashMap<u32, Retry>);
 
 impl EstaleRetries {
-    /// Records that thread `pid` gets ESTALE.  Thread 0 cannot be identified and is not tracked.
+    /// Records that thread `pid` gets ESTALE, after which the kernel retries its system call once.
+    /// Thread 0 cannot be identified and is not tracked.
     pub fn begin(&mut self, pid: u32, now: Instant) {
         if self.0.len() >= RETRIES_MAX {
             self.0.retain(|_, retry| retry.until > now);
@@ -64,7 +64,8 @@ impl EstaleRetries {
         }
     }
 
-    /// Records that thread `pid` gets ESTALE from a LOOKUP in `dir`.
+    /// Records that thread `pid` gets ESTALE from a LOOKUP in `dir`, so that the retry can be
+    /// recognized if it returns to `dir`.
     pub fn begin_from_lookup(&mut self, pid: u32, dir: InodeNo, now: Instant) {
         self.begin(pid, now);
         self.begin_lookup(pid, now);
@@ -81,21 +82,22 @@ impl EstaleRetries {
         }
     }
 
-    /// Returns true, once, if the thread is retrying after `begin_moved` and must not fail so
-    /// again.
+    /// Whether thread `pid` is retrying after an ESTALE for a changed path; clears that flag.  The
+    /// kernel retries only once, so the call must not fail for that reason again.
     pub fn take_moved(&mut self, pid: u32, now: Instant) -> bool {
         let retry = self.0.get_mut(&pid).filter(|retry| retry.until > now);
         retry.is_some_and(|retry| std::mem::take(&mut retry.moved))
     }
 
-    /// Whether the thread has already got ESTALE for `dir`, and so has not reached it by a name.
+    /// Whether thread `pid` has just got ESTALE for `dir`.  If its retry returns there, `dir` is
+    /// the working directory or an open one, and was not reached through a stale dentry.
     pub fn has_failed_in(&self, pid: u32, dir: InodeNo, now: Instant) -> bool {
         let retry = self.0.get(&pid).filter(|retry| retry.until > now);
         retry.is_some_and(|retry| retry.failed_dirs.contains(&dir))
     }
 
-    /// Whether the retry has looked up one of `dirs` or has returned to it, so that it is the
-    /// call's real target.
+    /// Whether one of `dirs` is the real target of the call that thread `pid` retries after ESTALE:
+    /// a fresh lookup has found (pinned) it, or the retry has returned to the inode that failed.
     fn is_intended(&self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
         let retry = self.0.get(&pid).filter(|retry| retry.until > now);
         retry.is_some_and(|retry| {
@@ -105,8 +107,9 @@ impl EstaleRetries {
         })
     }
 
-    /// Begins a retry for a thread that may have reached one of `dirs` through a stale dentry.
-    /// Returns false, and does nothing, if the thread's current retry has confirmed the target.
+    /// Decides whether thread `pid`, which may have reached one of `dirs` through a stale dentry,
+    /// must get ESTALE, and if so records the retry.  Returns false if the thread is already
+    /// retrying and a fresh path walk has led it to one of `dirs`.
     pub fn begin_if_unverified(&mut self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
         if self.is_intended(pid, dirs, now) {
             return false;
@@ -118,9 +121,8 @@ impl EstaleRetries {
         true
     }
 
-    /// Handles a call that failed because one of `dirs` is gone.  Begins a retry and returns true,
-    /// or ends the current retry and returns false if that has confirmed the directory as the
-    /// target.
+    /// Chooses the error for a call that failed because one of `dirs` was removed.  True: ESTALE,
+    /// so that the kernel walks the path again.  False: ENOENT, as it has already done that.
     pub fn begin_or_end(&mut self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
         let again = self.begin_if_unverified(pid, dirs, now);
         if !again {
@@ -129,7 +131,7 @@ impl EstaleRetries {
         again
     }
 
-    /// Records that the thread sends a LOOKUP.  Returns whether it is retrying.
+    /// Records that thread `pid` sends a LOOKUP.  Returns whether it is retrying after ESTALE.
     pub fn begin_lookup(&mut self, pid: u32, now: Instant) -> bool {
         match self.0.get_mut(&pid).filter(|retry| retry.until > now) {
             Some(retry) => {
@@ -140,7 +142,8 @@ impl EstaleRetries {
         }
     }
 
-    /// Records the response to the thread's LOOKUP, and extends the retry by the time that it took.
+    /// Records the response to a LOOKUP of a thread that is retrying after ESTALE.  The retry's
+    /// expiry is extended by the time that raftd took, so that a slow lookup does not use it up.
     pub fn end_lookup(&mut self, pid: u32, now: Instant) {
         if let Some(retry) = self.0.get_mut(&pid) {
             let asked = retry.last_lookup.replace(now);
@@ -148,28 +151,30 @@ impl EstaleRetries {
         }
     }
 
-    /// Records that a lookup of the thread has pinned `ino`.
+    /// Records that a lookup in the thread's ESTALE retry has pinned `ino`: raftd keeps the inode
+    /// even if it is unlinked.  `pin` identifies that reference.
     pub fn add_pin(&mut self, pid: u32, pin: ReqId, ino: InodeNo) {
         if let Some(retry) = self.0.get_mut(&pid) {
             retry.pins.push((pin, ino));
         }
     }
 
-    /// Whether a retrying thread may open `ino` even if it has a stale dentry: the retry has pinned
-    /// it, or has looked up no name at all, as when opening /proc/self/fd/N.
+    /// Whether thread `pid` is retrying after ESTALE and may open `ino` despite a stale dentry: a
+    /// fresh lookup has found (pinned) it, or the retry used no name, as with /proc/self/fd/N.
     pub fn may_open(&self, pid: u32, ino: InodeNo, now: Instant) -> bool {
         let retry = self.0.get(&pid).filter(|retry| retry.until > now);
         let has_pin = |retry: &Retry| retry.pins.iter().any(|(_, pinned)| *pinned == ino);
         retry.is_some_and(|retry| retry.last_lookup.is_none() || has_pin(retry))
     }
 
-    /// Records that the thread's system call has completed.
+    /// Ends the thread's ESTALE retry, if any, because its system call has completed.
     pub fn end(&mut self, pid: u32) {
         self.0.remove(&pid);
     }
 
-    /// Called when a pin times out.  Returns a new deadline if the thread is still retrying, and
-    /// None if the caller must release the pin.
+    /// Called when the timer of `pin`, an inode reference taken for an ESTALE retry, fires.
+    /// Returns a new deadline if thread `pid` is still retrying, and None if the caller must
+    /// release the pin.
     pub fn expire_pin(&mut self, pid: u32, pin: ReqId, now: Instant) -> Option<Instant> {
         let retry = self.0.get_mut(&pid)?;
         let at = retry.pins.iter().position(|(pinned, _)| *pinned == pin)?;

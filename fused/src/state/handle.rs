@@ -115,7 +115,7 @@ impl Handles {
         handles.any(|handle| handle.ino == ino && handle.write)
     }
 
-    /// The handle's stored error, or EIO if it has lost a lock.
+    /// The unreported error of an earlier write on `fh`, or EIO if its file lock has expired.
     pub fn error(&self, fh: Fh) -> Option<FsError> {
         let handle = self.table.get(&fh)?;
         match handle.lost_lock {
@@ -124,14 +124,16 @@ impl Handles {
         }
     }
 
-    /// Returns and clears the handle's stored error.  The EIO of a lost lock is never cleared.
+    /// Returns and clears the unreported error of an earlier write on `fh`.  The EIO of a handle
+    /// whose file lock has expired is never cleared.
     pub fn take_error(&mut self, fh: Fh) -> Option<FsError> {
         let error = self.error(fh);
         self.table.get_mut(&fh)?.error = None;
         error
     }
 
-    /// Returns the stored error with which a WRITE must fail, and records the WRITE's position.
+    /// Returns the error of an earlier, acknowledged write with which this WRITE must fail, and
+    /// records the WRITE's position.
     ///
     /// A WRITE that continues the previous one may be part of the same write(2), which Linux splits
     /// at 1 MiB, at a partial page and at a page fault.  If a later part fails, the program sees
@@ -171,8 +173,9 @@ impl Handles {
         }
     }
 
-    /// Returns the failed write's error if this truncation may be its rollback.  A program's own
-    /// ftruncate(2) can look the same, but is taken as real if the kernel's size has changed since.
+    /// Returns the error of a failed WRITE if this truncation to `size` may be Linux's attempt to
+    /// undo it: same thread and size, and the kernel's file size has not changed since.  A
+    /// program's own ftruncate(2) can look the same.
     pub fn take_rollback(
         &mut self,
         fh: Fh,
@@ -185,6 +188,7 @@ impl Handles {
         same.then_some(rollback.error)
     }
 
+    /// Records that a file lock taken through `fh` has expired, so that its I/O fails with EIO.
     pub fn set_lost_lock(&mut self, fh: Fh) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.lost_lock = true;
@@ -195,7 +199,8 @@ impl Handles {
         self.table.get(&fh).is_some_and(|handle| handle.lost_lock)
     }
 
-    /// Records that thread `creator` has created the file with `fh`.
+    /// Records that thread `creator` has created the file with `fh`.  Its SETATTRs may then be
+    /// acknowledged before they are applied, so the close must wait for them.
     pub fn set_creator(&mut self, fh: Fh, creator: u32) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.waits_at_close = true;

@@ -140,7 +140,8 @@ impl<W> Default for Inode<W> {
 }
 
 impl<W> Inode<W> {
-    /// Records attributes that are sent to the kernel.  Returns false if newer ones have been seen.
+    /// Records attributes, valid as of log `index`, that are sent to the kernel.  Returns false if
+    /// newer ones have been seen.
     pub fn record_sent(&mut self, attr: &Attr, index: u64) -> bool {
         self.mode = if attr.is_file() { attr.mode } else { 0 };
         self.update_atime_due(attr);
@@ -153,7 +154,8 @@ impl<W> Inode<W> {
         newest
     }
 
-    /// The owner against which the kernel checks permissions, or `NOBODY` if that is uncertain.
+    /// The owner against which the kernel checks permissions.  After a remote chown that is
+    /// unknown, and the result is `NOBODY`, which matches no user.
     pub fn owner(&self) -> Option<u32> {
         match self.owner_changed {
             true => Some(NOBODY),
@@ -174,7 +176,7 @@ impl<W> Inode<W> {
         self.owner_changed = true;
     }
 
-    /// Records the owner and group of an early SETATTR reply.
+    /// Records the owner and group sent to the kernel for a SETATTR that is not applied yet.
     pub fn record_accepted(&mut self, attr: &Attr) {
         self.owner = Some(attr.uid);
         self.group = Some(attr.gid);
@@ -189,20 +191,21 @@ impl<W> Inode<W> {
         self.size = self.size.max(end);
     }
 
-    /// Whether attributes as of `index` are at least as new as all that have been seen.
+    /// Whether attributes as of log `index` are at least as new as all that have been seen.
     pub fn is_newest(&self, index: u64) -> bool {
         index >= self.index
     }
 
-    /// Records attributes that are not sent to the kernel.  Returns true if they lack a set-ID bit
-    /// that the kernel still caches.
+    /// Records attributes from a response whose FUSE reply carries none, such as that to a WRITE.
+    /// Returns true if they lack a set-ID bit that the kernel still caches and so must drop.
     pub fn record_unsent(&mut self, attr: &Attr, index: u64) -> bool {
         self.update_atime_due(attr);
         self.index = self.index.max(index);
         self.mode & !attr.mode & (S_ISUID | S_ISGID) != 0
     }
 
-    /// Computes from `attr` when a read will next update the access time.
+    /// Computes from `attr` when a read must next update the access time, as with relatime.
+    /// `i64::MIN` means at once, and `i64::MAX` not until the attributes change.
     fn update_atime_due(&mut self, attr: &Attr) {
         self.last_ctime = attr.ctime;
         self.atime_due = match atime_due(attr) {
@@ -224,7 +227,8 @@ impl<W> Inode<W> {
         }
     }
 
-    /// Returns `is_atime_due`, and marks the read as reported.
+    /// Whether a read must be reported to raftd to update the access time.  If so, later reads are
+    /// not reported until the inode changes.
     pub fn take_atime_due(&mut self) -> bool {
         let due = self.is_atime_due();
         if due {
@@ -239,8 +243,8 @@ impl<W> Inode<W> {
         self.atime_due = i64::MIN;
     }
 
-    /// Stores attributes sent to OpenBSD.  If `valid`, they are served from here until
-    /// `clear_cache`.  Otherwise they are only a fallback, and do not replace valid ones.
+    /// Stores attributes sent to OpenBSD, which caches none itself.  If `valid`, they answer
+    /// GETATTR until invalidated.  Others are only a fallback, and do not replace valid ones.
     pub fn cache_attr(&mut self, attr: &Attr, valid: bool) {
         if valid || !self.attr_valid {
             self.last_attr = Some(Box::new(attr.clone()));
@@ -337,8 +341,8 @@ impl<W> Inodes<W> {
             .is_some_and(|active| active.pending.has_any())
     }
 
-    /// Queues `wake` behind the inode's pending mutations in `range`, or returns it if there are
-    /// none.
+    /// Queues the callback `wake` until the inode's unapplied mutations that overlap `range` (None:
+    /// all) complete.  If there are none, returns it as `Err` for the caller to run.
     pub fn wait_pending(
         &mut self,
         ino: InodeNo,
@@ -357,7 +361,9 @@ impl<W> Inodes<W> {
             .map_or(Vec::new(), |active| active.pending.end(id))
     }
 
-    /// Counts a lookup of `ino` in `parent`.  Must be called before the reply is sent.
+    /// Raises the FUSE lookup count of `ino`, found in `parent`; call it before the reply is sent.
+    /// An inode that is new to the kernel gets a fresh cache state and, if there are more than
+    /// `KNOWN_MAX`, adds to the number of inodes to examine for eviction.
     pub fn looked_up(&mut self, ino: InodeNo, parent: InodeNo) -> &mut Inode<W> {
         if !self.is_known(ino) {
             self.instantiations += 1;
@@ -387,7 +393,8 @@ impl<W> Inodes<W> {
         over
     }
 
-    /// Marks a removed directory to be kept until the kernel forgets it.  Returns false if it has.
+    /// Marks a removed directory, so that raftd's reference to it is released when the kernel
+    /// forgets it.  Returns false if the kernel already has.
     pub fn keep_orphan(&mut self, ino: InodeNo) -> bool {
         let known = self.is_known(ino);
         if known {
@@ -417,13 +424,15 @@ impl<W> Inodes<W> {
         ino == InodeNo::ROOT || self.table.get(&ino).is_some_and(|i| i.nlookup > 0)
     }
 
-    /// Takes the number of inodes to examine for pruning, once there are enough for a batch.
+    /// Takes the number of inodes to examine for eviction from the kernel's cache, once there are
+    /// enough for a batch.
     pub fn prune_due(&mut self) -> Option<usize> {
         let is_due = self.prune_due >= PRUNE_BATCH_MIN;
         is_due.then(|| std::mem::take(&mut self.prune_due))
     }
 
-    /// Examines the next `count` inodes, round robin, and returns those not open or being changed.
+    /// Examines the next `count` inodes, round robin, and returns those that the kernel may be
+    /// asked to evict: neither open nor being changed.
     pub fn prune_candidates(&mut self, count: usize) -> Vec<InodeNo> {
         let after = (Bound::Excluded(self.prune_cursor), Bound::Unbounded);
         let next: Vec<_> = self.table.range(after).take(count).collect();
@@ -435,8 +444,8 @@ impl<W> Inodes<W> {
         idle
     }
 
-    /// Marks everything that the kernel caches as stale.  Returns the inodes that it knows, and the
-    /// directories whose listing it may have cached.
+    /// Records that all cached attributes and pages (from offset 0) are about to be invalidated.
+    /// Returns the inodes that the kernel knows, and the directories whose listing it may cache.
     pub fn invalidate_all(&mut self) -> (Vec<InodeNo>, Vec<InodeNo>) {
         let mut known = vec![InodeNo::ROOT];
         let mut listed = Vec::new();
@@ -455,7 +464,8 @@ impl<W> Inodes<W> {
         (known, listed)
     }
 
-    /// Stores attributes sent to OpenBSD, if the kernel knows the inode.  See `Inode::cache_attr`.
+    /// Stores attributes in fused's own cache (OpenBSD), if the kernel knows the inode.  Unless
+    /// `valid`, they serve only as a fallback when raftd does not respond.
     pub fn cache_attr(&mut self, attr: &Attr, valid: bool) {
         let known = self.is_known(attr.ino);
         if known {
@@ -463,20 +473,21 @@ impl<W> Inodes<W> {
         }
     }
 
+    /// Invalidates fused's cached attributes of `ino` and, if `bytes` is set, its readahead data.
     pub fn clear_cache(&mut self, ino: InodeNo, bytes: bool) {
         if let Some(inode) = self.table.get_mut(&ino) {
             inode.clear_cache(bytes);
         }
     }
 
+    /// Invalidates all of fused's cached attributes and, if `bytes` is set, all readahead data.
     pub fn clear_all_caches(&mut self, bytes: bool) {
         self.table
             .values_mut()
             .for_each(|inode| inode.clear_cache(bytes));
     }
 
-    /// Decides how readahead serves a READ.  It is used only for open files without pending
-    /// mutations.
+    /// Decides how readahead serves a READ.  Only open files without pending mutations use it.
     pub fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> ReadPlan {
         let active = self.if_active(ino);
         // A partly applied write must not be cached.
@@ -502,8 +513,7 @@ impl<W> Inodes<W> {
         }
     }
 
-    /// Frees the resources of `ino` if it is closed, and its entry if the kernel has forgotten it
-    /// too.
+    /// Frees the resources of `ino` if it is closed, and its entry if the kernel forgot it too.
     pub fn drop_if_unused(&mut self, ino: InodeNo) {
         let Some(inode) = self.table.get_mut(&ino) else {
             return;
@@ -526,8 +536,8 @@ impl<W> Inodes<W> {
         }
     }
 
-    /// Stores the backing file of an open inode.  At the limit, closes one that was not read
-    /// recently.
+    /// Stores the descriptor of raftd's data file for an open inode.  At the descriptor limit,
+    /// closes one that was not read recently.
     pub fn set_backing(&mut self, ino: InodeNo, backing: Arc<Backing>) {
         let Some(active) = self.if_active(ino).filter(|active| active.opens > 0) else {
             return;
@@ -540,6 +550,7 @@ impl<W> Inodes<W> {
         debug_assert!(self.clock.len() <= self.backing_max);
     }
 
+    /// Puts `ino` at the end of the second-chance (clock) queue for closing backing files.
     fn append_to_clock(&mut self, ino: InodeNo) {
         self.last_slot += 1;
         let slot = self.last_slot;

@@ -104,13 +104,16 @@ struct InodeQueue {
 /// Deferred replies, each with the value of `Coalescing::taken` that it waits for.
 type Fences = VecDeque<(u64, ReqId)>;
 
-/// Removes and returns the replies whose fence `taken` has reached.
+/// Removes and returns the deferred replies that may resume now that `taken` entries have left the
+/// invalidation queue.  Each fence is the count that a reply waits for, and the reply's ID.
 fn passed(fences: &mut Fences, taken: u64) -> Vec<ReqId> {
     let ready = fences.iter().take_while(|(last, _)| *last <= taken).count();
     fences.drain(..ready).map(|(_, id)| id).collect()
 }
 
 impl InodeQueue {
+    /// Queues an invalidation.  One already queued for `ino` is merged with it: the lower offset of
+    /// stale data and the newer end of file win.
     fn push(&mut self, ino: InodeNo, inval: InodeInval) {
         self.queue.push(ino, inval, |old, new| {
             old.data = match (old.data, new.data) {
@@ -184,6 +187,7 @@ impl Invalidations {
         }
     }
 
+    /// Queues an invalidation of the attributes of `ino`, and of its pages from offset `data`.
     pub fn push_inode(&self, ino: InodeNo, data: Option<u64>) {
         self.push_inval(ino, InodeInval { data, eof: None });
     }
@@ -193,6 +197,7 @@ impl Invalidations {
         self.inode_ready.notify_one();
     }
 
+    /// Queues an invalidation of a dentry.  `lost` is the inode that the name used to refer to.
     pub fn push_entry(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>) {
         let mut entries = lock(&self.entries);
         let key = (parent, name.to_vec());
@@ -201,19 +206,20 @@ impl Invalidations {
         self.entry_ready.notify_one();
     }
 
-    /// Queues an invalidation of all names.
+    /// Queues an invalidation of all dentries (FUSE_NOTIFY_INC_EPOCH).
     pub fn push_epoch(&self) {
         lock(&self.entries).epoch.get_or_insert(0);
         self.entry_ready.notify_one();
     }
 
-    /// Queues the examination of `count` inodes for pruning.
+    /// Asks the notifier thread to examine `count` inodes and have the kernel evict unused ones.
     pub fn push_prune(&self, count: usize) {
         lock(&self.entries).prune += count;
         self.entry_ready.notify_one();
     }
 
-    /// Queues invalidations of all names, of `inodes`, and of the cached listings of `listed`.
+    /// Queues invalidations of all dentries, of `inodes`, and of the cached listings of the
+    /// directories `listed`.  A listing is dropped along with any name, here the dummy `NO_NAME`.
     pub fn push_all(&self, inodes: &[InodeNo], listed: &[InodeNo]) {
         *lock(&self.entries).epoch.get_or_insert(0) += 1;
         listed
@@ -227,7 +233,8 @@ impl Invalidations {
         lock(&self.inodes).is_queued(ino)
     }
 
-    /// Defers reply `id` until `ino` has left the queue.  Returns false if it is not queued.
+    /// Makes reply `id` wait until the queued invalidation of `ino` has reached the kernel.
+    /// Returns false if there is none.
     pub fn defer_for_inode(&self, ino: InodeNo, id: ReqId) -> bool {
         let mut inodes = lock(&self.inodes);
         let queued = inodes.is_queued(ino);
@@ -237,8 +244,8 @@ impl Invalidations {
         queued
     }
 
-    /// Defers reply `id` until everything now in the name queue, and then everything in the inode
-    /// queue, has been sent.  Returns false if both are idle.
+    /// Makes reply `id` wait until the dentry invalidations queued now, and after them the inode
+    /// invalidations, have reached the kernel.  Returns false if there are none.
     pub fn defer_for_all(&self, id: ReqId) -> bool {
         let mut entries = lock(&self.entries);
         if entries.active || entries.epoch.is_some() || entries.queue.len() > 0 {
@@ -250,8 +257,8 @@ impl Invalidations {
         self.defer_for_inodes(id)
     }
 
-    /// Defers reply `id` until the inodes queued now have been sent.  Returns false if there are
-    /// none.
+    /// Makes reply `id` wait until the inode invalidations queued now have reached the kernel.
+    /// Returns false if there are none.
     fn defer_for_inodes(&self, id: ReqId) -> bool {
         let mut inodes = lock(&self.inodes);
         let queued = inodes.active.is_some() || inodes.queue.len() > 0;
@@ -262,7 +269,9 @@ impl Invalidations {
         queued
     }
 
-    /// Completes the task from `next_entry`.  Returns the deferred replies to resume.
+    /// Records that the notifier has sent a dentry invalidation, and returns the deferred replies
+    /// to resume.  None resume while an invalidation of all dentries (`epoch`) is queued, and those
+    /// that must still wait for inode invalidations move to that queue.
     pub fn entry_done(&self) -> Vec<ReqId> {
         let mut entries = lock(&self.entries);
         entries.active = false;
@@ -276,7 +285,8 @@ impl Invalidations {
         passed.into_iter().filter(ready).collect()
     }
 
-    /// Blocks until an inode invalidation is queued, and returns it.
+    /// Blocks until an inode invalidation is queued, and returns it.  If the queue holds only
+    /// retries, for inodes that the kernel is still instantiating, pauses first so as not to spin.
     pub fn next_inode(&self) -> (InodeNo, InodeInval) {
         let mut inodes = lock(&self.inodes);
         loop {
@@ -311,7 +321,8 @@ impl Invalidations {
         ready
     }
 
-    /// Blocks until there is a task for the notifier of names, and returns it.
+    /// Blocks until the thread that invalidates dentries has a task.  Invalidating all of them
+    /// (`Epoch`) comes first, then single names, then evicting unused inodes (`Prune`).
     pub fn next_entry(&self) -> EntryWork {
         let mut entries = lock(&self.entries);
         loop {

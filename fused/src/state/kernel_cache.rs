@@ -79,8 +79,7 @@ struct SizeChecks {
 }
 
 impl KernelCache {
-    /// The state of an inode that the kernel instantiates from a reply, whose size it always
-    /// accepts.
+    /// The state of an inode that the kernel instantiates from a reply, whose size it accepts.
     pub fn new() -> KernelCache {
         KernelCache {
             notified: Some(Tick::default()),
@@ -89,8 +88,8 @@ impl KernelCache {
         }
     }
 
-    /// Resets the state when the kernel instantiates the inode again.  The unique number
-    /// `instantiation` keeps replies from the inode's earlier life from counting as confirmation.
+    /// Resets the state when the kernel instantiates a forgotten inode again.  `instantiation` is
+    /// unique, so that a reply from the inode's earlier life cannot match the new generation.
     pub fn renew(&mut self, instantiation: u64) {
         *self = KernelCache {
             generation: instantiation << 32,
@@ -100,14 +99,15 @@ impl KernelCache {
         };
     }
 
-    /// Records that attributes are sent to the kernel.  Returns whether it may cache them.
+    /// Records that attributes are sent to the kernel, and returns whether they may get a TTL.
+    /// After `stale` ones, none do until the kernel has certainly accepted current attributes.
     pub fn send_attrs(&mut self, stale: bool) -> bool {
         self.uncacheable |= stale;
         self.has_attrs |= !self.uncacheable;
         !self.uncacheable
     }
 
-    /// Records buffered I/O up to offset `end`.
+    /// Records that the kernel's page cache may hold the file's data up to offset `end`.
     pub fn add_pages(&mut self, end: u64) {
         self.pages_end = self.pages_end.max(end.next_multiple_of(PAGE));
     }
@@ -116,8 +116,8 @@ impl KernelCache {
         self.pages_end > from
     }
 
-    /// Records a remote change, with `data` as the offset from which the file data changed.
-    /// Returns whether the kernel may have cached any of it, and so needs an invalidation.
+    /// Records a change by another mount, which stops attribute caching for the inode.  `data` is
+    /// the offset from which file data changed.  Returns whether the kernel needs an invalidation.
     pub fn remote_change(&mut self, data: Option<u64>) -> bool {
         self.uncacheable = true;
         self.generation += 1;
@@ -128,8 +128,8 @@ impl KernelCache {
         self.uncacheable
     }
 
-    /// Records that an invalidation is queued, which covers the pages from offset `data` if that is
-    /// set.
+    /// Records that an invalidation is queued for the kernel: of the attributes, and of the pages
+    /// from offset `data` if that is set.  Linux may then discard attribute replies in flight.
     pub fn begin_notify(&mut self, data: Option<u64>) {
         self.has_attrs = false;
         self.generation += 1;
@@ -139,7 +139,7 @@ impl KernelCache {
         }
     }
 
-    /// Records that the last queued invalidation completed at `at`.
+    /// Records that the kernel has processed the last queued invalidation, at logical time `at`.
     pub fn notified(&mut self, at: Tick) {
         self.notified = Some(at);
     }
@@ -172,7 +172,7 @@ impl KernelCache {
         self.changed_at.is_none_or(settled)
     }
 
-    /// Records that the kernel may adopt `size` as the file size.
+    /// Lowers the known minimum of the kernel's file size, because the kernel may adopt `size`.
     pub fn lower_min_size(&mut self, size: u64) {
         self.min_size = self.min_size.min(size);
     }
@@ -181,29 +181,33 @@ impl KernelCache {
         self.min_size
     }
 
-    /// Records that `size` is pushed to the kernel.
+    /// Raises the known minimum of the kernel's file size, because `size` is pushed to it.
     pub fn raise_min_size(&mut self, size: u64) {
         self.min_size = self.min_size.max(size);
     }
 
+    /// Records the file size as of log `index`, so that an older reply does not undo it.
     pub fn record_eof(&mut self, index: u64, size: u64) {
         self.last_eof = Some(Box::new((index, size)));
     }
 
-    /// The size to send for attributes as of `index`: `size`, unless a newer one is recorded.
-    /// Linux would let the reply to a mutation overwrite a newer size that was pushed.
+    /// The file size for a reply as of log `index`: `size`, unless raftd has reported a newer one.
+    /// Linux would let the reply to a mutation overwrite a newer size that fused has pushed to it.
     pub fn newest_size(&self, index: u64, size: u64) -> u64 {
         let later = self.last_eof.as_ref().filter(|end| end.0 > index);
         later.map_or(size, |end| end.1)
     }
 
+    /// Counts a thread that is about to fetch the file size.  Page invalidations wait for it, up to
+    /// `SIZE_CHECK_MAX`, because they would make Linux discard its GETATTR reply.
     fn begin_size_check(&mut self, now: Instant) {
         let checks = self.size_checks.get_or_insert_default();
         checks.threads += 1;
         checks.until = Some(now + SIZE_CHECK_MAX);
     }
 
-    /// Ends one thread's size check.  Returns true if postponed pages can be dropped now.
+    /// Records that one thread no longer delays page invalidations in order to fetch the file size.
+    /// Returns true if it was the last, and a delayed invalidation must be sent now.
     pub fn end_size_check(&mut self) -> bool {
         let Some(checks) = &mut self.size_checks else {
             return false;
@@ -217,9 +221,10 @@ impl KernelCache {
         over
     }
 
-    /// Tries to postpone the invalidation of the pages from offset `from`.  Returns None if no size
-    /// check is running, so that the caller must invalidate now; `Some(Some(deadline))` if the
-    /// caller must start a timer; and `Some(None)` if it was merged with an earlier postponed one.
+    /// Delays the invalidation of the pages from offset `from` while a thread fetches the file
+    /// size, since Linux would discard its GETATTR reply.  Returns None if the caller must
+    /// invalidate now, `Some(Some(deadline))` if it must set a timer, and `Some(None)` if one is
+    /// already set.
     pub fn postpone_drop(&mut self, from: u64, now: Instant) -> Option<Option<Instant>> {
         let checks = self.size_checks.as_mut()?;
         let checking = checks.threads > 0 && checks.until.is_some_and(|until| until > now);
@@ -239,28 +244,29 @@ impl KernelCache {
         }
     }
 
-    /// Whether a page invalidation is postponed.
+    /// Whether a page invalidation is being delayed, so that the kernel still has stale pages.
     pub fn has_stale_pages(&self) -> bool {
         self.size_checks
             .as_ref()
             .is_some_and(|checks| checks.stale.is_some())
     }
 
-    /// Takes the offset of the postponed invalidation, if the size checks have ended or it is due.
+    /// Takes the start offset of a page invalidation that was delayed while threads fetched the
+    /// file size, once they have all finished or its deadline has passed.
     pub fn take_stale_pages(&mut self, now: Instant) -> Option<u64> {
         let checks = self.size_checks.as_mut()?;
         let over = |old: &mut (u64, Instant)| checks.threads == 0 || old.1 <= now;
         checks.stale.take_if(over).map(|(from, _)| from)
     }
 
-    /// Records that the kernel has accepted attributes sent in `generation`.  The inode becomes
-    /// cacheable if nothing has happened to it since.
+    /// Records that the kernel has accepted attributes sent in `generation`.  If no change or
+    /// invalidation has advanced the generation since, attributes may get a TTL again.
     pub fn confirm(&mut self, generation: u64) {
         self.uncacheable &= self.generation != generation;
     }
 
-    /// Whether the kernel will accept the reply to a request sent after `since`, barring new
-    /// events.
+    /// Whether Linux will accept the attributes for a request sent after logical time `since`.  It
+    /// may discard them if an invalidation or a local mutation overlaps the request.
     fn will_accept(&self, since: Tick, now: Instant) -> bool {
         self.notified.is_some_and(|at| at <= since) && self.is_settled(now)
     }
@@ -290,26 +296,30 @@ impl ThreadTable {
         self.now
     }
 
-    /// Called for a thread's new request.  Takes the inode and generation that this confirms.
+    /// Called for a thread's new request, which proves that the kernel has processed its last
+    /// attribute reply.  Takes that reply's inode and cache generation, if they await this proof.
     pub fn take_confirmed(&mut self, pid: u32) -> Option<(InodeNo, u64)> {
         self.table.get_mut(&pid)?.unconfirmed.take()
     }
 
-    /// Ends the thread's size check if it has been sent the size, and returns the inode.
+    /// If thread `pid` was delaying page invalidations of an inode until it got the file size, and
+    /// has now been sent it, ends that state and returns the inode.
     pub fn take_finished_check(&mut self, pid: u32) -> Option<InodeNo> {
         let thread = self.table.get_mut(&pid).filter(|thread| thread.got_size)?;
         thread.size_check.take()
     }
 
-    /// Ends the thread's size check if it is for `ino`.  Returns whether it was.
+    /// Stops thread `pid` from delaying page invalidations of `ino` until it gets the file size.
+    /// Returns whether it was doing so.
     pub fn end_size_check(&mut self, pid: u32, ino: InodeNo) -> bool {
         let thread = self.table.get_mut(&pid);
         let thread = thread.filter(|thread| thread.size_check == Some(ino));
         thread.and_then(|thread| thread.size_check.take()).is_some()
     }
 
-    /// Begins a size check of `ino` for thread `pid`.  Returns the inode of the thread's previous
-    /// check, which the caller must end.
+    /// Begins a size check: page invalidations of `ino` are delayed until thread `pid` has fetched
+    /// the file size, or Linux would discard that reply.  A thread has one check at a time; returns
+    /// the inode of its previous one, which the caller must end.  Pid 0 is an unknown thread.
     pub fn begin_size_check(
         &mut self,
         pid: u32,
@@ -330,6 +340,7 @@ impl ThreadTable {
         self.put(pid, thread)?.size_check
     }
 
+    /// Replaces the thread's state and returns the old one.  A full table is cleared first.
     fn put(&mut self, pid: u32, thread: ThreadState) -> Option<ThreadState> {
         if self.table.len() >= THREADS_MAX {
             self.table.clear();
@@ -337,8 +348,9 @@ impl ThreadTable {
         self.table.insert(pid, thread)
     }
 
-    /// Records that thread `pid` is sent attributes of an uncacheable inode.  `last` says that they
-    /// include every known change and that no mutation is pending.
+    /// Records that thread `pid` is sent attributes of an inode whose caching a remote change has
+    /// suspended.  If they are current (`last`) and Linux is sure to accept them, the thread's next
+    /// request re-enables caching.  Also notes if the thread was waiting for this file's size.
     pub fn note_attr_reply(
         &mut self,
         pid: u32,

@@ -51,7 +51,8 @@ impl<W> Default for Pending<W> {
 }
 
 impl<W> Pending<W> {
-    /// Adds a mutation.  `range` covers the bytes that it changes, and is empty if there are none.
+    /// Adds a mutation that raftd has yet to apply.  `range` covers the bytes that it changes, and
+    /// is empty if it changes only attributes.
     pub fn begin(&mut self, id: ReqId, range: Range<u64>) {
         debug_assert!(self.mutations.last().is_none_or(|last| last.id < id));
         self.mutations.push(Mutation { id, range });
@@ -72,8 +73,7 @@ impl<W> Pending<W> {
         ready
     }
 
-    /// Whether a mutation with an ID up to `upto` overlaps `range`, or exists at all if that is
-    /// None.
+    /// Whether a mutation with an ID up to `upto` overlaps `range` (None: any range).
     fn blocks(&self, upto: ReqId, range: &Option<Range<u64>>) -> bool {
         self.mutations.iter().any(|m| {
             let touched = range.as_ref().is_none_or(|range| overlap(&m.range, range));
@@ -82,8 +82,7 @@ impl<W> Pending<W> {
     }
 
     /// Queues `wake` behind the current mutations that overlap `range` (None: all), or returns it
-    /// as `Err` if there are none.  Later mutations do not count, or a writer could starve a
-    /// reader.
+    /// as `Err` if there are none.  Later mutations do not count, so a reader cannot starve.
     pub fn wait(&mut self, range: Option<Range<u64>>, wake: W) -> Result<(), W> {
         let Some(upto) = self.mutations.last().map(|m| m.id) else {
             return Err(wake);

@@ -55,7 +55,8 @@ pub struct Readahead {
 }
 
 impl Readahead {
-    /// Decides how to serve a READ.  Only a small sequential one starts a fill.
+    /// Decides how to serve a READ: from the buffer (`Hit`), by reading ahead into it (`Fill`), or
+    /// directly (`Bypass`).  Only a small sequential READ starts a fill, and only one at a time.
     pub fn plan(&mut self, offset: u64, size: u32) -> ReadPlan {
         let sequential = offset == self.next;
         self.next = offset.saturating_add(u64::from(size));
@@ -83,8 +84,8 @@ impl Readahead {
         Some((bytes, range))
     }
 
-    /// Stores the data of a fill; a short one marks the end of the file.  Returns false, and stores
-    /// nothing, if the buffer was cleared after the fill began.
+    /// Stores data that was read ahead; a short read marks the end of the file.  Returns false, and
+    /// stores nothing, if the buffer was invalidated after the read `fill_id` began.
     pub fn filled(&mut self, fill_id: FillId, offset: u64, bytes: &[u8]) -> bool {
         if fill_id != FillId(self.generation) {
             return false;

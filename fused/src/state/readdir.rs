@@ -40,6 +40,7 @@ pub struct DirStreams {
 }
 
 impl DirStreams {
+    /// Opens a stream on `dir`, and returns its handle.
     pub fn open(&mut self, dir: InodeNo) -> Fh {
         self.last += 1;
         let fh = Fh(self.last);
@@ -71,8 +72,9 @@ impl DirStreams {
         }
     }
 
-    /// The end of stream `fh`, which continues at `after` in a directory that now ends at `last`.
-    /// Starting or rewinding a stream sets its end to `last`.  An unknown handle has no limit.
+    /// The last position that stream `fh` may list, so that names created after it began cannot
+    /// keep it going for ever.  The stream continues at `after`, and the directory now ends at
+    /// `last`.  Starting or rewinding fixes the limit at `last`; an unknown handle has none.
     pub fn end(&mut self, dir: InodeNo, fh: Fh, after: Cookie, last: Cookie) -> Cookie {
         let readers = self.table.get_mut(&dir).map(|l| l.readers.iter_mut());
         match readers.and_then(|mut all| all.find(|(reader, _)| *reader == fh)) {
@@ -82,8 +84,8 @@ impl DirStreams {
         }
     }
 
-    /// Whether the kernel may cache a listing that ends at `last` as complete.  If so, `last`
-    /// becomes the end of all open streams.
+    /// Whether the kernel may cache a listing that ends at position `last` as complete.  All open
+    /// streams would continue in that cache, so none may have another end; unread ones adopt it.
     pub fn may_cache(&mut self, dir: InodeNo, last: Cookie) -> bool {
         let Some(open_dir) = self.table.get_mut(&dir) else {
             return false;

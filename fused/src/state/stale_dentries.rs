@@ -44,6 +44,7 @@ struct StaleEntry {
 pub struct StaleDentries(HashMap<Option<InodeNo>, StaleEntry>);
 
 impl StaleDentries {
+    /// Records that a remote change at log `index` removed or replaced `name`, which led to `ino`.
     pub fn record(&mut self, ino: InodeNo, (parent, name): (InodeNo, &[u8]), index: u64) {
         let names = &mut self.add(Some(ino), index).names;
         let name = (parent, name.to_vec());
@@ -54,10 +55,12 @@ impl StaleDentries {
         names.push(name);
     }
 
+    /// Records that any dentry cached before log `index` may be stale.
     pub fn record_all(&mut self, index: u64) {
         self.add(None, index);
     }
 
+    /// Counts one more queued dentry invalidation for `ino` (None: all), and returns its entry.
     fn add(&mut self, ino: Option<InodeNo>, index: u64) -> &mut StaleEntry {
         let lost = self.0.entry(ino).or_insert(StaleEntry {
             index,
@@ -84,7 +87,8 @@ impl StaleDentries {
         self.0.contains_key(&None)
     }
 
-    /// The names that `ino` has lost, if a path walk through one of them may still be running.
+    /// The names that remote changes have taken from `ino`, each with its directory.  Empty from
+    /// `WALK_MAX` after their invalidation, when no path walk can still be using them.
     pub fn names_of(&self, ino: InodeNo, now: Instant) -> Vec<(InodeNo, Vec<u8>)> {
         let walked = |l: &&StaleEntry| {
             l.unnotified == 0 && now.saturating_duration_since(l.notified_at) > WALK_MAX
@@ -93,8 +97,8 @@ impl StaleDentries {
         lost.map_or(Vec::new(), |lost| lost.names.clone())
     }
 
-    /// Records a lookup of `ino` as of `index`.  That removes its entry if the lookup is newer than
-    /// the change and the kernel has dropped the stale dentries.
+    /// Records a lookup of `ino` as of log `index`.  The inode no longer counts as having a stale
+    /// dentry if the lookup is newer than the change and the kernel has dropped the old names.
     pub fn looked_up(&mut self, ino: InodeNo, index: u64) {
         let lost = self.0.get(&Some(ino));
         if lost.is_some_and(|l| l.unnotified == 0 && index >= l.index) {
@@ -113,8 +117,8 @@ impl StaleDentries {
         }
     }
 
-    /// Records that one invalidation has reached the kernel; `next` is the next request ID.
-    /// Returns the deferred replies to resume.
+    /// Records that one dentry invalidation for `ino` (None: all inodes) has reached the kernel.
+    /// Requests from ID `next` on come after it.  After the last, returns the replies that waited.
     pub fn notified(&mut self, ino: Option<InodeNo>, next: ReqId) -> Vec<ReqId> {
         let Some(lost) = self.0.get_mut(&ino) else {
             return Vec::new();
@@ -128,14 +132,16 @@ impl StaleDentries {
         }
     }
 
-    /// Removes the entry for all dentries once no request from before its invalidation is in
-    /// flight.
+    /// Removes the record that all dentries may be stale (key None), once their invalidation is
+    /// done and `oldest`, the oldest request in flight, was sent after it.
     pub fn prune(&mut self, oldest: ReqId) {
         self.0
             .retain(|ino, lost| ino.is_some() || lost.unnotified > 0 || lost.next > oldest);
     }
 
-    /// Whether request `open` for `ino`, answered as of `index`, may have used a stale dentry.
+    /// Whether request `open`, answered as of log `index`, may have reached `ino` through a name
+    /// that was gone by then.  An invalidation of all names (key None) counts only for requests
+    /// sent before it completed.
     pub fn is_stale(&self, ino: InodeNo, open: ReqId, index: u64) -> bool {
         [Some(ino), None].iter().any(|key| {
             let lost = self.0.get(key);
