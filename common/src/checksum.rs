@@ -28,14 +28,15 @@ pub const UNVERIFIED: u32 = 2;
 
 static ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
 
-/// Returns the checksum of a block.  A short block is padded with zeros.
+/// Returns the CRC-32C of a block, padded with zeros if it is short.  Results up to `UNVERIFIED`
+/// are raised, because those values are reserved as markers.
 pub fn block_checksum(block: &[u8]) -> u32 {
     let rest = ZEROS.get(block.len()..).unwrap_or_default();
     crc32c_append(crc32c(block), rest).max(UNVERIFIED + 1)
 }
 
-/// Whether `bytes`, which start at a block boundary, match `sums`.  UNKNOWN matches anything.  Any
-/// other checksum for which the block is missing is a mismatch.
+/// Whether `bytes`, which start at a block boundary, match `sums`, one checksum for each block.
+/// UNKNOWN (none computed) matches anything; any other value needs its block to be present.
 pub fn verify_blocks(bytes: &[u8], sums: &[u32]) -> bool {
     let mut blocks = bytes.chunks(BLOCK as usize);
     sums.iter().all(|known| match (blocks.next(), *known) {
@@ -51,6 +52,7 @@ pub fn encode(size: u64, sums: &[u32]) -> Vec<u8> {
     size.to_le_bytes().into_iter().chain(sums).collect()
 }
 
+/// Decodes a file size and its block checksums.  Truncated input yields what is complete.
 pub fn decode(bytes: &[u8]) -> (u64, Vec<u32>) {
     let (size, sums) = bytes.split_first_chunk().unwrap_or((&[0; 8], &[]));
     let sums = sums.chunks_exact(4);

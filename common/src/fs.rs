@@ -43,8 +43,7 @@ id!(
     InodeNo(u64)
 );
 id!(
-    /// A session, which is one incarnation of one node's raftd: the index of the log entry that
-    /// opened it.
+    /// One incarnation of a node's raftd: the index of the log entry that opened the session.
     SessionId(u64)
 );
 id!(
@@ -56,7 +55,7 @@ id!(
     ReqId(u64)
 );
 id!(
-    /// A directory tree with its own quota: the index of the log entry that created it.  Never
+    /// A directory tree with its own quota: the index of the log entry that created it; never
     /// reused.
     TreeNo(u64)
 );
@@ -147,8 +146,8 @@ impl Attr {
 /// The age at which the access time is updated even if the inode has not changed.
 const ATIME_SECONDS: i64 = 86400;
 
-/// Returns the time in seconds from which a read must update the access time.  As with relatime,
-/// that is immediately if the inode has changed since the last recorded access.
+/// The Unix time from which a read must update the access time.  As with relatime, that is at once
+/// (`i64::MIN`) if the inode has changed since the last access, else a day after it.
 pub fn atime_due(attr: &Attr) -> i64 {
     match attr.atime <= attr.mtime || attr.atime <= attr.ctime {
         true => i64::MIN,
@@ -200,8 +199,7 @@ pub enum SetTime {
 pub enum KillPriv {
     #[default]
     No,
-    /// Capabilities, the set-user-id bit and, of group executables, the
-    /// set-group-id bit.
+    /// Capabilities, the set-user-id bit and, of group executables, the set-group-id bit.
     Program,
     /// As Program, but the set-group-id bit always, because the caller is not in the file's group.
     NotInGroup,
@@ -221,8 +219,8 @@ pub struct SetAttr {
 }
 
 impl SetAttr {
-    /// Applies the change to `attr` ahead of its commit.  This omits times that come from the
-    /// leader's clock, and the mode bits that a change of owner clears.
+    /// Applies the change to `attr`, to predict the result before it is committed.  This omits
+    /// times set to "now", which come from the leader's clock, and mode bits that a chown clears.
     pub fn preview(&self, attr: &mut Attr) {
         let mode = self.mode.unwrap_or(attr.mode);
         attr.mode = (attr.mode & S_IFMT) | (mode & !S_IFMT);

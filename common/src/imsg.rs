@@ -48,8 +48,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Increment this when any message type changes, so that programs of different builds refuse each
-/// other.
+/// Increment this when any message type changes, so that different builds refuse each other.
 pub const IMSG_VERSION: u32 = 15;
 
 pub const IMSG_HEADER_SIZE: usize = 16;
@@ -104,7 +103,7 @@ impl<M: Message> Imsg<M> {
         self.frame.get(self.bulk_at..).unwrap_or(&[])
     }
 
-    /// The frame and the offset of the bulk bytes in it, without a copy.
+    /// Returns the whole frame, without a copy, and the offset of the raw data after the message.
     pub fn into_bulk_vec(self) -> (Vec<u8>, usize) {
         (self.frame, self.bulk_at)
     }
@@ -205,6 +204,7 @@ struct Header {
 }
 
 impl Header {
+    /// Parses a frame header.  The top bit of the length (`FD_MARK`) announces a descriptor.
     fn decode(bytes: &[u8; IMSG_HEADER_SIZE]) -> Header {
         let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = *bytes;
         let len = u32::from_le_bytes([e, f, g, h]);
@@ -217,6 +217,7 @@ impl Header {
         }
     }
 
+    /// Encodes a frame header.  The top bit of the length (`FD_MARK`) announces a descriptor.
     fn encode(&self) -> [u8; IMSG_HEADER_SIZE] {
         let mark = if self.fd_mark { FD_MARK } else { 0 };
         let words = [self.typ, self.len as u32 | mark, self.peerid, self.pid];
@@ -245,23 +246,23 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         Imsgbuf { r, w }
     }
 
-    /// Allows descriptor passing in both directions.
+    /// Allows sending and receiving file descriptors.
     pub fn allow_fdpass(&mut self) {
         self.r.allow_fdpass();
         self.w.allow_fdpass();
     }
 
-    /// See [`ImsgReader::read`].
+    /// Receives once from the socket, without blocking.  `get` returns the messages.
     pub fn read(&mut self) -> io::Result<ReadStatus> {
         self.r.read()
     }
 
-    /// See [`ImsgReader::get`].
+    /// Returns the next message that has been received completely, if any.
     pub fn get(&mut self) -> Result<Option<Imsg<Rx>>, ImsgError> {
         self.r.get()
     }
 
-    /// See [`ImsgReader::recv_blocking`].  Sends nothing: flush first.
+    /// Waits for a message; None when the other end has closed.  Sends nothing: flush first.
     pub fn recv_blocking(&mut self) -> Result<Option<Imsg<Rx>>, ImsgError> {
         self.r.recv_blocking()
     }
@@ -270,7 +271,7 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         self.r.wait_readable(timeout)
     }
 
-    /// See [`ImsgWriter::compose`].
+    /// Queues a message, followed by a copy of the raw bytes `bulk`.  `peerid` goes in the header.
     pub fn compose(
         &mut self,
         msg: &Tx,
@@ -281,7 +282,7 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         self.w.compose(msg, peerid, fd, bulk)
     }
 
-    /// See [`ImsgWriter::compose_owned`].
+    /// Queues a message, followed by the raw bytes `bulk`, which are not copied.
     pub fn compose_owned<B>(
         &mut self,
         msg: &Tx,
@@ -295,7 +296,7 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         self.w.compose_owned(msg, peerid, fd, bulk)
     }
 
-    /// See [`ImsgWriter::write`].
+    /// Sends until nothing is queued (true) or the socket is full (false).
     pub fn write(&mut self) -> io::Result<bool> {
         self.w.write()
     }

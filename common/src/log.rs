@@ -73,6 +73,8 @@ pub fn reason(err: &dyn fmt::Display) -> String {
     text
 }
 
+/// Logs one line, with control characters escaped: to stderr in debug mode, otherwise to syslog.
+/// Errors always go to stderr too, so that the command that started dfsd shows them.
 fn logit(priority: Priority, args: fmt::Arguments<'_>) {
     let mut line = escape(&args.to_string());
     let debug = DEBUG.load(Ordering::Relaxed);

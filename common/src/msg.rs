@@ -290,8 +290,7 @@ pub enum FsOp {
     WaitPending {
         ino: InodeNo,
     },
-    /// Like WaitPending, for close(2).  Under a delegation it is answered at once, with
-    /// Speculative.
+    /// Like WaitPending, for close(2).  Under a write delegation it gets Speculative at once.
     Close {
         ino: InodeNo,
     },

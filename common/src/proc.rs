@@ -69,6 +69,7 @@ impl fmt::Display for Exit {
     }
 }
 
+/// Calls waitpid(2) until a child has ended.  Returns None if WNOHANG finds none that has.
 fn wait_once(pid: Option<Pid>, flags: WaitPidFlag) -> io::Result<Option<(Pid, Exit)>> {
     loop {
         match waitpid(pid, Some(flags)) {

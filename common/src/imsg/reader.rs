@@ -71,8 +71,8 @@ impl Decoder {
         }
     }
 
-    /// Processes one receive: `direct` bytes that went straight into `missing()`, then `rest`, and
-    /// the descriptor that came with either.
+    /// Processes one recvmsg(2): `direct` bytes that went straight into the incomplete frame, then
+    /// `rest`, which is split into frames, and the descriptor that came with either.
     fn received(&mut self, direct: usize, rest: &[u8], mut fd: Option<OwnedFd>) {
         if let Some(frame) = &mut self.partial {
             frame.got += direct;
@@ -113,8 +113,9 @@ impl Decoder {
         }
     }
 
-    /// Accumulates a header, and begins a frame when it is complete.  Returns the remaining bytes.
-    /// `fd` came with the same receive as `bytes`.
+    /// Accumulates a frame header, and begins the frame when it is complete.  Returns the remaining
+    /// bytes.  A descriptor travels with the first byte of its frame, so `fd`, received with
+    /// `bytes`, belongs to this frame only if its header begins here and announces one (`fd_mark`).
     fn take_head<'a>(&mut self, bytes: &'a [u8], fd: &mut Option<OwnedFd>) -> &'a [u8] {
         let begins_here = self.head.is_empty();
         let n = (IMSG_HEADER_SIZE - self.head.len()).min(bytes.len());
@@ -138,6 +139,8 @@ impl Decoder {
         later
     }
 
+    /// Allocates the frame for a complete header, or marks the stream as broken if the length is
+    /// invalid or the header announces a descriptor (`fd_mark`) where none is allowed.
     fn begin(&mut self, header: Header, head: [u8; IMSG_HEADER_SIZE], fd: Option<OwnedFd>) {
         if header.len < IMSG_HEADER_SIZE || header.len > self.max_frame {
             self.broken = Some(ImsgError::Length {
@@ -172,6 +175,7 @@ impl Decoder {
     }
 }
 
+/// Checks that a channel's first frame announces the protocol version of this build.
 fn check_version(frame: &Frame) -> Result<(), ImsgError> {
     let payload = frame.bytes.get(IMSG_HEADER_SIZE..).unwrap_or(&[]);
     let Ok(bytes) = <[u8; 4]>::try_from(payload) else {
@@ -187,6 +191,8 @@ fn check_version(frame: &Frame) -> Result<(), ImsgError> {
     Ok(())
 }
 
+/// Decodes a frame into a message.  Fails if the type is wrong, if the raw bytes after the message
+/// (bulk) are not as many as it announces, or if it has a descriptor that it may not carry.
 fn decode<M: Message>(frame: Frame) -> Result<Imsg<M>, ImsgError> {
     let header = frame.header;
     if header.typ != M::CHANNEL {
@@ -250,6 +256,8 @@ impl<Rx: Message> ImsgReader<Rx> {
         self.read_some(false)
     }
 
+    /// Receives once, first into the rest of an incomplete frame, which saves a copy, and then into
+    /// `buf`.  A broken stream reports `Data`, so that the caller gets the error from `get`.
     fn read_some(&mut self, wait: bool) -> io::Result<ReadStatus> {
         if self.decoder.broken.is_some() {
             return Ok(ReadStatus::Data);
@@ -293,6 +301,8 @@ impl<Rx: Message> ImsgReader<Rx> {
         result
     }
 
+    /// Decodes the next complete frame; the first of a channel only carries the protocol version.
+    /// A stream error is returned after the frames that preceded it.
     fn next_imsg(&mut self) -> Result<Option<Imsg<Rx>>, ImsgError> {
         loop {
             let Some(frame) = self.decoder.ready.pop_front() else {
@@ -333,13 +343,12 @@ impl<Rx: Message> ImsgReader<Rx> {
         wait(self.socket.as_fd(), PollFlags::POLLIN, timeout)
     }
 
-    /// The socket, to register for readiness (one registration serves both
-    /// halves).
+    /// The socket, to register for readiness (one registration serves both halves).
     pub fn socket(&self) -> Arc<OwnedFd> {
         Arc::clone(&self.socket)
     }
 
-    /// See [`super::Imsgbuf::allow_fdpass`].
+    /// Allows receiving file descriptors.
     pub fn allow_fdpass(&mut self) {
         self.decoder.fdpass = true;
     }

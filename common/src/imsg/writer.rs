@@ -62,7 +62,7 @@ pub struct ImsgWriter<Tx> {
 }
 
 impl<Tx: Message> ImsgWriter<Tx> {
-    /// Queues the version frame.
+    /// Creates the sending half, and queues the first frame, which has the protocol version.
     pub(super) fn new(socket: Arc<OwnedFd>, max_frame: usize) -> Self {
         let mut writer = ImsgWriter {
             socket,
@@ -78,7 +78,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         writer
     }
 
-    /// Queues a message, with a copy of its bulk bytes.  On error nothing is queued.
+    /// Queues a message, followed by a copy of the raw bytes `bulk`.  On error nothing is queued.
     pub fn compose(
         &mut self,
         msg: &Tx,
@@ -92,8 +92,8 @@ impl<Tx: Message> ImsgWriter<Tx> {
         Ok(())
     }
 
-    /// Queues a message without copying its bulk bytes.  `bulk` must always return the same slice,
-    /// as a Vec, Arc or Bytes does.
+    /// Queues a message, followed by the raw bytes `bulk`, which are not copied.  `bulk` must
+    /// always return the same slice, as a Vec, Arc or Bytes does.
     pub fn compose_owned<B>(
         &mut self,
         msg: &Tx,
@@ -111,6 +111,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
     }
 
     /// Encodes the header and the message into a buffer with capacity for `spare` more bytes.
+    /// `bulk_len` raw bytes will follow, and a descriptor if `fd_mark`; both must suit the message.
     fn encode(
         &self,
         msg: &Tx,
@@ -197,7 +198,8 @@ impl<Tx: Message> ImsgWriter<Tx> {
         Ok(true)
     }
 
-    /// Calls sendmsg(2) once, for the queued frames up to the next one that has a descriptor.
+    /// Calls sendmsg(2) once, for the queued frames up to the next one that has a descriptor: a
+    /// descriptor must travel with the first byte of its frame.  Returns the bytes sent.
     fn send_some(&self) -> io::Result<usize> {
         let mut iov = [IoSlice::new(&[]); WRITE_IOVS];
         let mut slots = iov.iter_mut();
@@ -231,7 +233,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         socket::send(self.socket.as_fd(), iov.get(..used).unwrap_or(&[]), fd)
     }
 
-    /// Removes `n` sent bytes from the queue.
+    /// Removes `n` sent bytes from the queue, and closes the descriptor that went with them.
     fn drain(&mut self, n: usize) {
         self.drop_fd();
         self.queued = self.queued.saturating_sub(n);
@@ -271,13 +273,12 @@ impl<Tx: Message> ImsgWriter<Tx> {
         wait(self.socket.as_fd(), PollFlags::POLLOUT, timeout)
     }
 
-    /// The socket, to register for readiness (one registration serves both
-    /// halves).
+    /// The socket, to register for readiness (one registration serves both halves).
     pub fn socket(&self) -> Arc<OwnedFd> {
         Arc::clone(&self.socket)
     }
 
-    /// See [`super::Imsgbuf::allow_fdpass`].
+    /// Allows sending file descriptors.
     pub fn allow_fdpass(&mut self) {
         self.fdpass = true;
     }

@@ -57,7 +57,8 @@ pub fn daemon() -> io::Result<()> {
     Ok(unistd::dup2_stderr(to)?)
 }
 
-/// Copies the daemon's messages to stderr until it serves or exits.  Returns the exit status.
+/// Copies the daemon's startup messages from the pipe to stderr.  Returns the exit status: 0 at a
+/// NUL byte, which means that the daemon is ready, or after `START_LIMIT`; 1 if the pipe closes.
 fn watch(mut from: File) -> i32 {
     let start = Instant::now();
     let mut text = [0; 4096];
@@ -82,7 +83,7 @@ fn watch(mut from: File) -> i32 {
     }
 }
 
-/// Tells the original process that startup has succeeded.
+/// Tells the foreground process that startup has succeeded, by a NUL on the stderr pipe.
 pub fn serving() -> io::Result<()> {
     // The original process may have timed out and exited.
     let _ = io::stderr().write_all(&[0]);

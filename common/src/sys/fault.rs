@@ -40,6 +40,8 @@ struct Note {
 
 static NOTE: OnceLock<Note> = OnceLock::new();
 
+/// Handles a fatal signal: creates a marker file that tells the next start why, and exits.  SIGBUS
+/// can also mean a full disk, so a test write decides between `no_space` and `fault`.
 extern "C" fn handler(signal: c_int) {
     // SAFETY: open(2), write(2), unlink(2) and _exit(2) may be called in a handler, and the
     // names and the buffer live as long as the process.
@@ -68,8 +70,8 @@ extern "C" fn handler(signal: c_int) {
     }
 }
 
-/// Installs the handler, once for each process.  It creates the file `fault`, or `no_space` if the
-/// disk is full, and exits with `code`.
+/// Installs a handler for SIGBUS, SIGSEGV and SIGABRT, once for each process.  It creates the file
+/// `fault`, or `no_space` if the disk is full, for the next start to find, and exits with `code`.
 pub fn note(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
     let name = |path: &Path| CString::new(path.as_os_str().as_bytes());
     let note = Note {
@@ -93,7 +95,7 @@ pub fn note(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
     Ok(())
 }
 
-/// Restores the default action for these signals, which kills the process.
+/// Restores the default action for SIGBUS, SIGSEGV and SIGABRT, which kills the process.
 pub fn die() -> io::Result<()> {
     SIGNALS.into_iter().try_for_each(signal::default)
 }

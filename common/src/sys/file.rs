@@ -97,8 +97,7 @@ pub fn punch(fd: impl AsFd, offset: u64, len: u64) -> Option<io::Result<()>> {
     fallocate(fd, flags, offset, len)
 }
 
-/// Allocates disk space for the range without changing the file size.  Returns None if that is
-/// unsupported.
+/// Allocates disk space for the range without changing the file size.  None if unsupported.
 #[cfg(target_os = "linux")]
 pub fn preallocate(fd: impl AsFd, offset: u64, len: u64) -> Option<io::Result<()>> {
     fallocate(
@@ -109,6 +108,7 @@ pub fn preallocate(fd: impl AsFd, offset: u64, len: u64) -> Option<io::Result<()
     )
 }
 
+/// Calls fallocate(2), again after EINTR.  Returns None if the file system does not support it.
 #[cfg(target_os = "linux")]
 fn fallocate(
     fd: impl AsFd,

@@ -28,8 +28,7 @@ const NOCOW: u32 = if cfg!(target_os = "linux") {
     0
 };
 
-/// Sets or clears the flag that forbids any change to a file, or to the entries of a
-/// directory.
+/// Sets or clears the flag that forbids any change to a file, or to the entries of a directory.
 pub fn set_immutable(fd: BorrowedFd<'_>, on: bool) -> io::Result<()> {
     change(fd, IMMUTABLE, on)
 }

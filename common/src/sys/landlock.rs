@@ -36,6 +36,8 @@ pub fn restrict(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<()>
     }
 }
 
+/// Enforces a ruleset that denies file access, TCP bind, and signals and abstract sockets outside
+/// the sandbox.  It allows what the pledge(2) `promises` name, and reading under `below`.
 fn apply(
     promises: &str,
     below: Option<BorrowedFd<'_>>,
@@ -55,6 +57,7 @@ fn apply(
     Ok(rules.restrict_self()?.ruleset)
 }
 
+/// The landlock rights that correspond to the file promises of pledge(2).
 fn files(promises: &str) -> BitFlags<AccessFs> {
     let access = promises.split_whitespace().map(|promise| match promise {
         "rpath" => AccessFs::ReadFile | AccessFs::ReadDir,

@@ -30,6 +30,7 @@ mod os {
         *MAPS.lock().unwrap_or_else(PoisonError::into_inner) = maps;
     }
 
+    /// Drops the resident pages of all shared mappings of files whose name ends in `path`.
     pub fn release(path: &str) {
         let mut maps = MAPS.lock().unwrap_or_else(PoisonError::into_inner);
         let mut text = String::new();

@@ -37,10 +37,10 @@ pub const FUSE_DEVICE: &str = if cfg!(target_os = "openbsd") {
     "/dev/fuse"
 };
 
-/// Whether a mount can be unmounted after its fused has died.  OpenBSD 8.0 leaves an inode locked
-/// if fused dies during a getattr.  unmount(2) then hangs unkillably, and the hang spreads lock by
-/// lock up to the root directory.  So there the next mount goes on top, and a fused that still
-/// answers is never killed.  Tests get the same with DFSD_LEAVES_DEAD.
+/// Whether a mount can be unmounted after its fused has died.  Not on OpenBSD 8.0, which leaves an
+/// inode locked if fused dies during a getattr: unmount(2) then hangs unkillably, and the hang
+/// spreads up to the root directory.  So there the next mount goes on top, and a fused that still
+/// answers is never killed.  Tests get that behaviour by setting DFSD_LEAVES_DEAD.
 pub fn detaches_dead() -> bool {
     cfg!(not(target_os = "openbsd")) && std::env::var_os("DFSD_LEAVES_DEAD").is_none()
 }
@@ -141,7 +141,8 @@ pub fn pin(point: &Path) -> io::Result<OwnedFd> {
     Ok(open(point, flags, Mode::empty())?)
 }
 
-/// Fails all requests as `unmount` does, but leaves the mount attached.  Killing fused is not
+/// Aborts the FUSE connection, so that all requests fail, but leaves the mount attached: a forced
+/// unmount aborts first, and then fails because `pin` keeps the mount busy.  Killing fused is not
 /// enough if it is blocked in a notification, on a lock held by a program that waits for fused.
 #[cfg(not(target_os = "openbsd"))]
 pub fn abort(point: &Path) -> io::Result<()> {
@@ -180,7 +181,8 @@ fn mountinfo() -> io::Result<Vec<(String, MountEntry)>> {
         .collect())
 }
 
-/// `36 35 98:0 /root /point options [tag ...] - type source super-options`.
+/// Parses a line of /proc/self/mountinfo into its device (major:minor) and its entry: `36 35 98:0
+/// /root /point options [tag ...] - type source super-options`.
 #[cfg(not(target_os = "openbsd"))]
 fn parse_mountinfo(line: &[u8]) -> Option<(String, MountEntry)> {
     let mut fields = line.split(|b| *b == b' ');
@@ -281,7 +283,7 @@ pub fn fuse_mount(
     Ok(())
 }
 
-/// Does nothing: see `detaches_dead`.
+/// Does nothing: on OpenBSD, unmounting after fused has died can hang the machine.
 #[cfg(target_os = "openbsd")]
 pub fn unmount(_point: &Path) -> io::Result<()> {
     Ok(())
@@ -313,7 +315,7 @@ pub fn abort(_point: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The kernel has no such setting.
+/// Does nothing: OpenBSD has no readahead setting.
 #[cfg(target_os = "openbsd")]
 pub fn set_read_ahead(_point: &Path, _bytes: usize) -> io::Result<()> {
     Ok(())

@@ -125,8 +125,9 @@ fn groups(status: &str) -> Option<Vec<u32>> {
     groups.map(|group| group.parse().ok()).collect()
 }
 
-/// A process-wide signal counts only for a single-threaded process, since another thread may take
-/// it.  A fatal signal is still seen: the kernel then gives every thread a SIGKILL.
+/// Whether the text of /proc/PID/status shows a pending signal that the thread does not block.  A
+/// process-wide signal counts only for a single-threaded process, since another thread may take it.
+/// A fatal signal is still seen: the kernel then gives every thread a SIGKILL.
 #[cfg(not(target_os = "openbsd"))]
 fn has_signal(status: &str) -> bool {
     let signals = |name| field(status, name).and_then(|v| u64::from_str_radix(v, 16).ok());

@@ -53,6 +53,7 @@ mod os {
         }
     }
 
+    /// Enforces pledge(2) `promises` on Linux.  Returns each mechanism that failed, with its error.
     pub fn restrict(
         promises: &str,
         below: Option<BorrowedFd<'_>>,

@@ -83,6 +83,7 @@ pub fn fork_call(stdin: Option<OwnedFd>, call: impl FnOnce() -> c_int) -> io::Re
     }
 }
 
+/// Moves `fd` to a number of 10 or more, clear of those that a new child assigns with dup2(2).
 fn move_up(fd: OwnedFd) -> io::Result<OwnedFd> {
     let moved = fcntl(&fd, FcntlArg::F_DUPFD_CLOEXEC(ERROR_FD + 6))?;
     // SAFETY: fcntl has just returned this descriptor, and nothing else owns it.
@@ -95,6 +96,9 @@ struct ChildFds {
     null: Option<RawFd>,
 }
 
+/// Runs in a forked child: installs the channel as descriptor 3, closes all others above stderr,
+/// unblocks signals and executes `path`.  On failure it writes the errno to the error pipe.
+///
 /// # Safety
 ///
 /// Call only in a newly forked child, with `path` and `argv` valid for execv(3).

@@ -52,6 +52,8 @@ pub fn raise_nofile(want: u64) -> io::Result<u64> {
     raise(want, ceiling()?)
 }
 
+/// Sets the soft limit on open files to `want`, at most `ceiling`, unless it is already between
+/// them.  Raises the hard limit too if permitted.  Returns the limit now in force.
 fn raise(want: u64, ceiling: u64) -> io::Result<u64> {
     let want = want.min(ceiling);
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;

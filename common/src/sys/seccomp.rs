@@ -207,7 +207,8 @@ fn install(filter: &BpfProgram) -> io::Result<()> {
     })
 }
 
-/// Returns the filters in the order of installation.  The second blocks installing any more.
+/// Builds two filters, in the order of installation.  The first kills the process for the calls in
+/// `NEVER`.  The second fails all calls outside `promises` with ENOSYS, including seccomp(2).
 fn filters(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<[BpfProgram; 2]> {
     let mut promised = Promised::default();
     if let Some(dir) = below {
@@ -222,6 +223,7 @@ fn filters(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<[BpfProg
     ])
 }
 
+/// Compiles a filter that takes the action `these` for `calls`, and `others` for the rest.
 fn program(calls: Calls, others: SeccompAction, these: SeccompAction) -> io::Result<BpfProgram> {
     let arch = TargetArch::try_from(std::env::consts::ARCH);
     arch.and_then(|arch| SeccompFilter::new(calls, others, these, arch)?.try_into())
@@ -237,6 +239,7 @@ fn all(calls: &[c_long]) -> Calls {
 struct Promised(Calls);
 
 impl Promised {
+    /// Allows the system calls that correspond to one promise of pledge(2).
     fn add(&mut self, promise: &str) -> io::Result<()> {
         let calls = match promise {
             "stdio" => {
@@ -286,6 +289,7 @@ impl Promised {
         Ok(())
     }
 
+    /// Allows socket(2) for IPv4 and IPv6 stream sockets.  `TYPE` masks out the SOCK_* flags.
     fn add_tcp(&mut self) -> io::Result<()> {
         const TYPE: c_int = 0xf;
         for family in [libc::AF_INET, libc::AF_INET6] {
@@ -298,12 +302,14 @@ impl Promised {
         Ok(())
     }
 
+    /// Allows openat(2) relative to `dir`, for reading only.
     fn open_below(&mut self, dir: BorrowedFd<'_>) -> io::Result<()> {
         let write = libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC;
         let dir = is(0, dir.as_raw_fd().unsigned_abs());
         self.add_if(libc::SYS_openat, [dir, bits(2, write, libc::O_RDONLY)])
     }
 
+    /// Allows `call` if its arguments meet all `conditions`.
     fn add_if<const N: usize>(
         &mut self,
         call: c_long,
@@ -323,10 +329,12 @@ impl Promised {
 /// An argument's index and width, a comparison, and the value to compare with.
 type Condition = (u8, SeccompCmpArgLen, SeccompCmpOp, u64);
 
+/// The condition that argument number `arg` equals `value`.
 fn is(arg: u8, value: u32) -> Condition {
     (arg, Dword, Eq, value.into())
 }
 
+/// The condition that argument number `arg`, masked with `mask`, equals `value`.
 fn bits(arg: u8, mask: c_int, value: c_int) -> Condition {
     let [mask, value] = [mask, value].map(|n| u64::from(n.unsigned_abs()));
     (arg, Dword, MaskedEq(mask), value)

@@ -31,6 +31,7 @@ static PENDING: [AtomicBool; NSIG] = [const { AtomicBool::new(false) }; NSIG];
 static WAKE: OnceLock<OwnedFd> = OnceLock::new();
 static WAKE_FD: AtomicI32 = AtomicI32::new(-1);
 
+/// Marks the signal as pending and wakes the poll loop through the pipe, preserving errno.
 extern "C" fn handler(signal: libc::c_int) {
     if let Some(pending) = PENDING.get(signal as usize) {
         pending.store(true, Ordering::SeqCst);

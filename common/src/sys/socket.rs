@@ -60,7 +60,8 @@ pub fn set_bufs(fd: BorrowedFd<'_>, bytes: usize) -> io::Result<()> {
     }
 }
 
-/// listen(2) on a socket that the parent has bound (bind.rs).
+/// listen(2) on a socket that dfsd has bound.  On Linux, SO_REUSEADDR was off until now, so that no
+/// other user could bind the address; it is needed to listen despite lingering connections.
 pub fn listen(fd: &impl AsFd) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     socket::setsockopt(fd, sockopt::ReuseAddr, &true)?;

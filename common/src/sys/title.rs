@@ -66,6 +66,8 @@ mod os {
         static mut environ: *const *const c_char;
     }
 
+    /// Finds the memory of the arguments and environment, which ps(1) shows, and moves the
+    /// environment away so that a title can overwrite it.
     pub fn init() -> io::Result<()> {
         let Ok(mut area) = AREA.lock() else {
             return Ok(());
