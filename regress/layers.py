@@ -32,6 +32,7 @@ LAYERS = {
 }
 LINES_MAX = 700
 TESTS = re.compile(r"^#\[cfg\((all\()?test\b.*\n(pub\S* )?mod \w+ \{", re.MULTILINE)
+BYPASS = re.compile(r"\bstd::(os::unix::)?fs\b")
 TOKEN = re.compile(r"\w+|::|\S")
 
 
@@ -80,11 +81,14 @@ def violations(root, layers):
     files = {file: module_of(file, root) for file in sorted(root.rglob("*.rs"))}
     modules, graph = set(files.values()), {}
     for file, module in files.items():
-        code = TESTS.split(file.read_text())[0]
+        code = "" if file.stem == "tests" else TESTS.split(file.read_text())[0]
         if code.count("\n") > LINES_MAX:
             yield f"{file}: more than {LINES_MAX} lines"
         if rank and module and module[0] not in rank:
             yield f"{file}: in no layer"
+        # clippy.toml covers the rest of env/, but cannot tell a re-export from its original.
+        if "env" in rank and module and module[0] != "env" and BYPASS.search(code):
+            yield f"{file}: uses the file system without env::file"
         for path in imports(module, code):
             # The first level at which the two paths differ.
             depth = next((n for n, (a, b) in enumerate(zip(module, path)) if a != b), None)

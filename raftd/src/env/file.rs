@@ -27,9 +27,14 @@ use nix::sys::statvfs::statvfs;
 use std::fmt;
 use std::fs::{read_dir, read_to_string, remove_file, rename, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
+
+// Every other module takes its file types and calls from here.
+pub use nix::fcntl::{Flock, FlockArg};
+pub use nix::sys::{statvfs::fstatvfs, uio::pwritev};
+pub use std::fs;
+pub use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 
 /// Bytes that `write_zeros` handles at a time.
 pub const ZERO_STEP: usize = 64 << 10;

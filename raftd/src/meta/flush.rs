@@ -23,10 +23,10 @@
 //! LMDB has no hook between the two calls, so raftd is linked with `--wrap=msync`
 //! (build.rs).  Without that option it does not link.
 
+use crate::env::file::fs::File;
 use nix::errno::Errno;
 use std::cell::RefCell;
 use std::ffi::{c_int, c_void};
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 

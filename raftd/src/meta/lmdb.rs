@@ -22,15 +22,14 @@ use super::lock::off_runtime;
 use super::pages;
 use super::record::{checksums, is_key_intact, stored_digest, verified_value, CHECKSUMS_LEN};
 use super::schema::{BLOCK_CHECKSUMS, FORMAT, FORMAT_KEY, RECORDS};
-use crate::env::file;
+use crate::env::file::fs::{self, File};
+use crate::env::file::{self, FileExt};
 use crate::util::{ignore_missing, Mutex};
 use common::log_warnx;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, RoTxn, RwTxn, WithoutTls};
 use std::collections::BTreeSet;
-use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 

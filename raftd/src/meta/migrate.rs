@@ -25,11 +25,10 @@ use super::digest::DigestSum;
 use super::lmdb::{decode_format, open_env, RecordDb, HEAD, WRITE_MAP};
 use super::schema::{DIGEST, FORMAT_KEY, LAST_APPLIED, RECORDS};
 use super::{digest_of, Meta, MetaError, MetaResult, MAP_SIZE};
-use crate::env::file::sync_dir;
+use crate::env::file::{fs, sync_dir};
 use crate::util::ignore_missing;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, RoTxn};
-use std::fs;
 use std::io;
 use std::path::Path;
 

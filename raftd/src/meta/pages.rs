@@ -39,11 +39,11 @@
 
 use super::record::{is_key_intact, verified_value};
 use super::schema::RECORDS;
+use crate::env::file::fs::File;
+use crate::env::file::FileExt;
 use std::collections::HashSet;
-use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 const W: usize = size_of::<usize>();

@@ -19,12 +19,12 @@
 //! Overwrites still take space after a snapshot and in files that were created without it, so the
 //! cluster also limits them (fs/overwrite.rs).
 
+use crate::env::file::fs::{remove_file, File};
 use crate::env::file::Disk;
 use common::log_warn;
 use common::sys::file::syncfs;
 use common::sys::flags::{is_nocow, set_nocow};
 use common::sys::fskind::FsKind;
-use std::fs::{remove_file, File};
 use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;

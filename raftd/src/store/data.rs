@@ -32,7 +32,10 @@ use super::cow;
 use super::data_path::{backing_path, checksum_file, dir_of};
 use super::indirect::{FileGuard, IndirectWrites};
 use super::limits::apply_reserve;
-use crate::env::file::{self, open_retrying, read_full, sync_dir, write_zeros};
+use crate::env::file::fs::{self, File, OpenOptions};
+use crate::env::file::{
+    self, fstatvfs, open_retrying, read_full, sync_dir, write_zeros, FileExt, MetadataExt,
+};
 use crate::fs::DataOp;
 use crate::util::{ignore_missing, Mutex};
 use common::fs::{InodeNo, BLOCK};
@@ -40,10 +43,8 @@ use common::sys::file::{preallocate, punch, syncfs, ORDERS_ALLOCATION};
 use common::sys::fskind::FsKind;
 use common::{log_warn, log_warnx};
 use std::collections::{BTreeSet, HashMap};
-use std::fs::{self, File, OpenOptions};
 use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
@@ -511,7 +512,7 @@ impl Data {
     /// The current free space, less the reserve that apply leaves for the log and checkpoints.  On
     /// a copy-on-write file system, assumes that writes since the last sync take new space.
     pub fn free_space(&self) -> io::Result<FreeSpace> {
-        let st = nix::sys::statvfs::fstatvfs(&self.root)?;
+        let st = fstatvfs(&self.root)?;
         // The widths of these fields differ between systems.
         #[allow(clippy::unnecessary_cast)]
         let (unit, blocks, free) = (

@@ -41,7 +41,7 @@ pub struct Place {
     pub path: Vec<u8>,
 }
 
-struct Entry {
+struct Growing {
     place: Place,
     /// The tick at which it leaves the table.
     until: u64,
@@ -52,7 +52,7 @@ struct Entry {
 
 #[derive(Default)]
 pub struct Filling {
-    entries: HashMap<InodeNo, Entry>,
+    entries: HashMap<InodeNo, Growing>,
     ticks: u64,
     /// Creations in these directories since the table was last empty.
     creations: u32,
@@ -107,7 +107,7 @@ impl Filling {
             None => return,
         };
         self.added(parent);
-        let entry = Entry {
+        let entry = Growing {
             place,
             until: self.ticks + LIFETIME,
             is_dir,

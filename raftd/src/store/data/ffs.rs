@@ -27,10 +27,10 @@
 //!
 //! fsync(2) writes the data before the inode.
 
-use std::fs::File;
+use crate::env::file::fs::File;
+use crate::env::file::{FileExt, MetadataExt};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt};
 
 /// Only a file of up to this many blocks can end in a fragment: NDADDR.
 const DIRECT_BLOCKS: u64 = 12;

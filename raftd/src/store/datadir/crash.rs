@@ -27,12 +27,12 @@
 
 use crate::env::clock::sleep_blocking;
 use crate::env::file;
+use crate::env::file::fs::{remove_file, rename};
 use crate::store::cow;
 use crate::util::ignore_missing;
 use common::log_warnx;
 use common::proc::RESTART;
 use common::sys::fault;
-use std::fs::{remove_file, rename};
 use std::io;
 use std::path::Path;
 use std::time::Duration;

@@ -20,9 +20,9 @@
 //! ```
 
 use crate::env::file;
+use crate::env::file::fs::read;
 use ring::rand::SystemRandom;
 use ring::signature::{Ed25519KeyPair, KeyPair, UnparsedPublicKey, ED25519};
-use std::fs::read;
 use std::path::Path;
 use std::{fmt, io};
 

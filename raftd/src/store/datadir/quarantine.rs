@@ -25,11 +25,11 @@
 
 use super::known_peers::StoreId;
 use crate::env::file;
+use crate::env::file::fs::{create_dir, remove_dir_all, remove_file, rename};
 use crate::env::random::random_u64;
 use crate::store::wal::remove_spares;
 use crate::util::ignore_missing;
 use common::log_warn;
-use std::fs::{create_dir, remove_dir_all, remove_file, rename};
 use std::io;
 use std::path::Path;
 

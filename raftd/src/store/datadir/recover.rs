@@ -29,9 +29,9 @@
 
 use super::known_peers::StoreId;
 use crate::env::file;
+use crate::env::file::fs::remove_file;
 use crate::store::Store;
 use common::fs::NodeId;
-use std::fs::remove_file;
 use std::io;
 use std::path::Path;
 

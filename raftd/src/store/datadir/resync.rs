@@ -27,9 +27,9 @@
 //! resync restarts.  The finished copy resembles the state after a crash: metadata as of one entry,
 //! and file data as of that or later ones.  Replaying the log makes them consistent.
 
+use crate::env::file::fs::{self, create_dir, remove_dir_all, remove_file, rename};
 use crate::env::file::{self, sync_dir};
 use crate::util::ignore_missing;
-use std::fs::{self, create_dir, remove_dir_all, remove_file, rename};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 

@@ -19,13 +19,12 @@
 
 use super::range::{IndirectRange, SavedCopy, COPY_MAX};
 use super::{IndirectWrites, BYTES_MAX, GAP_MAX, LOCK_TIMEOUT};
-use crate::env::file::write_zeros;
+use crate::env::file::fs::{self, File};
+use crate::env::file::{write_zeros, FileExt};
 use crate::util::ignore_missing;
 use common::fs::{InodeNo, BLOCK};
-use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 

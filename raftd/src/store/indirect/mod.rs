@@ -46,15 +46,14 @@ pub(super) use self::range::IndirectRanges;
 
 use self::range::SavedCopy;
 use super::data_path::backing_path;
-use crate::env::file::{inodes, sync_dir, Disk};
+use crate::env::file::fs::{self, File, OpenOptions};
+use crate::env::file::{inodes, sync_dir, Disk, FileExt};
 use crate::util::{Condvar, Mutex};
 use common::fs::{InodeNo, BLOCK};
 use common::log_debug;
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};

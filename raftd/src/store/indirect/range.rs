@@ -33,12 +33,12 @@
 //! A copy's name ends in `.new` until its contents are durable.
 
 use super::{IndirectAppend, IndirectWrites};
+use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{inodes, open_retrying, read_full, read_retrying, sync_dir};
 use crate::env::random::random_u64;
 use crate::util::{invalid, ByteReader};
 use common::fs::InodeNo;
 use std::collections::{HashMap, VecDeque};
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -18,16 +18,15 @@
 
 use super::codec::{decode, encode, payload};
 use super::{LogOptions, LogStore};
-use crate::env::file::sync_dir;
+use crate::env::file::fs::{read_dir, remove_file, File};
+use crate::env::file::{sync_dir, FileExt};
 use crate::store::indirect::{IndirectRange, IndirectWrites, MARK};
 use crate::store::types::{Entry, EntryPayload, LogId, Vote};
 use crate::store::wal::scan::{body_offset, scan, ScanItem};
 use crate::store::wal::{Kind, Record, SegmentId};
 use crate::util::invalid;
 use std::collections::BTreeMap;
-use std::fs::{read_dir, remove_file, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{mpsc, Arc};
 use std::time::Duration;

@@ -19,6 +19,7 @@
 //! report.  A file without an inode gets one.
 
 use super::Salvage;
+use crate::env::file::fs::File;
 use crate::env::file::is_unreadable;
 use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::fsck::{self, Subject};
@@ -28,7 +29,6 @@ use crate::store::data_path::checksum_file;
 use common::checksum::{block_checksum, UNKNOWN, UNVERIFIED};
 use common::fs::{InodeNo, BLOCK};
 use common::sys::file::next_data;
-use std::fs::File;
 use std::io;
 
 const DIFFERS: &str = "data is newer or corrupt, kept as found";

@@ -27,6 +27,7 @@
 //! ```
 
 use super::next;
+use crate::env::file::fs::{create_dir, read_to_string, remove_dir_all, remove_file, rename};
 use crate::env::file::{self, sync_dir};
 use crate::store::log_store::{remains::DamagedLog, LogOptions};
 use crate::store::position::Position;
@@ -34,7 +35,6 @@ use crate::store::types::{EntryPayload, Vote};
 use crate::util::ignore_missing;
 use common::fs::NodeId;
 use common::log_warnx;
-use std::fs::{create_dir, read_to_string, remove_dir_all, remove_file, rename};
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -26,13 +26,14 @@ use super::{
     GROUP_MAX,
 };
 use crate::env::clock::{sleep_blocking, Instant};
+use crate::env::file::fs::File;
+use crate::env::file::pwritev;
 use crate::env::random::random_u64;
 use crate::store::indirect::{IndirectAppend, IndirectRange, IndirectRanges};
 use bytes::Bytes;
 use common::{log_info, log_warn, log_warnx};
 use nix::errno::Errno;
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::File;
 use std::io::{self, IoSlice};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -657,7 +658,7 @@ fn write_all(
     IoSlice::advance_slices(&mut slices, 0);
     while !slices.is_empty() {
         let some = slices.get(..IOV_MAX).unwrap_or(slices);
-        match nix::sys::uio::pwritev(file, some, at as libc::off_t) {
+        match pwritev(file, some, at as libc::off_t) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(n) => {
                 at += n as u64;

@@ -36,10 +36,10 @@ use super::record::{
 };
 use super::segment::{Segment, SegmentFile, SegmentPool, Spare};
 use super::{ReplayError, ReplayedPayload, ReplayedRecord, WalError, WalIndex, GROUP_MAX};
+use crate::env::file::FileExt;
 use crate::store::indirect::{IndirectRange, IndirectRanges, IndirectWrites};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 

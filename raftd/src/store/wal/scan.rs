@@ -21,10 +21,10 @@
 
 use super::record::{Base, Kind, Mark, RecordHeader, SegmentId, HEADER_LEN, SEGMENT_HEADER};
 use super::segment::decode_header;
+use crate::env::file::fs::{read_dir, File};
 use crate::env::file::{is_unreadable, read_full};
 use crate::util::ByteReader;
 use std::collections::BTreeMap;
-use std::fs::{read_dir, File};
 use std::io;
 use std::path::Path;
 

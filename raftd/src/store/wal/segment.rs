@@ -22,7 +22,8 @@
 use super::record::{SegmentId, SEGMENT_HEADER};
 use super::WalShared;
 use crate::env::clock::Instant;
-use crate::env::file::{self, open_retrying, sync_dir, Disk};
+use crate::env::file::fs::{self, File, OpenOptions};
+use crate::env::file::{self, open_retrying, sync_dir, Disk, FileExt, MetadataExt, OpenOptionsExt};
 use crate::env::random::random_u64;
 use crate::store::cow::{self, lacks_nocow};
 use crate::store::limits::apply_reserve;
@@ -31,8 +32,6 @@ use common::sys::file::preallocate;
 use common::{log_info, log_warn};
 use nix::errno::Errno;
 use std::collections::VecDeque;
-use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
