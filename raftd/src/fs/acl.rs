@@ -146,6 +146,7 @@ impl Acl {
     }
 }
 
+/// The three rwx bits of `mode` at `shift`: 6 for the owner, 3 for the group, 0 for others.
 fn bits(mode: u32, shift: u32) -> u16 {
     (mode >> shift) as u16 & RWX
 }

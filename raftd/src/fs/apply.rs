@@ -67,9 +67,8 @@ pub fn apply(tx: &mut WriteView<'_>, index: u64, cmd: &Command) -> MetaResult<(V
     admit_and_execute(tx, index, cmd, None)
 }
 
-/// Applies an operation that its node has already acknowledged, under the delegation granted at log
-/// index `delegation`.  That node checked for free space, so capacity reported since then does not
-/// make the operation fail.
+/// Applies an operation whose node reported success before the commit, under the write delegation
+/// granted at log index `delegation`.  Lack of space cannot make it fail.
 pub fn apply_acknowledged(
     tx: &mut WriteView<'_>,
     index: u64,
@@ -79,8 +78,9 @@ pub fn apply_acknowledged(
     admit_and_execute(tx, index, cmd, Some(delegation))
 }
 
-/// Predicts the result of an operation whose inodes are all delegated to `session`.  A result of
-/// `NoSpace` or `Quota` is not final: the operation must then go through the log.
+/// Predicts the result of an uncommitted operation whose inodes are all delegated to `session`, by
+/// executing it on the in-memory overlay `tx`.  `NoSpace` and `Quota` are not final: only the log
+/// can decide them.
 pub fn speculate(
     tx: &mut WriteView<'_>,
     cmd: &Command,
@@ -95,9 +95,12 @@ pub fn speculate(
     execute(tx, 0, cmd, None, options)
 }
 
-/// Executes a proposal if it is the next of its session, conflicts with no delegation and is not
-/// fenced, and stores its outcome.  `acknowledged_under` is the `since` of the delegation under
-/// which it was acknowledged, if it was.
+/// Executes a log entry exactly once, and stores its outcome for retransmissions.  It is refused if
+/// it is out of sequence, touches inodes delegated to another session, or writes under a lost lock.
+///
+/// `acknowledged_under` is set if the proposer reported success before the commit.  It identifies,
+/// by the log index of its grant, the write delegation that allowed this, which must still be
+/// valid.
 fn admit_and_execute(
     tx: &mut WriteView<'_>,
     index: u64,
@@ -162,7 +165,7 @@ fn admit_and_execute(
         keeps_reserve: is_concurrent,
     };
     let (outcome, effects) = execute(tx, index, cmd, Some(origin.session), options)?;
-    // It may have failed only because of the quota reserve: retry after the delegations end.
+    // The quota margin kept for delegation holders may be the cause: retry once they are done.
     if is_concurrent && outcome == Err(FsError::Quota) {
         return delegation::block(tx, origin.session, &others);
     }
@@ -187,7 +190,9 @@ fn is_fenced(tx: &WriteView<'_>, session: SessionId, op: &Op) -> MetaResult<bool
     }
 }
 
-/// Runs the operation in a new `Txn`, and saves the superblock if it succeeds.
+/// Executes the operation, and saves the superblock's counters if it succeeds and is not just a
+/// prediction.  A file system error is part of the `Outcome`; `Err` means that the store has
+/// failed.
 fn execute(
     tx: &mut WriteView<'_>,
     index: u64,
@@ -206,7 +211,7 @@ fn execute(
         miscounted: false,
         options,
     };
-    // Hide the capacity, so that no free space check can fail.
+    // The caller was already told of success: hide the capacity, so that no space check fails.
     if options.is_acknowledged {
         txn.sup.capacity = None;
     }

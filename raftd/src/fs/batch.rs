@@ -50,14 +50,16 @@ fn items(mut bytes: &[u8]) -> impl Iterator<Item = BatchItem> + '_ {
     })
 }
 
-/// Decodes the operation inside `Op::Speculative`.  An undecodable one becomes `Nop`, and its
-/// proposer notices that the result differs from its prediction.
+/// Decodes the operation inside `Op::Speculative`.  An undecodable one becomes `Nop`; the proposer
+/// then sees a result other than the one it predicted.
 fn decode_op(op: &[u8]) -> Op {
     postcard::from_bytes(op).unwrap_or(Op::Nop)
 }
 
 impl Command {
-    /// Splits the entry into its operations, in order.  Fails if the payload is unreadable.
+    /// Splits a log entry into its operations.  One that was acknowledged before its commit comes
+    /// with the log index at which its write delegation was granted.  Fails if the payload is
+    /// unreadable.
     pub fn steps(self) -> io::Result<Vec<Step>> {
         match &self.op {
             Op::Speculative {
@@ -79,7 +81,9 @@ impl Command {
         }
     }
 
-    /// The file and the offset at which all of the payload is expected to be written.
+    /// The file and offset to which the entire payload will probably go, so that it can be stored
+    /// there directly instead of in the log.  None unless it belongs to a single write with a known
+    /// offset.
     pub fn target(&self) -> Option<(InodeNo, u64)> {
         let op = match &self.op {
             Op::Batch { items: batch, .. } => {
@@ -107,6 +111,8 @@ pub fn ops(op: &Op) -> Vec<Op> {
 }
 
 /// Turns the items of a batch into commands, each with its sequence number and part of the payload.
+/// `acked` is set to `seq` because the proposer has predicted the results and needs no stored
+/// reply.
 fn split(batch: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<Vec<Command>> {
     let mut bytes: Option<Bytes> = None;
     let step = |(i, (time, len, op)): (u64, BatchItem)| {

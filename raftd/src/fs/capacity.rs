@@ -84,15 +84,16 @@ pub(super) fn forget(tx: &mut WriteView<'_>, node: NodeId) -> MetaResult<()> {
     tx.delete(&key(DISK_PRESSURE, node.0))
 }
 
-/// The capacity of the file system: the smallest of the nodes that count.  None without reports.
+/// The capacity of the file system: the minimum over the reports that `counted` selects, since
+/// every node stores a full copy.  None if no node has reported.
 pub(super) fn minimum(v: &View<'_>) -> MetaResult<Option<Capacity>> {
     let capacities = counted(v)?.into_iter();
     Ok(capacities.fold(None, |minimum, (_, c)| Some(c.minimum(minimum))))
 }
 
-/// The nodes whose capacity limits the file system.  Evicted nodes and nodes under disk pressure
-/// are left out, provided that a majority remains.  Otherwise only evicted nodes are left out,
-/// provided that any node remains.
+/// The nodes whose disk capacity limits the file system.  Nodes presumed dead (evicted) and nodes
+/// whose disk other programs have filled (pressure) are left out, if a majority remains.  Otherwise
+/// only the evicted ones are left out, if any node remains.
 pub(super) fn counted(v: &View<'_>) -> MetaResult<Vec<(NodeId, Capacity)>> {
     let evicted = session::evicted_nodes(v)?;
     let all: Vec<_> = capacities(v)?.collect::<Result<_, _>>()?;

@@ -38,6 +38,8 @@ pub(super) fn check_file(inode: &Inode) -> Result<(), FsError> {
 }
 
 impl Txn<'_, '_> {
+    /// Applies a write.  A small file's data is stored in its inode record; for a larger one this
+    /// allocates blocks and queues the write to its backing file.  `kill_priv` clears set-ID bits.
     pub(super) fn write(
         &mut self,
         ino: InodeNo,
@@ -75,6 +77,8 @@ impl Txn<'_, '_> {
         Ok(Reply::Written { offset, attr })
     }
 
+    /// Allocates blocks for a write of `offset..end`, grows the file, and queues the write to its
+    /// backing file.  Even an overwrite can fail with ENOSPC, as a node's disk may copy on write.
     fn write_backing(
         &mut self,
         ino: InodeNo,
@@ -124,7 +128,8 @@ impl Txn<'_, '_> {
         Ok(Some(size.min(old)))
     }
 
-    /// Resizes an inline file, updates the usage counters, and returns the file's bytes.
+    /// Resizes a file whose data is stored in its inode record, and returns that data.  Such a file
+    /// is charged one block unless it is empty.
     pub(super) fn resize_inline<'i>(
         &mut self,
         inode: &'i mut Inode,
@@ -144,6 +149,8 @@ impl Txn<'_, '_> {
         }
     }
 
+    /// Truncates or extends a file that has, or now needs, a backing file.  Data that was stored in
+    /// the inode record is moved out first; growth only adds a hole.
     fn resize_backing(&mut self, ino: InodeNo, inode: &mut Inode, new: u64) -> OpResult<()> {
         let mut plan = Allocation::new(ino);
         if let Contents::Inline(bytes) = &inode.contents {
@@ -162,8 +169,9 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Allocates the blocks of `plan`, and spills an inline file to a backing file.  If space or
-    /// quota is lacking, fails before changing anything.
+    /// Allocates the blocks of `plan`.  If the file's data is still in its inode record (inline),
+    /// moves it to a backing file ("spills").  Fails before any change if space or quota is
+    /// lacking.
     pub(super) fn allocate(
         &mut self,
         ino: InodeNo,
@@ -211,8 +219,9 @@ impl Txn<'_, '_> {
         self.charge(tree, -(freed.blocks as i64), 0)
     }
 
-    /// The block count of a file that had `blocks` before `freed`.  Recounts if that would be
-    /// negative.
+    /// The block count of a file that had `blocks` before `freed`.  An underflow means that the
+    /// count was wrong: it is then taken from the file's bitmaps, and a global recount is
+    /// requested.
     pub(super) fn blocks_left(
         &mut self,
         ino: InodeNo,
@@ -226,6 +235,7 @@ impl Txn<'_, '_> {
         extent::count(self.tx, ino)
     }
 
+    /// Subtracts from the count of blocks that are charged for data stored in the metadata.
     pub(super) fn free_inline(&mut self, blocks: u64) {
         self.sup.inline_blocks = self.decrement(self.sup.inline_blocks, blocks);
     }

@@ -59,7 +59,8 @@ const SPECULATIVE_BLOCKS: u64 = 6 * SPECULATIVE_MAX as u64;
 pub const RESERVE_BLOCKS: u64 = DELEGATIONS_MAX as u64 * SPECULATIVE_BLOCKS;
 pub const RESERVE_INODES: u64 = (DELEGATIONS_MAX * SPECULATIVE_MAX) as u64;
 
-/// All delegations in force.  They are disjoint, and each session has at most one.
+/// All write delegations in force; they are disjoint, and each session has at most one.  Older logs
+/// may instead have a single one of the entire file system.
 pub fn all(v: &View<'_>) -> MetaResult<Vec<Delegation>> {
     match v.load(GLOBAL_DELEGATION, "delegation")? {
         Some(global) => Ok(vec![Delegation::global(global)]),
@@ -88,11 +89,13 @@ pub fn unallocated(v: &View<'_>) -> MetaResult<InodeSet> {
     Ok(unallocated)
 }
 
+/// The unused inode numbers reserved for files that `session` creates before their commit.
 fn ino_range(v: &View<'_>, session: SessionId) -> MetaResult<Range<u64>> {
     let numbers = v.load(&key(INO_RANGE, session.0), "inode range")?;
     Ok(numbers.unwrap_or_default())
 }
 
+/// Deletes the session's write delegation, if any, and returns the notification for that.
 fn end_delegation(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<Option<Change>> {
     let mut delegations = all(tx)?;
     let Some(delegation) = delegations.extract_if(.., |d| d.session == session).next() else {
@@ -106,14 +109,15 @@ fn end_delegation(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<Opti
     Ok(Some(Change::DelegationEnded(session)))
 }
 
-/// Whether the cluster version has reached `SINCE`.
+/// Whether revoked delegations stay on record and inode numbers are reserved in advance.  Entries
+/// from before cluster version `SINCE` must replay without that.
 pub fn uses_current_rules(v: &View<'_>) -> MetaResult<bool> {
     Ok(member::cluster_version(v)? >= SINCE)
 }
 
-/// Ends the delegation of a session whose acknowledged operation cannot be applied, so that none of
-/// its later ones is.  Its reserved inode numbers are dropped, because its clients may have seen
-/// some of them.
+/// Rejects an operation that was acknowledged before its commit but cannot be applied.  Ends the
+/// session's write delegation, so that later such operations are rejected too, and drops its
+/// reserved inode numbers, which programs may have seen.  Older cluster versions only reject.
 pub(super) fn abort(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<(Verdict, Effects)> {
     let mut effects = Effects::default();
     if uses_current_rules(tx)? {
@@ -124,8 +128,8 @@ pub(super) fn abort(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<(V
     Ok((Verdict::DelegationLost, effects))
 }
 
-/// Rejects an operation that must wait for the delegations in `blockers`, and ends the session's
-/// own delegation to avoid a deadlock.
+/// Rejects an operation until the write delegations in `blockers` are returned.  Ends the session's
+/// own delegation, so that two sessions never wait for each other.
 pub(super) fn block(
     tx: &mut WriteView<'_>,
     session: SessionId,
@@ -150,9 +154,10 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Delegates to `session` those inodes of `asked` that are assigned and not delegated, and its
-    /// reserved inode numbers.  Does nothing if a limit is reached, a global delegation exists or
-    /// the session has a revoked one.
+    /// Grants `session` a write delegation of the existing inodes in `asked` that no session holds,
+    /// and of a range of numbers for the inodes that it will create.  Does nothing if a size limit
+    /// is reached, the entire file system is delegated, or the session has not returned a revoked
+    /// one.
     pub(super) fn acquire_partial(
         &mut self,
         session: SessionId,
@@ -206,6 +211,7 @@ impl Txn<'_, '_> {
             .save(PARTIAL_DELEGATIONS, &delegations, "delegation")
     }
 
+    /// Ends the session's write delegation, whether it is in force or on record as revoked.
     pub(super) fn end_delegation(&mut self, session: SessionId) -> MetaResult<()> {
         self.effects
             .changes
@@ -213,7 +219,8 @@ impl Txn<'_, '_> {
         revoked::remove(self.tx, session)
     }
 
-    /// Ends the delegation of an unresponsive node, and records it in `revoked`.
+    /// Ends the write delegation of an unresponsive node.  It stays on record, so that operations
+    /// acknowledged under it can still be applied if no other session changes their inodes.
     pub(super) fn revoke(&mut self, session: SessionId) -> MetaResult<()> {
         let delegation = all(self.tx)?.into_iter().find(|h| h.session == session);
         self.effects
@@ -230,9 +237,9 @@ impl Txn<'_, '_> {
         self.tx.delete(&key(INO_RANGE, session.0))
     }
 
-    /// Assigns the number of a new inode, from the holder's reserved range if the operation runs
-    /// under a partial delegation.  Speculation cannot refill that range, and gets `NoSpace` when
-    /// it is empty.
+    /// Assigns the number of a new inode.  Under a write delegation it comes from the holder's
+    /// reserved range, so that the holder can predict it.  Only a committed operation may refill
+    /// that range; a prediction gets `NoSpace` when it is empty.
     pub(super) fn allocate_ino(&mut self) -> OpResult<InodeNo> {
         let Some(session) = self.options.partial_holder else {
             return Ok(InodeNo(self.allocate_range(1).start));
@@ -250,6 +257,7 @@ impl Txn<'_, '_> {
         Ok(InodeNo(number))
     }
 
+    /// Takes the next `count` unused inode numbers.
     fn allocate_range(&mut self, count: u64) -> Range<u64> {
         let first = self.sup.next_ino.0;
         self.sup.next_ino.0 += count;

@@ -69,7 +69,8 @@ pub(super) fn find(v: &View<'_>, parent: InodeNo, name: &[u8]) -> MetaResult<Opt
     v.load(&name_key(parent, name), "dirent")
 }
 
-/// Writes both records of an entry, replacing any with the same name and cookie.
+/// Writes both records of an entry: one keyed by name, for lookup, and one by cookie (its readdir
+/// position).  Replaces any with the same name and cookie.
 pub(super) fn set(
     tx: &mut WriteView<'_>,
     parent: InodeNo,
@@ -106,6 +107,7 @@ pub(super) fn insert(
     set(tx, parent, name, at, ino, mode)
 }
 
+/// Deletes both records of an entry, by name and by readdir cookie.  The caller saves `dir`.
 pub(super) fn remove(
     tx: &mut WriteView<'_>,
     parent: InodeNo,
@@ -139,6 +141,7 @@ pub(super) fn entries_after(
         .collect()
 }
 
+/// Decodes the record of a directory entry that is keyed by its readdir cookie.
 pub(super) fn decode_listed(value: &[u8]) -> MetaResult<CookieRecord<'_>> {
     match postcard::take_from_bytes(value) {
         Ok((listed, [])) => Ok(listed),
@@ -202,7 +205,7 @@ pub fn walk(v: &View<'_>, from: InodeNo, path: &[u8]) -> OpResult<InodeNo> {
     Ok(at)
 }
 
-/// The cookie of the most recently created entry of `dir`.
+/// The highest readdir cookie that `dir` has assigned so far.
 pub fn last(v: &View<'_>, dir: InodeNo) -> OpResult<Cookie> {
     match inode::load(v, dir)?.contents {
         Contents::Directory { cookie, .. } => Ok(Cookie(cookie.0.saturating_sub(1))),

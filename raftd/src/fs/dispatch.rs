@@ -30,6 +30,8 @@ fn done(result: Result<(), impl Into<OpError>>) -> OpResult<Reply> {
 }
 
 impl Txn<'_, '_> {
+    /// Executes `op`.  `session` is its proposer, or None for an entry that the leader created.
+    /// Batches are invalid here, because the caller has already split them.
     pub(super) fn dispatch(
         &mut self,
         op: &Op,
@@ -172,6 +174,8 @@ impl Txn<'_, '_> {
         }
     }
 
+    /// Grants or ends a write delegation.  A session can release only its own; a release without a
+    /// `session` comes from the leader, and revokes the delegation.
     fn delegation_op(&mut self, op: &Op, session: Option<SessionId>) -> OpResult<Reply> {
         match (op, session) {
             (Op::AcquireGlobal, Some(session)) => self.acquire_global(session)?,
@@ -210,10 +214,12 @@ impl Txn<'_, '_> {
         Ok(Reply::Done)
     }
 
+    /// Executes a file lock operation of `session`.  `ExpireLocks` alone comes from the leader,
+    /// without a session, when a node's lease has run out.
     fn lock_op(&mut self, op: &Op, session: Option<SessionId>) -> OpResult<Reply> {
         if let (Op::ExpireLocks { session }, None) = (op, session) {
-            // Operations acknowledged under the lost locks must not be applied after the next
-            // holder's.
+            // Forget its revoked write delegation too: uncommitted writes made under the lost locks
+            // must not be applied after those of the next lock holder.
             revoked::remove(self.tx, *session)?;
             self.expire_locks(*session)?;
             return Ok(Reply::Done);

@@ -175,6 +175,7 @@ pub struct Delegation {
 }
 
 impl Delegation {
+    /// A delegation of all inodes to `session`, granted at log index `since`.
     pub(super) fn global((session, since): (SessionId, u64)) -> Delegation {
         Delegation {
             session,

@@ -26,7 +26,8 @@ use crate::meta::schema::{key, EVICTED};
 use crate::meta::{MetaResult, WriteView};
 use common::fs::SessionId;
 
-/// Cancels the eviction, if any, of a session that has made a proposal.
+/// Cancels the eviction, if any, of a session that was presumed dead but has made a proposal.  Its
+/// node's disk limits the capacity again.
 pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
     if session::is_evicted(tx, session)? {
         tx.delete(&key(EVICTED, session.0))?;
@@ -38,7 +39,9 @@ pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> MetaResul
 }
 
 impl Txn<'_, '_> {
-    /// Evicts a session: revokes its delegation, and schedules the release of its orphans.
+    /// Marks the session of a node that is presumed dead: revokes its write delegation, ignores its
+    /// disk capacity, and schedules the release of the unlinked files that it may have had open.
+    /// `fenced` makes apply check the session's next proposal, which reinstates it.
     pub(super) fn evict(&mut self, session: SessionId) -> MetaResult<()> {
         let Some(mut record) = session::session(self.tx, session)? else {
             return Ok(());

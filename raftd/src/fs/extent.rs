@@ -109,7 +109,7 @@ impl Allocation {
         }
     }
 
-    /// Adds the blocks that cover this byte range.
+    /// Plans to allocate the blocks that cover this byte range, and counts those that are new.
     pub fn add(&mut self, v: &View<'_>, bytes: Range<u64>) -> MetaResult<()> {
         let blocks = bytes.start / BLOCK..bytes.end.div_ceil(BLOCK);
         if bytes.is_empty() {
@@ -136,6 +136,7 @@ impl Allocation {
         Ok(())
     }
 
+    /// Stores the new bitmaps.  The old values are passed along to save looking them up again.
     pub fn save(&self, tx: &mut WriteView<'_>) {
         for (extent, (stored, new)) in &self.bitmaps {
             debug_assert!(*new != Bitmap::default(), "an empty extent has no record");
@@ -146,6 +147,7 @@ impl Allocation {
     }
 }
 
+/// The allocation bitmap of one extent (1 MiB) of a file; empty if it has no record.
 fn bitmap(v: &View<'_>, ino: InodeNo, extent: u64) -> MetaResult<Bitmap> {
     match v.get(&key2(EXTENT, ino.0, extent))? {
         Some(value) => Bitmap::decode(value),
@@ -163,7 +165,8 @@ pub(super) struct Freed {
     pub all: bool,
 }
 
-/// Frees a range of a file's blocks, examining at most `extents` extent records.
+/// Clears a range of blocks in a file's allocation bitmaps, one record per extent of 1 MiB.  Stops
+/// after `extents` records; `all` in the result tells whether it finished.
 pub(super) fn free(
     tx: &mut WriteView<'_>,
     ino: InodeNo,
@@ -237,7 +240,8 @@ pub enum SearchResult {
     NotFound,
 }
 
-/// Finds the first allocated block at or after `from`, examining at most `extents` records.
+/// Finds the first allocated block at or after block `from`.  After `extents` bitmap records it
+/// returns `Paused` with the block at which to resume.
 pub fn find_data(
     v: &View<'_>,
     ino: InodeNo,
@@ -262,8 +266,8 @@ pub fn find_data(
     Ok(SearchResult::NotFound)
 }
 
-/// Finds the first unallocated block at or after `from`, examining at most `extents` records.
-/// Never returns `NotFound`.
+/// Finds the first unallocated block at or after block `from`; an extent without a bitmap record is
+/// a hole.  After `extents` records it returns `Paused` with the block at which to resume.
 pub fn find_hole(
     v: &View<'_>,
     ino: InodeNo,

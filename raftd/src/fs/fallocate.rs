@@ -28,14 +28,15 @@ use crate::meta::MetaError;
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, BLOCK, FILE_MAX, INLINE_MAX};
 use std::ops::Range;
 
-/// The byte offset at which one entry stops.
+/// The offset up to which one log entry executes the request: its end, or the next multiple of
+/// `trim::STEP` extents (1 GiB), so that no entry takes long to apply.
 fn stop(what: &Fallocate) -> u64 {
     let step = trim::STEP as u64 * EXTENT_BLOCKS * BLOCK;
     let end = what.offset.saturating_add(what.len);
     end.min((what.offset / step + 1).saturating_mul(step))
 }
 
-/// The part of the request that one entry leaves undone, if any.
+/// The part of the request that needs further log entries after the first, if any.
 pub fn rest(what: &Fallocate) -> Option<Fallocate> {
     let offset = stop(what);
     let len = what.offset.saturating_add(what.len) - offset;
@@ -47,6 +48,8 @@ pub fn rest(what: &Fallocate) -> Option<Fallocate> {
 }
 
 impl Txn<'_, '_> {
+    /// Applies fallocate(2).  Of a long range it does only the first part, and the proposer submits
+    /// the rest; logs from before incremental trimming do it all at once.
     pub(super) fn fallocate(&mut self, ino: InodeNo, what: &Fallocate) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         check_file(&inode)?;
@@ -115,7 +118,7 @@ impl Txn<'_, '_> {
     }
 
     /// Allocates the blocks of the range, zeroes them if `how` says so, and grows the file to `new`
-    /// bytes.
+    /// bytes.  Blocks beyond that size must not be freed by the cleanup of an earlier truncate.
     fn reserve(
         &mut self,
         ino: InodeNo,

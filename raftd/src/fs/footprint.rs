@@ -45,6 +45,7 @@ impl InodeSet {
         Ok(InodeSet::with_named(op, named(v, op)?))
     }
 
+    /// The inodes that `op` gives by number, and those in `named`, which it finds by name.
     fn with_named(op: &Op, named: [Option<Named>; 2]) -> InodeSet {
         let named = named.into_iter().flatten().map(|entry| entry.ino);
         InodeSet::of(op.inodes().into_iter().chain(named))

@@ -53,7 +53,8 @@ pub enum Subject {
 /// The losses to report to the administrator.
 pub type Notes = BTreeSet<(Subject, &'static str)>;
 
-/// Calls `each` for the records with this tag.  No view is held during the call, so it may write.
+/// Calls `each` for the records whose key begins with `tag`.  They are copied in batches, so that
+/// `each` may write; its changes are flushed to disk when they take too much memory.
 fn for_each(
     meta: &Meta,
     tag: &[u8],
@@ -129,8 +130,9 @@ pub fn remove(tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
     inode::delete(tx, ino)
 }
 
-/// Restores a lost record from a copy of unknown age, unless a newer copy is already restored.
-/// Returns the inode that the record concerns, if it was restored and concerns one.
+/// Restores a record from an unreferenced database page, whose age is unknown, unless a newer copy
+/// is already restored.  `lost` has the key ranges that could not be read.  Returns the inode that
+/// the record concerns, if it was restored and concerns one.
 pub fn import_stray(
     tx: &mut WriteView<'_>,
     lost: &LostKeys,
@@ -190,6 +192,7 @@ struct DirTally {
 }
 
 impl DirTally {
+    /// The contents of a directory inode that match the entries counted.
     fn contents(&self) -> Contents {
         Contents::Directory {
             parent: self.name.as_ref().map_or(InodeNo::ROOT, |name| name.0),
@@ -210,8 +213,10 @@ struct Fsck<'a> {
     last: u64,
 }
 
-/// Repairs the metadata.  `last` is the highest inode number of any backing file.  Returns the
-/// orphans that it has deleted.
+/// Makes the metadata consistent after a loss of records: drops sessions and locks, repairs
+/// directories, links nameless inodes into lost+found and recomputes all counters.  Adds each loss
+/// to `notes`.  `last` is the highest inode number of any backing file, which must not be reused.
+/// Returns the unlinked inodes that it has deleted.
 pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaResult<Vec<InodeNo>> {
     for tag in (0..=u8::MAX).filter(|tag| !DURABLE_TAGS.contains(tag)) {
         for_each(meta, &[tag], |key, _| meta.write().delete(key))?;
@@ -270,8 +275,8 @@ pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaRes
 }
 
 impl Fsck<'_> {
-    /// Restores an entry's name record from its cookie record, or deletes a cookie record that
-    /// contradicts the name record.
+    /// A directory entry is stored twice, by name and by readdir cookie.  Given the latter record,
+    /// restores a missing name record, or deletes it if the name record contradicts it.
     fn check_cookie_record(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
         let (parent, cookie) = (InodeNo(number(key, 1)?), Cookie(number(key, 9)?));
         let (entry, mut tx) = (decode_listed(value)?, self.meta.write());
@@ -285,7 +290,9 @@ impl Fsck<'_> {
         }
     }
 
-    /// Checks a name record: counts the entry if it is valid, and otherwise removes it.
+    /// Checks the by-name record of a directory entry.  Removes it if its cookie belongs to another
+    /// name, its file is lost, or it is a directory's second name.  Otherwise counts it, and
+    /// restores its by-cookie record or its directory inode if they are missing.
     fn name(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
         let (parent, name) = (InodeNo(number(key, 1)?), key.get(9..).unwrap_or_default());
         let (entry, mut tx): (NameRecord, _) = (decode(value, "dirent")?, self.meta.write());
@@ -318,6 +325,7 @@ impl Fsck<'_> {
         Ok(())
     }
 
+    /// Counts a valid directory entry in the in-memory totals of `parent` and of `ino`.
     fn link(&mut self, parent: InodeNo, name: &[u8], cookie: Cookie, ino: InodeNo, is_dir: bool) {
         let dir = self.dirs.entry(parent).or_default();
         dir.last_cookie = dir.last_cookie.max(cookie.0);
@@ -329,6 +337,7 @@ impl Fsck<'_> {
         }
     }
 
+    /// Recreates `ino` as a directory that only root can access, unless it is a directory already.
     fn ensure_dir(&mut self, tx: &mut WriteView<'_>, ino: InodeNo) -> MetaResult<()> {
         if inode::get(tx, ino)?.is_some_and(|inode| inode.is_dir()) {
             return Ok(());
@@ -356,8 +365,8 @@ impl Fsck<'_> {
         tx.delete(&key2(BY_COOKIE, parent.0, cookie.0))
     }
 
-    /// Links every inode without a name into lost+found, except orphans, which it deletes and
-    /// returns.
+    /// Links every inode without a name into a new lost+found.  Inodes that had been unlinked on
+    /// purpose (link count 0) are deleted instead, and returned.
     fn adopt_unnamed(&mut self) -> MetaResult<Vec<InodeNo>> {
         let (meta, mut unnamed, mut unlinked) = (self.meta, Vec::new(), Vec::new());
         for_each_inode(meta, |ino, inode| {
@@ -395,6 +404,7 @@ impl Fsck<'_> {
         Ok(unlinked)
     }
 
+    /// Appends a new entry to the directory `parent`, and counts it.
     fn add(
         &mut self,
         tx: &mut WriteView<'_>,
@@ -440,7 +450,8 @@ impl Fsck<'_> {
         }
     }
 
-    /// Removes a quota whose directory no longer belongs to it.
+    /// Deletes a quota record, and reports that, if its root directory is lost or not charged to
+    /// it.
     fn quota(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
         let (quota, mut tx): (Quota, _) = (decode(value, "quota")?, self.meta.write());
         let tree = TreeNo(number(key, 1)?);

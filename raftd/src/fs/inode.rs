@@ -99,8 +99,8 @@ impl Inode {
         }
     }
 
-    /// Metadata space beyond the inode's own record, in records: additional hard links, a long
-    /// symbolic link target and large extended attributes.
+    /// The metadata space that the inode takes beyond its own record, in units of about one block:
+    /// for additional hard links, a long symbolic link target and large extended attributes.
     pub fn extra_records(&self) -> u64 {
         let names = match &self.contents {
             Contents::Directory { .. } => 0,
@@ -205,6 +205,7 @@ pub(super) fn kind_byte(mode: u32) -> u8 {
     ((mode & S_IFMT) >> 12) as u8
 }
 
+/// Converts the file type of a directory entry back to the S_IFMT bits of a mode.
 pub(super) fn kind_bits(byte: u8) -> u32 {
     u32::from(byte) << 12
 }

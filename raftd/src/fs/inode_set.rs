@@ -78,6 +78,7 @@ impl InodeSet {
         })
     }
 
+    /// Adds a range, merged with those that it overlaps or adjoins.
     pub fn insert(&mut self, mut range: Range<u64>) {
         if range.is_empty() {
             return;

@@ -140,20 +140,24 @@ impl InodeLocks {
     }
 }
 
+/// A database key: the record type `tag`, followed by the numbers in big-endian order.
 fn keys(tag: u8, numbers: &[u64]) -> Vec<u8> {
     let mut key = vec![tag];
     numbers.iter().for_each(|n| key.extend(n.to_be_bytes()));
     key
 }
 
+/// The key of the index record which says that a mount holds or awaits locks on `ino`.
 fn mount_key(session: SessionId, mount: u64, ino: InodeNo) -> Vec<u8> {
     keys(LOCK_MOUNT, &[session.0, mount, ino.0])
 }
 
+/// The key prefix of the index records of all lock requests for which this owner waits.
 fn owner_key(o: LockOwner) -> Vec<u8> {
     keys(LOCK_WAITER, &[o.session.0, o.mount, o.id])
 }
 
+/// The key of a waiting request in the index by owner, which deadlock detection uses.
 fn waiting_key(w: &Lock) -> Vec<u8> {
     let o = w.owner;
     keys(LOCK_WAITER, &[o.session.0, o.mount, o.id, w.index])
@@ -217,7 +221,7 @@ pub(super) fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(first.transpose()?.is_some())
 }
 
-/// Whether the session must not write to the inode.
+/// Whether the session has lost a lock on `ino` without confirming that, and so must not write.
 pub(super) fn is_fenced(v: &View<'_>, session: SessionId, ino: InodeNo) -> MetaResult<bool> {
     Ok(v.get(&keys(FENCED, &[session.0, ino.0]))?.is_some())
 }
@@ -262,6 +266,8 @@ impl LockRequest {
 }
 
 impl Txn<'_, '_> {
+    /// Grants a byte-range lock or, on a conflict, queues it if `wait` is set.  This entry's log
+    /// index serves as the fencing number of a grant, and as the ticket of a queued request.
     pub(super) fn lock(
         &mut self,
         ino: InodeNo,
@@ -342,8 +348,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Drops the locks of a session whose lease has expired, fails its waiting requests, and fences
-    /// it from the inodes that it had locked.
+    /// Drops the locks of a session whose lease has expired, and fails its waiting requests.  Its
+    /// writes to the files that it had locked fail (are fenced) until it confirms the loss.
     pub(super) fn expire_locks(&mut self, session: SessionId) -> MetaResult<()> {
         let Some(mut record) = session::session(self.tx, session)? else {
             return Ok(());
@@ -372,7 +378,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Drops all locks of the session and ends its fencing.
+    /// Drops all locks of the session, and lets it write again to files on which it had lost locks.
     pub(super) fn reset_locks(&mut self, session: SessionId) -> MetaResult<()> {
         self.drop_locks(session, None)?;
         let mut fenced = Vec::new();
@@ -394,6 +400,7 @@ impl Txn<'_, '_> {
         self.put_locks(ino, &before, &InodeLocks::default())
     }
 
+    /// Applies `change` to the locks of `ino`, grants the waiters that this unblocks, and saves.
     fn change_locks(
         &mut self,
         ino: InodeNo,
@@ -406,7 +413,8 @@ impl Txn<'_, '_> {
         self.put_locks(ino, &before, &locks)
     }
 
-    /// Grants every waiting request that no longer conflicts.
+    /// Grants every waiting request that no longer conflicts, with this entry's log index as its
+    /// fencing number.
     fn grant(&mut self, locks: &mut InodeLocks) {
         while let Some(waiter) = locks.pop_grantable() {
             self.wake(&waiter, Ok(self.index));

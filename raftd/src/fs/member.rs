@@ -79,8 +79,9 @@ pub fn get(v: &View<'_>, node: NodeId) -> MetaResult<Option<Member>> {
     v.load(&key(MEMBER, node.0), "member")
 }
 
-/// Checks a join token before `Op::Join` is proposed, which checks it again except for its expiry.
-/// The node that issued the token calls this, so `now` is from the same clock as the expiry.
+/// Checks a join token before `Op::Join` is proposed: it must be known, unused and unexpired,
+/// unless this is a retry by a node that has already joined.  Only this check covers the expiry,
+/// because it runs on the node that issued the token, by the same clock.
 pub fn check_token(
     v: &View<'_>,
     token: &TokenHash,
@@ -187,8 +188,9 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Readmits a member that has lost its Raft state: it gets a new node ID with the data
-    /// directory `store`, and its old ID starts to leave.
+    /// Readmits a member that has lost its Raft log and vote.  It gets a new node ID, at least
+    /// `min_id`, so that it cannot vote twice, and its old ID starts to leave.  `store` is the new
+    /// ID of its data directory; if that is known, the request is a repetition.
     pub(super) fn rejoin(&mut self, node: NodeId, store: u64, min_id: NodeId) -> OpResult<()> {
         let members = list(self.tx)?;
         if members.iter().any(|(_, m)| m.identity.store == store) {
@@ -248,7 +250,8 @@ impl Txn<'_, '_> {
         Ok(self.save_member(node, Member { role, ..member })?)
     }
 
-    /// Ends the sessions of a removed member, drops its capacity and bans its data directory.
+    /// Ends the sessions of a removed member and drops its space limits.  Its data directory, with
+    /// the ID `store`, is recorded as replaced, so that peers refuse it from now on.
     fn retire_member(&mut self, node: NodeId, store: u64) -> MetaResult<()> {
         self.end_sessions(node, false)?;
         overwrite::set(self.tx, node, None)?;
@@ -261,8 +264,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Records a forced recovery: `node` becomes a voter, and the `lost` nodes, each given with its
-    /// store ID, are removed.
+    /// Records that `node` was forced to continue alone from log index `last`, after the loss of a
+    /// majority.  It becomes a voter, and the `lost` nodes (with data directory IDs) are removed.
     pub(super) fn recover(
         &mut self,
         node: NodeId,

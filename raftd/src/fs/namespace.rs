@@ -159,7 +159,8 @@ impl Txn<'_, '_> {
         Ok(dir)
     }
 
-    /// Creates an inode and links it under a name that the caller has found unused.
+    /// Creates an inode, and links it into `dir` under a name that the caller has found unused.  It
+    /// inherits the directory's default ACL, quota (`tree`) and, with set-group-ID, group.
     fn make_inode(
         &mut self,
         parent: InodeNo,
@@ -222,6 +223,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
+    /// Creates a hard link.  Fails for a directory (EPERM), an unlinked file, or across quota
+    /// trees.
     pub(super) fn link(&mut self, ino: InodeNo, parent: InodeNo, name: &[u8]) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         if inode.is_dir() {
@@ -295,7 +298,8 @@ impl Txn<'_, '_> {
         Ok((dir, entry, inode))
     }
 
-    /// Decrements the link count after a name was removed, and makes the inode an orphan at zero.
+    /// Decrements the link count after a name was removed, and releases the metadata space of that
+    /// name.  At zero the inode becomes an orphan, which is kept while a node may have it open.
     pub(super) fn drop_link(&mut self, ino: InodeNo, mut inode: Inode) -> MetaResult<()> {
         let extra = inode.extra_records();
         inode.nlink = match inode.is_dir() {
@@ -312,6 +316,7 @@ impl Txn<'_, '_> {
     }
 }
 
+/// The contents of a new, empty directory in `parent`.
 pub(super) fn directory(parent: InodeNo) -> Contents {
     Contents::Directory {
         parent,

@@ -33,6 +33,7 @@ const BATCH_MAX: usize = 500;
 /// An orphan and the sessions that may have it open.
 type Orphan = (InodeNo, Vec<SessionId>);
 
+/// The sessions that may still have the unlinked inode `ino` open; None if it is not unlinked.
 fn holders(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<Vec<SessionId>>> {
     v.load(&key(ORPHAN, ino.0), "orphan")
 }
@@ -47,13 +48,14 @@ fn orphan(item: MetaResult<(&[u8], &[u8])>) -> MetaResult<Orphan> {
     Ok((InodeNo(number(key, 1)?), decode(value, "orphan")?))
 }
 
-/// Whether some orphans may still list ended or evicted sessions.
+/// Whether a pass over the unlinked inodes is unfinished, to drop the holds of dead sessions.
 pub fn is_reap_due(v: &View<'_>) -> MetaResult<bool> {
     Ok(v.get(REAP)?.is_some())
 }
 
 impl Txn<'_, '_> {
-    /// Turns an inode without names into an orphan, or frees it if no session can have it open.
+    /// Keeps an inode that has lost its last name until every live session has confirmed that it
+    /// does not have it open.  Without live sessions, frees it at once.
     pub(super) fn orphan(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         debug_assert_eq!(inode.nlink, 0, "an orphan has no name");
         let sessions = session::holders(self.tx)?;
@@ -66,7 +68,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Removes `session` from the holders of `ino`, if that is an orphan.
+    /// Records that `session` does not have the unlinked inode `ino` open; the last release frees
+    /// it.
     pub(super) fn release(&mut self, ino: InodeNo, session: SessionId) -> MetaResult<()> {
         match holders(self.tx, ino)? {
             Some(sessions) => self.retain(ino, sessions, |s| *s != session),
@@ -74,7 +77,8 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Keeps only the holders for which `holds` is true, and frees the orphan if none is left.
+    /// Of the `sessions` that may have the unlinked inode `ino` open, keeps those for which `holds`
+    /// is true.  Frees the inode if none is left.
     fn retain(
         &mut self,
         ino: InodeNo,
@@ -93,12 +97,13 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Schedules a new pass over all orphans, because a session has ended or was evicted.
+    /// Resets the cursor of the background pass that drops dead sessions' holds on unlinked inodes.
     pub(super) fn restart_reaping(&mut self) -> MetaResult<()> {
         self.tx.save(REAP, &InodeNo(0), "orphan cursor")
     }
 
-    /// Removes ended and evicted sessions from the next `max` orphans.
+    /// Continues the pass over unlinked inodes (orphans) for up to `max` of them: drops the holds
+    /// of sessions that have ended or are presumed dead, and frees the inodes that have none left.
     pub(super) fn reap(&mut self, max: u32) -> MetaResult<()> {
         let Some(first) = self.tx.load::<InodeNo>(REAP, "orphan cursor")? else {
             return Ok(());
@@ -120,7 +125,7 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Removes an ended session from all orphans at once.
+    /// Drops an ended session's hold on every unlinked inode, freeing those that have no other.
     pub(super) fn release_all(&mut self, session: SessionId) -> MetaResult<()> {
         for (ino, sessions) in list(self.tx)? {
             if sessions.contains(&session) {

@@ -51,7 +51,7 @@ pub fn load(v: &View<'_>) -> MetaResult<OverwriteLimits> {
         .unwrap_or_default())
 }
 
-/// Sets or removes the limit of a node.
+/// Sets or removes the value of the written-blocks counter up to which `node` accepts overwrites.
 pub(super) fn set(tx: &mut WriteView<'_>, node: NodeId, limit: Option<u64>) -> MetaResult<()> {
     let mut limits = load(tx)?;
     if limits.of(node) == limit {
@@ -64,8 +64,9 @@ pub(super) fn set(tx: &mut WriteView<'_>, node: NodeId, limit: Option<u64>) -> M
 }
 
 impl Txn<'_, '_> {
-    /// Checks a write of `blocks` blocks against the limits.  Returns the updated record, for
-    /// `count_write` to save.
+    /// Adds `blocks` to the count of written blocks, and returns the record for `count_write` to
+    /// save.  On a copy-on-write disk even overwrites take space, so they fail with ENOSPC past the
+    /// limit of a node that counts for the capacity, unless success was already reported.
     pub(super) fn admit_write(&self, blocks: u64, overwrites: bool) -> OpResult<OverwriteLimits> {
         let mut limits = load(self.tx)?;
         limits.written = limits.written.saturating_add(blocks);
@@ -80,6 +81,7 @@ impl Txn<'_, '_> {
         Ok(limits)
     }
 
+    /// Saves the count of written blocks, unless no node limits it or this is only a prediction.
     pub(super) fn count_write(&mut self, limits: &OverwriteLimits) -> MetaResult<()> {
         match limits.nodes.is_empty() || self.options.is_speculative {
             true => Ok(()),

@@ -46,6 +46,8 @@ pub fn of_directory(meta: &Meta, dir: InodeNo) -> Option<Vec<u8>> {
     path(meta, dir, &mut Names::new())
 }
 
+/// Builds the absolute path of `ino` upwards.  `names` caches each inode's directory and name, and
+/// must already have those of a file: only a directory records its parent.
 fn path(meta: &Meta, ino: InodeNo, names: &mut Names) -> Option<Vec<u8>> {
     let (mut path, mut at) = (Vec::new(), ino);
     for _ in 0..DEPTH_MAX {
@@ -66,7 +68,8 @@ fn path(meta: &Meta, ino: InodeNo, names: &mut Names) -> Option<Vec<u8>> {
     None
 }
 
-/// Scans the cookie records with this key prefix, and adds the names of the `wanted` inodes.
+/// Scans the directory entries with this key prefix, and adds those of the `wanted` inodes to
+/// `names`.  Releases the metadata lock after each batch, and skips unreadable records.
 fn scan(meta: &Meta, prefix: &[u8], wanted: &BTreeSet<InodeNo>, names: &mut Names) {
     let mut next = Some(prefix.to_vec());
     while let Some(from) = next.take() {

@@ -122,7 +122,8 @@ pub fn statfs(v: &View<'_>, dir: InodeNo) -> MetaResult<Statfs> {
     Ok(statfs)
 }
 
-/// A tree whose scan is unfinished, if any.  Its quota may have been dropped meanwhile.
+/// A quota tree whose existing files are still being counted, if any.  Its quota may have been
+/// dropped meanwhile.
 pub fn unfinished(v: &View<'_>) -> MetaResult<Option<TreeNo>> {
     match v.range(&[], &[QUOTA_SCAN])?.next() {
         Some(item) => Ok(Some(TreeNo(number(item?.0, 1)?))),
@@ -134,7 +135,8 @@ fn put(tx: &mut WriteView<'_>, tree: TreeNo, quota: &Quota) -> MetaResult<()> {
     tx.save(&key(QUOTA, tree.0), quota, "quota")
 }
 
-/// Up to `max` directories that are queued for the scan, each with the cookie to continue after.
+/// Up to `max` directories whose files are yet to be charged to the new quota `tree`, each with the
+/// readdir cookie to continue after.
 fn pending_dirs(v: &View<'_>, tree: TreeNo, max: usize) -> MetaResult<Vec<(InodeNo, Cookie)>> {
     v.range(&[], &key(QUOTA_SCAN, tree.0))?
         .take(max)
@@ -146,7 +148,7 @@ fn pending_dirs(v: &View<'_>, tree: TreeNo, max: usize) -> MetaResult<Vec<(Inode
 }
 
 impl Txn<'_, '_> {
-    /// The tree of an inode; `TreeNo::NONE` if that quota was dropped.
+    /// The ID of the directory quota that an inode is charged to; `NONE` if that quota was dropped.
     pub(super) fn tree_of(&self, inode: &Inode) -> MetaResult<TreeNo> {
         Ok(match of(self.tx, inode)? {
             Some(_) => inode.tree,
@@ -154,8 +156,9 @@ impl Txn<'_, '_> {
         })
     }
 
-    /// Fails with `Quota` if this many more blocks and inodes would exceed the global quota or that
-    /// of `tree`.
+    /// Fails with `Quota` if this many more blocks and inodes would exceed the global quota or the
+    /// directory quota `tree`.  With `keeps_reserve`, a margin must also remain for operations that
+    /// nodes have acknowledged under write delegations but not yet committed.
     pub(super) fn check_quota(&self, tree: TreeNo, blocks: u64, inodes: u64) -> OpResult<()> {
         // An acknowledged operation must not fail.  The reserve alone cannot ensure that, because a
         // scan or a recount can raise the usage by any amount.
@@ -176,7 +179,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Adds to the usage of a tree, or subtracts from it, without checking its limits.
+    /// Adds to the usage of the directory quota `tree`, or subtracts from it, without checking its
+    /// limits.  A prediction changes no counter; an underflow requests a recount.
     pub(super) fn charge(&mut self, tree: TreeNo, blocks: i64, inodes: i64) -> MetaResult<()> {
         let Some(mut quota) = get(self.tx, tree)? else {
             return Ok(());
@@ -212,8 +216,9 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Sets the limits of the quota at directory `ino`, creating it unless it would nest with
-    /// another.
+    /// Sets the limits of the quota at directory `ino`; on the root, the global ones.  Creates the
+    /// quota, with this entry's log index as its ID, unless it would nest with another
+    /// (`CrossTree`).  Existing files are charged to it later, by a background scan.
     pub(super) fn set_quota(
         &mut self,
         ino: InodeNo,
@@ -267,8 +272,8 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Deletes the quota rooted at `ino`, and returns whether there was one.  `scan_quota` later
-    /// deletes what is left of its scan queue.
+    /// Deletes the quota rooted at `ino`, and returns whether there was one.  Inodes keep its ID,
+    /// which is never reused.
     pub(super) fn forget_quota(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<bool> {
         if of(self.tx, inode)?.is_none_or(|quota| quota.root != ino) {
             return Ok(false);
@@ -308,8 +313,8 @@ impl Txn<'_, '_> {
         Ok(false)
     }
 
-    /// Fails with `CrossTree` if moving the inode from `dir` to `new_dir` would change its quota
-    /// tree or nest two quotas.
+    /// Fails with `CrossTree` (EXDEV) if a rename from `dir` to `new_dir` would move the inode from
+    /// one directory quota (tree) to another, or nest two quotas.
     pub(super) fn check_trees(
         &self,
         (ino, inode): (InodeNo, &Inode),
@@ -323,7 +328,7 @@ impl Txn<'_, '_> {
         if tree != self.tree_of(new_dir)? {
             return Err(FsError::CrossTree.into());
         }
-        // A directory that the scan has not reached has no tree yet, but may lie under a quota.
+        // A new quota's background scan may not have reached these directories yet.
         let is_unscanned = tree == TreeNo::NONE && inode.is_dir() && unfinished(self.tx)?.is_some();
         if is_unscanned && self.is_under_quota(new_parent)? && self.contains_quota(ino)? {
             return Err(FsError::CrossTree.into());
@@ -331,8 +336,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Adopts an inode that is moved into a tree during its scan, since the scan may already have
-    /// passed the new directory.
+    /// Charges a renamed inode to the quota `into` if that is still counting its existing files,
+    /// since the scan may already have passed the new directory.
     pub(super) fn adopt_moved(
         &mut self,
         ino: InodeNo,
@@ -345,8 +350,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Charges an inode to `tree`, unless it already has one, and queues a directory for the scan.
-    /// The caller saves the inode.
+    /// Charges an inode to the directory quota `tree`, unless it already has one.  A directory is
+    /// queued, so that the background scan charges its entries too.  The caller saves the inode.
     fn adopt(&mut self, tree: TreeNo, ino: InodeNo, inode: &mut Inode) -> MetaResult<()> {
         if of(self.tx, inode)?.is_some() {
             return Ok(());
@@ -361,12 +366,14 @@ impl Txn<'_, '_> {
         }
     }
 
+    /// Queues the entries of `dir` after cookie `after` to be charged to the new quota `tree`.
     fn continue_scan(&mut self, tree: TreeNo, dir: InodeNo, after: Cookie) -> MetaResult<()> {
         self.tx
             .save(&key2(QUOTA_SCAN, tree.0, dir.0), &after, "quota scan")?;
         self.set_counting(tree, true)
     }
 
+    /// Records whether the quota `tree` is still counting the files that predate it.
     fn set_counting(&mut self, tree: TreeNo, counting: bool) -> MetaResult<()> {
         match get(self.tx, tree)? {
             Some(quota) if quota.counting != counting => {
@@ -376,8 +383,8 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Adopts up to `max` more files that predate the quota.  If the quota was dropped, deletes its
-    /// scan queue instead.
+    /// Continues the background scan of a new quota: charges up to `max` more of the files that
+    /// predate it.  If the quota was dropped, deletes its queue of directories instead.
     pub(super) fn scan_quota(&mut self, tree: TreeNo, max: u32) -> MetaResult<()> {
         let mut left = (max as usize).min(BATCH_MAX);
         if get(self.tx, tree)?.is_none() {

@@ -26,6 +26,8 @@ use common::fs::{check_name, FsError, InodeNo, LINK_MAX, S_IFDIR, S_IFMT};
 use std::collections::BTreeMap;
 
 impl Txn<'_, '_> {
+    /// Applies rename(2): checks the flags, sticky bits, directory loops and quota boundaries, and
+    /// then replaces or exchanges the target.  Two links to the same inode are left alone.
     pub(super) fn rename(
         &mut self,
         (parent, name): (InodeNo, &[u8]),
@@ -205,7 +207,8 @@ impl Rename<'_> {
         self.inodes.get_mut(&ino).ok_or(MetaError::Corrupt("inode"))
     }
 
-    /// Keeps a moved inode from escaping an unfinished quota scan.
+    /// Charges `ino` to the quota of its new directory `into`, if the background scan that counts
+    /// that quota's existing files is unfinished and might miss it.
     fn adopt_moved(
         &mut self,
         txn: &mut Txn<'_, '_>,

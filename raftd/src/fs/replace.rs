@@ -48,7 +48,7 @@ pub fn list(v: &View<'_>) -> MetaResult<Vec<(u64, Replacement)>> {
     v.range(&[], &[REPLACEMENT])?.map(lost).collect()
 }
 
-/// Saves the state of a replacement, which marks the data directory `store` as lost.
+/// Saves the `step` reached in replacing the lost data directory of `node`, whose ID is `store`.
 pub(super) fn put(
     tx: &mut WriteView<'_>,
     node: NodeId,
@@ -63,8 +63,9 @@ pub(super) fn put(
 }
 
 impl Txn<'_, '_> {
-    /// Advances a replacement by one step.  Repeating a step does nothing; skipping one is an
-    /// error.
+    /// Advances the replacement of the lost data directory `store` of `node`: `Leaving` the Raft
+    /// membership, `Joining` with an empty directory, `Member` again.  `Alive` cancels it during
+    /// the first step.  Repeating a step does nothing; skipping one is an error.
     pub(super) fn replace_store(
         &mut self,
         node: NodeId,

@@ -47,7 +47,9 @@ pub fn remove(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
     update(tx, |all| all.retain(|d| d.session != session))
 }
 
-/// Removes the inodes that session `by` has changed from the revoked delegations of other sessions.
+/// Removes the inodes that session `by` has changed from other sessions' revoked delegations, so
+/// that their late operations cannot overwrite the change.  Drops a record that gets too
+/// fragmented.
 pub fn conflict(tx: &mut WriteView<'_>, by: SessionId, inodes: &InodeSet) -> MetaResult<()> {
     update(tx, |all| {
         for delegation in all.iter_mut().filter(|d| d.session != by) {
@@ -57,6 +59,7 @@ pub fn conflict(tx: &mut WriteView<'_>, by: SessionId, inodes: &InodeSet) -> Met
     })
 }
 
+/// Applies `change` to the list of revoked write delegations, and stores it if it differs.
 fn update(tx: &mut WriteView<'_>, change: impl FnOnce(&mut Vec<Delegation>)) -> MetaResult<()> {
     let before = all(tx)?;
     let mut after = before.clone();

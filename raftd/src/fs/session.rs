@@ -74,7 +74,8 @@ pub(super) fn evicted_nodes(v: &View<'_>) -> MetaResult<Vec<NodeId>> {
         .collect()
 }
 
-/// The sessions that can keep an orphan alive: all that are not evicted.
+/// The sessions that may have an unlinked file open: all but those evicted as presumed dead.  Only
+/// a `fenced` session can be evicted, which saves a lookup for the others.
 pub(super) fn holders(v: &View<'_>) -> MetaResult<Vec<SessionId>> {
     let mut holders = Vec::new();
     for (id, session) in sessions(v)? {
@@ -118,8 +119,9 @@ pub(super) fn admit(v: &View<'_>, origin: &Origin) -> MetaResult<Admission> {
     Ok(Admission::Accept(session))
 }
 
-/// Stores the outcome of an executed proposal, unless its session already knows it, and deletes the
-/// replies that the session has confirmed.
+/// Stores the outcome of an executed proposal, to answer retransmissions, and advances the session.
+/// Deletes the replies up to `origin.acked`, which the proposer has received.  If that includes
+/// this proposal, the proposer has predicted the outcome and nothing is stored.
 pub(super) fn record(
     tx: &mut WriteView<'_>,
     origin: &Origin,
@@ -143,9 +145,9 @@ pub(super) fn record(
 }
 
 impl Txn<'_, '_> {
-    /// Starts the session of a node's incarnation `nonce`, which increases with each start, and
-    /// ends the node's earlier sessions.  Their orphans are released in this entry if `release_now`
-    /// is set, and otherwise incrementally.
+    /// Starts a session for a newly started raftd on `node`, and ends the node's earlier ones.
+    /// `nonce` increases with each start.  The unlinked files that they held open are released in
+    /// this entry if `release_now` is set, and otherwise in the background.
     pub(super) fn start_session(
         &mut self,
         node: NodeId,
@@ -170,6 +172,8 @@ impl Txn<'_, '_> {
         put(self.tx, SessionId(self.index), &session)
     }
 
+    /// Ends all sessions of `node`.  The unlinked files that they held open are released in this
+    /// entry if `release_now` is set, and otherwise in the background.
     pub(super) fn end_sessions(&mut self, node: NodeId, release_now: bool) -> MetaResult<()> {
         for (id, session) in sessions(self.tx)? {
             if session.node == node {

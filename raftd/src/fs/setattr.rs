@@ -24,6 +24,8 @@ use common::fs::{Cred, FsError, InodeNo, KillPriv, SetAttr, SetTime, Time, S_ISG
 const W_OK: u32 = 0o2;
 
 impl Txn<'_, '_> {
+    /// Applies chmod, chown, truncate and utimes.  Permissions are checked here if the kernel does
+    /// not check them (`Apply`), or did so against an owner that has changed since (`Owner`).
     pub(super) fn setattr(
         &mut self,
         ino: InodeNo,

@@ -103,7 +103,8 @@ impl Superblock {
         Ok(())
     }
 
-    /// Fails with `NoSpace` if this many more extents would exceed the capacity.
+    /// Fails with `NoSpace` if this many more block bitmaps (one per extent) would exceed the
+    /// capacity for metadata.
     pub(super) fn check_extents(&self, more: u64) -> Result<(), FsError> {
         let records = |extents: u64| extents.div_ceil(EXTENTS_PER_RECORD);
         let after = records(self.extents.saturating_add(more));

@@ -32,7 +32,8 @@ use common::fs::{InodeNo, TreeNo, BLOCK};
 /// Most extents that one entry examines, which takes a few milliseconds.
 pub const STEP: usize = 1024;
 
-/// Whether a Trim entry would do anything.
+/// Whether the leader should propose `Op::Trim`: to enable the incremental freeing of truncated
+/// blocks, or because a file has some left.
 pub fn is_due(v: &View<'_>) -> MetaResult<bool> {
     Ok(!is_enabled(v)? || first(v)?.is_some())
 }
@@ -42,11 +43,13 @@ pub fn has_leftover(v: &View<'_>, ino: InodeNo) -> MetaResult<bool> {
     Ok(v.get(&key(TRIM, ino.0))?.is_some())
 }
 
-/// Whether any `Op::Trim` has been applied.
+/// Whether large ranges are freed over several log entries.  The first `Op::Trim` turns that on, so
+/// that older logs replay unchanged.
 pub(super) fn is_enabled(v: &View<'_>) -> MetaResult<bool> {
     Ok(v.get(&[TRIM])?.is_some())
 }
 
+/// The lowest inode that has extents left to free.  The bare key `TRIM` is a flag, and is skipped.
 fn first(v: &View<'_>) -> MetaResult<Option<InodeNo>> {
     match v.range(&[TRIM, 0], &[TRIM])?.next() {
         Some(item) => Ok(Some(InodeNo(number(item?.0, 1)?))),
@@ -55,8 +58,8 @@ fn first(v: &View<'_>) -> MetaResult<Option<InodeNo>> {
 }
 
 impl Txn<'_, '_> {
-    /// Frees the blocks of a file that lie entirely beyond `size`, within this entry's budget.
-    /// Flags the file if some are left.
+    /// Frees the blocks of a file that lie entirely beyond `size`.  To keep apply short, one log
+    /// entry examines a limited number of extents; the rest is queued for `Op::Trim`.
     pub(super) fn free_beyond(&mut self, ino: InodeNo, size: u64) -> MetaResult<Freed> {
         let beyond = size.div_ceil(BLOCK)..u64::MAX;
         let limit = match is_enabled(self.tx)? {
@@ -76,7 +79,8 @@ impl Txn<'_, '_> {
         self.tx.delete(&key(TRIM, ino.0))
     }
 
-    /// Frees leftover extents until none remain or this entry's budget is spent.
+    /// Applies `Op::Trim`: frees the extents that large truncates and deletions have left over, up
+    /// to the limit for one log entry.  The first such entry enables that deferral.
     pub(super) fn trim(&mut self) -> MetaResult<()> {
         if !is_enabled(self.tx)? {
             self.tx.put(&[TRIM], vec![1]);
@@ -89,6 +93,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
+    /// Frees more of the extents beyond the end of a truncated file, or of a deleted one.
     fn trim_file(&mut self, ino: InodeNo) -> MetaResult<()> {
         let Some(mut inode) = inode::get(self.tx, ino)? else {
             let freed = self.free_beyond(ino, 0)?;

@@ -76,7 +76,7 @@ fn cost(name: &[u8], value: &[u8]) -> u32 {
     (name.len() + value.len()) as u32
 }
 
-/// The blocks that are charged for this many bytes of attributes.
+/// The blocks that are charged for this many bytes of attributes; up to `INLINE_MAX` are free.
 fn blocks(bytes: u32) -> u64 {
     match bytes as usize <= INLINE_MAX {
         true => 0,
@@ -114,6 +114,8 @@ impl Inode {
 }
 
 impl Txn<'_, '_> {
+    /// Applies setxattr(2) with the value in `payload`.  An ACL is validated, and an access ACL
+    /// also sets the mode.
     pub(super) fn set_xattr(
         &mut self,
         ino: InodeNo,
@@ -325,6 +327,7 @@ impl Txn<'_, '_> {
         self.charge(tree, blocks as i64, 0)
     }
 
+    /// Credits blocks of extended attributes back to the superblock and to the quota.
     fn release_records(&mut self, tree: TreeNo, blocks: u64) -> MetaResult<()> {
         self.free_inline(blocks);
         self.free_records(blocks);

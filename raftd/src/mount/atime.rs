@@ -69,12 +69,13 @@ impl Client {
 }
 
 impl Mounts {
-    /// Accesses without a quorum are dropped, not saved for later.
+    /// Whether this node has caught up since its start and has a quorum.  If not, atimes are
+    /// dropped.
     fn can_propose_atime(&self) -> bool {
         *self.recovered.borrow() && *self.quorum.borrow()
     }
 
-    /// Task: proposes the collected accesses.
+    /// Task: proposes atime updates for the recently read inodes, in batches, ignoring the results.
     pub(super) async fn propose_atimes(self: Arc<Self>) {
         loop {
             self.accesses.some.notified().await;

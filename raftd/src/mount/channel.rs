@@ -47,7 +47,8 @@ pub struct Channel {
 pub type Reader = ImsgReader<FusedToRaftd>;
 
 impl Channel {
-    /// Must be called inside the runtime.
+    /// Wraps a socket to fused, and spawns the task that writes its queue.  Returns the sending and
+    /// the receiving half.  Must be called inside the runtime.
     pub fn new(fd: OwnedFd) -> io::Result<(Arc<Channel>, Reader)> {
         let mut imsgbuf = Imsgbuf::new(fd, FUSED_FRAME_MAX);
         imsgbuf.allow_fdpass();
@@ -63,7 +64,8 @@ impl Channel {
         Ok((channel, reader))
     }
 
-    /// Sends a message without blocking.  What the socket does not take at once is left to `drain`.
+    /// Sends a message, with an optional descriptor and `bulk` data, without blocking.  A
+    /// background task writes the remainder.  If fused lets too much pile up, the socket is closed.
     pub fn send(&self, msg: &RaftdToFused, fd: Option<OwnedFd>, bulk: bytes::Bytes) {
         let mut writer = self.writer.lock();
         let composed = match bulk.is_empty() {
@@ -93,7 +95,8 @@ impl Channel {
         }
     }
 
-    /// Task: writes the queued messages.
+    /// Task: writes queued messages when woken.  If they are not urgent (`soon`), it first waits a
+    /// moment, so that several go in one write.
     async fn drain(self: Arc<Self>) {
         loop {
             self.wake.notified().await;

@@ -34,8 +34,8 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 impl Client {
-    /// Starts the thread that reads a channel.  A request that is answered from memory then costs
-    /// two process switches, a fifth of the time that it takes through the runtime's poller.
+    /// Starts a thread that serves one socket of this fused process, and detaches the mount when it
+    /// closes.  A blocking read answers five times faster than one through the runtime's poller.
     pub(super) fn start(
         self: Arc<Self>,
         channel: ChannelKind,
@@ -64,6 +64,8 @@ impl Client {
         Ok(())
     }
 
+    /// Handles one message from fused.  `Fenced` confirms that the kernel has processed all cache
+    /// invalidations up to that numbered fence.
     pub(super) fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
         match imsg.msg {
             FusedToRaftd::Req { id, cred, op } => {
@@ -104,8 +106,8 @@ impl Client {
         self.open.lock().contains_key(&ino)
     }
 
-    /// Whether fused may read backing files itself.  With `strict` or `maxage`, raftd must check
-    /// every read.
+    /// Whether fused may read backing files itself.  The mount options `strict` (a read barrier for
+    /// each read) and `maxage` (a limit on staleness) need raftd to check every read.
     pub(super) fn reads_directly(&self) -> bool {
         !self.conf.strict && self.conf.maxage.is_none()
     }
@@ -125,8 +127,8 @@ impl Client {
         (root != 0).then_some(InodeNo(root))
     }
 
-    /// Looks up the mount's subtree and makes it the root.  The root stays when the directory is
-    /// renamed; when it is removed, the path is looked up again.
+    /// Resolves the directory that this mount exports, and stores it as the mount's root.  If that
+    /// is a change, the kernel's caches are invalidated.
     pub(super) fn find_root(&self) -> Result<InodeNo, FsError> {
         let meta = self.mounts.store.meta();
         let path = self.conf.subtree.as_os_str().as_bytes();
@@ -148,7 +150,8 @@ impl Client {
         Ok(root)
     }
 
-    /// Maps the mount's inode number to the global one.
+    /// Maps the mount's inode number to the global one.  They differ only for the root, since a
+    /// mount may export a subdirectory.
     pub(super) fn to_global_ino(&self, ino: InodeNo) -> Result<InodeNo, FsError> {
         if ino != InodeNo::ROOT {
             // Refuse inodes that this client was never given, so that it stays in its subtree.
@@ -160,8 +163,9 @@ impl Client {
         self.root().map_or_else(|| self.find_root(), Ok)
     }
 
-    /// Prepares attributes for a reply: marks the inode as known, and maps its number.  For a newly
-    /// known inode they are read again, because a change just before was not pushed.
+    /// Prepares attributes for a reply: maps the inode number to the mount's, and records that the
+    /// kernel knows the inode and needs its invalidations.  If it did not before, the attributes
+    /// are read again, because a change since the caller read them has sent no invalidation.
     pub(super) fn to_local_attr(&self, mut attr: Attr) -> Attr {
         if self.known.lock().add(attr.ino) {
             let meta = self.mounts.store.meta();
@@ -208,8 +212,8 @@ impl Client {
         channel.send(&rep, fd, bulk);
     }
 
-    /// Replies to a mutation of the directories `dirs`.  Their new attributes are included, since
-    /// the kernel would ask for them next.
+    /// Replies to a mutation of the directories `dirs`.  Their new attributes are included to save
+    /// the kernel a getattr, except on a `strict` mount, which caches none.
     pub(super) fn reply_change(
         &self,
         id: ReqId,

@@ -70,8 +70,9 @@ impl Mounts {
         }
     }
 
-    /// Waits until no mount of this node caches anything older than the applied state.  A hung
-    /// mount is logged and skipped after `FENCE_MAX`.
+    /// Waits until every mount of this node has processed the cache invalidations sent so far, by
+    /// sending each a numbered marker to echo.  A hung mount is logged and skipped after
+    /// `FENCE_MAX`.
     pub async fn fence(&self) {
         let number = self.last_fence.fetch_add(1, Ordering::Relaxed) + 1;
         let until = Instant::now() + FENCE_MAX;
@@ -112,7 +113,8 @@ impl Mounts {
         }
     }
 
-    /// Task: drops the caches of a `dirty` mount when the local state exceeds its `maxage`.
+    /// Task: invalidates the caches of a `dirty` mount (one that serves reads without a quorum)
+    /// once each time that the local state becomes older than the mount's `maxage`.
     pub(super) async fn watch_age(self: Arc<Self>) {
         let mut was_old: HashSet<MountId> = HashSet::new();
         loop {
@@ -125,7 +127,7 @@ impl Mounts {
                 };
                 if old && client.conf.dirty && !known {
                     client.log_age();
-                    // One more, so that replies in flight are not cached either.
+                    // The next index, so that replies in flight are not cached either.
                     let index = *self.applied.borrow() + 1;
                     client.push(&RaftdToFused::InvalAll { index });
                 }
@@ -135,7 +137,8 @@ impl Mounts {
 }
 
 impl Client {
-    /// Logs how old the state of a `dirty` mount is, and whether it is still served.
+    /// Logs how stale this node's state is, and whether this mount, which may read without a
+    /// quorum, still serves it.
     pub(super) fn log_age(&self) {
         let point = self.conf.point.display();
         let DirtyReads { staleness, .. } = &self.mounts.dirty;
@@ -149,8 +152,9 @@ impl Client {
         }
     }
 
-    /// Sends this client the invalidation for one change at log index `index`.  With `own`, the
-    /// client made the change itself and learns of it from the reply.
+    /// Sends fused the cache invalidation for a change at log index `index`, if its kernel knows
+    /// the inode.  With `own`, this mount made the change and learns of it from the reply.  A
+    /// removed directory is held open until the kernel forgets it, as a process may still be in it.
     pub(super) fn push_change(&self, change: &Change, index: u64, own: bool) {
         let known = |ino: InodeNo| {
             self.to_local_ino(ino)
@@ -200,7 +204,8 @@ impl Client {
         }
     }
 
-    /// Passes the new backing file of a formerly inline file, if this client has it open.
+    /// Called when a file's data has moved from its inode record to a backing file.  If fused has
+    /// the file open and may read it directly, sends it a descriptor.
     pub(super) fn spilled(&self, ino: InodeNo) {
         let open = self.reads_directly() && self.has_open(ino);
         let Some(local) = self.to_local_ino(ino).filter(|_| open) else {

@@ -43,7 +43,7 @@ pub(super) fn lost(client: Weak<Client>) -> OnLoss {
 }
 
 impl Client {
-    /// fused has acknowledged that `owner` lost its locks on `ino`.
+    /// Records that fused has confirmed the loss of the locks of `owner` on `ino`.
     pub(super) fn lock_lost_ack(&self, ino: InodeNo, owner: u64) {
         if let Ok(ino) = self.to_global_ino(ino) {
             self.mounts.locks.loss_acked(self.locker, ino, owner);
@@ -95,6 +95,7 @@ impl Client {
         }
     }
 
+    /// Proposes a file lock, and replies when it is granted or refused; `wait` is as in F_SETLKW.
     async fn lock(self: &Arc<Self>, id: ReqId, ino: InodeNo, request: LockRequest, wait: bool) {
         let ino = match self.to_global_ino(ino) {
             Ok(ino) => ino,

@@ -44,8 +44,9 @@ pub(super) struct Losses {
 }
 
 impl Mounts {
-    /// Discards the speculative state if the log has rejected an operation of a revoked delegation.
-    /// Called for each applied entry, after the proposer has resolved what it could.
+    /// Checks whether an applied entry has rejected an operation that this node acknowledged before
+    /// its commit, under a write delegation since lost.  If so, discards and logs all such
+    /// operations.
     pub fn check_loss(&self, applied: &Applied) {
         let lost = applied
             .verdicts
@@ -54,7 +55,7 @@ impl Mounts {
         let Some((origin, at)) = applied.origin.zip(lost) else {
             return;
         };
-        // A copy of an entry whose loss is known changes nothing.
+        // Ignore a retransmitted entry whose loss has already been handled.
         let seq = origin.seq.saturating_add(at as u64);
         if self.proposer.is_oldest_speculative(origin.session, seq) {
             self.discard(applied.index);
@@ -62,8 +63,8 @@ impl Mounts {
         }
     }
 
-    /// Before raftd exits: reports uncommitted speculative operations as possibly lost.  They may
-    /// be in the log, but this node cannot tell.
+    /// Before raftd exits: fails the operations that were acknowledged but are not known to be
+    /// committed, and logs them as possibly lost.
     pub fn abandon(&self) {
         if self.proposer.has_speculative() {
             let applied = *self.applied.borrow();
@@ -72,8 +73,9 @@ impl Mounts {
         }
     }
 
-    /// Fails the speculative operations, and the pending ones that build on them: a rename must not
-    /// publish an incomplete file or tree.
+    /// Fails with EIO all operations that were acknowledged before their commit, and pending ones
+    /// on the same inodes, so that no rename publishes an incomplete file.  Then drops their
+    /// predicted results, and the kernels' caches as of log index `index`.
     fn discard(&self, index: u64) {
         let order = self.proposer.stop_speculation();
         let failed = self
@@ -137,8 +139,9 @@ impl Mounts {
         }
     }
 
-    /// Fails the first rename or link of a file or tree that a loss has left incomplete: that is
-    /// how programs publish their work.  To be called under the order lock.
+    /// Fails with EIO, once, a rename or link of a file or directory that has lost acknowledged
+    /// changes (`unsynced`), so that a program does not publish incomplete work.  Call it under the
+    /// proposer's order lock, which excludes a concurrent loss.
     pub(super) fn check_publishes(&self, op: &Op) -> Result<(), FsError> {
         if self.losses.lock().unsynced.is_empty() {
             return Ok(());
@@ -170,6 +173,7 @@ impl Mounts {
         })
     }
 
+    /// Forgets the lost changes: clears the alarm, and the errors still due for the affected files.
     pub fn clear_loss_alarm(&self) {
         let mut losses = self.losses.lock();
         losses.count = 0;
@@ -178,8 +182,9 @@ impl Mounts {
 }
 
 impl Client {
-    /// An operation of this mount at `place` is lost.  `file` is the inode that it created or
-    /// changed, unless it changed only names.
+    /// Records that an operation was acknowledged but will never be committed, so that fsync(2)
+    /// fails and its path (`place`) is logged.  `file` is the inode that it created or changed, if
+    /// any.
     pub(super) fn lose(&self, place: Place, file: Option<InodeNo>) {
         self.has_lost.store(true, Ordering::SeqCst);
         if let Some(ino) = file.filter(|ino| self.has_open(*ino)) {
@@ -191,8 +196,8 @@ impl Client {
         losses.count += 1;
     }
 
-    /// For fsync(2) of `ino`, after all pending operations are resolved: fails once if this mount
-    /// or this inode has lost an operation.
+    /// For fsync(2) of `ino`: fails with EIO if an acknowledged change to this inode, or any made
+    /// through this mount, could not be committed.  Each loss is reported once.
     pub(super) fn take_loss(&self, ino: InodeNo) -> Result<(), FsError> {
         let of_mount = self.has_lost.swap(false, Ordering::SeqCst);
         let of_inode = self.mounts.losses.lock().unsynced.remove(&ino);

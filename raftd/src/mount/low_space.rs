@@ -72,6 +72,7 @@ impl Mounts {
         }
     }
 
+    /// Tells a new client whether space is low, under the lock so that no update is overtaken.
     pub(super) fn send_low_space(&self, client: &Client) {
         let low_space = self.low_space.lock();
         client.push(&RaftdToFused::LowSpace(low_space.is_any()));

@@ -214,8 +214,8 @@ impl Mounts {
         table.values().cloned().collect()
     }
 
-    /// Starts to serve a fused process on its two sockets.  It replaces any earlier one of the same
-    /// mount.
+    /// Starts to serve a fused process, on one socket for requests (`control`) and one for large
+    /// data (`bulk`).  It replaces any earlier process of the same mount.
     pub fn attach(
         self: &Arc<Self>,
         conf: Mount,
@@ -298,7 +298,8 @@ impl Mounts {
         }
     }
 
-    /// Names a mount whose subtree does not exist.
+    /// An alarm text for the first mount whose exported directory does not exist.  None until this
+    /// node has caught up with the log.
     pub fn subtree_alarm(&self) -> Option<String> {
         let is_missing =
             |conf: &Mount| matches!(self.root(conf), Err(OpError::Fs(FsError::NotFound)));
@@ -335,7 +336,8 @@ impl Mounts {
 }
 
 impl KnownInodes {
-    /// Adds an inode; true if it was not known before.
+    /// Records that the kernel may cache `ino`; true if that is new.  Beyond `KNOWN_MAX` the set is
+    /// dropped, and every inode counts as known.
     fn add(&mut self, ino: InodeNo) -> bool {
         let KnownInodes::Some(set) = self else {
             return false;

@@ -41,6 +41,8 @@ pub(super) enum Remainder {
 }
 
 impl Remainder {
+    /// The work that may remain after the log entry for `op`: the rest of a long fallocate, or the
+    /// freeing of truncated blocks.
     pub(super) fn of(op: &Op) -> Option<Remainder> {
         match op {
             Op::Fallocate { ino, what } => Some(Remainder::Fallocate(*ino, fallocate::rest(what)?)),
@@ -60,11 +62,13 @@ impl Client {
             }
     }
 
+    /// Whether a truncate has left blocks of the file that later log entries will free.
     fn has_leftover(&self, ino: InodeNo) -> bool {
         trim::has_leftover(&self.mounts.store.meta().read(), ino).unwrap_or(false)
     }
 
-    /// Does the remaining work, and replies.  `first` is the index and result of the first entry.
+    /// Completes a fallocate or truncate that takes several log entries, and replies to request
+    /// `id`.  `first` is the log index and result of the first entry.
     pub(super) async fn finish(
         self: Arc<Self>,
         id: ReqId,
@@ -92,8 +96,9 @@ impl Client {
         self.reply(id, index, self.to_reply(outcome, false));
     }
 
-    /// Commits the rest of a fallocate, in batches.  Returns the index and result of the first
-    /// failed step, or else of the last one.
+    /// Commits the rest of a long fallocate, `IN_FLIGHT` log entries at a time.  Returns the log
+    /// index and result of the first failed entry, or else of the last; `last` is that of the
+    /// previous one.
     async fn fallocate(
         &self,
         ino: InodeNo,

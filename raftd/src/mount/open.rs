@@ -35,8 +35,8 @@ use std::sync::Arc;
 const PIN_TRIES: usize = 16;
 
 impl Client {
-    /// Serves the requests that propose nothing, but wait for a read barrier or for pending
-    /// mutations.
+    /// Serves open, close, fsync and lookups that hold the inode open.  They add nothing to the
+    /// log, but wait for a read barrier or for this node's uncommitted changes.
     pub(super) async fn serve_waiting(self: Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         let answer = match op {
             FsOp::Open { ino, held, .. } => return self.open(id, ino, held, deadline).await,
@@ -68,8 +68,9 @@ impl Client {
         self.reply(id, index, answer.map(|()| FsRep::Done));
     }
 
-    /// Waits until the file's pending writes, and everything that this node has acknowledged early,
-    /// are committed.  Fails if any of that was lost.
+    /// Waits until the file's pending writes, and all operations that this node has acknowledged
+    /// before their commit, are committed.  Fails if one was lost.  `synced` only informs the
+    /// policy that decides where to acknowledge early.
     async fn fsync(&self, ino: InodeNo, deadline: Instant) -> Result<(), FsError> {
         let ino = self.to_global_ino(ino)?;
         self.mounts.delegations.synced(ino);
@@ -78,8 +79,9 @@ impl Client {
         self.take_loss(ino)
     }
 
-    /// Looks up a name and pins its inode as an open would.  If the inode is unlinked before the
-    /// pin is counted, the lookup is repeated.
+    /// Looks up a name and counts a handle on its inode, so that it survives an unlink until the
+    /// open that follows.  Retries if the inode was unlinked before that, unless it is already open
+    /// here.
     async fn lookup_pin(&self, parent: InodeNo, name: &[u8], deadline: Instant) -> FsResult {
         let parent = self.to_global_ino(parent)?;
         for _ in 0..PIN_TRIES {
@@ -112,8 +114,9 @@ impl Client {
         Err(FsError::TimedOut)
     }
 
-    /// Opens an inode after a read barrier.  Fails with ESTALE, so that the kernel looks the name
-    /// up again, if the inode has no link left and is neither open nor pinned (`held`) here.
+    /// Opens an inode, after a read barrier and its pending writes (close-to-open consistency).  An
+    /// unlinked inode gives ESTALE, so that the kernel looks the name up again, unless this mount
+    /// has it open or the preceding lookup has pinned it (`held`).
     async fn open(self: Arc<Self>, id: ReqId, ino: InodeNo, held: bool, deadline: Instant) {
         let ready = async {
             let ino = self.to_global_ino(ino)?;
@@ -149,8 +152,8 @@ impl Client {
         }
     }
 
-    /// Replies to a successful open with the attributes and, if fused may read the file itself, its
-    /// backing file and first checksums.
+    /// Replies to a successful open with the attributes and, if fused may read the file itself, a
+    /// descriptor of its backing file and the checksums of the first blocks.
     fn reply_opened(&self, id: ReqId, index: u64, attr: Attr) {
         self.confirm(attr.ino);
         let fd = self.backing_fd(&attr);
@@ -161,7 +164,7 @@ impl Client {
         let sums = match sums {
             None => Vec::new(),
             Some(Ok((size, sums))) if size == attr.size => sums,
-            // The size is speculative.  Checksums that never match make fused read through raftd.
+            // Writes are still unapplied.  Checksums that never match make fused read via raftd.
             Some(_) => vec![BAD; CHECKSUMS_AT_OPEN as usize],
         };
         let opened = FsRep::Opened { attr, sums };
@@ -197,14 +200,14 @@ impl Client {
         }
     }
 
-    /// Whether an unlinked inode may still be opened: an earlier lookup has pinned it, or its
-    /// release is only queued and can be cancelled.
+    /// Whether an unlinked inode may still be opened: it has a handle besides the caller's, or this
+    /// node's proposal to release it is still queued, in which case that is cancelled.
     fn pins_orphan(&self, ino: InodeNo) -> bool {
         let count = self.open.lock().get(&ino).map_or(0, |entry| entry.count);
         self.mounts.cancel_release(ino, count > 1)
     }
 
-    /// Drops one handle of the global inode `ino`.
+    /// Drops one handle of the global inode `ino`.  After the last, an unlinked inode is released.
     fn forget_open(&self, ino: InodeNo) {
         let last = {
             let mut open = self.open.lock();

@@ -47,7 +47,8 @@ impl Mounts {
         self.all().iter().any(|client| client.has_open(ino))
     }
 
-    /// Queues the release of an orphan that is not open on this node.
+    /// Queues the proposal that this node no longer needs an unlinked inode.  The inode is deleted
+    /// once all nodes have released it.
     pub(super) fn queue_release(&self, ino: InodeNo) {
         let mut orphans = self.orphans.lock();
         if !orphans.released.contains(&ino) && orphans.queued.insert(ino) {
@@ -55,14 +56,15 @@ impl Mounts {
         }
     }
 
-    /// Whether an orphan can still be opened: its release was not yet proposed, and it was either
-    /// queued, which this cancels, or is `held` by a handle.
+    /// Whether an unlinked inode can still be opened: this node has not yet proposed to release it,
+    /// and the release was either queued, which this cancels, or the inode is `held` by a handle.
     pub(super) fn cancel_release(&self, ino: InodeNo, held: bool) -> bool {
         let mut orphans = self.orphans.lock();
         !orphans.released.contains(&ino) && (orphans.queued.remove(&ino) || held)
     }
 
-    /// Called when a mount has closed its last handle of `ino`; releases it if it is an orphan.
+    /// Called when a mount has closed its last handle of `ino`.  If the inode is unlinked and no
+    /// other mount has it open, queues this node's consent to its deletion.
     pub(super) fn closed(&self, ino: InodeNo) {
         if self.has_open(ino) {
             return;
@@ -73,7 +75,8 @@ impl Mounts {
         }
     }
 
-    /// Takes a batch of queued orphans, and marks them as released.
+    /// Takes a batch of unlinked inodes whose release is queued, and marks them as no longer
+    /// openable.
     pub(super) fn take_release_batch(&self) -> Vec<InodeNo> {
         let mut orphans = self.orphans.lock();
         let some = orphans.queued.extract_if(|_| true).take(RELEASE_MAX);
@@ -87,7 +90,8 @@ impl Mounts {
         some
     }
 
-    /// Task: proposes the queued releases.
+    /// Task: tells the cluster, in batches, which unlinked inodes this node no longer has open, so
+    /// that they can be deleted.
     pub(super) async fn release_orphans(self: Arc<Self>) {
         loop {
             self.orphaned.notified().await;
@@ -111,7 +115,8 @@ impl Mounts {
         }
     }
 
-    /// Task: after each eviction of this node's session, commits a no-op, which reinstates it.
+    /// Task: whenever the leader has evicted this node's session as presumed dead, commits a no-op,
+    /// since any proposal reinstates the session.
     pub(super) async fn reinstate_session(self: Arc<Self>) {
         let mut evicted = self.evicted.subscribe();
         while evicted.wait_for(|&evicted| evicted).await.is_ok() {

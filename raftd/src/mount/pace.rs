@@ -47,7 +47,8 @@ pub(super) struct PacedBytes {
 }
 
 impl Meter {
-    /// Starts a new period if the current one is over.
+    /// Starts a new period of measuring the commit rate if the current one is over.  After an idle
+    /// period the previous count is 0.
     fn advance(&mut self, now: Instant) {
         let staleness = now.duration_since(*self.period_start.get_or_insert(now));
         if staleness >= PERIOD {
@@ -60,14 +61,16 @@ impl Meter {
         }
     }
 
+    /// Moves `len` bytes from the queue to this period's count, as their write has committed or
+    /// failed.
     fn resolved(&mut self, len: usize, now: Instant) {
         self.advance(now);
         self.queued -= len;
         self.current += len;
     }
 
-    /// The bytes that may be queued: twice what was resolved in a recent period.  The factor lets
-    /// the limit grow within a few round trips on a fast link.
+    /// The bytes of writes that may be uncommitted: twice the amount completed in this or the
+    /// previous period.  The factor lets the limit grow within a few round trips on a fast link.
     fn limit(&mut self, now: Instant) -> usize {
         self.advance(now);
         LIMIT_MIN.max(2 * self.current.max(self.previous))
@@ -75,12 +78,14 @@ impl Meter {
 }
 
 impl Pace {
-    /// Whether a write of `len` bytes must wait for its commit.
+    /// Whether `len` more bytes would exceed what the cluster commits in a few seconds.  Such a
+    /// write is not acknowledged before its commit.
     pub(super) fn is_full(&self, len: usize) -> bool {
         let mut meter = self.0.lock();
         len > 0 && meter.queued + len > meter.limit(Instant::now())
     }
 
+    /// Counts `len` bytes as uncommitted until the result is dropped; None for 0.
     pub(super) fn add(&self, len: usize) -> Option<PacedBytes> {
         (len > 0).then(|| {
             self.0.lock().queued += len;

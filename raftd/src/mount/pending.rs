@@ -35,8 +35,9 @@ pub(super) struct PendingMutations {
 }
 
 impl Mounts {
-    /// Adds a pending mutation, whose effect on the attributes is `change`.  Returns the attributes
-    /// that result.
+    /// Registers an accepted but unapplied mutation of `ino`, for later reads to wait for.
+    /// `change` is its effect on the attributes.  Returns those expected after all pending
+    /// mutations.
     pub(super) fn add_pending(&self, ino: InodeNo, change: impl FnOnce(&mut Attr)) -> Option<Attr> {
         let mut pending = self.pending.lock();
         let entry = match pending.entry(ino) {
@@ -56,7 +57,7 @@ impl Mounts {
         entry.attr.clone()
     }
 
-    /// Marks the oldest pending mutation of `ino` as resolved.
+    /// Marks the oldest pending mutation of `ino` as applied or failed, and wakes its waiters.
     pub(super) fn remove_pending(&self, ino: InodeNo) {
         let mut pending = self.pending.lock();
         if let Some(entry) = pending.get_mut(&ino) {
@@ -78,7 +79,8 @@ impl Mounts {
         self.pending.lock().contains_key(&ino)
     }
 
-    /// Waits until the mutations of `ino` that are pending now are resolved.
+    /// Waits until the mutations of `ino` that this node has accepted so far are applied or have
+    /// failed.  Any that are held back for batching are sent at once.
     pub(super) async fn wait_pending(
         &self,
         ino: InodeNo,

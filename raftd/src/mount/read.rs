@@ -55,7 +55,8 @@ pub(super) fn lookup(v: &View<'_>, dir: InodeNo, name: &[u8]) -> Result<Attr, Fs
 }
 
 impl Client {
-    /// Serves a read-only request; on a `strict` mount, after a read barrier.
+    /// Serves a read-only request from local state.  With the mount option `strict`, a read barrier
+    /// comes first, except for statfs.
     pub(super) fn serve_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         if !self.conf.strict || op == FsOp::Statfs {
             return self.read_when_ready(id, op, deadline);
@@ -85,8 +86,9 @@ impl Client {
         }
     }
 
-    /// The inode whose pending mutations `op` must wait for, if any.  The speculative state already
-    /// has their metadata, so under a delegation only reads of file data wait.
+    /// The inode whose unapplied mutations the read `op` must wait for, if any.  Under a write
+    /// delegation (`is_speculating`) their predicted metadata is already visible, so only reads of
+    /// file data wait.
     fn pending_inode(&self, op: &FsOp) -> Option<InodeNo> {
         let is_speculating = self.mounts.delegations.is_speculating();
         let ino = match op {
@@ -107,7 +109,10 @@ impl Client {
         self.mounts.has_pending(ino).then_some(ino)
     }
 
-    /// Executes a read-only request against the local state, and replies.
+    /// Executes a read-only request on the local state, and replies with the log index as of which
+    /// the answer holds.  A missing name is looked up again after a read barrier, unless this node
+    /// has a write delegation of the directory (`is_latest`).  A checksum mismatch waits for
+    /// repair.
     fn reply_to_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
         if self.is_too_stale() {
             return self.reply(id, 0, Err(FsError::NoQuorum));
@@ -194,7 +199,7 @@ impl Client {
         let client = self.clone();
         run_or_spawn(async move {
             let store = &client.mounts.store;
-            // A speculative write may have arrived since the first attempt.
+            // A write may have been acknowledged, but not applied, since the first attempt.
             if let Some(ino) = client.pending_inode(&op) {
                 let _ = client.mounts.wait_pending(ino, deadline).await;
             }
@@ -257,8 +262,8 @@ impl Client {
         Ok(rep.map(|rep| (rep, bulk)))
     }
 
-    /// The checksums of `count` blocks from `block` on, and the applied size of the file, up to
-    /// which fused may read the backing file.
+    /// Returns the applied size of a file and the checksums of `count` blocks from `block` on, with
+    /// which fused verifies its own reads of the backing file.
     pub(super) fn sums(
         &self,
         ino: InodeNo,
@@ -276,8 +281,8 @@ impl Client {
                 common::log_warn!(e, "inode {ino}: checksums");
                 FsError::Io
             })?;
-        // The kernel may know a larger, speculative size, and would take a short read for the end
-        // of the file.  Checksums that never match make fused read through raftd, which waits.
+        // Unapplied writes may have given the kernel a larger size, and it would take a short read
+        // for the end of the file.  `BAD` never matches, so fused reads through raftd, which waits.
         let speculative = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
         if speculative.is_ok_and(|attr| attr.size > size) {
             let whole = (size / BLOCK).saturating_sub(block).min(count);
@@ -287,7 +292,7 @@ impl Client {
         Ok((size, sums))
     }
 
-    /// The applied size and data version of a file; None if it has no backing file yet.
+    /// The size and data version of a file, ignoring unapplied writes; None without a backing file.
     fn applied_file(&self, ino: InodeNo) -> Result<Option<(u64, u64)>, FsError> {
         let inode = inode::get(&self.mounts.store.meta().read(), ino);
         let inode = inode.map_err(fs_error)?;
@@ -335,7 +340,8 @@ impl Client {
         }
     }
 
-    /// The newest entry whose effects a read may see.  Its invalidations may not be pushed yet.
+    /// The index of the newest log entry whose effects a read may see, although its cache
+    /// invalidations may not have been sent yet.
     fn visible_index(&self) -> u64 {
         let seen = self.mounts.store.visible_index();
         // An entry that is stalled on the disk may take days to complete, so do not wait for it.
@@ -346,7 +352,8 @@ impl Client {
         }
     }
 
-    /// Waits until the invalidations of all visible entries are pushed; false on timeout.
+    /// Waits until fused has been sent the cache invalidations of every log entry whose effects a
+    /// read may see; false on timeout.
     async fn wait_invalidated(&self, deadline: Instant) -> bool {
         let seen = self.visible_index();
         let mut applied = self.mounts.applied.clone();
@@ -373,7 +380,9 @@ impl Client {
         })
     }
 
-    /// Looks up the path components `names` from `dir` on, stopping at a symbolic link.
+    /// Resolves the path components `names` from `dir` on, stopping at a symbolic link.  On a mount
+    /// that reads without a quorum (`dirty`), an inode whose state is in doubt since a restart is
+    /// EIO.
     fn walk(&self, dir: InodeNo, names: &[Vec<u8>]) -> FsResult {
         let dir = self.to_global_ino(dir)?;
         let attr = {
@@ -397,6 +406,7 @@ impl Client {
         self.getattr_global(self.to_global_ino(ino)?)
     }
 
+    /// The attributes of a global inode number, including acknowledged but uncommitted changes.
     pub(super) fn getattr_global(&self, ino: InodeNo) -> Result<Attr, FsError> {
         let attr =
             inode::getattr(&self.mounts.store.meta().read_speculative(), ino).map_err(fs_error)?;
@@ -409,7 +419,8 @@ impl Client {
         target.map(FsRep::Target).map_err(fs_error)
     }
 
-    /// Reads up to `size` bytes of a file.  None if they must be read again; see `read_backing`.
+    /// Reads up to `size` bytes of a file.  None if the caller must retry, because a checksum did
+    /// not match or a write to the file is still being applied.
     fn read(&self, ino: InodeNo, offset: u64, size: u32) -> Result<Option<Bytes>, FsError> {
         let ino = self.to_global_ino(ino)?;
         let size = (size as usize).min(IO_MAX);
@@ -428,8 +439,9 @@ impl Client {
         }
     }
 
-    /// Reads and verifies data from a backing file, never beyond the applied size: indirect writes
-    /// may lie there.  None on a checksum mismatch, or if the file changed meanwhile.
+    /// Reads and verifies data from a backing file, never beyond the applied size: uncommitted
+    /// writes may be stored there, in which case the file `is_marked`.  None if the caller must
+    /// retry: a checksum did not match, or such a file changed during the read.
     fn read_backing(
         &self,
         ino: InodeNo,
@@ -437,7 +449,7 @@ impl Client {
         len: usize,
     ) -> Result<Option<Bytes>, FsError> {
         let Some(file @ (size, _)) = self.applied_file(ino)? else {
-            // The backing file exists only in the speculative state so far.
+            // The write that creates the backing file is not applied yet.
             return Ok(None);
         };
         let len = size.saturating_sub(offset).min(len as u64) as usize;
@@ -459,7 +471,7 @@ impl Client {
 
     /// The size and the last byte of a file.  None on a checksum mismatch.
     fn end(&self, ino: InodeNo) -> Result<Option<FsRep>, FsError> {
-        // Prefer the applied size: a speculative write has no data in the file yet.
+        // Prefer the applied size: the data of an uncommitted write is not in the file yet.
         let size = match self.applied_file(self.to_global_ino(ino)?)? {
             Some((size, _)) => size,
             None => self.getattr(ino)?.size,
@@ -488,7 +500,8 @@ impl Client {
     }
 
     /// Lists entries of a directory after cookie `after`.  With `plus` it includes attributes,
-    /// except those that a pending mutation or an uncertain entry may change.
+    /// except those that may be outdated: by an unapplied write whose result is not predicted, or
+    /// by a log entry whose fate is unknown since a restart.
     fn readdir(&self, ino: InodeNo, after: Cookie, size: u32, plus: bool) -> FsResult {
         let ino = self.to_global_ino(ino)?;
         let size = (size as usize).min(IO_MAX);

@@ -49,8 +49,9 @@ pub(super) fn run_or_spawn(work: impl Future<Output = ()> + Send + 'static) {
 }
 
 impl Client {
-    /// Admits a request.  Until this node has recovered, it waits, unless it is a read on a `dirty`
-    /// mount.
+    /// Admits a request from fused.  After a start it waits until this node has caught up with the
+    /// cluster (`recovered`).  Reads on a `dirty` mount, which accepts stale data, wait only until
+    /// the entries known to be committed at the start are applied.
     pub(super) fn request(
         self: &Arc<Self>,
         id: ReqId,
@@ -105,7 +106,8 @@ impl Client {
     }
 
     /// Admits a mutation whose path the kernel resolved from cached names.  After a read barrier,
-    /// it fails with `Moved` if more name invalidations were pushed than the client has `seen`.
+    /// it fails with `Moved` if that path may be stale: raftd has sent fused more invalidations of
+    /// removed names than the `seen` that fused had received.
     pub(super) fn request_by_path(
         self: &Arc<Self>,
         id: ReqId,
@@ -127,7 +129,8 @@ impl Client {
         });
     }
 
-    /// Hands an admitted request to the module that serves it.
+    /// Hands an admitted request to the module that serves it.  A close does not wait for pending
+    /// writes under a write delegation, since other nodes must recall that before they read.
     pub(super) fn begin(
         self: &Arc<Self>,
         id: ReqId,
@@ -172,6 +175,7 @@ impl Client {
         }
     }
 
+    /// Serves a read on a mount that accepts stale data, unless the state is too old or in doubt.
     fn begin_dirty(
         self: &Arc<Self>,
         id: ReqId,
@@ -186,8 +190,9 @@ impl Client {
         }
     }
 
-    /// The error for a read that a `dirty` mount must not serve: the state exceeds `maxage`, or the
-    /// inode is uncertain before recovery.
+    /// The error, if any, for a read on a mount that accepts stale data: the state is older than
+    /// `maxage`, or the inode is `uncertain`.  That means that a log entry of unknown fate may have
+    /// changed it, and lasts from a restart until this node has caught up.
     fn refuse_dirty(&self, op: &FsOp) -> Option<FsError> {
         let DirtyReads {
             staleness,
@@ -220,7 +225,8 @@ impl Client {
         uncertain.then_some(FsError::Io)
     }
 
-    /// EIO if the directory `parent`, or the inode that `name` refers to, is uncertain.
+    /// EIO if the directory `parent`, or the inode that `name` refers to, may have been changed by
+    /// a log entry whose fate is unknown since this node's restart.
     fn refuse_uncertain_name(&self, parent: InodeNo, name: &[u8]) -> Option<FsError> {
         let DirtyReads { uncertain, .. } = &self.mounts.dirty;
         let parent = self.to_global_ino(parent).ok()?;
@@ -230,19 +236,22 @@ impl Client {
         (child || uncertain.contains(&parent)).then_some(FsError::Io)
     }
 
-    /// Whether an entry of unknown fate may have changed `ino`, and this node has not recovered.
+    /// Whether `ino` may have been changed by an entry that was at the end of the log at startup,
+    /// and this node has not yet caught up to learn whether that was committed.
     pub(super) fn is_uncertain(&self, ino: InodeNo) -> bool {
         self.mounts.dirty.uncertain.contains(&ino) && !*self.mounts.recovered.borrow()
     }
 
-    /// Whether this is a `dirty` mount whose state is older than its `maxage`.
+    /// Whether this mount reads without a quorum (`dirty`) and the state is older than its
+    /// `maxage`.
     pub(super) fn is_too_stale(&self) -> bool {
         self.conf.dirty && !self.mounts.dirty.staleness.is_within(self.conf.maxage)
     }
 
     /// Read barrier for the inodes in `scope`: waits until this node has applied every change to
     /// them, and every directory rename, that any node has acknowledged.  That can require
-    /// recalling a delegation.  A `dirty` mount skips the barrier.
+    /// recalling other nodes' write delegations.  It is skipped if the mount accepts stale data
+    /// (`dirty`), or if this node has the delegation itself (`is_latest`).
     pub(super) async fn pass_barrier(
         &self,
         scope: &InodeSet,
@@ -291,8 +300,8 @@ impl Client {
         }
     }
 
-    /// The set of these mount-local inodes.  If it includes a root that does not exist yet, the
-    /// result is all inodes, since any change may create it.
+    /// The global numbers of these mount-local inodes.  If they include the mount's root and that
+    /// directory does not exist yet, the result is all inodes, since any change may create it.
     pub(super) fn to_inode_set(&self, local: impl IntoIterator<Item = InodeNo>) -> InodeSet {
         let real = local.into_iter().map(|ino| match ino {
             InodeNo::ROOT => self.root(),
@@ -302,12 +311,13 @@ impl Client {
         real.map_or_else(InodeSet::all, InodeSet::of)
     }
 
+    /// The highest log index that is applied and whose cache invalidations have been sent.
     pub(super) fn applied(&self) -> u64 {
         *self.mounts.applied.borrow()
     }
 
-    /// Whether a close or fsync of `ino` can succeed at once.  With delegations enabled an fsync
-    /// never can, because any name may still be uncommitted.
+    /// Whether a close or fsync of `ino` can succeed at once.  An fsync never can if a mount may
+    /// acknowledge operations before their commit, because the file's name may be uncommitted.
     fn has_nothing_pending(&self, ino: InodeNo, op: &FsOp) -> bool {
         let is_agreed = !self.mounts.delegations.is_enabled() || !matches!(op, FsOp::Fsync { .. });
         is_agreed

@@ -77,14 +77,14 @@ pub(super) struct ReadPoint {
 }
 
 impl ReadPoint {
-    /// Whether no node can have a newer state of these inodes.
+    /// Whether this node's write delegation covers these inodes, so that no node has a newer state.
     pub fn is_latest(&self, scope: impl FnOnce() -> InodeSet) -> bool {
         let covers = |delegation: &Arc<Delegation>| delegation.scope.covers(&scope());
         self.delegation.as_ref().is_some_and(covers)
     }
 
-    /// The index as of which a reply about these inodes is true.  Speculative changes come after
-    /// the last applied entry, and before any change by another node.
+    /// The log index with which to stamp a reply about these inodes: the applied one, plus one if
+    /// they are delegated to this node, since the reply then includes its uncommitted changes.
     pub fn index(&self, scope: impl FnOnce() -> InodeSet) -> u64 {
         self.applied + u64::from(self.is_latest(scope))
     }
@@ -95,8 +95,8 @@ fn wait<T>(for_it: impl Future<Output = T>) -> T {
     block_in_place(|| Handle::current().block_on(for_it))
 }
 
-/// Compares two outcomes, ignoring the atime, which reads on other nodes change, and the block
-/// count, which the leader's trimming changes.
+/// Whether the committed outcome of an operation matches its prediction.  Ignores the atime and the
+/// block count, which can change in the background despite a write delegation.
 fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
     let lasting = |outcome: &Outcome| {
         let mut outcome = outcome.clone();
@@ -111,8 +111,8 @@ fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
 }
 
 impl MutationRequest {
-    /// Whether the mutation must be committed before its reply even under a delegation.  Truncation
-    /// and fallocate(2) can take several entries.
+    /// Whether the reply must wait for the commit even under a write delegation: for a synchronous
+    /// write, and for truncate and fallocate(2), which can take several log entries.
     fn needs_commit(&self) -> bool {
         match &self.op {
             Op::Fallocate { .. } => true,
@@ -123,14 +123,15 @@ impl MutationRequest {
 }
 
 impl Client {
-    /// The order lock, for a reply that may describe delegated inodes.
+    /// If this node has a write delegation, takes the lock that orders replies.  Replies about
+    /// uncommitted changes share one log index, so fused could not tell an older from a newer one.
     pub(super) fn order_lock(&self) -> Option<MutexGuard<'_, u64>> {
         let is_delegated = self.mounts.delegations.current().is_some();
         is_delegated.then(|| self.mounts.proposer.order())
     }
 
-    /// Captures the index for a reply.  Call this before reading the state, which may then be newer
-    /// than the index, never older.
+    /// Captures the applied index and this node's write delegation, to stamp a reply with.  Call it
+    /// before reading the state, which may then be newer than the index, never older.
     pub(super) fn read_point(&self) -> ReadPoint {
         ReadPoint {
             applied: self.applied(),
@@ -138,7 +139,8 @@ impl Client {
         }
     }
 
-    /// Invalidates the caches of this node's other mounts, which see the speculative state too.
+    /// Sends this node's other mounts the cache invalidations for an uncommitted mutation, because
+    /// their reads see its predicted result too.
     fn invalidate_other_mounts(self: &Arc<Self>, changes: &[Change], index: u64) {
         let local = changes.iter().filter(|change| {
             matches!(
@@ -154,7 +156,9 @@ impl Client {
         }
     }
 
-    /// Acknowledges the mutation early if that is allowed; otherwise returns it to the caller.
+    /// Acknowledges a mutation before its commit and returns None, or returns the request to be
+    /// committed first.  The former needs the mount option `ahead`, inodes in a directory tree that
+    /// this node is newly filling (`place`), a write delegation of them, and room in the queues.
     pub(super) fn try_speculate(
         self: &Arc<Self>,
         request: MutationRequest,
@@ -196,8 +200,9 @@ impl Client {
         }
     }
 
-    /// Asks for a delegation of the directory if the mutation creates a name in it.  Always returns
-    /// the request, to be committed in the ordinary way.
+    /// Asks for a write delegation of the directory in which the mutation creates an inode, if any,
+    /// for the benefit of later ones.  Always returns the request, to be committed before its
+    /// reply.
     fn request_delegation(&self, request: MutationRequest) -> Option<MutationRequest> {
         if let Some((dir, _)) = request.op.entry().filter(|_| request.op.creates()) {
             self.mounts.delegations.request(dir);
@@ -213,7 +218,9 @@ impl Client {
         op.entry().is_none() && !op.inodes().into_iter().all(is_linked)
     }
 
-    /// The order lock, once every pending mutation is speculative; None if that takes long.
+    /// Takes the lock that orders mutations acknowledged before their commit.  Their results can be
+    /// predicted only while no ordinary mutation is in flight, so this waits briefly for those.
+    /// None if some remain; it then does not wait again for `DRAIN_PAUSE`.
     fn lock_for_speculation(&self) -> Option<MutexGuard<'_, u64>> {
         let proposer = &self.mounts.proposer;
         let take = || {
@@ -234,8 +241,9 @@ impl Client {
         order
     }
 
-    /// A permit of the proposer's window.  Blocks while too many operations are uncommitted; None
-    /// if that outlasts `deadline` or the lease.
+    /// Reserves room for `bytes` in the proposer's queue.  At `SPECULATIVE_MAX` uncommitted
+    /// operations it blocks until half are done; None if that outlasts `deadline` or the
+    /// delegation's lease.
     fn speculation_permit(&self, bytes: usize, deadline: Instant) -> Option<Permit> {
         let proposer = &self.mounts.proposer;
         if let Some(permit) = proposer
@@ -253,8 +261,12 @@ impl Client {
         wait(timeout_at(until, permit)).ok()
     }
 
-    /// Executes the mutation speculatively, proposes it and replies.  Returns the request if only
-    /// the log can decide its result.  `order` is the locked count of speculative operations.
+    /// Predicts the result of a mutation under a write delegation, proposes it, and replies without
+    /// waiting for the commit.  A write to a backing file stays pending until applied, and gets its
+    /// final reply then.  Returns the request if only the log can decide its result.
+    ///
+    /// `order` counts such operations, and is locked.  `place` is the path to log if this one is
+    /// lost.
     fn acknowledge_early(
         self: &Arc<Self>,
         request: MutationRequest,
@@ -310,7 +322,9 @@ impl Client {
         None
     }
 
-    /// Executes the mutation on top of the speculative state, as the one after `order`.
+    /// Predicts the result of a mutation by executing it on the in-memory overlay of uncommitted
+    /// changes.  They are tagged with the operation's number, `order + 1`, to be dropped once
+    /// applied.
     fn speculate(
         &self,
         request: &MutationRequest,
@@ -333,8 +347,9 @@ impl Client {
         }
     }
 
-    /// The callback for the committed result of a speculative mutation.  It reports a loss, drops
-    /// the caches after a wrong prediction, and sends the final reply to a write.
+    /// The callback for the final result of a mutation that was acknowledged before its commit.  A
+    /// failure is recorded as data loss, and a wrong prediction drops the kernels' caches.  A write
+    /// to a backing file gets its final reply here.
     fn when_resolved(self: Arc<Self>, predicted: Predicted) -> Done {
         Box::new(move |index, outcome| {
             drop(predicted.paced);

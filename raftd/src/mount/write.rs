@@ -68,8 +68,9 @@ fn check(cred: Cred) -> PermCheck {
 }
 
 impl Client {
-    /// Serves a mutation: speculatively if possible, otherwise through the log, after recalling
-    /// other nodes' delegations that conflict with it.
+    /// Serves a mutation.  Under a write delegation it may be acknowledged before its commit
+    /// (`try_speculate`).  Otherwise it is proposed, after recalling other nodes' conflicting
+    /// delegations.  `early` marks a setattr that, like a write, may be acknowledged once queued.
     pub(super) fn mutate(
         self: &Arc<Self>,
         id: ReqId,
@@ -107,8 +108,8 @@ impl Client {
             return;
         };
         // If the log rejected it for a conflict, it would block every later mutation of this node.
-        // Writes and early attributes must keep their order, and their file was recalled at
-        // open(2).
+        // Writes and `early` setattrs must not be reordered by waiting here, and open(2) has
+        // already recalled their file's delegation.
         let conflicts = match early || matches!(request.op, Op::Write { .. }) {
             true => Vec::new(),
             false => self.mounts.delegations.conflicting(&request.op),
@@ -129,9 +130,10 @@ impl Client {
         });
     }
 
-    /// Proposes a mutation, or appends it to the backlog if the window is full.  Mutations from the
-    /// bulk channel keep their order; those from the control channel overtake the backlog unless
-    /// `must_keep_order`.  With `waits`, a write is not acknowledged before it is applied.
+    /// Proposes a mutation, or appends it to this mount's backlog if too many are in flight.  Those
+    /// from the bulk socket (large writes) keep their order; others overtake the backlog unless
+    /// they depend on it.  fused waits for `Accepted` after a large write, or any write while space
+    /// is low; with `waits` that is not sent, and the caller waits until the write is applied.
     fn mutate_ordered(self: &Arc<Self>, request: MutationRequest, waits: bool) {
         let MutationRequest {
             id,
@@ -216,8 +218,8 @@ impl Client {
         }
     }
 
-    /// Task: proposes the backlog in order as permits become free.  Ends after the client is
-    /// detached and the backlog is empty.
+    /// Task: proposes, in order, the mutations that found too many others in flight, and fails
+    /// those whose deadline passes.  Ends once the mount is detached and none is left.
     pub(super) async fn drain_backlog(self: Arc<Self>) {
         loop {
             let next = self
@@ -256,9 +258,10 @@ impl Client {
         }
     }
 
-    /// Registers a write, or an `early` setattr, as pending.  The latter saves tar(1) a round trip
-    /// per attribute.  Returns the inode, and the early acknowledgement to send, if any; a write
-    /// gets one only with `accepts`.
+    /// Registers a write as pending, so that reads of its inode wait for it.  Does the same for an
+    /// `early` setattr, one on a file that its creator still has open.  Returns the inode, and the
+    /// message that acknowledges the request before its commit; a write gets one only with
+    /// `accepts`.
     fn track_pending(
         &self,
         id: ReqId,
@@ -285,13 +288,16 @@ impl Client {
         }
     }
 
+    /// Stops reads from waiting for a mutation that will not be proposed.
     fn forget_pending(&self, mutation: &Mutation) {
         if let Some(ino) = mutation.pending {
             self.mounts.remove_pending(ino);
         }
     }
 
-    /// Proposes a mutation, with a callback that replies when it is applied.
+    /// Proposes a mutation, with a callback that replies when it is applied.  A long fallocate or
+    /// truncate first completes its `rest`.  With the mount option `ahead`, new inodes are recorded
+    /// as candidates for a write delegation.
     fn propose_mutation(self: &Arc<Self>, mutation: Mutation, permit: Permit) {
         let client = self.clone();
         let Mutation {
@@ -337,7 +343,9 @@ impl Client {
         self.propose(op, bulk, deadline, awaited, permit, done);
     }
 
-    /// Proposes `op` on behalf of this client; `done` gets its log index and result.
+    /// Proposes `op` for this mount; `done` gets its log index and result.  Unless `awaited`, it
+    /// may be delayed to form a batch.  A rename or link fails if its file has lost acknowledged
+    /// changes.
     pub(super) fn propose(
         &self,
         op: Op,
@@ -385,7 +393,9 @@ impl Client {
         })
     }
 
-    /// Converts a request of fused to a log operation, with global inode numbers.
+    /// Converts a request of fused to a log operation, with global inode numbers.  `owner` is the
+    /// file owner that the kernel's permission check assumed; apply checks again if that has
+    /// changed.
     fn to_log_op(&self, cred: Cred, op: FsOp) -> Result<Op, FsError> {
         let check = check(cred);
         let judged = |by: Option<u32>| match (check, by) {
