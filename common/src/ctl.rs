@@ -495,7 +495,7 @@ pub enum CtlResult {
     Ok,
     /// The request needs root.
     Permission,
-    /// The new dfsd.conf has errors; the old one stays.
+    /// Never sent: a failed reload is answered with Error.
     ConfigError,
     NoSuchMount,
     AlreadyMounted,

@@ -102,11 +102,6 @@ impl<M: Message> Imsg<M> {
     pub fn bulk(&self) -> &[u8] {
         self.frame.get(self.bulk_at..).unwrap_or(&[])
     }
-
-    /// Returns the whole frame, without a copy, and the offset of the raw data after the message.
-    pub fn into_bulk_vec(self) -> (Vec<u8>, usize) {
-        (self.frame, self.bulk_at)
-    }
 }
 
 /// A channel error.  On receiving, every error is final: the frame boundaries are lost, or the
@@ -229,7 +224,7 @@ impl Header {
     }
 }
 
-/// One end of a channel: sends `Tx`, receives `Rx`.
+/// One end of a channel: sends `Tx`, receives `Rx`.  The methods are those of its two halves.
 pub struct Imsgbuf<Tx, Rx> {
     r: ImsgReader<Rx>,
     w: ImsgWriter<Tx>,
@@ -307,10 +302,6 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
 
     pub fn flush_blocking(&mut self) -> io::Result<()> {
         self.w.flush_blocking()
-    }
-
-    pub fn wait_writable(&self, timeout: Option<Duration>) -> io::Result<bool> {
-        self.w.wait_writable(timeout)
     }
 
     /// Splits the channel, so that different threads can read and write.  The socket is closed when

@@ -155,7 +155,7 @@ pub enum FusedToRaftd {
         op: FsOp,
         seen: u64,
     },
-    /// Answers Revoke: fused has closed the inode's backing file.
+    /// Never sent; it keeps the positions of later variants.
     RevokeAck { ino: InodeNo },
     /// Answers LockLost: no write made under the lost locks is still in flight.
     LockLostAck { ino: InodeNo, owner: u64 },
@@ -438,7 +438,7 @@ pub enum RaftdToFused {
     Fence { number: u64 },
     /// The inode's data is now in this backing file, which is open read-only.  [fd]
     Backing { ino: InodeNo },
-    /// Asks fused to close the inode's backing file and answer with RevokeAck.
+    /// Never sent; it keeps the positions of later variants.
     Revoke { ino: InodeNo },
     /// Whether there is a quorum.  Without one, fused fails requests that need it at once.
     Quorum(bool),

@@ -12,9 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsd.conf(5) through the built dfsd: `dfsd -nv` on each dfsd.conf.N.in here
-//! prints what dfsd.conf.N.ok holds, or complains as dfsd.conf.N.err says; what
-//! it prints parses back; the shipped example and those of the man page work.
+//! Tests dfsd.conf(5) with `dfsd -nv`.  Each dfsd.conf.N.in must print dfsd.conf.N.ok or fail with
+//! dfsd.conf.N.err, and the output must parse back to the same.  The sample configuration and the
+//! examples in the manual are tested too.
 
 #![forbid(unsafe_code)]
 
@@ -32,7 +32,7 @@ fn root() -> String {
     built!("CARGO_MANIFEST_DIR")
 }
 
-/// A directory of one test, gone with it.
+/// A temporary directory for one test.
 struct Dir(PathBuf);
 
 impl Dir {
@@ -43,7 +43,7 @@ impl Dir {
         dir
     }
 
-    /// The mode is that of the sources only if umask(2) was kind.
+    /// Writes a file with mode 0600.  The mode of the checked-out files depends on the umask.
     fn put(&self, name: &str, bytes: impl AsRef<[u8]>) -> PathBuf {
         let path = self.0.join(name);
         fs::write(&path, bytes).expect("write");
@@ -79,7 +79,7 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
-/// What -nv prints for a good file; it must parse back to the same.
+/// Returns the output of -nv for a valid file, after checking that it parses back to the same.
 fn prints(dir: &Dir, name: &str, args: &[&str]) -> String {
     let output = dir.dfsd(["-n", "-v", "-f", name].iter().chain(args));
     assert!(output.status.success(), "{name}: {}", stderr(&output));
@@ -90,7 +90,7 @@ fn prints(dir: &Dir, name: &str, args: &[&str]) -> String {
     printed
 }
 
-/// What -n says of a bad file.
+/// Returns the errors for an invalid file.
 fn complains(dir: &Dir, name: &str, args: &[&str]) -> String {
     let output = dir.dfsd(["-n", "-v", "-f", name].iter().chain(args));
     assert_eq!(output.status.code(), Some(1), "{name}: {}", stderr(&output));
@@ -98,7 +98,7 @@ fn complains(dir: &Dir, name: &str, args: &[&str]) -> String {
     stderr(&output)
 }
 
-/// A good configuration of three nodes with these lines after it.
+/// A valid configuration of three nodes, followed by `lines`.
 fn good(lines: &str) -> String {
     let peers: String = (1..=3)
         .map(|i| format!("peer 192.0.2.{i} {{ id {i} }}\n"))
@@ -143,7 +143,7 @@ fn shipped_example() {
     let text = read(Path::new(&root()).join("etc/examples/dfsd.conf"));
     dir.put("dfsd.conf", &text);
     prints(&dir, "dfsd.conf", &[]);
-    // What is commented out works too, but for the prose.
+    // The commented-out statements must work too.
     let is_option = |l: &str| l.starts_with("#\t") || l.starts_with('#') && !l.starts_with("# ");
     let lines = text.lines().map(|l| if is_option(l) { &l[1..] } else { l });
     dir.put("dfsd.conf", lines.collect::<Vec<_>>().join("\n"));
@@ -174,7 +174,7 @@ fn man_page_examples() {
     assert!(prints(&dir, "man.0", &["-D", "id=2"]).contains("\nnode 2\n"));
 }
 
-/// What the page says after "The default is" for one statement or option.
+/// Returns the word after "The default is" in the manual's entry for `name`.
 fn man_default(page: &str, name: &str) -> String {
     let item = page.split("\n.It Ic ").skip(1).find(|item| {
         let rest = item.strip_prefix(name);
@@ -204,7 +204,7 @@ fn man_page_defaults() {
     let page = read(Path::new(&root()).join("man/dfsd.conf.5"));
     dir.put("dfsd.conf", good("mount /mnt/a\n"));
     let printed = prints(&dir, "dfsd.conf", &[]);
-    // These follow the disk.
+    // These defaults depend on the disk.
     assert!(!printed.contains("log limit") && !printed.contains("reserve"));
     for name in ["data", "lock lease", "socket"] {
         let default = man_default(&page, name);
@@ -489,8 +489,8 @@ fn owned_by_another() {
     assert_eq!(errors, "dfsd.conf: owner not root\n");
 }
 
-/// Whatever is cut off or put in, dfsd answers with 0, or with 1 and lines
-/// that name the file.
+/// Truncates a file at each position, and inserts characters there.  dfsd must either accept it, or
+/// exit with 1 and errors that name the file.
 #[test]
 fn damaged_files() {
     let dir = Dir::new("damaged");

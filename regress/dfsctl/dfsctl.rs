@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl(8) and mount_dfs(8) as built: the commands they take, what they send
-//! over a control socket, and what they print for what comes back, compared
-//! with the .ok files here.
+//! Runs dfsctl(8) and mount_dfs(8) against a mock control socket.  Checks the requests that they
+//! send, and compares their output with the .ok files here.
 
 #![forbid(unsafe_code)]
 
@@ -39,7 +38,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::thread;
 
-/// A control socket, gone with the test.
+/// A temporary control socket.
 struct Socket(PathBuf);
 
 impl Socket {
@@ -48,8 +47,7 @@ impl Socket {
         Socket(std::env::temp_dir().join(name))
     }
 
-    /// Answers one client as raftd would, as long as it asks; returns what the
-    /// client asked and printed.
+    /// Runs `client` and answers its requests in order.  Returns the requests and its output.
     fn serve(&self, client: &mut Command, answers: &[&[CtlRep]]) -> (Vec<CtlReq>, Output) {
         let _ = fs::remove_file(&self.0);
         let listener = UnixListener::bind(&self.0).expect("bind");
@@ -69,7 +67,7 @@ impl Socket {
             asked
         });
         let output = client.output().expect("run");
-        // A client that has not come must not keep the server waiting.
+        // Unblock the server in case the client never connected.
         drop(UnixStream::connect(&self.0));
         (server.join().expect("server"), output)
     }
@@ -277,7 +275,7 @@ fn sources() -> Vec<CtlRep> {
     ]
 }
 
-/// What is compared; the rest has been said before.
+/// The totals of a verify that found nothing.
 fn verified() -> CtlVerified {
     CtlVerified {
         nodes: vec![NodeId(1), NodeId(2), NodeId(3)],
@@ -389,7 +387,7 @@ fn first_lines() {
     must_be("first.ok", &lines);
 }
 
-/// The commands for members, and what is said when raftd refuses.
+/// The requests of the membership commands, and the message when raftd refuses one.
 #[test]
 fn members() {
     let socket = Socket::new("members");
@@ -446,7 +444,7 @@ fn members() {
     assert_eq!(text(&out.stdout), "8a1f\n");
 }
 
-/// Whatever keeps all from being compared, and the same, is a failure.
+/// verify exits with 1 if anything differs or could not be compared.
 #[test]
 fn differences() {
     let socket = Socket::new("differences");
@@ -535,7 +533,7 @@ fn words_may_be_short() {
     }
 }
 
-/// What raftd is asked by dfsctl lock, and how that ends.
+/// The requests and exit codes of dfsctl lock.
 #[test]
 fn lock_runs_a_command() {
     let socket = Socket::new("lock");
@@ -573,7 +571,7 @@ fn lock_runs_a_command() {
         Some(CtlReq::Lock { wait: false, .. })
     ));
     assert_eq!(out.status.code(), Some(0));
-    // All processes of the command are told; some shells say what became of theirs.
+    // The command's children are terminated too.  Some shells report that on stderr.
     let (_, out) = run(&["/x", "sh", "-c", "sleep 600; true"], &lost);
     assert_eq!(out.status.code(), Some(70));
     assert_eq!(
@@ -593,7 +591,7 @@ fn lock_runs_a_command() {
         assert_eq!(out.status.code(), Some(code), "{answer:?}");
         assert!(text(&out.stderr).starts_with("dfsctl: /x: "));
     }
-    // Nobody answers.
+    // raftd does not answer.
     let (_, out) = run(&["-w", "1", "/x", "true"], &[]);
     assert_eq!(out.status.code(), Some(75));
 }
@@ -824,7 +822,7 @@ fn mounts_by_name() {
             state: MountState::Detached,
         })
     };
-    // Neither mount point is there: they are never looked at.
+    // Neither mount point exists, which shows that mount_dfs does not access them.
     let shown = [
         record(4, dir.join("real/a")),
         record(9, dir.join("link/b")),

@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The parent and its children: start and stop, what happens when one of them
-//! is lost, mounts that come and go, reload.  One node, with the real raftd
-//! and fused and a real mount.
+//! Tests the parent with a real raftd, fused and mount on one node: start, stop, the loss of a
+//! child, mounting and unmounting, and reload.
 
 #![forbid(unsafe_code)]
 
@@ -58,7 +57,7 @@ fn start(dir: &Dir) -> Running {
     Running::start(dir.dfsd_with(&bin()))
 }
 
-/// Until the mount serves and the node is current.
+/// Starts dfsd, and waits until the mount serves and the node is current.
 fn start_current(dir: &Dir) -> Running {
     let mut dfsd = start(dir);
     dfsd.wait_for("serving");
@@ -86,7 +85,7 @@ fn mount_dfs(dir: &Dir, args: &[&str]) -> Output {
     tool(&built!("CARGO_BIN_EXE_mount_dfs"), dir, args)
 }
 
-/// It succeeds or fails, with these words on stderr.
+/// Asserts the exit code and the text on stderr.
 fn must(out: Output, code: i32, words: &str) {
     assert_eq!((out.status.code(), text(&out)), (Some(code), words.into()));
 }
@@ -102,7 +101,7 @@ fn runs(pid: u32) -> bool {
     !stat.is_empty() && !stat.starts_with(b"Z") || threads > 1
 }
 
-/// Until another dfsd can take the place of one that has lost its parent.
+/// Waits until the orphaned children have exited, so that another dfsd can start.
 fn wait_ended(dir: &Dir, children: &[u32]) {
     wait_until("the end of its children", || {
         !children.iter().any(|pid| runs(*pid))
@@ -119,7 +118,7 @@ fn one(pids: Vec<u32>) -> u32 {
     pid
 }
 
-/// Nothing is left of a dfsd that has ended well.
+/// Asserts that a dfsd that stopped cleanly has left nothing behind.
 fn must_be_gone(dir: &Dir, children: &[u32]) {
     assert!(!dir.socket().exists());
     assert!(!Dir::is_mounted(&dir.mnt()));
@@ -128,7 +127,7 @@ fn must_be_gone(dir: &Dir, children: &[u32]) {
     }
 }
 
-/// Whether seccomp(2) filters what it does; true where Linux is not.
+/// Whether the process has a seccomp(2) filter; always true on other systems than Linux.
 fn is_restricted(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status"));
     status.map_or(true, |status| status.contains("\nSeccomp:\t2\n"))
@@ -202,11 +201,11 @@ fn fused_lost() {
         line,
         format!("lost child: fused {} terminated; signal 9", name.display())
     );
-    // Nobody else may get its device: see State::Lost in src/fused.rs.
+    // The parent reserves the next FUSE device: see State::Lost in src/parent/mounts.rs.
     if Path::new("/proc/self/fd").exists() {
         wait_until("the device is open", || has_device(dfsd.pid()));
     }
-    // Nor may anybody write into what is below.
+    // The dead mount stays, so that nothing writes to the covered directory.
     assert!(Dir::is_mounted(&dir.mnt()));
     dfsd.wait_for("serving");
     assert_eq!(fs::read(&file).expect("read"), b"still here");
@@ -214,7 +213,7 @@ fn fused_lost() {
     assert_eq!(one(dfsd.children("raftd")), raftd);
 }
 
-/// The parent too, before there is another.
+/// The parent is killed before it has replaced the lost fused.
 #[test]
 fn fused_and_parent_lost() {
     if skip("fused_and_parent_lost") {
@@ -320,7 +319,7 @@ fn mounts_by_hand() {
     let not = format!("mount_dfs: {name}: not mounted\n");
     must(mount_dfs(&dir, &["-u", name]), 1, &not);
 
-    // umount(8) is as good.
+    // umount(8) works too.
     must(mount_dfs(&dir, &[name]), 0, "");
     dfsd.wait_for(&format!("mount {name}: serving"));
     let umount = Command::new("umount").arg(&hand).status();
@@ -329,7 +328,7 @@ fn mounts_by_hand() {
     must(mount_dfs(&dir, &["-u", name]), 1, &not);
     must(mount_dfs(&dir, &[name]), 0, "");
 
-    // What is in the way is not covered up.
+    // A missing mount point makes the mount fail.
     must(mount_dfs(&dir, &["-u", name]), 0, "");
     let covered = fs::File::open(&hand).expect("open");
     common::sys::flags::set_immutable(std::os::fd::AsFd::as_fd(&covered), false).expect("flags");
@@ -355,7 +354,7 @@ fn reload() {
     let name = more.to_str().expect("UTF-8");
     fs::create_dir(&more).expect("mkdir");
 
-    // A mount comes, by the command, and goes, by the signal.
+    // Add a mount with dfsctl reload, and remove it with SIGHUP.
     let conf = format!("mount \"{name}\"\n{}", dir.conf());
     dir.put("conf", &conf);
     must(dfsctl(&dir, &["reload"]), 0, "");
@@ -367,7 +366,7 @@ fn reload() {
     dfsd.wait_for(&format!("mount {name}: detached"));
     assert!(!Dir::is_mounted(&more));
 
-    // The other one has not noticed; now it does.
+    // The other mount keeps its fused until its own options change.
     let fused = one(dfsd.children("fused"));
     dir.put(
         "conf",
@@ -382,7 +381,7 @@ fn reload() {
     assert_eq!(fs::read(dir.mnt().join("file")).expect("read"), b"one tree");
     assert!(fs::write(dir.mnt().join("file"), "").is_err());
 
-    // What is wrong or cannot change changes nothing.
+    // An error, or a change that needs a restart, leaves the configuration as it was.
     let not = |why: &str| format!("dfsctl: reload: configuration not changed: {why}\n");
     let conf = dir.put("conf", "cluster\n");
     let why = format!("{}:1: expected a string, found end of line", conf.display());
@@ -407,7 +406,7 @@ fn reload() {
     fs::write(dir.mnt().join("file"), "").expect("write");
 }
 
-/// Who asks a node must not stop it.
+/// Status requests must not stall a node that is writing.
 #[test]
 fn asked_while_it_writes() {
     if skip("asked_while_it_writes") {
@@ -464,7 +463,7 @@ fn not_for_others() {
     };
     let denied = format!("dfsctl: connect: {}: Permission denied\n", socket.display());
     must(as_nobody(&["status"]), 1, &denied);
-    // Where the administrator lets everybody in they may look.
+    // If the socket is open to all users, they may use the show commands.
     chmod(&socket, 0o666);
     must(as_nobody(&["status"]), 0, "");
     must(

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The parent before it has started anything: its options, and what makes it
-//! refuse to start.
+//! Tests the parent's options, and the conditions under which it refuses to start.
 
 #![forbid(unsafe_code)]
 
@@ -81,7 +80,7 @@ fn configtest() {
     let out = dfsd(&["-nf", none.to_str().expect("UTF-8")]);
     let want = format!("{}: No such file or directory\n", none.display());
     assert_eq!((out.status.code(), text(&out)), (Some(1), want));
-    // Nothing but the files of the test: no socket, no data.
+    // A configuration test creates neither socket nor data directory.
     assert!(!dir.socket().exists() && !dir.data().exists());
 }
 
@@ -131,7 +130,7 @@ fn no_user() {
     assert_eq!(Dir::new("no-user").error(), "unknown user _dfsd");
 }
 
-/// All of these need root and the user.
+/// Whether to skip a test that needs root and the user _dfsd.
 fn skip(test: &str) -> bool {
     if skip_unless_root(test) {
         return true;
@@ -194,7 +193,7 @@ fn data_directory_is_made() {
     let meta = fs::metadata(dir.data()).expect("data directory");
     assert_eq!(meta.mode() & 0o7777, 0o700);
     assert_ne!(meta.uid(), 0);
-    // It takes its own.
+    // The directory that dfsd has created passes its checks.
     assert!(dir.error().starts_with("exec: "));
 }
 
@@ -222,7 +221,7 @@ fn mount_points() {
     );
     fs::remove_file(&mnt).expect("unlink");
 
-    // One that is not attached at start can be made later.
+    // The mount point of a mount with "auto no" need not exist at startup.
     let conf = dir.conf();
     dir.put("conf", &conf.replace("timeout 60", "auto no"));
     assert!(dir.error().starts_with("exec: "));
@@ -263,7 +262,7 @@ fn port_in_use() {
         return;
     }
     let mut dir = Dir::new("port");
-    // Its own may be another's by now.
+    // Another process may have taken the directory's port by now.
     let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
     dir.port = listener.local_addr().expect("port").port();
     dir.put("conf", &dir.conf());

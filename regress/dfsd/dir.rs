@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What the tests of the parent share: a directory with a configuration in
-//! it, and dfsd run on it.
+//! Shared by the tests of the parent: a directory with a configuration, and running dfsd on it.
 
 #![allow(dead_code)]
 
@@ -27,15 +26,15 @@ use std::sync::mpsc::{channel, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Whatever is waited for takes less, or never comes.
+/// The timeout of every wait, long enough that reaching it means failure.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-/// Past libtest, which would keep it to itself.
+/// Reports a skipped test on the real stdout, which libtest does not capture.
 pub fn skipped(test: &str, why: &str) {
     let _ = writeln!(io::stdout(), "SKIPPED: {test}: {why}");
 }
 
-/// Says so and is true when a test cannot run as this user.
+/// Returns true, and reports the test as skipped, unless it runs as root.
 pub fn skip_unless_root(test: &str) -> bool {
     let out = Command::new("id").arg("-u").output();
     let root = out.is_ok_and(|out| out.stdout == b"0\n");
@@ -56,22 +55,21 @@ pub fn bin() -> PathBuf {
     dfsd.parent().expect("directory").into()
 }
 
-/// A node of its own in a directory that goes with the test.
+/// A temporary directory for one node.
 pub struct Dir {
     pub path: PathBuf,
     pub port: u16,
 }
 
 impl Dir {
-    /// With a data directory and a mount point as they should be, and nothing
-    /// in the configuration that another test could have.
+    /// Creates a mount point and a valid configuration, with paths and a port unique to the test.
     pub fn new(test: &str) -> Dir {
         let name = format!("dfsd-{test}.{}", std::process::id());
         let path = std::env::temp_dir().join(name);
         fs::create_dir(&path).expect("mkdir");
         let path = path.canonicalize().expect("canonicalize");
         chmod(&path, 0o755);
-        // Closed at once: a process that another test starts now has it, too.
+        // Close it at once, because a process that another test forks would inherit it.
         let addr = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
         let port = addr.expect("port").port();
         let dir = Dir { path, port };
@@ -124,8 +122,7 @@ impl Dir {
         command
     }
 
-    /// Runs dfsd, which must fail before it has started anything; what it
-    /// says after the lines that each start has.
+    /// Runs dfsd, which must fail during startup.  Returns its last message.
     pub fn error(&self) -> String {
         let out = self.dfsd_with(&self.path).output().expect("run");
         assert_eq!(out.status.code(), Some(1), "{}", text(&out));
@@ -167,9 +164,8 @@ impl Drop for Dir {
     }
 }
 
-/// Copies a program, for those to run who cannot get to where it was built.
-/// Not here: what another thread forks meanwhile would have the copy open for
-/// writing, and nobody can run it then.
+/// Copies a program to where other users can execute it.  cp(1) does it, because a process forked
+/// by another thread would inherit a descriptor open for writing, and exec would fail.
 pub fn copy_program(from: &str, to: &Path) {
     let status = Command::new("cp").arg(from).arg(to).status().expect("cp");
     assert!(status.success());
@@ -193,7 +189,7 @@ pub fn text(out: &Output) -> String {
     String::from_utf8(out.stderr.clone()).expect("UTF-8")
 }
 
-/// A dfsd that runs; killed with the test if it still does.
+/// A running dfsd, which is killed when dropped.
 pub struct Running {
     child: Child,
     lines: Receiver<String>,

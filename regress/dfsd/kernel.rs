@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A kernel that does not mount, has no device, or takes its time to unmount;
-//! and which device numbers a kernel like OpenBSD's would give.  strace(1)
-//! stands between dfsd and the kernel, and answers in its place.
+//! Tests the parent with a kernel that fails to mount, has no FUSE device or is slow to unmount,
+//! and with OpenBSD's numbering of devices.  strace(1) injects the faults.
 
 use super::*;
 use std::collections::BTreeMap;
@@ -30,7 +29,7 @@ fn skip(test: &str) -> bool {
     !strace
 }
 
-/// dfsd with these options of strace's.
+/// Starts dfsd under strace with these options.
 fn start_traced(dir: &Dir, options: &[&str]) -> Running {
     let dfsd = dir.dfsd_with(&bin());
     let mut strace = Command::new("strace");
@@ -47,10 +46,10 @@ fn trace(dir: &Dir) -> std::path::PathBuf {
     dir.path.join("trace")
 }
 
-/// For what the parent has others do.
+/// Also traces the parent's helper processes.
 const CHILDREN_TOO: &str = "-f";
 
-/// The node goes on without the mount, which can be had later.
+/// The node runs without the mount, which can be attached later.
 #[test]
 fn not_mounted() {
     if skip("not_mounted") {
@@ -90,7 +89,7 @@ fn not_mounted() {
     }
 }
 
-/// Nobody has to ask again.
+/// The parent retries by itself.
 #[test]
 fn not_mounted_again() {
     if skip("not_mounted_again") {
@@ -110,7 +109,7 @@ fn not_mounted_again() {
     assert_eq!(text, b"still here");
 }
 
-/// What unmount(2) has done, and not only tried.
+/// Returns the number of successful unmount(2) calls.
 fn unmounted(dir: &Dir) -> usize {
     let calls = fs::read_to_string(trace(dir)).expect("trace");
     // A signal may cut the line in two: "<... umount2 resumed>) = 0".
@@ -123,8 +122,8 @@ fn count_mounts(point: &std::path::Path) -> usize {
     mounts.iter().filter(|mount| mount.point == point).count()
 }
 
-/// As it is on OpenBSD, where unmount(2) of a dead one may never return: the next
-/// goes on top, and only what a fused serves is unmounted.
+/// On OpenBSD, unmount(2) of a dead mount may hang.  So the next mount goes on top, and only a live
+/// mount is unmounted.
 #[test]
 fn dead_mounts_stay() {
     if skip("dead_mounts_stay") {
@@ -157,8 +156,8 @@ fn dead_mounts_stay() {
     assert_eq!((count_mounts(&mnt), unmounted(&dir)), (2, 1));
 }
 
-/// The kernel is told where a mount point is in truth: OpenBSD's table of mounts
-/// has the path as it was given, and is asked by the true one.
+/// The mount point is passed with symbolic links resolved, because OpenBSD's mount table records it
+/// as given, and dfsd searches the table for the resolved path.
 #[test]
 fn mounted_below_a_symbolic_link() {
     if skip("mounted_below_a_symbolic_link") {
@@ -235,11 +234,11 @@ fn parent_lost_while_unmounting() {
     assert_eq!(text, b"still here");
 }
 
-/// OpenBSD gives a device the lowest number that is free, and unmounts a dead
-/// mount by the number that it had: whoever has got that one goes with it.
+/// Models OpenBSD, which gives a FUSE device the lowest free number and unmounts a dead mount by
+/// its old number.  A live mount that has got that number would be unmounted too.
 #[derive(Default)]
 struct Devices {
-    /// Those in use, by the parent's descriptor or where they are mounted.
+    /// The numbers in use, each with the parent's descriptor or the mount point.
     numbers: BTreeMap<usize, String>,
     mounted: BTreeMap<String, usize>,
 }
@@ -297,7 +296,7 @@ fn device_numbers_are_given_again() {
     let mut dfsd = start_traced(&dir, &["-e", "trace=openat,mount,umount2"]);
     dfsd.wait_for("serving");
     let calls = || fs::read_to_string(trace(&dir)).expect("trace");
-    // The longer a mount takes to come back, the more likely is another between.
+    // A slow remount makes it likelier that another mount starts in between.
     let between = |other: &String| {
         let calls = calls();
         let at = |point: &str| calls.rfind(&format!(", \"{point}\", \"fuse"));

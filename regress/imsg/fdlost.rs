@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A descriptor that cannot be delivered because the receiver has no free
-//! slot: the message arrives all the same, and says so.  A program of its own,
-//! because the limit is that of the process.
+//! A message must arrive, with `fd_lost`, if the receiver has no free descriptor slot.  This is a
+//! program of its own, because the limit applies to the whole process.
 
 use common::imsg::{Imsgbuf, Message};
 use common::sys::socket;
@@ -40,7 +39,7 @@ impl Message for Pass {
 
 const REFUSED: &str = "DFSD_IMSG_REFUSED";
 
-/// One after the other: the limit is for all threads.
+/// The cases run in sequence, because all threads share the limit.
 #[test]
 fn fd_lost() {
     if std::env::var_os(REFUSED).is_some() {
@@ -61,7 +60,7 @@ fn fd_lost() {
     }
 }
 
-/// The errors of OpenBSD: no slot for what comes, and too many under way.
+/// Injects OpenBSD's errors for a full descriptor table and for too many descriptors in flight.
 fn refused() {
     let (mut tx, mut rx) = pair();
     for i in 0..3 {

@@ -12,8 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Processes for real: this program starts itself as a child in the ways that
-//! the daemons do.  It has its own main, because fork wants one thread.
+//! Tests process handling by starting this program as a child, the way the daemons do.  It has its
+//! own main, because fork needs a single thread.
 
 use common::imsg::{Imsgbuf, Message, MAX_IMSGSIZE};
 use common::proc::{self, Exit, Pid};
@@ -63,7 +63,7 @@ impl Report {
 type Channel = Imsgbuf<Report, Report>;
 
 thread_local! {
-    /// Why the test that runs cannot say more here.
+    /// The reason why the current test is skipped, if it is.
     static SKIPPED: Cell<Option<&'static str>> = const { Cell::new(None) };
 }
 
@@ -79,7 +79,7 @@ fn main() {
     }
 }
 
-/// A file or directory of this test alone, gone at its end.
+/// A temporary file or directory for one test.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -93,7 +93,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // Not what is below a mount, should one be left.
+        // Not recursive, in case a mount was left behind.
         let _ = fs::remove_file(self.0.join("marker"));
         let _ = fs::remove_dir(&self.0);
     }
@@ -136,13 +136,13 @@ fn recv(chan: &mut Channel) -> Report {
     chan.recv_blocking().unwrap().expect("child closed").msg
 }
 
-/// Ends a child the orderly way: its channel closes.
+/// Ends a child by closing its channel.
 fn close(pid: Pid, chan: Channel) {
     drop(chan);
     assert_eq!(proc::wait(pid).unwrap(), Exit::Exited(0));
 }
 
-/// What a child does: what its arguments say, a report, then wait for the end.
+/// The child's main: acts on its arguments, sends a report, and waits for the channel to close.
 fn child(args: &[String]) {
     let mut report = Report::default();
     let fds = fs::read_dir("/proc/self/fd").map(|dir| dir.count() - 1);
@@ -194,7 +194,7 @@ fn child_has_its_channel() {
     if cfg!(target_os = "linux") {
         assert_eq!(report.get("fds"), "4");
     }
-    // The parent's business, so a child ignores it.
+    // These signals are for the parent, so a child ignores them.
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
         proc::kill(pid, signal).unwrap();
     }
@@ -390,7 +390,7 @@ fn pledge(promises: &str, report: &mut Report) {
     report.put("missing", names.join(" "));
 }
 
-/// What raftd never does, beside what it does.
+/// Tries operations that raftd needs and ones that it must not do, and records the results.
 fn attempt(outside: &File, report: &mut Report) {
     let mut put = |what: &str, result: io::Result<()>| {
         let text = result.map_or_else(|e| common::log::reason(&e), |()| "done".into());
@@ -419,7 +419,7 @@ fn attempt(outside: &File, report: &mut Report) {
     );
 }
 
-/// What the kernel of Linux makes of the promises.
+/// Checks that Linux enforces the promises.
 fn promises() {
     if !cfg!(target_os = "linux") {
         return SKIPPED.set(Some("pledge(2) ends the process"));
@@ -459,7 +459,7 @@ fn promises() {
         Exit::Signaled(Signal::SIGSYS as i32)
     );
     drop(chan);
-    // As in a container that refuses both: said, and no reason to end.
+    // As in a container that refuses landlock and seccomp: that is reported, and not fatal.
     let (pid, mut chan) = spawn(&["pledge=stdio", "pledge=stdio"], true);
     assert_eq!(recv(&mut chan).get("missing"), "landlock seccomp");
     close(pid, chan);
@@ -491,7 +491,7 @@ fn fuse_mount() {
     if cfg!(target_os = "linux") {
         assert_eq!(entry.source, "test:/x");
     }
-    // Nobody serves it: without the device it is dead, and still detaches.
+    // Closing the device makes the mount dead, and it can still be detached.
     drop(device);
     mount::unmount(&point).unwrap();
     assert_eq!(ours(), None);

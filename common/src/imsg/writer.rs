@@ -22,7 +22,6 @@ use std::io::{self, IoSlice};
 use std::marker::PhantomData;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Below every system's IOV_MAX.
 const WRITE_IOVS: usize = 64;
@@ -263,14 +262,9 @@ impl<Tx: Message> ImsgWriter<Tx> {
     /// Sends all that is queued, waiting for room.
     pub fn flush_blocking(&mut self) -> io::Result<()> {
         while !self.write()? {
-            self.wait_writable(None)?;
+            wait(self.socket.as_fd(), PollFlags::POLLOUT, None)?;
         }
         Ok(())
-    }
-
-    /// Waits until the socket is writable.  Returns false on timeout.
-    pub fn wait_writable(&self, timeout: Option<Duration>) -> io::Result<bool> {
-        wait(self.socket.as_fd(), PollFlags::POLLOUT, timeout)
     }
 
     /// The socket, to register for readiness (one registration serves both halves).

@@ -350,7 +350,7 @@ fn log(l: &CtlLog) -> String {
     out
 }
 
-/// Formats a size with at inode_limit three digits and a unit.
+/// Formats a size with at most three digits and a unit.
 fn size(bytes: u64) -> String {
     let mut unit = 0;
     let mut rest = bytes as f64;
