@@ -35,7 +35,8 @@ pub enum Covered {
     Writable,
 }
 
-/// Sets the immutable flag, and warns if anything remains writable.
+/// Makes a mount point immutable, so that no file is created there while nothing is mounted.  Warns
+/// and returns `Writable` if that fails, or if it has entries, which the flag does not protect.
 pub fn protect(point: &Path) -> Covered {
     let (name, mut covered) = (point.display(), Covered::Protected);
     match set_flag(point, true) {
@@ -55,7 +56,7 @@ pub fn protect(point: &Path) -> Covered {
     covered
 }
 
-/// Clears the flag of a directory that is no longer a mount point.
+/// Clears the immutable flag of a directory that is no longer a mount point.
 pub fn release(point: &Path) {
     match set_flag(point, false) {
         Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {

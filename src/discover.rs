@@ -54,9 +54,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often a command that has closed its output is checked for its exit.
 const EXIT_POLL: Duration = Duration::from_millis(5);
 
-/// Returns a socket for each source, in the order of dfsd.conf.  A source that cannot be set up is
-/// logged and skipped.  Call this before reading the secret, or the children would inherit a copy
-/// of it.
+/// Returns a socket for each configured source of peer addresses, in order; raftd queries them.
+/// Call this before reading the cluster secret, or the forked children would inherit a copy.
 pub fn start(conf: &Conf) -> io::Result<Vec<OwnedFd>> {
     let own = conf.listen.ip();
     let open = |source: &Source| {
@@ -66,13 +65,14 @@ pub fn start(conf: &Conf) -> io::Result<Vec<OwnedFd>> {
         };
         open.or_else(|e| {
             log_warn!(e, "discover {source}");
-            // A socket whose other end is closed keeps the positions of the rest.
+            // Keep its place in the list with a socket whose other end is closed.
             Ok(socketpair()?.0)
         })
     };
     conf.discover.iter().map(open).collect()
 }
 
+/// Forks a process that queries `source` for peer addresses, and returns the socket to it.
 fn spawn(source: &Source) -> io::Result<OwnedFd> {
     let (ours, theirs) = socketpair()?;
     let theirs = UnixStream::from(theirs);
@@ -84,6 +84,8 @@ fn spawn(source: &Source) -> io::Result<OwnedFd> {
     Ok(ours)
 }
 
+/// The main loop of a discovery process.  Drops privileges, then answers each byte from raftd on
+/// stdin with a line of peer addresses from `source`, or with "!" and an error.
 fn serve(source: &Source) -> io::Result<()> {
     setproctitle(&format!("discover {source}"));
     for handled in [Signal::SIGCHLD, Signal::SIGINT, Signal::SIGTERM] {
@@ -122,6 +124,7 @@ fn serve(source: &Source) -> io::Result<()> {
     Ok(())
 }
 
+/// Asks `source` for the addresses of other nodes.  raftd handles multicast itself.
 fn query(source: &Source) -> io::Result<Vec<SocketAddr>> {
     match source {
         Source::Command(text) => Ok(addresses(&run_command(text)?)),
@@ -143,6 +146,7 @@ fn query(source: &Source) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
+/// Runs a shell command and returns its output.  Fails unless it succeeds within `COMMAND_TIMEOUT`.
 fn run_command(command: &str) -> io::Result<Vec<u8>> {
     let until = Instant::now() + COMMAND_TIMEOUT;
     let mut child = Command::new("/bin/sh")

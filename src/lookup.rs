@@ -45,8 +45,9 @@ const SOCKET_BUF: usize = 128 << 10;
 const OPEN_MAX: usize = 64;
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Starts the process.  Returns a socket that takes one path on each line, relative to `point`, and
-/// answers each with an empty line.
+/// Forks the helper that opens directories of the mount at `point` for fused, so that OpenBSD keeps
+/// their vnodes cached.  Returns a socket that takes one relative path on each line, and answers
+/// each with an empty line.
 pub fn start(point: &Path) -> io::Result<OwnedFd> {
     let (ours, theirs) = socketpair()?;
     set_bufs(ours.as_fd(), SOCKET_BUF)?;
@@ -67,6 +68,8 @@ pub fn start(point: &Path) -> io::Result<OwnedFd> {
     Ok(ours)
 }
 
+/// The helper's main loop: opens each directory that fused names on stdin, and keeps the latest
+/// `OPEN_MAX` open so that the kernel keeps their vnodes.  Returns the exit status.
 fn serve(point: &Path) -> i32 {
     let Ok(socket) = io::stdin().as_fd().try_clone_to_owned() else {
         return 1;
@@ -104,9 +107,8 @@ fn serve(point: &Path) -> i32 {
     }
 }
 
-/// Whether every component is the byte 1 followed by an inode number.  This keeps a compromised
-/// fused from naming other paths.  It could still answer with a symbolic link, but does not learn
-/// whether the target exists.
+/// Whether every component is the byte 1 followed by an inode number, the special names by which
+/// fused refers to directories.  This keeps a compromised fused from having root open other paths.
 fn is_inode_path(path: &[u8]) -> bool {
     let is_number = |name: &[u8]| {
         let digits = name.strip_prefix(&[1]);

@@ -83,7 +83,7 @@ fn usage() -> ! {
     std::process::exit(1)
 }
 
-/// Also prints where raftd and fused must be installed, which "make install" reads.
+/// Prints the version and the directory for raftd and fused, which "make install" reads, and exits.
 fn version() -> ! {
     println!("dfsd {} {}", env!("CARGO_PKG_VERSION"), libexec::LIBEXECDIR);
     std::process::exit(0)

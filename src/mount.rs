@@ -91,7 +91,8 @@ pub fn open_device() -> io::Result<OwnedFd> {
     mount::fuse_open()
 }
 
-/// Protects the covered directory and mounts on it.  Nothing may be mounted there yet.
+/// Makes the empty mount point immutable, so that nothing is written there while unmounted, and
+/// mounts on it.  Returns whether that protection worked.  Nothing may be mounted there yet.
 pub fn attach(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<Covered> {
     let covered = covered::protect(&m.point);
     mount_on(device, cluster, m)?;
@@ -112,10 +113,11 @@ fn mount_on(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<()> 
     mount::fuse_mount(device, &source, &point, flags, IO_MAX as u32)
 }
 
-/// Replaces a dead mount of dfsd, or mounts on top of it if it cannot be detached.
+/// Replaces a mount whose fused has died, or mounts on top of it where it cannot be unmounted
+/// (OpenBSD).  Returns whether the local directory beneath is write-protected.
 ///
-/// The covered directory is exposed between the unmount and the mount.  The kernel takes tens of
-/// milliseconds to free a mount, so the dead one is pinned until the new one is attached.
+/// That directory is exposed between the unmount and the mount.  The kernel takes tens of
+/// milliseconds to free a mount, so the old one is pinned until the new one is attached.
 pub fn replace(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> Result<Covered, String> {
     let context = |what: &'static str| move |e: io::Error| format!("{what}: {}", reason(&e));
     if !detaches_dead() {
@@ -149,8 +151,8 @@ pub fn raise_read_ahead(point: &Path) -> io::Result<()> {
     mount::set_read_ahead(&resolve_parent(point)?, IO_MAX)
 }
 
-/// Detaches all dfsd mounts at `point`, even if they are in use; their pending requests fail.  Does
-/// nothing on a system where dead mounts cannot be detached.
+/// Unmounts all dfsd mounts at `point`, even if they are in use; their pending requests fail.  Does
+/// nothing on OpenBSD, where unmounting without a live fused can hang the kernel.
 pub fn detach(point: &Path) -> io::Result<()> {
     for _ in 0..STACKED_MAX {
         if !detaches_dead() || top_mount(point)? != Mounted::Dfsd {
@@ -171,7 +173,8 @@ pub fn begin_detach(point: &Path) -> io::Result<Option<Pid>> {
     Ok(Some(Pid::from_raw(pid)))
 }
 
-/// Turns the mount at `point` into a dead mount: it stays attached, and every request fails.
+/// Aborts the FUSE connection of dfsd's mount at `point`: it stays attached, but every access
+/// fails.
 pub fn abort(point: &Path) -> io::Result<()> {
     match top_mount(point)? {
         Mounted::Dfsd => mount::abort(point),

@@ -21,7 +21,9 @@ use common::proc::{self, Exit};
 use common::sys::socket::socketpair;
 use common::{fatal, fatalx};
 
-/// Exits with 0 if raftd succeeds.  Without `cluster`, raftd only reports what it would salvage.
+/// Runs raftd offline to repair a damaged data directory, and exits with 0 if it succeeds.
+/// `cluster` is the cluster's name, as confirmation; without it, raftd only reports what it would
+/// do.
 pub fn run(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
     if let Err(e) = setup::check_running(&conf.socket) {
         fatalx!("{e}");

@@ -70,7 +70,7 @@ pub fn control_socket(path: &Path) -> Result<OwnedFd, String> {
     Ok(fd)
 }
 
-/// Creates EMPTY, which not every system has, or checks that only root can put files there.
+/// Creates /var/empty, the chroot of fused, or checks that only root can put files there.
 pub fn empty_dir() -> Result<(), String> {
     match DirBuilder::new().mode(0o755).create(EMPTY) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(reason(&e)),

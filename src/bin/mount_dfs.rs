@@ -201,7 +201,7 @@ impl Options {
     }
 }
 
-/// Also accepts the options that other readers of fstab(5) keep there.
+/// Whether a mount option has no effect here, such as those meant for other readers of fstab(5).
 fn is_ignored(word: &str) -> bool {
     let prefixes = ["x-", "X-", "comment="];
     IGNORED.contains(&word) || prefixes.iter().any(|prefix| word.starts_with(prefix))
@@ -270,7 +270,8 @@ fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
     options
 }
 
-/// Connects to the control socket.  When run by mount(8), retries for SOCKET_WAIT.
+/// Connects to the control socket.  When run by mount(8), which passes `spec`, retries for a while,
+/// because at boot dfsd may not have started yet.
 fn connect(options: &Options) -> io::Result<UnixStream> {
     let begun = Instant::now();
     loop {

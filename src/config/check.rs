@@ -40,6 +40,7 @@ pub struct Draft {
     pub mounts: Vec<(Mount, Location)>,
 }
 
+/// Adds a peer, and reports an unusable or duplicate address, a duplicate ID or too many peers.
 pub fn add_peer(p: &mut Parser, draft: &mut Draft, peer: Peer, at: &Location) {
     if peer.addr.ip().is_unspecified() {
         p.error(
@@ -65,8 +66,8 @@ pub fn add_peer(p: &mut Parser, draft: &mut Draft, peer: Peer, at: &Location) {
     draft.peers.push((peer, at.clone()));
 }
 
-/// Mounts must not nest: dfsd would have to reach the inner mount point through the outer
-/// mount, which blocks until the cluster answers.
+/// Adds a mount, and reports conflicting options and nested mount points.  dfsd would have to reach
+/// an inner mount point through the outer mount, which blocks until the cluster answers.
 pub fn add_mount(p: &mut Parser, draft: &mut Draft, mount: Mount, at: &Location) {
     let point = mount.point.display();
     if mount.strict && mount.dirty {
@@ -108,7 +109,7 @@ pub fn add_mount(p: &mut Parser, draft: &mut Draft, mount: Mount, at: &Location)
 /// The default listen address of a node without peer statements.
 const ANYWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), DEFAULTS.port);
 
-/// Runs the checks that need the whole file.  Returns None if there was any error.
+/// Runs the checks that need the whole file, and fills in the defaults.  None after any error.
 pub fn finish(p: &mut Parser, file: &Path, draft: Draft) -> Option<Conf> {
     // Without peer statements, the data directory holds the cluster name and node ID.
     let has_peers = p.has_statement("peer");

@@ -124,7 +124,7 @@ pub const KEYWORDS: Keywords = Keywords {
     },
 };
 
-/// A relative name is looked up beside the including file.
+/// Parses an included file.  A relative name is looked up beside the including file.
 fn include(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     let name = p.string("a file name")?;
     let path = p.file.parent().unwrap_or(Path::new("")).join(&name);
@@ -142,6 +142,7 @@ fn cluster(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     Ok(())
 }
 
+/// Parses `scrub size [from hour to hour]`: the rate and hours of background checksum verification.
 fn scrub(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     let rate = p.size("scrub", conf::SCRUB_RANGE, at)?;
     let mut hours = None;
@@ -156,6 +157,7 @@ fn scrub(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     Ok(())
 }
 
+/// Parses a `discover` statement: a source from which to learn the addresses of other nodes.
 fn discover(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     let kind = p.word("a source")?;
     let source = match kind.as_str() {
@@ -180,6 +182,8 @@ fn discover(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     Ok(())
 }
 
+/// Parses `peer address [port N] { options }`.  A missing ID is reported only if the block had no
+/// other error, which may be its cause.
 fn peer(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     let ip = p.address("peer", at)?;
     let port = p.port(at)?.unwrap_or(DEFAULTS.port);

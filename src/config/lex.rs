@@ -54,8 +54,8 @@ pub struct Token {
 
 type Chars<'a> = std::iter::Peekable<std::str::Chars<'a>>;
 
-/// The last two tokens are always Newline and End, so the text need not end in a newline.
-/// `is_keyword` recognizes the first word of a statement or option.
+/// Splits configuration text into tokens, which always end with Newline and End.  `is_keyword`
+/// recognizes the first word of a statement, to detect one hidden in a comment.
 pub fn lex(text: &str, is_keyword: fn(&str) -> bool) -> VecDeque<Token> {
     let mut chars = text.chars().peekable();
     let mut tokens = VecDeque::new();
@@ -92,7 +92,8 @@ pub fn lex(text: &str, is_keyword: fn(&str) -> bool) -> VecDeque<Token> {
     tokens
 }
 
-/// In a file with mixed line ends, a bare CR in a comment may be meant to end it.
+/// Whether a keyword follows a bare CR in a comment.  An editor may show that as a line of its own,
+/// although the comment extends to the next LF.
 fn hides_statement(comment: &str, is_keyword: fn(&str) -> bool) -> bool {
     let later_lines = comment.split('\r').skip(1);
     later_lines
@@ -107,7 +108,8 @@ fn unexpected(c: char, context: &str) -> Kind {
     }
 }
 
-/// A quoted string ends on its line.  A backslash escapes the quote and itself.
+/// Reads a string up to the closing `quote` on the same line.  A backslash escapes the quote and
+/// itself.
 fn lex_quoted(quote: char, chars: &mut Chars<'_>) -> Kind {
     let mut text = String::new();
     loop {

@@ -59,6 +59,7 @@ pub const fn many<T>(name: &'static str, action: Action<T>) -> Rule<T> {
     }
 }
 
+/// The rule whose name begins with the word `word`.
 pub fn lookup<T>(table: &'static [Rule<T>], word: &str) -> Option<&'static Rule<T>> {
     table
         .iter()
@@ -151,7 +152,8 @@ impl Parser {
         }
     }
 
-    /// Inserts the tokens of a macro's value at the front.  Macros do not nest.
+    /// Pushes the tokens of a macro's value, without the lexer's final Newline and End, to the
+    /// front of the input.  Definitions on the command line win.  Macros do not nest.
     fn expand(&mut self, name: &str, line: u32) {
         self.unused.remove(name);
         let kinds = match self.overrides.get(name).or(self.macros.get(name)) {
@@ -275,6 +277,7 @@ impl Parser {
         Ok(())
     }
 
+    /// Parses one line: a macro definition `name = value`, or a statement from `table`.
     fn statement<T>(&mut self, table: &'static [Rule<T>], into: &mut T) -> Parsed<()> {
         let at = self.location();
         let word = self.word("a statement")?;
@@ -289,6 +292,7 @@ impl Parser {
         }
     }
 
+    /// Parses the value of the macro `name`, and tracks the macro as unused until it is expanded.
     fn define(&mut self, name: String, at: Location) -> Parsed<()> {
         if !name.chars().all(is_macro_char) {
             return Err(self.error(&at, format!("bad macro name \"{name}\"")));
@@ -323,8 +327,8 @@ impl Parser {
         self.seen.contains_key(&(TOP_LEVEL, name))
     }
 
-    /// Parses the rest of the statement or option that begins with `word`.  `what` names the
-    /// kind of rule for the error message.
+    /// Parses the rest of the statement or option that begins with `word`, and reports a duplicate
+    /// within `scope` (the top level or one block).  `what` names the kind of rule for messages.
     fn apply_rule<T>(
         &mut self,
         what: &str,
@@ -352,7 +356,8 @@ impl Parser {
         (rule.action)(self, into, at)
     }
 
-    /// Parses options between braces, one on each line.  `what` names the statement.
+    /// Parses options between braces, one on each line; `what` names the enclosing statement.  A
+    /// statement keyword inside is reported as a missing closing brace.
     pub fn block<T>(&mut self, what: &str, table: &'static [Rule<T>], into: &mut T) -> Parsed<()> {
         let opened = self.location().line;
         if !self.take(&Kind::Open) {

@@ -121,7 +121,7 @@ fn yesno(value: bool) -> &'static str {
     }
 }
 
-/// The lexer accepts only UTF-8, so the conversion is exact.
+/// Quotes a path.  It came from the UTF-8 configuration file, so the conversion loses nothing.
 fn path(path: &Path) -> String {
     quote(&path.to_string_lossy())
 }

@@ -26,7 +26,8 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 impl Parser {
-    /// Consumes a word or string and converts it.  An error shows it after `what`.
+    /// Consumes a word or string and converts it.  For error messages, `what` names the statement,
+    /// and `wanted` the kind of value.
     fn value<T>(
         &mut self,
         what: &str,

@@ -166,6 +166,7 @@ impl Parent {
         Ok(parent)
     }
 
+    /// The event loop: handles signals, messages from raftd and each fused, and timers.
     pub fn run(mut self, mut signals: Signals) -> ! {
         loop {
             self.wait(&signals);
@@ -198,6 +199,7 @@ impl Parent {
         }
     }
 
+    /// Blocks until a signal arrives, a child's socket is ready or the next timer is due.
     fn wait(&self, signals: &Signals) {
         let fused = self.mounts.values().filter_map(Slot::fused);
         let mut fds = vec![PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
@@ -228,6 +230,9 @@ impl Parent {
         }
     }
 
+    /// Advances the mounts' timers, a restart of raftd and a shutdown.  In the last two, raftd is
+    /// told to exit, by closing its channel, once the mounts have stopped, and is killed if it is
+    /// late.
     fn run_timers(&mut self) {
         let now = Instant::now();
         self.mount_timers(now);
@@ -297,6 +302,7 @@ impl Parent {
         }
     }
 
+    /// Starts a new raftd after a requested restart, and gives it the sockets of the new mounts.
     fn respawn_raftd(&mut self) -> Result<(), String> {
         let resources = RaftdResources::new(&self.conf, self.secret.clone(), &self.sources)?;
         self.raftd = Child::start("raftd", self.options.debug)?;
@@ -309,8 +315,9 @@ impl Parent {
         Ok(())
     }
 
-    /// Starts raftd again if its exit was a restart, and otherwise exits.  The dead mounts stay
-    /// attached, so that nothing writes to the covered directories; the next dfsd replaces them.
+    /// Starts raftd again if it asked for a restart, and otherwise exits.  The mounts stay
+    /// attached, failing every access, so that nothing writes to the local directories beneath
+    /// them.
     fn raftd_exited(&mut self, exit: Exit) {
         if let Stop::Raftd { .. } = self.stop {
             if exit != Exit::Exited(0) {
@@ -318,7 +325,7 @@ impl Parent {
             }
             self.exit(0);
         }
-        // In the other cases each fused notices the closed channel and exits cleanly.
+        // A fused that is not killed here notices the closed channel and exits cleanly.
         if mount::detaches_dead() && self.restart.is_none() {
             self.mounts.values().for_each(Slot::kill);
         }

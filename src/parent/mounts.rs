@@ -153,6 +153,7 @@ impl Slot {
         matches!(self.state, State::Running { serving: false, .. })
     }
 
+    /// Whether this mount point is the same as that of `other`, or one lies beneath the other.
     pub fn overlaps(&self, other: &Mount) -> bool {
         other.overlaps(&self.point)
     }
@@ -167,7 +168,8 @@ impl Slot {
         }
     }
 
-    /// Kills fused and aborts the mount, which stays attached.  Blocked programs get an error.
+    /// Kills fused and aborts its FUSE connection, so that blocked programs get an error.  The
+    /// mount stays attached.
     pub fn kill(&self) {
         if let Some(fused) = self.fused() {
             fused.kill();
@@ -175,8 +177,9 @@ impl Slot {
         }
     }
 
-    /// Aborts the mount if fused is a zombie, and kills a fused that is too slow to start.  The
-    /// state changes later, when the process is reaped.
+    /// Aborts the FUSE connection if fused is a zombie, whose threads may be stuck in its own
+    /// mount, and kills a fused that is too slow to start.  The state changes when the process is
+    /// reaped.
     fn check_alive(&mut self, now: Instant) {
         let State::Running {
             fused,
@@ -205,6 +208,7 @@ impl Slot {
         self.log_error("unmount", mount::detach(&self.point));
     }
 
+    /// Starts a helper process that unmounts, and returns its pid; None if unmounted or on error.
     fn begin_detach(&self) -> Option<Pid> {
         let begun = mount::begin_detach(&self.point);
         begun.unwrap_or_else(|e| {
@@ -219,7 +223,8 @@ impl Slot {
         }
     }
 
-    /// Enters Lost, with exponential back-off.  `since` is when the failed attempt began.
+    /// Schedules a restart of fused, with exponential back-off, which is reset if the attempt that
+    /// began at `since` lasted long.  Opens the next FUSE device now, to reserve its number.
     fn schedule_retry(&mut self, since: Instant) {
         if since.elapsed() > 2 * BACKOFF_MAX {
             self.backoff = BACKOFF_MIN;
@@ -231,8 +236,9 @@ impl Slot {
         self.state = State::Lost { retry_at, device };
     }
 
-    /// Whether the mount must remain as a dead mount, because dfsd is shutting down and the covered
-    /// directory is writable.
+    /// Whether to leave the mount attached, failing every access, when dfsd shuts down.  That keeps
+    /// programs from writing to the local directory beneath it, if that could not be made
+    /// immutable.
     fn stays_attached(&self, stop: &Stop) -> bool {
         !matches!(stop, Stop::No) && self.covered == Covered::Writable && mount::detaches_dead()
     }
@@ -257,8 +263,9 @@ impl Slot {
 const UNNAMED: &str = "dfs";
 
 impl Parent {
-    /// Starts fused and attaches the mount.  A failure is logged, and retried if the mount was
-    /// Lost.
+    /// Starts fused and attaches the mount.  A failure is logged, and retried if this was a restart
+    /// after a crash.  Where mounts without a fused cannot be unmounted (OpenBSD), those underneath
+    /// are counted, to tell later whether the new one is still there.
     pub fn mount_start(&mut self, id: MountId) -> Result<(), CtlResult> {
         let Some(m) = self.conf.mount(id).cloned() else {
             return Err(CtlResult::NoSuchMount);
@@ -295,7 +302,10 @@ impl Parent {
         }
     }
 
-    /// Does as much as possible before touching a dead mount, so that a failure leaves it there.
+    /// Starts a fused process, connects it to raftd and mounts it.  Also returns whether the local
+    /// directory beneath is write-protected.  The mount left by an earlier fused is replaced last,
+    /// so that it still hides that directory after a failure.  OpenBSD also needs a helper process
+    /// that keeps parent directories in the kernel's cache (`LOSES_PARENTS`).
     fn start_fused(
         &mut self,
         m: &Mount,
@@ -350,7 +360,8 @@ impl Parent {
         }
     }
 
-    /// Handles a mount request of mount_dfs(8).  The client is answered when the mount serves.
+    /// Handles a mount request of mount_dfs(8); the client is answered when the mount serves.  It
+    /// is refused if the caller asks for a restriction, such as `ro`, that dfsd.conf does not have.
     pub fn ctl_mount(&mut self, client: u32, attach: CtlAttach) {
         let id = attach.mount;
         if let Some(unmet) = self.conf.mount(id).and_then(|m| attach.unmet(m)) {
@@ -384,9 +395,9 @@ impl Parent {
         }
     }
 
-    /// Begins to detach a mount and end its fused.  With `remount` it is started again afterwards.
-    /// A mount in use stays attached until fused is killed, because only an attached mount can be
-    /// aborted.
+    /// Begins to unmount and to end fused; with `remount` the mount is started again afterwards.
+    /// If the mount must stay to hide the directory beneath it, no unmount is started, and its FUSE
+    /// connection is aborted at `kill_at`.
     pub fn mount_stop(&mut self, id: MountId, remount: bool) {
         let is_replaced = self.is_replaced_in_place(remount);
         let Some(slot) = self.mounts.get_mut(&id) else {
@@ -419,8 +430,8 @@ impl Parent {
         }
     }
 
-    /// Whether a stopping mount is aborted at once and left for its successor to replace,
-    /// which exposes the covered directory for the shortest time.
+    /// Whether a mount is being remounted for a restart of raftd.  It is then not unmounted until
+    /// its successor is ready, so that the local directory beneath is exposed only briefly.
     fn is_replaced_in_place(&self, remount: bool) -> bool {
         remount && self.restart.is_some() && mount::detaches_dead()
     }
@@ -468,6 +479,9 @@ impl Parent {
         }
     }
 
+    /// Completes a stop after fused has exited: unmounts, unless the dead mount must keep hiding
+    /// the directory beneath, answers waiting clients, and remounts if asked.  Then starts any new
+    /// mounts that had to wait for this one.
     fn mount_stopped(&mut self, id: MountId, remount: bool) {
         let is_replaced = self.is_replaced_in_place(remount) && self.conf.mount(id).is_some();
         let Some(slot) = self.mounts.get_mut(&id) else {
@@ -499,7 +513,8 @@ impl Parent {
         self.start_added();
     }
 
-    /// Drops the state of a detached mount if a reload has removed it from the configuration.
+    /// If a reload has removed this detached mount from the configuration, drops its state and
+    /// clears the immutable flag of its mount point.
     fn forget_removed(&mut self, id: MountId) {
         if self.conf.mount(id).is_some() {
             return;
@@ -513,6 +528,7 @@ impl Parent {
         }
     }
 
+    /// Sends `result` to the control clients that wait for this mount to start or stop.
     fn answer_waiting(&mut self, id: MountId, result: CtlResult) {
         let clients = match self.mounts.get_mut(&id) {
             Some(slot) => std::mem::take(&mut slot.clients),
@@ -523,7 +539,8 @@ impl Parent {
         }
     }
 
-    /// Acts on every mount whose deadline has passed.
+    /// Acts on every mount whose deadline has passed: checks a running fused, retries a lost one,
+    /// or escalates a stop from aborting the FUSE connection to killing fused to reporting a hang.
     pub fn mount_timers(&mut self, now: Instant) {
         let due = |slot: &Slot| slot.deadline().is_some_and(|at| at <= now);
         let ids: Vec<MountId> = self
@@ -592,8 +609,8 @@ impl Parent {
         true
     }
 
-    /// Handles an exit that the parent did not request: a crash, or umount(8) if the mount has gone
-    /// too.  `since` is when that fused started.
+    /// Handles an unrequested exit of the fused that started at `since`.  If its mount is still
+    /// there, above any older dead ones, it crashed and is restarted; otherwise umount(8) ended it.
     fn fused_lost(&mut self, id: MountId, exit: Exit, since: Instant) {
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
@@ -632,6 +649,8 @@ impl Parent {
         }
     }
 
+    /// Marks a mount as serving once fused has answered the kernel's INIT, and tells waiting
+    /// clients.
     fn fused_ready(&mut self, id: MountId) {
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
@@ -647,6 +666,7 @@ impl Parent {
     }
 }
 
+/// A socket pair with buffers of `bytes` at both ends.
 fn channel_pair(bytes: usize) -> io::Result<(OwnedFd, OwnedFd)> {
     let (a, b) = socketpair()?;
     set_bufs(a.as_fd(), bytes)?;

@@ -42,11 +42,13 @@ impl Parent {
         self.raftd.send(ParentToRaftd::ReconfEnd, None);
     }
 
+    /// Sends the result of a request to the control client `client`, through raftd.
     pub fn answer(&mut self, client: u32, result: CtlResult) {
         let msg = ParentToRaftd::CtlResult { client, result };
         self.raftd.send(msg, None);
     }
 
+    /// Handles the messages from raftd, including the dfsctl requests (`Ctl*`) that it forwards.
     pub fn dispatch_raftd(&mut self) {
         for msg in self.raftd.receive() {
             let stopping = !matches!(self.stop, Stop::No);

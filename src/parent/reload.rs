@@ -47,6 +47,7 @@ impl Parent {
         self.reload_mounts(&old.mounts);
     }
 
+    /// Rereads dfsd.conf, keeping the IDs of existing mounts.  Fails if a change needs a restart.
     fn new_config(&mut self) -> Result<Conf, String> {
         let (file, macros) = (&self.options.file, &self.options.macros);
         let mut conf = config::load(file, macros)?;

@@ -30,6 +30,8 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long to wait for the mounts.  Those with "auto no" never start by themselves.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// After init or join: polls the node, showing its progress, until it is an up-to-date member and
+/// its mounts serve, or `MOUNT_TIMEOUT` later.  Tolerates the restart of raftd in between.
 pub fn wait(socket: &Path) -> ExitCode {
     let (mut last_reply, mut member_since) = (Instant::now(), None);
     loop {
@@ -71,7 +73,7 @@ fn poll(socket: &Path) -> Option<Records> {
     Some(Records { syncs, ..status })
 }
 
-/// Whether this node is current, and votes if it joined to vote.
+/// Whether this node has caught up with the cluster and, unless it joined as a learner, is a voter.
 fn is_member(records: &Records) -> bool {
     let is_current = records.summary.as_ref().is_some_and(|s| s.current);
     let own = records

@@ -53,6 +53,7 @@ const FENCE: &str = "DFSD_LOCK_FENCE";
 /// An exit code and its error message.
 type Failure = (u8, String);
 
+/// Returns a function that turns an error into the exit code `code` and a message about `object`.
 fn fail<E: Display>(code: u8, object: impl Display) -> impl FnOnce(E) -> Failure {
     move |e| (code, format!("{object}: {}", reason(&e)))
 }
@@ -147,7 +148,8 @@ impl Lock {
         running.wait(&mut signals, &mut connection, &self.path)
     }
 
-    /// Requests the lock and waits for it.  Returns the fencing token, or raftd's refusal.
+    /// Requests the lock on the `resolved` path if that is in a mount, else on the `typed` one, and
+    /// waits up to the -w limit.  Returns the fencing token, or the reason for refusal.
     fn acquire(
         &self,
         connection: &mut Connection,
@@ -201,6 +203,8 @@ struct Running {
 }
 
 impl Running {
+    /// Spawns the command with the lock's fencing token in its environment.  It gets its own
+    /// process group, for signals, unless at a terminal, where it would then be a background job.
     fn start(words: &[OsString], fence: u64) -> std::io::Result<Running> {
         let (stdin, stdout, stderr) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
         let has_own_group = !(stdin.is_terminal() || stdout.is_terminal() || stderr.is_terminal());

@@ -53,6 +53,8 @@ pub fn columns(req: &CtlReq, records: &Records) -> String {
     }
 }
 
+/// Formats the first lines of dfsctl status: the node's Raft state, whether it has caught up with
+/// the cluster ("current"), and any alarm.
 fn summary(s: &CtlSummary) -> String {
     let alarm = s
         .alarm
@@ -198,7 +200,7 @@ fn locks(locks: &[CtlLock]) -> String {
     out
 }
 
-/// Describes the progress of a resync in one line.
+/// Describes in one line the progress of copying all data to a node.
 pub fn progress(s: &CtlSync) -> String {
     if s.all_files == 0 {
         return "copying metadata".into();
@@ -219,6 +221,7 @@ fn left(s: &CtlSync) -> Option<u64> {
     s.all_bytes.saturating_sub(s.bytes).checked_div(rate(s))
 }
 
+/// Formats the table of nodes that are receiving a full copy of the data, with their progress.
 fn syncs(syncs: &[CtlSync]) -> String {
     let row = |cells: [String; 7]| {
         let [node, files, all, bytes, of, rate, left] = cells;
@@ -255,6 +258,7 @@ fn recoveries(recoveries: &[CtlRecovery]) -> String {
     recoveries.iter().map(line).collect()
 }
 
+/// Formats one discovery source, with the peer addresses that it has found or its error.
 fn source(s: &CtlSource) -> String {
     let mut out = visible(&s.source) + ":";
     for addr in &s.found {
@@ -268,6 +272,7 @@ fn source(s: &CtlSource) -> String {
     out + "\n"
 }
 
+/// Formats the result of comparing the nodes' data: each difference, what was skipped, and a total.
 fn verify(records: &Records) -> String {
     let mut out = String::new();
     for (d, path) in &records.differing {

@@ -34,7 +34,8 @@ a one-node cluster and continues from the last log entry that it has:
 
 Type the name of the cluster to go on: ";
 
-/// Returns the request to send.  raftd checks the name.
+/// Shows the status and a warning, reads the cluster's name as confirmation, and returns the
+/// request that forces this node to continue alone.  raftd checks the name.
 pub fn confirm(socket: &Path) -> CtlReq {
     let (name, req) = (socket.display(), CtlReq::ShowSummary);
     let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
