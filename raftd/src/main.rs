@@ -52,6 +52,8 @@ const WORKERS_MAX: usize = 4;
 /// Backing files that a salvage keeps open.
 const SALVAGE_FILES: usize = 16;
 
+/// Runs an offline salvage (-s), or else the daemon: receives its configuration and sockets from
+/// the parent, drops privileges, opens the data directory and serves until told to stop.
 fn main() {
     sys::malloc::limit_arenas();
     let args: Vec<_> = std::env::args_os().skip(1).collect();
@@ -109,8 +111,9 @@ fn main() {
     }
 }
 
-/// Salvages a damaged data directory and prints the report: dfsd -s, or dfsd -S if `cluster` is
-/// given.
+/// Salvages a damaged data directory offline, in the same chroot and sandbox as the daemon, and
+/// prints the report: dfsd -s, or dfsd -S if `cluster` is given.  On OpenBSD a child process is
+/// started first, to make the sync(2) calls that the sandbox forbids.
 fn salvage(data: &Path, cluster: Option<&str>) -> ! {
     common::log::log_init("raftd", true, false);
     if !sys::file::ORDERS_ALLOCATION {
@@ -171,8 +174,9 @@ fn pledge() {
     }
 }
 
-/// Opens the data directory, and exits if it does not fit dfsd.conf.  Without `peer` statements, a
-/// new directory is in no cluster, and an existing one names its own.
+/// Opens the data directory, which is the root of the chroot, and exits if it does not fit
+/// dfsd.conf.  Without `peer` statements, a new directory is in no cluster, and an existing one
+/// must itself record its cluster and the addresses of its peers.
 fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     let conf = &startup.conf;
     let dir = Path::new("/");
@@ -212,7 +216,9 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     Arc::new(store)
 }
 
-/// Starts the node and serves the parent until it closes the channel; then shuts down.
+/// Starts the node and serves the parent process until it closes the channel; then shuts down.
+/// `part` limits the connections of each kind.  A node that was removed from the cluster (expelled)
+/// accepts no peers.
 async fn run(
     channel: ParentChannel,
     startup: Startup,

@@ -34,7 +34,8 @@ async fn sync(consensus: &Consensus) -> Result<(), String> {
     current.map_err(|e| format!("{e}: start the missing nodes, or see dfsctl recover"))
 }
 
-/// Removes this node from the cluster.  When this returns Ok, the node can stop.
+/// Serves dfsctl leave: marks this node as leaving in the member table, and waits until the leader
+/// has taken away its vote.  When this returns Ok, the node can stop.
 pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(), String> {
     let node = consensus.id();
     if has_left(consensus) {
@@ -75,7 +76,8 @@ async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -
     }
 }
 
-/// Removes `node`, which must be unreachable from every member, and waits until that is done.
+/// Serves dfsctl remove: marks `node` as leaving in the member table, and waits until the leader
+/// has removed it.  Fails if any member can still reach it, or the rest would have no majority.
 pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     sync(consensus).await?;
     // Ping it now: a node that has only missed one ping is not down.
@@ -95,7 +97,7 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     }
     check_remaining(consensus, node)?;
     if let Some(version) = next_cluster_version(consensus, Some(node)) {
-        // The dead node must not hold back the cluster version, which the removal may need.
+        // The removal may need a newer protocol version; the dead node must not hold that back.
         commit(consensus, Op::SetClusterVersion(version)).await?;
         wait_until(|| find_member(consensus, node).is_ok()).await?;
     }

@@ -92,7 +92,8 @@ struct QueryResult {
 }
 
 impl Discovery {
-    /// Starts one task per source.  `sockets` connect to the sources, in the order of dfsd.conf.
+    /// Starts one task per `discover` source of dfsd.conf (a way to look up peers' addresses), and
+    /// the task that searches for unreachable members.  `sockets` has one per source, in order.
     pub fn start(peers: &Arc<Peers>, conf: Conf, sockets: Vec<OwnedFd>) -> Arc<Discovery> {
         let begin = |(source, socket)| {
             let task = Arc::new(SourceTask {
@@ -112,7 +113,8 @@ impl Discovery {
         discovery
     }
 
-    /// Queries all sources, and returns the latest addresses and error of each.
+    /// Has every address source of dfsd.conf queried again, and returns the latest addresses and
+    /// error of each.  A source that does not answer in time keeps its previous addresses.
     pub async fn query(&self) -> Vec<CtlSource> {
         let until = Instant::now() + QUERY_TIMEOUT;
         let results: Vec<_> = self.0.iter().map(|s| s.result.subscribe()).collect();
@@ -131,7 +133,8 @@ impl Discovery {
         known
     }
 
-    /// Task: while members are unreachable, tries the addresses from all sources.
+    /// Task: while members are unreachable, looks for them at the addresses from all `discover`
+    /// sources of dfsd.conf, with exponential backoff.
     async fn search(self: Arc<Self>, peers: Arc<Peers>) {
         let mut pause = SEARCH_INTERVAL_MIN;
         loop {
@@ -151,7 +154,8 @@ impl Discovery {
     }
 }
 
-/// Checks whether one of the unreachable members listens at `addr`.
+/// Checks by a handshake whether one of the unreachable members now listens at `addr`, and if so
+/// uses that address for it.
 async fn try_address(peers: Arc<Peers>, addr: SocketAddr) {
     for node in peers.missing() {
         if peers.try_addr(node, addr).await {
@@ -161,7 +165,8 @@ async fn try_address(peers: Arc<Peers>, addr: SocketAddr) {
 }
 
 impl SourceTask {
-    /// Serves queries until the socket fails, and from then on answers each with that error.
+    /// The task of one source of peer addresses: a multicast group, or a child process that looks
+    /// them up.  Serves queries until `socket` fails, then answers each with that error.
     async fn run(self: Arc<Self>, peers: Arc<Peers>, own: SocketAddr, socket: OwnedFd) {
         let ended = match self.source {
             Source::Multicast(group) => self.query_multicast(&peers, (group, own), socket).await,
@@ -178,7 +183,8 @@ impl SourceTask {
         }
     }
 
-    /// Sends "?" to the discovery process for each query, and reads one line in reply.
+    /// Sends "?" to the child process that looks up peer addresses whenever a query is requested,
+    /// and publishes each line of its reply.  Returns only with an error.
     async fn query_child(&self, socket: OwnedFd) -> io::Result<Infallible> {
         let (read, mut write) = UnixStream::from_std(socket.into())?.into_split();
         let (mut read, mut line, mut is_waiting) = (BufReader::new(read), Vec::new(), false);
@@ -203,7 +209,8 @@ impl SourceTask {
         }
     }
 
-    /// A line is "!" and an error message, or addresses separated by spaces.
+    /// Publishes a reply of the process that looks up peer addresses: "!" and an error message, or
+    /// addresses separated by spaces.
     fn parse_line(&self, line: &str) {
         match line.strip_prefix('!') {
             Some(why) => self
@@ -224,8 +231,9 @@ impl SourceTask {
         });
     }
 
-    /// Sends this node's queries to the group, collects the replies, and answers other members.
-    /// `own` is the address at which this node listens for peers.
+    /// Finds members by multicast: sends a signed query when requested, and publishes the addresses
+    /// in the replies that repeat its nonce within MULTICAST_WAIT.  Also answers other members'
+    /// queries, at a limited rate, with `own`, this node's listening address.
     async fn query_multicast(
         &self,
         peers: &Peers,
@@ -276,7 +284,8 @@ impl SourceTask {
     }
 }
 
-/// Builds and signs a datagram in the format described at the top of this file.
+/// Builds a multicast discovery query or reply: magic, node ID, the port and address of `own`, kind
+/// and nonce, signed with this node's private `key`.
 fn encode_datagram(
     me: NodeId,
     own: SocketAddr,

@@ -106,8 +106,9 @@ impl Latency {
         }
     }
 
-    /// Whether latency has been high (`seems_far`) for `FAR_AFTER`.  `traffic` counts the bytes
-    /// exchanged with peers.  Time under bulk traffic does not count: it would delay any leader.
+    /// Whether this node has had much higher latency to a quorum than another voter (`seems_far`)
+    /// for all of `FAR_AFTER`, and so should not lead.  `traffic` counts the bytes exchanged with
+    /// peers.  Bulk traffic would delay any leader, so it restarts a wait that is not over.
     fn is_far(&mut self, seems_far: bool, traffic: u64, now: Instant) -> bool {
         if traffic - self.sample.0 >= BULK {
             self.bulk_at = Some(now);
@@ -123,8 +124,9 @@ impl Latency {
     }
 }
 
-/// Task: enables elections once this node may vote (raft/vote_guard.rs), then watches its health.
-/// A node that is being resynced never stands for election.
+/// Task: enables elections once the peers have confirmed that this node's data directory was
+/// neither emptied nor restored from a backup, then watches its health.  A node that is receiving a
+/// snapshot (a resync) never stands for election.
 pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
     if consensus.store.is_resyncing() {
         return;
@@ -152,8 +154,10 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
     watch(&consensus, &health).await;
 }
 
-/// Checks this node's health periodically: publishes it to the peers and in `health`, enables or
-/// disables elections, and transfers leadership away if necessary.
+/// Checks periodically whether this node is fit to lead, and publishes that to the peers and in
+/// `health`.  An unfit node transfers leadership and declines elections, provided that there is a
+/// leader and a healthy voter.  If its state digest (a checksum of all metadata) differs from the
+/// majority's, it recomputes that once.
 async fn watch(consensus: &Consensus, health: &Health) {
     let (raft, store, peers) = (&consensus.raft, &consensus.store, &consensus.peers);
     let mut lag = FlushLag::default();
@@ -229,8 +233,8 @@ fn has_disk_pressure(consensus: &Consensus) -> bool {
     capacity::has_disk_pressure(&consensus.store.meta().read(), consensus.id()).unwrap_or(false)
 }
 
-/// Logs each reason to decline leadership once, and the return to health.  `logged` holds the
-/// reasons logged so far, and is empty unless this node declines.
+/// Logs each reason `why` this node declines leadership once, and its return to health.  `logged`
+/// holds the reasons logged so far, and is empty unless this node declines.
 fn log_reason(logged: &mut Vec<&'static str>, declines: bool, why: Option<&'static str>) {
     if declines {
         let why = why.or(logged.is_empty().then_some("recently unhealthy"));
@@ -244,9 +248,9 @@ fn log_reason(logged: &mut Vec<&'static str>, declines: bool, why: Option<&'stat
     }
 }
 
-/// Task: triggers the leader's heartbeats, and stops openraft's timer while there is a leader,
-/// because that timer wakes a node 50 times a second.  When heartbeats cease, the timer resumes
-/// before the shortest election timeout has passed.
+/// Task: triggers the leader's heartbeats, and tracks whether a quorum is in reach.  Also stops
+/// openraft's timer while there is a leader, because it wakes an idle node 50 times a second.  When
+/// heartbeats cease, the timer resumes before the shortest election timeout has passed.
 pub async fn send_heartbeats(consensus: Consensus) {
     let raft = &consensus.raft;
     loop {

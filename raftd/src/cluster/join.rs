@@ -147,8 +147,9 @@ pub fn init(
     made.map_err(|e| reason(&e))
 }
 
-/// Creates a token with which one node can join.  If `lost` names a member, which must be down,
-/// that member is removed first.
+/// Serves dfsctl token: commits the hash of a random secret, and returns the token with which one
+/// node can join within LIFETIME seconds.  If `lost` names a member, which must be down, that
+/// member is removed first.
 pub async fn create_token(
     consensus: &Consensus,
     conf: &Conf,
@@ -227,7 +228,8 @@ pub async fn admit(
     writer.write(id, PeerMsg::JoinRep(joined)).await
 }
 
-/// Checks a join request, commits the new member, and returns the reply for it.
+/// Checks a join request with the token's `secret`, commits the new member, and returns its node ID
+/// and the member list.  `identity` has its address, public key and data directory ID (`store`).
 async fn add_member(
     consensus: &Consensus,
     conf: &Conf,
@@ -294,7 +296,8 @@ pub fn join_reply(
     })
 }
 
-/// Joins the cluster that issued `token`; raftd must then restart.
+/// Serves dfsctl join: asks the issuer of `token` to add this node, and records the members' keys
+/// and the new node ID on disk.  raftd must then restart, and copies the file system (a resync).
 pub async fn join(
     consensus: &Consensus,
     conf: &Conf,
@@ -337,7 +340,8 @@ pub async fn join(
     done.map_err(|e| reason(&e))
 }
 
-/// Fails if this node has mounts, or too little space: a witness stores the full log.
+/// Fails unless this node can be a witness, a voter without file data: it must have no mounts, and
+/// enough space for the entire log.
 fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     if !conf.mounts.is_empty() {
         return Err("a witness has no file data to mount: remove the mounts from dfsd.conf".into());

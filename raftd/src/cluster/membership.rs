@@ -80,7 +80,8 @@ fn matched(m: &RaftMetrics<TypeConfig>, node: NodeId) -> u64 {
     matched.copied().flatten().map_or(0, |id| id.index)
 }
 
-/// On the leader: whether `node` is up, is not being resynced, and has nearly the entire log.
+/// On the leader: whether `node` is up, is not receiving a snapshot, and has nearly the entire log,
+/// so that it can become a voter without delaying commits.
 pub fn is_caught_up(consensus: &Consensus, node: NodeId) -> bool {
     let m = consensus.metrics();
     let matched = matched(&m, node);
@@ -91,7 +92,8 @@ pub fn is_caught_up(consensus: &Consensus, node: NodeId) -> bool {
 }
 
 /// Whether the cluster can continue without `node`, as seen from here: a majority of the other
-/// voters is up and needs no resync, and at least one of those stores file data.
+/// voters is up and needs no snapshot (resync), and at least one of those stores file data, which a
+/// witness does not.
 pub fn can_spare(consensus: &Consensus, node: NodeId) -> bool {
     let peers = &consensus.peers;
     let (me, store) = (peers.me.node, &consensus.store);
@@ -125,8 +127,9 @@ pub(super) async fn commit(consensus: &Consensus, op: Op) -> Result<(), String> 
     done.map_err(|e| e.to_string())
 }
 
-/// The highest protocol version that all members support, ignoring node `without`.  None if that is
-/// not above the cluster version, or if a member is not connected.
+/// The protocol version to which the cluster can be raised: the highest that all members support,
+/// ignoring node `without`.  None if that is not above the current one, or if a member is not
+/// connected.
 pub(super) fn next_cluster_version(consensus: &Consensus, without: Option<NodeId>) -> Option<u16> {
     let (peers, members) = (&consensus.peers, consensus.metrics().membership_config);
     // A node that has just stopped may come back with a different version.

@@ -44,7 +44,9 @@ use tokio::sync::watch;
 /// Longer than an election takes.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 
-/// Task: keeps the peer connections up to date and, on the leader, takes the next steps.
+/// Task: keeps a connection to each member and, on the leader, changes the Raft membership step by
+/// step to match the replicated member table, which dfsctl edits.  Without a live leader, asks the
+/// peers for the members' addresses.
 pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let (mut logged, mut last_leader) = (String::new(), Instant::now());
     loop {
@@ -106,9 +108,9 @@ async fn refresh_members(consensus: &Consensus) {
     }
 }
 
-/// On a follower: commits the identity of a replaced node that has connected with its new data
-/// directory.  That node authenticates with the cluster secret, which a leader that joined with a
-/// token does not have.
+/// On a follower: commits the new key and data directory ID of a node that has returned with an
+/// empty disk (dfsctl replace) and has connected here.  The leader may be unable to: that node
+/// authenticates with the cluster secret, which a leader that joined with a token does not have.
 async fn introduce_replaced(
     consensus: &Consensus,
     my_addr: Option<SocketAddr>,
@@ -134,7 +136,9 @@ async fn introduce_replaced(
     Ok(())
 }
 
-/// Whether `step` may have anything to do.  Needs no read barrier.
+/// Whether the leader may have membership work to do: an unfinished joint consensus, forced
+/// recovery or disk replacement, a protocol upgrade, or a difference between the member table and
+/// the actual members.  Uses the local state only, to spare an idle cluster a read barrier.
 fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
     let table = member_table(consensus);
     let m = consensus.metrics();
@@ -157,7 +161,10 @@ fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
         || !table.iter().all(is_in_effect)
 }
 
-/// On the leader: takes the next step of every pending membership change.
+/// On the leader: takes the next step of all pending membership work.  In order: completes joint
+/// consensus, raises the protocol version, records a forced recovery, advances the replacement of
+/// lost data directories, updates addresses and keys, and gives each node the role that the member
+/// table has for it.
 async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), String> {
     let config = consensus.metrics().membership_config;
     if config.get_joint_config().len() > 1 {
@@ -205,7 +212,8 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
     done
 }
 
-/// Records a forced recovery, and the nodes `lost` by it, in the replicated state.
+/// After dfsctl recover has made this node the only member: commits a record of that and of the
+/// `lost` nodes, waits for a checkpoint, and removes the recovery marker from the data directory.
 async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> Result<(), String> {
     let members = consensus.metrics().membership_config;
     let op = Op::Recover {
@@ -225,7 +233,10 @@ async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> R
     ended.map_err(|e| e.to_string())
 }
 
-/// Takes one step to give `node` in the Raft membership the `role` that the table has for it.
+/// On the leader: takes one step to give `node` in the Raft membership the `role` that the member
+/// table has for it.  A joining node becomes a learner and, once caught up, a voter.  A leaving one
+/// loses its vote, is dropped once it has learned of that, and is marked as removed when its file
+/// locks have expired.  A leader that must lose its vote transfers leadership first.
 async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Result<(), String> {
     let m = consensus.metrics();
     let members = &m.membership_config;
@@ -281,8 +292,9 @@ fn knows_removal(consensus: &Consensus, m: &RaftMetrics<TypeConfig>, node: NodeI
     !is_up || consensus.peers.applied(node) >= changed
 }
 
-/// The members whose store ID, key or address is missing or outdated in `table`, each with the
-/// identity that this node knows.  `my_addr` is the address of this node.
+/// The members whose data directory ID, key or address is missing or outdated in the replicated
+/// member `table`, each with the values that this node knows from handshakes.  A recorded address
+/// changes only if the peer was found elsewhere.  `my_addr` is the address of this node.
 fn outdated_identities(
     consensus: &Consensus,
     my_addr: Option<SocketAddr>,
@@ -319,7 +331,8 @@ fn outdated_identities(
     members.nodes().filter_map(|(id, _)| update(*id)).collect()
 }
 
-/// Opens and closes peer connections to match the Raft membership, and records the voters.
+/// Opens and closes peer connections to match the Raft membership.  Also records on disk which
+/// voters store file data: a node that loses its log needs one of them to rejoin.
 fn keep_links(consensus: &Consensus) {
     let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
     let config = consensus.metrics().membership_config;

@@ -27,8 +27,9 @@ use std::time::Duration;
 /// This long after the start, every live peer has connected or has refused this node.
 const CONTACT_TIME: Duration = Duration::from_secs(4);
 
-/// Marks the data directory so that this node is the only member from its next start.  Fails if its
-/// copy is incomplete, if a majority is up, or if a live peer has a newer log.
+/// Serves dfsctl recover, after the loss of a majority: marks the data directory so that this node
+/// is the only member from its next start.  `cluster` must repeat the cluster's name.  Fails if the
+/// local copy is incomplete, if a majority is up, or if a live peer has a newer log.
 pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> Result<(), String> {
     let (me, peers) = (&consensus.peers.me, &consensus.peers);
     if me.node == NO_NODE_ID || cluster != me.cluster {
@@ -39,7 +40,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     }
     let store = &consensus.store;
     if !store.is_resyncing() && store.resync_upto() > 0 {
-        // A resync counts as complete only after a checkpoint.
+        // A snapshot transfer (resync) counts as complete only after a checkpoint.
         store.trigger_checkpoint();
         let _ = wait_until(|| store.resync_upto() == 0).await;
     }

@@ -33,8 +33,8 @@ use std::time::Duration;
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Asks the peers in turn until one has readmitted this node with the new store ID `store`.  raftd
-/// must then restart.
+/// For a node that has lost its Raft log and vote: asks the peers in turn until one has readmitted
+/// it under a new node ID.  `store` is the new ID of its data directory.  raftd must then restart.
 pub async fn rejoin(consensus: &Consensus, store: u64) {
     log_warnx!("log or metadata are lost: rejoining with a new node ID");
     loop {
@@ -67,7 +67,8 @@ fn adopt_membership(consensus: &Consensus, joined: &Joined) -> io::Result<()> {
     store.set_node_id(joined.node)
 }
 
-/// Serves a rejoin request: gives member `node` a new node ID for its new store ID `store`.
+/// Readmits member `node`, which has lost its Raft log and vote, under a new node ID; under the old
+/// one it could vote twice.  `store` is the new ID of its data directory.
 pub async fn readmit(
     consensus: &Consensus,
     conf: &Conf,

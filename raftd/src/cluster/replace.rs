@@ -41,14 +41,16 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The replacements in progress, by the ID of the lost store.
+/// The nodes that have lost their data directory and are not yet members again, each with the ID of
+/// the lost directory.
 pub fn unfinished(consensus: &Consensus) -> Vec<(u64, Replacement)> {
     let mut lost = replace::list(&consensus.store.meta().read()).unwrap_or_default();
     lost.retain(|(_, lost)| lost.step != ReplaceStep::Member);
     lost
 }
 
-/// The peers that have reported the loss of their log, each with the ID of its old store.
+/// The peers that have reported the loss of their Raft log and must be replaced, each with the ID
+/// of its old data directory.
 pub fn lost_logs(consensus: &Consensus) -> Vec<(NodeId, u64)> {
     let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
     let mut nodes = known_peers.awaiting_rejoin();
@@ -58,13 +60,17 @@ pub fn lost_logs(consensus: &Consensus) -> Vec<(NodeId, u64)> {
     nodes.into_iter().filter_map(store).collect()
 }
 
-/// Starts the replacement of `node`, whose lost store has the ID `store`.
+/// Commits the first step in replacing `node`, which has lost the data directory with ID `store`:
+/// it must leave the Raft membership before it joins again.
 pub async fn begin(consensus: &Consensus, node: NodeId, store: u64) -> Result<(), String> {
     let step = ReplaceStep::Leaving;
     commit(consensus, Op::ReplaceStore { node, store, step }).await
 }
 
-/// On the leader: takes the next step in the replacement of the lost store `store`.
+/// On the leader: takes the next step in replacing the lost data directory `store` of `node`.  The
+/// node has forgotten its log and vote, so it is first removed from Raft (Leaving), then added as a
+/// learner and promoted once caught up (Joining), which completes it (Member).  If the old node
+/// turns out to be up, the replacement is cancelled (Alive).
 pub async fn advance(
     consensus: &Consensus,
     store: u64,
@@ -116,7 +122,9 @@ pub async fn advance(
     Ok(())
 }
 
-/// Serves dfsctl replace.  Returns when `node` may be started with an empty data directory.
+/// Serves dfsctl replace for a node of dfsd.conf that has lost its disk.  Commits the request, and
+/// waits until the leader has removed `node` from Raft (step Leaving).  It may then be started with
+/// an empty data directory.  `store` is the ID of its old one.
 pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlResult {
     let deadline = Instant::now() + TIMEOUT;
     if let Err(e) = consensus.barrier.wait(deadline).await {

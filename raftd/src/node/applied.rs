@@ -41,9 +41,10 @@ pub(super) struct Subscribers {
     pub mounts: Arc<Mounts>,
 }
 
-/// Builds the callback that the state machine calls after each entry, in log order.  It updates
-/// leases and peers, tells the `subscribers`, and then publishes the index in `applied`.  Entries
-/// up to `replayed_upto` were committed before the start.
+/// Builds the callback that the state machine calls after each entry, in log order.  It updates the
+/// leases and the peer table, has the `subscribers` invalidate caches and complete proposals, and
+/// only then publishes the index in `applied`, for which reads wait.  Entries up to `replayed_upto`
+/// were committed before the start.
 pub(super) fn apply_callback(
     subscribers: Arc<OnceLock<Subscribers>>,
     leases: Arc<Leases>,
@@ -80,8 +81,9 @@ pub(super) fn apply_callback(
     })
 }
 
-/// Records on disk that a peer's old store must be refused, and resets its connections.  This waits
-/// for the disk, because it must be durable before a checkpoint covers the entry.
+/// Records on disk that the peer's lost data directory, with ID `store`, must never be accepted
+/// again, and forgets its log position.  This waits for the disk, because it must be durable before
+/// a checkpoint covers the entry.
 fn retire_store(peers: &Peers, node: NodeId, store: u64) {
     let known_peers = peers.me.store.known_peers();
     // After an error, `restore_members` repeats this at the next start.
@@ -91,8 +93,9 @@ fn retire_store(peers: &Peers, node: NodeId, store: u64) {
     peers.reset(node);
 }
 
-/// At the start: restores the peer table from the last checkpoint, and from the marker of a forced
-/// recovery that is not committed yet.  Restarts for a resync if those are unreadable.
+/// At the start: rebuilds the peer table, and the list of lost data directories that must be
+/// refused, from the last checkpoint and from a forced recovery that is not committed yet.  If the
+/// records are unreadable and another voter exists, restarts raftd to fetch a snapshot (a resync).
 pub(super) fn restore_members(peers: &Peers) {
     let store = &peers.me.store;
     let read = || {

@@ -108,8 +108,9 @@ impl Control {
         }
     }
 
-    /// Serves one client until it closes or is evicted.  A client in a long-running request, such
-    /// as a lock, cannot be evicted.
+    /// Serves one dfsctl connection until it closes, or `eviction` says that a newer client needs
+    /// its slot.  A long-running request (lock, verify, init, join, recover) takes over the
+    /// connection, and can no longer be evicted.
     async fn serve_client(
         &self,
         fd: OwnedFd,
@@ -134,8 +135,8 @@ impl Control {
         }
     }
 
-    /// Answers requests until the client closes.  Returns early with a request that takes over the
-    /// connection.
+    /// Answers requests until the client closes; users other than root may only show.  Returns
+    /// early with a long-running request, such as a lock, which the caller must serve.
     async fn serve_requests(
         &self,
         client: &mut CtlClient,
@@ -155,6 +156,8 @@ impl Control {
         Ok(None)
     }
 
+    /// Answers a dfsctl request: a show command with records and an end marker, others with a
+    /// result.
     async fn answer(&self, req: CtlReq) -> Vec<CtlRep> {
         match req.is_show() {
             true => match self.show(req).await {
@@ -252,7 +255,7 @@ impl Control {
     }
 
     /// Serves dfsctl lock: an exclusive lock on the whole file, held or awaited until the client
-    /// disconnects.
+    /// disconnects.  The client is sent the lock's fencing number, and is told if the lock is lost.
     async fn serve_lock(
         &self,
         mut client: CtlClient,
@@ -428,7 +431,9 @@ impl CtlClient {
         timeout(IDLE_TIMEOUT, next).await.map_err(io::Error::from)?
     }
 
-    /// Forwards the events of a lock until the lock fails or is lost, or the client disconnects.
+    /// Forwards the events of dfsctl lock until the lock fails or is lost, or the client
+    /// disconnects.  Before it reports a grant, waits until the mounts have dropped stale caches
+    /// (`fence`).
     async fn serve_events(
         &mut self,
         local: &Node,

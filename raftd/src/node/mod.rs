@@ -84,8 +84,8 @@ impl Node {
         &self.mounts.delegations
     }
 
-    /// Applies a reloaded configuration.  The parent has already refused changes that need a
-    /// restart.
+    /// Applies a reloaded configuration; the parent has already refused changes that need a
+    /// restart.  A reload also dismisses the alarm about acknowledged changes that were lost.
     pub fn reconf(&self, mut conf: Conf) {
         self.consensus.peers.reconf(&conf.peers);
         self.mounts.clear_loss_alarm();
@@ -102,7 +102,8 @@ impl Node {
         self.conf.send_replace(conf);
     }
 
-    /// Starts to serve the fused process of `mount` on its two sockets.
+    /// Starts to serve the FUSE process of `mount` on its two sockets: `control` for small
+    /// requests, `bulk` for file data.
     pub fn attach(&self, mount: MountId, control: OwnedFd, bulk: OwnedFd) {
         let Some(conf) = self.conf().mount(mount).cloned() else {
             log_warnx!("dispatch_parent: IMSG_SOCKET_IPC for unknown mount {mount}");
@@ -135,7 +136,9 @@ impl Node {
         )
     }
 
-    /// Resolves `path` once this node has applied every change acknowledged on any node.
+    /// Resolves `path` once this node has applied every change acknowledged on any node: its own
+    /// pending ones, all committed ones, and those that other nodes have acknowledged early under
+    /// write delegations.
     pub async fn resolve_current(
         &self,
         path: &Path,

@@ -60,7 +60,8 @@ struct Reconf {
 }
 
 impl Reconf {
-    /// Adds one message; returns the configuration after the last one.
+    /// Adds one of the messages in which the parent sends a configuration; returns the complete
+    /// configuration after the last one.
     fn add(&mut self, msg: ParentToRaftd) -> Option<Conf> {
         match msg {
             ParentToRaftd::ReconfConf(conf) => {
@@ -99,7 +100,8 @@ fn fatal_imsg(e: ImsgError) -> ! {
     fatal!(e, "parent")
 }
 
-/// Receives everything up to IMSG_STARTUP.  Runs as root, before any thread exists.
+/// Receives the configuration, the cluster secret and the sockets from the parent, up to
+/// IMSG_STARTUP.  Runs as root, before any thread exists.
 pub fn startup(channel: &mut ParentChannel) -> Startup {
     let mut reconf = Reconf::default();
     let (mut conf, mut secret, mut listener, mut control) = (None, None, None, None);
@@ -204,8 +206,9 @@ impl Parent {
         }
     }
 
-    /// Handles the `early` messages and then all further ones.  Returns when the parent closes the
-    /// channel, which tells raftd to stop.
+    /// Handles the messages of the parent process: first those that arrived during startup
+    /// (`early`), then all further ones.  Returns when the parent closes the channel, which tells
+    /// raftd to stop.
     pub async fn serve(&self, node: &Arc<Node>, early: Vec<Imsg<ParentToRaftd>>) {
         let mut dispatch = Dispatch {
             reconf: Reconf::default(),
@@ -239,6 +242,9 @@ struct Dispatch {
 }
 
 impl Dispatch {
+    /// Handles one message of the parent process after startup: a socket of a new mount, which is
+    /// attached once it has both, the result of a dfsctl request, or a piece of a reloaded
+    /// configuration.
     fn dispatch_parent(
         &mut self,
         mut imsg: Imsg<ParentToRaftd>,

@@ -88,6 +88,7 @@ fn quotas_of(node: &Node, ino: Option<InodeNo>) -> Result<Vec<Quota>, OpError> {
     }
 }
 
+/// The usage and the limits of the entire file system, as a record for dfsctl quota.
 fn global_quota(node: &Node) -> Result<CtlQuota, OpError> {
     let sup = superblock::load(&node.consensus.store.meta().read())?;
     Ok(CtlQuota {

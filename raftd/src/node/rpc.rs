@@ -55,8 +55,8 @@ impl Handler for Arc<Node> {
     }
 }
 
-/// Whether this node lacks the state to answer `msg`: it has lost its Raft state, is being
-/// resynced, or is a witness, which stores no file data.
+/// Whether this node lacks the state to answer `msg`: it has lost its Raft state and waits to
+/// rejoin, is receiving a snapshot (a resync), or is a witness, which stores no file data.
 fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
     match msg {
         PeerMsg::Ping | PeerMsg::RollbackCheck => false,
@@ -71,7 +71,9 @@ fn must_refuse(store: &Store, msg: &PeerMsg) -> bool {
     }
 }
 
-/// Serves one request.  An error closes the connection.
+/// Serves one request of a peer.  Slow requests get a task of their own, so that they do not hold
+/// up the connection.  LogGone and Diverged are the leader's notices that this node needs a
+/// snapshot, and have no reply.  An error closes the connection.
 async fn route(
     node: &Arc<Node>,
     inbound: &mut Inbound,
@@ -151,7 +153,8 @@ async fn route(
     inbound.conn.reply(id, reply).await
 }
 
-/// Answers a request that may take a while.  None refuses it.
+/// Answers a request of `peer` that may wait for the disk, a commit or another node: snapshot and
+/// file data, the recall of a write delegation, leadership transfer, and so on.  None refuses it.
 async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<PeerMsg> {
     let (consensus, delegations) = (&node.consensus, node.delegations());
     let (peers, store) = (&consensus.peers, consensus.store.clone());

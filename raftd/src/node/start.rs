@@ -60,7 +60,8 @@ use tokio::sync::watch;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
-    /// Starts openraft and all tasks, except those that need a socket from the parent.
+    /// Starts openraft, the replay of the log since the last checkpoint, and all services and tasks
+    /// except those that need a socket from the parent.  `incarnation` numbers this start of raftd.
     pub async fn start(conf: Conf, me: LocalNode, incarnation: u64) -> Arc<Node> {
         let store = me.store.clone();
         let is_resyncing = store.is_resyncing();
@@ -135,7 +136,7 @@ impl Node {
                 peers.warn_not_member(peer.id);
             }
         }
-        // A node in a resync applies nothing, so its proposals would never complete.
+        // A node that receives a snapshot applies nothing, so its proposals would never complete.
         if !is_resyncing {
             spawn(proposer.clone().run());
         }
@@ -185,7 +186,8 @@ impl Node {
         node
     }
 
-    /// Starts the maintenance tasks.  Repair and scrub need a complete local copy.
+    /// Starts the maintenance tasks.  Repair and scrub need a complete local copy, so they do not
+    /// run while this node receives a snapshot (`is_resyncing`).
     fn start_tasks(self: &Arc<Self>, is_resyncing: bool) {
         let (consensus, conf) = (|| self.consensus.clone(), || self.conf.subscribe());
         spawn(capacity::report_capacity(consensus(), conf()));
@@ -222,8 +224,9 @@ impl Node {
         });
     }
 
-    /// Starts the tasks that ask the parent to restart raftd: before and after a resync, and when
-    /// the cluster has removed this node.
+    /// Starts the tasks that ask the parent to restart raftd: before and after a snapshot transfer
+    /// (resync), and when the cluster has removed this node.  `abandon` first reports the changes
+    /// that were acknowledged but not committed as possibly lost.
     pub fn watch_for_restart(self: &Arc<Self>, parent: &Arc<Parent>) {
         let (node, to) = (self.clone(), parent.clone());
         spawn(async move {
@@ -238,7 +241,8 @@ impl Node {
         });
     }
 
-    /// Task: logs each new leader and term, and ends raftd if openraft stops unexpectedly.
+    /// Task: logs each new leader and term, and ends raftd if openraft stops unexpectedly.  If a
+    /// corrupt log was the cause, `quarantine_wal` sets it aside and restarts raftd instead.
     async fn watch_leader(self: Arc<Self>) {
         let mut metrics = self.consensus.raft.server_metrics();
         let mut logged = None;
@@ -265,7 +269,8 @@ impl Node {
         }
     }
 
-    /// Returns delegations, transfers leadership, stops openraft and takes a final checkpoint.
+    /// Stops cleanly: commits what was acknowledged early under a write delegation and reports what
+    /// could not be, transfers leadership, stops openraft and takes a final checkpoint.
     pub async fn shutdown(&self, checkpoint: Checkpoint) {
         self.delegations().stop().await;
         self.mounts.abandon();

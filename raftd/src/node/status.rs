@@ -40,7 +40,8 @@ const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
 const COUNTERS_WRONG: &str = "metadata: usage counters are wrong: waiting for a recount";
 
 impl Node {
-    /// The first line of dfsctl status.  Tries a read barrier to learn if this node is current.
+    /// The first line of dfsctl status.  `current` says whether a read barrier succeeds now; `age`
+    /// is the time since the last periodic one that did.
     pub async fn show_summary(&self) -> CtlSummary {
         let is_current = self
             .consensus
@@ -61,8 +62,7 @@ impl Node {
             term: m.current_term,
             applied,
             committed: m.local_committed.map_or(0, |id| id.index),
-            // The same flag that the mounts use, so that a reported quorum means writes are
-            // accepted.
+            // The mounts use the same flag, so a reported quorum means that writes are accepted.
             quorum,
             current: is_current,
             age: self.staleness.get().map(|age| age.as_secs()),
@@ -113,6 +113,7 @@ impl Node {
         alarm.or_else(|| self.mounts.subtree_alarm())
     }
 
+    /// An alarm that names the peers whose metadata checksum differs from this node's, if any.
     fn divergence_alarm(&self) -> Option<String> {
         let nodes = self.consensus.peers.diverged_peers();
         let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
@@ -136,7 +137,8 @@ impl Node {
         nodes.collect()
     }
 
-    /// The record of one node.  `member` is its role in the member table.
+    /// The line of dfsctl status for node `id`.  `member` is the role that the member table intends
+    /// for it, which the Raft membership in `m` may not reflect yet.
     fn show_peer(
         &self,
         m: &RaftMetrics<TypeConfig>,
@@ -195,14 +197,14 @@ impl Node {
         }
     }
 
-    /// The progress of this node's resync, if there is one.
+    /// The progress of the snapshot transfer (resync) to this node, if there is one.
     pub fn show_local_resync(&self) -> Option<CtlSync> {
         let is_resyncing = self.consensus.store.is_resyncing();
         let seconds = self.started.elapsed().as_secs();
         is_resyncing.then(|| self.resync_progress.show(self.consensus.id(), seconds))
     }
 
-    /// The progress of the resyncs on all nodes that reply.
+    /// The progress of the snapshot transfers (resyncs) to this node and to all peers that reply.
     pub async fn show_resyncs(&self) -> Vec<CtlSync> {
         let peers = self.consensus.peers.nodes().into_keys();
         let replies = peers.map(|id| async move {
@@ -216,6 +218,7 @@ impl Node {
         others.chain(self.show_local_resync()).collect()
     }
 
+    /// The past forced recoveries (dfsctl recover), each with the nodes that it has excluded.
     pub fn show_recoveries(&self) -> Vec<CtlRecovery> {
         let all = member::recoveries(&self.consensus.store.meta().read()).unwrap_or_default();
         let show = |r: ForcedRecovery| CtlRecovery {
@@ -254,13 +257,15 @@ impl Node {
         shown.collect()
     }
 
+    /// The Raft log's indexes and counters, for dfsctl.  `floor` is the index up to which no member
+    /// needs the log, `ahead` counts the operations acknowledged before their commit, and `unasked`
+    /// the reads that a read lease has spared a request to the leader.
     pub fn show_log(&self) -> CtlLog {
         let store = &self.consensus.store;
         let m = self.consensus.metrics();
         let log: &LogStore = store.log();
         let stats = log.stats();
-        // Do not hold both locks: the holder of the order lock may wait for apply, which needs the
-        // other.
+        // Do not hold both: the holder of the order lock may wait for apply, which locks `applied`.
         let ahead = *self.consensus.proposer.order();
         let applied = *self.applied.borrow();
         CtlLog {

@@ -37,12 +37,14 @@ pub struct Activity {
 }
 
 impl Activity {
-    /// Records a ReadIndex request: the follower now waits for the commit index.
+    /// Records a ReadIndex request of the follower.  It now waits for the commit index, so this
+    /// wakes the replication task, which may be delaying that.
     pub fn note_read(&self) {
         self.wake.notify_one();
     }
 
-    /// Records a proposal: the follower's callers will wait for its commit.
+    /// Records a proposal of the follower's `session`.  Its callers will wait for the commit index,
+    /// so this wakes the replication task, which may be delaying that.
     pub fn note_proposal(&self, session: Option<SessionId>) {
         let session = session.map_or(0, |session| session.0);
         self.session.store(session, Ordering::Relaxed);
@@ -56,14 +58,15 @@ impl Activity {
         since.is_some_and(|at| at.elapsed() < PROPOSES_FOR)
     }
 
-    /// Whether the follower probably still has the payload of the entry `index` of `session`.
+    /// Whether the leader can omit the payload of entry `index`, because this follower has proposed
+    /// it (in `session`), and has refused no append since it was logged.
     pub fn has_payload(&self, session: SessionId, index: u64) -> bool {
         self.session.load(Ordering::Relaxed) == session.0
             && self.refused_upto.load(Ordering::Relaxed) < index
     }
 
-    /// Records that the follower has refused an append, so that entries up to `upto` are sent
-    /// whole.
+    /// Records that the follower has refused an append, perhaps for lack of a payload that the
+    /// leader had omitted.  Entries up to `upto` are sent with their payloads from now on.
     pub fn note_refusal(&self, upto: u64) {
         self.refused_upto.fetch_max(upto, Ordering::Relaxed);
     }

@@ -53,7 +53,8 @@ impl Peers {
         }
     }
 
-    /// Opens both links to a member and starts pinging it, unless the links are already open.
+    /// Opens the two connections to a member, for urgent messages and for bulk data, and starts
+    /// pinging it.  Does nothing if they are open or the node is unknown.
     fn open_links(self: &Arc<Self>, id: NodeId) {
         if self.get(id, |peer| peer.links.is_some()) != Some(false) {
             return;
@@ -90,8 +91,9 @@ impl Peers {
         Ok(self.links(id)?.entries)
     }
 
-    /// Opens an authenticated connection to a peer, and records its version, its incarnation and
-    /// any new address.  Fails if another incarnation of the peer is still answering.
+    /// Opens an authenticated connection to a peer, and records its version, its incarnation (a
+    /// random ID per process start) and any new address.  Fails if the process that this node knew
+    /// under that node ID still answers, because the new one is then a clone.
     pub(super) async fn connect(&self, to: NodeId, limit: Duration) -> io::Result<Conn> {
         let (conn, other) = self.connect_anywhere(to, limit).await?;
         if self.status_of(to, conn.incarnation).await == PeerStatus::Duplicate {
@@ -108,8 +110,9 @@ impl Peers {
         Ok(conn)
     }
 
-    /// Tries the node's address and, if that fails or is slow to answer, its other addresses as
-    /// they become known.  If one of those worked, returns it with the connection.
+    /// Connects to node `to` at its known address and, if that fails or takes longer than STAGGER,
+    /// at its other addresses in parallel.  Returns the connection, and its address if that is a
+    /// new one.  A rejected handshake (InvalidData) at the known address ends the search.
     async fn connect_anywhere(
         &self,
         to: NodeId,
@@ -157,9 +160,9 @@ impl Peers {
         }
     }
 
-    /// Classifies a node that presents itself in a handshake.  If two incarnations with copies of
-    /// one data directory are running, they would vote and write as one node, so the one that this
-    /// node was already connected to wins.
+    /// Classifies a node that presents itself in a handshake.  `incarnation` is random for each
+    /// process start, so a new one means a restart or a clone of the data directory.  It is a clone
+    /// (Duplicate) if the old process still answers; the two would vote and write as one node.
     pub async fn status_of(&self, id: NodeId, incarnation: Incarnation) -> PeerStatus {
         if id == self.me.node {
             return PeerStatus::Unknown;
@@ -202,8 +205,7 @@ impl Peers {
         is_up || self.is_reachable(id).await
     }
 
-    /// Whether the peer accepts a connection now.  Its last ping is ignored: it may have died
-    /// since.
+    /// Whether the peer accepts a connection now; it may have died since its last pong.
     pub async fn is_reachable(&self, id: NodeId) -> bool {
         self.connect(id, PROBE_TIMEOUT).await.is_ok()
     }
@@ -222,7 +224,8 @@ impl Peers {
         missing.map(|(id, _)| *id).collect()
     }
 
-    /// Tests whether member `id` answers at a new address, and if so uses that address from now on.
+    /// Tests by a handshake whether member `id` answers at `candidate`, and if so uses that address
+    /// from now on.  Skips the member's present address, and those of live peers.
     pub async fn try_addr(&self, id: NodeId, candidate: SocketAddr) -> bool {
         let is_tried = |(of, p): (&NodeId, &Peer)| p.addr == candidate && (p.up || *of == id);
         if self.table.lock().iter().any(is_tried) {

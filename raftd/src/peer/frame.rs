@@ -84,12 +84,13 @@ impl PeerMsg {
 pub struct Incarnation(pub(super) [u8; 3]);
 
 impl Incarnation {
+    /// Draws a random ID for this process.  It is never zero, which stands for an unknown one.
     pub(super) fn new() -> io::Result<Incarnation> {
         let [a, b, c, ..] = random_u64()?.to_le_bytes();
         Ok(Incarnation([a | 1, b, c]))
     }
 
-    /// Whether both incarnations are known, and differ.  Zero stands for an unknown one.
+    /// Whether these are the IDs of two different raftd processes.  Zero stands for an unknown one.
     pub fn differs_from(self, other: Incarnation) -> bool {
         self != other && self != Incarnation::default() && other != Incarnation::default()
     }
@@ -127,8 +128,8 @@ impl Conn {
         }
     }
 
-    /// Closes it and discards unsent data, which the kernel would otherwise still deliver
-    /// when an outage ends.
+    /// Resets the connection and discards unsent data, which the kernel would otherwise still
+    /// deliver when an outage ends.
     pub fn abort(self) {
         let stream = self.reader.half.unsplit(self.writer.half);
         let _ = stream.get_ref().0.get_ref().set_zero_linger();
@@ -161,7 +162,8 @@ impl FrameReader {
         }
     }
 
-    /// Waits for more bytes, which `parse` takes; false at the end of the connection.
+    /// Reads more bytes into the buffer, for `parse`.  Returns false at the end of the connection,
+    /// or an error if it ends within a frame.
     pub async fn receive(&mut self) -> io::Result<bool> {
         let read = match self.half.read_buf(&mut self.buf).await {
             // Peers send no TLS close_notify.  The framing detects truncation.
@@ -181,7 +183,9 @@ impl FrameReader {
         !self.buf.is_empty()
     }
 
-    /// The next message, if all of it has been received.
+    /// Takes the next message from the buffer; None if it is incomplete.  A frame is a header (two
+    /// lengths and a request ID), the postcard-encoded message (the head), and its raw payloads.  A
+    /// caller that is not a member has a lower `head_max`, and may send no payloads.
     pub fn parse(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
         let Some(mut header) = self.buf.get(..HEADER_LEN) else {
             self.buf.reserve(HEADER_LEN);
@@ -216,7 +220,8 @@ impl FrameReader {
     }
 }
 
-/// Attaches to each payload of `msg` its part of `bytes`, and verifies its checksum.
+/// Distributes `bytes`, the raw data that follow the encoded message in a frame, to the payloads of
+/// `msg`, which so far have only a length and a checksum.  `join` verifies that checksum.
 fn attach_payloads(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
     for payload in msg.payloads() {
         let len = payload.len as usize;
@@ -224,8 +229,7 @@ fn attach_payloads(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
             return Err(invalid("frame: payload missing"));
         }
         let own = bytes.split_to(len);
-        // The log caches payloads, and a slice would pin the entire receive buffer, so copy a small
-        // one.
+        // Copy a small payload: the log caches it, and a slice would pin the whole receive buffer.
         let own = match len <= COALESCE_MAX {
             true => Bytes::copy_from_slice(&own),
             false => own,
@@ -250,6 +254,8 @@ impl FrameWriter {
         self.written
     }
 
+    /// Sends one frame: a header (two lengths and `id`), the postcard-encoded message (the head),
+    /// and its raw payloads.  Small payloads are copied, so that all goes in one write.
     pub async fn write(&mut self, id: RequestId, mut msg: PeerMsg) -> io::Result<()> {
         let mut buf = vec![0; HEADER_LEN];
         buf = postcard::to_extend(&msg, buf).map_err(|e| invalid(format!("frame: {e}")))?;

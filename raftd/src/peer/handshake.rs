@@ -153,8 +153,10 @@ impl LocalNode {
         })
     }
 
-    /// Builds this node's hello to node `to`.  A `refusal` replaces the store ID pinned for that
-    /// node.
+    /// Builds this node's handshake message to node `to`: protocol versions, cluster name, both
+    /// node IDs, the IDs of both data directories as known here, and an HMAC with the cluster
+    /// secret that is bound to this TLS session.  A `refusal` code replaces the receiver's data
+    /// directory ID.
     fn hello(
         &self,
         to: NodeId,
@@ -185,7 +187,8 @@ impl LocalNode {
         buf
     }
 
-    /// The lowest protocol version that this node accepts.
+    /// The lowest protocol version that this node accepts: the oldest of this release, or the
+    /// version that the cluster has agreed to use, if that is higher.
     fn lowest_version(&self) -> u16 {
         self.store.cluster_version().max(*VERSIONS.start())
     }
@@ -204,7 +207,9 @@ impl LocalNode {
         Some(hmac::Key::new(hmac::HMAC_SHA256, &secret.0))
     }
 
-    /// Parses the hello sent by `side`, and checks its magic, versions, cluster name and addressee.
+    /// Parses the handshake message sent by `side`, and checks its magic, versions, cluster name
+    /// and addressee.  A wrong HMAC only clears `proven`: a peer whose key is known needs no
+    /// cluster secret.  A node that wants to join sends NO_NODE_ID for both IDs.
     fn parse_hello(
         &self,
         hello: &[u8; HELLO_LEN],
@@ -253,9 +258,10 @@ impl LocalNode {
         })
     }
 
-    /// Authenticates a peer by its pinned key, or in a first handshake by the cluster secret, and
-    /// then pins its key and store ID.  Fails if either node has another data directory than the
-    /// one that was pinned.  Call it only for nodes in the peer table.
+    /// Authenticates a peer by its pinned key, or in a first handshake by the cluster secret
+    /// (`proven`), and then pins its key and store ID (the random ID of its data directory).
+    /// `pinned_store` is the ID that the peer has pinned for this node, or a refusal code.  Fails
+    /// if either node's data directory has changed.  Call it only for nodes in the peer table.
     fn verify_or_pin(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
         let known_peers = self.store.known_peers();
         if hello.store.0 == 0 {
@@ -314,7 +320,8 @@ impl LocalNode {
     }
 }
 
-/// The bytes that the proof in a hello signs.
+/// The input of the HMAC by which a node proves that it has the cluster secret.  `claim` is the
+/// rest of its hello; the side and the TLS channel binding prevent reflection and replay.
 fn proof_input(side: Side, session: &Session, claim: &[u8]) -> Vec<u8> {
     [&[side as u8], &session.binding[..], claim].concat()
 }
@@ -368,7 +375,8 @@ pub async fn connect(
 }
 
 /// Connects to `addr` in order to join `cluster`.  Sends the token's secret only if `is_expected`
-/// accepts the server's key.
+/// accepts the server's key.  This node is in no cluster yet, so its hello is patched: the name
+/// comes from the token, and the secret takes the place of the HMAC.  No hello comes back.
 pub async fn join(
     me: &LocalNode,
     cluster: &str,
@@ -401,7 +409,9 @@ pub async fn join(
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// The server side of `connect` and `join`.  `status_of` classifies the client.
+/// The server side of the handshake: TLS, then an exchange of hellos.  Returns an authenticated
+/// peer, or a node without an ID that wants to join, whose token the caller must check.
+/// `status_of` tells whether the client is a member, a removed one, or a clone of a running one.
 pub async fn accept<F: Future<Output = PeerStatus>>(
     me: &LocalNode,
     status_of: impl Fn(NodeId, Incarnation) -> F,

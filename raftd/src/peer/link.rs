@@ -149,7 +149,7 @@ impl Link {
         self.state.borrow().losses
     }
 
-    /// Waits until `losses` differs from `since`.
+    /// Waits until a one-way message may have been lost or refused since `losses` was `since`.
     pub async fn wait_loss(&self, since: u64) {
         let mut state = self.state.clone();
         let _ = state.wait_for(|state| state.losses != since).await;
@@ -165,6 +165,7 @@ fn jitter(pause: Duration) -> Duration {
 }
 
 /// The task of a link: connects, exchanges messages until that fails, and retries with backoff.
+/// Each failure counts in `losses`, which tells the senders of one-way messages to resend.
 async fn maintain(
     peers: Arc<Peers>,
     to: NodeId,
@@ -215,7 +216,10 @@ async fn maintain(
 /// The requests that await a reply.
 type Waiting = HashMap<RequestId, oneshot::Sender<PeerMsg>>;
 
-/// Writes requests and delivers replies until the connection fails or falls silent.
+/// Writes requests and delivers replies until the connection fails or falls silent, or the peer's
+/// data directory is retired from the cluster.  A current peer sends keep-alives, and is pinged
+/// only when the link is idle.  An older one sends none, and is pinged often so that its pongs show
+/// that the connection works.  NotLeader refuses a one-way message, and counts as a loss.
 async fn exchange(
     conn: &mut Conn,
     requests: &mut mpsc::Receiver<Request>,

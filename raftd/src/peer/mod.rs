@@ -188,7 +188,9 @@ impl Peers {
         }
     }
 
-    /// Records a member's entry in the member table.  An address in dfsd.conf takes precedence.
+    /// Records the address that the replicated member table has for `id`, and whether it is a
+    /// witness (a voter without file data).  An address in dfsd.conf takes precedence; a new entry
+    /// ends the use of an address that was found by searching.
     pub fn set_member(&self, id: NodeId, addr: SocketAddr, is_witness: bool) {
         let mut table = self.table.lock();
         let peer = table.entry(id).or_insert_with(|| Peer::new(addr));
@@ -234,6 +236,7 @@ impl Peers {
             && self.table.lock().contains_key(&id)
     }
 
+    /// A copy of the peer's last known status; None for an unknown node.
     pub fn view(&self, id: NodeId) -> Option<PeerView> {
         self.get(id, |p| PeerView {
             up: p.up,
@@ -291,7 +294,8 @@ impl Peers {
         }
     }
 
-    /// Discards what was known of the peer's log and state, after its data directory was retired.
+    /// Discards what was known of the peer's log and state, after the cluster has given up its data
+    /// directory as lost.  Its new, empty one must not look like a rollback.
     pub fn reset(&self, id: NodeId) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
             (peer.applied, peer.once_applied, peer.last_index) = (0, 0, 0);
@@ -307,19 +311,22 @@ impl Peers {
         }
     }
 
-    /// Records that this node serves the peer a snapshot, whose index the peer will report.
+    /// Records that this node serves the peer a snapshot, so that the log is retained for it.  0
+    /// stands for the snapshot's index until the peer reports it.
     pub fn note_snapshot_served(&self, id: NodeId) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
             peer.resync = Some(0);
         }
     }
 
-    /// During a resync of this node, the index of its snapshot, or 0 while that is unknown.
+    /// While this node receives a snapshot (a resync): its log index, or 0 if not known yet.
     pub fn resync_index(&self) -> Option<u64> {
         let is_resyncing = self.me.store.is_resyncing();
         is_resyncing.then(|| self.resync_index.load(Ordering::Relaxed))
     }
 
+    /// Sets the index of the snapshot that this node is receiving, after which its peers retain the
+    /// log for it.  With 0 they retain all of it.
     pub fn set_resync_index(&self, at: u64) {
         self.resync_index.store(at, Ordering::Relaxed);
     }

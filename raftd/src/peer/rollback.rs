@@ -34,8 +34,9 @@ const CHECK_MAX: Duration = Duration::from_secs(3);
 const STARTUP_MAX: Duration = Duration::from_millis(1500);
 
 impl Peers {
-    /// Asks the peer how much of the log this node once had.  Does so once per connection, since
-    /// neither node can restart without a new one.
+    /// Asks the peer for the highest index that this node ever reported as applied.  A log that
+    /// ends earlier was rolled back, as by a restore from a backup, which restricts this node's
+    /// votes.  Asks once per connection, since neither node can restart without a new one.
     pub(super) async fn check_rollback(&self, id: NodeId, control: &Link) {
         if self.get(id, |peer| peer.rollback_checked) != Some(false) {
             return;
@@ -61,14 +62,15 @@ impl Peers {
         }
     }
 
-    /// The highest index that the peer has ever reported as applied.
+    /// The highest index that the peer has ever reported as applied, even if its data directory has
+    /// since been restored from an older copy.
     pub fn once_applied(&self, id: NodeId) -> u64 {
         self.get(id, |p| p.once_applied.max(p.applied)).unwrap_or(0)
     }
 
-    /// Whether the rollback check with one of `voters` is still to come.  A voter that refuses
-    /// connections is not running and has nothing to tell; one that is cut off is not awaited
-    /// for long.
+    /// Whether one of `voters` has yet to tell this newly started node how much of the log it once
+    /// had, which would reveal a restore from a backup.  A voter that still refuses connections
+    /// after STARTUP_MAX is not running; none is awaited beyond CHECK_MAX.
     pub fn awaits_rollback_check(&self, mut voters: impl Iterator<Item = NodeId>) -> bool {
         let (table, since) = (self.table.lock(), self.started.elapsed());
         let is_silent = |id: NodeId| {
@@ -82,22 +84,25 @@ impl Peers {
         since < CHECK_MAX && voters.any(|id| id != self.me.node && is_silent(id))
     }
 
-    /// Whether a candidate whose log ends at `last` has all entries that the rollback check showed
-    /// to be committed.  Raft compares only with this node's log, which may have lost them.
+    /// Whether a candidate whose log ends at `last` has all entries that peers have reported as
+    /// committed, or as once applied by this node.  Raft compares only with this node's log, which
+    /// lacks them if it was restored from a backup.
     pub fn may_vote_for(&self, last: u64) -> bool {
         let known =
             [&self.once_applied, &self.known_committed].map(|known| known.load(Ordering::Relaxed));
         known.iter().all(|known| last >= *known)
     }
 
-    /// Whether this node's log lacks entries that it once applied.
+    /// Whether this node's log lacks entries that, according to a peer, it once applied.  Its data
+    /// directory was then restored from an older copy.
     pub fn is_rolled_back(&self) -> bool {
         let last = self.own_last_index();
         last < self.once_applied.load(Ordering::Relaxed)
     }
 
-    /// Whether to count the vote of a peer whose log ends at `last`.  The vote of a rolled-back
-    /// peer counts only if this node knows that it has all entries that the peer has lost.
+    /// Whether to count the vote of a peer whose log ends at `last`.  If that is less than it once
+    /// applied, it was restored from a backup and could elect a leader that lacks committed
+    /// entries.  Its vote then counts only if this node has all of those.
     pub fn vote_counts(&self, id: NodeId, last: u64) -> bool {
         let once_applied = self.once_applied(id);
         last >= once_applied || self.me.store.committed() >= once_applied
@@ -105,8 +110,9 @@ impl Peers {
 }
 
 impl Peer {
-    /// Records the peer's applied index.  An applied entry stays in the log, so a log that ends
-    /// before an index once reported as applied has been rolled back.
+    /// Records the applied index in the peer's pong.  If its log now ends before an index that it
+    /// had applied, its data directory was restored from an older copy; `once_applied` keeps that
+    /// index until the log has reached it again.
     pub(super) fn note_applied(&mut self, pong: &Pong) {
         if pong.resync.is_none() && pong.last_index < self.applied {
             let label = self.label();

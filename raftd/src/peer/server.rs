@@ -151,6 +151,8 @@ async fn serve_peer(conn: Conn, peers: Arc<Peers>, handler: impl Handler) -> io:
     }
 }
 
+/// Writes a frame at regular intervals, so that the peer can tell a busy connection from a dead
+/// one.  Only the request ID matters; `Refused` is filler that older peers ignore.
 async fn keep_alive(writer: ReplyWriter) -> io::Result<()> {
     loop {
         writer
@@ -185,8 +187,9 @@ pub struct Accepted {
 }
 
 impl Accepted {
-    /// Reads the next request; None at the end of the connection.  Calls `on_partial` whenever
-    /// it has to wait for the rest of a frame.
+    /// Reads the next request; None at the end of the connection.  Calls `on_partial` whenever it
+    /// has to wait for the rest of a frame.  Fails if the peer is idle for too long, or the cluster
+    /// has meanwhile given up its data directory as lost (retired it).
     pub async fn read(
         &mut self,
         on_partial: impl Fn(),

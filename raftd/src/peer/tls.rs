@@ -64,7 +64,8 @@ pub struct Session {
 }
 
 impl Tls {
-    /// Takes this node's Ed25519 key pair in PKCS #8 form.
+    /// Configures mutual TLS 1.3 with raw public keys, from this node's Ed25519 key pair in PKCS #8
+    /// form.  Any key that the other side owns is accepted; handshake.rs checks whose it is.
     pub fn new(pkcs8: &[u8]) -> Result<Tls, Error> {
         #[expect(
             deprecated,
@@ -100,6 +101,8 @@ impl Tls {
         })
     }
 
+    /// Runs the client side of the TLS handshake.  The caller must check the server's key.
+    /// `binding` is unique to this session; the proof of the cluster secret is tied to it.
     pub async fn connect(&self, stream: TcpStream) -> io::Result<Session> {
         // rustls requires a name.  It is neither sent nor checked.
         let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
@@ -113,6 +116,8 @@ impl Tls {
         session(stream.into(), binding)
     }
 
+    /// Runs the server side of the TLS handshake.  The caller must check the client's key.
+    /// `binding` is unique to this session; the proof of the cluster secret is tied to it.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Session> {
         let stream = BufReader::with_capacity(READ_MAX, stream);
         let stream = self.acceptor.accept(stream).await?;
@@ -132,6 +137,7 @@ fn hung_up(e: io::Error) -> io::Error {
     }
 }
 
+/// Bundles an established TLS stream with the other side's public key and the channel binding.
 fn session(stream: TlsStream, binding: Result<[u8; 32], Error>) -> io::Result<Session> {
     let shown = stream.get_ref().1.peer_certificates();
     let key = shown.and_then(|shown| public_key(shown.first()?));
@@ -146,6 +152,7 @@ fn session(stream: TlsStream, binding: Result<[u8; 32], Error>) -> io::Result<Se
     }
 }
 
+/// Extracts the key from a DER SubjectPublicKeyInfo; None unless it is an Ed25519 key.
 fn public_key(info: &[u8]) -> Option<PublicKey> {
     let key = info.strip_prefix(&ED25519)?;
     key.try_into().ok().map(PublicKey)
@@ -156,6 +163,7 @@ fn public_key(info: &[u8]) -> Option<PublicKey> {
 struct AnyKey(WebPkiSupportedAlgorithms);
 
 impl AnyKey {
+    /// Accepts any well-formed Ed25519 public key; handshake.rs checks whose it is.
     fn check(&self, info: &[u8]) -> Result<(), Error> {
         let key = public_key(info);
         key.map(|_| ()).ok_or(CertificateError::BadEncoding.into())

@@ -53,6 +53,7 @@ impl RequestId {
     /// Marks a keep-alive: a `Refused` that answers no request.  Version 15 ignores it.
     pub const KEEP_ALIVE: RequestId = RequestId(0);
 
+    /// The next request ID.  Skips 0, which marks a keep-alive.
     pub fn next(self) -> RequestId {
         RequestId(self.0.wrapping_add(1).max(1))
     }
@@ -206,6 +207,7 @@ impl fmt::Display for Denied {
 }
 
 impl From<FsError> for Denied {
+    /// Translates the errors with which the state machine rejects a join or rejoin.
     fn from(e: FsError) -> Denied {
         match e {
             FsError::NotFound => Denied::NoToken,

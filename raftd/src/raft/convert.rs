@@ -65,8 +65,9 @@ impl From<LogId> for types::LogId {
     }
 }
 
-/// A replication stream of openraft that outlives its term can pick up the commit index
-/// of a later one.  The follower would then apply entries that were replaced.
+/// Drops a commit index from a later term than that of the leader's `vote`.  An openraft
+/// replication stream that outlives its term can pick one up, and the follower would then apply
+/// entries that were replaced.
 fn commit_in_term(commit: Option<LogId>, vote: Vote) -> Option<LogId> {
     commit.filter(|id| (id.term, id.node) <= (vote.term, vote.node))
 }

@@ -33,8 +33,10 @@ const FLUSH_WAIT: Duration = Duration::from_millis(20);
 /// How often a heartbeat is checked again while the log is stalled for lack of space.
 const STALLED_WAIT: Duration = Duration::from_secs(1);
 
-/// Passes a heartbeat to openraft and returns openraft's answer, or an earlier acknowledgement if
-/// openraft has accepted the leader and only waits for the disk.  None if openraft has stopped.
+/// Passes a heartbeat to openraft and returns its answer; None if openraft has stopped.  openraft
+/// answers only after earlier appends are flushed, and a slow disk must not cost the leader its
+/// lease.  So this acknowledges early (`UpTo(None)`, which claims no entry) once the vote for this
+/// leader is durable and the election timer has restarted.
 pub async fn answer(
     raft: &Raft,
     leases: &Leases,

@@ -60,7 +60,8 @@ impl Inbound {
         }
     }
 
-    /// Reads the next request of any kind; None at the end of the connection.
+    /// Reads the peer's next request; None at the end of the connection.  Each part of a frame from
+    /// the leader counts as contact with it.
     pub async fn read(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
         let (peer, has_appended) = (self.conn.peer, self.appends.is_some());
         let leader = || self.raft.server_metrics().borrow_watched().current_leader;
@@ -74,7 +75,8 @@ impl Inbound {
         self.conn.read(on_partial).await
     }
 
-    /// Serves an AppendEntries RPC without entries.
+    /// Serves a heartbeat, an AppendEntries RPC without entries.  A separate task writes the reply,
+    /// so that the connection can take further requests meanwhile.
     pub async fn heartbeat(&mut self, id: RequestId, rpc: Append) -> io::Result<()> {
         check_leader(self.conn.peer, &rpc.vote)?;
         if !rpc.entries.is_empty() {
@@ -89,7 +91,8 @@ impl Inbound {
         self.conn.reply_later(id, answer).await
     }
 
-    /// Serves a RequestVote RPC, or a pre-vote, whose answer promises nothing.
+    /// Serves a RequestVote RPC, or a pre-vote, whose answer promises nothing.  Refuses it if this
+    /// node may have lost entries that it acknowledged (new or restored data directory).
     pub async fn vote(
         &mut self,
         id: RequestId,
@@ -111,7 +114,8 @@ impl Inbound {
         self.conn.reply_later(id, answer).await
     }
 
-    /// Serves the leader's notice that it transfers leadership to the node `to`.
+    /// Serves the leader's notice that node `to` is to stand for election once it has entry `last`.
+    /// Refuses it while this node may not vote, because its log may have lost entries.
     pub async fn transfer_leader(
         &mut self,
         id: RequestId,
@@ -141,8 +145,9 @@ impl Inbound {
         first > last.map_or(0, |last| last.saturating_add(1))
     }
 
-    /// Serves a ReadIndex request.  The answer also renews the lease of the peer's session, so
-    /// a member gets one only if `may_renew` agrees, and a removed node never does.
+    /// Serves a follower's ReadIndex request; with `wants_lease` it also asks for a read lease.  An
+    /// index in the reply renews the leases on the follower's locks and delegation.  So a removed
+    /// node gets none, nor does one for which `may_renew` says that they are being revoked.
     pub async fn read_index(
         &mut self,
         id: RequestId,
@@ -169,7 +174,8 @@ impl Inbound {
         nodes.any(|(id, _)| *id == self.conn.peer)
     }
 
-    /// Appends the peer's proposals to the log.  Replies only if this node is not the leader.
+    /// Appends the peer's proposals to the log.  Replies only if this node is not the leader: the
+    /// peer learns the results by applying the entries.
     pub async fn propose(&mut self, id: RequestId, batch: Vec<Proposal>) -> io::Result<()> {
         check_proposals(&batch)?;
         let session = batch.first().and_then(|p| p.origin).map(|o| o.session);
@@ -183,8 +189,9 @@ impl Inbound {
         }
     }
 
-    /// Serves an append that omits the payloads of the entries at the positions `own`, which
-    /// this node has proposed.  Refuses it if the proposer no longer has one of them.
+    /// Serves an AppendEntries RPC in which the leader has omitted the payloads (file data) that
+    /// this node itself proposed.  Restores those, at the positions `own`, from the pending
+    /// proposals.  If one is gone, replies Refused, and the leader resends the entries whole.
     pub async fn append_own(
         &mut self,
         id: RequestId,
@@ -209,8 +216,9 @@ impl Inbound {
         }
     }
 
-    /// Passes an AppendEntries RPC to the connection's append stream, which writes the reply.
-    /// Starts a new stream if the last one has ended.
+    /// Validates an AppendEntries RPC and passes it to openraft through this connection's pipeline
+    /// (`AppendStream`), whose task writes the reply.  Starts a new pipeline if a rejected append
+    /// has ended the last one.
     pub async fn append(&mut self, id: RequestId, rpc: Append) -> io::Result<()> {
         check_leader(self.conn.peer, &rpc.vote)?;
         check_entries(&rpc)?;
@@ -312,8 +320,7 @@ fn check_proposals(batch: &[Proposal]) -> io::Result<()> {
     }
 }
 
-/// Checks that the entries have consecutive indexes, and terms that neither decrease nor exceed the
-/// sender's.
+/// Checks that indexes are consecutive, and that terms neither decrease nor exceed the sender's.
 fn check_entries(rpc: &Append) -> io::Result<()> {
     let mut prev = rpc.prev;
     for entry in &rpc.entries {

@@ -71,9 +71,9 @@ impl Leases {
         })
     }
 
-    /// Raises the acknowledged index.  Must be called before a caller gets the result of entry
-    /// `index`, and before a follower is told that it is committed; otherwise a later read could
-    /// miss that entry.
+    /// Raises the read index that this node gives out as the leader.  Must be called before a
+    /// caller gets the result of entry `index`, and before a follower is told that it is committed;
+    /// otherwise a later read could miss that entry.
     pub fn raise_acked_index(&self, index: u64) {
         self.acked_index.fetch_max(index, Ordering::SeqCst);
     }
@@ -83,7 +83,8 @@ impl Leases {
         self.acked_index.load(Ordering::SeqCst)
     }
 
-    /// Voids the lease for the rest of `term`: the target of a transfer does not wait for its end.
+    /// Voids the leader lease for the rest of `term`: the target of a leadership transfer is
+    /// elected without waiting for the lease to end.
     pub fn void_for_transfer(&self, term: u64) {
         self.transfer_term.store(term, Ordering::SeqCst);
     }
@@ -104,8 +105,9 @@ impl Leases {
         contact.map_or(Duration::MAX, |at| at.elapsed())
     }
 
-    /// A follower refuses its vote while it hears a leader, and a majority may need that
-    /// vote.  So a leader in a minority sends heartbeats only to the nodes that it has lost.
+    /// Whether the leader must send no heartbeat to `id`.  A leader that has lost its quorum stops
+    /// heartbeats to the followers that it still reaches.  They refuse to vote while they hear a
+    /// leader, and the other nodes may need their votes to elect a new one.
     pub(crate) fn withholds_heartbeat(&self, id: NodeId) -> bool {
         self.in_minority.load(Ordering::Relaxed) && self.peers.view(id).is_some_and(|peer| peer.up)
     }
@@ -140,7 +142,8 @@ impl Leases {
         self.acks.subscribe()
     }
 
-    /// Updates the flag on which `withholds_heartbeat` depends.
+    /// Records whether a majority of `voters` is out of reach, in which case the leader stops
+    /// heartbeats to its remaining followers (`withholds_heartbeat`).
     pub fn check_quorum(&self, voters: &[BTreeSet<NodeId>]) {
         let in_minority = self.peers.lacks_quorum(voters);
         self.in_minority.store(in_minority, Ordering::Relaxed);

@@ -91,7 +91,8 @@ impl Consensus {
         self.proposer.commit(op, timeout).await.map(drop)
     }
 
-    /// Queues `op` as a proposal without waiting for its result.
+    /// Queues `op` for the leader and discards its result.  Waits only for room in the queue.  The
+    /// operation is abandoned if it is not applied within `timeout`.
     pub async fn submit(&self, op: Op, timeout: Duration) {
         let permit = self.proposer.acquire(0).await;
         let options = ProposeOptions {

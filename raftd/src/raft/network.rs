@@ -105,10 +105,10 @@ fn unexpected() -> io::Error {
 }
 
 impl Network {
-    /// Sends a heartbeat, and returns the newest reply to it or to an earlier one.  openraft waits
-    /// only until the next heartbeat is due, which may be less than a round trip.  An earlier reply
-    /// is safe to pass on, because the lease is computed from the true send times
-    /// (`Leases::quorum_acked_at`), not by openraft.
+    /// Sends a heartbeat, and returns the newest reply to it or to an earlier one: openraft cancels
+    /// this call when the next heartbeat is due, which may be sooner than a round trip.  An earlier
+    /// reply is safe to pass on, because the leader lease counts from each heartbeat's true send
+    /// time.  A leader without a quorum sends none to live followers, which frees their votes.
     async fn heartbeat(&mut self, rpc: Append) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
         if self.leases.withholds_heartbeat(self.target) {
             return Err(unreachable(io::Error::other("no quorum")));
@@ -161,7 +161,8 @@ impl Network {
         }
     }
 
-    /// Passes a vote on to openraft, unless it was granted by a peer that is rolled back.
+    /// Passes a vote reply on to openraft.  A vote from a peer whose log has lost applied entries
+    /// (it was restored from a backup) becomes an error: it could elect a leader that lacks them.
     fn check_vote(&self, rep: Voted) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let last = rep.last.map_or(0, |id| id.index);
         match rep.granted && !self.leases.peers.vote_counts(self.target, last) {
@@ -170,6 +171,7 @@ impl Network {
         }
     }
 
+    /// Sends an RPC on the link for urgent messages, and waits at most `limit` for the reply.
     async fn call(&self, msg: PeerMsg, limit: Duration) -> Result<PeerMsg, RpcError> {
         let link = self
             .leases
@@ -221,8 +223,9 @@ struct Pipeline<'s, S> {
 }
 
 impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
-    /// Returns the next reply, and meanwhile sends appends as far as the limits allow.  None when
-    /// the input has ended and every append is answered.
+    /// Returns the follower's next reply.  Meanwhile sends the appends from openraft's `input`,
+    /// within the limits on unanswered ones.  An append that only carries a new commit index is
+    /// `held` briefly, in case entries follow.  None when the input has ended and all is answered.
     async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RpcError>> {
         loop {
             let room = self.inflight.len() < INFLIGHT_MAX && self.bytes < INFLIGHT_BYTES;
@@ -251,9 +254,10 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         }
     }
 
-    /// Takes the next input and returns the append to send now, if any.  One without entries is
-    /// held back unless the follower is proposing.  A later append replaces it, and openraft takes
-    /// that one's reply as the reply to both.
+    /// Takes openraft's next append (None at the end of its input) and returns the one to send now.
+    /// An append that only carries a new commit index is delayed to save a message, unless the
+    /// follower has just proposed and so waits for that index.  A later append replaces the delayed
+    /// one, and its reply serves for both.
     fn hold_back(&mut self, req: Option<Append>) -> Option<Append> {
         let held = self.held.take();
         match req {
@@ -278,11 +282,12 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         lost(e)
     }
 
-    /// Sends `req`, if there is one, and adds it to the appends in flight.
+    /// Sends `req` and adds it to the appends in flight; None if there is no `req`.  Omits the
+    /// payloads that the follower has proposed itself, and still has.
     async fn send(&mut self, req: Option<Append>) -> Option<io::Result<()>> {
         let req = req?;
-        // Entries that a stalled log has freed by itself read as none.  openraft would ask
-        // for them indefinitely, unless the stream ends and lets it catch up with the purge.
+        // A log that was out of space may have purged entries behind openraft's back.  They read as
+        // none, and openraft would ask for them forever unless this stream ends.
         if req.entries.is_empty() && req.prev_log_id < self.net.leases.peers.me.store.log().purged()
         {
             return Some(Err(io::Error::other("entries purged")));
@@ -305,7 +310,9 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         Some(Ok(()))
     }
 
-    /// The positions of the entries whose payloads the follower still has, as their proposer.
+    /// The positions in `req` of the entries whose payloads need not be sent, because the follower
+    /// has proposed them and still has them.  Small payloads are always sent, and so are all until
+    /// every member runs a version that supports this.
     fn own_entries(&self, req: &Append) -> BTreeSet<u32> {
         if self.net.leases.peers.me.store.cluster_version() < OWN_SINCE {
             return BTreeSet::new();
@@ -370,7 +377,8 @@ async fn oldest_reply(inflight: &mut VecDeque<InFlight>) -> (Instant, io::Result
         .unwrap_or_else(|_| (at, Err(io::ErrorKind::TimedOut.into())))
 }
 
-/// Waits until the append that is held back is due, or the follower needs the commit index.
+/// Waits until the delayed commit index in `held` must be sent: its delay is over, or the follower
+/// has begun a read or a proposal, which waits for that index.
 async fn held_is_due(held: &Option<(Append, Instant)>, activity: &Activity) {
     let until = held.as_ref().map_or_else(Instant::now, |(_, until)| *until);
     tokio::select! {
@@ -390,7 +398,8 @@ fn commit_index(req: &Append) -> u64 {
     req.leader_commit.map_or(0, |id| id.index)
 }
 
-/// The payload bytes that `req` carries, without those at the positions `own`.
+/// The payload bytes that `req` carries.  Those of the entries at the positions `own` are omitted,
+/// because the follower has proposed them.
 fn payload_bytes(req: &Append, own: &BTreeSet<u32>) -> usize {
     let entries = (0..).zip(&req.entries);
     let bytes = entries.map(|(i, e)| match &e.payload {
@@ -418,6 +427,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         }
     }
 
+    /// Pipelines the appends of `input` to the follower, and yields the replies up to the first
+    /// failure or rejection.  On openraft's heartbeat client, sends a single heartbeat instead.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -504,9 +515,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         }
     }
 
-    /// Sends no snapshot, but tells the follower that the entries it lacks are purged; it then
-    /// fetches a snapshot itself (repair/resync.rs).  openraft's snapshot stands for the start of
-    /// the log (store/state_machine.rs), so this succeeds once the follower has reached that index.
+    /// Sends no snapshot, but tells the follower that the entries it lacks are purged, and fails.
+    /// The follower then fetches a snapshot itself (a resync).  openraft retries, and this succeeds
+    /// once the follower has reached `snapshot`, which stands for the start of the log.
     async fn full_snapshot(
         &mut self,
         vote: Vote,

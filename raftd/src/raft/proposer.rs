@@ -124,7 +124,8 @@ enum Route {
 }
 
 impl Route {
-    /// Whether anything sent on it may have been lost.
+    /// Whether a proposal sent to a remote leader may have been lost: since this route was chosen,
+    /// the connection has broken or the node has replied NotLeader.
     fn has_losses(&self) -> bool {
         matches!(self, Route::Remote { link, losses, .. } if link.losses() != *losses)
     }
@@ -155,8 +156,8 @@ fn kib(bytes: usize) -> u32 {
 }
 
 impl Proposer {
-    /// `nonce` distinguishes this run of raftd from the node's other runs; `lease` is the length of
-    /// the session's lock lease.
+    /// `nonce` distinguishes this start of raftd from the node's other starts; `lease` is how long
+    /// the session's file locks last without a renewal.
     pub fn new(raft: Raft, leases: Arc<Leases>, nonce: u64, lease: Duration) -> Arc<Proposer> {
         Arc::new(Proposer {
             raft,
@@ -179,6 +180,8 @@ impl Proposer {
         self.window.lock().session
     }
 
+    /// The semaphore that limits pending bytes for a payload of this size.  Small payloads have
+    /// their own, so that they do not wait behind bulk writes.
     fn byte_limit(&self, payload: usize) -> Arc<Semaphore> {
         match payload <= SMALL {
             true => self.small_bytes.clone(),
@@ -186,8 +189,8 @@ impl Proposer {
         }
     }
 
-    /// Waits for a place in the window for one operation with a payload of `bytes`.  This wait is
-    /// the back-pressure on writers.
+    /// Waits until the limits on pending operations and bytes admit one more operation, with a
+    /// payload of `bytes`.  This wait is the back-pressure on writers.
     pub async fn acquire(&self, bytes: usize) -> Permit {
         let ops = self.ops.clone().acquire_owned().await;
         let bytes = match bytes {
@@ -203,7 +206,8 @@ impl Proposer {
         }
     }
 
-    /// Like `acquire`, but returns None if the window is full.
+    /// Reserves room for one more pending operation with a payload of `bytes`, without waiting.
+    /// None if the limit on pending operations or bytes is reached.
     pub fn try_acquire(&self, bytes: usize) -> Option<Permit> {
         let ops = self.ops.clone().try_acquire_owned().ok()?;
         let bytes = match bytes {
@@ -216,7 +220,8 @@ impl Proposer {
         })
     }
 
-    /// Appends an operation to the queue.  `done` is called with its result.
+    /// Queues `op`, with the file data `bytes`, for the leader.  `done` is called with the log
+    /// index and the result once this node has applied it.
     pub fn propose(
         &self,
         op: Op,
@@ -228,7 +233,9 @@ impl Proposer {
         self.propose_checked(op, bytes, options, permit, done, |_| Ok(()));
     }
 
-    /// Like `propose`, but `check` can refuse a mutation under the order lock.
+    /// Queues `op`, with the file data `bytes`, for the leader, unless `check` refuses it.  `done`
+    /// gets the log index and the result, or 0 and the error.  A mutation is checked and queued
+    /// under the lock that orders it with speculative (acknowledged, uncommitted) operations.
     pub fn propose_checked(
         &self,
         op: Op,
@@ -242,7 +249,7 @@ impl Proposer {
             true => Payload::none(),
             false => Payload::new(bytes),
         };
-        // The speculative state does not include this operation.
+        // Speculative results would not reflect this pending mutation, so speculation must stop.
         let _order = op.is_mutation().then(|| self.stop_speculation());
         match check(&op) {
             Ok(()) => self.queue(op, payload, options, permit, done, None),
@@ -250,6 +257,9 @@ impl Proposer {
         }
     }
 
+    /// Appends an operation to the pending ones.  Sends at once if a caller awaits it or a batch is
+    /// full, and otherwise sets a timer, so that several share one log flush.  `speculative` is its
+    /// number if it was acknowledged before its commit; those may wait longer.
     fn queue(
         &self,
         op: Op,
@@ -301,8 +311,9 @@ impl Proposer {
         }
     }
 
-    /// Returns the payload of an entry that this node has proposed: those of the pending operations
-    /// from `origin` on, joined until they reach `len` bytes.  None if they are no longer pending.
+    /// Rebuilds the payload of a log entry that this node has proposed, so that the leader need not
+    /// send it back.  An entry may join several operations, so this joins the payloads from
+    /// sequence number `origin.seq` on, up to `len` bytes.  None if they are no longer pending.
     pub fn pending_payload(&self, origin: Origin, len: u32) -> Option<Payload> {
         let window = self.window.lock();
         let own = window.session == Some(origin.session);
@@ -329,7 +340,8 @@ impl Proposer {
         while self.queued() > most && resolved.changed().await.is_ok() {}
     }
 
-    /// Resumes sending, after the delegations that blocked the first pending operation have ended.
+    /// Resumes sending mutations, which were held up because one of them needed inodes that were
+    /// delegated to other nodes.  Those delegations have now ended.
     pub fn resume(&self) {
         self.window.lock().blocked = false;
         self.wake.notify_one();
@@ -359,9 +371,10 @@ impl Proposer {
         }
     }
 
-    /// Ends the batching delay.  On the leader this submits the unsent operations directly, which
-    /// saves a task switch, unless the task is in the middle of a batch.  The window lock keeps the
-    /// order.  If this node is no longer the leader, the task notices and resends.
+    /// Ends the batching delay, and wakes the sending task.  On the leader (`window.local`) it
+    /// first tries to append the unsent operations to the log itself, which saves a task switch,
+    /// unless the task is in the middle of a batch.  If this node no longer leads, the task
+    /// resends.
     ///
     /// This reads metadata under the window lock, so never propose while holding a metadata view.
     fn send_now(&self, window: &mut Window) {
@@ -383,8 +396,8 @@ impl Proposer {
         }
     }
 
-    /// The client that requested the applied entry, if it is on this node and still awaits the
-    /// result.
+    /// The local fused process that requested the applied entry, if it still awaits the result.
+    /// The entry has one verdict per operation, for consecutive sequence numbers from `origin.seq`.
     pub fn client_of(&self, applied: &Applied) -> Option<ClientId> {
         let origin = applied.origin?;
         let window = self.window.lock();
@@ -397,8 +410,10 @@ impl Proposer {
         pending.done.as_ref().and(pending.client)
     }
 
-    /// Resolves the pending operations that an applied entry contains, and calls their callbacks.
-    /// Called for every entry, in log order.
+    /// Completes this node's pending operations that an applied entry contains: drops their
+    /// speculative (pre-commit) changes, which the applied state now has, and calls their
+    /// callbacks.  Also notices the entry that opens this node's session.  Called for every entry,
+    /// in log order.
     pub fn applied(&self, applied: &Applied) {
         debug_assert!(
             applied.index <= self.leases.acked_index(),
@@ -434,6 +449,8 @@ impl Proposer {
         self.resolved.send_replace((last, applied.index));
     }
 
+    /// Records the ID that the log has given this node's session, and wakes the sending task.  Only
+    /// the first counts: a repeated request may be logged twice.
     fn opened(&self, session: SessionId) {
         let mut window = self.window.lock();
         if window.session.is_none() {
@@ -444,7 +461,9 @@ impl Proposer {
         }
     }
 
-    /// The task that sends pending operations to the leader, until openraft stops.
+    /// The task that sends pending operations to the leader, until openraft stops.  It fails those
+    /// past their deadline, and resends the rest after a change of leader or a lost connection.
+    /// When results stop coming, it queues a Nop whose result reveals lost proposals.
     pub async fn run(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         let mut route = Route::None;
@@ -496,7 +515,8 @@ impl Proposer {
         }
     }
 
-    /// Fails the operations that are past their deadline.  Each becomes a Nop and keeps its seq.
+    /// Fails the pending operations that are past their deadline.  Each becomes a Nop that keeps
+    /// its sequence number, so that a resend cannot execute it after its caller got the error.
     fn expire(&self) {
         let now = Instant::now();
         let mut expired = Vec::new();
@@ -517,8 +537,9 @@ impl Proposer {
         }
     }
 
-    /// Returns the route to `leader`.  If the leader or the term has changed, or the old route may
-    /// have lost a proposal, rewinds the window so that everything pending is resent.
+    /// Returns the route to `leader`: this node's own log, or a link.  If the leader or the term
+    /// has changed, or the old route may have lost a proposal, marks all pending operations as
+    /// unsent (`rewind`).  The state machine ignores duplicates.
     fn update_route(&self, route: Route, leader: Option<NodeId>, new_term: u64) -> Route {
         let me = self.leases.peers.me.node;
         match (leader, route) {
@@ -556,8 +577,9 @@ impl Proposer {
         }
     }
 
-    /// Sends one batch or, while there is no session, the request for one; `session_asked` is the
-    /// time of the last such request.  Returns true if there may be more to send at once.
+    /// Sends the next batch of unsent operations to the leader.  Until the log has opened this
+    /// node's session, sends the request for that instead, once a second; `session_asked` is the
+    /// time of the last one.  Returns true if the caller should call again at once.
     async fn send(
         &self,
         route: &mut Route,
@@ -591,7 +613,7 @@ impl Proposer {
         match route {
             Route::None => return Ok(false),
             Route::Local { .. } => {
-                // No rewind: earlier batches stay in the log while the term lasts.
+                // Retry only this batch: earlier ones stay in the log while the term lasts.
                 if !may_write(&self.raft) || !submit(&self.raft, &self.leases, batch).await {
                     sleep(RETRY).await;
                     return Ok(true);
@@ -614,6 +636,7 @@ impl Proposer {
         Ok(last.is_some())
     }
 
+    /// The proposal that opens this node's session, within which its later proposals are numbered.
     fn open_session(&self) -> Proposal {
         Proposal {
             origin: None,

@@ -80,7 +80,8 @@ impl ReadIndex {
         self.leader() == Some(self.leases.peers.me.node)
     }
 
-    /// A read barrier for the inodes in `scope`.  Needs no request if a read lease covers them.
+    /// Waits until this node has applied every acknowledged change to the inodes in `scope`.  Asks
+    /// the leader for a read index, unless it has granted this node a read lease on them.
     pub async fn wait_for_inodes(
         &self,
         scope: &InodeSet,
@@ -99,7 +100,8 @@ impl ReadIndex {
             .await
     }
 
-    /// Obtains a read index, without waiting until it is applied.
+    /// Obtains Raft's read index, the index that a linearizable read must wait for, without waiting
+    /// until it is applied.  A leader tries to answer itself; otherwise the request task asks.
     pub async fn index(&self, deadline: Instant) -> Result<u64, FsError> {
         let index = match self.raft.is_leader() {
             true => read_index(&self.raft, &self.leases).await,
@@ -172,8 +174,9 @@ async fn request_loop(
     }
 }
 
-/// Asks the current leader, which may be this node, for a read index; a read-heavy follower also
-/// asks for a read lease.  None if no leader can answer now.
+/// Asks the current leader, which may be this node, for a read index; None if no leader can answer
+/// now.  A follower that reads often also asks for a read lease, which spares it these requests for
+/// a short time, provided that all members support that (`SINCE`).
 async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     let leader = raft.server_metrics().borrow_watched().current_leader;
     let Some(leader) = leader else {
@@ -200,8 +203,8 @@ async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     }
 }
 
-/// The leader's reply to a ReadIndex request.  It includes a read lease if `reader` names a
-/// follower that wants one, and one can be granted.
+/// The leader's reply to a ReadIndex request.  `reader` names a follower that also wants a read
+/// lease, which lets it read all inodes but `except` for a short time without asking again.
 pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> PeerMsg {
     let index = read_index(raft, leases).await;
     let reader = reader.filter(|_| index.is_some());
@@ -216,8 +219,9 @@ pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> Pee
     }
 }
 
-/// Grants `node` a read lease if that is safe and cheap.  Returns its ID and the inodes it
-/// excludes.
+/// On the leader: grants follower `node` a read lease, which lets it read without ReadIndex
+/// requests until the lease ends or a write revokes it.  Returns its ID and the inodes that it
+/// excludes.  None if leadership is not certain for that long, or the follower is distant.
 fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, InodeSet)> {
     // The read lease must end before the leader lease does.
     let is_safe = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK - read_lease::LENGTH;
@@ -241,8 +245,9 @@ fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(Lease
     })?
 }
 
-/// On the leader, the index that a read which starts now has to wait for.  None if this node is not
-/// the leader, or cannot confirm that it is.
+/// On the leader, the index that a linearizable read which starts now has to wait for.  Answers at
+/// once while the leader lease holds, which a system suspend or a leadership transfer voids, and
+/// otherwise after a round of heartbeats.  None if this node cannot confirm that it leads.
 pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     let asked = Instant::now();
     let is_leased = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK;
@@ -253,8 +258,7 @@ pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     }
     let (mut acks, mut metrics) = (leases.watch_acks(), raft.server_metrics());
     raft.trigger().heartbeat().await.ok()?;
-    // A majority that acknowledges a request sent after `asked` had elected no other leader by
-    // then.
+    // A majority that acknowledges a request sent after `asked` had no other leader by then.
     let confirmed = async {
         while raft.is_leader() {
             if confirmed_at(raft, leases).is_some_and(|at| at >= asked) {

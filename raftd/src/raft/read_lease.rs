@@ -79,8 +79,10 @@ struct Grant {
 }
 
 impl GrantedLeases {
-    /// Grants `node` a lease, and returns its ID and the inodes that it excludes.  None if any
-    /// inode may change soon, or a lease had to be revoked a moment ago.
+    /// Grants follower `node` a lease to read without asking the leader.  Returns its ID and the
+    /// inodes that it excludes: those being written (the write set).  None if that is all inodes,
+    /// or a lease was revoked a moment ago.  Forgets the node's older leases that the new one
+    /// includes.
     pub fn grant(
         &self,
         meta: &Meta,
@@ -113,18 +115,21 @@ impl GrantedLeases {
         Some((id, except))
     }
 
-    /// Adds the changes of an applied entry to the write set.  Called in log order.
+    /// Excludes from future read leases the inodes that an applied entry has renamed, linked or
+    /// delegated.  Called in log order.
     pub fn applied(&self, meta: &Meta, changes: &[Change]) {
         self.table.lock().write_set.note_applied(meta, changes);
     }
 
-    /// Revokes all leases, and waits until their holders have confirmed that or they have expired.
+    /// Revokes all read leases, and waits until their holders have confirmed that or they have
+    /// expired.  `AcquireGlobal` is not proposed; it only stands for a change to every inode.
     pub async fn revoke_all(&self, peers: &Peers) {
         self.revoke_for(peers, &[&Op::AcquireGlobal]).await;
     }
 
-    /// Revokes the leases on inodes that `ops` may change, and waits until their holders have
-    /// confirmed that or they have expired.  Leases granted from now on exclude those inodes.
+    /// Before the leader logs `ops`: revokes the followers' read leases on inodes that they may
+    /// change, and waits until each is confirmed as revoked or has expired.  Leases granted from
+    /// now on exclude those inodes.
     pub async fn revoke_for(&self, peers: &Peers, ops: &[&Op]) {
         let meta = peers.me.store.meta();
         if self.conflicting(meta, ops).is_empty() {
@@ -145,8 +150,8 @@ impl GrantedLeases {
         }
     }
 
-    /// Adds the inodes that `ops` may change to the write set, and returns the leases that cover
-    /// any.
+    /// Excludes the inodes that `ops` may change from future read leases, and returns the current
+    /// leases that include any of them.  `revoked_at` then pauses new grants for a moment.
     fn conflicting(&self, meta: &Meta, ops: &[&Op]) -> Vec<Grant> {
         let now = Instant::now();
         let mut table = self.table.lock();
@@ -162,6 +167,7 @@ impl GrantedLeases {
 }
 
 impl Grant {
+    /// Asks the follower to give up this read lease, and returns when it can no longer be in use.
     async fn revoke(&self, peers: &Peers) {
         let confirmed = async {
             let link = peers.control(self.node).ok()?;
@@ -200,8 +206,9 @@ struct HeldState {
 }
 
 impl HeldLease {
-    /// Counts a read of the inodes in `scope`.  If the lease covers them, returns the index that
-    /// must be applied first.
+    /// If this follower's read lease covers the inodes in `scope`, returns the index that must be
+    /// applied before they are read; None if the leader must be asked.  Also counts reads per
+    /// second, since only a node that reads often asks for a lease.
     pub fn check(&self, scope: &InodeSet) -> Option<u64> {
         let now = boottime().ok()?;
         let mut lease = self.lease.lock();
@@ -224,7 +231,9 @@ impl HeldLease {
         lease.was_read_heavy || lease.reads >= READ_HEAVY
     }
 
-    /// Takes a lease that was requested at boot time `asked`, unless it is already revoked.
+    /// Stores a read lease from the leader, unless its revocation has overtaken it.  It lasts
+    /// LENGTH from `asked`, the boot time of the request, and allows reads of all inodes but
+    /// `except` once `index` is applied.
     pub fn accept(&self, id: LeaseId, index: u64, except: InodeSet, asked: Duration) {
         let mut lease = self.lease.lock();
         if id > lease.revoked {

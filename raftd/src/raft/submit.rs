@@ -31,9 +31,10 @@ const LEASE_GRACE: Duration = Duration::from_secs(2);
 /// Interval at which a waiting batch checks the lease and the log's queue again.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// On the leader, revokes the read leases that conflict with a batch, stamps each proposal with the
-/// time, and appends them to the log in order.  Returns false if this node is not the leader.  A
-/// part of the batch may be logged even then; that is harmless, as resends keep their seqs.
+/// On the leader, stamps each proposal with the time and appends it to the log, in order.  First
+/// waits while too much of the log is unflushed, and revokes the followers' read leases on inodes
+/// that the batch may change.  Returns false if this node is not the leader.  A part of the batch
+/// may be logged even then; the state machine recognizes a resend by its sequence number.
 pub async fn submit(raft: &Raft, leases: &Leases, batch: Vec<Proposal>) -> bool {
     let peers = &leases.peers;
     let log = peers.me.store.log();
@@ -76,7 +77,8 @@ pub(super) fn may_write(raft: &Raft) -> bool {
     lease_age(raft).is_some_and(|age| age < LEASE)
 }
 
-/// Like `may_write`, but waits for the renewal of a lease that has just expired.
+/// Whether this node is the leader and a quorum has acknowledged it within LEASE, without which
+/// openraft drops proposals.  Waits up to LEASE_GRACE for the renewal of an expired lease.
 async fn await_lease(raft: &Raft) -> bool {
     loop {
         match lease_age(raft) {

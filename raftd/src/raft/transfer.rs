@@ -45,8 +45,9 @@ pub enum Target {
     Healthy(Option<NodeId>),
 }
 
-/// If this node is the leader, transfers leadership.  Returns whether a transfer was begun.
-/// Transfers run one at a time, since two targets would depose each other.
+/// If this node is the leader, transfers leadership to a voter that has all committed entries; a
+/// named target gets a moment to catch up.  Returns whether a transfer was begun.  Transfers run
+/// one at a time, since two targets would depose each other.
 pub async fn transfer_leadership(consensus: &Consensus, to: Target) -> bool {
     let (raft, peers, leases) = (&consensus.raft, &consensus.peers, &consensus.leases);
     let _alone = leases.transferring.lock().await;
@@ -63,7 +64,7 @@ pub async fn transfer_leadership(consensus: &Consensus, to: Target) -> bool {
             None => return false,
         }
     };
-    // The target will not wait for the end of this node's leases, so end them first.
+    // The target will not wait for the leader lease or the read leases to end, so end them.
     leases.void_for_transfer(raft.metrics().borrow_watched().current_term);
     leases.granted.revoke_all(peers).await;
     if raft.trigger().transfer_leader(target).await.is_err() {

@@ -20,19 +20,20 @@ use crate::peer::Peers;
 use common::fs::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
-/// Whether this node may vote for a candidate whose log ends at `last`.
+/// Whether this node may vote for a candidate whose log ends at `last`.  A node with an emptied or
+/// restored data directory could help to elect a leader that lacks committed entries.  So its peers
+/// must first have checked for both, and the candidate must have all that they know to be
+/// committed.
 pub fn may_vote(raft: &Raft, peers: &Peers, last: u64) -> bool {
     unknown_voters(raft, peers).is_empty()
         && !awaits_rollback_check(raft, peers)
         && peers.may_vote_for(last)
 }
 
-/// The voters in dfsd.conf with which this node has never completed a handshake.
-///
-/// If this node has an empty data directory under an old node ID, a peer notices that in the
-/// handshake, and any one of them may be the last that remembers.  A replaced node need not
-/// wait, because the cluster knows its state (cluster/replace.rs), and a node that joined with
-/// a token has a new ID.
+/// The voters in dfsd.conf with which this node has never completed a handshake.  It must not vote
+/// until there are none: if its data directory was emptied, any one of them may be the last that
+/// remembers the old one.  The cluster already knows of the loss if a node went through `dfsctl
+/// replace`, and a node that joined with a token has a new ID.
 pub fn unknown_voters(raft: &Raft, peers: &Peers) -> Vec<NodeId> {
     let m = raft.metrics();
     let m = m.borrow_watched();
@@ -51,9 +52,9 @@ pub fn unknown_voters(raft: &Raft, peers: &Peers) -> Vec<NodeId> {
         .collect()
 }
 
-/// Whether a running voter has yet to tell how much of the log this node once had
-/// (peer/rollback.rs).  Two rolled-back nodes of three would be a majority that has forgotten
-/// committed entries.
+/// Whether a running voter has yet to tell this node, after its start, how much of the log it once
+/// had.  Until then it must not vote: two of three nodes that were restored from backups would be a
+/// majority that has forgotten committed entries.
 pub fn awaits_rollback_check(raft: &Raft, peers: &Peers) -> bool {
     let m = raft.metrics();
     let m = m.borrow_watched();

@@ -16,7 +16,7 @@
 //! logged but unapplied entries may change, delegated ones, and recently changed ones, which are
 //! likely to change again.
 //!
-//! Inodes are collected in periods.  A closed period is dropped once CALM has passed since its last
+//! Inodes are collected in periods.  A closed one is dropped once SETTLE has passed since its last
 //! proposal, so that all its entries are in the log, and those entries are applied.
 //!
 //! When the leader logs an operation on a name, it does not know which inode the name will have at
@@ -73,8 +73,10 @@ impl Default for WriteSet {
 }
 
 impl WriteSet {
-    /// Returns the write set.  Closes the current period if no closed one is left, and drops the
-    /// closed one if its entries are applied.
+    /// The inodes that are being written, which a read lease must exclude.  They age out in two
+    /// generations: the current period (`scope`) and a closed one.  The closed one is dropped when
+    /// its proposals must all be in the log (after SETTLE) and are applied; the next call then
+    /// closes the current one.
     pub fn inodes(&mut self, v: &View<'_>, log: LogProgress, now: Instant) -> InodeSet {
         let mut closed = self.closed.take().unwrap_or_else(|| self.end_period(v));
         if closed.logged.is_none_or(|at| at + SETTLE <= now) {
@@ -88,7 +90,8 @@ impl WriteSet {
         scope
     }
 
-    /// Starts a new period that contains only the delegated inodes, and returns the old one.
+    /// Starts a new period of collecting written inodes, and returns the old one, whose last log
+    /// index is not known yet.  Delegated inodes carry over: they may be written at any time.
     fn end_period(&mut self, v: &View<'_>) -> Period {
         self.unallocated = or_all(delegation::unallocated(v));
         Period {
@@ -98,7 +101,9 @@ impl WriteSet {
         }
     }
 
-    /// Adds the inodes that `ops` may change, and returns them.  Called before `ops` are logged.
+    /// Before `ops` are logged: adds the inodes that they may change to the set that read leases
+    /// exclude, and returns them.  Any change also adds all unallocated inode numbers, which stand
+    /// for the files that it may create.
     pub fn note_proposed(&mut self, meta: &Meta, ops: &[&Op], now: Instant) -> InodeSet {
         self.logged = Some(now);
         if self.scope.is_all() {
@@ -114,8 +119,9 @@ impl WriteSet {
         changed
     }
 
-    /// Adds the inodes that an applied entry has renamed, linked or delegated.  If it has moved a
-    /// directory, adds all inodes.
+    /// Adds the inodes that an applied entry has renamed, linked or delegated to the set that read
+    /// leases exclude: a later entry, already logged, may reach them by their new name.  If a
+    /// directory has lost a name but still exists, it was moved, which affects all inodes.
     pub fn note_applied(&mut self, meta: &Meta, changes: &[Change]) {
         let gives = |change: &Change| matches!(change, Change::Entry { .. } | Change::Delegated(_));
         if self.scope.is_all() || !changes.iter().any(gives) {
@@ -139,6 +145,7 @@ impl WriteSet {
         }
     }
 
+    /// Adds inodes to the set.  If it becomes too fragmented, it is replaced by all inodes.
     fn add(&mut self, scope: &InodeSet) {
         self.scope.add(scope);
         if self.scope.ranges() > RANGES_MAX {
@@ -147,11 +154,12 @@ impl WriteSet {
     }
 }
 
+/// Treats unreadable metadata as "all inodes", the safe answer for what a read lease excludes.
 fn or_all(scope: Result<InodeSet, MetaError>) -> InodeSet {
     scope.unwrap_or_else(|_| InodeSet::all())
 }
 
-/// The inodes of all delegations.
+/// The inodes for which some node has a write delegation, and so may change without notice.
 fn delegated(v: &View<'_>) -> Result<InodeSet, MetaError> {
     let mut held = InodeSet::default();
     // The holder of a revoked delegation may still log what it has acknowledged.
@@ -161,8 +169,9 @@ fn delegated(v: &View<'_>) -> Result<InodeSet, MetaError> {
     Ok(held)
 }
 
-/// The inodes that `op` may change, apart from delegated and newly created ones.  None if it
-/// changes no others.
+/// The inodes whose read leases must be revoked before `op` is logged, apart from new inodes.  None
+/// for locks and housekeeping, and for a batch under a write delegation, whose inodes no lease
+/// covers.  All inodes for any other operation that reads must observe.
 fn may_change(v: &View<'_>, op: &Op) -> Option<InodeSet> {
     match op {
         Op::Batch { .. } | Op::ReleaseDelegation { .. } => None,

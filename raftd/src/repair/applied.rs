@@ -22,7 +22,8 @@ use std::time::Duration;
 pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const POLL: Duration = Duration::from_millis(10);
 
-/// The index of the last entry that is completely applied.
+/// The index of the last entry that is completely applied.  Apply records a state digest after each
+/// entry; before the first, the checkpoint gives the index.
 pub fn applied_index(store: &Store) -> u64 {
     let last = store.digests().last().map_or(0, |digest| digest.index);
     last.max(store.checkpointed().index().unwrap_or(0))
@@ -47,8 +48,9 @@ pub(super) async fn wait_replayed(store: &Store) {
     while !wait_applied(store, known).await {}
 }
 
-/// Whether files may be newer than their checksums.  Before a crash, apply may have gone beyond the
-/// commit index that the log has recorded.
+/// Whether backing files may be newer than their checksums, so that a mismatch proves nothing.
+/// That holds until this node has applied the log that it had at the start, all of which may have
+/// been written before a crash, and the entries that data copied from a peer may include.
 pub(super) fn is_replaying(store: &Store) -> bool {
     let last = [store.log().recovered().last, store.log().last()];
     let tail = last.map(|id| id.map_or(0, |id| id.index)).into_iter().min();

@@ -45,7 +45,9 @@ pub(super) const RETRY_SOON: Duration = Duration::from_millis(20);
 /// An unverified block is accepted if no peer could check it for this long.
 const UNVERIFIED_MAX: Duration = Duration::from_secs(10);
 
-/// Whether these bytes of an extent have a checksum mismatch.  Unverified blocks have none.
+/// Whether `bytes`, the result of reading an extent (1 MiB of a file), show damage: an unreadable
+/// or missing file, or a block that fails its checksum.  Blocks whose checksum is in doubt after a
+/// crash (UNVERIFIED) do not count.
 pub fn mismatches(store: &Store, (ino, extent): ExtentId, bytes: &io::Result<Vec<u8>>) -> bool {
     let bytes = match bytes {
         Ok(bytes) => bytes,
@@ -59,7 +61,8 @@ pub fn mismatches(store: &Store, (ino, extent): ExtentId, bytes: &io::Result<Vec
     blocks.any(|(block, recorded)| recorded != UNVERIFIED && !verify_blocks(block, &[recorded]))
 }
 
-/// Whether an extent is corrupt on the disk.  Pauses apply, so that no write is half done.
+/// Whether an extent (1 MiB of a file) is certainly corrupt on the disk.  Pauses apply, so that no
+/// write is half done.  False if that fails, or while file data and checksums need not agree.
 pub fn is_corrupt(store: &Store, at: ExtentId) -> bool {
     let (ino, extent) = at;
     let between = store.between_entries_blocking();
@@ -71,7 +74,9 @@ pub fn is_corrupt(store: &Store, at: ExtentId) -> bool {
     extent_len(store, ino, extent).is_ok_and(|len| len > 0 && fails(len))
 }
 
-/// Task: repairs the reported extents one by one, and postpones those that fail.
+/// Task: repairs the extents (1 MiB of a file) that readers or the scrub have reported as damaged,
+/// one by one, and postpones those that fail.  `next` returns an error if none is due, with the
+/// time at which one will be.
 pub async fn run(consensus: Consensus) {
     wait_replayed(&consensus.store).await;
     let damage = &consensus.store.damage;
@@ -126,13 +131,15 @@ struct LocalExtent {
 }
 
 impl LocalExtent {
-    /// Whether all suspect blocks are merely unverified after a crash, and so may be intact.
+    /// Whether no suspect block is known to be corrupt: all merely have a checksum that is in doubt
+    /// after a crash (UNVERIFIED).
     fn is_only_unverified(&self) -> bool {
         let recorded = |n: &usize| self.recorded.get(*n) == Some(&UNVERIFIED);
         self.suspect.iter().all(recorded)
     }
 
-    /// A stand-in for a peer's reply that confirms the unverified blocks and no others.
+    /// A stand-in for a peer's reply, for when no peer can check the blocks whose checksum is in
+    /// doubt after a crash (UNVERIFIED).  It confirms those as they are, and repairs no others.
     fn accept_unverified(&self) -> Blocks {
         let state = |recorded: &u32| match *recorded {
             UNVERIFIED => Block::Same,
@@ -146,7 +153,8 @@ impl LocalExtent {
     }
 }
 
-/// Reads an extent block by block, and finds the blocks that need repair.
+/// Reads an extent (1 MiB of a file) block by block.  Returns the hash of each block, for a peer to
+/// compare, and as `suspect` those that are unreadable or do not match their recorded checksum.
 fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
     let len = extent_len(store, ino, extent)?;
     let blocks = u64::from(len).div_ceil(BLOCK);
@@ -188,7 +196,8 @@ fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
     })
 }
 
-/// The number of bytes that a file has in `extent`; 0 if it has no backing file.
+/// The number of bytes that a file has in its 1 MiB extent number `extent`; 0 if it has no backing
+/// file on the local disk.
 pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result<u32> {
     let inode = inode::get(&store.meta().read(), ino).map_err(io::Error::other)?;
     let size = match inode.map(|inode| inode.contents) {
@@ -198,7 +207,10 @@ pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result
     Ok(size.saturating_sub(extent * EXTENT_BYTES).min(EXTENT_BYTES) as u32)
 }
 
-/// Examines one extent, and asks the peers in turn for its suspect blocks.
+/// Repairs one extent (1 MiB of a file): finds its bad blocks, and asks the peers in turn for
+/// copies.  `between_entries` pauses apply; `watch` records the blocks that apply writes meanwhile,
+/// which are left alone.  Blocks whose checksum is only in doubt after a crash (UNVERIFIED) are
+/// accepted as they are if no peer exists, or none has checked them in time.
 async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome> {
     let (store, (ino, extent)) = (&consensus.store, at);
     let after = match store.between_entries().await {
@@ -253,7 +265,7 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
                 continue;
             }
         };
-        // The last of these entries is only an upper bound, and may never be committed.
+        // The peer's data may be ahead of this node.  `upto` itself may never be committed.
         if !wait_applied(store, blocks.upto.saturating_sub(1)).await {
             return Ok(RepairOutcome::Retry);
         }
@@ -268,8 +280,10 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     Err(last)
 }
 
-/// Repairs the suspect blocks of `local` from a peer's reply, and records their checksums.  Apply
-/// must be paused.  An error means that this reply could not repair all of them.
+/// Repairs the suspect blocks of an extent from a peer's reply, and records their checksums.  Apply
+/// must be paused.  A block that apply has written since it was examined is skipped, and causes
+/// Retry.  Values up to UNVERIFIED are markers, not checksums.  An error means that this reply
+/// could not repair all blocks.
 fn write_blocks(
     store: &Store,
     at: ExtentId,

@@ -30,8 +30,9 @@ const REQUEST_AFTER: Duration = Duration::from_secs(8);
 /// The least time between two requests to one node: if one resync did not help, nor will more.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Task: on the leader, tells a diverged member to resync.  It tells only one at a time, and only
-/// if the cluster can spare it, because a bug could make all nodes diverge.
+/// Task: on the leader, tells a member whose metadata checksum differs from the majority's to
+/// replace its state with a snapshot (a resync).  It tells only one at a time, and only if the
+/// cluster can spare it, because a bug could make all nodes diverge.
 pub async fn watch_peers(consensus: Consensus) {
     let mut diverged: Option<(NodeId, Instant)> = None;
     let mut requested: HashMap<NodeId, Instant> = HashMap::new();
@@ -68,8 +69,9 @@ pub async fn watch_peers(consensus: Consensus) {
 
 const EXCHANGE_TIME: Duration = Duration::from_secs(3);
 
-/// Returns when the leader has reported that this node has diverged, that still holds with a
-/// recomputed digest, and the cluster can spare this node.
+/// Returns when this node should replace its state with a snapshot: the leader has reported that
+/// its metadata checksum (digest) differs from the majority's, that still holds after it is
+/// recomputed, and the cluster can spare this node.
 pub(super) async fn wait_diverged(consensus: &Consensus) {
     let (peers, meta) = (&consensus.peers, consensus.store.meta());
     loop {

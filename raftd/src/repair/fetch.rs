@@ -32,8 +32,8 @@ pub async fn request(consensus: &Consensus, node: NodeId, msg: PeerMsg) -> io::R
     answer.map_err(|e| io::Error::new(e.kind(), format!("node {node}: {e}")))
 }
 
-/// Fetches file data from the peers in turn, beginning with number `attempt`, until one replies.  A
-/// reply with corrupt blocks is accepted only after two tries per peer.
+/// Fetches file data from the peers in turn, starting with the one that `attempt` selects, and
+/// retries forever.  A reply with corrupt blocks is accepted only after two tries per peer.
 pub(super) async fn fetch_blocks(
     consensus: &Consensus,
     mut attempt: usize,

@@ -56,8 +56,10 @@ const TRIES: u32 = 5;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Returns when raftd must restart: after this node has found that it needs a resync and has marked
-/// that on disk, or, if it was started so marked, after the rejoin or the transfer.
+/// Drives a resync, the replacement of this node's state by a peer's snapshot, and returns whenever
+/// raftd must restart.  Normally it waits until a resync is needed, and marks that on disk.  If
+/// raftd was started so marked, it does the transfer, or first gets a new node ID if the Raft log
+/// was lost.
 pub async fn watch(consensus: &Consensus, progress: &Progress) {
     match consensus.store.is_resyncing() {
         true => match consensus.store.rejoin_id() {
@@ -86,8 +88,9 @@ async fn wait_log_gone(consensus: &Consensus) {
     }
 }
 
-/// Returns when the metadata are corrupt and the cluster can spare this node.  Under the same
-/// condition, quarantines a corrupt log.
+/// Returns when the metadata are corrupt and the cluster can continue without this node while it
+/// fetches a snapshot.  If the Raft log is corrupt instead, `quarantine_wal` sets it aside and
+/// restarts raftd; otherwise that call does nothing.
 async fn wait_corrupt(consensus: &Consensus) {
     let me = consensus.id();
     while consensus.store.meta().alarm().is_none() || !can_spare(consensus, me) {
@@ -106,7 +109,9 @@ async fn retry(mut what: impl FnMut() -> io::Result<()>) {
     }
 }
 
-/// Transfers metadata and file data, starting over after each error, and marks them complete.
+/// Copies a snapshot from the peers, metadata and then file data, starting over with backoff after
+/// each error.  Then records on disk that it is complete, and `upto`, the last log entry whose
+/// writes the copied data may include.
 async fn resync(consensus: &Consensus, progress: &Progress) {
     let mut logged = String::new();
     let (mut attempt, mut pause) = (0, PAUSE_MIN / 2);
@@ -134,8 +139,9 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
     log_info!("resync: complete");
 }
 
-/// Copies a peer's checkpoint into a new database and checks its digest.  The first attempt asks
-/// the leader, which retains the log; later ones ask the other peers in turn.
+/// Copies a peer's last metadata checkpoint, in parts, into a new database, and verifies its
+/// overall checksum.  The first `attempt` asks the leader, which retains the log; later ones ask
+/// the other peers in turn.
 async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<Meta> {
     let mut sources = consensus.peers.sources();
     let leader = consensus.metrics().current_leader;

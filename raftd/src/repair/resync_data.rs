@@ -162,8 +162,10 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Fetches all stale files and syncs them.  Returns the last entry whose effects they may
-    /// contain; this node must not serve reads before it has applied that entry.
+    /// Brings the backing files up to the metadata of a received snapshot: fetches the extents that
+    /// differ, pausing while the cluster is busy, and syncs them.  The peers send current data, so
+    /// this returns the last log entry whose writes they may include; this node must not serve
+    /// reads before it has applied that entry.
     pub async fn run(mut self) -> io::Result<u64> {
         debug_assert!(self.store.is_resyncing(), "files change outside the log");
         self.snapshot_index = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
@@ -240,7 +242,8 @@ impl<'a> DataTransfer<'a> {
         self.is_busy
     }
 
-    /// Removes or shortens backing files as the new metadata say, before more space is needed.
+    /// Removes or shortens the backing files that the snapshot's metadata (`new`) no longer need,
+    /// to make room before anything is fetched.  They are spread over 256 directories.
     fn free_space(&mut self) -> io::Result<()> {
         let data = self.store.data();
         for dir in 0..=u8::MAX {
@@ -261,7 +264,9 @@ impl<'a> DataTransfer<'a> {
         Ok(())
     }
 
-    /// The extents for the next fetch; empty when everything has been requested.
+    /// Collects the allocated extents (1 MiB each) of outdated files for the next request to a
+    /// peer, with the hashes of the local blocks, so that only differing ones are sent.  Zeroes the
+    /// holes between the extents on the way.  Empty when everything has been requested.
     fn next_extents(&mut self) -> io::Result<Vec<RequestedExtent>> {
         let (mut requested, mut bytes) = (Vec::new(), 0);
         while bytes < FETCH_BYTES_MAX && requested.len() < EXTENTS_MAX {
@@ -307,7 +312,8 @@ impl<'a> DataTransfer<'a> {
         Ok(requested)
     }
 
-    /// The next stale file.  On its first visit, its backing file is set to the new size.
+    /// The next file whose local data are outdated; None if there is no more.  On its first visit,
+    /// its backing file is set to the new size, and its old checksums are dropped.
     fn next_file(&mut self) -> io::Result<Option<StaleFile>> {
         while self.files.is_empty() {
             let Some(from) = self.next else {
@@ -325,8 +331,9 @@ impl<'a> DataTransfer<'a> {
         Ok(file)
     }
 
-    /// Compares a batch of inodes, starting at `from`, with the old metadata, and queues the files
-    /// that differ.
+    /// Compares a batch of the snapshot's inodes, starting at `from`, with this node's old
+    /// metadata, and queues the files whose data must be fetched.  Unchanged files keep their data
+    /// and checksums; a file without a backing file has all its contents in the metadata.
     fn find_stale_files(&mut self, from: InodeNo) -> Result<(), MetaError> {
         let inodes = inode::list(&self.new.read(), from, INODES)?;
         self.next = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
@@ -364,7 +371,8 @@ impl<'a> DataTransfer<'a> {
         self.keep_checksums(&same).map_err(MetaError::Io)
     }
 
-    /// Copies the checksums of unchanged files to the new database.
+    /// Copies the block checksums of unchanged files from the old metadata to the new.  Only those
+    /// of the first IN_RECORD blocks are stored there; the rest are in a file that stays in place.
     fn keep_checksums(&self, same: &[InodeNo]) -> io::Result<()> {
         let store = self.store;
         for ino in same {
@@ -379,7 +387,7 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Commits the checksums collected so far to the new database.
+    /// Writes the block checksums that were collected in memory (the overlay) to the new database.
     fn commit_checksums(&self) -> io::Result<()> {
         match self.new.overlay_bytes() > 0 && self.new.freeze() {
             true => self.new.commit_frozen().map_err(io::Error::other),
@@ -387,7 +395,8 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// The hash and the checksum of each local block in a range; none after a read error.  Reads
+    /// For each local block in a range, the hash that a peer compares with its copy, and the
+    /// checksum to record if they match.  Empty after a read error, so that all is fetched.  Reads
     /// the disk, because the page cache may hold data that never reached it.
     fn read_local(&self, ino: InodeNo, offset: u64, len: u64) -> (Vec<BlockSum>, Vec<u32>) {
         let data = self.store.data();
@@ -405,7 +414,8 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Zeroes the range between the last requested extent and byte `upto`, which is a hole.
+    /// Zeroes an old backing file from the end of the last requested extent to byte `upto`: the
+    /// snapshot has a hole there.
     fn punch_hole(&self, file: &StaleFile, upto: u64) -> io::Result<()> {
         match file.exists && upto > file.done {
             true => {
@@ -416,7 +426,9 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Writes a peer's reply to the backing files, and syncs them from time to time.
+    /// Writes a peer's reply to the backing files, and syncs them from time to time, more often
+    /// while the cluster is busy.  Blocks that were not sent still get their disk space
+    /// (`reserve`).
     fn store_blocks(&mut self, requested: &[RequestedExtent], blocks: &Blocks) -> io::Result<()> {
         let mut bytes = blocks.bytes.bytes()?;
         if requested.len() != blocks.states.len() {
@@ -451,8 +463,10 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Writes the blocks of one extent, taking their data from the front of `bytes`.  Also records
-    /// their checksums, so that reads are verified from the start.
+    /// Applies a peer's reply for one extent, run by run of blocks with the same state: keeps the
+    /// local block (Same), zeroes it, or writes data from the front of `bytes` (Included).  Corrupt
+    /// means that the peer has no intact copy.  Also records the checksums, so that reads are
+    /// verified from the start.
     fn store_extent(
         &self,
         requested: &RequestedExtent,
@@ -504,8 +518,9 @@ impl<'a> DataTransfer<'a> {
         )
     }
 
-    /// The checksums for `count` blocks that no peer has intact.  A local block that matches the
-    /// peer's checksum `known` is kept; any other is marked so that reading it fails.
+    /// The checksums to record for `count` blocks, from block `from`, that no peer has intact.  A
+    /// local block that matches `known`, the checksum that the peer had recorded, is kept.  Any
+    /// other gets the marker BAD, so that reading it fails.
     fn judge_corrupt(&self, ino: InodeNo, from: u64, count: u64, known: u32) -> Vec<u32> {
         let data = self.store.data();
         let sum = |block| {
@@ -527,7 +542,8 @@ impl<'a> DataTransfer<'a> {
         sums
     }
 
-    /// Allocates disk space for the blocks that the metadata count as allocated, even if zero.
+    /// Preallocates each run of blocks that the extent's bitmap marks as allocated, even if they
+    /// are zero, so that later writes to them cannot run out of space.
     fn reserve(&self, requested: &RequestedExtent) -> io::Result<()> {
         let (data, extent) = (self.store.data(), &requested.extent);
         let mut at = 0;
@@ -547,7 +563,8 @@ impl<'a> DataTransfer<'a> {
         Ok(())
     }
 
-    /// Makes the changed backing files durable, and unlinks the removed ones.
+    /// Makes the changed backing files durable, and unlinks the removed ones.  Those that could not
+    /// be unlinked yet are queued for the next time.
     fn sync(&mut self) {
         let data = self.store.data();
         let dirty = data.take_dirty();

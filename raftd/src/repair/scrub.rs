@@ -48,8 +48,9 @@ const CHECKSUM_BYTES: usize = 256;
 /// Bytes of new checksums after which a checkpoint is requested.
 const UNSYNCED_MAX: usize = 4 << 20;
 
-/// Task: scrubs all files, then the metadata and the log, and repeats.  It begins at a random
-/// inode, so that everything is covered even if raftd restarts often.
+/// Task: reads all file data, then the metadata and the Raft log, to find corruption, and repeats.
+/// It begins at a random inode, so that everything is covered even if raftd restarts often.
+/// `unsynced` counts the bytes of newly computed checksums that await a checkpoint.
 pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     let (store, conf) = (&*store, &conf);
     wait_replayed(store).await;
@@ -63,7 +64,7 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
             store.trigger_checkpoint();
             unsynced = 0;
         }
-        // Inline files cause no throttling, so pause between batches.
+        // Files stored in their inode are not throttled below, so pause between batches.
         sleep(RETRY_SOON).await;
         let Some(first) = from.filter(|_| !store.is_witness()) else {
             from = Some(InodeNo(0));
@@ -88,7 +89,8 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     }
 }
 
-/// Verifies the log segments, which lagging peers and the next start depend on.
+/// Verifies the checksums of the Raft log's segments, piece by piece at the configured rate.
+/// Lagging peers and the next start depend on them.
 async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
     let (mut after, mut at) = (SegmentId::default(), SegmentId::default());
     let mut from = ScrubPos::default();
@@ -113,8 +115,9 @@ async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
     }
 }
 
-/// Reads every record of the last checkpoint, which verifies its checksum, and compares the digest
-/// of all records with the stored one, which detects missing records.
+/// Reads every metadata record of the last checkpoint, which verifies its checksum, and compares
+/// the digest of all records with the stored one, which detects missing records.  Sleeps ten times
+/// as long as it reads.  Gives up if a peer needs the one read transaction (the export).
 async fn scrub_metadata(store: &Store) {
     let meta = store.meta();
     let (mut scan, mut is_open) = (MetaScan::default(), meta.begin_export(SCRUB_EXPORT));
@@ -143,7 +146,9 @@ struct MetaScan {
 }
 
 impl MetaScan {
-    /// Reads records for one time slice.  False if the export was taken over for a resync.
+    /// Adds metadata records to the running digest for one time slice, and keeps the stored digest
+    /// and log position when it passes them.  False if the read transaction (the export) was taken
+    /// over to serve a peer a snapshot.
     fn advance(&mut self, meta: &Meta, began: Instant) -> Result<bool, MetaError> {
         let from = std::mem::take(&mut self.next);
         meta.read_export(SCRUB_EXPORT, &from, |key, value| {
@@ -161,7 +166,8 @@ impl MetaScan {
         })
     }
 
-    /// Whether the checkpoint has a digest for its position, and the records do not match it.
+    /// Whether the digest computed from the scanned records differs from the stored one.  That is 8
+    /// bytes followed by a log position, and counts only if the checkpoint has the same position.
     fn has_mismatch(&self) -> bool {
         let stored = self.digest.split_first_chunk();
         let stored = stored.filter(|(_, applied)| *applied == self.applied);
@@ -169,7 +175,8 @@ impl MetaScan {
     }
 }
 
-/// Scrubs the extents of one file.  Returns the approximate size of the new checksums.
+/// Verifies each allocated extent of a file against its checksums, at the configured rate.  Returns
+/// the approximate bytes of checksums that it has added for blocks that had none.
 async fn scrub_file(store: &Store, conf: &watch::Receiver<Conf>, ino: InodeNo) -> usize {
     let (mut next, mut unsynced) = (0, 0);
     loop {
@@ -213,8 +220,9 @@ fn is_within(hours: Option<(u64, u64)>, hour: u64) -> bool {
     })
 }
 
-/// Verifies one extent, reports it if damaged, and records missing checksums.  An extent that is
-/// written meanwhile is skipped.  Returns the bytes read and the size of new checksums.
+/// Verifies one extent (1 MiB of a file), queues it for repair if damaged, and records checksums
+/// for blocks that have none.  An extent that apply writes meanwhile is skipped; `between_entries`
+/// pauses apply for the rest.  Returns the bytes read and the approximate size of new checksums.
 async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usize)> {
     let (at, len) = ((ino, extent), extent_len(store, ino, extent)?);
     if len == 0 {

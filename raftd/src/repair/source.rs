@@ -72,9 +72,10 @@ pub async fn serve_metadata(
     }
 }
 
-/// Opens a snapshot for peer `to` and returns its ID.  The peer will need the log after it.  From
-/// now on the leader retains the log, but an earlier compaction index may already be committed, so
-/// the snapshot must be a checkpoint of at least the current commit index.
+/// Opens a metadata snapshot for peer `to`, and returns its random ID; None on timeout or while
+/// another peer reads one.  The peer will need the log after the snapshot.  From now on that is
+/// retained, but the purge of any committed entry may already be decided, so this first waits for a
+/// checkpoint at the current commit index.
 async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
     let Consensus {
         raft,
@@ -140,8 +141,9 @@ pub fn unpack(mut bytes: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
     Some(records)
 }
 
-/// Returns the requested extents once this node has applied entry `fetch.after`.  None if the
-/// request is too large or cannot be served now.
+/// Serves a peer's request for file data, once this node has applied entry `fetch.after`.  The data
+/// are current, so the reply names the last entry whose writes they may include (`upto`).  None if
+/// the request is too large or cannot be served now.
 pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
     let lens = fetch.extents.iter().map(|extent| u64::from(extent.len));
     let is_too_much = lens.sum::<u64>() > FETCH_BYTES_MAX || fetch.extents.len() > EXTENTS_MAX;
@@ -169,8 +171,10 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
     }
 }
 
-/// Classifies each block of an extent for the requesting peer, and appends to `bytes` those that it
-/// lacks.  A block that is corrupt here is never sent, and is reported for repair.
+/// Classifies each block of an extent for the requesting peer: Same if the peer's hash matches,
+/// Zeros, or Included, whose data are appended to `bytes`.  A block that is corrupt here is never
+/// sent, and is queued for repair.  In place of a checksum, BAD marks an unreadable block, UNKNOWN
+/// one without a checksum, and UNVERIFIED one whose checksum is in doubt after a crash.
 fn read_extent(
     store: &Store,
     extent: &ExtentRequest,

@@ -115,8 +115,9 @@ fn corrupt(node: NodeId) -> DigestSum {
     DigestSum(u64::MAX / 2 - node.0)
 }
 
-/// Digests the keys from `from` up to `to`: either records or extents, at most `factor` times the
-/// usual number.
+/// Computes a digest for each key from `from` up to `to`, for comparison between nodes.  Metadata
+/// records come first; keys that begin with CONTENTS stand for extents of file data.  One call
+/// returns only one kind, and at most `factor` times the usual number; `next` says where to go on.
 fn read_range(
     store: &Store,
     node: NodeId,
@@ -142,7 +143,8 @@ fn read_range(
     }
 }
 
-/// Adds the digests of up to `STEP` records to `items`.  Returns the key at which to continue.
+/// Adds the digests of up to `STEP` metadata records, of the kinds in TAGS, to `items`.  A damaged
+/// record gets a value unique to `node`.  Returns the key at which to continue; None at `to`.
 fn read_records(
     store: &Store,
     node: NodeId,
@@ -184,7 +186,9 @@ struct DataRange {
     len: usize,
 }
 
-/// Digests up to `max` extents of backing files, reading the disk and not the page cache.
+/// Computes the digests of up to `max` extents of file data between two keys, reading the disk and
+/// not the page cache.  A corrupt or unreadable extent gets a value unique to `node`, so that it
+/// matches no other node's.
 fn read_contents(
     store: &Store,
     node: NodeId,
@@ -217,7 +221,9 @@ fn read_contents(
     Ok(found)
 }
 
-/// Lists up to `max` allocated extents between two keys, and sets `next` if there are more.
+/// Lists up to `max` allocated extents between two keys, each with its key and byte range, and sets
+/// `next` if there are more.  The key of an extent's data is that of its metadata record, with the
+/// tag CONTENTS in place of EXTENT.
 fn extents(
     store: &Store,
     from: &[u8],
@@ -266,8 +272,9 @@ fn extents(
     Ok(found)
 }
 
-/// Serves a verify request: the digest of a key range, and of each key if `range.each`.  None if
-/// this node cannot answer.
+/// Serves dfsctl verify: once entry `range.after` is applied, returns the digest of a range of
+/// metadata or file data, and with `range.each` that of each key.  Only then are corrupt extents
+/// queued for repair, or they would be gone before they could be named.  None on failure.
 pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> Option<RangeDigest> {
     if range.from.len().max(range.to.len()) > KEY_MAX {
         return None;
@@ -331,7 +338,8 @@ impl Verify {
         }
     }
 
-    /// Compares all ranges, unless the client disconnects or there are too many differences.
+    /// Runs dfsctl verify: compares the metadata and file data of all nodes, range by range, and
+    /// reports to the client.  Ends early if that disconnects or there are too many differences.
     pub async fn run(mut self) {
         let mut from = Vec::new();
         while !self.nodes.is_empty() && self.recorded.len() < DIFFERENCES_MAX {
@@ -415,7 +423,10 @@ impl Verify {
         self.totals.missing.push(node);
     }
 
-    /// Compares the range that begins at `from` on all nodes.  Returns the start of the next one.
+    /// Compares the key range that begins at `from` on all nodes: first by one digest for the range
+    /// and, if that differs or the local data are corrupt, key by key.  A checksum failure is
+    /// recorded at once; another difference only if it persists.  Returns the start of the next
+    /// range.
     async fn compare(&mut self, from: Vec<u8>) -> Result<Option<Vec<u8>>, MetaError> {
         let (store, node) = (self.consensus.store.clone(), self.consensus.id());
         let part = {
@@ -492,7 +503,10 @@ impl Verify {
         answers
     }
 
-    /// Records a difference at `key` if it persists, and is not an effect of concurrent writes.
+    /// Records a difference at `key` unless concurrent writes explain it.  Asks all nodes again,
+    /// each time after they have applied what any had applied before, until their digests agree or
+    /// have all stayed the same for STABLE_ROUNDS.  A key that never settles is counted as
+    /// `changing`.
     async fn confirm_difference(&mut self, key: Vec<u8>) {
         if self.is_recorded(&key) {
             return;
@@ -546,8 +560,9 @@ impl Differences {
     }
 }
 
-/// The task that clears the alarm.  It checks one key until all nodes agree on it, so that damage
-/// beyond repair costs little.
+/// The task that clears the alarm of dfsctl verify: it drops each recorded difference once all
+/// nodes have the same intact data for its key.  It stays with the first key until then, so that
+/// damage beyond repair costs little.
 pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
     loop {
         let Some(key) = differences.keys.lock().first().cloned() else {
@@ -580,7 +595,8 @@ fn range_of(key: &[u8]) -> KeyRange {
     }
 }
 
-/// The part of a key that all extents of one file share.
+/// The key under which differences are grouped: for an extent of file data, its tag and 8-byte
+/// inode number, so that a file is reported once; for a metadata record, its entire key.
 fn file_of(key: &[u8]) -> Vec<u8> {
     match key.first() {
         Some(&CONTENTS) => key.get(..9).unwrap_or(key).to_vec(),
@@ -588,7 +604,7 @@ fn file_of(key: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The file or directory that a key belongs to.  That of a quota names none.
+/// The inode that a key belongs to: the 8 bytes after its tag.  A quota's key (`q`) names none.
 fn inode_of(key: &[u8]) -> Option<InodeNo> {
     let (tag, rest) = key.split_first()?;
     (*tag != b'q').then_some(InodeNo(u64::from_be_bytes(*rest.first_chunk()?)))

@@ -24,7 +24,7 @@
 //! ```
 //!
 //! Renewals are not logged, so a new leader, or one that was stalled, first gives every node a full
-//! lease.  From a decision in this table until it is applied, the leader answers no ReadIndex request of
+//! lease.  Until a decision in this table is applied, the leader answers no ReadIndex request of
 //! that node: the answer would renew a lease without showing the node what it has lost.
 
 use super::lease::{now, DELEGATION_LEASE};
@@ -81,8 +81,7 @@ struct Renewals {
     expiring: HashMap<NodeId, Duration>,
     /// The sessions that are being evicted, with their node and the time of the proposal.
     evicting: HashMap<SessionId, (NodeId, Duration)>,
-    /// The sessions whose delegation is being revoked, with their node and the time of the
-    /// proposal.
+    /// The sessions whose delegation is being revoked, with their node and the proposal's time.
     revoking: HashMap<SessionId, (NodeId, Duration)>,
     /// For each node, when a recall of its delegation was last forwarded by the leader or failed.
     wanted: HashMap<NodeId, Duration>,
@@ -92,8 +91,9 @@ struct Renewals {
 }
 
 impl Liveness {
-    /// Records a ReadIndex request of `node`.  Returns whether it may be answered, which renews the
-    /// node's leases; it may not while an expiry for that node is in progress.
+    /// On the leader, records contact with `node` by a ReadIndex request.  Returns whether it may
+    /// be answered, which renews the leases on the node's locks and delegation.  It may not while
+    /// the leader is taking one of them away or evicting the node's session, until that is applied.
     pub fn renew(&self, node: NodeId) -> bool {
         let mut table = self.table.lock();
         table.last_contact.insert(node, now());
@@ -102,25 +102,29 @@ impl Liveness {
         !evicts && !revokes && !table.expiring.contains_key(&node)
     }
 
-    /// Records that a node waits for the delegation of `node`, and cannot reach it.
+    /// Records that another node waits for the write delegation of `node` and cannot reach it.  The
+    /// leader then revokes the delegation after a much shorter silence.
     pub fn note_wanted(&self, node: NodeId) {
         self.table.lock().wanted.insert(node, now());
     }
 
-    /// Ends a revocation in progress, once the end of the session's delegation is applied.
+    /// Records that the end of the session's write delegation is applied.  If the leader was
+    /// revoking it, the node may now renew its leases again.
     pub fn delegation_released(&self, session: SessionId) {
         self.table.lock().revoking.remove(&session);
     }
 
-    /// Ends an eviction in progress, once it is applied.
+    /// Records that the eviction of a presumed-dead node's session is applied, so that the node may
+    /// renew its leases again.
     pub fn session_evicted(&self, session: SessionId) {
         self.table.lock().evicting.remove(&session);
     }
 }
 
 impl Renewals {
-    /// Records a check at `now`, and returns since when this node has been checking as the leader
-    /// without a gap.  A new term or a stall resets that time.
+    /// Records a periodic lease check at `now`, and returns since when this node has been checking
+    /// as the leader without a gap.  No node counts as silent from before that time: renewals are
+    /// not logged, so a new or stalled leader may have missed them.
     fn begin_check(&mut self, term: u64, now: Duration) -> Duration {
         let stalled = now.saturating_sub(self.checked_at) > STALLED;
         self.checked_at = now;
@@ -138,8 +142,10 @@ impl Renewals {
         }
     }
 
-    /// Whether to propose now that the session's locks expire: its lease has run out, counted from
-    /// its last renewal or from `since`, and no recent proposal says so.  Records the proposal.
+    /// Whether the leader should now propose to release the session's file locks, because its node
+    /// has been silent for longer than its lease plus a margin for clock drift.  Silence counts
+    /// from `since` at the earliest, when this leader began to watch.  Records the proposal, and
+    /// repeats it after EXPIRE_AGAIN.
     fn expires_locks(&mut self, session: &SessionRecord, since: Duration, now: Duration) -> bool {
         let node = session.node;
         let contact = self.last_contact.get(&node).copied().unwrap_or_default();
@@ -156,9 +162,10 @@ impl Renewals {
         again
     }
 
-    /// Whether to propose now that the delegation is revoked, and records the proposal.  The
-    /// decision is final even if the node responds again, and is proposed again until it is
-    /// applied.
+    /// Whether the leader should now propose to revoke the write delegation of `node`: it has been
+    /// silent for WANTED_MAX and another node waits for it, or else for the longer UNWANTED_MAX.
+    /// Silence counts from `since` at the earliest.  The decision is recorded and final, and is
+    /// proposed again until it is applied.
     fn revokes(
         &mut self,
         delegation: &Delegation,
@@ -179,8 +186,9 @@ impl Renewals {
         revokes
     }
 
-    /// Whether to propose now that the session is evicted, and records the proposal.  The decision
-    /// is final even if the node responds again, and is proposed again until it is applied.
+    /// Whether the leader should now propose to evict the session of a presumed-dead node, which
+    /// releases its open files.  The decision is recorded and final even if the node responds
+    /// again, and is proposed again until it is applied.
     fn evicts(&mut self, session: SessionId, node: NodeId, is_dead: bool, now: Duration) -> bool {
         let evicts = match self.evicting.get(&session) {
             Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
@@ -230,8 +238,7 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
     }
 }
 
-/// Appends operations to the log outside any session.  Returns false if this node is not the
-/// leader.
+/// Appends operations to the log outside any session; false if this node is not the leader.
 async fn submit_ops(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = Op>) -> bool {
     let proposal = |op| Proposal {
         origin: None,
@@ -241,7 +248,9 @@ async fn submit_ops(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = 
     submit(raft, leases, ops.into_iter().map(proposal).collect()).await
 }
 
-/// The sessions whose locks are to expire now.  Also records whether this node is the leader.
+/// On the leader, the sessions of other nodes whose file locks must be released now, because they
+/// have not renewed their lease.  Also records since when this node leads (`leads`), on which the
+/// checks of delegations and dead nodes depend.
 fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId, SessionId)> {
     let term = {
         let m = raft.metrics();
@@ -276,7 +285,8 @@ fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId
     expired
 }
 
-/// The sessions whose delegations are to be revoked now.  Call it after `expired_locks`.
+/// On the leader, the sessions of silent nodes whose write delegations must be revoked now.  Call
+/// it after `expired_locks`, which records in `leads` whether and since when this node leads.
 fn expired_delegations(peers: &Peers, liveness: &Liveness) -> Vec<(NodeId, SessionId)> {
     let mut delegations = delegation::with_nodes(&peers.me.store.meta().read()).unwrap_or_default();
     let mut table = liveness.table.lock();
@@ -301,7 +311,9 @@ pub fn sessions(store: &Store) -> Vec<(SessionId, SessionRecord, bool)> {
     sessions.map(|(id, s)| (id, s, has_locks(id))).collect()
 }
 
-/// The sessions that are to be evicted now.  Call it after `expired_locks`.
+/// On the leader, the sessions of presumed-dead nodes, which must be evicted so that they no longer
+/// keep unlinked files alive.  A new leader first gives every node SETTLED to make contact.  Call
+/// it after `expired_locks`, which records in `leads` since when this node leads.
 fn dead_sessions(
     raft: &Raft,
     peers: &Peers,
@@ -346,12 +358,11 @@ fn dead_sessions(
     dead
 }
 
-/// Whether a peer is presumed dead: it has been down for longer than `after`, or cannot catch up
-/// from the log.  `has_log` says that this leader knows the peer's log to connect to its own; it
-/// cannot know that of a peer that died under an earlier leader.
+/// Whether a peer is presumed dead: it has been down for longer than `after`, or the entries that
+/// it lacks are no longer kept (`needs_resync`).  A live peer is spared if the leader knows that
+/// the retained log still continues the peer's (`has_log`).
 fn is_presumed_dead(view: &PeerView, has_log: bool, after: Duration) -> bool {
     match view.up {
-        // The peer is up, but can never catch up from the log.
         true => view.needs_resync && !has_log,
         false => view.needs_resync || view.since > after,
     }

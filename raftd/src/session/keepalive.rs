@@ -48,12 +48,13 @@ fn has_reported_capacity(me: &LocalNode) -> bool {
     }
 }
 
-/// The task that runs a read barrier several times a second.  Each one that succeeds renews the
-/// leases and resets the staleness; `quorum` tells whether any has succeeded lately.
+/// The task that runs a read barrier (Raft's ReadIndex) several times a second.  Each success
+/// renews the leases on this node's locks and delegation, counted from the request, and records how
+/// fresh the local state is.  `quorum` tells whether one has succeeded lately.
 ///
-/// `recovered` is set at the first success, when this node has applied all that was acknowledged
-/// before it started.  It also needs an open session, or the files that this node opens would not
-/// count as open, and a reported disk capacity, or space could be reserved that does not exist.
+/// `recovered`, which lets the mounts serve, is set at the first success.  It also needs an open
+/// session, or the files that this node opens would not count as open, and a reported disk
+/// capacity, or space could be reserved that does not exist.
 pub async fn probe(
     barrier: ReadIndex,
     peers: Arc<Peers>,

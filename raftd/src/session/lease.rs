@@ -56,7 +56,8 @@ impl Lease {
         }
     }
 
-    /// Extends the lease to its full length from `sent`, unless it already lasts longer.
+    /// Extends the lease to its full length from the time when the renewal was `sent`, unless it
+    /// already lasts longer.  `Duration::MAX` means that the clock failed, and renews nothing.
     pub fn renew(&self, sent: SentAt) {
         let until = sent.0.saturating_add(self.length).as_millis() as u64;
         if sent.0 < Duration::MAX {

@@ -106,7 +106,8 @@ impl Locks {
         })
     }
 
-    /// Registers a client, and returns its ID, which is unique within this run of raftd.
+    /// Registers a user of file locks (a mount, or dfsctl lock), and returns its ID, unique in this
+    /// process.  `lost` is called for each of its locks that is lost with the lease.
     pub fn register(&self, lost: OnLoss) -> u64 {
         let mount = self.mounts.fetch_add(1, Ordering::Relaxed);
         let used = AtomicBool::new(false);
@@ -118,7 +119,8 @@ impl Locks {
         mount
     }
 
-    /// Removes a client: fails its pending requests and releases its locks.
+    /// Removes the lock client `mount`: fails its pending requests, and proposes to release its
+    /// locks.  A `reset` after a loss of locks no longer waits for its acknowledgement.
     pub fn unregister(self: &Arc<Self>, mount: u64) {
         let (left, dropped) = {
             let mut table = self.table.lock();
@@ -143,9 +145,10 @@ impl Locks {
             .propose(op, Bytes::new(), options(), permit, done);
     }
 
-    /// Requests a lock, and calls `done` when it is granted or refused.  `req` is the client's ID
-    /// for the request.  Fails at once without a valid lease, or while a loss of locks is being
-    /// handled.
+    /// Proposes a file lock for client `mount`, whose ID for the request is `req`.  With `wait`, a
+    /// conflict queues it.  `done` gets the log index and the lock's fencing number, or an error.
+    /// Fails at once without a valid lease, or from a loss of this node's locks until the reset
+    /// that follows is applied, since that would release the new lock too.
     pub async fn lock(
         self: &Arc<Self>,
         (mount, req): (u64, ReqId),
@@ -191,6 +194,7 @@ impl Locks {
             .propose(op, Bytes::new(), options(), permit, Box::new(resolved));
     }
 
+    /// Proposes to unlock `range` for `owner`.  `done` gets the log index and the result.
     pub async fn unlock(
         &self,
         mount: u64,
@@ -209,8 +213,8 @@ impl Locks {
         self.propose(op, Box::new(done)).await;
     }
 
-    /// Returns a lock that conflicts with the request, as of this node's applied state.  The pid of
-    /// a lock on another node is reported as 0.
+    /// F_GETLK: returns a lock that conflicts with `wish`, as of this node's applied state.  The
+    /// pid of a lock on another node is reported as 0.
     pub fn test(
         &self,
         mount: u64,
@@ -235,7 +239,7 @@ impl Locks {
         }))
     }
 
-    /// Cancels the waiting request with this ticket, whichever node made it.
+    /// Cancels a blocked lock request of any node.  `ticket` is the log index of the request.
     pub async fn cancel(&self, ticket: u64) -> Result<(), FsError> {
         let all = lock::list(&self.store.meta().read()).map_err(fs_error)?;
         let waits = |locks: &lock::InodeLocks| locks.waiting.iter().any(|w| w.index == ticket);
@@ -244,8 +248,9 @@ impl Locks {
         self.cancel_at(ino, ticket).await
     }
 
-    /// Marks a client's waiting request as cancelled, and returns its ticket for `cancel_at`.
-    /// Returns it only once, since a proposal is never lost.
+    /// Marks request `req` of client `mount` as cancelled if it is blocked on a lock, and returns
+    /// its ticket (its ID in the wait queue) for `cancel_at`.  Returns that only once, since one
+    /// proposal to cancel suffices.
     pub fn mark_cancelled(&self, mount: u64, req: ReqId) -> Option<u64> {
         let mut table = self.table.lock();
         let LockTable {
@@ -258,7 +263,7 @@ impl Locks {
         Some(*ticket)
     }
 
-    /// Proposes to cancel the request that waits on `ino` with `ticket`, and waits for the result.
+    /// Proposes to cancel the blocked lock request `ticket` on `ino`, and waits for the result.
     pub async fn cancel_at(&self, ino: InodeNo, ticket: u64) -> Result<(), FsError> {
         let (tx, rx) = tokio::sync::oneshot::channel();
         let done = Box::new(move |_, outcome: Outcome| {
@@ -268,8 +273,9 @@ impl Locks {
         rx.await.unwrap_or(Err(FsError::Io))
     }
 
-    /// Handles the result of a Lock operation: records the ticket if it waits, or else completes
-    /// it.
+    /// Handles the result of lock request `id`, applied at log `index`.  If it must wait for
+    /// another lock, remembers the ticket by which the log will announce the end of the wait.
+    /// Otherwise completes it with its fencing number or an error.
     fn resolved(&self, id: u64, index: u64, outcome: Outcome) {
         match outcome {
             Ok(Reply::Waiting { ticket }) => {
@@ -284,8 +290,8 @@ impl Locks {
         }
     }
 
-    /// Completes a request.  If it has already been failed, an unlock or a reset follows in the
-    /// log.
+    /// Calls the callback of lock request `id`.  If that has already been failed (client gone, or
+    /// lease expired), a lock granted now is released by an entry that follows in the log.
     fn finish(&self, id: u64, index: u64, result: Result<u64, FsError>) {
         let asked = self.table.lock().requests.remove(&id);
         if let Some(asked) = asked {
@@ -328,6 +334,7 @@ impl Locks {
         }
     }
 
+    /// Reports all file locks of this node as lost: without a lease, the leader may release them.
     fn lease_expired(self: &Arc<Self>) {
         let Some(session) = self.proposer.session() else {
             return;
@@ -340,8 +347,9 @@ impl Locks {
         self.report_loss(held.collect());
     }
 
-    /// Fails all pending requests, and tells the clients that the locks in `held`, given as inode,
-    /// client and owner, are lost.
+    /// After the lease has expired: fails all pending lock requests, and tells the clients that the
+    /// locks in `held` (inode, client, owner) are lost.  A client whose `on_loss` returns true will
+    /// acknowledge later, once its writes under the lock have drained; `reset` waits for that.
     fn report_loss(self: &Arc<Self>, held: Vec<(InodeNo, u64, u64)>) {
         let (dropped, mounts) = {
             let mut table = self.table.lock();
@@ -375,8 +383,9 @@ impl Locks {
         self.reset();
     }
 
-    /// Proposes ResetLocks once every loss is acknowledged.  An earlier reset would lift the
-    /// session's fence, and admit writes that were made under the lost locks.
+    /// After a loss of locks, proposes ResetLocks once all clients have acknowledged it.  Until
+    /// that entry the state machine rejects this session's writes to the files concerned, so an
+    /// earlier reset would admit writes that were made under the lost locks.
     fn reset(self: &Arc<Self>) {
         {
             let mut table = self.table.lock();

@@ -36,23 +36,26 @@ use std::time::Duration;
 pub struct Staleness(Mutex<Option<Duration>>);
 
 impl Staleness {
+    /// The boot time at which the last successful read barrier started.
     fn asked(&self) -> MutexGuard<'_, Option<Duration>> {
         self.0.lock()
     }
 
-    /// Records the success of a read barrier that started at boot time `asked`.
+    /// Records the success of a read barrier that started at boot time `asked`: this node has
+    /// everything that was acknowledged anywhere before then.
     pub fn passed(&self, asked: Duration) {
         let mut last = self.asked();
         *last = (*last).max(Some(asked));
     }
 
-    /// The staleness; None if no barrier has succeeded since startup.
+    /// How far the local state may be out of date: the time since the start of the last successful
+    /// read barrier.  None if there has been none since startup.
     pub fn get(&self) -> Option<Duration> {
         let asked = (*self.asked())?;
         Some(boottime().ok()?.saturating_sub(asked))
     }
 
-    /// Whether the staleness is known to be at most `max`; always true without a limit.
+    /// Whether the local state is known to be at most `max` out of date; true without a limit.
     pub fn is_within(&self, max: Option<Duration>) -> bool {
         max.is_none_or(|max| self.get().is_some_and(|age| age <= max))
     }

@@ -50,8 +50,10 @@ const CAPACITY_STEP: u64 = 4 << 20;
 /// Reports are retried without a deadline.
 const FOREVER: Duration = Duration::from_secs(365 * 86400);
 
-/// Task: measures the disk periodically, and proposes its capacity, disk pressure and overwrite
-/// limit when they change.  A witness reports nothing.
+/// Task: measures the local disk periodically, and more often while it fills.  Proposes each change
+/// of its capacity, of disk pressure (other programs have filled it), and of the limit on
+/// overwrites (which take space on a copy-on-write disk).  They go through the log so that all
+/// nodes decide ENOSPC alike.  A witness stores no file data, and reports nothing.
 pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let node = consensus.id();
     if consensus.store.is_witness() {
@@ -117,7 +119,7 @@ fn traffic(consensus: &Consensus) -> u64 {
     consensus.store.log().stats().written + consensus.store.data().written()
 }
 
-/// Returns when `traffic` has reached `due`.
+/// Returns when the total of bytes written to the log and to backing files has reached `due`.
 async fn until_written(consensus: &Consensus, due: u64) {
     let mut metrics = consensus.raft.metrics();
     loop {
@@ -150,7 +152,9 @@ struct Measurement {
 }
 
 impl Measurement {
-    /// The bytes after which to measure again; None unless space is low.
+    /// How many bytes may be written before the disk is measured again: a share of the free space
+    /// or of the `budget` for overwrites, whichever is less.  None unless one of them is low but
+    /// not zero.
     fn step(&self) -> Option<u64> {
         let left = [Some(self.free.bytes), self.budget].into_iter().flatten();
         let headroom = left
@@ -172,8 +176,9 @@ struct PressureDetector {
 }
 
 impl PressureDetector {
-    /// Whether to skip a measurement: space is low, and the next checkpoint will free some.  Only a
-    /// few are skipped, because removals could continue indefinitely.
+    /// Whether to skip a measurement: space is low, but files are still being removed (`ours` is
+    /// None), and the next checkpoint will free their space.  Only a few are skipped, because
+    /// removals could continue indefinitely.
     fn should_wait(&mut self, disk: &Measurement, store: &Store) -> bool {
         if disk.ours.is_some() || disk.free.bytes >= superblock::LOW_SPACE / 2 {
             self.inexact = 0;
@@ -186,9 +191,10 @@ impl PressureDetector {
         self.inexact <= INEXACT_MAX
     }
 
-    /// Whether the disk is under pressure.  That begins when it is nearly full and other programs
-    /// have taken more than the file system has grown.  It ends when there is free space again and
-    /// apply has resumed.
+    /// Whether other programs have filled the disk.  `ours` is the space that they leave to dfsd,
+    /// used or free.  Pressure begins when the disk is nearly full and `ours` has fallen from its
+    /// peak by more than the file data have grown.  It ends when there is free space again and
+    /// apply is not stalled (`is_consistent`).  `budget` is set only on a copy-on-write disk.
     fn has_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
         let mut others_took_more = false;
         if let Some(ours) = disk.ours {
@@ -212,7 +218,9 @@ impl PressureDetector {
     }
 }
 
-/// Pauses apply, if possible, and measures the disk.  None after an error.
+/// Measures how many bytes and inodes the local disk can hold for the file system: what it uses,
+/// plus the free space less the reserve and the room for copies of large writes whose data bypass
+/// the log (`indirect`).  None after an error.
 async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Measurement> {
     let store = &consensus.store;
     let is_cow = store.data().is_cow();
@@ -258,8 +266,9 @@ async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<
     })
 }
 
-/// Whether the capacity has changed enough since the last report: by more than a fixed step, and by
-/// more than 1/50 of it or 1/8 of the free space, whichever is less.
+/// Whether the disk's capacity has changed enough since the last report to be worth a log entry: by
+/// more than a fixed step, and by more than 1/50 of it or 1/8 of the free space, whichever is less.
+/// A drop by half of the `reserve`, the space kept free as a margin, always is.
 fn is_worth_reporting(
     reported: Option<Capacity>,
     now: Capacity,

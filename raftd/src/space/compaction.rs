@@ -53,7 +53,8 @@ const PEAK_WINDOW: Duration = Duration::from_secs(3600);
 /// How long to wait for openraft to register a checkpoint as its snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Task: on the leader, proposes a higher compaction index as the peers advance.
+/// Task: on the leader, proposes a higher compaction index, up to which all nodes may free their
+/// logs, whenever the peers have advanced enough to be worth an entry.
 pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLimit>) {
     let logged = || {
         let stats = consensus.store.log().stats();
@@ -98,7 +99,10 @@ impl LogLimit {
         LogLimit { conf, disks }
     }
 
-    /// The limit in bytes: from dfsd.conf, or else from the smallest disk of a live node.
+    /// The log size in bytes above which entries are no longer kept for a dead peer: from
+    /// dfsd.conf, or else derived from the smallest disk of a live node.  Each disk counts with its
+    /// recent peak capacity, so that a temporary shortage does not force a peer to fetch a
+    /// snapshot.
     pub fn get(&self, consensus: &Consensus) -> u64 {
         // Reported capacities exclude the log, which has about the same size on every node.
         let log = consensus.store.log().bytes();
@@ -128,7 +132,7 @@ struct RecentPeak {
 }
 
 impl RecentPeak {
-    /// Adds a sample and returns the peak.
+    /// Adds a sample of a disk's capacity; returns the highest of this and the last PEAK_WINDOW.
     fn update(&mut self, capacity: u64, now: Instant) -> u64 {
         if now.duration_since(*self.since.get_or_insert(now)) >= PEAK_WINDOW {
             (self.previous, self.current, self.since) = (self.current, 0, Some(now));
@@ -160,9 +164,9 @@ impl PeerLag {
     }
 }
 
-/// The highest index up to which no peer needs the log.  If the log exceeds `limit` bytes, dead and
-/// stuck peers are marked as needing a resync and are ignored.  None if this node is not the leader
-/// or does not reach a majority.
+/// The highest index up to which no peer needs the log; None unless this node leads and reaches a
+/// majority.  If the log exceeds `limit` bytes, dead peers and those that do not catch up are
+/// ignored, and marked as needing a snapshot (`needs_resync`).
 fn unneeded_index(
     consensus: &Consensus,
     limit: u64,
@@ -194,7 +198,8 @@ fn unneeded_index(
         let index = matched.map_or(0, |id| id.index);
         let view = peers.view(*id).filter(|_| *id != peers.me.node);
         match view {
-            // A peer in or after a resync needs the log that follows its snapshot.
+            // A peer in a resync needs the log after its snapshot, or all if that index is unknown
+            // (0).
             Some(view) if view.needs_resync && index + 1 < first => {
                 let has = match view.resync {
                     Some(0) => first.saturating_sub(1),
@@ -216,9 +221,10 @@ fn unneeded_index(
     Some(lowest.unwrap_or(applied).min(applied))
 }
 
-/// The highest index up to which this node knows that no member needs the log: the compaction
-/// index, as applied here or reported by a peer, or the index that all members have applied.  The
-/// latter needs no commit, so it also works when no disk has space for another entry.
+/// The highest index up to which this node knows that no member needs the log: the one that the
+/// leader has committed as such (the compaction index), as applied here or reported by a peer, or
+/// the index that all members have applied.  The latter needs no commit, so it also works when no
+/// disk has space for another entry.
 fn purgeable_index(consensus: &Consensus) -> u64 {
     let (peers, m) = (&consensus.peers, consensus.metrics());
     let committed = consensus.store.compaction_index();
@@ -236,7 +242,8 @@ fn purgeable_index(consensus: &Consensus) -> u64 {
     committed.max(peers.compaction_index()).max(everywhere)
 }
 
-/// Task: frees the local log up to the checkpoint or `purgeable_index`, whichever is lower.
+/// Task: frees the local log as far as a checkpoint covers it and no member needs it.  Normally
+/// openraft does that; a log that is `stalled` for lack of space is freed directly.
 pub async fn purge(consensus: Consensus) {
     let mut checkpoints = consensus.store.checkpoints();
     let mut purged = 0;

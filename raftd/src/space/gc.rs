@@ -43,7 +43,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(600);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Task: on the leader, commits the operations that `due_ops` returns.
+/// Task: on the leader, commits the steps of background cleanup (`due_ops`) until none is due.  A
+/// recount of the usage counters blocks all other operations, so it is rate limited.
 pub async fn run(consensus: Consensus) {
     let mut recounted: Option<Instant> = None;
     // The state in which there was last nothing to do; it need not be scanned again.
@@ -80,7 +81,9 @@ pub async fn run(consensus: Consensus) {
     }
 }
 
-/// The maintenance operations that are due.  They can be in flight together.
+/// The next bounded steps of background cleanup, which can be in flight together: freeing the
+/// extents of truncated or deleted files (Trim), releasing unlinked files that ended sessions had
+/// open, counting the usage under a new quota, and recomputing wrong usage counters.
 fn due_ops(v: &View<'_>, may_recount: bool) -> Result<Vec<Op>, MetaError> {
     let mut ops = Vec::new();
     // A corrupt trim record must not stop the other work.
@@ -99,7 +102,8 @@ fn due_ops(v: &View<'_>, may_recount: bool) -> Result<Vec<Op>, MetaError> {
     Ok(ops)
 }
 
-/// Task: periodically frees what indirect writes have left in and beside the backing files.
+/// Task: periodically frees the leftovers of indirect writes, which are large appends whose data go
+/// straight to the backing file instead of the log, and may never be committed.
 pub async fn sweep(store: Arc<Store>) {
     loop {
         tick(SWEEP_INTERVAL).await;

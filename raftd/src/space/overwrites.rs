@@ -28,9 +28,9 @@ const DOWN_AFTER: Duration = Duration::from_secs(1);
 /// The limit is renewed when it is off by this part of the budget.
 const STEP_SHARE: u64 = 8;
 
-/// Bytes that may be written before the next report, given the bytes that apply may still take.
-/// Half of the reserve is included, so that a full file system can be overwritten where that takes
-/// no space.  Half of the result is left to the log, which takes space too.
+/// How many bytes may be overwritten on a copy-on-write disk before its next report, given its
+/// `free` bytes.  Overwrites may use half of the `reserve` (the space kept free as a margin), so
+/// that a full file system can still be overwritten.  Half of the result is left to the log.
 pub fn budget(free: u64, reserve: u64) -> u64 {
     free.saturating_sub(reserve / 2) / 2
 }
@@ -42,8 +42,10 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// The operations to propose.  `budget` is None if this node overwrites in place, and was
-    /// measured together with `limits`.
+    /// The changes to propose to the overwrite limits, beyond which overwrites fail with ENOSPC so
+    /// that they cannot fill a copy-on-write disk: this node's new limit and, on the leader, the
+    /// removal of those of dead nodes.  `budget` is the bytes that this disk can still take,
+    /// measured together with `limits`; None if it overwrites in place.
     pub fn report(
         &mut self,
         consensus: &Consensus,
@@ -66,7 +68,10 @@ impl Reporter {
         own.into_iter().chain(removals).collect()
     }
 
-    /// This node's new limit, if the current one is too far from the blocks written plus `budget`.
+    /// The operation that sets this node's overwrite limit to the cluster's count of written blocks
+    /// plus `budget` (bytes), or removes it if `budget` is None.  None if the current limit is
+    /// close enough.  A limit that was just proposed, and may not be applied yet, counts as
+    /// current.
     fn own(
         &mut self,
         node: NodeId,

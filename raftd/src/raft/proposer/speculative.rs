@@ -34,8 +34,9 @@ const NSEC: u64 = 1_000_000_000;
 const SET_BACK: i64 = 5;
 
 impl Proposer {
-    /// The order lock, which counts the speculative operations.  Replies that are sent under
-    /// it leave in the order of the states that they describe.
+    /// Takes the lock that orders speculative operations (those acknowledged before their commit);
+    /// its value counts them.  Replies sent under it leave in the order of the states they
+    /// describe.
     pub fn order(&self) -> MutexGuard<'_, u64> {
         self.order.lock()
     }
@@ -44,14 +45,16 @@ impl Proposer {
         self.speculating.load(Ordering::SeqCst)
     }
 
-    /// Begins speculation, unless a mutation is pending.
+    /// Allows operations to be executed and acknowledged before their commit.  Fails, returning
+    /// false, while a mutation is pending: the predicted results would not reflect it.
     pub fn begin_speculation(&self, _order: &MutexGuard<'_, u64>) -> bool {
         let is_clear = !self.has_mutations();
         self.speculating.store(is_clear, Ordering::SeqCst);
         is_clear
     }
 
-    /// Stops speculation, and returns the order lock.
+    /// Stops acknowledging operations before their commit.  Returns the lock that orders such
+    /// operations, so that the caller can queue its own behind them.
     pub fn stop_speculation(&self) -> MutexGuard<'_, u64> {
         let order = self.order();
         self.speculating.store(false, Ordering::SeqCst);
@@ -63,7 +66,8 @@ impl Proposer {
         window.pending.iter().any(|p| p.op.is_mutation())
     }
 
-    /// Sends what is held back, and waits until no mutation is pending, but not past `until`.
+    /// Ends the batching delay, and waits until this node has applied all its pending mutations,
+    /// but not past `until`.
     pub async fn wait_no_mutations(&self, until: Instant) {
         let mut resolved = self.resolved.subscribe();
         self.hurry();
@@ -71,8 +75,9 @@ impl Proposer {
         let _ = timeout_at(until, clear).await;
     }
 
-    /// Queues the speculative operation `number`, made under the delegation that the log entry
-    /// `delegation` granted.
+    /// Queues an operation that was executed speculatively, to be acknowledged before its commit;
+    /// it therefore has no deadline.  `number` counts such operations, and `delegation` is the log
+    /// index that granted the write delegation for it.  Consecutive batches are joined when sent.
     pub fn propose_speculative(
         &self,
         number: u64,
@@ -93,18 +98,20 @@ impl Proposer {
         self.queue(op, cmd.payload, options, permit, done, Some(number));
     }
 
+    /// Whether an operation that was acknowledged before its commit is still pending.
     pub fn has_speculative(&self) -> bool {
         let window = self.window.lock();
         window.pending.iter().any(|p| p.speculative.is_some())
     }
 
-    /// The seq of the first pending operation.
+    /// The sequence number of this node's oldest proposal that is not applied yet, if any.
     pub fn oldest(&self) -> Option<u64> {
         let window = self.window.lock();
         (!window.pending.is_empty()).then_some(window.first)
     }
 
-    /// Whether this is the first pending operation, and speculative.
+    /// Whether operation `seq` of `session` is this node's oldest pending one, and was acknowledged
+    /// before its commit.
     pub fn is_oldest_speculative(&self, session: SessionId, seq: u64) -> bool {
         let window = self.window.lock();
         let is_speculative = window
@@ -114,8 +121,10 @@ impl Proposer {
         is_speculative && window.session == Some(session) && window.first == seq
     }
 
-    /// Replaces with Nops all speculative operations, and each later mutation for which `depends`
-    /// says that it builds on their inodes.  Returns the callbacks of the replaced operations.
+    /// Discards the pending operations that were acknowledged before their commit, after the write
+    /// delegation for them was lost.  Also discards each later mutation that `depends` on their
+    /// inodes.  All become Nops, to keep their sequence numbers, and everything pending is resent.
+    /// Returns the callbacks of the discarded operations.
     pub fn take_speculative(
         &self,
         _order: &MutexGuard<'_, u64>,
@@ -138,8 +147,10 @@ impl Proposer {
         taken
     }
 
-    /// An estimate of the leader's clock that is never ahead of it.  It increases with each call,
-    /// because programs detect a change to a file by its ctime.
+    /// The timestamp for an operation that is acknowledged before the leader can stamp it: the
+    /// leader's time in this session's last applied entry, plus the time since, so never ahead of
+    /// the leader.  It increases with each call, because programs detect changes by ctime, unless
+    /// the leader's clock went back.
     pub fn leader_time(&self) -> Time {
         let mut window = self.window.lock();
         let (stamp, at) = window.clock;

@@ -117,8 +117,11 @@ impl Window {
         }
     }
 
-    /// Handles the state machine's verdict on `seq`.  If it resolves the first pending operation,
-    /// removes that and returns it with its result.  A gap or a refusal sets `sent` back instead.
+    /// Handles the state machine's verdict on the operation with sequence number `seq`.  If that
+    /// was executed and is the first pending one, removes it and returns it with its result.  After
+    /// Gap (an earlier proposal is missing from the log) or Blocked (its inodes are delegated to
+    /// another node), sets `sent` back so that it is sent again.  `probe` is a Nop sent to detect
+    /// losses.
     pub fn resolve(&mut self, seq: u64, verdict: &Verdict) -> Option<(Pending, Outcome)> {
         let outcome = match verdict {
             Verdict::Done(outcome) | Verdict::Duplicate(Some(outcome)) => outcome.clone(),
@@ -158,7 +161,7 @@ impl Window {
         Some((pending, outcome))
     }
 
-    /// Marks all pending operations as unsent, for a new route.
+    /// Marks all pending operations as unsent, after a change of leader or a possible loss.
     pub fn rewind(&mut self) {
         self.sent = self.first - 1;
         self.local = false;
@@ -167,7 +170,8 @@ impl Window {
         self.rewinds += 1;
     }
 
-    /// Queues a Nop whose verdict shows whether the leader has logged all before it.
+    /// Queues a Nop to detect lost proposals: if the leader has dropped an earlier one, the state
+    /// machine reports a gap in the sequence numbers, which causes a resend.
     fn queue_probe(&mut self) {
         self.pending.push_back(Pending {
             op: Op::Nop,
@@ -186,7 +190,8 @@ impl Window {
         self.delay_until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// The number of unsent operations, and the payload bytes of the newest `few` of them.
+    /// The number of unsent operations, and the payload bytes of the newest `few` of them.  `sent`
+    /// and `first` are the sequence numbers of the last sent and the first pending operation.
     pub fn unsent(&self, few: usize) -> (usize, usize) {
         let skip = (self.sent + 1).saturating_sub(self.first) as usize;
         let unsent = self.pending.len().saturating_sub(skip);
@@ -194,14 +199,15 @@ impl Window {
         (unsent, bytes.map(|p| p.payload.len as usize).sum())
     }
 
-    /// The last seq that was issued.
+    /// The sequence number of the newest operation that was queued.
     pub fn last(&self) -> u64 {
         self.first + self.pending.len() as u64 - 1
     }
 
-    /// Builds the next batch from the unsent operations, and returns it with its last seq.
-    /// Consecutive speculative operations are joined into one proposal.  While the window is
-    /// blocked by a delegation, the batch ends before the first mutation.
+    /// Builds the next proposals for the leader from the unsent operations, and returns them with
+    /// the last sequence number.  Consecutive speculative (already acknowledged) operations are
+    /// joined into one log entry.  While another node's write delegation blocks this node, the
+    /// batch ends before the first mutation.
     pub fn batch(&self) -> (Vec<Proposal>, Option<u64>) {
         debug_assert!(self.sent <= self.last(), "an issued seq is never dropped");
         let Some(session) = self.session else {
@@ -248,8 +254,8 @@ impl Window {
 }
 
 impl Pending {
-    /// Whether both operations can share a log entry: they are speculative, under the same
-    /// delegation, and from the same client.
+    /// Whether both operations can share a log entry: both were acknowledged before their commit
+    /// (`Op::Batch`), under the same write delegation, and for the same fused process.
     fn can_join(&self, other: &Pending) -> bool {
         match (&self.op, &other.op) {
             (Op::Batch { delegation: a, .. }, Op::Batch { delegation: b, .. }) => {
@@ -272,7 +278,8 @@ pub fn concat<'p>(payloads: impl Iterator<Item = &'p Payload> + Clone) -> Payloa
     }
 }
 
-/// Joins a group of speculative operations into one; a single operation is returned as it is.
+/// Makes one operation and payload, for one log entry, from `group`: either a single operation, or
+/// several `Op::Batch`, whose encoded items and payloads are concatenated.
 fn join_group(group: &[&Pending]) -> (Op, Payload) {
     let [first, others @ ..] = group else {
         return (Op::Nop, Payload::none());
@@ -308,7 +315,9 @@ impl Stall {
         }
     }
 
-    /// Queues a probe if sent operations have had no result for `limit`, and doubles that limit.
+    /// Queues a probe, a Nop whose result reveals lost proposals, if sent operations have had no
+    /// result for `limit`; then doubles that limit.  Waits longer by the time that their payloads
+    /// would take on a slow link (SLOW_LINK bytes a second).
     pub fn probe_if_due(&mut self, window: &mut Window, now: Instant) {
         let awaits_result = window.sent >= window.first && !window.blocked;
         if window.resolved != self.resolved || !awaits_result {

@@ -63,7 +63,8 @@ impl Filling {
         self.entries.is_empty()
     }
 
-    /// Whether enough has been created to be worth a delegation.
+    /// Whether so many files were created in new directories that it pays to ask for a write
+    /// delegation, which lets this node acknowledge further changes there before their commit.
     pub fn is_bulk(&self) -> bool {
         self.creations >= BULK
     }
@@ -72,15 +73,18 @@ impl Filling {
         self.entries.contains_key(&ino)
     }
 
+    /// Whether each inode in `scope` is a new directory that this node fills, or a file in one.
     pub fn covers(&self, scope: &InodeSet) -> bool {
         scope.inodes().all(|ino| self.has(ino))
     }
 
+    /// Where a recently created inode is, for the report if a change to it is lost.
     pub fn place(&self, ino: InodeNo) -> Option<Place> {
         self.entries.get(&ino).map(|entry| entry.place.clone())
     }
 
-    /// The place of `name` in `dir`, if that directory is being filled.
+    /// The path of `name` in `dir`, for the report if a change is lost.  None unless `dir` is a new
+    /// directory that this node is still filling.  Beyond PATH_MAX the path restarts at `dir`.
     pub fn place_in(&self, dir: InodeNo, name: &[u8]) -> Option<Place> {
         let Place { base, path, .. } = &self.entries.get(&dir)?.place;
         let (base, path) = match path.len() < PATH_MAX {
@@ -94,8 +98,9 @@ impl Filling {
         })
     }
 
-    /// Records that this node has created `ino` as `name` in `parent`.  It enters the table if it
-    /// is a directory, or if `parent` is being filled.
+    /// Records that this node has created `ino` as `name` in `parent`.  The table tracks new
+    /// directories and the files created in them, for LIFETIME ticks; only changes to those may be
+    /// acknowledged before their commit.  A file in any other directory is ignored.
     pub fn created(&mut self, parent: InodeNo, name: &[u8], ino: InodeNo, is_dir: bool) {
         let place = match self.place_in(parent, name) {
             Some(place) => place,
@@ -116,8 +121,9 @@ impl Filling {
         self.entries.insert(ino, entry);
     }
 
-    /// Records a new entry in `dir`.  If that is growth, extends the lifetime of `dir` and its
-    /// ancestors.
+    /// Records a new name in the tracked directory `dir`.  If that only makes up for a removed one
+    /// (`shrunk`), it is not growth.  Otherwise `dir` and its ancestors count as being filled for
+    /// another LIFETIME ticks.
     fn added(&mut self, mut dir: InodeNo) {
         let Some(entry) = self.entries.get_mut(&dir) else {
             return;
@@ -134,7 +140,8 @@ impl Filling {
         }
     }
 
-    /// Records that an entry of `dir` was removed.
+    /// Records that a name was removed from `dir`, so that the next new one is not counted as
+    /// growth: a lock file that comes and goes must not look like a directory being filled.
     pub fn removed(&mut self, dir: InodeNo) {
         if let Some(entry) = self.entries.get_mut(&dir) {
             entry.shrunk += 1;
@@ -142,7 +149,8 @@ impl Filling {
     }
 
     /// Records that link(2) or rename(2) gives `ino` the name `name` in `dir`.  A file that gets a
-    /// name outside the table is published, and leaves it.  Moving a directory clears the table.
+    /// name outside the new directories may now be used by other nodes, and is no longer tracked.
+    /// Moving a directory invalidates the recorded paths, so it clears the table.
     pub fn named(&mut self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
         let place = self.place_in(dir, name);
         match (self.entries.get_mut(&ino), place) {
@@ -153,8 +161,8 @@ impl Filling {
         }
     }
 
-    /// Records an fsync(2) of `ino`.  A synced directory is finished, or is a spool, so it and its
-    /// entries leave the table.
+    /// Records an fsync(2) of `ino`.  A synced directory is finished, or is a spool, so changes to
+    /// it and its entries are no longer acknowledged before their commit: they leave the table.
     pub fn synced(&mut self, ino: InodeNo) {
         if self.entries.get(&ino).is_some_and(|entry| entry.is_dir) {
             self.entries

@@ -90,8 +90,7 @@ enum OwnState {
     None,
     /// The delegation, and the time of its first grant.
     Held(Arc<Delegation>, Instant),
-    /// The leader has revoked it.  This node has yet to propose the release that clears that
-    /// record.
+    /// The leader has revoked it; this node has yet to propose the release that clears that.
     Revoked,
     /// The release is proposed.  It also ends any grant that precedes it in the log.
     Returning,
@@ -121,7 +120,8 @@ impl Delegations {
         })
     }
 
-    /// Whether a mount has, or had, `ahead yes`.
+    /// Whether a mount has, or had, the option `ahead yes`, which lets it use write delegations to
+    /// acknowledge changes before their commit.
     pub fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Relaxed)
     }
@@ -130,7 +130,8 @@ impl Delegations {
         self.enabled.store(true, Ordering::Relaxed);
     }
 
-    /// The delegation, while its lease lasts.
+    /// This node's write delegation.  None if it has none, or if its lease has expired, after which
+    /// the leader may revoke it.
     pub fn current(&self) -> Option<Arc<Delegation>> {
         match &*self.own.lock() {
             OwnState::Held(delegation, _) if self.lease.is_valid() => Some(delegation.clone()),
@@ -138,12 +139,15 @@ impl Delegations {
         }
     }
 
-    /// The delegation, if the speculative state also includes every pending mutation.
+    /// This node's write delegation, if operations may now be executed under it before their
+    /// commit.  Their results must reflect all earlier mutations, so no ordinary one may be pending
+    /// or wait in a mount's backlog.
     pub fn speculative(&self) -> Option<Arc<Delegation>> {
         let is_complete = self.proposer.is_speculating() && self.is_backlog_empty();
         is_complete.then(|| self.current())?
     }
 
+    /// Whether this node may now execute and acknowledge operations before their commit.
     pub fn is_speculating(&self) -> bool {
         self.speculative().is_some()
     }
@@ -155,32 +159,38 @@ impl Delegations {
         delegations
     }
 
-    /// Whether no mutation waits in a backlog.
+    /// Whether no mount has a mutation that it has accepted and not yet been able to propose.
     pub fn is_backlog_empty(&self) -> bool {
         self.backlogged.load(Ordering::SeqCst) == 0
     }
 
+    /// Counts a mutation that a mount has accepted, but must hold until the proposer has room.
     pub fn enters_backlog(&self) {
         self.backlogged.fetch_add(1, Ordering::SeqCst);
     }
 
+    /// Records that a mutation no longer waits in a mount for room in the proposer's queue.
     pub fn leaves_backlog(&self) {
         self.backlogged.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// The inodes that the operation needs; all of them if a record is damaged.
+    /// The inodes that `op` changes or depends on, taking this node's uncommitted changes into
+    /// account; all inodes if a record is damaged.
     pub fn touched(&self, op: &Op) -> InodeSet {
         let touched = InodeSet::touched(&self.store.meta().read_speculative(), op);
         touched.unwrap_or_else(|_| InodeSet::all())
     }
 
-    /// Records that a mount with `ahead yes` has created this inode as `name` in `parent`.
+    /// Records that a mount has created this inode as `name` in `parent`.  This is how the node
+    /// finds the new directories that it is filling, for which it asks for a write delegation.
     pub fn created(&self, parent: InodeNo, name: &[u8], attr: &Attr) {
         let mut filling = self.filling.lock();
         filling.created(parent, name, attr.ino, attr.is_dir());
     }
 
-    /// Records the names that `op` removes or moves.  Every mount calls this before it proposes.
+    /// Updates the table of new directories that this node is filling, and may hold a write
+    /// delegation for, with the names that `op` removes, adds or moves.  Every mount calls this
+    /// before it proposes.
     pub fn note_proposal(&self, op: &Op) {
         match op {
             Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } => {
@@ -215,12 +225,15 @@ impl Delegations {
         }
     }
 
-    /// Records that a program has called fsync(2) on this inode.
+    /// Records an fsync(2) of `ino`.  A synced directory counts as finished, so changes in it are
+    /// no longer acknowledged before their commit.
     pub fn synced(&self, ino: InodeNo) {
         self.filling.lock().synced(ino);
     }
 
-    /// The place that `op` changes, if all of the inodes in `touched` are being filled.
+    /// The path that `op` changes, for the report if the change is lost.  None unless all inodes in
+    /// `touched` belong to new directories that this node is still filling; `op` must then not be
+    /// acknowledged before its commit.
     pub fn place(&self, op: &Op, touched: &InodeSet) -> Option<Place> {
         let filling = self.filling.lock();
         match op.entry() {
@@ -230,8 +243,10 @@ impl Delegations {
         }
     }
 
-    /// Asks for a delegation of a directory that is being filled, and for inode numbers if
-    /// these have run out.  The operations that follow are committed behind the request.
+    /// Proposes that this node's write delegation include `dir`, a new directory that it is
+    /// filling.  The grant also refills its range of inode numbers.  A first delegation is
+    /// requested only after several creations.  Best effort: does not wait, and does nothing if the
+    /// queue is full.
     pub fn request(&self, dir: InodeNo) {
         let is_worthwhile = match &*self.own.lock() {
             OwnState::None => self.filling.lock().is_bulk(),
@@ -247,6 +262,8 @@ impl Delegations {
         }
     }
 
+    /// Proposes the grant or release of a delegation, without a deadline.  A release skips the
+    /// batching delay, because another node may be waiting for it.
     fn propose(&self, op: Op, permit: Permit, done: Done) {
         let options = ProposeOptions {
             deadline: Instant::now() + NO_DEADLINE,
@@ -257,9 +274,12 @@ impl Delegations {
             .propose(op, Bytes::new(), options, permit, done);
     }
 
-    /// Whether this node may ask for a delegation now.
+    /// Whether this node may ask for a write delegation now: all members support them, its lease is
+    /// valid, and it is not stopping.  Nor may it while another session has recently been `refused`
+    /// because of a delegation, or it could starve that session.
     fn may_acquire(&self) -> bool {
-        // Speculation does not predict that a session which lost its locks is fenced.
+        // A session that lost its locks is fenced: apply fails its writes to those files, which a
+        // result predicted before the commit would not show.
         let session = self.proposer.session();
         let record = session.map(|id| session::session(&self.store.meta().read(), id));
         let is_fenced = !matches!(record, Some(Ok(Some(record))) if !record.fenced);
@@ -272,8 +292,10 @@ impl Delegations {
             && !self.stopping.load(Ordering::SeqCst)
     }
 
-    /// Tracks the grants and ends of delegations, and the operations that were refused because of
-    /// one.  Called for each applied entry, in log order.
+    /// Tracks the grants and ends of write delegations, and the operations that one has blocked.
+    /// If this node's operation was blocked, recalls the delegations in its way.  If another
+    /// session's was, notes it in `refused`, so that this node asks for none until that session has
+    /// had its turn.  Called for each applied entry, in log order.
     pub fn applied(&self, applied: &Applied) {
         let own = self.proposer.session();
         for change in &applied.changes {
@@ -297,8 +319,7 @@ impl Delegations {
         }
     }
 
-    /// Records a grant to this node, unless its delegation is already being returned or was
-    /// revoked.
+    /// Records a write delegation granted to this node, unless it is being returned or was revoked.
     fn granted(&self, delegation: &Delegation) {
         let mut own = self.own.lock();
         let since = match *own {
@@ -309,8 +330,8 @@ impl Delegations {
         *own = OwnState::Held(Arc::new(delegation.clone()), since);
     }
 
-    /// Records that the log has ended this node's delegation.  Unless it was returned, it was
-    /// revoked.
+    /// Records that the log has ended this node's write delegation.  If it is still `Held`, this
+    /// node did not return it, so the leader has revoked it.
     fn ended(&self) {
         let mut own = self.own.lock();
         if matches!(*own, OwnState::Held(..)) {
@@ -320,8 +341,9 @@ impl Delegations {
         }
     }
 
-    /// Returns the delegation, behind all operations that were acknowledged under it.  Does
-    /// nothing while the proposal window is full; every caller tries again.
+    /// Proposes to give up this node's write delegation, behind all operations that were
+    /// acknowledged under it, and stops acknowledging before the commit.  Does nothing while the
+    /// proposal queue is full; every caller tries again.
     fn release(&self) {
         let (Some(session), Some(permit)) = (self.proposer.session(), self.proposer.try_acquire(0))
         else {
@@ -337,7 +359,8 @@ impl Delegations {
         self.propose(Op::ReleaseDelegation { session }, permit, done);
     }
 
-    /// Before a clean stop: commits what was acknowledged, if a quorum answers in time.
+    /// Before a clean stop: gives up the write delegation, and waits for a limited time until the
+    /// operations that were acknowledged early under it are committed.
     pub async fn stop(&self) {
         self.stopping.store(true, Ordering::SeqCst);
         let has_delegation = !matches!(*self.own.lock(), OwnState::None);
@@ -350,8 +373,8 @@ impl Delegations {
         let _ = self.proposer.flush(Instant::now() + limit).await;
     }
 
-    /// The task that ages the table of new directories, and returns a delegation that is no longer
-    /// useful.
+    /// The task that expires the new directories that this node no longer fills, and gives up a
+    /// write delegation that is no longer useful.  Time counts only while no proposal is stuck.
     pub async fn watch(self: Arc<Self>) {
         let mut oldest = None;
         loop {
@@ -367,7 +390,8 @@ impl Delegations {
         }
     }
 
-    /// Whether the delegation should be returned: it is revoked, too large, too old, or unused.
+    /// Whether to give up the write delegation: it is too fragmented or too old, no directory is
+    /// being filled any more, or it was revoked and only a release clears that record.
     fn should_release(&self) -> bool {
         match &*self.own.lock() {
             OwnState::Held(delegation, since) => {

@@ -68,8 +68,10 @@ impl Delegations {
         self.recalls.received.load(Ordering::Relaxed)
     }
 
-    /// Serves a recall of this node's delegation, and returns the index by which its acknowledged
-    /// operations are committed.  The leader also forwards a recall to another holder.
+    /// Serves a recall of the write delegation of `holder`.  If that is this node, commits the
+    /// operations acknowledged under it, gives it up if `kind` says so, and returns a log index
+    /// that covers them.  Otherwise the leader forwards the recall, and notes that the delegation
+    /// is wanted, so that it is revoked if the holder stays silent.  None on failure.
     pub async fn serve_recall(&self, holder: NodeId, kind: RecallKind) -> Option<u64> {
         if holder != self.peers.me.node {
             let is_known = self.of_others().iter().any(|(node, _)| *node == holder);
@@ -89,9 +91,9 @@ impl Delegations {
         self.proposer.flush(deadline).await.ok()
     }
 
-    /// Waits until this node has applied what other nodes have acknowledged for these inodes under
-    /// delegations.  Call it after a read barrier.  A read of particular inodes ends their
-    /// delegations; a read of all inodes only flushes them.
+    /// Waits until this node has applied the changes to `scope` that other nodes have acknowledged,
+    /// but not yet committed, under write delegations.  Call it after a read barrier.  A read of
+    /// particular inodes ends their delegations; one of all inodes only has the changes committed.
     pub async fn recall_others(&self, scope: &InodeSet, deadline: Instant) -> Result<(), FsError> {
         let kind = match scope.is_all() {
             true => RecallKind::Flush,
@@ -102,7 +104,8 @@ impl Delegations {
         self.recall_all(&delegations, kind, deadline).await
     }
 
-    /// The delegations of other nodes for which the log would refuse this operation.
+    /// The write delegations of other nodes that include an inode which `op` needs.  The state
+    /// machine would block `op` until they have ended.
     pub fn conflicting(&self, op: &Op) -> Vec<(NodeId, Delegation)> {
         let mut delegations = self.of_others();
         if !delegations.is_empty() {
@@ -112,8 +115,8 @@ impl Delegations {
         delegations
     }
 
-    /// Recalls the given delegations in parallel, and waits until their operations are applied
-    /// here.
+    /// Has the holders of these write delegations, in parallel, commit what they have acknowledged
+    /// and, if `kind` says so, give them up.  Waits until this node has applied those operations.
     pub async fn recall_all(
         &self,
         delegations: &[(NodeId, Delegation)],
@@ -125,8 +128,9 @@ impl Delegations {
         try_join_all(recalls.collect::<Vec<_>>()).await.map(drop)
     }
 
-    /// Recalls one delegation until its holder answers or it ends, and waits until this node has
-    /// applied the holder's operations.
+    /// Asks `node` to commit what it has acknowledged under its write delegation (Flush), or also
+    /// to give that up (Return).  Retries until it answers with a log index, and waits until that
+    /// is applied here.  Also succeeds if the delegation ends meanwhile.
     async fn recall(
         &self,
         node: NodeId,
@@ -157,7 +161,10 @@ impl Delegations {
         delegations.iter().any(|(_, d)| d.since == delegation.since)
     }
 
-    /// Shares one recall among all callers that arrive while another is in flight.
+    /// Recalls a write delegation from `holder`, and returns the log index by which its
+    /// acknowledged operations are committed; None on failure or if the delegation has ended.
+    /// Concurrent callers share a request: each takes a number, and reuses the result of a recall
+    /// that was sent after it arrived and asked for at least as much.
     async fn send_shared(
         &self,
         holder: NodeId,
@@ -186,7 +193,9 @@ impl Delegations {
         index
     }
 
-    /// Asks the holder directly, and through the leader if that fails.
+    /// Sends a recall to the holder of a write delegation, and through the leader if that fails.
+    /// The leader thereby learns that the delegation is wanted, and revokes it if the holder stays
+    /// silent.  Returns the log index by which the holder's operations are committed.
     async fn send_or_forward(&self, holder: NodeId, kind: RecallKind) -> Option<u64> {
         match self.send_recall(holder, holder, kind).await {
             None if self.barrier.is_leader() => {
@@ -201,7 +210,9 @@ impl Delegations {
         }
     }
 
-    /// Sends `node` a recall for `holder`, and returns the index in its reply.
+    /// Sends a recall of the write delegation of `holder` to `node`, which is the holder or else
+    /// the leader, which forwards it.  Returns the log index by which the holder's acknowledged
+    /// operations are committed; None on failure.
     async fn send_recall(&self, node: NodeId, holder: NodeId, kind: RecallKind) -> Option<u64> {
         let link = self.peers.control(node).ok()?;
         let release = kind == RecallKind::Return;
@@ -216,14 +227,14 @@ impl Delegations {
         }
     }
 
-    /// Records that the log has refused an operation of this node because of these sessions'
-    /// delegations.
+    /// Records that the write delegations of these sessions have blocked an operation of this node,
+    /// and wakes the task that recalls them.
     pub(super) fn refused_for(&self, by: &[SessionId]) {
         self.recalls.blockers.send_replace(by.to_vec());
     }
 
-    /// Records the end of another session's delegation, and resumes the proposer if no other blocks
-    /// it.
+    /// Records the end of another session's write delegation.  If it was the last one that blocked
+    /// this node's pending operation, has the proposer send that again.
     pub(super) fn other_released(&self, session: SessionId) {
         let was_last = self.recalls.blockers.send_if_modified(|sessions| {
             let was_any = !sessions.is_empty();
@@ -235,7 +246,8 @@ impl Delegations {
         }
     }
 
-    /// The task that recalls the delegations for which an operation of this node was refused.
+    /// The task that recalls the write delegations of other nodes which block a pending operation
+    /// of this node.  It starts over whenever that set changes.
     pub async fn recall_blockers(self: Arc<Self>) {
         let mut blockers = self.recalls.blockers.subscribe();
         loop {
