@@ -74,7 +74,8 @@ thorough: setup
 	    DISKFS=$$fs sh cluster/diskfull.sh && \
 	    DISKFS=$$fs COUNT=3 sh cluster/overwrite.sh || exit; \
 	done
-	$(RUST) && SEEDS=100 $$CARGO test --locked --test state_machine in_any_order
+	$(RUST) && SEEDS=100 $$CARGO test --locked --test state_machine \
+	    random_operations_match_the_reference_node
 
 # The cluster scripts once more, with early acknowledgement; half an hour.
 ahead: setup before

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_but_numbers() {
+    fn inode_paths_contain_only_numbers() {
         for path in [&b""[..], b"\x011", b"\x0112/\x013"] {
             assert!(is_inode_path(path), "{path:?}");
         }

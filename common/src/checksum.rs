@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_bit_counts() {
+    fn any_flipped_bit_fails_verification() {
         let mut bytes = vec![7; 2 * BLOCK as usize + 100];
         let sums: Vec<u32> = bytes.chunks(BLOCK as usize).map(block_checksum).collect();
         assert_eq!(decode(&encode(8292, &sums)), (8292, sums.clone()));

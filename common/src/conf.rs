@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_survive_the_wire() {
+    fn config_parts_round_trip() {
         let conf = Conf {
             cluster: "prod".into(),
             node: NodeId(65535),

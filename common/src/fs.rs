@@ -393,7 +393,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_of_access() {
+    fn atime_update_deadline() {
         let time = |sec, nsec| Time { sec, nsec };
         let mut attr = Attr {
             atime: time(100, 5),

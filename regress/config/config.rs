@@ -477,7 +477,7 @@ fn writable_by_others() {
 }
 
 #[test]
-fn owned_by_another() {
+fn config_owned_by_another_user() {
     let dir = Dir::new("owner");
     let path = dir.put("dfsd.conf", good(""));
     if fs::metadata(&path).expect("stat").uid() != 0 {

@@ -296,7 +296,7 @@ fn status(summary: CtlSummary) -> Vec<CtlRep> {
 }
 
 #[test]
-fn columns() {
+fn table_output() {
     let socket = Socket::new("columns");
     let ended = |mut records: Vec<CtlRep>| {
         records.push(CtlRep::End);
@@ -334,7 +334,7 @@ fn columns() {
 }
 
 #[test]
-fn first_lines() {
+fn status_summary_lines() {
     let socket = Socket::new("first");
     let cases = [
         CtlSummary {
@@ -389,7 +389,7 @@ fn first_lines() {
 
 /// The requests of the membership commands, and the message when raftd refuses one.
 #[test]
-fn members() {
+fn membership_commands() {
     let socket = Socket::new("members");
     let addr = |text: &str| text.parse().expect("address");
     let cases: [(&[&str], CtlReq); 8] = [
@@ -446,7 +446,7 @@ fn members() {
 
 /// verify exits with 1 if anything differs or could not be compared.
 #[test]
-fn differences() {
+fn verify_reports_differences() {
     let socket = Socket::new("differences");
     let differs = |nodes: &[u64], what: &str| {
         CtlRep::Difference(CtlDifference {
@@ -499,7 +499,7 @@ fn differences() {
 }
 
 #[test]
-fn words_may_be_short() {
+fn commands_may_be_abbreviated() {
     let socket = Socket::new("short");
     let cases: [(&[&str], CtlReq); 15] = [
         (&["r"], CtlReq::Reload),
@@ -633,7 +633,7 @@ fn errors() {
 }
 
 #[test]
-fn results() {
+fn error_results_are_reported() {
     let socket = Socket::new("results");
     let mut all = String::new();
     for result in [CtlResult::Permission, CtlResult::ConfigError] {
@@ -791,7 +791,7 @@ fn status_without_a_cluster() {
 }
 
 #[test]
-fn a_reader_that_has_gone() {
+fn a_closed_output_pipe_is_not_reported() {
     let socket = Socket::new("gone");
     let sh = |socket: &Path| {
         let mut sh = Command::new("sh");
@@ -806,7 +806,7 @@ fn a_reader_that_has_gone() {
 }
 
 #[test]
-fn mounts_by_name() {
+fn mounts_are_found_by_path() {
     let socket = Socket::new("mount");
     let dir = std::env::temp_dir().join(format!("mount_dfs.{}", std::process::id()));
     fs::create_dir_all(dir.join("real")).expect("mkdir");

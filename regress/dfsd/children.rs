@@ -163,8 +163,8 @@ fn start_and_stop() {
 }
 
 #[test]
-fn busy_at_stop() {
-    if skip("busy_at_stop") {
+fn stops_with_a_busy_mount() {
+    if skip("stops_with_a_busy_mount") {
         return;
     }
     let dir = Dir::new("busy");
@@ -294,8 +294,8 @@ fn parent_lost() {
 }
 
 #[test]
-fn mounts_by_hand() {
-    if skip("mounts_by_hand") {
+fn manual_mount_and_unmount() {
+    if skip("manual_mount_and_unmount") {
         return;
     }
     let dir = Dir::new("hand");
@@ -408,8 +408,8 @@ fn reload() {
 
 /// Status requests must not stall a node that is writing.
 #[test]
-fn asked_while_it_writes() {
-    if skip("asked_while_it_writes") {
+fn control_requests_during_writes() {
+    if skip("control_requests_during_writes") {
         return;
     }
     let dir = Dir::new("asked");
@@ -447,8 +447,8 @@ fn log_level() {
 }
 
 #[test]
-fn not_for_others() {
-    if skip("not_for_others") {
+fn control_socket_permissions() {
+    if skip("control_socket_permissions") {
         return;
     }
     let dir = Dir::new("others");

@@ -184,8 +184,8 @@ fn data_directory() {
 }
 
 #[test]
-fn data_directory_is_made() {
-    if skip("data_directory_is_made") {
+fn data_directory_is_created() {
+    if skip("data_directory_is_created") {
         return;
     }
     let dir = Dir::new("made");
@@ -237,8 +237,8 @@ fn mount_points() {
 }
 
 #[test]
-fn mounted_by_somebody_else() {
-    if skip("mounted_by_somebody_else") {
+fn mount_point_already_mounted() {
+    if skip("mount_point_already_mounted") {
         return;
     }
     let dir = Dir::new("mounted");
@@ -246,7 +246,7 @@ fn mounted_by_somebody_else() {
     let mut mount = Command::new("mount");
     mount.args(["-t", "tmpfs", "tmpfs"]).arg(&mnt);
     if !mount.status().is_ok_and(|status| status.success()) {
-        skipped("mounted_by_somebody_else", "cannot mount");
+        skipped("mount_point_already_mounted", "cannot mount");
         return;
     }
     assert_eq!(
@@ -274,8 +274,8 @@ fn port_in_use() {
 }
 
 #[test]
-fn address_of_another_machine() {
-    if skip("address_of_another_machine") {
+fn listen_address_is_not_local() {
+    if skip("listen_address_is_not_local") {
         return;
     }
     let dir = Dir::new("address");

@@ -51,8 +51,8 @@ const CHILDREN_TOO: &str = "-f";
 
 /// The node runs without the mount, which can be attached later.
 #[test]
-fn not_mounted() {
-    if skip("not_mounted") {
+fn node_runs_after_a_failed_mount() {
+    if skip("node_runs_after_a_failed_mount") {
         return;
     }
     let dir = Dir::new("refused");
@@ -91,8 +91,8 @@ fn not_mounted() {
 
 /// The parent retries by itself.
 #[test]
-fn not_mounted_again() {
-    if skip("not_mounted_again") {
+fn a_failed_remount_is_retried_automatically() {
+    if skip("a_failed_remount_is_retried_automatically") {
         return;
     }
     let dir = Dir::new("again");
@@ -125,8 +125,8 @@ fn count_mounts(point: &std::path::Path) -> usize {
 /// On OpenBSD, unmount(2) of a dead mount may hang.  So the next mount goes on top, and only a live
 /// mount is unmounted.
 #[test]
-fn dead_mounts_stay() {
-    if skip("dead_mounts_stay") {
+fn dead_mounts_are_not_unmounted() {
+    if skip("dead_mounts_are_not_unmounted") {
         return;
     }
     let dir = Dir::new("stay");
@@ -279,8 +279,8 @@ fn title(pid: u32) -> String {
 }
 
 #[test]
-fn device_numbers_are_given_again() {
-    if skip("device_numbers_are_given_again") {
+fn device_number_reuse_unmounts_no_other_mount() {
+    if skip("device_number_reuse_unmounts_no_other_mount") {
         return;
     }
     let dir = Dir::new("numbers");

@@ -37,11 +37,11 @@ scenarios![
     an_open_file_changes_under_busy_readers,
     names_come_and_go_under_busy_lookups,
     attributes_change_while_they_are_looked_up,
-    everything_is_dropped_at_once,
+    invalidate_all_drops_every_cache,
     reads_wait_for_pending_writes,
-    a_read_beside_a_pending_write_is_not_cut_short,
+    a_pending_write_causes_no_short_read,
     small_files_grow_into_backing_files,
-    listing_beside_pending_changes,
+    readdir_does_not_wait_for_pending_writes,
 ];
 
 /// Stops the background threads when dropped, also if the test fails.
@@ -93,7 +93,7 @@ fn open_follows_a_remote_rename() {
 
 /// Linux would keep as many inodes as fit in memory, and fused an entry for each.
 #[test]
-fn the_kernel_forgets_some_of_many() {
+fn excess_kernel_inodes_are_pruned() {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut version = release.split('.').map_while(|part| part.parse().ok());
     if (version.next(), version.next()) < (Some(6), Some(18)) {
@@ -137,7 +137,7 @@ fn long_timeout() -> Options {
 }
 
 #[test]
-fn who_opens_or_locks_knows_the_size() {
+fn open_and_lock_see_the_current_size() {
     let Some(m) = mount(long_timeout()) else {
         return;
     };
@@ -235,7 +235,7 @@ fn a_descriptor_survives_a_remote_rename() {
 }
 
 #[test]
-fn a_path_leads_to_what_is_there_now() {
+fn paths_resolve_to_the_current_inode() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -296,7 +296,7 @@ fn a_path_leads_to_what_is_there_now() {
 }
 
 #[test]
-fn behind_a_fence_nothing_is_old() {
+fn no_stale_cache_after_a_fence() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -398,7 +398,7 @@ fn attributes_change_while_they_are_looked_up(c: &impl Client) {
     }
 }
 
-fn everything_is_dropped_at_once(c: &impl Client) {
+fn invalidate_all_drops_every_cache(c: &impl Client) {
     c.raftd().create("a", b"a");
     c.raftd().create("b", b"b");
     let f = c.open("a", READ, 0).unwrap();
@@ -446,7 +446,7 @@ fn reads_wait_for_pending_writes(c: &impl Client) {
     });
 }
 
-fn a_read_beside_a_pending_write_is_not_cut_short(c: &impl Client) {
+fn a_pending_write_causes_no_short_read(c: &impl Client) {
     // Large enough for a backing file, so that fused reads it itself.
     c.raftd().create("f", &[b'o'; 5000]);
     let f = c.open("f", BOTH, 0).unwrap();
@@ -471,7 +471,7 @@ fn a_read_beside_a_pending_write_is_not_cut_short(c: &impl Client) {
 }
 
 #[test]
-fn appends_go_to_the_end_wherever_it_is() {
+fn appends_go_to_the_current_end_of_file() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -514,7 +514,7 @@ fn small_files_grow_into_backing_files(c: &impl Client) {
     }
 }
 
-fn listing_beside_pending_changes(c: &impl Client) {
+fn readdir_does_not_wait_for_pending_writes(c: &impl Client) {
     c.raftd().create("quiet", b"x");
     let f = c.open("pending", BOTH | OFlag::O_CREAT, 0o644).unwrap();
     c.raftd().set_mode(Mode::Hold);

@@ -92,7 +92,7 @@ fn a_failed_part_of_a_write_is_reported() {
 }
 
 #[test]
-fn a_closed_copy_takes_no_error() {
+fn closing_a_duplicate_does_not_consume_the_error() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -156,7 +156,7 @@ fn a_failed_write_is_reported_once() {
 }
 
 #[test]
-fn a_synchronous_write_fails_itself() {
+fn a_synchronous_write_returns_its_own_error() {
     let Some(m) = mount(Options::default()) else {
         return;
     };

@@ -56,7 +56,7 @@ fn a_truncated_header() {
 }
 
 #[test]
-fn less_than_its_length_says() {
+fn a_request_shorter_than_its_length_field() {
     ends(
         |unique| {
             let mut message = message(Op::Getattr as u32, unique, 1, 0, &[0; 16]);
@@ -68,7 +68,7 @@ fn less_than_its_length_says() {
 }
 
 #[test]
-fn a_length_less_than_its_header() {
+fn a_length_field_smaller_than_the_header() {
     ends(
         |unique| {
             let mut message = message(Op::Getattr as u32, unique, 1, 0, &[0; 16]);
@@ -80,7 +80,7 @@ fn a_length_less_than_its_header() {
 }
 
 #[test]
-fn a_write_of_another_size_than_it_says() {
+fn a_write_with_a_wrong_size_field() {
     ends(
         |unique| {
             let mut body = u64s(&[0, 0]);
@@ -118,7 +118,7 @@ fn end_of_file_without_destroy() {
 }
 
 #[test]
-fn something_else_before_init() {
+fn a_request_before_init() {
     let Some((mut fused, device)) = unmounted() else {
         return;
     };
@@ -129,7 +129,7 @@ fn something_else_before_init() {
 }
 
 #[test]
-fn what_cannot_be_parsed() {
+fn unparsable_requests_return_enosys() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -158,7 +158,7 @@ fn what_cannot_be_parsed() {
 }
 
 #[test]
-fn inodes_that_are_not_there() {
+fn nonexistent_inodes() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -253,7 +253,7 @@ fn lseek(offset: i64, whence: u32) -> Vec<u8> {
 }
 
 #[test]
-fn ranges_that_no_file_has() {
+fn invalid_file_ranges_are_rejected() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -394,7 +394,7 @@ fn handles_of_other_files() {
 
 /// Offsets near 2^63 and 2^64, empty ranges and unknown inodes: each request fails or does nothing.
 #[test]
-fn ranges_out_of_range() {
+fn extreme_offsets_and_lengths() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };

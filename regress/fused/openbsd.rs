@@ -123,7 +123,7 @@ fn small_reads_are_few_requests() {
 }
 
 #[test]
-fn bytes_read_ahead_do_not_outlive_a_change() {
+fn readahead_is_discarded_after_a_change() {
     read_ahead_and_change(true);
     read_ahead_and_change(false);
 }
@@ -291,7 +291,7 @@ fn random_local_and_remote_changes() {
 }
 
 #[test]
-fn a_name_may_have_been_made_another_files() {
+fn open_follows_a_remotely_replaced_name() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -312,7 +312,7 @@ fn a_name_may_have_been_made_another_files() {
 }
 
 #[test]
-fn attributes_follow_what_this_mount_does() {
+fn attributes_reflect_local_changes() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -587,7 +587,7 @@ fn dotdot_after_a_rename() {
 }
 
 #[test]
-fn a_directory_that_is_gone_has_no_names() {
+fn lookup_in_a_removed_directory_fails() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -600,7 +600,7 @@ fn a_directory_that_is_gone_has_no_names() {
 }
 
 #[test]
-fn handles_are_a_hint() {
+fn io_works_with_any_file_handle() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -656,7 +656,7 @@ fn a_failed_write_is_reported_to_its_possible_writers() {
 }
 
 #[test]
-fn synchronous_if_the_first_is() {
+fn the_first_open_determines_o_sync() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -684,7 +684,7 @@ fn synchronous_if_the_first_is() {
 }
 
 #[test]
-fn forgotten_and_still_used() {
+fn a_forgotten_inode_is_usable_but_not_cached() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -732,7 +732,7 @@ fn a_write_clears_setid_bits() {
 }
 
 #[test]
-fn no_fifo_is_opened() {
+fn opening_a_fifo_is_unsupported() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -758,7 +758,7 @@ fn unlink_of_a_directory() {
 
 /// A user who does not own a file may set its times only to "now".
 #[test]
-fn touch_by_somebody_else() {
+fn touch_by_a_non_owner() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -778,7 +778,7 @@ fn touch_by_somebody_else() {
 }
 
 #[test]
-fn an_append_is_at_the_end_that_is_known() {
+fn appends_go_to_the_last_known_end_of_file() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -822,7 +822,7 @@ fn all_calls_fail_when_fused_dies() {
 }
 
 #[test]
-fn unmounted_while_writes_are_under_way() {
+fn unmount_with_writes_in_flight() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -853,7 +853,7 @@ fn a_kernel_that_is_too_old() {
 }
 
 #[test]
-fn a_listing_has_an_end() {
+fn readdir_terminates_while_entries_are_added() {
     let Some(m) = openbsd(Options::default()) else {
         return;
     };
@@ -880,7 +880,7 @@ fn a_listing_has_an_end() {
 }
 
 #[test]
-fn a_listing_fits() {
+fn readdir_replies_fit_the_buffer() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };
@@ -905,7 +905,7 @@ fn a_listing_fits() {
 }
 
 #[test]
-fn readers_share_an_end() {
+fn readers_of_one_handle_share_the_stream_end() {
     let Some(m) = openbsd(Options::default()) else {
         return;
     };

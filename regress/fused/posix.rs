@@ -40,9 +40,9 @@ scenarios![
     renames,
     links,
     attributes,
-    many_at_once,
+    concurrent_clients,
     many_descriptors,
-    sizes_as_they_change,
+    size_follows_each_write,
 ];
 
 fn files(c: &impl Client) {
@@ -238,7 +238,7 @@ fn attributes(c: &impl Client) {
     assert_eq!(space.name_max, 255);
 }
 
-fn many_at_once(c: &impl Client) {
+fn concurrent_clients(c: &impl Client) {
     thread::scope(|s| {
         for t in 0..16 {
             s.spawn(move || {
@@ -280,7 +280,7 @@ fn many_descriptors(c: &impl Client) {
 }
 
 /// stat(2) and read(2) between writes must each see the latest write.
-fn sizes_as_they_change(c: &impl Client) {
+fn size_follows_each_write(c: &impl Client) {
     let f = c.open("f", BOTH | OFlag::O_CREAT, 0o644).unwrap();
     let mut want = Vec::new();
     for i in 0..100u8 {
@@ -400,7 +400,7 @@ fn a_lost_lock_fails_its_handle() {
 /// A timed-out write must land before the unlock, or it could overwrite the next holder's data.
 #[cfg(target_os = "linux")]
 #[test]
-fn an_unlock_comes_behind_late_writes() {
+fn unlock_waits_for_timed_out_writes() {
     let options = Options {
         timeout: std::time::Duration::from_secs(1),
         ..Options::default()
@@ -432,7 +432,7 @@ fn an_unlock_comes_behind_late_writes() {
 /// After a failed direct write, Linux truncates the file to the size that it knows.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_failed_direct_write_cuts_nothing_off() {
+fn a_failed_direct_write_does_not_truncate() {
     use nix::fcntl::{fcntl, FcntlArg};
     use std::os::unix::fs::OpenOptionsExt;
     let Some(m) = mount(Options::default()) else {
@@ -459,7 +459,7 @@ fn a_failed_direct_write_cuts_nothing_off() {
 }
 
 #[test]
-fn a_write_takes_away_privileges_at_once() {
+fn a_write_drops_privileges_immediately() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -486,7 +486,7 @@ fn a_write_takes_away_privileges_at_once() {
 }
 
 #[test]
-fn cached_after_the_first_time() {
+fn repeated_lookups_are_cached() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -509,7 +509,7 @@ fn cached_after_the_first_time() {
 }
 
 #[test]
-fn pages_outlive_a_close() {
+fn page_cache_survives_close() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -585,7 +585,7 @@ fn fallocate_and_holes() {
 }
 
 #[test]
-fn reads_are_told_once() {
+fn reads_are_reported_once_for_atime() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -615,7 +615,7 @@ fn reads_are_told_once() {
 }
 
 #[test]
-fn reads_are_not_told() {
+fn noatime_and_read_only_mounts_report_no_reads() {
     for options in [
         Options {
             read_only: true,

@@ -164,7 +164,7 @@ fn absent_xattrs_need_no_request() {
 }
 
 #[test]
-fn changes_by_others() {
+fn remote_xattr_changes_become_visible() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -183,7 +183,7 @@ fn changes_by_others() {
 }
 
 #[test]
-fn acls_that_others_set() {
+fn remote_acl_changes_are_enforced() {
     let Some(m) = mount(Options::default()) else {
         return;
     };
@@ -206,7 +206,7 @@ fn acls_that_others_set() {
 }
 
 #[test]
-fn refused_as_other_changes() {
+fn xattr_changes_fail_when_read_only() {
     let options = Options {
         read_only: true,
         ..Options::default()
@@ -260,7 +260,7 @@ fn send_raw(m: &OpenBsd, op: u32, node: u64, body: &[&[u8]]) -> nix::Result<Vec<
 }
 
 #[test]
-fn from_a_kernel_that_never_asks() {
+fn raw_xattr_requests_on_openbsd() {
     let Some(mut m) = openbsd(Options::default()) else {
         return;
     };

@@ -149,7 +149,7 @@ fn drain(parent: &mut Parent) -> Vec<Imsg<Up>> {
 }
 
 #[test]
-fn there_and_back() {
+fn messages_round_trip() {
     let (mut child, mut parent) = ends();
     let note = Up::Note("hello".into());
     child.compose(&note, 41, None, &[]).unwrap();
@@ -171,7 +171,7 @@ fn there_and_back() {
 }
 
 #[test]
-fn nothing_there_is_not_the_end() {
+fn would_block_is_not_end_of_file() {
     let (_child, mut parent) = ends();
     assert_eq!(parent.read().unwrap(), ReadStatus::WouldBlock);
     assert!(parent.get().unwrap().is_none());
@@ -365,7 +365,7 @@ fn descriptors_only_where_allowed() {
 }
 
 #[test]
-fn a_mark_on_the_wrong_message() {
+fn an_unexpected_fd_mark_is_an_error() {
     let payload = up(&Up::Nothing);
     let marked = frame(
         71,
@@ -377,7 +377,7 @@ fn a_mark_on_the_wrong_message() {
 }
 
 #[test]
-fn version_is_first_and_equal() {
+fn version_must_come_first_and_match() {
     let theirs = IMSG_VERSION + 1;
     let err = verdict(&good(0, &theirs.to_le_bytes()), MAX).unwrap_err();
     assert!(matches!(err, ImsgError::Version { ours: IMSG_VERSION, theirs: t } if t == theirs));
@@ -468,7 +468,7 @@ fn wrong_direction() {
 }
 
 #[test]
-fn what_came_before_an_error_is_delivered() {
+fn messages_before_an_error_are_delivered() {
     let (tx, mut parent) = bare(MAX);
     let bytes = [version(), good(71, &up(&Up::Nothing)), frame(71, 3, b"")].concat();
     send_all(&tx, &bytes);
@@ -485,7 +485,7 @@ fn what_came_before_an_error_is_delivered() {
 }
 
 #[test]
-fn cut_off_anywhere() {
+fn stream_truncated_at_any_byte() {
     let bytes = [version(), good(71, &up(&Up::Note("abc".into())))].concat();
     for cut in 1..bytes.len() {
         let result = verdict(&bytes[..cut], MAX);
@@ -499,7 +499,7 @@ fn cut_off_anywhere() {
 
 /// The other end dies with our messages unread: closed, not an I/O error.
 #[test]
-fn death_of_the_other_end() {
+fn peer_exit_is_end_of_file() {
     let (mut child, mut parent) = ends();
     parent.compose(&Down::Number(1), 0, None, &[]).unwrap();
     parent.flush_blocking().unwrap();

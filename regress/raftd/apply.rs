@@ -496,7 +496,7 @@ fn create_and_find() {
 }
 
 #[test]
-fn effects_name_what_changed() {
+fn effects_list_the_changes() {
     let mut t = Tree::new();
     let inode = |ino| Change::Inode { ino, data: None };
     let entry = |parent, name: &str, lost| Change::Entry {
@@ -2453,12 +2453,12 @@ fn run(seed: u64, count: u64) {
 }
 
 #[test]
-fn same_log_same_bytes() {
+fn apply_is_deterministic() {
     run(1, 25_000);
 }
 
 #[test]
-fn same_log_same_bytes_again() {
+fn apply_is_deterministic_with_another_seed() {
     run(0xdf5d, 25_000);
 }
 

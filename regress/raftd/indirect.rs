@@ -101,7 +101,7 @@ impl Node {
 }
 
 #[test]
-fn appends_are_not_in_the_log_nor_copied() {
+fn large_appends_bypass_the_log_without_a_copy() {
     let (dir, mut node, ino) = with_file();
     let (first, mut want, mut entries) = (node.end(), Vec::new(), Vec::new());
     for (index, len) in (first..).zip([MIB, MIB - 7, 128 << 10, MIB]) {
@@ -122,7 +122,7 @@ fn appends_are_not_in_the_log_nor_copied() {
 }
 
 #[test]
-fn not_while_a_member_has_the_last_release() {
+fn disabled_at_an_older_cluster_version() {
     let dir = Dir::new("placed");
     let mut node = Node::open(&dir.0);
     node.store.set_cluster_version(14).unwrap();
@@ -134,7 +134,7 @@ fn not_while_a_member_has_the_last_release() {
 }
 
 #[test]
-fn what_is_taken_back_never_shows() {
+fn data_of_truncated_entries_is_never_visible() {
     for gap in [100, MIB / 2, 2 * MIB] {
         let (dir, mut node, ino) = with_file();
         let (index, nobody) = (node.end(), InodeNo(99));
@@ -153,7 +153,7 @@ fn what_is_taken_back_never_shows() {
 }
 
 #[test]
-fn a_reader_has_it_beyond_the_purge() {
+fn a_read_entry_keeps_its_payload_after_a_purge() {
     let (dir, mut node, ino) = with_file();
     let index = node.end();
     node.op(write(ino, WriteAt::Offset(0)), &bytes(1, MIB))
@@ -171,7 +171,7 @@ fn a_reader_has_it_beyond_the_purge() {
 }
 
 #[test]
-fn damage_is_noticed_and_mended_with_the_file() {
+fn corruption_is_detected_and_repaired_with_the_file() {
     let (dir, mut node, ino) = with_file();
     let (index, want) = (node.end(), bytes(1, MIB));
     node.op(write(ino, WriteAt::Offset(0)), &want).unwrap();
@@ -191,7 +191,7 @@ fn damage_is_noticed_and_mended_with_the_file() {
 }
 
 #[test]
-fn a_file_that_refuses_fails_no_append() {
+fn an_unwritable_backing_file_falls_back_to_the_log() {
     let (dir, mut node, ino) = with_file();
     let path = dir.0.join(format!("data/{0:02x}/{0:x}", ino.0));
     std::os::unix::fs::symlink("/nowhere/at/all", &path).unwrap();
@@ -301,7 +301,7 @@ impl Twins {
 
 /// The environment variable SEEDS sets the number of runs.
 #[test]
-fn in_any_order() {
+fn random_operations_match_the_reference_node() {
     let seeds = std::env::var("SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
     let (placed, copies): (Vec<_>, Vec<_>) = (1..=seeds).map(any_order).unzip();
     assert!(placed.iter().sum::<u64>() > 10 * MIB && copies.iter().sum::<usize>() > 0);
@@ -355,7 +355,7 @@ fn any_order(seed: u64) -> (u64, usize) {
 }
 
 #[test]
-fn a_replay_keeps_what_is_reserved() {
+fn replay_keeps_preallocated_space() {
     use std::os::unix::fs::MetadataExt;
     let (dir, mut node, ino) = with_file();
     node.op(write(ino, WriteAt::Offset(0)), &bytes(1, MIB))
@@ -382,7 +382,7 @@ fn a_replay_keeps_what_is_reserved() {
 }
 
 #[test]
-fn a_long_file_that_is_cut_under_an_append_is_short() {
+fn truncation_before_an_indirect_append_shrinks_the_file() {
     let (dir, mut node, ino) = with_file();
     node.op(resize(ino, 1 << 30), b"").unwrap();
     let (index, want) = (node.end(), bytes(1, MIB));

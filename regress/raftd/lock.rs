@@ -331,7 +331,7 @@ fn owners_exclude_each_other() {
 }
 
 #[test]
-fn waiters_come_in_their_order() {
+fn waiters_are_granted_in_order() {
     let mut t = Tree::new();
     let all = range(0, u64::MAX);
     t.locks(A, 0, all, Exclusive);
@@ -400,7 +400,7 @@ fn deadlock_detection() {
 }
 
 #[test]
-fn mounts_and_sessions_end() {
+fn locks_end_with_their_mount_or_session() {
     let mut t = Tree::new();
     let all = LockRange::WHOLE;
     t.locks(B, 0, all, Exclusive);
@@ -428,7 +428,7 @@ fn mounts_and_sessions_end() {
 }
 
 #[test]
-fn a_lease_runs_out() {
+fn lease_expiry_releases_locks() {
     let mut t = Tree::new();
     let all = LockRange::WHOLE;
     t.locks(B, 0, all, Exclusive);
@@ -536,7 +536,7 @@ fn cancellation() {
 }
 
 #[test]
-fn a_file_goes_with_its_locks() {
+fn deleting_a_file_drops_its_locks() {
     let mut t = Tree::new();
     let all = LockRange::WHOLE;
     t.locks(A, 0, all, Exclusive);
@@ -567,7 +567,7 @@ fn a_file_goes_with_its_locks() {
 
 /// The limit is exact, and includes waiting requests.
 #[test]
-fn there_is_a_limit() {
+fn lock_count_is_limited() {
     let mut t = Tree::new();
     let most = INODE_MAX as u64;
     t.locks(A, 0, range(0, 0), Exclusive);
@@ -601,7 +601,7 @@ fn there_is_a_limit() {
 }
 
 #[test]
-fn a_lock_cut_in_pieces_meets_the_limit() {
+fn splitting_a_lock_respects_the_limit() {
     let mut t = Tree::new();
     t.locks(A, 0, range(0, u64::MAX), Exclusive);
     let mut at = 0;

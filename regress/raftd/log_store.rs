@@ -292,7 +292,7 @@ fn setattr(index: u64, ino: u64) -> Entry {
 
 /// After a start, the inodes touched by entries that may be uncommitted are uncertain.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unsure_after_a_start() {
+async fn uncommitted_inodes_are_uncertain_after_a_start() {
     let dir = Dir::new("unsure");
     let mut log = LogStore::open(&dir.0).unwrap();
     assert!(uncertain_inodes(&log).await.unwrap().is_empty());

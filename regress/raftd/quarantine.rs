@@ -132,7 +132,7 @@ fn has_forgotten(dir: &Path, was: StoreId) {
 }
 
 #[test]
-fn a_log_that_is_damaged() {
+fn killed_while_quarantining_a_damaged_log() {
     let (dir, id) = member();
     let segment = dir.0.join("wal/000001");
     let mut bytes = fs::read(&segment).unwrap();
@@ -142,7 +142,7 @@ fn a_log_that_is_damaged() {
 }
 
 #[test]
-fn a_log_that_is_gone() {
+fn killed_while_recovering_from_a_missing_log() {
     let (dir, id) = member();
     fs::remove_dir_all(dir.0.join("wal")).unwrap();
     fs::create_dir(dir.0.join("wal")).unwrap();
@@ -151,7 +151,7 @@ fn a_log_that_is_gone() {
 
 /// raftd has crashed on the database, and again while verifying it.
 #[test]
-fn a_database_that_is_damaged() {
+fn killed_while_quarantining_a_damaged_database() {
     let (dir, id) = member();
     let file = fs::File::options()
         .write(true)
@@ -165,7 +165,7 @@ fn a_database_that_is_damaged() {
 
 /// Only the log shows that there was a database.
 #[test]
-fn a_database_that_is_gone() {
+fn killed_while_recovering_from_a_missing_database() {
     let (dir, id) = member();
     let mut node = Node::open(&dir.0);
     let purged = node.log.purge(log_id(SESSION));
@@ -177,7 +177,7 @@ fn a_database_that_is_gone() {
 
 /// After a resync the log continues at the snapshot, and no longer counts as empty.
 #[test]
-fn the_tree_of_others() {
+fn killed_while_installing_a_resync() {
     let (dir, id) = member();
     let other = Dir::new("forgot");
     copy_to(&dir.0, &other.0);

@@ -228,7 +228,7 @@ fn statfs_shows_the_smallest_limit() {
 }
 
 #[test]
-fn orphans_are_charged_until_they_are_free() {
+fn orphans_are_charged_until_freed() {
     let mut t = Tree::new();
     let session = t.session(1, 1);
     let d = t.make(mkdir(ROOT, "d"));
@@ -262,7 +262,7 @@ fn orphans_are_charged_until_they_are_free() {
 }
 
 #[test]
-fn names_stay_in_their_tree() {
+fn names_cannot_cross_quota_trees() {
     let mut t = Tree::new();
     let d = t.make(mkdir(ROOT, "d"));
     let e = t.make(mkdir(ROOT, "e"));
@@ -320,7 +320,7 @@ fn names_stay_in_their_tree() {
 }
 
 #[test]
-fn a_quota_set_again_counts_again() {
+fn a_recreated_quota_is_rescanned() {
     let mut t = Tree::new();
     let d = t.make(mkdir(ROOT, "d"));
     let s = t.make(mkdir(d, "s"));
@@ -352,7 +352,7 @@ fn a_quota_set_again_counts_again() {
 
 /// Despite concurrent changes, the scan ends up charging exactly the files beneath the directory.
 #[test]
-fn counting_while_things_change() {
+fn quota_scan_with_concurrent_changes() {
     let (mut changes, mut crossed) = (0, 0);
     for seed in 0..40 {
         let mut t = Tree::new();

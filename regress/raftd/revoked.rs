@@ -140,7 +140,7 @@ fn a_conflict_loses_the_rest_and_overwrites_nothing() {
 }
 
 #[test]
-fn expired_locks_and_a_new_session_end_the_record() {
+fn lock_expiry_or_a_new_session_ends_a_revoked_delegation() {
     let mut s = Scene::new();
     s.speculate(create(s.dir, "file"));
     s.revoke();

@@ -263,7 +263,7 @@ fn a_truncated_log_needs_a_salvage() {
 }
 
 #[test]
-fn damage_behind_the_checkpoint_needs_a_salvage() {
+fn damage_after_the_checkpoint_needs_a_salvage() {
     let scratch = Scratch::new();
     let (want, checkpoint) = history(&scratch.node(), 4, 7);
     // The entry that creates /new/file2.
@@ -336,7 +336,7 @@ fn files_that_are_newer_than_a_missing_log_are_kept() {
 }
 
 #[test]
-fn the_log_makes_up_for_an_old_or_missing_database() {
+fn salvage_rebuilds_an_old_or_missing_database_from_the_log() {
     let scratch = Scratch::new();
     history(&scratch.node(), 4, 0);
     let old = fs::read(scratch.node().join("meta/data.mdb")).unwrap();
@@ -365,7 +365,7 @@ fn places(bytes: &[u8], what: &[u8]) -> Vec<usize> {
 }
 
 #[test]
-fn a_damaged_record_costs_only_itself() {
+fn only_the_damaged_record_is_lost() {
     let scratch = Scratch::new();
     let (mut want, _) = history(&scratch.node(), 9, 4);
     let dir = scratch.node();
@@ -387,7 +387,7 @@ fn a_damaged_record_costs_only_itself() {
 }
 
 #[test]
-fn a_database_that_is_damaged_anywhere() {
+fn random_database_damage() {
     let scratch = Scratch::new();
     history(&scratch.node(), 150, 0);
     let mut node = Node::open(&scratch.node());
@@ -446,7 +446,7 @@ fn run() {
 }
 
 #[test]
-fn a_salvage_that_is_killed() {
+fn killed_during_a_salvage() {
     let scratch = Scratch::new();
     let (_, checkpoint) = history(&scratch.node(), 2, 4);
     damage_entry(&scratch.node(), checkpoint + 6);
@@ -462,7 +462,7 @@ fn a_salvage_that_is_killed() {
 }
 
 #[test]
-fn a_rebuild_of_the_log_that_is_killed() {
+fn killed_during_a_log_rebuild() {
     let scratch = Scratch::new();
     let (want, checkpoint) = history(&scratch.node(), 2, 2);
     damage_entry(&scratch.node(), checkpoint);

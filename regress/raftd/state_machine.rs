@@ -712,7 +712,7 @@ fn killed() {
 }
 
 #[test]
-fn removed_files_go_after_the_checkpoint() {
+fn removed_files_are_unlinked_after_the_checkpoint() {
     let dir = Dir::new("sm");
     let mut node = Node::open(&dir.0);
     node.run(head());
@@ -750,7 +750,7 @@ fn removed_files_go_after_the_checkpoint() {
 }
 
 #[test]
-fn size_is_never_seen_before_the_bytes() {
+fn size_is_never_visible_before_the_data() {
     let dir = Dir::new("sm");
     let mut node = Node::open(&dir.0);
     node.run(head());
@@ -912,7 +912,7 @@ fn small_disk() -> Option<(Dir, PathBuf, Tmpfs)> {
 }
 
 #[test]
-fn full_disk_stops_apply_until_there_is_room() {
+fn full_disk_stalls_apply_until_space_is_freed() {
     const MIB: u64 = 1 << 20;
     let Some((dir, data, _tmpfs)) = small_disk() else {
         return;
@@ -963,7 +963,7 @@ fn full_disk_stops_apply_until_there_is_room() {
 
 /// Replay must not stall for space that a file once reserved and other files now use.
 #[test]
-fn replay_reserves_what_there_is() {
+fn replay_preallocates_only_available_space() {
     const MIB: u64 = 1 << 20;
     let Some((dir, data, _tmpfs)) = small_disk() else {
         return;
@@ -1018,7 +1018,7 @@ fn replay_reserves_what_there_is() {
 }
 
 #[test]
-fn full_disk_holds_up_a_checkpoint() {
+fn full_disk_delays_a_checkpoint() {
     let dir = Dir::new("sm");
     let Some(_tmpfs) = Tmpfs::mount(dir.0.clone(), "32m") else {
         eprintln!("SKIPPED: cannot mount a tmpfs");
@@ -1133,7 +1133,7 @@ fn command(op: Op, bytes: &[u8]) -> Command {
 /// After a power cut, file data is only in the log, and there is no space to write it again.  The
 /// node still votes and leads, and applies the data once there is space.
 #[test]
-fn a_start_does_not_wait_for_the_disk() {
+fn startup_does_not_wait_for_free_space() {
     let Some((dir, data, _tmpfs)) = small_disk() else {
         return;
     };
@@ -1169,7 +1169,7 @@ fn a_start_does_not_wait_for_the_disk() {
 
 /// Replay ignores the reserve, because its data may already occupy the space.
 #[test]
-fn replay_needs_no_room_for_what_is_there() {
+fn replay_needs_no_space_for_existing_data() {
     let Some((dir, data, _tmpfs)) = small_disk() else {
         return;
     };

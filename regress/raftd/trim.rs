@@ -73,7 +73,7 @@ fn extents(t: &Tree) -> u64 {
 }
 
 #[test]
-fn long_files_go_in_steps() {
+fn large_files_are_allocated_and_freed_incrementally() {
     let mut t = Tree::new();
     assert_eq!(trim_all(&mut t), 1, "the first says that there are such");
     let f = t.make(create(ROOT, "f"));
@@ -135,7 +135,7 @@ fn many_files_in_one_entry() {
 
 /// Entries from before incremental trimming replay as they did then.
 #[test]
-fn at_once_before_the_first_trim() {
+fn entries_before_the_first_trim_apply_in_one_step() {
     let mut t = Tree::new();
     let f = t.make(create(ROOT, "f"));
     t.op(fallocate(f, Reserve, 0..2 * GIB + 1, false)).unwrap();
@@ -147,7 +147,7 @@ fn at_once_before_the_first_trim() {
 
 /// Data written and space reserved during trimming are kept.
 #[test]
-fn long_files_in_use() {
+fn writes_during_trimming_are_kept() {
     let mut t = Tree::new();
     trim_all(&mut t);
     let mut rng = Rng(5);

@@ -207,7 +207,7 @@ impl WalIndex for Nobody {
 }
 
 #[test]
-fn one_flush_for_all_that_wait() {
+fn waiting_appends_share_one_flush() {
     const WRITERS: u64 = 64;
     const EACH: u64 = 25;
     let dir = Dir::new("group");
@@ -256,7 +256,7 @@ fn a_lone_append_costs_one_flush() {
 }
 
 #[test]
-fn everything_is_there_after_reopening() {
+fn contents_survive_reopening() {
     let dir = Dir::new("reopen");
     let sizes = [0, 1, 7, 8, 511, 1023, 1024, 4096, 9999, 30_000];
     let mut log = open(&dir);
@@ -287,7 +287,7 @@ fn everything_is_there_after_reopening() {
 
 /// An idle node still knows its commit index after a crash.
 #[test]
-fn a_commit_that_comes_late_reaches_the_disk() {
+fn a_late_commit_index_is_persisted() {
     let dir = Dir::new("late");
     let mut opts = small();
     opts.wal.idle = Duration::from_millis(1);
@@ -348,7 +348,7 @@ fn batches_are_bounded_by_bytes() {
 
 /// A peer assumes that the entries it receives follow the previous one.
 #[test]
-fn nothing_is_sent_behind_a_hole() {
+fn no_entries_are_sent_after_a_gap() {
     let dir = Dir::new("hole");
     let mut log = open(&dir);
     append(&mut log, (0..20).map(|i| entry(1, i, 10)).collect());
@@ -385,7 +385,7 @@ fn a_new_vote_ends_the_leaders_stream() {
 }
 
 #[test]
-fn truncated_entries_stay_away() {
+fn truncated_entries_do_not_reappear() {
     let dir = Dir::new("truncate");
     let mut log = open(&dir);
     append(&mut log, (0..60).map(|i| entry(1, i, 1500)).collect());
@@ -422,7 +422,7 @@ fn truncated_entries_stay_away() {
 /// After any appends, truncations and purges, durable or not, a read returns the last entry that
 /// was appended at each index.
 #[test]
-fn the_last_of_each_index_is_read() {
+fn reads_return_the_latest_entry_at_each_index() {
     for seed in 1..=6u64 {
         let mut x = seed;
         let mut below = |n: u64| {
@@ -512,7 +512,7 @@ fn a_torn_tail_is_cut_at_every_byte() {
 }
 
 #[test]
-fn a_flipped_bit_below_the_mark_is_named() {
+fn a_flipped_bit_below_the_mark_is_reported() {
     let dir = Dir::new("rot");
     let mut log = open(&dir);
     append(&mut log, (0..3).map(|i| entry(1, i, 90)).collect());
@@ -570,7 +570,7 @@ fn segments(log: &mut LogStore) -> Vec<u64> {
 }
 
 #[test]
-fn what_no_mark_covers_is_written_anew() {
+fn an_unmarked_tail_is_rewritten() {
     let dir = Dir::new("anew");
     let mut log = open(&dir);
     append(&mut log, vec![entry(1, 0, 900)]);
@@ -608,7 +608,7 @@ fn what_no_mark_covers_is_written_anew() {
 }
 
 #[test]
-fn a_missing_segment_is_named() {
+fn a_missing_segment_is_reported() {
     let dir = Dir::new("missing");
     let mut log = open(&dir);
     for index in 0..20 {
@@ -706,7 +706,7 @@ fn a_reader_keeps_its_segment() {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_works() {
+fn a_failed_sync_fails_all_later_operations() {
     let dir = Dir::new("fail");
     let mut opts = small();
     opts.wal.fail_sync_after = Some(2);
@@ -729,7 +729,7 @@ fn after_a_failed_sync_nothing_works() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused() {
+fn an_oversized_entry_is_refused() {
     let dir = Dir::new("large");
     let mut log = open(&dir);
     let (done, _) = TypeConfig::oneshot();
@@ -883,7 +883,7 @@ fn fill(log: &mut LogStore) -> u64 {
 
 /// A stop after a purge was written, but before any segment was recycled.
 #[test]
-fn what_was_purged_before_a_stop_is_freed_after_it() {
+fn purged_segments_are_freed_after_a_restart() {
     let Some((dir, wal, _tmpfs)) = small_disk() else {
         return;
     };
@@ -908,7 +908,7 @@ fn what_was_purged_before_a_stop_is_freed_after_it() {
 
 /// Neither votes nor purges that free nothing use up the space reserved for purges.
 #[test]
-fn there_is_room_for_the_purge_that_helps() {
+fn space_is_reserved_for_a_purge_that_frees_segments() {
     let Some((_dir, wal, _tmpfs)) = small_disk() else {
         return;
     };
@@ -949,7 +949,7 @@ fn there_is_room_for_the_purge_that_helps() {
 /// Crashes with an unmarked tail when there is no space for another segment.  Does it twice,
 /// because the first recovery uses the spare that was kept for it.
 #[test]
-fn a_tail_on_a_full_disk() {
+fn tail_recovery_on_a_full_disk() {
     let Some((dir, wal, _tmpfs)) = small_disk() else {
         return;
     };
@@ -1006,7 +1006,7 @@ fn many_segments() {
 }
 
 #[test]
-fn a_log_has_more_segments_than_files_can_be_open() {
+fn segments_may_exceed_the_open_file_limit() {
     let dir = Dir::new("few");
     let output = std::process::Command::new("sh")
         .args(["-c", "ulimit -n 48 && exec \"$0\" --exact many_segments"])

@@ -313,7 +313,7 @@ fn space_accounting() {
 }
 
 #[test]
-fn an_orphan_keeps_them_until_it_goes() {
+fn an_orphan_keeps_its_xattrs_until_released() {
     let mut t = Tree::new();
     let s = t.session(1, 1);
     let f = t.make(create(ROOT, "f"));

@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn by_hand_and_by_bsd() {
+    fn parses_manual_and_bsd_arguments() {
         let o = options_bsd(args("-s /sock -u /mnt"));
         assert_eq!((o.socket, o.unmount), ("/sock".into(), true));
         assert_eq!((o.spec, o.directory), (None, "/mnt".into()));
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn by_linux() {
+    fn parses_linux_arguments() {
         let o = options_linux(args(
             "prod:/www /var/www -v -n -o rw,noexec,_netdev,x-systemd.requires=dfsd.service",
         ));

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_stay() {
+    fn mount_ids_survive_a_reload() {
         let old = [mount(0, "/a"), mount(3, "/b")];
         let mut next = 5;
         let mut new = [mount(0, "/new"), mount(1, "/b"), mount(2, "/other")];

@@ -141,7 +141,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     #[test]
-    fn a_port_has_one_owner() {
+    fn binding_a_used_port_fails() {
         let first = tcp("127.0.0.1:0".parse().unwrap()).unwrap();
         nix::sys::socket::listen(&first, nix::sys::socket::Backlog::MAXCONN).unwrap();
         let addr = std::net::TcpListener::from(first.try_clone().unwrap())
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_can_connect_before_listen() {
+    fn connect_is_refused_before_listen() {
         let path = std::env::temp_dir().join(format!("dfsd-bind.{}", std::process::id()));
         let fd = unix(&path, 0o600).unwrap();
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();

@@ -27,7 +27,7 @@ pub fn boottime() -> io::Result<Duration> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn never_goes_back() {
+    fn clock_is_monotonic() {
         let before = super::boottime().unwrap();
         assert!(!before.is_zero());
         assert!(super::boottime().unwrap() >= before);

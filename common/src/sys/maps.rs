@@ -65,7 +65,7 @@ mod os {
         use super::*;
 
         #[test]
-        fn lines() {
+        fn parses_shared_mappings() {
             let map = "7f00-7f10 r--s 00000000 fe:00 42   /db/meta/data.mdb";
             assert_eq!(shared(map, "/meta/data.mdb"), Some((0x7f00, 0x7f10)));
             assert_eq!(shared(map, "/meta/lock.mdb"), None);

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_a_root() {
+    fn mount_table_contains_root() {
         assert!(mounts().unwrap().iter().any(|m| m.point == Path::new("/")));
     }
 }

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_of_a_thread() {
+    fn parses_supplementary_groups() {
         assert_eq!(
             groups("Gid:\t1\t1\t1\t1\nGroups:\t4 20 \nNS"),
             Some(vec![4, 20])
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_signal() {
+    fn detects_pending_unblocked_signals() {
         let status = |threads, own, shared, blocked| {
             format!(
                 "Name:\tx\nThreads:\t{threads}\nSigQ:\t1/2\nSigPnd:\t{own:016x}\n\
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn processes_and_nothing_else() {
+    fn proc_handle_exposes_only_processes() {
         use nix::fcntl::{openat, OFlag};
         use nix::sys::stat::Mode;
         use std::os::fd::AsRawFd;

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn old_ones_are_refused() {
+    fn old_openbsd_releases_are_refused() {
         for new in ["8.0", "8.1", "9.0", "10.0"] {
             assert_eq!(check_openbsd(new), Ok(()));
         }
@@ -80,7 +80,7 @@ mod tests {
 
     #[cfg(not(target_os = "openbsd"))]
     #[test]
-    fn others_are_not_asked() {
+    fn other_systems_skip_the_release_check() {
         assert_eq!(check(), Ok(()));
     }
 }

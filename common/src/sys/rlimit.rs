@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_than_its_share() {
+    fn open_file_limit_is_capped() {
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
         let free = |n| setrlimit(Resource::RLIMIT_NOFILE, n, hard);
         // The login class may grant more than the share, or less.

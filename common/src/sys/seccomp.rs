@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn answers() {
+    fn filters_allow_deny_or_kill() {
         let stdio = filters("stdio recvfd", None).unwrap();
         for call in NEVER {
             assert_eq!(end(&stdio, *call), Err(Signal::SIGSYS), "{call}");

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_survives_a_change() {
+    fn clear_discards_buffered_and_pending_data() {
         let mut readahead = Readahead::default();
         let fill_id = fill(readahead.plan(0, 100));
         readahead.clear();

@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn bulk_traffic_changes_no_distance() {
+    fn bulk_traffic_does_not_affect_latency_detection() {
         assert_eq!(far_from(|_| 10_000), Vec::from_iter(5..20));
         assert_eq!(far_from(|second| second % 2 * (1 << 20)), [0; 0]);
         let later = |second| u64::from(second > 10) << 20;

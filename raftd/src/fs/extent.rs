@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs() {
+    fn bitmap_of_a_block_range() {
         for (from, to) in [(0, 0), (0, 1), (63, 65), (0, 256), (255, 256), (10, 200)] {
             let run = Bitmap::run(from..to);
             assert_eq!(run.count(), to - from);

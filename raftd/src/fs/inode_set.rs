@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn as_sets_of_bits() {
+    fn set_operations_match_bit_operations() {
         for (a, b) in (0..=255).flat_map(|a| (0..=255).map(move |b| (a, b))) {
             assert_eq!(of(a).covers(&of(b)), a & b == b);
             assert_eq!(of(a).intersects(&of(b)), a & b != 0);

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sorts_as_its_bytes() {
+    fn key_order_matches_byte_order() {
         let mut all = vec![Vec::new()];
         for (len, most) in (0..27).flat_map(|len| [(len, 0), (len, 7)]) {
             all.extend([0, 7, 255].map(|last| [vec![most; len], vec![last]].concat()));

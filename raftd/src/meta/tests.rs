@@ -290,7 +290,7 @@ fn overlay_is_lost_without_commit() {
 }
 
 #[test]
-fn bytes_of_the_overlay() {
+fn overlay_size_accounting() {
     let dir = Dir::new("bytes");
     let meta = Meta::open(&dir.0, MIB).unwrap();
     assert_eq!(meta.overlay_bytes(), 0);
@@ -333,7 +333,7 @@ fn map_full_is_an_error() {
 }
 
 #[test]
-fn space_follows_what_is_stored() {
+fn space_usage_tracks_stored_data() {
     let dir = Dir::new("space");
     let meta = Meta::open(&dir.0, 64 * MIB).unwrap();
     let left = |meta: &Meta| {
@@ -393,7 +393,7 @@ fn flip_bit(good: &[u8], record: &[u8], at: usize, bit: u32) -> Vec<u8> {
 /// After any single bit flip, a lookup gives the right answer or an error, and a checkpoint does
 /// not spread the damage.
 #[test]
-fn changed_records_are_noticed() {
+fn corrupt_records_are_detected() {
     let dir = Dir::new("damaged");
     let key = |n: u32| format!("{:08x}", n.wrapping_mul(0x9e37_79b9)).into_bytes();
     let text = |n: u32| vec![b'a' + (n % 26) as u8; (n % 61) as usize];
@@ -450,7 +450,7 @@ fn changed_records_are_noticed() {
 }
 
 #[test]
-fn a_changed_value_can_be_replaced() {
+fn a_corrupt_value_can_be_replaced() {
     let dir = Dir::new("replaced");
     let meta = Meta::open(&dir.0, MIB).unwrap();
     put(&meta, &[("a", "one"), ("b", "rotten"), ("c", "three")]);

@@ -703,7 +703,7 @@ pub(crate) mod tests {
 
     /// A man in the middle relays the hellos between two TLS sessions.
     #[test]
-    fn a_proof_is_for_one_session() {
+    fn a_relayed_proof_is_rejected() {
         run(async {
             let (a, b, thief) = (me(1), me(2), me(3));
             let front = TcpListener::bind("127.0.0.1:0").await.expect("bind");

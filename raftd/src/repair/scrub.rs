@@ -269,7 +269,7 @@ mod tests {
     use super::is_within;
 
     #[test]
-    fn hours_may_go_over_midnight() {
+    fn scrub_hours_may_span_midnight() {
         let within = |hours| (0..24).filter(|hour| is_within(hours, *hour)).count();
         assert_eq!(within(None), 24);
         assert_eq!(within(Some((1, 5))), 4);

@@ -88,7 +88,7 @@ mod tests {
     const S: Duration = Duration::from_secs(1);
 
     #[test]
-    fn counts_from_the_sending() {
+    fn lease_runs_from_the_send_time() {
         let lease = Lease::new(10 * S);
         assert!(!lease.is_valid());
         let sent = SentAt::now();

@@ -121,7 +121,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn shares() {
+    fn default_limits_scale_with_disk_size() {
         // Large disks get the upper bounds.
         for all in [16 * GIB, 1 << 50] {
             assert_eq!(reserve(0, all), 256 * MIB);

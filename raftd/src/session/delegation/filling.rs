@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_keeps_the_directories_above_but_no_file() {
+    fn growth_keeps_ancestor_directories_but_not_files() {
         let mut filling = tree();
         filling.created(TOP, b"done", InodeNo(5), true);
         for n in 10..10 + 3 * LIFETIME {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_file_is_no_growth() {
+    fn a_lock_file_does_not_count_as_growth() {
         let mut filling = tree();
         for n in 10..10 + LIFETIME {
             filling.created(SUB, b"lock", InodeNo(n), false);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn publishing_and_syncing_end_it() {
+    fn publishing_or_syncing_ends_filling() {
         let mut filling = tree();
         filling.named(FILE, TOP, b"moved");
         assert_eq!(filling.place(FILE).unwrap().path, b"/top/moved");

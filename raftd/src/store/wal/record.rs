@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_follows_one_predecessor() {
+    fn a_record_is_chained_to_its_predecessor() {
         let (mut out, mut chain) = (Vec::new(), 5);
         put(&mut out, 1, &mut chain, Kind::Vote, 0, b"abc");
         assert_eq!(out.len(), record_len(3));
