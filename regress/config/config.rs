@@ -414,7 +414,7 @@ fn a_statement_with_an_equals_sign() {
         );
         assert_eq!(complains(&dir, "dfsd.conf", &[]), want);
     }
-    // These do what their authors meant.
+    // These similar statements are valid.
     for text in [
         "data = /x\ndata $data",
         "data = /x\ndata /x",

@@ -110,7 +110,7 @@ impl Dir {
         path
     }
 
-    /// dfsd in the foreground on this configuration, its programs in `libexec`.
+    /// A command that runs dfsd in the foreground, with its child programs in `libexec`.
     pub fn dfsd_with(&self, libexec: &Path) -> Command {
         let mut command = Command::new(built!("CARGO_BIN_EXE_dfsd"));
         command

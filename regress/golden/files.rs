@@ -85,7 +85,7 @@ fn peers(samples: &mut Samples) {
     assert!(read.has_voters(&[NodeId(4)].into()));
 }
 
-/// The files that tell the next start what to do.
+/// The marker files that request an action at the next start.
 fn markers(samples: &mut Samples) {
     let dir = Dir::new("golden");
     let path = |name: &str| dir.0.join(name);
@@ -126,7 +126,7 @@ fn markers(samples: &mut Samples) {
     check_text(samples, "reading", &path("reading"));
 }
 
-/// The key pair is random: only its reading has a sample.
+/// The key pair is random, so the sample tests only reading it.
 fn key_pair(samples: &mut Samples) {
     let prefix = "302e020100300506032b657004220420";
     let pkcs8 = common::conf::parse_hex(&format!("{prefix}{}", "07".repeat(32))).unwrap();

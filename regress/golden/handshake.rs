@@ -54,7 +54,7 @@ fn proof(side: &[u8], session: &Session, claim: &[u8]) -> Vec<u8> {
     tag.as_ref().to_vec()
 }
 
-/// Sends the hello that `hello` makes for the session.
+/// Connects, and sends the hello that `hello` builds for the TLS session.
 async fn connect(
     server: &LocalNode,
     client: &Tls,
@@ -77,7 +77,7 @@ async fn connect(
     tokio::join!(calls, accepts)
 }
 
-/// Checks the answering hello, less its range of versions, its random bytes and its proof.
+/// Checks the reply hello, except for its version range, random bytes and proof.
 async fn check_answer(samples: &mut Samples, name: &str, session: &mut Session) {
     let mut hello = [0; 144];
     session.stream.read_exact(&mut hello).await.unwrap();
@@ -90,7 +90,7 @@ async fn check_answer(samples: &mut Samples, name: &str, session: &mut Session) 
     samples.check_bytes(name, claim);
 }
 
-/// The frame is sent back, and must arrive as it left.
+/// Checks that the frame is echoed unchanged.
 async fn check_frame(samples: &mut Samples, session: &mut Session, mut conn: Conn) {
     let proposal = |bytes: &'static str| Proposal {
         origin: None,

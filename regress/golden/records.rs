@@ -122,7 +122,7 @@ impl Log {
         self.records = now;
     }
 
-    /// An entry that the leader makes on its own behalf.
+    /// Applies an entry that the leader proposes without a session.
     fn leader(&mut self, op: Op) -> u64 {
         self.entry(None, op, b"")
     }
@@ -271,7 +271,7 @@ fn contents(log: &mut Log, s: SessionId) {
     log.entry(Some(s), write(ino, WriteAt::EndAt(9)), &[2; 5000]);
     log.by(s, fallocate(ino, FallocateMode::Punch, 4096, 4096));
     log.by(s, fallocate(ino, FallocateMode::Zero, 1 << 20, 4096));
-    // Before the first Trim an entry does all of its work, after it only a part.
+    // Before the first Trim an entry does all of its work; afterwards the work is incremental.
     for _ in 0..2 {
         log.by(s, fallocate(ino, FallocateMode::Reserve, 0, 1025 << 20));
         log.by(s, fallocate(ino, FallocateMode::Reserve, 1 << 30, 2 << 20));
@@ -396,7 +396,7 @@ fn orphans(log: &mut Log, s: SessionId, other: SessionId) {
     log.by(other, Op::Nop);
 }
 
-/// Only a wrong counter makes the record that asks for a recount.
+/// The recount record is written only when a counter is wrong.
 fn recount(log: &mut Log, s: SessionId) {
     let mut counters = superblock::load(&log.meta.read()).unwrap();
     counters.used_blocks = 0;

@@ -27,7 +27,7 @@ use std::any::type_name;
 pub struct Variant {
     /// Distinguishes enums of the same name, and instances of a generic one.
     pub rust_type: &'static str,
-    /// As a plan names it.
+    /// The variant's name in a plan.
     pub name: String,
     pub is_taken: bool,
 }
@@ -114,7 +114,7 @@ impl<'de> de::Deserializer<'de> for &mut Trace {
         self.deserialize_byte_buf(visitor)
     }
 
-    /// The same bytes as a sequence of u8 gets: postcard encodes both alike.
+    /// postcard encodes a byte buffer like a sequence of u8, so both get the same sample.
     fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_byte_buf(vec![(1 << 7) + self.next()])
     }

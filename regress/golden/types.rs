@@ -40,7 +40,7 @@ impl Types {
         }
     }
 
-    /// Checks the stored samples of a type, then makes one for each variant still without.
+    /// Checks the stored samples of a type, then builds one for each variant that has none.
     fn check<T: Serialize + DeserializeOwned>(&mut self, name: &str) {
         let is_of_type = |plan: &&str| plan.split(' ').next() == Some(name);
         let stored = self.samples.names().filter(is_of_type).map(String::from);
@@ -84,7 +84,7 @@ fn stored_and_sent_to_peers() {
     types.check::<op::Op>("Op");
     types.check::<op::Command>("Command");
 
-    // openraft's own types, as the log and the database have them.
+    // openraft's own types, as stored in the log and the database.
     types.check::<types::Entry>("raft::Entry");
     types.check::<types::Vote>("raft::Vote");
     types.check::<types::LogId>("raft::LogId");

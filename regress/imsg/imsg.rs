@@ -497,7 +497,7 @@ fn stream_truncated_at_any_byte() {
     }
 }
 
-/// The other end dies with our messages unread: closed, not an I/O error.
+/// If the peer exits with messages unread, the channel reports a close, not an I/O error.
 #[test]
 fn peer_exit_is_end_of_file() {
     let (mut child, mut parent) = ends();

@@ -219,7 +219,7 @@ fn title() {
             want.starts_with(shown) && shown.len() > 60.min(want.len() - 1),
             "{shown}"
         );
-        // The environment has moved, and is whole.
+        // Setting the process title has relocated the environment without damaging it.
         assert_eq!(report.get("path"), std::env::var("PATH").unwrap());
         close(pid, chan);
     }
@@ -313,8 +313,7 @@ fn detaches() {
     let (pid, mut chan) = spawn(&["daemon", "serving"], true);
     let report = recv(&mut chan);
     assert_ne!(report.get("pid"), pid.to_string());
-    // The one we started leaves while its child, which ends with the channel,
-    // goes on.
+    // The process that we started exits.  Its child runs on until the channel closes.
     assert_eq!(proc::wait(pid).unwrap(), Exit::Exited(0));
     drop(chan);
 

@@ -122,7 +122,7 @@ fn checksums_that_cannot_be_read() {
     }
 }
 
-/// Not a test but the traced process of the next one.
+/// Not a test: the child that the next test traces.
 #[test]
 fn recreate() {
     if let Ok(dir) = std::env::var("DFSD_REGRESS_RECREATE") {

@@ -373,8 +373,8 @@ fn nothing_changes_under_a_lease() {
     }
 }
 
-/// The same for a file that is renamed repeatedly, so that the leader's state never has its current
-/// name.
+/// Read leases also cover a file that is renamed so often that the leader's state never has its
+/// current name.
 #[test]
 fn nothing_changes_under_a_lease_with_repeated_renames() {
     for make in [create, mkdir] {

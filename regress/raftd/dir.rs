@@ -12,13 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Where a test keeps its files.
+//! Temporary directories and file systems for tests.
 
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A directory of one test's own, gone with it.
+/// A temporary directory, removed on drop.
 pub struct Dir(pub PathBuf);
 
 impl Dir {
@@ -38,7 +38,7 @@ impl Drop for Dir {
     }
 }
 
-/// A small file system on a directory, gone with it.
+/// A small tmpfs on a directory, unmounted on drop.
 #[allow(dead_code)]
 pub struct Tmpfs(PathBuf);
 
@@ -55,7 +55,7 @@ impl Tmpfs {
 
 impl Drop for Tmpfs {
     fn drop(&mut self) {
-        // Also when it is busy, whichever of the two is known here.
+        // Unmount even if it is busy: -l on Linux, -f on OpenBSD.
         for how in ["-l", "-f"] {
             let done = Command::new("umount").arg(how).arg(&self.0).status();
             if done.is_ok_and(|status| status.success()) {

@@ -12,10 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A node without peers, and damage in its log or its database: it starts by itself when
-//! nothing is lost, and after a salvage every file is whole or listed.
-//!
-//! SEEDS=number: how often the database is damaged at random (20).
+//! Damage to the log or database of a node without peers.  The node starts unaided if nothing is
+//! lost, and after a salvage every file is either intact or reported.  The environment variable
+//! SEEDS sets the number of runs with random database damage (default 20).
 
 use super::quarantine::kill_at_each_step;
 use super::*;
@@ -29,7 +28,7 @@ const PAYLOAD: u8 = 3;
 /// The contents of all files, by path.
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// A directory in memory, for speed, with a data directory `node` in it.
+/// A directory on tmpfs, for speed, that contains the data directory `node`.
 struct Scratch {
     _tmpfs: Option<Tmpfs>,
     dir: Dir,
@@ -47,7 +46,7 @@ impl Scratch {
         self.dir.0.join("node")
     }
 
-    /// A new copy of the data directory, in place of the last.
+    /// Copies the data directory, replacing the previous copy.
     fn copy(&self) -> PathBuf {
         let copy = self.dir.0.join("copy");
         let _ = fs::remove_dir_all(&copy);
@@ -87,8 +86,8 @@ fn purge(node: &mut Node, index: u64) {
     node.rt.block_on(node.log.purge(log_id(index))).unwrap();
 }
 
-/// /old is in the checkpoint, and /new in the log behind it.  The log has records of all
-/// kinds.  Returns the files and the index of the checkpoint.
+/// Creates /old before the checkpoint and /new after it, with log records of every kind.  Returns
+/// the files and the index of the checkpoint.
 fn history(dir: &Path, old: u64, new: u64) -> (Files, u64) {
     let mut node = Node::open(dir);
     node.rt
@@ -110,7 +109,7 @@ fn history(dir: &Path, old: u64, new: u64) -> (Files, u64) {
     (files(&node), checkpoint)
 }
 
-/// Reads all files through their checksums, and checks the counts on the way.
+/// Reads all files, verifying their checksums and the counters.
 fn files(node: &Node) -> Files {
     let (mut files, mut dirs, mut inodes) = (Files::new(), vec![(String::new(), ROOT)], 0);
     let mut names = BTreeMap::<InodeNo, u32>::new();
@@ -166,7 +165,7 @@ fn salvaged(dir: &Path) -> (String, Files) {
     (report, started(dir))
 }
 
-/// The offset, kind, index and length of body of each record in the first segment.
+/// The offset, kind, index and body length of each record in the first segment.
 fn records(dir: &Path) -> Vec<(usize, u8, u64, usize)> {
     let bytes = fs::read(dir.join("wal/000001")).unwrap();
     let (mut at, mut records) = (PAGE, Vec::new());
@@ -289,7 +288,7 @@ fn damage_after_the_checkpoint_needs_a_salvage() {
         }
     }
 
-    // Nothing tells how many entries were in the last bytes.
+    // The number of entries in the lost bytes is unknown.
     let dir = scratch.copy();
     let (at, ..) = records(&dir).into_iter().rfind(|r| r.1 == ENTRY).unwrap();
     change(&dir.join("wal/000001"), |bytes| bytes[at..at + 40].fill(0));
@@ -396,7 +395,8 @@ fn random_database_damage() {
     populate(&mut node, "new", 3);
     let want = files(&node);
     drop(node);
-    // The log reaches its end neither from the empty state nor from the previous checkpoint.
+    // Damage a late entry, so that no replay from the empty state or the previous checkpoint
+    // reaches the end of the log.
     let last = records(&scratch.node())
         .into_iter()
         .rfind(|r| r.1 == ENTRY)

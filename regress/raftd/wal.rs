@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The write-ahead log against crashes, damage and a full disk: on real
-//! files, with images of the directory as a stop at any moment leaves them,
-//! and with a real process that is killed.
+//! Tests the write-ahead log against crashes, damage and a full disk.  Crashes are simulated with
+//! images of the directory, and by killing a real process.
 
 use crate::dir::{Dir, Tmpfs};
 use bytes::Bytes;

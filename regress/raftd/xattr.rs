@@ -43,8 +43,8 @@ pub fn acl(perms: &[(u16, Option<u32>)], named: bool) -> Vec<u8> {
     bytes
 }
 
-/// rwx for the owner, rwx for user 1000, r-x for the group, others as said;
-/// the mask is rw-.
+/// An ACL with rwx for the owner and user 1000, r-x for the group, `other` for others, and mask
+/// rw-.
 fn named(other: u16) -> Vec<u8> {
     acl(&[(7, None), (7, Some(1000)), (other, None)], true)
 }
