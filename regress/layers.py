@@ -12,7 +12,6 @@
 # WHATSOEVER RESULTING FROM LOSS OF USE, DATA OR PROFITS, WHETHER IN AN
 # ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 # OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
-# lint: runs shellcheck on the shell scripts and ruff on the Python files of the source
 """layers.py: fails on an import from a higher layer, on an import cycle between sibling
 modules, and on a source file that is too long.  Unit tests at the end of a file do not count.
 A module and its own children may refer to each other."""

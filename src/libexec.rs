@@ -41,10 +41,12 @@ pub fn path(program: &str, debug: bool) -> PathBuf {
     DIR.get_or_init(find).join(program)
 }
 
-/// Returns the directory of `dfsd` if it contains raftd and fused with the same owner.  The owner
-/// matters in a directory such as /tmp, where any user could supply a program that root starts.
+/// Returns the directory of `dfsd` if it contains raftd and fused with the same owner.  A directory
+/// such as /tmp does not qualify, since any user could put or link a program there.
 fn dir_with_children(dfsd: &Path) -> Option<PathBuf> {
-    let dir = dfsd.parent().filter(|dir| dir.is_absolute())?;
+    let is_private = |dir: &Path| fs::metadata(dir).is_ok_and(|meta| meta.mode() & 0o002 == 0);
+    let dir = dfsd.parent();
+    let dir = dir.filter(|dir| dir.is_absolute() && is_private(dir))?;
     let owner = |path: &Path| fs::symlink_metadata(path).ok().map(|meta| meta.uid());
     let uid = owner(dfsd)?;
     let is_there = |program| owner(&dir.join(program)) == Some(uid);
@@ -54,6 +56,7 @@ fn dir_with_children(dfsd: &Path) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
 
     #[test]
     fn the_environment_is_ignored_without_debug() {
@@ -71,6 +74,9 @@ mod tests {
             fs::write(dir.join(program), "").unwrap();
         }
         assert_eq!(dir_with_children(&dfsd), Some(dir.clone()));
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o1777)).unwrap();
+        assert_eq!(dir_with_children(&dfsd), None);
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).unwrap();
         // Only root can give a file away.
         if std::os::unix::fs::chown(dir.join("fused"), Some(12345), None).is_ok() {
             assert_eq!(dir_with_children(&dfsd), None);

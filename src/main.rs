@@ -146,6 +146,8 @@ fn main() {
             Ok(file) => options.file = file,
             Err(e) => fatal!(e, "{}", options.file.display()),
         }
+        // On OpenBSD this resolves argv[0], which can be relative.
+        libexec::path("raftd", options.debug);
         if let Err(e) = daemon::daemon() {
             fatal!(e, "daemon");
         }

@@ -405,7 +405,7 @@ fn a_statement_with_an_equals_sign() {
         ("data = \"/x\"", "data", "data"),
         ("log_limit=4G", "log_limit", "log limit"),
         ("listen = 192.0.2.1", "listen", "listen on"),
-        ("mount = /b\nmount /a", "mount", "mount"),
+        ("mount = /b", "mount", "mount"),
     ] {
         dir.put("dfsd.conf", text);
         let want = format!(
@@ -419,6 +419,8 @@ fn a_statement_with_an_equals_sign() {
         "data = /x\ndata $data",
         "data = /x\ndata /x",
         "a = 1\ndata /x",
+        "mount = /b\nmount /a\ndata /x",
+        "log = /var/log\ndata /x",
     ] {
         dir.put("dfsd.conf", text);
         assert!(prints(&dir, "dfsd.conf", &[]).contains("data \"/x\"\n"));

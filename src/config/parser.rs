@@ -308,11 +308,11 @@ impl Parser {
     /// may have such a name if it is used, or if the statement is given as well.
     pub fn check_unused_macros<T>(&mut self, table: &'static [Rule<T>]) {
         for (name, at) in std::mem::take(&mut self.unused) {
-            let named = table
-                .iter()
-                .find(|rule| rule.name.replace(' ', "_") == name);
-            let rule = named.or_else(|| lookup(table, &name));
-            if let Some(rule) = rule.filter(|rule| rule.repeats || !self.has_statement(rule.name)) {
+            let is_named = |rule: &&Rule<T>| {
+                rule.name.replace(' ', "_") == name || rule.name.strip_suffix(" on") == Some(&name)
+            };
+            let rule = table.iter().find(is_named);
+            if let Some(rule) = rule.filter(|rule| !self.has_statement(rule.name)) {
                 let fix = format!("write \"{}\" without \"=\"", rule.name);
                 self.error(
                     &at,

@@ -145,10 +145,11 @@ pub(super) fn number_at(key: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_be_bytes(*key.get(at..)?.first_chunk()?))
 }
 
-/// Names the record with this key, for messages.
+/// Names the record with this key, for messages.  `dfsctl -j verify` prints these names, so they
+/// must not change.
 pub fn describe(key: &[u8]) -> String {
     if key == DIGEST {
-        return "state digest".into();
+        return "sum of all records".into();
     }
     let text = |at| key.get(at..).unwrap_or_default().escape_ascii();
     let Some(n) = number_at(key, 1) else {
@@ -161,7 +162,7 @@ pub fn describe(key: &[u8]) -> String {
         EXTENT => format!("inode {n}: blocks"),
         XATTR => format!("inode {n}: attribute \"{}\"", text(9)),
         LOCKS => format!("inode {n}: locks"),
-        ORPHAN => format!("inode {n}: orphan record"),
+        ORPHAN => format!("inode {n}: removed"),
         QUOTA => format!("directory {n}: quota"),
         tag => format!("record {} {n}", tag.escape_ascii()),
     }
