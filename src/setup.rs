@@ -53,20 +53,20 @@ pub fn check_running(path: &Path) -> Result<(), String> {
 /// waits for raftd and a second dfsd detects the first.
 pub fn control_socket(path: &Path) -> Result<OwnedFd, String> {
     check_running(path)?;
-    let say = |what: &str, e: io::Error| format!("{what}: {}: {}", path.display(), reason(&e));
+    let describe = |what: &str, e: io::Error| format!("{what}: {}: {}", path.display(), reason(&e));
     match fs::symlink_metadata(path) {
         Ok(meta) if meta.file_type().is_socket() => {
-            fs::remove_file(path).map_err(|e| say("unlink", e))?;
+            fs::remove_file(path).map_err(|e| describe("unlink", e))?;
         }
         Ok(_) => return Err(format!("{}: not a socket", path.display())),
         // bind(2) reports any real problem.
         Err(_) => (),
     }
-    let fd = bind::unix(path, 0o600).map_err(|e| say("bind", e))?;
-    chown(path, Some(0), Some(WHEEL)).map_err(|e| say("chown", e))?;
+    let fd = bind::unix(path, 0o600).map_err(|e| describe("bind", e))?;
+    chown(path, Some(0), Some(WHEEL)).map_err(|e| describe("chown", e))?;
     let mode = fs::Permissions::from_mode(0o660);
-    fs::set_permissions(path, mode).map_err(|e| say("chmod", e))?;
-    socket::listen(&fd).map_err(|e| say("listen", e))?;
+    fs::set_permissions(path, mode).map_err(|e| describe("chmod", e))?;
+    socket::listen(&fd).map_err(|e| describe("listen", e))?;
     Ok(fd)
 }
 
@@ -85,8 +85,8 @@ pub fn empty_dir() -> Result<(), String> {
 
 /// Creates the data directory, or checks that only raftd's user can access it.
 pub fn data_dir(path: &Path, user: User) -> Result<(), String> {
-    let made = DirBuilder::new().mode(0o700).create(path);
-    match made {
+    let created = DirBuilder::new().mode(0o700).create(path);
+    match created {
         Ok(()) => return chown(path, Some(user.uid), Some(user.gid)).map_err(|e| reason(&e)),
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => (),
         Err(e) => return Err(reason(&e)),

@@ -35,11 +35,11 @@ pub fn block_checksum(block: &[u8]) -> u32 {
     crc32c_append(crc32c(block), rest).max(UNVERIFIED + 1)
 }
 
-/// Whether `bytes`, which start at a block boundary, match `sums`, one checksum for each block.
-/// UNKNOWN (none computed) matches anything; any other value needs its block to be present.
-pub fn verify_blocks(bytes: &[u8], sums: &[u32]) -> bool {
+/// Whether `bytes`, which start at a block boundary, match `checksums`, one checksum for each
+/// block.  UNKNOWN (none computed) matches anything; any other value needs its block to be present.
+pub fn verify_blocks(bytes: &[u8], checksums: &[u32]) -> bool {
     let mut blocks = bytes.chunks(BLOCK as usize);
-    sums.iter().all(|known| match (blocks.next(), *known) {
+    checksums.iter().all(|known| match (blocks.next(), *known) {
         (_, UNKNOWN) => true,
         (Some(block), known) => block_checksum(block) == known,
         (None, _) => false,
@@ -47,17 +47,17 @@ pub fn verify_blocks(bytes: &[u8], sums: &[u32]) -> bool {
 }
 
 /// Encodes checksums for fused: the file size in 8 bytes, then 4 bytes each, little-endian.
-pub fn encode(size: u64, sums: &[u32]) -> Vec<u8> {
-    let sums = sums.iter().flat_map(|sum| sum.to_le_bytes());
-    size.to_le_bytes().into_iter().chain(sums).collect()
+pub fn encode(size: u64, checksums: &[u32]) -> Vec<u8> {
+    let checksums = checksums.iter().flat_map(|sum| sum.to_le_bytes());
+    size.to_le_bytes().into_iter().chain(checksums).collect()
 }
 
 /// Decodes a file size and its block checksums.  Truncated input yields what is complete.
 pub fn decode(bytes: &[u8]) -> (u64, Vec<u32>) {
-    let (size, sums) = bytes.split_first_chunk().unwrap_or((&[0; 8], &[]));
-    let sums = sums.chunks_exact(4);
-    let sums = sums.filter_map(|sum| sum.try_into().ok().map(u32::from_le_bytes));
-    (u64::from_le_bytes(*size), sums.collect())
+    let (size, checksums) = bytes.split_first_chunk().unwrap_or((&[0; 8], &[]));
+    let checksums = checksums.chunks_exact(4);
+    let checksums = checksums.filter_map(|sum| sum.try_into().ok().map(u32::from_le_bytes));
+    (u64::from_le_bytes(*size), checksums.collect())
 }
 
 #[cfg(test)]

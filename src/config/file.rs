@@ -39,7 +39,7 @@ pub fn read_config(path: &Path) -> Result<(String, FileId), String> {
 /// known peers starts without it, because the first release had no secret.
 pub fn read_secret(conf: &Path, data: &Path) -> Result<Option<Secret>, String> {
     let path = conf.with_file_name("dfsd.key");
-    let fail = |why: &str| format!("{}: {why}", path.display());
+    let fail = |cause: &str| format!("{}: {cause}", path.display());
     if !path.is_symlink() && !path.exists() && data.join("peers").exists() {
         log_warnx!("{}", fail("missing: accepting known peers only"));
         return Ok(None);
@@ -54,9 +54,9 @@ pub fn read_secret(conf: &Path, data: &Path) -> Result<Option<Secret>, String> {
     }
 }
 
-/// Fails with `complaint` if the mode has any of the `forbidden` bits.  It checks the open
+/// Fails with `mode_error` if the mode has any of the `forbidden` bits.  It checks the open
 /// file, not the name, so the file cannot be swapped in between.
-fn read(path: &Path, forbidden: u32, complaint: &str) -> io::Result<(String, FileId)> {
+fn read(path: &Path, forbidden: u32, mode_error: &str) -> io::Result<(String, FileId)> {
     let file = File::open(path)?;
     let meta = file.metadata()?;
     // Other users can only run dfsd -n, and may do so on a file of any owner.
@@ -64,7 +64,7 @@ fn read(path: &Path, forbidden: u32, complaint: &str) -> io::Result<(String, Fil
         return Err(io::Error::other("owner not root"));
     }
     if meta.mode() & forbidden != 0 {
-        return Err(io::Error::other(complaint));
+        return Err(io::Error::other(mode_error));
     }
     let mut bytes = Vec::new();
     if file.take(SIZE_MAX + 1).read_to_end(&mut bytes)? as u64 > SIZE_MAX {

@@ -57,12 +57,12 @@ impl Parser {
             text += &self.word("a unit")?;
         }
         let (low, high) = (print::size(*range.start()), print::size(*range.end()));
-        let why = match parse_size(&text) {
+        let cause = match parse_size(&text) {
             Some(Some(n)) if range.contains(&n) => return Ok(n),
             Some(_) => format!("out of range ({low} to {high})"),
             None => "not a size such as 256M or 1.5G".into(),
         };
-        Err(self.error(at, format!("{what} {}: {why}", show(&text))))
+        Err(self.error(at, format!("{what} {}: {cause}", show(&text))))
     }
 
     pub fn yesno(&mut self, what: &str, into: &mut bool) -> Parsed<()> {

@@ -590,8 +590,8 @@ impl Parent {
 
     /// Handles the exit of a fused.  Returns false if `pid` was not one.
     pub fn fused_exited(&mut self, pid: Pid, exit: Exit) -> bool {
-        let is_it = |slot: &Slot| slot.fused().is_some_and(|fused| fused.pid == pid);
-        let Some((&id, slot)) = self.mounts.iter_mut().find(|(_, slot)| is_it(slot)) else {
+        let has_pid = |slot: &Slot| slot.fused().is_some_and(|fused| fused.pid == pid);
+        let Some((&id, slot)) = self.mounts.iter_mut().find(|(_, slot)| has_pid(slot)) else {
             return false;
         };
         match &mut slot.state {

@@ -30,11 +30,11 @@ impl Parent {
         }
         let conf = match self.new_config() {
             Ok(conf) => conf,
-            Err(why) => {
+            Err(cause) => {
                 log_warnx!("reload: configuration not changed");
                 if let Some(client) = client {
                     // The error may quote a word of any length, and must fit a frame.
-                    let text = format!("configuration not changed: {why:.1024}");
+                    let text = format!("configuration not changed: {cause:.1024}");
                     self.raftd
                         .send(ParentToRaftd::CtlError { client, text }, None);
                 }
@@ -52,9 +52,9 @@ impl Parent {
         let (file, macros) = (&self.options.file, &self.options.macros);
         let mut conf = config::load(file, macros)?;
         if let Some(what) = needs_restart(&self.conf, &conf) {
-            let why = format!("{what} cannot change: restart dfsd");
-            log_warnx!("reload: {why}");
-            return Err(why);
+            let cause = format!("{what} cannot change: restart dfsd");
+            log_warnx!("reload: {cause}");
+            return Err(cause);
         }
         keep_ids(&self.conf.mounts, &mut conf.mounts, &mut self.next_mount);
         Ok(conf)

@@ -264,7 +264,7 @@ impl<Rx: Message> ImsgReader<Rx> {
         }
         let fdpass = self.decoder.fdpass;
         let missing = self.decoder.missing();
-        let room = missing.len();
+        let capacity = missing.len();
         let mut iov = [IoSliceMut::new(missing), IoSliceMut::new(&mut self.buf)];
         let (n, fd) = loop {
             match socket::recv(self.socket.as_fd(), &mut iov, fdpass, wait) {
@@ -285,7 +285,7 @@ impl<Rx: Message> ImsgReader<Rx> {
             self.decoder.end();
             return Ok(ReadStatus::Closed);
         }
-        let direct = n.min(room);
+        let direct = n.min(capacity);
         let rest = self.buf.get(..n - direct).unwrap_or(&[]);
         self.decoder.received(direct, rest, fd);
         Ok(ReadStatus::Data)

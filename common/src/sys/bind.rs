@@ -87,14 +87,14 @@ pub fn multicast(group: IpAddr, port: u16, own: IpAddr) -> io::Result<OwnedFd> {
 
 /// Returns the index of the interface with the IPv6 address `own`, or 0 if there is none.
 fn interface(own: IpAddr) -> io::Result<libc::c_uint> {
-    let has_it = |found: &InterfaceAddress| {
+    let has_addr = |found: &InterfaceAddress| {
         let addr = found.address.as_ref();
         match (addr.and_then(SockaddrStorage::as_sockaddr_in6), own) {
             (Some(addr), IpAddr::V6(own)) => addr.ip() == own,
             _ => false,
         }
     };
-    match getifaddrs()?.find(has_it) {
+    match getifaddrs()?.find(has_addr) {
         Some(found) => Ok(if_nametoindex(found.interface_name.as_str())?),
         None => Ok(0),
     }

@@ -77,11 +77,11 @@ impl Signals {
     pub fn take(&mut self) -> Vec<Signal> {
         let mut buf = [0; 64];
         while matches!(nix::unistd::read(&self.wake, &mut buf), Ok(n) if n > 0) {}
-        let came = |signal: &&Signal| match PENDING.get(**signal as usize) {
+        let take_pending = |signal: &&Signal| match PENDING.get(**signal as usize) {
             Some(pending) => pending.swap(false, Ordering::SeqCst),
             None => false,
         };
-        self.signals.iter().filter(came).copied().collect()
+        self.signals.iter().filter(take_pending).copied().collect()
     }
 }
 

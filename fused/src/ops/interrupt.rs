@@ -72,7 +72,7 @@ impl Ops {
             let all = state.lock_waiters.0.iter();
             let all: Vec<_> = all.map(|(id, w)| (*id, w.thread)).collect();
             drop(state);
-            let began = Instant::now();
+            let started = Instant::now();
             for (id, thread) in all {
                 let processes = self.processes.as_ref();
                 if processes.is_some_and(|p| p.has_signal(thread)) {
@@ -80,7 +80,7 @@ impl Ops {
                 }
             }
             // However many threads wait, polling takes at most a tenth of the time.
-            std::thread::sleep(INTERVAL.max(10 * began.elapsed()));
+            std::thread::sleep(INTERVAL.max(10 * started.elapsed()));
         }
     }
 

@@ -250,7 +250,7 @@ impl Ops {
         let listed = state.inodes.get(dir).map(|inode| &mut inode.listed);
         let listed = listed.is_some_and(std::mem::take);
         if listed {
-            state.dir_streams.forgotten(dir);
+            state.dir_streams.note_forget(dir);
         }
         listed
     }

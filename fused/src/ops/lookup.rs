@@ -277,10 +277,10 @@ impl Ops {
         let mut state = lock(&self.state);
         let orphan = state.inodes.forget(ino, nlookup);
         let out = state.inodes.is_known(ino);
-        state.parent_pins.forgotten(ino, out);
+        state.parent_pins.note_forget(ino, out);
         if !out {
-            state.stale_dentries.forgotten(ino);
-            state.dir_streams.forgotten(ino);
+            state.stale_dentries.note_forget(ino);
+            state.dir_streams.note_forget(ino);
         }
         drop(state);
         if orphan {

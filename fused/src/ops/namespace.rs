@@ -102,8 +102,8 @@ impl Ops {
         // OpenBSD creates regular files with MKNOD and then sends OPEN.  Do both in one request.
         if mode & S_IFMT == S_IFREG && lock(&self.state).cache_mode == CacheMode::Fused {
             let (pid, flags) = (caller.pid, libc::O_RDWR | libc::O_EXCL);
-            let then = move |ops: &Ops, made: Result<(EntryOut, OpenOut), Errno>| {
-                reply(made.map(|(entry, opened)| {
+            let then = move |ops: &Ops, created: Result<(EntryOut, OpenOut), Errno>| {
+                reply(created.map(|(entry, opened)| {
                     ops.keep_preopened(pid, entry.attr.ino, opened.fh);
                     entry
                 }));

@@ -251,9 +251,9 @@ impl Ops {
         let data = read
             .checksums
             .as_ref()
-            .map_or(data, |sums| sums.clamp(begin, data));
+            .map_or(data, |block_checksums| block_checksums.clamp(begin, data));
         let verdict = match &read.checksums {
-            Some(sums) => sums.verify(begin, data, buf.len()),
+            Some(block_checksums) => block_checksums.verify(begin, data, buf.len()),
             None => read.backing.verify(begin, data, buf.len()),
         };
         match verdict {
@@ -334,9 +334,10 @@ impl Ops {
         self.request(Cred::default(), op, move |ops, response| {
             match response.result {
                 Ok(_) => {
-                    let sums = Checksums::new(block, count, decode(response.data));
-                    read.backing.cache_checksums(window, sums.clone(), changes);
-                    read.checksums = Some(sums);
+                    let block_checksums = Checksums::new(block, count, decode(response.data));
+                    read.backing
+                        .cache_checksums(window, block_checksums.clone(), changes);
+                    read.checksums = Some(block_checksums);
                     ops.reads.push(read);
                 }
                 Err(_) => ops.fall_back_to_raftd(read),

@@ -275,9 +275,9 @@ impl Ops {
             return true;
         }
         let parked = self.blocked_readers.fetch_add(1, Ordering::Relaxed) + 1;
-        let room = parked >= self.device_readers || self.bulk.wait_capacity(deadline);
+        let has_capacity = parked >= self.device_readers || self.bulk.wait_capacity(deadline);
         self.blocked_readers.fetch_sub(1, Ordering::Relaxed);
-        room
+        has_capacity
     }
 
     /// Handles raftd's final response to a WRITE, or its timeout: updates the caches, wakes the

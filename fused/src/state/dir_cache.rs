@@ -89,10 +89,12 @@ impl DirCache {
         let Some(writer) = self.writers.get_mut(&attr.ino) else {
             return false;
         };
-        let is_other = writer.pid != pid;
-        writer.is_shared |= is_other;
-        let first = writer.version.take_if(|made| attr.data_version >= *made);
-        first.is_some() && std::mem::replace(&mut writer.is_shared, is_other)
+        let is_other_process = writer.pid != pid;
+        writer.is_shared |= is_other_process;
+        let first = writer
+            .version
+            .take_if(|version| attr.data_version >= *version);
+        first.is_some() && std::mem::replace(&mut writer.is_shared, is_other_process)
     }
 
     /// The cached attributes of a directory, and their index.

@@ -137,7 +137,7 @@ impl ParentPins {
 
     /// Records a FORGET of directory `ino`, whose next vnode will be a new one.  `known` is true if
     /// the kernel has looked the directory up again meanwhile.
-    pub fn forgotten(&mut self, ino: InodeNo, known: bool) {
+    pub fn note_forget(&mut self, ino: InodeNo, known: bool) {
         if let Some(dir) = self.dirs.get_mut(&ino) {
             (dir.known, dir.new) = (known, true);
             self.drop_if_unused(ino);

@@ -36,7 +36,7 @@ const KNOWN_MAX: usize = 200_000;
 const PRUNE_PER_INODE: usize = 2;
 const PRUNE_BATCH_MIN: usize = 256;
 /// A user ID that no user can have; see chown(2).
-const NOBODY: u32 = u32::MAX;
+const INVALID_UID: u32 = u32::MAX;
 
 /// The state that an inode needs only while it is open or has pending mutations.
 pub struct Active<W> {
@@ -155,10 +155,10 @@ impl<W> Inode<W> {
     }
 
     /// The owner against which the kernel checks permissions.  After a remote chown that is
-    /// unknown, and the result is `NOBODY`, which matches no user.
+    /// unknown, and the result is `INVALID_UID`, which matches no user.
     pub fn owner(&self) -> Option<u32> {
         match self.owner_changed {
-            true => Some(NOBODY),
+            true => Some(INVALID_UID),
             false => self.owner,
         }
     }
@@ -703,9 +703,9 @@ mod tests {
         for uid in [0, 1000, 0] {
             inodes.get_or_new(ino).record_sent(&attr(uid), 2);
             inodes.get_or_new(ino).set_owner_changed();
-            assert_eq!(inodes.get_or_new(ino).owner(), Some(NOBODY));
+            assert_eq!(inodes.get_or_new(ino).owner(), Some(INVALID_UID));
             inodes.get_or_new(ino).record_sent(&attr(uid), 3);
-            assert_eq!(inodes.get_or_new(ino).owner(), Some(NOBODY));
+            assert_eq!(inodes.get_or_new(ino).owner(), Some(INVALID_UID));
         }
         inodes.get_or_new(ino).active().opens = 1;
         inodes.forget(ino, 1);

@@ -58,7 +58,7 @@ impl DirStreams {
     }
 
     /// Records that the kernel has dropped its cached listing of `dir`.
-    pub fn forgotten(&mut self, dir: InodeNo) {
+    pub fn note_forget(&mut self, dir: InodeNo) {
         if let Some(open_dir) = self.table.get_mut(&dir) {
             open_dir.cached_end = None;
             self.drop_if_unused(dir);
@@ -145,7 +145,7 @@ mod tests {
         l.close(DIR, b);
         l.close(DIR, c);
         assert!(l.may_cache(DIR, Cookie(9)));
-        l.forgotten(DIR);
+        l.note_forget(DIR);
         let d = l.open(DIR);
         assert_eq!(
             l.end(DIR, d, Cookie(4), Cookie(12)),

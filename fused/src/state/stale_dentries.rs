@@ -107,7 +107,7 @@ impl StaleDentries {
     }
 
     /// Removes the entry of an inode that the kernel has forgotten, unless replies wait for it.
-    pub fn forgotten(&mut self, ino: InodeNo) {
+    pub fn note_forget(&mut self, ino: InodeNo) {
         if self
             .0
             .get(&Some(ino))
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(lost.names_of(A, Instant::now()), [(B, b"y".to_vec())]);
         lost.looked_up(A, 12);
         assert!(lost.is_stale(A, ReqId(8), 12), "not invalidated yet");
-        lost.forgotten(A);
+        lost.note_forget(A);
         assert!(lost.0.is_empty());
         assert!(lost.names_of(A, Instant::now()).is_empty());
         assert!(!lost.are_all_stale());

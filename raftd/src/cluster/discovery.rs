@@ -213,9 +213,9 @@ impl SourceTask {
     /// addresses separated by spaces.
     fn parse_line(&self, line: &str) {
         match line.strip_prefix('!') {
-            Some(why) => self
+            Some(cause) => self
                 .result
-                .send_modify(|result| result.error = Some(why.into())),
+                .send_modify(|result| result.error = Some(cause.into())),
             None => self.publish(line.split(' ').filter_map(|addr| addr.parse().ok())),
         }
     }
@@ -316,8 +316,8 @@ fn verify_datagram(peers: &Peers, datagram: &[u8]) -> Option<(NodeId, SocketAddr
     let signed = fields;
     let (magic, node) = (fields.get_u64(), NodeId(fields.get_u64_le()));
     let key = peers.me.store.known_peers().key_of(node)?;
-    let is_other = magic == u64::from_be_bytes(*MAGIC) && peers.knows(node);
-    let is_authentic = is_other && key.has_signed(signed, signature);
+    let is_from_peer = magic == u64::from_be_bytes(*MAGIC) && peers.knows(node);
+    let is_authentic = is_from_peer && key.has_signed(signed, signature);
     is_authentic.then(|| {
         let (port, ip) = (fields.get_u16_le(), Ipv6Addr::from(fields.get_u128()));
         let addr = SocketAddr::new(ip.to_canonical(), port);

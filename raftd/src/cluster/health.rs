@@ -42,7 +42,7 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(10);
 /// Without a leader for this long, no healthy node can be elected.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(2);
 /// High latency counts only when it lasts this long.
-const FAR_AFTER: Duration = Duration::from_secs(5);
+const HIGH_LATENCY_AFTER: Duration = Duration::from_secs(5);
 /// This many bytes within a second are bulk traffic, which fills the queues of a slow link.
 const BULK: u64 = 256 << 10;
 /// The time between two attempts to transfer leadership.
@@ -56,7 +56,7 @@ const RECOMPUTE_AFTER: Duration = Duration::from_secs(3);
 const CONTACT_POLL: Duration = Duration::from_millis(50);
 const CONTACT_WARNING: Duration = Duration::from_secs(3);
 
-pub const NO_ROOM: &str = "log: no room for a segment: free disk space";
+pub const NO_SPACE: &str = "log: no room for a segment: free disk space";
 const DISK_PRESSURE: &str = "disk: filled by other programs: free space, or this node falls behind";
 const DIVERGED: &str = "state: diverged from the majority";
 const WITNESS: &str = "witness: stores no file data";
@@ -91,7 +91,7 @@ impl FlushLag {
 
 /// Detects lasting high latency to a quorum, compared with another voter.
 struct Latency {
-    near_at: Instant,
+    low_latency_at: Instant,
     /// `frame::traffic` at the start of the present second.
     sample: (u64, Instant),
     bulk_at: Option<Instant>,
@@ -100,27 +100,28 @@ struct Latency {
 impl Latency {
     fn new(traffic: u64, now: Instant) -> Latency {
         Latency {
-            near_at: now,
+            low_latency_at: now,
             sample: (traffic, now),
             bulk_at: None,
         }
     }
 
-    /// Whether this node has had much higher latency to a quorum than another voter (`seems_far`)
-    /// for all of `FAR_AFTER`, and so should not lead.  `traffic` counts the bytes exchanged with
-    /// peers.  Bulk traffic would delay any leader, so it restarts a wait that is not over.
-    fn is_far(&mut self, seems_far: bool, traffic: u64, now: Instant) -> bool {
+    /// Whether this node has had much higher latency to a quorum than another voter (`is_high_now`)
+    /// for all of `HIGH_LATENCY_AFTER`, and so should not lead.  `traffic` counts the bytes
+    /// exchanged with peers.  Bulk traffic would delay any leader, so it restarts a wait that is
+    /// not over.
+    fn is_high_latency(&mut self, is_high_now: bool, traffic: u64, now: Instant) -> bool {
         if traffic - self.sample.0 >= BULK {
             self.bulk_at = Some(now);
         }
         if now - self.sample.1 >= Duration::from_secs(1) {
             self.sample = (traffic, now);
         }
-        let is_loaded = self.bulk_at.is_some_and(|at| now - at < FAR_AFTER);
-        if !seems_far || is_loaded && now - self.near_at < FAR_AFTER {
-            self.near_at = now;
+        let is_loaded = self.bulk_at.is_some_and(|at| now - at < HIGH_LATENCY_AFTER);
+        if !is_high_now || is_loaded && now - self.low_latency_at < HIGH_LATENCY_AFTER {
+            self.low_latency_at = now;
         }
-        now - self.near_at >= FAR_AFTER
+        now - self.low_latency_at >= HIGH_LATENCY_AFTER
     }
 }
 
@@ -165,45 +166,50 @@ async fn watch(consensus: &Consensus, health: &Health) {
     let mut logged = Vec::new();
     let mut transferred_at = None;
     let (mut diverged_at, mut is_recomputed) = (None, false);
-    let mut led_at = Instant::now();
-    let mut latency = Latency::new(frame::traffic(), led_at);
+    let mut last_leading = Instant::now();
+    let mut latency = Latency::new(frame::traffic(), last_leading);
     loop {
         let now = Instant::now();
         let has_diverged = peers.has_diverged();
         let committed = consensus.metrics().local_committed.map_or(0, |id| id.index);
         let flushed = *store.log().flushed().borrow();
         let is_rolled_back = peers.is_rolled_back();
-        let why = match lag.is_lagging(flushed, committed, now) {
+        let cause = match lag.is_lagging(flushed, committed, now) {
             _ if is_rolled_back => Some("rolled back to an old copy of the data directory"),
             true => Some("log: disk is much slower than those of the peers"),
-            false if store.log().stats().stalled => Some(NO_ROOM),
+            false if store.log().stats().stalled => Some(NO_SPACE),
             // A leader that cannot apply entries would block all reads.
             false if store.alarm().is_some() => Some("disk: cannot apply committed entries"),
             false if has_diverged => Some(DIVERGED),
             false if store.is_witness() => Some(WITNESS),
             false => has_disk_pressure(consensus).then_some(DISK_PRESSURE),
         };
-        *health.0.lock() = why.filter(|why| *why != WITNESS);
-        let is_far = latency.is_far(peers.has_high_latency(), frame::traffic(), now);
-        let why = why.or(is_far.then_some("network: high latency to the other voters"));
-        if why.is_some() {
+        *health.0.lock() = cause.filter(|cause| *cause != WITNESS);
+        let is_high_latency =
+            latency.is_high_latency(peers.has_high_latency(), frame::traffic(), now);
+        let cause =
+            cause.or(is_high_latency.then_some("network: high latency to the other voters"));
+        if cause.is_some() {
             unhealthy_at = Some(now);
         }
         let is_unhealthy = unhealthy_at.is_some_and(|at| now.duration_since(at) < HEALTHY_AFTER);
         peers.set_unhealthy(is_unhealthy);
         if raft.is_leader() {
-            led_at = now;
+            last_leading = now;
         }
         // Not by `current_leader`, which names a dead leader until the next election.
-        let has_leader =
-            consensus.leases.since_leader_contact().min(now - led_at) < LEADERLESS_AFTER;
+        let has_leader = consensus
+            .leases
+            .since_leader_contact()
+            .min(now - last_leading)
+            < LEADERLESS_AFTER;
         // A rolled-back node always declines.  A node that has the missing entries must lead, even
         // if the election takes longer.
         let declines = is_rolled_back || is_unhealthy && has_leader && peers.has_healthy_voter();
         if declines == logged.is_empty() {
             raft.runtime_config().elect(!declines);
         }
-        log_reason(&mut logged, declines, why);
+        log_reason(&mut logged, declines, cause);
         let again = transferred_at.is_none_or(|at| now.duration_since(at) >= TRANSFER_RETRY);
         let term = consensus.metrics().current_term;
         let is_transferring = consensus.leases.began_transfer(term);
@@ -233,14 +239,14 @@ fn has_disk_pressure(consensus: &Consensus) -> bool {
     capacity::has_disk_pressure(&consensus.store.meta().read(), consensus.id()).unwrap_or(false)
 }
 
-/// Logs each reason `why` this node declines leadership once, and its return to health.  `logged`
+/// Logs each reason `cause` this node declines leadership once, and its return to health.  `logged`
 /// holds the reasons logged so far, and is empty unless this node declines.
-fn log_reason(logged: &mut Vec<&'static str>, declines: bool, why: Option<&'static str>) {
+fn log_reason(logged: &mut Vec<&'static str>, declines: bool, cause: Option<&'static str>) {
     if declines {
-        let why = why.or(logged.is_empty().then_some("recently unhealthy"));
-        if let Some(why) = why.filter(|why| !logged.contains(why)) {
-            log_warnx!("{why}: declining leadership");
-            logged.push(why);
+        let cause = cause.or(logged.is_empty().then_some("recently unhealthy"));
+        if let Some(cause) = cause.filter(|cause| !logged.contains(cause)) {
+            log_warnx!("{cause}: declining leadership");
+            logged.push(cause);
         }
     } else if !logged.is_empty() {
         log_info!("healthy: accepting leadership again");
@@ -258,8 +264,8 @@ pub async fn send_heartbeats(consensus: Consensus) {
         let leads = raft.is_leader();
         let members = raft.metrics().borrow_watched().membership_config.clone();
         consensus.leases.check_quorum(members.get_joint_config());
-        let is_led = leads || consensus.leases.since_leader_contact() < 2 * HEARTBEAT;
-        raft.runtime_config().tick(!is_led);
+        let hears_leader = leads || consensus.leases.since_leader_contact() < 2 * HEARTBEAT;
+        raft.runtime_config().tick(!hears_leader);
         if leads && raft.trigger().heartbeat().await.is_err() {
             return;
         }
@@ -274,11 +280,11 @@ mod tests {
     fn far_from(bytes_in_second: impl Fn(u64) -> u64) -> Vec<u64> {
         let start = Instant::now();
         let (mut latency, mut traffic) = (Latency::new(0, start), 0);
-        let is_far = |second: &u64| {
+        let is_high_latency = |second: &u64| {
             traffic += bytes_in_second(*second);
-            latency.is_far(true, traffic, start + Duration::from_secs(*second))
+            latency.is_high_latency(true, traffic, start + Duration::from_secs(*second))
         };
-        (0..20).filter(is_far).collect()
+        (0..20).filter(is_high_latency).collect()
     }
 
     #[test]

@@ -140,11 +140,11 @@ pub fn init(
         addr,
     };
     let node = NodeId(1);
-    let made = block_in_place(|| {
+    let stored = block_in_place(|| {
         me.store.known_peers().pin_member(node, &identity)?;
         me.store.set_cluster(cluster, node, false)
     });
-    made.map_err(|e| reason(&e))
+    stored.map_err(|e| reason(&e))
 }
 
 /// Serves dfsctl token: commits the hash of a random secret, and returns the token with which one
@@ -323,8 +323,8 @@ pub async fn join(
     let joined = request_join(consensus, conf, &token, role)
         .await
         .map_err(|e| {
-            let (addr, why) = (token.addr, reason(&e));
-            format!("{addr}: {why}")
+            let (addr, cause) = (token.addr, reason(&e));
+            format!("{addr}: {cause}")
         })?;
     let joined = joined.map_err(|e| e.to_string())?;
     let done = block_in_place(|| {

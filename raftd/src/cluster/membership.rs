@@ -182,7 +182,7 @@ pub fn own_addr(consensus: &Consensus, conf: &Conf) -> Option<SocketAddr> {
     let me = &consensus.peers.me;
     let known = me.store.known_peers().addresses();
     let known = known.into_iter().find(|(node, _)| *node == me.node);
-    let said = conf.peer(me.node).map(|peer| peer.addr);
+    let configured = conf.peer(me.node).map(|peer| peer.addr);
     let listens = Some(conf.listen).filter(|addr| !addr.ip().is_unspecified());
-    said.or(known.map(|(_, addr)| addr)).or(listens)
+    configured.or(known.map(|(_, addr)| addr)).or(listens)
 }

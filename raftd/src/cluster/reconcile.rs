@@ -74,15 +74,15 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
         if consensus.sync(TIMEOUT).await.is_err() {
             continue;
         }
-        let why = match timeout(TIMEOUT, step(&consensus, my_addr)).await {
+        let cause = match timeout(TIMEOUT, step(&consensus, my_addr)).await {
             Ok(Ok(())) => String::new(),
             Ok(Err(e)) => e,
             Err(_) => "timed out".into(),
         };
-        if why != logged && !why.is_empty() {
-            log_debug!("members: {why}");
+        if cause != logged && !cause.is_empty() {
+            log_debug!("members: {cause}");
         }
-        logged = why;
+        logged = cause;
     }
 }
 

@@ -127,7 +127,7 @@ pub async fn advance(
 /// an empty data directory.  `store` is the ID of its old one.
 pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlResult {
     let deadline = Instant::now() + TIMEOUT;
-    if let Err(e) = consensus.barrier.wait(deadline).await {
+    if let Err(e) = consensus.read_barrier.wait(deadline).await {
         return CtlResult::Refused(e);
     }
     let peers = &consensus.peers;

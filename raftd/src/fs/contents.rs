@@ -244,7 +244,7 @@ impl Txn<'_, '_> {
 fn write_inline(bytes: &mut [u8], offset: usize, payload: &Payload) -> MetaResult<()> {
     let new = payload.bytes()?;
     match bytes.get_mut(offset..offset + new.len()) {
-        Some(place) => place.copy_from_slice(&new),
+        Some(target) => target.copy_from_slice(&new),
         None => return Err(MetaError::Corrupt("payload")),
     }
     Ok(())

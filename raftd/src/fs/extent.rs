@@ -64,7 +64,7 @@ impl Bitmap {
     }
 
     /// A bitmap with exactly this range of blocks set.
-    fn run(blocks: Range<u64>) -> Bitmap {
+    fn from_range(blocks: Range<u64>) -> Bitmap {
         let mut words = [0; 4];
         for (word, first) in words.iter_mut().zip([0, 64, 128, 192]) {
             let from = blocks.start.clamp(first, first + 64) - first;
@@ -126,7 +126,7 @@ impl Allocation {
             };
             let from = blocks.start.max(base) - base;
             let to = (blocks.end - base).min(EXTENT_BLOCKS);
-            let new = old.or(Bitmap::run(from..to));
+            let new = old.or(Bitmap::from_range(from..to));
             if new != old {
                 self.blocks += new.count() - old.count();
                 self.extents += u64::from(old == Bitmap::default());
@@ -198,7 +198,7 @@ pub(super) fn free(
         let base = extent * EXTENT_BLOCKS;
         let from = blocks.start.saturating_sub(base).min(EXTENT_BLOCKS);
         let to = blocks.end.saturating_sub(base).min(EXTENT_BLOCKS);
-        let new = old.without(Bitmap::run(from..to.max(from)));
+        let new = old.without(Bitmap::from_range(from..to.max(from)));
         freed.blocks += old.count() - new.count();
         let key = key2(EXTENT, ino.0, extent);
         if new == Bitmap::default() {
@@ -257,7 +257,7 @@ pub fn find_data(
         let (key, value) = item?;
         let base = number(key, 9)?.saturating_mul(EXTENT_BLOCKS);
         let after = from.saturating_sub(base).min(EXTENT_BLOCKS);
-        let rest = Bitmap::decode(value)?.without(Bitmap::run(0..after));
+        let rest = Bitmap::decode(value)?.without(Bitmap::from_range(0..after));
         if let Some(bit) = rest.first() {
             return Ok(SearchResult::Found(base.saturating_add(bit)));
         }
@@ -285,7 +285,8 @@ pub fn find_hole(
         if base > next {
             break;
         }
-        let missing = Bitmap::run(next - base..EXTENT_BLOCKS).without(Bitmap::decode(value)?);
+        let missing =
+            Bitmap::from_range(next - base..EXTENT_BLOCKS).without(Bitmap::decode(value)?);
         if let Some(bit) = missing.first() {
             return Ok(SearchResult::Found(base.saturating_add(bit)));
         }
@@ -310,9 +311,9 @@ mod tests {
     #[test]
     fn bitmap_of_a_block_range() {
         for (from, to) in [(0, 0), (0, 1), (63, 65), (0, 256), (255, 256), (10, 200)] {
-            let run = Bitmap::run(from..to);
-            assert_eq!(run.count(), to - from);
-            let bits = run.0.iter().enumerate();
+            let from_range = Bitmap::from_range(from..to);
+            assert_eq!(from_range.count(), to - from);
+            let bits = from_range.0.iter().enumerate();
             let set: Vec<u64> = bits
                 .flat_map(|(i, w)| {
                     (0..64)
@@ -321,8 +322,8 @@ mod tests {
                 })
                 .collect();
             assert_eq!(set, (from..to).collect::<Vec<_>>());
-            assert!((0..300).all(|block| run.has(block) == (from..to).contains(&block)));
-            assert!(Bitmap::decode(&run.encode()).is_ok_and(|b| b == run));
+            assert!((0..300).all(|block| from_range.has(block) == (from..to).contains(&block)));
+            assert!(Bitmap::decode(&from_range.encode()).is_ok_and(|b| b == from_range));
         }
         assert!(Bitmap::decode(&[0; 31]).is_err());
     }

@@ -388,18 +388,18 @@ impl Fsck<'_> {
             return Ok(unlinked);
         }
         self.last = self.last.max(superblock::load(&tx)?.next_ino.0) + 1;
-        let (home, mut name) = (InodeNo(self.last), b"lost+found".to_vec());
+        let (lost_found, mut name) = (InodeNo(self.last), b"lost+found".to_vec());
         for n in 1.. {
             if dirent::find(&tx, InodeNo::ROOT, &name)?.is_none() {
                 break;
             }
             name = format!("lost+found.{n}").into_bytes();
         }
-        inode::put(&mut tx, home, &placeholder(S_IFDIR, self.time))?;
-        self.add(&mut tx, InodeNo::ROOT, &name, (home, S_IFDIR, true))?;
+        inode::put(&mut tx, lost_found, &placeholder(S_IFDIR, self.time))?;
+        self.add(&mut tx, InodeNo::ROOT, &name, (lost_found, S_IFDIR, true))?;
         for file in unnamed {
             self.notes.insert((Subject::Inode(file.0), "name lost"));
-            self.add(&mut tx, home, file.0.to_string().as_bytes(), file)?;
+            self.add(&mut tx, lost_found, file.0.to_string().as_bytes(), file)?;
         }
         Ok(unlinked)
     }

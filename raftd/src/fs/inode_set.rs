@@ -84,11 +84,11 @@ impl InodeSet {
             return;
         }
         self.0.retain(|own| {
-            let is_apart = own.end < range.start || range.end < own.start;
-            if !is_apart {
+            let is_disjoint = own.end < range.start || range.end < own.start;
+            if !is_disjoint {
                 range = own.start.min(range.start)..own.end.max(range.end);
             }
-            is_apart
+            is_disjoint
         });
         let before = self.0.iter().take_while(|own| own.end < range.start);
         self.0.insert(before.count(), range);

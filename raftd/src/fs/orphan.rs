@@ -77,16 +77,16 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Of the `sessions` that may have the unlinked inode `ino` open, keeps those for which `holds`
+    /// Of the `sessions` that may have the unlinked inode `ino` open, keeps those for which `keep`
     /// is true.  Frees the inode if none is left.
     fn retain(
         &mut self,
         ino: InodeNo,
         mut sessions: Vec<SessionId>,
-        holds: impl Fn(&SessionId) -> bool,
+        keep: impl Fn(&SessionId) -> bool,
     ) -> MetaResult<()> {
         let before = sessions.len();
-        sessions.retain(holds);
+        sessions.retain(keep);
         if sessions.is_empty() {
             let inode = inode::get(self.tx, ino)?.ok_or(MetaError::Corrupt("orphan"))?;
             return self.free(ino, &inode);

@@ -171,7 +171,7 @@ impl Meta {
             &self.lmdb.path,
             size.saturating_add(step).min(self.lmdb.map_size),
         )?;
-        let _nobody_reads = self.layers.exclusive();
+        let _exclusive = self.layers.exclusive();
         self.lmdb.idle.lock().clear();
         // The peer that was reading the export starts again.
         self.export.end();

@@ -134,7 +134,7 @@ impl Client {
         deadline: Instant,
     ) -> Result<FsRep, FsError> {
         let ino = self.to_global_ino(ino)?;
-        self.mounts.barrier.wait(deadline).await?;
+        self.mounts.read_barrier.wait(deadline).await?;
         let pid = 0;
         let request = LockRequest {
             owner,

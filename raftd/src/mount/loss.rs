@@ -25,7 +25,7 @@ use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Op, RenameHow};
 use crate::fs::{footprint, path, Verdict};
-use crate::session::delegation::Place;
+use crate::session::delegation::LossPath;
 use crate::store::state_machine::Applied;
 use common::fs::{FsError, InodeNo};
 use common::log_warnx;
@@ -36,7 +36,7 @@ use std::sync::atomic::Ordering;
 #[derive(Default)]
 pub(super) struct Losses {
     /// The places of lost operations that are not logged yet.
-    unlogged: Vec<Place>,
+    unlogged: Vec<LossPath>,
     /// The inodes whose next fsync(2) fails.
     unsynced: HashSet<InodeNo>,
     /// Lost operations since the alarm was last cleared.
@@ -94,7 +94,7 @@ impl Mounts {
     /// Makes the next fsync(2) fail for every directory above a lost change.
     fn mark_directories(&self) {
         let parents: Vec<InodeNo> = (self.losses.lock().unlogged.iter())
-            .map(|place| place.parent)
+            .map(|loss_path| loss_path.parent)
             .collect();
         let (meta, mut dirs) = (self.store.meta().read_speculative(), HashSet::new());
         for mut dir in parents {
@@ -117,14 +117,17 @@ impl Mounts {
 
     /// Logs the number and the paths of the new losses; `state` is "lost" or "possibly lost".
     fn log_losses(&self, state: &str) {
-        let places = std::mem::take(&mut self.losses.lock().unlogged);
+        let loss_paths = std::mem::take(&mut self.losses.lock().unlogged);
         log_warnx!(
             "{} acknowledged changes: not committed: {state}",
-            places.len()
+            loss_paths.len()
         );
         let mut paths: BTreeMap<InodeNo, BTreeSet<Vec<u8>>> = BTreeMap::new();
-        for place in places {
-            paths.entry(place.base).or_default().insert(place.path);
+        for loss_path in loss_paths {
+            paths
+                .entry(loss_path.base)
+                .or_default()
+                .insert(loss_path.path);
         }
         for (base, paths) in paths {
             let found = block_in_place(|| path::of_directory(self.store.meta(), base));
@@ -183,16 +186,16 @@ impl Mounts {
 
 impl Client {
     /// Records that an operation was acknowledged but will never be committed, so that fsync(2)
-    /// fails and its path (`place`) is logged.  `file` is the inode that it created or changed, if
-    /// any.
-    pub(super) fn lose(&self, place: Place, file: Option<InodeNo>) {
+    /// fails and its path (`loss_path`) is logged.  `file` is the inode that it created or changed,
+    /// if any.
+    pub(super) fn record_loss(&self, loss_path: LossPath, file: Option<InodeNo>) {
         self.has_lost.store(true, Ordering::SeqCst);
         if let Some(ino) = file.filter(|ino| self.has_open(*ino)) {
             self.push(&RaftdToFused::Lost { ino });
         }
         let mut losses = self.mounts.losses.lock();
         losses.unsynced.extend(file);
-        losses.unlogged.push(place);
+        losses.unlogged.push(loss_path);
         losses.count += 1;
     }
 

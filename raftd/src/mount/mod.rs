@@ -89,7 +89,7 @@ pub struct Mounts {
     pub store: Arc<Store>,
     pub proposer: Arc<Proposer>,
     pub locks: Arc<Locks>,
-    pub barrier: ReadIndex,
+    pub read_barrier: ReadIndex,
     pub delegations: Arc<Delegations>,
     pub dirty: DirtyReads,
     /// Set once this node has applied everything that was committed before its start, and has
@@ -168,7 +168,7 @@ enum KnownInodes {
 impl Mounts {
     pub fn new(
         locks: Arc<Locks>,
-        barrier: ReadIndex,
+        read_barrier: ReadIndex,
         delegations: Arc<Delegations>,
         dirty: DirtyReads,
         recovered: watch::Receiver<bool>,
@@ -179,7 +179,7 @@ impl Mounts {
             store: locks.store.clone(),
             proposer: locks.proposer.clone(),
             locks,
-            barrier,
+            read_barrier,
             delegations,
             dirty,
             recovered,

@@ -160,7 +160,7 @@ impl Client {
         let attr = self.to_local_attr(attr);
         let sums = fd
             .as_ref()
-            .map(|_| self.sums(attr.ino, 0, CHECKSUMS_AT_OPEN));
+            .map(|_| self.checksums(attr.ino, 0, CHECKSUMS_AT_OPEN));
         let sums = match sums {
             None => Vec::new(),
             Some(Ok((size, sums))) if size == attr.size => sums,

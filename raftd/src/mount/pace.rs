@@ -50,9 +50,9 @@ impl Meter {
     /// Starts a new period of measuring the commit rate if the current one is over.  After an idle
     /// period the previous count is 0.
     fn advance(&mut self, now: Instant) {
-        let staleness = now.duration_since(*self.period_start.get_or_insert(now));
-        if staleness >= PERIOD {
-            self.previous = if staleness < 2 * PERIOD {
+        let elapsed = now.duration_since(*self.period_start.get_or_insert(now));
+        if elapsed >= PERIOD {
+            self.previous = if elapsed < 2 * PERIOD {
                 self.current
             } else {
                 0

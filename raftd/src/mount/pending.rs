@@ -94,7 +94,7 @@ impl Mounts {
         let Some((mut resolved, last)) = wait else {
             return Ok(());
         };
-        self.proposer.hurry();
+        self.proposer.flush_batch();
         let wait = resolved.wait_for(|&r| r >= last);
         let waited = timeout_at(deadline, wait).await;
         // The sender is dropped when the last one is resolved, which also counts as success.

@@ -146,8 +146,8 @@ impl Client {
                 Err(e) => Err(e),
             },
             FsOp::Checksums { ino, block, count } => {
-                let sums = self.sums(*ino, *block, u64::from(*count));
-                sums.map(|(size, sums)| data(encode(size, &sums).into(), &mut bulk))
+                let checksums = self.checksums(*ino, *block, u64::from(*count));
+                checksums.map(|(size, checksums)| data(encode(size, &checksums).into(), &mut bulk))
             }
             FsOp::Getxattr { ino, name } => self
                 .getxattr(*ino, name)
@@ -204,7 +204,7 @@ impl Client {
                 let _ = client.mounts.wait_pending(ino, deadline).await;
             }
             let (index, read) = loop {
-                let mended = store.damage.repaired.notified();
+                let repaired = store.damage.repaired.notified();
                 let between = store.between_entries().await;
                 let index = client.applied();
                 match client.contents(&op) {
@@ -216,7 +216,7 @@ impl Client {
                     client.report_damage(&op);
                 }
                 drop(between);
-                if timeout_at(deadline, mended).await.is_err() {
+                if timeout_at(deadline, repaired).await.is_err() {
                     break (index, Err(FsError::Io));
                 }
             };
@@ -264,7 +264,7 @@ impl Client {
 
     /// Returns the applied size of a file and the checksums of `count` blocks from `block` on, with
     /// which fused verifies its own reads of the backing file.
-    pub(super) fn sums(
+    pub(super) fn checksums(
         &self,
         ino: InodeNo,
         block: u64,
@@ -273,7 +273,7 @@ impl Client {
         let ino = self.to_global_ino(ino)?;
         let size = self.applied_file(ino)?.map_or(0, |(size, _)| size);
         let count = count.min(2 * CHECKSUM_WINDOW);
-        let mut sums = self
+        let mut checksums = self
             .mounts
             .store
             .checksums(ino, block, count)
@@ -285,11 +285,11 @@ impl Client {
         // for the end of the file.  `BAD` never matches, so fused reads through raftd, which waits.
         let speculative = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
         if speculative.is_ok_and(|attr| attr.size > size) {
-            let whole = (size / BLOCK).saturating_sub(block).min(count);
-            sums.resize(whole as usize, UNKNOWN);
-            sums.resize(count as usize, BAD);
+            let whole_blocks = (size / BLOCK).saturating_sub(block).min(count);
+            checksums.resize(whole_blocks as usize, UNKNOWN);
+            checksums.resize(count as usize, BAD);
         }
-        Ok((size, sums))
+        Ok((size, checksums))
     }
 
     /// The size and data version of a file, ignoring unapplied writes; None without a backing file.
@@ -464,9 +464,9 @@ impl Client {
                     FsError::Io
                 })?,
         };
-        let is_still = !self.mounts.store.log().indirect().is_marked(ino)
+        let is_unchanged = !self.mounts.store.log().indirect().is_marked(ino)
             || self.applied_file(ino)? == Some(file);
-        Ok(read.filter(|_| is_still).map(Bytes::from))
+        Ok(read.filter(|_| is_unchanged).map(Bytes::from))
     }
 
     /// The size and the last byte of a file.  None on a checksum mismatch.
@@ -517,8 +517,9 @@ impl Client {
         };
         for entry in &mut entries {
             let is_queued = |ino| queued.contains(&ino) || self.mounts.has_pending(ino);
-            let is_sure = |ino| !self.is_uncertain(ino) && (is_speculating || !is_queued(ino));
-            let attr = entry.attr.take().filter(|_| is_sure(entry.ino));
+            let is_attr_current =
+                |ino| !self.is_uncertain(ino) && (is_speculating || !is_queued(ino));
+            let attr = entry.attr.take().filter(|_| is_attr_current(entry.ino));
             entry.attr = attr.map(|attr| Box::new(self.to_local_attr(*attr)));
             entry.ino = self.to_local_ino(entry.ino).unwrap_or(entry.ino);
         }

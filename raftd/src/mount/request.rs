@@ -77,7 +77,12 @@ impl Client {
         if dirty && self.applied() < known {
             let client = self.clone();
             spawn(async move {
-                match client.mounts.barrier.wait_applied(known, deadline).await {
+                match client
+                    .mounts
+                    .read_barrier
+                    .wait_applied(known, deadline)
+                    .await
+                {
                     Ok(()) => client.begin_dirty(id, cred, op, bulk, context),
                     Err(e) => client.reply(id, 0, Err(e)),
                 }
@@ -266,7 +271,10 @@ impl Client {
         if self.read_point().is_latest(|| scope.clone()) {
             return Ok(());
         }
-        self.mounts.barrier.wait_for_inodes(scope, deadline).await?;
+        self.mounts
+            .read_barrier
+            .wait_for_inodes(scope, deadline)
+            .await?;
         self.mounts
             .delegations
             .recall_others(scope, deadline)
@@ -303,12 +311,12 @@ impl Client {
     /// The global numbers of these mount-local inodes.  If they include the mount's root and that
     /// directory does not exist yet, the result is all inodes, since any change may create it.
     pub(super) fn to_inode_set(&self, local: impl IntoIterator<Item = InodeNo>) -> InodeSet {
-        let real = local.into_iter().map(|ino| match ino {
+        let global = local.into_iter().map(|ino| match ino {
             InodeNo::ROOT => self.root(),
             ino => Some(ino),
         });
-        let real: Option<Vec<InodeNo>> = real.collect();
-        real.map_or_else(InodeSet::all, InodeSet::of)
+        let global: Option<Vec<InodeNo>> = global.collect();
+        global.map_or_else(InodeSet::all, InodeSet::of)
     }
 
     /// The highest log index that is applied and whose cache invalidations have been sent.
@@ -319,8 +327,9 @@ impl Client {
     /// Whether a close or fsync of `ino` can succeed at once.  An fsync never can if a mount may
     /// acknowledge operations before their commit, because the file's name may be uncommitted.
     fn has_nothing_pending(&self, ino: InodeNo, op: &FsOp) -> bool {
-        let is_agreed = !self.mounts.delegations.is_enabled() || !matches!(op, FsOp::Fsync { .. });
-        is_agreed
+        let can_skip_commit =
+            !self.mounts.delegations.is_enabled() || !matches!(op, FsOp::Fsync { .. });
+        can_skip_commit
             && self
                 .to_global_ino(ino)
                 .is_ok_and(|ino| !self.mounts.has_pending(ino))

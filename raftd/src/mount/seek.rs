@@ -26,7 +26,7 @@ use common::msg::FsRep;
 const STEP: usize = 4096;
 
 /// The size of a file, and whether it has a backing file.  An inline file has no holes.
-fn shape(contents: &Contents) -> Result<(u64, bool), FsError> {
+fn size_and_backing(contents: &Contents) -> Result<(u64, bool), FsError> {
     match contents {
         Contents::Inline(bytes) => Ok((bytes.len() as u64, false)),
         Contents::Backing { size, .. } => Ok((*size, true)),
@@ -65,7 +65,7 @@ impl Client {
     /// Searches up to `STEP` extents from block `from` on; also returns the file's size.
     fn search(&self, ino: InodeNo, from: u64, hole: bool) -> Result<(u64, SearchResult), OpError> {
         let reader = self.mounts.store.meta().read_speculative();
-        let (size, has_blocks) = shape(&inode::contents(&reader, ino)?)?;
+        let (size, has_blocks) = size_and_backing(&inode::contents(&reader, ino)?)?;
         let found = match (has_blocks, hole) {
             (false, true) => SearchResult::NotFound,
             (false, false) => SearchResult::Found(from),

@@ -29,7 +29,7 @@ use crate::fs::op::{Command, Op};
 use crate::fs::payload::Payload;
 use crate::fs::{apply, inode, Change, DataOp, Delegation, Effects, Outcome, Reply};
 use crate::raft::proposer::{Done, Permit};
-use crate::session::delegation::Place;
+use crate::session::delegation::LossPath;
 use crate::util::MutexGuard;
 use bytes::Bytes;
 use common::fs::{FsError, InodeNo, ReqId, Time};
@@ -63,7 +63,7 @@ pub(super) struct MutationRequest {
 struct Predicted {
     id: ReqId,
     outcome: Outcome,
-    place: Place,
+    loss_path: LossPath,
     /// The backing file that it writes to.  The bytes are there only after the apply, so fused gets
     /// the final reply then.
     written: Option<InodeNo>,
@@ -98,7 +98,7 @@ fn wait<T>(for_it: impl Future<Output = T>) -> T {
 /// Whether the committed outcome of an operation matches its prediction.  Ignores the atime and the
 /// block count, which can change in the background despite a write delegation.
 fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
-    let lasting = |outcome: &Outcome| {
+    let comparable = |outcome: &Outcome| {
         let mut outcome = outcome.clone();
         if let Ok(Reply::Attr(attr) | Reply::Entry { attr, .. } | Reply::Written { attr, .. }) =
             &mut outcome
@@ -107,7 +107,7 @@ fn is_same(outcome: &Outcome, predicted: &Outcome) -> bool {
         }
         outcome
     };
-    lasting(outcome) == lasting(predicted)
+    comparable(outcome) == comparable(predicted)
 }
 
 impl MutationRequest {
@@ -158,7 +158,8 @@ impl Client {
 
     /// Acknowledges a mutation before its commit and returns None, or returns the request to be
     /// committed first.  The former needs the mount option `ahead`, inodes in a directory tree that
-    /// this node is newly filling (`place`), a write delegation of them, and room in the queues.
+    /// this node is newly filling (`loss_path`), a write delegation of them, and room in the
+    /// queues.
     pub(super) fn try_speculate(
         self: &Arc<Self>,
         request: MutationRequest,
@@ -168,7 +169,7 @@ impl Client {
             return Some(request);
         }
         let touched = delegations.touched(&request.op);
-        let Some(place) = delegations.place(&request.op, &touched) else {
+        let Some(loss_path) = delegations.loss_path(&request.op, &touched) else {
             return Some(request);
         };
         if !delegations
@@ -194,7 +195,7 @@ impl Client {
         };
         match delegations.speculative().filter(is_safe) {
             Some(delegation) => {
-                self.acknowledge_early(request, (&delegation, place), permit, &mut order)
+                self.acknowledge_early(request, (&delegation, loss_path), permit, &mut order)
             }
             None => Some(request),
         }
@@ -252,7 +253,7 @@ impl Client {
         {
             return Some(permit);
         }
-        proposer.hurry();
+        proposer.flush_batch();
         let permit = async {
             proposer.wait_queued_at_most(SPECULATIVE_MAX / 2).await;
             proposer.acquire(bytes).await
@@ -265,12 +266,12 @@ impl Client {
     /// waiting for the commit.  A write to a backing file stays pending until applied, and gets its
     /// final reply then.  Returns the request if only the log can decide its result.
     ///
-    /// `order` counts such operations, and is locked.  `place` is the path to log if this one is
-    /// lost.
+    /// `order` counts such operations, and is locked.  `loss_path` is the path to log if this one
+    /// is lost.
     fn acknowledge_early(
         self: &Arc<Self>,
         request: MutationRequest,
-        (delegation, place): (&Delegation, Place),
+        (delegation, loss_path): (&Delegation, LossPath),
         permit: Permit,
         order: &mut u64,
     ) -> Option<MutationRequest> {
@@ -308,7 +309,7 @@ impl Client {
         let done = self.clone().when_resolved(Predicted {
             id,
             outcome: outcome.clone(),
-            place,
+            loss_path,
             written,
             paced: self.mounts.pace.add(request.bulk.len()),
         });
@@ -360,7 +361,7 @@ impl Client {
                     ) => Some(attr.ino),
                     _ => None,
                 };
-                self.lose(predicted.place, file);
+                self.record_loss(predicted.loss_path, file);
             } else if !is_same(&outcome, &predicted.outcome) {
                 log_warnx!(
                     "entry {index}: result {outcome:?}, predicted {:?}: dropping the caches",

@@ -398,7 +398,7 @@ impl Client {
     /// changed.
     fn to_log_op(&self, cred: Cred, op: FsOp) -> Result<Op, FsError> {
         let check = check(cred);
-        let judged = |by: Option<u32>| match (check, by) {
+        let check_for = |by: Option<u32>| match (check, by) {
             (PermCheck::Kernel, Some(owner)) => PermCheck::Owner {
                 uid: cred.uid,
                 owner,
@@ -497,7 +497,7 @@ impl Client {
             } => Op::Setattr {
                 ino: self.to_global_ino(ino)?,
                 set,
-                check: judged(owner),
+                check: check_for(owner),
             },
             FsOp::Write {
                 ino,
@@ -527,12 +527,12 @@ impl Client {
                 name,
                 how,
                 cred,
-                check: judged(owner),
+                check: check_for(owner),
             },
             FsOp::Removexattr { ino, name, owner } => Op::RemoveXattr {
                 ino: self.to_global_ino(ino)?,
                 name,
-                check: judged(owner),
+                check: check_for(owner),
             },
             FsOp::Fallocate { ino, what } => Op::Fallocate {
                 ino: self.to_global_ino(ino)?,

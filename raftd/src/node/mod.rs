@@ -146,7 +146,7 @@ impl Node {
     ) -> Result<InodeNo, FsError> {
         let deadline = Instant::now() + timeout;
         self.consensus.proposer.flush(deadline).await?;
-        self.consensus.barrier.wait(deadline).await?;
+        self.consensus.read_barrier.wait(deadline).await?;
         self.delegations()
             .recall_others(&InodeSet::all(), deadline)
             .await?;

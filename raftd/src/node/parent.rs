@@ -123,7 +123,7 @@ pub fn startup(channel: &mut ParentChannel) -> Startup {
             ParentToRaftd::SourceFd => {
                 sources.push(imsg.take_fd().unwrap_or_else(|e| fatal_imsg(e)))
             }
-            ParentToRaftd::Secret(given) => secret = Some(given.clone()),
+            ParentToRaftd::Secret(received) => secret = Some(received.clone()),
             ParentToRaftd::SocketIpc { .. } => sockets.push(imsg),
             ParentToRaftd::LogVerbose(verbose) => log_setverbose(*verbose),
             ParentToRaftd::Startup => break,
@@ -271,8 +271,8 @@ impl Dispatch {
             | ParentToRaftd::ControlFd
             | ParentToRaftd::SourceFd
             | ParentToRaftd::Startup => unexpected(&imsg.msg),
-            piece => {
-                if let Some(conf) = self.reconf.add(piece) {
+            conf_part => {
+                if let Some(conf) = self.reconf.add(conf_part) {
                     node.reconf(conf);
                     parent.send(&RaftdToParent::ReconfDone);
                 }

@@ -91,12 +91,12 @@ impl Node {
             }
         });
         let proposer = Proposer::new(raft.clone(), leases.clone(), incarnation, conf.lock_lease);
-        let barrier = ReadIndex::start(raft.clone(), leases.clone(), applied.clone());
+        let read_barrier = ReadIndex::start(raft.clone(), leases.clone(), applied.clone());
         let (quorum_tx, quorum) = watch::channel(true);
         let (recovered_tx, recovered) = watch::channel(false);
         let lease = Arc::new(Lease::new(conf.lock_lease));
         let delegations = Delegations::new(
-            barrier.clone(),
+            read_barrier.clone(),
             peers.clone(),
             proposer.clone(),
             liveness.clone(),
@@ -109,7 +109,7 @@ impl Node {
         };
         let mounts = Mounts::new(
             locks.clone(),
-            barrier.clone(),
+            read_barrier.clone(),
             delegations.clone(),
             DirtyReads {
                 staleness: staleness.clone(),
@@ -141,7 +141,7 @@ impl Node {
             spawn(proposer.clone().run());
         }
         spawn(probe(
-            barrier.clone(),
+            read_barrier.clone(),
             peers.clone(),
             proposer.clone(),
             staleness.clone(),
@@ -168,7 +168,7 @@ impl Node {
                 peers,
                 leases,
                 proposer,
-                barrier,
+                read_barrier,
             },
             liveness,
             mounts,

@@ -37,7 +37,7 @@ use std::time::Duration;
 pub const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
 pub const NO_CLUSTER: &str = "in no cluster: use dfsctl init or dfsctl join";
 const LOG_CORRUPT: &str = "log: corrupt on disk: check the disk";
-const COUNTERS_WRONG: &str = "metadata: usage counters are wrong: waiting for a recount";
+const COUNTERS_MISMATCH: &str = "metadata: usage counters are wrong: waiting for a recount";
 
 impl Node {
     /// The first line of dfsctl status.  `current` says whether a read barrier succeeds now; `age`
@@ -45,7 +45,7 @@ impl Node {
     pub async fn show_summary(&self) -> CtlSummary {
         let is_current = self
             .consensus
-            .barrier
+            .read_barrier
             .wait(Instant::now() + SHOW_TIMEOUT)
             .await
             .is_ok();
@@ -93,20 +93,20 @@ impl Node {
         }
         let is_stalled = store.log().stats().stalled;
         let log = is_stalled
-            .then_some(health::NO_ROOM)
+            .then_some(health::NO_SPACE)
             .or(self.health.alarm());
         let log = log.map(str::to_string);
         let miscounted = recount::is_due(&store.meta().read()).unwrap_or(false);
-        let miscounted = miscounted.then(|| COUNTERS_WRONG.to_string());
+        let miscounted = miscounted.then(|| COUNTERS_MISMATCH.to_string());
         let corrupt_log = store.log().is_damaged().then(|| LOG_CORRUPT.to_string());
         let meta = store.meta().alarm().or(corrupt_log);
-        let wrong = match store.damage.count() {
+        let damaged = match store.damage.count() {
             0 => None,
             n => Some(format!(
                 "file data: {n} MB with corrupt blocks: not repaired yet"
             )),
         };
-        let alarm = store.alarm().or(meta).or(log).or(miscounted).or(wrong);
+        let alarm = store.alarm().or(meta).or(log).or(miscounted).or(damaged);
         let alarm = alarm.or_else(|| self.divergence_alarm());
         let alarm = alarm.or_else(|| self.mounts.loss_alarm());
         let alarm = alarm.or_else(|| self.differences.alarm());
@@ -147,7 +147,7 @@ impl Node {
         addr: SocketAddr,
         descr: Option<String>,
     ) -> CtlPeer {
-        let (is_this, view) = (id == self.consensus.id(), self.consensus.peers.view(id));
+        let (is_self, view) = (id == self.consensus.id(), self.consensus.peers.view(id));
         let last = m.last_log_index.unwrap_or(0);
         let is_member = m.membership_config.nodes().any(|(node, _)| *node == id);
         let is_voter = m.membership_config.voter_ids().any(|node| node == id);
@@ -155,7 +155,7 @@ impl Node {
         let is_joining =
             self.consensus.store.is_resyncing() && m.membership_config.nodes().count() == 0;
         let matched = match &view {
-            _ if is_this => Some(last),
+            _ if is_self => Some(last),
             _ if !is_member => None,
             Some(view) => Some(matched(m, id, view.last_index)),
             None => None,
@@ -165,7 +165,7 @@ impl Node {
             addr: addr.to_string(),
             descr,
             role: match m.current_leader {
-                _ if is_this => role(m.state),
+                _ if is_self => role(m.state),
                 _ if !is_member => Role::Unknown,
                 _ if !is_voter => Role::Learner,
                 Some(leader) if leader == id => Role::Leader,
@@ -179,11 +179,11 @@ impl Node {
                 .and_then(|view| view.round_trip)
                 .map(|took| took.as_micros() as u64),
             since: match &view {
-                Some(view) if !is_this => view.since.as_secs(),
+                Some(view) if !is_self => view.since.as_secs(),
                 _ => self.started.elapsed().as_secs(),
             },
             state: match &view {
-                _ if is_this => PeerState::ThisNode,
+                _ if is_self => PeerState::ThisNode,
                 _ if member == Some(MemberRole::Leaving) => PeerState::Leaving,
                 _ if is_member && !is_voter && member != Some(MemberRole::Learner) => {
                     PeerState::Joining
@@ -249,12 +249,12 @@ impl Node {
             held,
         };
         let all = lock::list(&meta).unwrap_or_default().into_iter();
-        let shown = all.flat_map(|(ino, locks)| {
+        let rows = all.flat_map(|(ino, locks)| {
             let held = locks.held.iter().map(|lock| show(ino, lock, true));
             let waiting = locks.waiting.iter().map(|lock| show(ino, lock, false));
             held.chain(waiting).collect::<Vec<_>>()
         });
-        shown.collect()
+        rows.collect()
     }
 
     /// The Raft log's indexes and counters, for dfsctl.  `floor` is the index up to which no member

@@ -15,7 +15,7 @@
 //! Opens the links to the members, follows a peer to a new address, and detects cloned nodes.
 
 use super::frame::{Conn, Incarnation};
-use super::handshake::{self, PeerStatus, EXPELLED};
+use super::handshake::{self, PeerStatus};
 use super::link::Link;
 use super::wire::PeerMsg;
 use super::{dial, Links, Peer, Peers, PING_INTERVAL};
@@ -212,8 +212,7 @@ impl Peers {
 
     /// Whether the peer refused the last handshake because this node was removed from the cluster.
     pub fn reports_removal(&self, id: NodeId) -> bool {
-        let state = self.control(id).map(|link| link.check());
-        matches!(state, Ok(Err(e)) if e.to_string() == EXPELLED)
+        self.control(id).is_ok_and(|link| link.reports_removal())
     }
 
     /// The members that have been down long enough to be searched for at other addresses.

@@ -61,6 +61,7 @@ use common::conf::{Conf, Secret};
 use common::fs::NodeId;
 use common::{fatal, fatalx};
 use ring::hmac;
+use std::fmt;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -130,7 +131,16 @@ const REMOVED: u64 = u64::MAX;
 const DUPLICATE: u64 = u64::MAX - 1;
 
 /// The handshake error of a node that was removed from the cluster.
-pub const EXPELLED: &str = "this node was removed and is no member any more";
+#[derive(Debug)]
+pub struct RemovedError;
+
+impl fmt::Display for RemovedError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("this node was removed and is no member any more")
+    }
+}
+
+impl std::error::Error for RemovedError {}
 
 /// The result of a handshake with a client.
 pub enum Caller {
@@ -289,7 +299,7 @@ impl LocalNode {
                     .key_of(hello.from)
                     .is_none_or(|known| known == key) =>
             {
-                return Err(invalid(EXPELLED))
+                return Err(invalid(RemovedError))
             }
             REMOVED => return Err(invalid("its node key has changed")),
             DUPLICATE if known_peers.key_of(hello.from) == Some(key) => self.exit_as_clone(),
@@ -426,7 +436,7 @@ pub async fn accept<F: Future<Output = PeerStatus>>(
             let conn = Conn::new(session.stream, NO_NODE_ID, hello.store, hello.version);
             return Ok(Caller::Joining(conn, hello.proof, session.key));
         }
-        let why = match status_of(hello.from, hello.incarnation).await {
+        let cause = match status_of(hello.from, hello.incarnation).await {
             PeerStatus::Known => None,
             PeerStatus::Unknown => return Err(invalid("handshake: not a member")),
             PeerStatus::Removed => Some((REMOVED, "handshake: not a member any more")),
@@ -435,13 +445,13 @@ pub async fn accept<F: Future<Output = PeerStatus>>(
         // A refused client gets a hello too, which tells it the reason.
         let ours = me.hello(
             hello.from,
-            why.map(|(code, _)| code),
+            cause.map(|(code, _)| code),
             Side::Server,
             &session,
         );
         write_hello(&mut session, ours).await?;
-        if let Some((_, why)) = why {
-            return Err(invalid(why));
+        if let Some((_, cause)) = cause {
+            return Err(invalid(cause));
         }
         me.verify_or_pin(&hello, session.key, Side::Client)?;
         let (peer, store) = (hello.from, hello.store);
@@ -569,7 +579,7 @@ pub(crate) mod tests {
             .block_on(f)
     }
 
-    fn why(conn: io::Result<Conn>) -> String {
+    fn cause(conn: io::Result<Conn>) -> String {
         conn.err().expect("refused").to_string()
     }
 
@@ -595,7 +605,7 @@ pub(crate) mod tests {
                 (5, "data directory: clone of a running node"),
             ] {
                 let (client, server) = greet(&me(from), NodeId(2), &at).await;
-                assert_eq!(why(client), said);
+                assert_eq!(cause(client), said);
                 assert!(server.is_err() && !at.has_pinned(from));
             }
         });
@@ -612,20 +622,20 @@ pub(crate) mod tests {
             // Either side of the connection may be the one that remembers.
             let (client, server) = greet(&me(1), NodeId(2), &b).await;
             assert_eq!(
-                why(client),
+                cause(client),
                 "this node's data directory has changed: see dfsctl replace"
             );
             assert_eq!(
-                why(server),
+                cause(server),
                 "its data directory has changed: see dfsctl replace"
             );
             let (client, server) = greet(&a, NodeId(2), &me(2)).await;
             assert_eq!(
-                why(client),
+                cause(client),
                 "its data directory has changed: see dfsctl replace"
             );
             assert_eq!(
-                why(server),
+                cause(server),
                 "this node's data directory has changed: see dfsctl replace"
             );
             let (client, server) = greet(&a, NodeId(2), &b).await;
@@ -639,8 +649,14 @@ pub(crate) mod tests {
             for secret in [None, Some(Secret([8; 32]))] {
                 let (a, b) = (me(1).with_secret(secret), me(2));
                 let (client, server) = greet(&a, NodeId(2), &b).await;
-                assert_eq!(why(client), "cluster secrets differ: use the same key file");
-                assert_eq!(why(server), "cluster secrets differ: use the same key file");
+                assert_eq!(
+                    cause(client),
+                    "cluster secrets differ: use the same key file"
+                );
+                assert_eq!(
+                    cause(server),
+                    "cluster secrets differ: use the same key file"
+                );
                 assert!(!a.has_pinned(2) && !b.has_pinned(1));
             }
         });
@@ -688,7 +704,7 @@ pub(crate) mod tests {
             let a = a.with_key_of(&thief);
             let (client, server) = greet(&a, NodeId(2), &b).await;
             drop(client);
-            assert_eq!(why(server), "its node key has changed");
+            assert_eq!(cause(server), "its node key has changed");
             // The owner of the key needs no secret.
             let own = a.identity.store.key().expect("key");
             let mut a = a.with_secret(None);
@@ -697,7 +713,7 @@ pub(crate) mod tests {
             assert!(client.is_ok() && server.is_ok());
             let b = b.with_key_of(&thief);
             let (client, _) = greet(&a, NodeId(2), &b).await;
-            assert_eq!(why(client), "its node key has changed");
+            assert_eq!(cause(client), "its node key has changed");
         });
     }
 
@@ -723,8 +739,14 @@ pub(crate) mod tests {
                 take(&back, &b),
                 between,
             );
-            assert_eq!(why(client), "cluster secrets differ: use the same key file");
-            assert_eq!(why(server), "cluster secrets differ: use the same key file");
+            assert_eq!(
+                cause(client),
+                "cluster secrets differ: use the same key file"
+            );
+            assert_eq!(
+                cause(server),
+                "cluster secrets differ: use the same key file"
+            );
             assert!(!a.has_pinned(2) && !b.has_pinned(1));
         });
     }

@@ -31,6 +31,7 @@
 //! ```
 
 use super::frame::{Conn, FrameReader};
+use super::handshake::RemovedError;
 use super::wire::{PeerMsg, RequestId};
 use super::Peers;
 use crate::env::clock::{sleep, timeout, Instant};
@@ -80,7 +81,7 @@ struct Request {
 
 struct State {
     /// The reason why there is no connection; None while there is one.
-    down: Option<(io::ErrorKind, String)>,
+    down: Option<io::Error>,
     /// Incremented whenever a one-way message may have been lost or refused.
     losses: u64,
 }
@@ -94,7 +95,10 @@ impl Link {
     pub fn open(peers: Arc<Peers>, to: NodeId) -> Arc<Link> {
         let (requests, taken) = mpsc::channel(QUEUE);
         let (state_tx, state) = watch::channel(State {
-            down: Some((io::ErrorKind::NotConnected, "not connected yet".into())),
+            down: Some(io::Error::new(
+                io::ErrorKind::NotConnected,
+                "not connected yet",
+            )),
             losses: 0,
         });
         spawn(maintain(peers, to, taken, state_tx));
@@ -105,8 +109,15 @@ impl Link {
     pub fn check(&self) -> io::Result<()> {
         match &self.state.borrow().down {
             None => Ok(()),
-            Some((kind, why)) => Err(io::Error::new(*kind, why.clone())),
+            Some(e) => Err(io::Error::new(e.kind(), e.to_string())),
         }
+    }
+
+    /// Whether the link is down because the peer refused this node as removed from the cluster.
+    pub fn reports_removal(&self) -> bool {
+        let state = self.state.borrow();
+        let cause = state.down.as_ref().and_then(io::Error::get_ref);
+        cause.is_some_and(|cause| cause.is::<RemovedError>())
     }
 
     /// Waits until the link is connected.
@@ -175,7 +186,7 @@ async fn maintain(
     let mut pause = RETRY_MIN;
     let mut logged = String::new();
     loop {
-        let began = Instant::now();
+        let started = Instant::now();
         let e = match peers.connect(to, CONNECT_TIMEOUT).await {
             Ok(mut conn) => {
                 pause = RETRY_MIN;
@@ -193,13 +204,13 @@ async fn maintain(
             }
             Err(e) => e,
         };
-        let why = e.to_string();
-        if why != logged {
-            log_debug!("link to {to}: {why}");
-            logged = why;
+        let cause = e.to_string();
+        if cause != logged {
+            log_debug!("link to {to}: {cause}");
+            logged = cause;
         }
         state.send_modify(|state| {
-            state.down = Some((e.kind(), e.to_string()));
+            state.down = Some(e);
             state.losses += 1;
         });
         // Dropping the queued requests fails their callers.
@@ -208,7 +219,7 @@ async fn maintain(
             return;
         }
         // The time that the attempt took counts as part of the pause.
-        sleep(jitter(pause).saturating_sub(began.elapsed())).await;
+        sleep(jitter(pause).saturating_sub(started.elapsed())).await;
         pause = RETRY_MAX.min(2 * pause);
     }
 }

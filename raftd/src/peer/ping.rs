@@ -145,7 +145,7 @@ impl Peers {
         let before = std::mem::replace(&mut peer.digest, reported);
         for digest in [before, reported].into_iter().flatten() {
             let diverged = match digests.matches(digest) {
-                Some(agree) => !agree,
+                Some(matches) => !matches,
                 None => continue,
             };
             if std::mem::replace(&mut peer.diverged, diverged) != diverged {
@@ -213,12 +213,12 @@ impl Peers {
         let Some(own) = self.quorum_rtt() else {
             return false;
         };
-        let is_much_less = |rtt: Duration| own > rtt.saturating_mul(4).saturating_add(RTT_MARGIN);
+        let is_much_lower = |rtt: Duration| own > rtt.saturating_mul(4).saturating_add(RTT_MARGIN);
         let table = self.table.lock();
         let mut fit = table
             .values()
             .filter(|p| p.up && p.is_voter && !p.unhealthy && !p.needs_resync);
-        fit.any(|p| p.quorum_rtt.is_some_and(is_much_less))
+        fit.any(|p| p.quorum_rtt.is_some_and(is_much_lower))
     }
 
     /// Whether so many voters have been out of reach for some time that the rest are no majority.
@@ -229,8 +229,10 @@ impl Peers {
             let has_acked = p.last_ack.is_some_and(|(_, at)| at.elapsed() < LOST_AFTER);
             !p.up && !has_acked && p.since.elapsed() >= PING_INTERVAL
         };
-        let is_there = |id: &&NodeId| **id == self.me.node || !table.get(id).is_some_and(is_lost);
-        let lacks = |set: &BTreeSet<NodeId>| 2 * set.iter().filter(is_there).count() <= set.len();
-        voters.iter().any(lacks)
+        let is_available =
+            |id: &&NodeId| **id == self.me.node || !table.get(id).is_some_and(is_lost);
+        let lacks_majority =
+            |set: &BTreeSet<NodeId>| 2 * set.iter().filter(is_available).count() <= set.len();
+        voters.iter().any(lacks_majority)
     }
 }

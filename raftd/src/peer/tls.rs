@@ -77,8 +77,8 @@ impl Tls {
         let public = key
             .public_key()
             .ok_or(Error::General("no public key".into()))?;
-        let shown = vec![CertificateDer::from(public.to_vec())];
-        let key = Arc::new(CertifiedKey::new(shown, key));
+        let certs = vec![CertificateDer::from(public.to_vec())];
+        let key = Arc::new(CertifiedKey::new(certs, key));
 
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
@@ -139,8 +139,8 @@ fn hung_up(e: io::Error) -> io::Error {
 
 /// Bundles an established TLS stream with the other side's public key and the channel binding.
 fn session(stream: TlsStream, binding: Result<[u8; 32], Error>) -> io::Result<Session> {
-    let shown = stream.get_ref().1.peer_certificates();
-    let key = shown.and_then(|shown| public_key(shown.first()?));
+    let certs = stream.get_ref().1.peer_certificates();
+    let key = certs.and_then(|certs| public_key(certs.first()?));
     match (key, binding) {
         (Some(key), Ok(binding)) => Ok(Session {
             stream,

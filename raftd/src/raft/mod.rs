@@ -67,7 +67,7 @@ pub struct Consensus {
     pub peers: Arc<Peers>,
     pub leases: Arc<Leases>,
     pub proposer: Arc<Proposer>,
-    pub barrier: ReadIndex,
+    pub read_barrier: ReadIndex,
 }
 
 impl Consensus {
@@ -112,6 +112,6 @@ impl Consensus {
 
     /// Read barrier: waits until this node has applied every entry committed before the call.
     pub async fn sync(&self, timeout: Duration) -> Result<(), FsError> {
-        self.barrier.wait(Instant::now() + timeout).await
+        self.read_barrier.wait(Instant::now() + timeout).await
     }
 }

@@ -143,7 +143,9 @@ impl Network {
                 match &rep {
                     // This conflict belongs to an earlier heartbeat, and openraft would misread it
                     // as the reply to this one.
-                    Err(StreamAppendError::Conflict(lacks)) if Some(lacks) != prev.as_ref() => {
+                    Err(StreamAppendError::Conflict(conflict))
+                        if Some(conflict) != prev.as_ref() =>
+                    {
                         Ok(Ok(None))
                     }
                     _ => Ok(rep),
@@ -228,7 +230,7 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     /// `held` briefly, in case entries follow.  None when the input has ended and all is answered.
     async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RpcError>> {
         loop {
-            let room = self.inflight.len() < INFLIGHT_MAX && self.bytes < INFLIGHT_BYTES;
+            let has_capacity = self.inflight.len() < INFLIGHT_MAX && self.bytes < INFLIGHT_BYTES;
             let waiting = !self.inflight.is_empty();
             if self.input.is_none() && !waiting && self.held.is_none() {
                 return None;
@@ -238,8 +240,8 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
                 rep = oldest_reply(&mut self.inflight), if waiting => {
                     return Some(self.handle_reply(rep).await);
                 }
-                req = next_of(&mut self.input), if self.input.is_some() && room => {
-                    let now = self.hold_back(req);
+                req = next_of(&mut self.input), if self.input.is_some() && has_capacity => {
+                    let now = self.delay_commit_only(req);
                     if let Some(Err(e)) = self.send(now).await {
                         return Some(Err(self.fail(e)));
                     }
@@ -258,7 +260,7 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     /// An append that only carries a new commit index is delayed to save a message, unless the
     /// follower has just proposed and so waits for that index.  A later append replaces the delayed
     /// one, and its reply serves for both.
-    fn hold_back(&mut self, req: Option<Append>) -> Option<Append> {
+    fn delay_commit_only(&mut self, req: Option<Append>) -> Option<Append> {
         let held = self.held.take();
         match req {
             Some(req) if req.entries.is_empty() && !self.activity.has_proposed() => {

@@ -300,7 +300,7 @@ impl Proposer {
     /// of the last one's log entry.
     pub async fn flush(&self, deadline: Instant) -> Result<u64, FsError> {
         let last = self.window.lock().last();
-        self.hurry();
+        self.flush_batch();
         let mut resolved = self.resolved.subscribe();
         let wait = resolved.wait_for(|(seq, _)| *seq >= last);
         let waited = timeout_at(deadline, wait).await;
@@ -364,7 +364,7 @@ impl Proposer {
     }
 
     /// Sends the operations that are being held back for batching, because a caller now waits.
-    pub fn hurry(&self) {
+    pub fn flush_batch(&self) {
         let mut window = self.window.lock();
         if window.delay_until.is_some() {
             self.send_now(&mut window);

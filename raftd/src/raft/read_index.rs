@@ -237,8 +237,8 @@ fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(Lease
     let is_near = |rtt: Duration| rtt < read_lease::RTT_MAX;
     let view = leases.peers.view(node).filter(|view| view.up);
     let is_near = view.and_then(|view| view.round_trip).is_some_and(is_near);
-    let may = is_safe && is_near && !leases.began_transfer(term);
-    may.then(|| {
+    let may_grant = is_safe && is_near && !leases.began_transfer(term);
+    may_grant.then(|| {
         leases
             .granted
             .grant(leases.peers.me.store.meta(), node, term, log)

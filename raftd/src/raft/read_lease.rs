@@ -135,7 +135,7 @@ impl GrantedLeases {
         if self.conflicting(meta, ops).is_empty() {
             return;
         }
-        let _alone = self.revoking.lock().await;
+        let _guard = self.revoking.lock().await;
         loop {
             let leases = self.conflicting(meta, ops);
             if leases.is_empty() {

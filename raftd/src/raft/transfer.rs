@@ -30,7 +30,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::time::Duration;
 
 /// How long the leader waits for the target to take over.
-const TAKEOVER_MAX: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the leader waits for a named target to receive all committed entries.
 const CATCH_UP: Duration = Duration::from_secs(1);
 /// Time limit for `dfsctl transfer`.
@@ -50,7 +50,7 @@ pub enum Target {
 /// one at a time, since two targets would depose each other.
 pub async fn transfer_leadership(consensus: &Consensus, to: Target) -> bool {
     let (raft, peers, leases) = (&consensus.raft, &consensus.peers, &consensus.leases);
-    let _alone = leases.transferring.lock().await;
+    let _guard = leases.transferring.lock().await;
     if !raft.is_leader() {
         return false;
     }
@@ -72,7 +72,7 @@ pub async fn transfer_leadership(consensus: &Consensus, to: Target) -> bool {
     }
     let mut metrics = raft.server_metrics();
     let gone = async { while raft.is_leader() && metrics.changed().await.is_ok() {} };
-    let _ = timeout(TAKEOVER_MAX, gone).await;
+    let _ = timeout(TRANSFER_TIMEOUT, gone).await;
     true
 }
 
@@ -94,8 +94,8 @@ fn choose_target(
         let is_wanted = match to {
             Target::Any => true,
             Target::Healthy(wanted) => {
-                let is_no_worse = !view.unhealthy || peers.is_unhealthy();
-                is_no_worse && wanted.is_none_or(|wanted| wanted == *id)
+                let is_as_healthy = !view.unhealthy || peers.is_unhealthy();
+                is_as_healthy && wanted.is_none_or(|wanted| wanted == *id)
             }
         };
         (has_all && is_wanted).then_some((!view.unhealthy, *matched, *id))
@@ -110,7 +110,7 @@ pub async fn request_transfer(consensus: &Consensus, to: Option<NodeId>) -> bool
     let until = Instant::now() + REQUEST_MAX;
     let mut first = None;
     // The barrier confirms the leader; a partitioned node may still name an old one.
-    while consensus.barrier.wait(until).await.is_ok() {
+    while consensus.read_barrier.wait(until).await.is_ok() {
         let leader = raft.metrics().borrow_watched().current_leader;
         let was = *first.get_or_insert(leader);
         let Some(leader) = leader.filter(|_| Instant::now() < until) else {
@@ -133,7 +133,7 @@ pub async fn request_transfer(consensus: &Consensus, to: Option<NodeId>) -> bool
 async fn ask_leader(peers: &Peers, leader: NodeId, to: Option<NodeId>) {
     if let Ok(link) = peers.control(leader) {
         let _ = link
-            .call(PeerMsg::RequestTransfer(to), CATCH_UP + TAKEOVER_MAX)
+            .call(PeerMsg::RequestTransfer(to), CATCH_UP + TRANSFER_TIMEOUT)
             .await;
     }
 }

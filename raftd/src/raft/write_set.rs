@@ -16,8 +16,8 @@
 //! logged but unapplied entries may change, delegated ones, and recently changed ones, which are
 //! likely to change again.
 //!
-//! Inodes are collected in periods.  A closed one is dropped once SETTLE has passed since its last
-//! proposal, so that all its entries are in the log, and those entries are applied.
+//! Inodes are collected in periods.  A closed one is dropped once APPEND_TIME_MAX has passed since
+//! its last proposal, so that all its entries are in the log, and those entries are applied.
 //!
 //! When the leader logs an operation on a name, it does not know which inode the name will have at
 //! apply.  But that is either the inode it has now, or one that an earlier unapplied entry puts
@@ -32,7 +32,7 @@ use crate::meta::{Meta, MetaError, View};
 use std::time::Duration;
 
 /// By this time after its submission, a proposal is in the log.
-const SETTLE: Duration = Duration::from_secs(1);
+const APPEND_TIME_MAX: Duration = Duration::from_secs(1);
 /// A set with more ranges than this is replaced by the set of all inodes.
 const RANGES_MAX: usize = 256;
 
@@ -75,11 +75,11 @@ impl Default for WriteSet {
 impl WriteSet {
     /// The inodes that are being written, which a read lease must exclude.  They age out in two
     /// generations: the current period (`scope`) and a closed one.  The closed one is dropped when
-    /// its proposals must all be in the log (after SETTLE) and are applied; the next call then
-    /// closes the current one.
+    /// its proposals must all be in the log (after APPEND_TIME_MAX) and are applied; the next call
+    /// then closes the current one.
     pub fn inodes(&mut self, v: &View<'_>, log: LogProgress, now: Instant) -> InodeSet {
         let mut closed = self.closed.take().unwrap_or_else(|| self.end_period(v));
-        if closed.logged.is_none_or(|at| at + SETTLE <= now) {
+        if closed.logged.is_none_or(|at| at + APPEND_TIME_MAX <= now) {
             closed.last = closed.last.min(log.logged);
         }
         let mut scope = self.scope.clone();
@@ -123,8 +123,9 @@ impl WriteSet {
     /// leases exclude: a later entry, already logged, may reach them by their new name.  If a
     /// directory has lost a name but still exists, it was moved, which affects all inodes.
     pub fn note_applied(&mut self, meta: &Meta, changes: &[Change]) {
-        let gives = |change: &Change| matches!(change, Change::Entry { .. } | Change::Delegated(_));
-        if self.scope.is_all() || !changes.iter().any(gives) {
+        let extends_set =
+            |change: &Change| matches!(change, Change::Entry { .. } | Change::Delegated(_));
+        if self.scope.is_all() || !changes.iter().any(extends_set) {
             return;
         }
         let v = meta.read();
@@ -135,7 +136,7 @@ impl WriteSet {
         self.scope.add(&self.unallocated);
         for change in changes {
             match change {
-                Change::Delegated(hold) => self.add(&hold.scope),
+                Change::Delegated(granted) => self.add(&granted.scope),
                 Change::Inode { ino, .. } => self.add(&InodeSet::of([*ino])),
                 Change::Entry { lost, .. } if lost.is_some_and(has_moved) => {
                     self.add(&InodeSet::all());
@@ -163,8 +164,8 @@ fn or_all(scope: Result<InodeSet, MetaError>) -> InodeSet {
 fn delegated(v: &View<'_>) -> Result<InodeSet, MetaError> {
     let mut held = InodeSet::default();
     // The holder of a revoked delegation may still log what it has acknowledged.
-    for hold in delegation::all(v)?.iter().chain(&revoked::all(v)?) {
-        held.add(&hold.scope);
+    for granted in delegation::all(v)?.iter().chain(&revoked::all(v)?) {
+        held.add(&granted.scope);
     }
     Ok(held)
 }

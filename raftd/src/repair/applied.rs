@@ -31,9 +31,9 @@ pub fn applied_index(store: &Store) -> u64 {
 
 /// Waits until entry `index` is applied; false after a timeout.
 pub async fn wait_applied(store: &Store, index: u64) -> bool {
-    let began = Instant::now();
+    let started = Instant::now();
     while applied_index(store) < index {
-        if began.elapsed() > APPLY_TIMEOUT {
+        if started.elapsed() > APPLY_TIMEOUT {
             return false;
         }
         sleep(POLL).await;

@@ -236,8 +236,8 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
             log_warnx!("inode {ino}: wrong checksum in megabyte {extent}");
         }
     }
-    let is_alone = consensus.metrics().membership_config.nodes().count() < 2;
-    if is_alone || store.damage.age(at) > UNVERIFIED_MAX {
+    let is_single_node = consensus.metrics().membership_config.nodes().count() < 2;
+    if is_single_node || store.damage.age(at) > UNVERIFIED_MAX {
         let Some(_between) = store.between_entries().await else {
             return Ok(RepairOutcome::Retry);
         };
@@ -363,8 +363,8 @@ fn write_blocks(
         store.set_checksums(ino, number, &[block_checksum(&received)])?;
         is_repaired = true;
     }
-    if let Some(why) = failed {
-        return Err(invalid(why));
+    if let Some(cause) = failed {
+        return Err(invalid(cause));
     }
     Ok(match (is_complete, is_repaired) {
         (false, _) => RepairOutcome::Retry,

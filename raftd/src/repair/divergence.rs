@@ -39,8 +39,8 @@ pub async fn watch_peers(consensus: Consensus) {
     loop {
         tick(POLL_INTERVAL).await;
         let peers = &consensus.peers;
-        let may_judge = consensus.raft.is_leader() && !peers.has_diverged();
-        let mut differing = peers.diverged_peers().into_iter().filter(|_| may_judge);
+        let is_reference = consensus.raft.is_leader() && !peers.has_diverged();
+        let mut differing = peers.diverged_peers().into_iter().filter(|_| is_reference);
         let now = Instant::now();
         diverged = differing
             .find(|node| can_spare(&consensus, *node))

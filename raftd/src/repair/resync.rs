@@ -67,12 +67,12 @@ pub async fn watch(consensus: &Consensus, progress: &Progress) {
             None => resync(consensus, progress).await,
         },
         false => {
-            let why = tokio::select! {
+            let cause = tokio::select! {
                 () = wait_log_gone(consensus) => "log: the missing entries were compacted",
                 () = wait_corrupt(consensus) => "metadata: corrupt on disk",
                 () = wait_diverged(consensus) => "state: diverged from the majority",
             };
-            log_warnx!("{why}: starting a resync");
+            log_warnx!("{cause}: starting a resync");
             retry(|| consensus.store.begin_resync()).await;
         }
     }
@@ -102,8 +102,8 @@ async fn wait_corrupt(consensus: &Consensus) {
 }
 
 /// Repeats a blocking disk operation until it succeeds.
-async fn retry(mut what: impl FnMut() -> io::Result<()>) {
-    while let Err(e) = block_in_place(&mut what) {
+async fn retry(mut operation: impl FnMut() -> io::Result<()>) {
+    while let Err(e) = block_in_place(&mut operation) {
         log_warn!(e, "resync");
         sleep(RETRY).await;
     }
@@ -128,10 +128,10 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
         consensus.peers.set_resync_index(0);
         attempt += 1;
         pause = PAUSE_MAX.min(2 * pause);
-        let why = e.to_string();
-        if why != logged {
-            log_warnx!("resync: {why}");
-            logged = why;
+        let cause = e.to_string();
+        if cause != logged {
+            log_warnx!("resync: {cause}");
+            logged = cause;
         }
         sleep(pause).await;
     };

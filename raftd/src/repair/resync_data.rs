@@ -210,10 +210,10 @@ impl<'a> DataTransfer<'a> {
             }
             match in_flight.next().await {
                 Some((requested, blocks)) => {
-                    let began = Instant::now();
+                    let started = Instant::now();
                     block_in_place(|| self.store_blocks(&requested, &blocks))?;
                     if self.is_busy() {
-                        sleep(PAUSE * began.elapsed().as_millis() as u32).await;
+                        sleep(PAUSE * started.elapsed().as_millis() as u32).await;
                     }
                 }
                 None => break,
@@ -289,7 +289,7 @@ impl<'a> DataTransfer<'a> {
                 break;
             }
             self.punch_hole(&file, offset)?;
-            let (sums, own) = match file.exists {
+            let (checksums, own) = match file.exists {
                 true => self.read_local(file.ino, offset, len),
                 false => Default::default(),
             };
@@ -298,7 +298,7 @@ impl<'a> DataTransfer<'a> {
                     ino: file.ino,
                     extent,
                     len: len as u32,
-                    sums,
+                    sums: checksums,
                 },
                 own,
                 exists: file.exists,
@@ -376,9 +376,9 @@ impl<'a> DataTransfer<'a> {
     fn keep_checksums(&self, same: &[InodeNo]) -> io::Result<()> {
         let store = self.store;
         for ino in same {
-            let sums = store.checksums(*ino, 0, IN_RECORD)?;
-            if !sums.is_empty() {
-                store.put_checksums(&self.new, *ino, 0, &sums)?;
+            let checksums = store.checksums(*ino, 0, IN_RECORD)?;
+            if !checksums.is_empty() {
+                store.put_checksums(&self.new, *ino, 0, &checksums)?;
             }
         }
         match self.new.overlay_bytes() > BATCH_BYTES {
@@ -450,11 +450,11 @@ impl<'a> DataTransfer<'a> {
         if !bytes.is_empty() {
             return Err(invalid("reply is too long"));
         }
-        let is_much = match self.is_busy {
+        let is_sync_due = match self.is_busy {
             true => self.unsynced_bytes >= SYNC_BYTES_BUSY,
             false => self.unsynced_bytes >= SYNC_BYTES,
         };
-        if is_much || self.unsynced_files >= SYNC_FILES {
+        if is_sync_due || self.unsynced_files >= SYNC_FILES {
             self.sync();
         }
         match self.new.overlay_bytes() > BATCH_BYTES {
@@ -474,7 +474,7 @@ impl<'a> DataTransfer<'a> {
         bytes: &mut Bytes,
     ) -> io::Result<()> {
         let (store, ino) = (self.store, requested.extent.ino);
-        let (data, mut sums) = (store.data(), Vec::with_capacity(states.len()));
+        let (data, mut checksums) = (store.data(), Vec::with_capacity(states.len()));
         let len = u64::from(requested.extent.len);
         if states.len() as u64 != len.div_ceil(BLOCK) {
             return Err(invalid("reply is too short"));
@@ -487,59 +487,67 @@ impl<'a> DataTransfer<'a> {
             let run = (next * BLOCK).min(len) - at * BLOCK;
             match state {
                 Block::Same => {
-                    sums.extend(requested.own.get(at as usize..next as usize).unwrap_or(&[]))
+                    checksums.extend(requested.own.get(at as usize..next as usize).unwrap_or(&[]))
                 }
                 Block::Corrupt(known) => {
-                    sums.extend(self.judge_corrupt(ino, offset / BLOCK, next - at, *known));
+                    checksums.extend(self.checksums_of_corrupt(
+                        ino,
+                        offset / BLOCK,
+                        next - at,
+                        *known,
+                    ));
                 }
                 Block::Zeros => {
                     if requested.exists {
                         data.zero(ino, offset, run)?;
                     }
-                    sums.resize(next as usize, block_checksum(&[]));
+                    checksums.resize(next as usize, block_checksum(&[]));
                 }
                 Block::Included if run > bytes.len() as u64 => {
                     return Err(invalid("reply is too short"))
                 }
                 Block::Included => {
-                    let given = bytes.split_to(run as usize);
-                    data.write(ino, offset, &given)?;
-                    sums.extend(given.chunks(BLOCK as usize).map(block_checksum));
+                    let received = bytes.split_to(run as usize);
+                    data.write(ino, offset, &received)?;
+                    checksums.extend(received.chunks(BLOCK as usize).map(block_checksum));
                 }
             }
-            sums.resize(next as usize, UNKNOWN);
+            checksums.resize(next as usize, UNKNOWN);
             at = next;
         }
         store.put_checksums(
             &self.new,
             ino,
             requested.extent.extent * EXTENT_BLOCKS,
-            &sums,
+            &checksums,
         )
     }
 
     /// The checksums to record for `count` blocks, from block `from`, that no peer has intact.  A
     /// local block that matches `known`, the checksum that the peer had recorded, is kept.  Any
     /// other gets the marker BAD, so that reading it fails.
-    fn judge_corrupt(&self, ino: InodeNo, from: u64, count: u64, known: u32) -> Vec<u32> {
+    fn checksums_of_corrupt(&self, ino: InodeNo, from: u64, count: u64, known: u32) -> Vec<u32> {
         let data = self.store.data();
-        let sum = |block| {
+        let checksum = |block| {
             let own = data.read(ino, block * BLOCK, BLOCK as usize);
-            let is_right = known > BAD && own.is_ok_and(|own| verify_blocks(&own, &[known]));
-            if is_right {
+            let is_intact = known > BAD && own.is_ok_and(|own| verify_blocks(&own, &[known]));
+            if is_intact {
                 known
             } else {
                 BAD
             }
         };
-        let sums: Vec<u32> = (from..from + count).map(sum).collect();
-        let lost = sums.iter().filter(|sum| **sum == BAD).count();
+        let checksums: Vec<u32> = (from..from + count).map(checksum).collect();
+        let lost = checksums
+            .iter()
+            .filter(|checksum| **checksum == BAD)
+            .count();
         if lost > 0 {
             log_warnx!(
                 "inode {ino}: {lost} blocks from {from} on: corrupt on all nodes: restore the file"
             );
         }
-        sums
+        checksums
     }
 
     /// Preallocates each run of blocks that the extent's bitmap marks as allocated, even if they

@@ -95,7 +95,7 @@ async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
     let (mut after, mut at) = (SegmentId::default(), SegmentId::default());
     let mut from = ScrubPos::default();
     while let Some((segment, last)) = store.log().next_segment(after) {
-        let (id, began) = (segment.id(), Instant::now());
+        let (id, started) = (segment.id(), Instant::now());
         if std::mem::replace(&mut at, id) != id {
             from = ScrubPos::default();
         }
@@ -111,7 +111,7 @@ async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
         }
         // Do not keep the segment from being recycled during the pause.
         drop(segment);
-        throttle(conf, bytes_read, began).await;
+        throttle(conf, bytes_read, started).await;
     }
 }
 
@@ -122,12 +122,12 @@ async fn scrub_metadata(store: &Store) {
     let meta = store.meta();
     let (mut scan, mut is_open) = (MetaScan::default(), meta.begin_export(SCRUB_EXPORT));
     while let Ok(true) = is_open {
-        let began = Instant::now();
-        is_open = block_in_place(|| scan.advance(meta, began));
+        let started = Instant::now();
+        is_open = block_in_place(|| scan.advance(meta, started));
         if scan.next.is_empty() {
             break;
         }
-        sleep(10 * began.elapsed()).await;
+        sleep(10 * started.elapsed()).await;
     }
     if matches!(is_open, Ok(true)) && scan.has_mismatch() {
         meta.report_digest_mismatch();
@@ -149,10 +149,10 @@ impl MetaScan {
     /// Adds metadata records to the running digest for one time slice, and keeps the stored digest
     /// and log position when it passes them.  False if the read transaction (the export) was taken
     /// over to serve a peer a snapshot.
-    fn advance(&mut self, meta: &Meta, began: Instant) -> Result<bool, MetaError> {
+    fn advance(&mut self, meta: &Meta, started: Instant) -> Result<bool, MetaError> {
         let from = std::mem::take(&mut self.next);
         meta.read_export(SCRUB_EXPORT, &from, |key, value| {
-            if began.elapsed() > TIME_SLICE && key != from {
+            if started.elapsed() > TIME_SLICE && key != from {
                 self.next = key.to_vec();
                 return false;
             }
@@ -185,17 +185,17 @@ async fn scrub_file(store: &Store, conf: &watch::Receiver<Conf>, ino: InodeNo) -
             return unsynced;
         };
         next = extent + 1;
-        let began = Instant::now();
+        let started = Instant::now();
         // Ignore errors: the file may have been removed, and the next pass tries again.
         let (bytes_read, new) = scrub_extent(store, ino, extent).await.unwrap_or_default();
         unsynced += new;
-        throttle(conf, bytes_read, began).await;
+        throttle(conf, bytes_read, started).await;
     }
 }
 
 /// Sleeps to keep to the configured rate, and at least as long as the read has taken.
-async fn throttle(conf: &watch::Receiver<Conf>, bytes_read: u64, began: Instant) {
-    let took = began.elapsed();
+async fn throttle(conf: &watch::Receiver<Conf>, bytes_read: u64, started: Instant) {
+    let took = started.elapsed();
     let pause = bytes_read as f64 / wait_for_schedule(conf).await as f64;
     sleep(Duration::from_secs_f64(pause).max(2 * took) - took).await;
 }

@@ -146,8 +146,8 @@ pub fn unpack(mut bytes: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
 /// the request is too large or cannot be served now.
 pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
     let lens = fetch.extents.iter().map(|extent| u64::from(extent.len));
-    let is_too_much = lens.sum::<u64>() > FETCH_BYTES_MAX || fetch.extents.len() > EXTENTS_MAX;
-    if is_too_much || !wait_applied(&store, fetch.after).await {
+    let exceeds_limits = lens.sum::<u64>() > FETCH_BYTES_MAX || fetch.extents.len() > EXTENTS_MAX;
+    if exceeds_limits || !wait_applied(&store, fetch.after).await {
         return None;
     }
     let read = spawn_blocking(move || {
@@ -182,12 +182,12 @@ fn read_extent(
 ) -> io::Result<Vec<Block>> {
     let (ino, len) = (extent.ino, extent.len as usize);
     // Read whole blocks: the file may have grown, and a checksum covers the entire block.
-    let whole = len.next_multiple_of(BLOCK as usize);
+    let aligned_len = len.next_multiple_of(BLOCK as usize);
     let (offset, count) = (
         extent.extent.saturating_mul(EXTENT_BYTES),
         len.div_ceil(BLOCK as usize),
     );
-    let read = || match store.data().read(ino, offset, whole) {
+    let read = || match store.data().read(ino, offset, aligned_len) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok((Vec::new(), vec![BAD; count])),
         // Find out which blocks are unreadable.
         Err(e) if is_unreadable(&e) => {
@@ -216,7 +216,7 @@ fn read_extent(
             (found, recorded) = Default::default();
         }
     }
-    found.resize(whole, 0);
+    found.resize(aligned_len, 0);
     let mut states = Vec::new();
     for (n, block) in found.chunks(BLOCK as usize).enumerate() {
         let recorded = recorded.get(n).copied().unwrap_or(UNKNOWN);

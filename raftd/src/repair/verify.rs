@@ -282,7 +282,7 @@ pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> O
     if !wait_applied(&store, range.after).await {
         return None;
     }
-    let reading = spawn_blocking(move || {
+    let read_task = spawn_blocking(move || {
         let part = read_range(&store, node, &range.from, &range.to, PEER_FACTOR)?;
         for (key, sum) in part.items.iter().filter(|_| range.each) {
             if *sum == corrupt(node) && key.first() == Some(&CONTENTS) {
@@ -296,7 +296,7 @@ pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> O
             each: if range.each { part.items } else { Vec::new() },
         })
     });
-    match reading.await.ok()? {
+    match read_task.await.ok()? {
         Ok(digest) => Some(digest),
         Err(e) => {
             log_warn!(e, "verify");
@@ -343,7 +343,7 @@ impl Verify {
     pub async fn run(mut self) {
         let mut from = Vec::new();
         while !self.nodes.is_empty() && self.recorded.len() < DIFFERENCES_MAX {
-            let began = Instant::now();
+            let started = Instant::now();
             match self.compare(from).await {
                 Ok(Some(next)) => from = next,
                 Ok(None) => {
@@ -360,7 +360,7 @@ impl Verify {
                 return;
             }
             // Leave the disks idle for half of the time.
-            sleep(began.elapsed()).await;
+            sleep(started.elapsed()).await;
         }
         self.send_differences().await;
         let _ = self.send_progress().await;
@@ -512,7 +512,7 @@ impl Verify {
             return;
         }
         let mut range = range_of(&key);
-        let (mut last, mut steady) = (BTreeMap::new(), 0);
+        let (mut last, mut stable_rounds) = (BTreeMap::new(), 0);
         for _ in 0..ROUNDS {
             let nodes = self.nodes.clone();
             let answers = self.request_all(&nodes, &range).await;
@@ -523,8 +523,8 @@ impl Verify {
             if is_same(sums.values().copied()) {
                 return;
             }
-            steady = if sums == last { steady + 1 } else { 0 };
-            if steady == STABLE_ROUNDS {
+            stable_rounds = if sums == last { stable_rounds + 1 } else { 0 };
+            if stable_rounds == STABLE_ROUNDS {
                 return self.record(key, minority(&sums));
             }
             last = sums;
@@ -617,7 +617,7 @@ async fn request(consensus: &Consensus, node: NodeId, range: KeyRange) -> Option
         return digest_range(consensus.store.clone(), node, range).await;
     }
     let link = peers.control(node).ok()?;
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let answer = link.call(PeerMsg::Verify(range.clone()), REPLY_TIMEOUT);
         match answer.await {
@@ -626,7 +626,7 @@ async fn request(consensus: &Consensus, node: NodeId, range: KeyRange) -> Option
                 digest.each.retain(|(key, _)| key.len() < KEY_MAX);
                 return Some(digest);
             }
-            _ if began.elapsed() > RECONNECT_TIMEOUT => return None,
+            _ if started.elapsed() > RECONNECT_TIMEOUT => return None,
             // Wait for the link to reconnect.
             _ => sleep(RECONNECT_TIMEOUT / 10).await,
         }

@@ -66,7 +66,7 @@ const DEAD_AFTER: Duration = Duration::from_secs(9 * 60);
 /// The environment variable with which tests override DEAD_AFTER, in seconds.
 const DEAD_AFTER_ENV: &str = "DFSD_DEAD_AFTER";
 /// By this time after an election or a stall, every live node has contacted the leader.
-const SETTLED: Duration = Duration::from_secs(10);
+const CONTACT_GRACE: Duration = Duration::from_secs(10);
 
 /// The leader's record of each node's last renewal, and of the expiries in progress.
 #[derive(Default)]
@@ -130,9 +130,9 @@ impl Renewals {
         self.checked_at = now;
         match self.leads {
             Some((of, since)) if of == term && !stalled => since,
-            led => {
+            leadership => {
                 // Proposals of the same term may still commit, so they stay on record.
-                if led.is_none_or(|(of, _)| of != term) {
+                if leadership.is_none_or(|(of, _)| of != term) {
                     self.expiring.clear();
                     self.evicting.clear();
                 }
@@ -154,8 +154,8 @@ impl Renewals {
         {
             return false;
         }
-        let begun = self.expiring.get(&node);
-        let again = begun.is_none_or(|at| now.saturating_sub(*at) > EXPIRE_AGAIN);
+        let started_at = self.expiring.get(&node);
+        let again = started_at.is_none_or(|at| now.saturating_sub(*at) > EXPIRE_AGAIN);
         if again {
             self.expiring.insert(node, now);
         }
@@ -312,8 +312,8 @@ pub fn sessions(store: &Store) -> Vec<(SessionId, SessionRecord, bool)> {
 }
 
 /// On the leader, the sessions of presumed-dead nodes, which must be evicted so that they no longer
-/// keep unlinked files alive.  A new leader first gives every node SETTLED to make contact.  Call
-/// it after `expired_locks`, which records in `leads` since when this node leads.
+/// keep unlinked files alive.  A new leader first gives every node CONTACT_GRACE to make contact.
+/// Call it after `expired_locks`, which records in `leads` since when this node leads.
 fn dead_sessions(
     raft: &Raft,
     peers: &Peers,
@@ -342,14 +342,15 @@ fn dead_sessions(
         .evicting
         .retain(|id, _| active.iter().any(|(session, _)| session == id));
     let now = now();
-    let settled = now.saturating_sub(SETTLED.min(dead_after));
+    let grace_cutoff = now.saturating_sub(CONTACT_GRACE.min(dead_after));
     let mut dead = Vec::new();
     for (session, SessionRecord { node, .. }) in active {
         let contact = table.last_contact.get(&node).copied().unwrap_or_default();
         let is_dead = node != peers.me.node
-            && since < settled
+            && since < grace_cutoff
             && peers.view(node).is_some_and(|view| {
-                is_presumed_dead(&view, has_log(node), dead_after) && (view.up || contact < settled)
+                is_presumed_dead(&view, has_log(node), dead_after)
+                    && (view.up || contact < grace_cutoff)
             });
         if table.evicts(session, node, is_dead, now) {
             dead.push((node, session));

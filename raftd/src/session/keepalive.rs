@@ -56,7 +56,7 @@ fn has_reported_capacity(me: &LocalNode) -> bool {
 /// session, or the files that this node opens would not count as open, and a reported disk
 /// capacity, or space could be reserved that does not exist.
 pub async fn probe(
-    barrier: ReadIndex,
+    read_barrier: ReadIndex,
     peers: Arc<Peers>,
     proposer: Arc<Proposer>,
     staleness: Arc<Staleness>,
@@ -65,20 +65,21 @@ pub async fn probe(
     recovered: watch::Sender<bool>,
 ) {
     let mut last = Instant::now();
-    let mut applied = barrier.last_applied();
+    let mut applied = read_barrier.last_applied();
     // The oldest read index that is not applied yet, and when it was asked for.
     let mut awaited = None;
     loop {
         let (sent, asked) = (SentAt::now(), boottime());
         let deadline = Instant::now() + PROBE_TIMEOUT;
-        let answer = barrier.index(deadline).await;
+        let answer = read_barrier.index(deadline).await;
         awaited = awaited.or(answer.ok().map(|index| (index, sent, asked)));
         let is_applied = match &awaited {
-            Some((index, ..)) => barrier.wait_applied(*index, deadline).await.is_ok(),
+            Some((index, ..)) => read_barrier.wait_applied(*index, deadline).await.is_ok(),
             None => false,
         };
         // A follower that is seconds behind on a slow link still has a quorum.
-        let has_progressed = std::mem::replace(&mut applied, barrier.last_applied()) != applied;
+        let has_progressed =
+            std::mem::replace(&mut applied, read_barrier.last_applied()) != applied;
         if answer.is_ok() && (is_applied || has_progressed) {
             last = Instant::now();
         }

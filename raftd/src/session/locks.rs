@@ -153,7 +153,7 @@ impl Locks {
         self: &Arc<Self>,
         (mount, req): (u64, ReqId),
         ino: InodeNo,
-        wish: LockRequest,
+        lock_request: LockRequest,
         wait: bool,
         done: LockDone,
     ) {
@@ -186,7 +186,7 @@ impl Locks {
         let op = Op::Lock {
             ino,
             mount,
-            request: wish,
+            request: lock_request,
             wait,
         };
         // Propose under the table lock, so that a later reset or unregistration follows in the log.
@@ -213,22 +213,22 @@ impl Locks {
         self.propose(op, Box::new(done)).await;
     }
 
-    /// F_GETLK: returns a lock that conflicts with `wish`, as of this node's applied state.  The
-    /// pid of a lock on another node is reported as 0.
+    /// F_GETLK: returns a lock that conflicts with `lock_request`, as of this node's applied state.
+    /// The pid of a lock on another node is reported as 0.
     pub fn test(
         &self,
         mount: u64,
         ino: InodeNo,
-        wish: &LockRequest,
+        lock_request: &LockRequest,
     ) -> Result<Option<LockInfo>, FsError> {
         // Before its session is open, this node owns no lock.
         let session = self.proposer.session().unwrap_or(SessionId(0));
         let owner = LockOwner {
             session,
             mount,
-            id: wish.owner,
+            id: lock_request.owner,
         };
-        let found = lock::test(&self.store.meta().read(), ino, owner, wish);
+        let found = lock::test(&self.store.meta().read(), ino, owner, lock_request);
         Ok(found.map_err(fs_error)?.map(|lock| LockInfo {
             range: lock.range,
             kind: lock.kind,
@@ -368,8 +368,8 @@ impl Locks {
         log_warnx!("lock lease: expired: {} locks lost", held.len());
         fail_all(dropped, FsError::Io);
         for (ino, mount, owner) in held {
-            let told = mounts.get(&mount).is_some_and(|m| (m.on_loss)(ino, owner));
-            if !told {
+            let notified = mounts.get(&mount).is_some_and(|m| (m.on_loss)(ino, owner));
+            if !notified {
                 self.table.lock().unacked.remove(&(mount, ino, owner));
             }
         }

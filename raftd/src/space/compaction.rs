@@ -230,16 +230,16 @@ fn purgeable_index(consensus: &Consensus) -> u64 {
     let committed = consensus.store.compaction_index();
     // Learners count too.
     let members = m.membership_config.nodes();
-    let everywhere = members.map(|(id, _)| peers.applied(*id)).min().unwrap_or(0);
+    let min_applied = members.map(|(id, _)| peers.applied(*id)).min().unwrap_or(0);
     // Replies to appends can be lost, so a peer may have applied more than the leader has matched.
     // The leader resends from the matched index and needs the log from there.
-    let wants = |(id, matched): (&NodeId, &Option<LogId>)| {
+    let needed_from = |(id, matched): (&NodeId, &Option<LogId>)| {
         let gone = peers.view(*id).is_some_and(|view| view.needs_resync);
         matched.filter(|_| !gone).map(|matched| matched.index)
     };
-    let wanted = m.replication.iter().flatten().filter_map(wants).min();
-    let everywhere = everywhere.min(wanted.unwrap_or(u64::MAX));
-    committed.max(peers.compaction_index()).max(everywhere)
+    let wanted = m.replication.iter().flatten().filter_map(needed_from).min();
+    let min_applied = min_applied.min(wanted.unwrap_or(u64::MAX));
+    committed.max(peers.compaction_index()).max(min_applied)
 }
 
 /// Task: frees the local log as far as a checkpoint covers it and no member needs it.  Normally

@@ -238,9 +238,9 @@ impl Checkpoint {
 fn run(store: &Store) {
     loop {
         let (waiting, stop) = store.trigger.wait();
-        let made = checkpoint(store);
+        let result = checkpoint(store);
         for done in waiting {
-            let _ = done.send(made);
+            let _ = done.send(result);
         }
         if stop {
             store.trigger.end();
@@ -253,7 +253,7 @@ fn run(store: &Store) {
 /// changes, syncs the backing files, commits the metadata, and unlinks the files of removed
 /// ("dead") inodes.  False if apply is stalled within an entry, or raftd stops on a full disk.
 fn checkpoint(store: &Store) -> bool {
-    let began = Instant::now();
+    let started = Instant::now();
     let at = store.cursor.blocking_lock();
     if at.unfinished {
         store.trigger.postpone();
@@ -294,7 +294,7 @@ fn checkpoint(store: &Store) -> bool {
     log_debug!(
         "checkpoint {:?} in {} ms",
         position.index(),
-        began.elapsed().as_millis()
+        started.elapsed().as_millis()
     );
     store.publish(position);
     let end = Instant::now() + PURGE_MAX;
@@ -318,7 +318,7 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
             store
                 .data
                 .exact_free_space()
-                .is_ok_and(|room| room.bytes == 0)
+                .is_ok_and(|free| free.bytes == 0)
         };
         match store.meta.commit_frozen() {
             Ok(()) => break,

@@ -86,8 +86,8 @@ impl Store {
         self.checksum_table().checksums(ino, from, count)
     }
 
-    pub fn set_checksums(&self, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
-        self.put_checksums(&self.meta, ino, from, sums)
+    pub fn set_checksums(&self, ino: InodeNo, from: u64, checksums: &[u32]) -> io::Result<()> {
+        self.put_checksums(&self.meta, ino, from, checksums)
     }
 
     /// Like `set_checksums`, but stores the records in `meta`, the new database of a resync.
@@ -96,10 +96,10 @@ impl Store {
         meta: &Meta,
         ino: InodeNo,
         from: u64,
-        sums: &[u32],
+        checksums: &[u32],
     ) -> io::Result<()> {
         let data = &self.data;
-        ChecksumTable { meta, data }.put_checksums(ino, from, sums)
+        ChecksumTable { meta, data }.put_checksums(ino, from, checksums)
     }
 
     /// Reads up to `len` bytes of a file and verifies their blocks.  None if a block is corrupt or
@@ -143,16 +143,16 @@ impl Store {
                 .div_ceil(BLOCK)
                 .saturating_sub(first)
                 .min(EXTENT_BLOCKS);
-            let mut sums = self.checksums(ino, first, count)?;
-            sums.resize(count as usize, UNKNOWN);
+            let mut checksums = self.checksums(ino, first, count)?;
+            checksums.resize(count as usize, UNKNOWN);
             // Mark allocated blocks that have no real checksum as corrupt, or the hole would pass
             // for their data.
-            for (block, sum) in (0..).zip(&mut sums) {
+            for (block, sum) in (0..).zip(&mut checksums) {
                 if bitmap.has(block) && *sum <= UNVERIFIED {
                     *sum = BAD;
                 }
             }
-            self.set_checksums(ino, first, &sums)?;
+            self.set_checksums(ino, first, &checksums)?;
             self.damage.report((ino, extent));
         }
         // After a power cut the hole must not exist without these markers.
@@ -184,19 +184,19 @@ impl Store {
         if from == to {
             return None;
         }
-        let is_part = |at: u64| !at.is_multiple_of(BLOCK) && at < u64::MAX;
+        let is_unaligned = |at: u64| !at.is_multiple_of(BLOCK) && at < u64::MAX;
         // If the write reaches the end of the file, nothing of the old block remains after it.
         let has_rest = || !self.data.read(ino, to, 1).is_ok_and(|rest| rest.is_empty());
-        let first = is_part(from).then_some(from / BLOCK);
+        let first = is_unaligned(from).then_some(from / BLOCK);
         let last = Some(to / BLOCK).filter(|last| Some(*last) != first);
         let marker = |block: u64| Some((block, self.damage_marker(ino, block, is_replay)?));
-        let last = last.filter(|_| is_part(to)).and_then(marker);
+        let last = last.filter(|_| is_unaligned(to)).and_then(marker);
         let markers = [first.and_then(marker), last.filter(|_| has_rest())];
         let is_new = |(block, marker): (u64, u32)| {
             marker == BAD
                 && self
                     .checksums(ino, block, 1)
-                    .is_ok_and(|sums| sums != [BAD])
+                    .is_ok_and(|checksums| checksums != [BAD])
         };
         let is_new_damage = markers.into_iter().flatten().any(is_new);
         Some(Edges {
@@ -291,19 +291,19 @@ impl Store {
     fn checksum_write(&self, ino: InodeNo, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
         let blocks = offset / BLOCK..end.div_ceil(BLOCK);
-        let mut sums = Vec::with_capacity((blocks.end - blocks.start) as usize);
+        let mut checksums = Vec::with_capacity((blocks.end - blocks.start) as usize);
         for block in blocks.clone() {
             let at = block * BLOCK;
             let whole = at.checked_sub(offset).and_then(|at| {
                 let at = at as usize;
                 bytes.get(at..at + BLOCK as usize)
             });
-            sums.push(match whole {
+            checksums.push(match whole {
                 Some(whole) => block_checksum(whole),
                 None => block_checksum(&self.data.read(ino, at, BLOCK as usize)?),
             });
         }
-        self.set_checksums(ino, blocks.start, &sums)
+        self.set_checksums(ino, blocks.start, &checksums)
     }
 
     /// Recomputes the checksum of the block that a truncation or hole at offset `at` has partly
@@ -358,9 +358,9 @@ impl ChecksumTable<'_> {
 
     /// Stores checksums from block `from` on: those below IN_RECORD in the metadata, the others in
     /// the checksum file.  Unreadable blocks of that file are zeroed to make them writable.
-    pub fn put_checksums(&self, ino: InodeNo, from: u64, sums: &[u32]) -> io::Result<()> {
-        let in_record = IN_RECORD.saturating_sub(from).min(sums.len() as u64) as usize;
-        let (first, rest) = sums.split_at(in_record);
+    pub fn put_checksums(&self, ino: InodeNo, from: u64, checksums: &[u32]) -> io::Result<()> {
+        let in_record = IN_RECORD.saturating_sub(from).min(checksums.len() as u64) as usize;
+        let (first, rest) = checksums.split_at(in_record);
         if !first.is_empty() {
             let mut meta = self.meta.write();
             let mut value = record(&meta, ino)?.unwrap_or_default().to_vec();

@@ -315,9 +315,9 @@ impl Data {
     /// Queues the files of a removed inode for unlinking.  They stay until a checkpoint has
     /// committed the removal, so that every checkpoint finds the files of its inodes.
     pub fn remove(&self, ino: InodeNo) {
-        let sums = Some(checksum_file(ino)).filter(|sums| self.exists(*sums));
+        let checksums = Some(checksum_file(ino)).filter(|checksums| self.exists(*checksums));
         let mut files = self.files.lock();
-        for ino in [Some(ino), sums].into_iter().flatten() {
+        for ino in [Some(ino), checksums].into_iter().flatten() {
             files.open.remove(&ino);
             files.dirty.files.remove(&ino);
             files.dirty.dead.push(ino);

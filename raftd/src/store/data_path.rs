@@ -25,18 +25,22 @@ use common::fs::InodeNo;
 use std::path::{Path, PathBuf};
 
 /// This bit, which no inode number has, selects the inode's checksum file.
-const SUMS: u64 = 1 << 63;
+const CHECKSUM_BIT: u64 = 1 << 63;
 
 /// The pseudo inode number of the checksum file of `ino`.  `Data` writes and syncs that file like
 /// any backing file.
 pub(super) fn checksum_file(ino: InodeNo) -> InodeNo {
-    InodeNo(ino.0 | SUMS)
+    InodeNo(ino.0 | CHECKSUM_BIT)
 }
 
 /// The path of a backing file or checksum file.  `dir` is the data/ directory.
 pub(super) fn backing_path(dir: &Path, ino: InodeNo) -> PathBuf {
-    let kind = if ino.0 & SUMS == 0 { "" } else { ".sums" };
-    let (sub, ino) = (dir_of(ino), ino.0 & !SUMS);
+    let kind = if ino.0 & CHECKSUM_BIT == 0 {
+        ""
+    } else {
+        ".sums"
+    };
+    let (sub, ino) = (dir_of(ino), ino.0 & !CHECKSUM_BIT);
     dir.join(format!("{sub:02x}/{ino:x}{kind}"))
 }
 

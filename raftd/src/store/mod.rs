@@ -98,7 +98,7 @@ use std::{fmt, io};
 use tokio::sync::watch;
 use wal::WalError;
 
-const RUNS: &str = "runs";
+const INCARNATION_FILE: &str = "runs";
 const CLONE_MARKER: &str = "copy";
 
 /// Why a data directory cannot be used.
@@ -331,16 +331,16 @@ impl Store {
     /// Returns a number for this run of raftd that is higher than all earlier ones, and records it
     /// durably.  It distinguishes the node's new session from its older ones.
     pub fn next_incarnation(&self) -> io::Result<u64> {
-        let last: u64 = match file::read_optional(&self.dir.join(RUNS))? {
+        let last: u64 = match file::read_optional(&self.dir.join(INCARNATION_FILE))? {
             Some(text) => text.trim().parse().map_err(io::Error::other)?,
             None => 0,
         };
         // Use the clock too: a restored copy of the directory does not know of later runs.
         let now = unix_time().as_secs();
-        let run = now.max(last) + 1;
-        let text = format!("{run}\n");
-        file::replace_small(&self.dir, RUNS, text.as_bytes())?;
-        Ok(run)
+        let incarnation = now.max(last) + 1;
+        let text = format!("{incarnation}\n");
+        file::replace_small(&self.dir, INCARNATION_FILE, text.as_bytes())?;
+        Ok(incarnation)
     }
 
     /// Checks that the disk is large enough for a reloaded configuration.
@@ -503,7 +503,7 @@ impl Store {
     /// Durably marks the copy of a peer's state as complete, with file data as of at most entry
     /// `upto`.  The next start installs the new database.
     pub fn end_resync(&self, upto: u64) -> io::Result<()> {
-        Resync::Whole(upto).mark(&self.dir)
+        Resync::Complete(upto).mark(&self.dir)
     }
 
     /// Durably schedules a forced recovery without `lost_peers` for the next start.

@@ -117,11 +117,11 @@ impl Markers {
 
     /// Sets the damaged log or database aside and schedules a copy of a peer's state.  The node
     /// loses its vote with the log, so it must rejoin under a new store ID.
-    fn quarantine(&mut self, why: &StoreError) -> Result<(), StoreError> {
-        log_warnx!("{why}");
+    fn quarantine(&mut self, cause: &StoreError) -> Result<(), StoreError> {
+        log_warnx!("{cause}");
         let store = quarantine::begin(&self.dir).map_err(at(&self.dir))?;
         Resync::Begun.mark(&self.dir).map_err(at(&self.dir))?;
-        for part in damaged_parts(why) {
+        for part in damaged_parts(cause) {
             quarantine::set_aside(&self.dir, part).map_err(at(&self.dir))?;
             if *part == "meta" {
                 crash::end(&self.dir, DatabaseHealth::Broken).map_err(at(&self.dir))?;
@@ -198,7 +198,7 @@ impl Markers {
         }
         let is_empty = log.recovered().vote.is_none() && log.recovered().last.is_none();
         let snapshot = match self.resync {
-            Some(Resync::Whole(_)) => position.last_applied,
+            Some(Resync::Complete(_)) => position.last_applied,
             _ => None,
         };
         let has_state = position.last_applied.is_some() && snapshot.is_none();
@@ -220,7 +220,7 @@ impl Markers {
     /// this node from dfsd.conf, so that it keeps its node ID and takes its new store ID at once.
     pub fn finish(&mut self, is_static: bool) -> Result<(), StoreError> {
         let dir = &self.dir;
-        if let Some(Resync::Whole(upto)) = self.resync {
+        if let Some(Resync::Complete(upto)) = self.resync {
             // From now on a missing log is an error.
             let upto = Resync::Upto(upto);
             upto.mark(dir).map_err(at(dir))?;

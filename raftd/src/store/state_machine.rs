@@ -64,7 +64,7 @@ use tokio::sync::{watch, MutexGuard};
 
 /// Larger payloads are written in `block_in_place`.  That costs microseconds, which is less than a
 /// delayed heartbeat.
-const HEAVY: usize = 64 << 10;
+const BLOCKING_LEN: usize = 64 << 10;
 /// After a file operation that took longer than this, the next one runs in `block_in_place`.  So do
 /// all while a checkpoint syncs, when any write may wait for the local file system's journal.
 const SLOW: Duration = Duration::from_millis(2);
@@ -180,9 +180,10 @@ impl Applier {
         let delegates =
             |change: &Change| matches!(change, Change::Delegated(_) | Change::DelegationEnded(_));
         if applied.changes.iter().any(delegates) {
-            let holds = fs::delegation::with_nodes(&self.store.meta.read()).unwrap_or_default();
+            let delegations =
+                fs::delegation::with_nodes(&self.store.meta.read()).unwrap_or_default();
             let me = self.store.identity().node;
-            self.has_delegation = holds.iter().any(|(node, _)| *node == me);
+            self.has_delegation = delegations.iter().any(|(node, _)| *node == me);
         }
         (self.sink)(applied);
         Ok(())
@@ -357,15 +358,19 @@ impl Applier {
             None => 0,
         };
         let (verdict, effects) = match delegation {
-            Some(hold) => fs::apply::apply_acknowledged(&mut tx, index, cmd, *hold)?,
+            Some(delegation_id) => {
+                fs::apply::apply_acknowledged(&mut tx, index, cmd, *delegation_id)?
+            }
             None => fs::apply::apply(&mut tx, index, cmd)?,
         };
         if let Some(log_id) = ends {
             tx.save(meta::LAST_APPLIED, &log_id, "last applied")?;
         }
         if matches!(cmd.op, Op::SetCompactionIndex { .. }) {
-            let floor = fs::superblock::compaction_index(&tx)?;
-            self.store.compaction_index.store(floor, Ordering::SeqCst);
+            let compacted = fs::superblock::compaction_index(&tx)?;
+            self.store
+                .compaction_index
+                .store(compacted, Ordering::SeqCst);
         }
         let first = |op: &DataOp| match op {
             DataOp::Write { .. } | DataOp::Spill { .. } | DataOp::Zero { .. } => true,
@@ -429,8 +434,8 @@ impl Applier {
         if !ops.iter().any(|op| matches!(op, DataOp::Write { .. })) {
             return Bytes::new();
         }
-        let heavy = self.slow || payload.len as usize > HEAVY;
-        match blocking(heavy, || payload.bytes()) {
+        let may_block = self.slow || payload.len as usize > BLOCKING_LEN;
+        match blocking(may_block, || payload.bytes()) {
             Ok(bytes) => bytes,
             Err(e) => self.lost_payload(index, e),
         }
@@ -452,14 +457,14 @@ impl Applier {
         edges: Option<Edges>,
     ) -> Result<(), (InodeNo, io::Error)> {
         let store = &self.store;
-        let began = Instant::now();
+        let started = Instant::now();
         // Freeing, allocating or copying many blocks takes a while.
         let is_long = matches!(
             op,
             DataOp::Zero { .. } | DataOp::Reserve { .. } | DataOp::Truncate { .. }
         ) || store.log.indirect().is_marked(op.ino());
-        let heavy = self.slow || is_long || bytes.len() > HEAVY || store.is_syncing();
-        let result = blocking(heavy, || {
+        let may_block = self.slow || is_long || bytes.len() > BLOCKING_LEN || store.is_syncing();
+        let result = blocking(may_block, || {
             match store.data.apply(op, old_size, bytes)? {
                 0 => {}
                 found => store.trigger.count_indirect(found),
@@ -469,7 +474,7 @@ impl Applier {
                 None => Ok(()),
             }
         });
-        self.slow = began.elapsed() > SLOW;
+        self.slow = started.elapsed() > SLOW;
         result.map_err(|e| (op.ino(), e))
     }
 
@@ -486,9 +491,9 @@ impl Applier {
     }
 }
 
-/// Runs `f`, in `block_in_place` if it is `heavy` and may block for long.
-fn blocking<T>(heavy: bool, f: impl FnOnce() -> T) -> T {
-    if heavy {
+/// Runs `f`, in `block_in_place` if it may block for long (`may_block`).
+fn blocking<T>(may_block: bool, f: impl FnOnce() -> T) -> T {
+    if may_block {
         block_in_place(f)
     } else {
         f()

@@ -234,12 +234,12 @@ fn superfluous(word: &OsStr) -> Invalid {
     invalid(format!("superfluous argument: {}", word.display()), &[])
 }
 
-fn bad(word: &OsStr, why: &str) -> Invalid {
-    invalid(format!("{}: {why}", word.display()), &[])
+fn bad(word: &OsStr, cause: &str) -> Invalid {
+    invalid(format!("{}: {cause}", word.display()), &[])
 }
 
-fn value<T: FromStr>(word: &OsStr, why: &str) -> Result<T, Invalid> {
-    word.to_string_lossy().parse().map_err(|_| bad(word, why))
+fn value<T: FromStr>(word: &OsStr, cause: &str) -> Result<T, Invalid> {
+    word.to_string_lossy().parse().map_err(|_| bad(word, cause))
 }
 
 fn ip(word: &OsStr) -> Result<IpAddr, Invalid> {

@@ -48,9 +48,9 @@ impl Proposer {
     /// Allows operations to be executed and acknowledged before their commit.  Fails, returning
     /// false, while a mutation is pending: the predicted results would not reflect it.
     pub fn begin_speculation(&self, _order: &MutexGuard<'_, u64>) -> bool {
-        let is_clear = !self.has_mutations();
-        self.speculating.store(is_clear, Ordering::SeqCst);
-        is_clear
+        let is_idle = !self.has_mutations();
+        self.speculating.store(is_idle, Ordering::SeqCst);
+        is_idle
     }
 
     /// Stops acknowledging operations before their commit.  Returns the lock that orders such
@@ -70,7 +70,7 @@ impl Proposer {
     /// but not past `until`.
     pub async fn wait_no_mutations(&self, until: Instant) {
         let mut resolved = self.resolved.subscribe();
-        self.hurry();
+        self.flush_batch();
         let clear = async { while self.has_mutations() && resolved.changed().await.is_ok() {} };
         let _ = timeout_at(until, clear).await;
     }

@@ -224,9 +224,9 @@ impl Window {
                 break;
             }
             last = Some(self.first + i as u64);
-            let goes_with =
+            let is_joinable =
                 |group: &&mut Vec<&Pending>| group.last().is_some_and(|q| p.can_join(q));
-            match groups.last_mut().filter(goes_with) {
+            match groups.last_mut().filter(is_joinable) {
                 Some(group) if group_bytes <= ENTRY_BYTES => group.push(p),
                 _ => {
                     groups.push(vec![p]);

@@ -32,7 +32,7 @@ const PATH_MAX: usize = 1024;
 
 /// Where a new inode is, for the report if a change to it is lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct LossPath {
     /// The existing directory in which the new tree was created.
     pub base: InodeNo,
     /// The directory that contains the inode.
@@ -42,7 +42,7 @@ pub struct Place {
 }
 
 struct Growing {
-    place: Place,
+    loss_path: LossPath,
     /// The tick at which it leaves the table.
     until: u64,
     is_dir: bool,
@@ -79,19 +79,19 @@ impl Filling {
     }
 
     /// Where a recently created inode is, for the report if a change to it is lost.
-    pub fn place(&self, ino: InodeNo) -> Option<Place> {
-        self.entries.get(&ino).map(|entry| entry.place.clone())
+    pub fn loss_path(&self, ino: InodeNo) -> Option<LossPath> {
+        self.entries.get(&ino).map(|entry| entry.loss_path.clone())
     }
 
     /// The path of `name` in `dir`, for the report if a change is lost.  None unless `dir` is a new
     /// directory that this node is still filling.  Beyond PATH_MAX the path restarts at `dir`.
-    pub fn place_in(&self, dir: InodeNo, name: &[u8]) -> Option<Place> {
-        let Place { base, path, .. } = &self.entries.get(&dir)?.place;
+    pub fn loss_path_in(&self, dir: InodeNo, name: &[u8]) -> Option<LossPath> {
+        let LossPath { base, path, .. } = &self.entries.get(&dir)?.loss_path;
         let (base, path) = match path.len() < PATH_MAX {
             true => (*base, path.as_slice()),
             false => (dir, [].as_slice()),
         };
-        Some(Place {
+        Some(LossPath {
             base,
             parent: dir,
             path: [path, b"/", name].concat(),
@@ -102,9 +102,9 @@ impl Filling {
     /// directories and the files created in them, for LIFETIME ticks; only changes to those may be
     /// acknowledged before their commit.  A file in any other directory is ignored.
     pub fn created(&mut self, parent: InodeNo, name: &[u8], ino: InodeNo, is_dir: bool) {
-        let place = match self.place_in(parent, name) {
-            Some(place) => place,
-            None if is_dir => Place {
+        let loss_path = match self.loss_path_in(parent, name) {
+            Some(loss_path) => loss_path,
+            None if is_dir => LossPath {
                 base: parent,
                 parent,
                 path: [b"/", name].concat(),
@@ -113,7 +113,7 @@ impl Filling {
         };
         self.added(parent);
         let entry = Growing {
-            place,
+            loss_path,
             until: self.ticks + LIFETIME,
             is_dir,
             shrunk: 0,
@@ -136,7 +136,7 @@ impl Filling {
         let until = self.ticks + LIFETIME;
         while let Some(entry) = self.entries.get_mut(&dir).filter(|e| e.until < until) {
             entry.until = until;
-            dir = entry.place.parent;
+            dir = entry.loss_path.parent;
         }
     }
 
@@ -152,11 +152,11 @@ impl Filling {
     /// name outside the new directories may now be used by other nodes, and is no longer tracked.
     /// Moving a directory invalidates the recorded paths, so it clears the table.
     pub fn named(&mut self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
-        let place = self.place_in(dir, name);
-        match (self.entries.get_mut(&ino), place) {
+        let loss_path = self.loss_path_in(dir, name);
+        match (self.entries.get_mut(&ino), loss_path) {
             (None, _) => {}
             (Some(entry), _) if entry.is_dir => self.clear(),
-            (Some(entry), Some(place)) => entry.place = place,
+            (Some(entry), Some(loss_path)) => entry.loss_path = loss_path,
             (Some(_), None) => drop(self.entries.remove(&ino)),
         }
     }
@@ -166,7 +166,7 @@ impl Filling {
     pub fn synced(&mut self, ino: InodeNo) {
         if self.entries.get(&ino).is_some_and(|entry| entry.is_dir) {
             self.entries
-                .retain(|other, entry| *other != ino && entry.place.parent != ino);
+                .retain(|other, entry| *other != ino && entry.loss_path.parent != ino);
         }
     }
 
@@ -209,9 +209,9 @@ mod tests {
         assert!(filling.covers(&InodeSet::of([TOP, SUB, FILE])));
         assert!(!filling.has(OLD) && !filling.has(InodeNo(5)));
         assert!(!filling.covers(&InodeSet::all()) && !filling.is_bulk());
-        let place = filling.place(FILE).unwrap();
-        assert_eq!((place.base, place.parent), (OLD, SUB));
-        assert_eq!(place.path, b"/top/sub/file");
+        let loss_path = filling.loss_path(FILE).unwrap();
+        assert_eq!((loss_path.base, loss_path.parent), (OLD, SUB));
+        assert_eq!(loss_path.path, b"/top/sub/file");
     }
 
     #[test]
@@ -243,7 +243,7 @@ mod tests {
     fn publishing_or_syncing_ends_filling() {
         let mut filling = tree();
         filling.named(FILE, TOP, b"moved");
-        assert_eq!(filling.place(FILE).unwrap().path, b"/top/moved");
+        assert_eq!(filling.loss_path(FILE).unwrap().path, b"/top/moved");
         filling.named(FILE, OLD, b"published");
         assert!(!filling.has(FILE) && filling.has(SUB));
         filling.named(TOP, OLD, b"live");
@@ -261,7 +261,7 @@ mod tests {
         let mut filling = Filling::default();
         for n in 1..5000 {
             filling.created(InodeNo(n), b"deeper", InodeNo(n + 1), true);
-            assert!(filling.place(InodeNo(n + 1)).unwrap().path.len() < PATH_MAX + 8);
+            assert!(filling.loss_path(InodeNo(n + 1)).unwrap().path.len() < PATH_MAX + 8);
         }
     }
 }

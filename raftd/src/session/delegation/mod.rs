@@ -33,7 +33,7 @@ mod filling;
 mod recall;
 
 use self::filling::Filling;
-pub use self::filling::Place;
+pub use self::filling::LossPath;
 pub use self::recall::RecallKind;
 use self::recall::Recalls;
 use super::expiry::Liveness;
@@ -70,7 +70,7 @@ pub struct Delegations {
     store: Arc<Store>,
     peers: Arc<Peers>,
     proposer: Arc<Proposer>,
-    barrier: ReadIndex,
+    read_barrier: ReadIndex,
     liveness: Arc<Liveness>,
     pub lease: Lease,
     own: Arc<Mutex<OwnState>>,
@@ -98,7 +98,7 @@ enum OwnState {
 
 impl Delegations {
     pub fn new(
-        barrier: ReadIndex,
+        read_barrier: ReadIndex,
         peers: Arc<Peers>,
         proposer: Arc<Proposer>,
         liveness: Arc<Liveness>,
@@ -107,7 +107,7 @@ impl Delegations {
             store: peers.me.store.clone(),
             peers,
             proposer,
-            barrier,
+            read_barrier,
             liveness,
             lease: Lease::new(DELEGATION_LEASE),
             own: Arc::new(Mutex::new(OwnState::None)),
@@ -234,12 +234,12 @@ impl Delegations {
     /// The path that `op` changes, for the report if the change is lost.  None unless all inodes in
     /// `touched` belong to new directories that this node is still filling; `op` must then not be
     /// acknowledged before its commit.
-    pub fn place(&self, op: &Op, touched: &InodeSet) -> Option<Place> {
+    pub fn loss_path(&self, op: &Op, touched: &InodeSet) -> Option<LossPath> {
         let filling = self.filling.lock();
         match op.entry() {
             _ if !filling.covers(touched) => None,
-            Some((dir, name)) => filling.place_in(dir, name),
-            None => filling.place(*op.inodes().first()?),
+            Some((dir, name)) => filling.loss_path_in(dir, name),
+            None => filling.loss_path(*op.inodes().first()?),
         }
     }
 

@@ -75,7 +75,7 @@ impl Delegations {
     pub async fn serve_recall(&self, holder: NodeId, kind: RecallKind) -> Option<u64> {
         if holder != self.peers.me.node {
             let is_known = self.of_others().iter().any(|(node, _)| *node == holder);
-            if !is_known || !self.barrier.is_leader() {
+            if !is_known || !self.read_barrier.is_leader() {
                 return None;
             }
             self.liveness.note_wanted(holder);
@@ -140,7 +140,7 @@ impl Delegations {
     ) -> Result<(), FsError> {
         loop {
             if let Some(index) = self.send_shared(node, delegation, kind).await {
-                return self.barrier.wait_applied(index, deadline).await;
+                return self.read_barrier.wait_applied(index, deadline).await;
             }
             if !self.is_still_held(delegation) {
                 return Ok(());
@@ -175,8 +175,8 @@ impl Delegations {
         let number = callers.fetch_add(1, Ordering::SeqCst) + 1;
         let sent = sent.lock().entry(holder).or_default().clone();
         let mut sent = sent.lock().await;
-        let is_enough = |wanted| wanted == kind || wanted == RecallKind::Return;
-        let serves = |recall: &&SentRecall| is_enough(recall.kind) && recall.callers >= number;
+        let is_sufficient = |wanted| wanted == kind || wanted == RecallKind::Return;
+        let serves = |recall: &&SentRecall| is_sufficient(recall.kind) && recall.callers >= number;
         if let Some(recall) = sent.as_ref().filter(serves) {
             return recall.index;
         }
@@ -198,12 +198,12 @@ impl Delegations {
     /// silent.  Returns the log index by which the holder's operations are committed.
     async fn send_or_forward(&self, holder: NodeId, kind: RecallKind) -> Option<u64> {
         match self.send_recall(holder, holder, kind).await {
-            None if self.barrier.is_leader() => {
+            None if self.read_barrier.is_leader() => {
                 self.liveness.note_wanted(holder);
                 None
             }
             None => {
-                let leader = self.barrier.leader()?;
+                let leader = self.read_barrier.leader()?;
                 self.send_recall(leader, holder, kind).await
             }
             index => index,

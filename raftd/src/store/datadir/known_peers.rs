@@ -192,8 +192,9 @@ impl KnownPeers {
 
     /// Whether the recorded voter flags match `voters`.
     pub fn has_voters(&self, voters: &BTreeSet<NodeId>) -> bool {
-        let is_so = |(node, peer): (&NodeId, &KnownPeer)| peer.is_voter == voters.contains(node);
-        self.peers.lock().iter().all(is_so)
+        let flag_matches =
+            |(node, peer): (&NodeId, &KnownPeer)| peer.is_voter == voters.contains(node);
+        self.peers.lock().iter().all(flag_matches)
     }
 
     /// Durably records which peers vote and store file data.

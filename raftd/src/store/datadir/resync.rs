@@ -40,7 +40,7 @@ const META_NEW: &str = "meta.new";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resync {
     Begun,
-    Whole(u64),
+    Complete(u64),
     Upto(u64),
 }
 
@@ -48,7 +48,7 @@ impl fmt::Display for Resync {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Resync::Begun => f.write_str("begun"),
-            Resync::Whole(upto) => write!(f, "whole {upto}"),
+            Resync::Complete(upto) => write!(f, "whole {upto}"),
             Resync::Upto(upto) => write!(f, "upto {upto}"),
         }
     }
@@ -59,20 +59,20 @@ impl Resync {
         let line = text.strip_suffix('\n')?;
         match line.split_once(' ') {
             None if line == "begun" => Some(Resync::Begun),
-            Some(("whole", upto)) => Some(Resync::Whole(upto.parse().ok()?)),
+            Some(("whole", upto)) => Some(Resync::Complete(upto.parse().ok()?)),
             Some(("upto", upto)) => Some(Resync::Upto(upto.parse().ok()?)),
             _ => None,
         }
     }
 
     /// Reads the marker of a resync (a copy of a peer's state); None if there is none.  If the copy
-    /// is complete (`Whole`), also installs the new metadata.
+    /// is complete (`Complete`), also installs the new metadata.
     pub fn of(dir: &Path) -> io::Result<Option<Resync>> {
         let Some(text) = file::read_optional(&dir.join(MARK))? else {
             return Ok(None);
         };
         let found = Resync::parse(&text).ok_or(io::ErrorKind::InvalidData)?;
-        if let Resync::Whole(_) = found {
+        if let Resync::Complete(_) = found {
             replace_meta(dir)?;
         }
         Ok(Some(found))
@@ -85,9 +85,9 @@ impl Resync {
 }
 
 /// Whether `meta.new`, if it exists, is a complete copy of a peer's metadata.
-pub(crate) fn is_whole(dir: &Path) -> bool {
+pub(crate) fn is_complete(dir: &Path) -> bool {
     let text = fs::read_to_string(dir.join(MARK)).unwrap_or_default();
-    matches!(Resync::parse(&text), Some(Resync::Whole(_)))
+    matches!(Resync::parse(&text), Some(Resync::Complete(_)))
 }
 
 /// Creates an empty directory for a peer's metadata.
@@ -146,7 +146,7 @@ mod tests {
             let new = new_meta(&dir).unwrap();
             let text = format!("{steps}");
             fs::write(new.join("data"), &text).unwrap();
-            Resync::Whole(7).mark(&dir).unwrap();
+            Resync::Complete(7).mark(&dir).unwrap();
             if steps > 0 {
                 remove_dir_all(dir.join(META)).unwrap();
             }
@@ -154,7 +154,7 @@ mod tests {
                 rename(&new, dir.join(META)).unwrap();
             }
             for _ in 0..2 {
-                assert_eq!(Resync::of(&dir).unwrap(), Some(Resync::Whole(7)));
+                assert_eq!(Resync::of(&dir).unwrap(), Some(Resync::Complete(7)));
             }
             end(&dir).unwrap();
             assert_eq!(Resync::of(&dir).unwrap(), None);

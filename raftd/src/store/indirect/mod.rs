@@ -202,7 +202,7 @@ impl IndirectWrites {
             && self.is_allowed.load(Ordering::Relaxed)
             && self.bytes() + bytes <= BYTES_MAX
             && !self.is_rewritten(ino)
-            && !self.fitting(ino, appends).is_empty()
+            && !self.eligible_appends(ino, appends).is_empty()
             && Disk::of(&self.data).is_ok_and(|disk| disk.free >= FREE_MIN);
         let Some(guard) = is_worthwhile.then(|| self.try_lock_file(ino)).flatten() else {
             return Ok(Vec::new());
@@ -218,8 +218,9 @@ impl IndirectWrites {
         dirs.iter().try_for_each(File::sync_all)?;
         self.state.lock().marked.entry(ino).or_default().is_durable = true;
         // Check again, now that the file is locked.
-        let fitting = appends.iter().zip(self.fitting(ino, appends));
-        let ranges = fitting.map(|(append, fits)| fits.then(|| self.write(ino, &file, append)));
+        let eligible_appends = appends.iter().zip(self.eligible_appends(ino, appends));
+        let ranges =
+            eligible_appends.map(|(append, fits)| fits.then(|| self.write(ino, &file, append)));
         let ranges: io::Result<_> = ranges.map(Option::transpose).collect();
         drop(guard);
         file.sync_data()?;
@@ -241,13 +242,13 @@ impl IndirectWrites {
 
     /// For each append, whether its whole blocks lie beyond the end of the file and of earlier
     /// appends, by at most GAP_MAX.  Empty if those that do are too few bytes to justify a sync.
-    fn fitting(&self, ino: InodeNo, appends: &[IndirectAppend<'_>]) -> Vec<bool> {
+    fn eligible_appends(&self, ino: InodeNo, appends: &[IndirectAppend<'_>]) -> Vec<bool> {
         let mut end = match fs::metadata(self.path(ino)) {
             Ok(file) => file.len(),
             Err(e) if e.kind() == io::ErrorKind::NotFound => 0,
             Err(_) => return Vec::new(),
         };
-        let (mut fitting, mut bytes) = (Vec::new(), 0);
+        let (mut eligible_appends, mut bytes) = (Vec::new(), 0);
         for append in appends {
             let blocks = append.blocks();
             let fits = (end..=end + GAP_MAX).contains(&blocks.start);
@@ -255,12 +256,12 @@ impl IndirectWrites {
                 end = blocks.end;
                 bytes += append.bytes.len() as u64;
             }
-            fitting.push(fits);
+            eligible_appends.push(fits);
         }
         if bytes < GROUP_MIN {
-            fitting.clear();
+            eligible_appends.clear();
         }
-        fitting
+        eligible_appends
     }
 
     /// Opens the backing file for an indirect write.  The first time, creates it and the marker

@@ -222,7 +222,7 @@ impl LogIndex {
         let at = written.index.checked_sub(self.recent_first());
         let recent = at.and_then(|at| self.recent.get(at as usize));
         match recent.is_some_and(|recent| recent.tag == written.tag) {
-            true => self.place(
+            true => self.record_position(
                 written.index,
                 &written.segment,
                 written.offset,
@@ -234,7 +234,7 @@ impl LogIndex {
 
     /// Records where the durable entry `index` is on disk, by extending the last contiguous range
     /// of entries or starting a new one.
-    fn place(
+    fn record_position(
         &mut self,
         index: u64,
         segment: &Arc<Segment>,
@@ -373,7 +373,7 @@ impl LogIndex {
             return Err(ReplayError::Misplaced);
         }
         self.push(entry.log_id);
-        self.place(record.index, record.segment, record.offset, indirect_range);
+        self.record_position(record.index, record.segment, record.offset, indirect_range);
         Ok(())
     }
 

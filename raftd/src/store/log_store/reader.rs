@@ -65,8 +65,8 @@ fn read(disk_reads: &[DiskRead], budget: usize) -> io::Result<Vec<Entry>> {
     for disk_read in disk_reads {
         let (segment, range) = (&disk_read.segment, disk_read.range.clone());
         let mut full = false;
-        segment.entries(disk_read.from, range, |place, body| {
-            let entry = entry(disk_read, place, body)?;
+        segment.entries(disk_read.from, range, |pos, body| {
+            let entry = entry(disk_read, pos, body)?;
             taken += cost(body.len(), payload(&entry).map_or(0, |p| p.len as usize));
             full = taken > budget && !entries.is_empty();
             if !full {
@@ -82,20 +82,20 @@ fn read(disk_reads: &[DiskRead], budget: usize) -> io::Result<Vec<Entry>> {
 }
 
 /// Decodes an entry read from a segment.  Its payload is not read, only located.
-fn entry(disk_read: &DiskRead, place: EntryPos, body: &[u8]) -> io::Result<Entry> {
+fn entry(disk_read: &DiskRead, pos: EntryPos, body: &[u8]) -> io::Result<Entry> {
     let segment = &disk_read.segment;
     let mut entry: Entry = decode(body)
-        .ok_or_else(|| invalid(format!("{segment}: entry {} is damaged", place.index)))?;
+        .ok_or_else(|| invalid(format!("{segment}: entry {} is damaged", pos.index)))?;
     if let EntryPayload::Normal(command) = &mut entry.payload {
         let payload = &mut command.payload;
         if payload.len > 0 {
-            let indirect_range = disk_read.indirect_ranges.get(place.index);
+            let indirect_range = disk_read.indirect_ranges.get(pos.index);
             let indirect = indirect_range
                 .as_ref()
                 .map_or(0, |indirect_range| indirect_range.size() as u32);
             payload.at = Location::Log(Arc::new(LoggedPayload {
                 segment: segment.clone(),
-                offset: payload_offset(place.offset, payload.len.saturating_sub(indirect)),
+                offset: payload_offset(pos.offset, payload.len.saturating_sub(indirect)),
                 indirect_range,
             }));
         }

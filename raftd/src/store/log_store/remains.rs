@@ -208,7 +208,7 @@ impl DamagedLog {
     }
 
     /// The last intact entry that follows `after` without a hole, or `after` if there is none.
-    pub fn reach(&self, after: Option<LogId>) -> Option<LogId> {
+    pub fn last_replayable(&self, after: Option<LogId>) -> Option<LogId> {
         let same = after.and_then(|id| self.entries.get(&id.index));
         if same.is_some_and(|(entry, _)| Some(entry.log_id) != after) {
             // This log conflicts with the database.

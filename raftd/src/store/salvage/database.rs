@@ -41,10 +41,10 @@ pub struct Database {
     source: Option<(&'static str, Rc<Pages>, Option<usize>)>,
     walked: WalkResult,
     /// It has every record of the file system.
-    pub is_whole: bool,
+    pub is_complete: bool,
     /// The last entry applied to this database, and the last one that the log can add.
     pub position: Option<LogId>,
-    pub reach: Option<LogId>,
+    pub last_replayable: Option<LogId>,
 }
 
 impl Database {
@@ -52,24 +52,32 @@ impl Database {
     /// `log` can be replayed furthest.  Searches a damaged file for older intact commits too.
     pub fn choose(dir: &Path, log: &DamagedLog) -> io::Result<Database> {
         let mut best = Database {
-            is_whole: true,
-            reach: log.reach(None),
+            is_complete: true,
+            last_replayable: log.last_replayable(None),
             ..Database::default()
         };
         let mut names = vec!["meta", "meta.bad"];
-        if crate::store::datadir::resync::is_whole(dir) {
+        if crate::store::datadir::resync::is_complete(dir) {
             names.push("meta.new");
         }
         for name in names {
             let Some(pages) = Pages::open(&dir.join(name))?.map(Rc::new) else {
                 continue;
             };
-            let survey = |root| Database::survey(name, pages.clone(), root, log);
-            let mut found: Vec<_> = pages.roots().into_iter().filter_map(survey).collect();
-            if found.iter().filter(|found| found.is_whole).count() < 2 {
+            let examine_commit = |root| Database::examine_commit(name, pages.clone(), root, log);
+            let mut found: Vec<_> = pages
+                .roots()
+                .into_iter()
+                .filter_map(examine_commit)
+                .collect();
+            if found.iter().filter(|found| found.is_complete).count() < 2 {
                 let others = pages.other_roots().into_iter().map(Some);
                 let others = others.filter(|root| !pages.roots().contains(root));
-                found.extend(others.filter_map(survey).filter(|found| found.is_whole));
+                found.extend(
+                    others
+                        .filter_map(examine_commit)
+                        .filter(|found| found.is_complete),
+                );
             }
             for found in found {
                 if found.rank() > best.rank() {
@@ -83,15 +91,16 @@ impl Database {
     /// Orders candidates: by how far the log replays from them, then intact first, then newest.
     fn rank(&self) -> (u64, bool, u64) {
         // If no entry can be applied, a few records rank above the empty state.
-        let has_records = self.source.is_some() && !self.is_whole;
-        let reach = next(self.reach).max(u64::from(has_records));
-        (reach, self.is_whole, next(self.position))
+        let has_records = self.source.is_some() && !self.is_complete;
+        let last_replayable = next(self.last_replayable).max(u64::from(has_records));
+        (last_replayable, self.is_complete, next(self.position))
     }
 
     /// Examines the LMDB commit at page `root` as a salvage candidate: its last applied entry,
-    /// whether its records add up to their saved digest (`is_whole`), and how far `log` can be
-    /// replayed on it (`reach`).  None if it has no replicated record, with a key from SHARED on.
-    fn survey(
+    /// whether its records add up to their saved digest (`is_complete`), and how far `log` can be
+    /// replayed on it (`last_replayable`).  None if it has no replicated record, with a key from
+    /// SHARED on.
+    fn examine_commit(
         name: &'static str,
         pages: Rc<Pages>,
         root: Option<usize>,
@@ -113,17 +122,17 @@ impl Database {
             }
         });
         let digest = digest.filter(|(_, of)| applied.as_ref().is_none_or(|applied| applied == of));
-        let is_right = digest
+        let digest_matches = digest
             .as_ref()
             .map(|(noted, _)| u64::from_be_bytes(*noted) == sum.0);
         let applied = applied.or(digest.map(|(_, of)| of));
         let id = |value: &[u8]| decode::<LogId>(value, "last applied").ok();
         let mut position = applied.as_deref().and_then(id);
         let is_located = walked.lost.intersects(SHARED, b"");
-        let is_whole = position.is_some() && is_right.unwrap_or(!is_located);
+        let is_complete = position.is_some() && digest_matches.unwrap_or(!is_located);
         // Entries can be applied only if the key ranges of all lost records are known.
-        let can_replay = position.is_some() && (is_whole || is_located);
-        if is_whole {
+        let can_replay = position.is_some() && (is_complete || is_located);
+        if is_complete {
             walked.lost = LostKeys::default();
         } else if position.is_none() {
             pages.strays(&walked, &mut |key, value| {
@@ -132,14 +141,14 @@ impl Database {
             });
         }
         has_records.then(|| Database {
-            reach: if can_replay {
-                log.reach(position)
+            last_replayable: if can_replay {
+                log.last_replayable(position)
             } else {
                 position
             },
             source: Some((name, pages, root)),
             walked,
-            is_whole,
+            is_complete,
             position,
         })
     }
@@ -211,7 +220,7 @@ impl fmt::Display for Database {
             Some(id) => write!(f, "{name}, as of entry {}", id.index)?,
             None => write!(f, "{name}, as of an unknown entry")?,
         }
-        if !self.is_whole {
+        if !self.is_complete {
             f.write_str(", damaged")?;
         }
         for range in &self.lost().0 {

@@ -150,7 +150,7 @@ impl Salvage<'_> {
         let count = (size - offset).div_ceil(BLOCK).min(EXTENT_BLOCKS);
         let mut known = self.checksum_table().checksums(ino, first, count)?;
         known.resize(count as usize, UNKNOWN);
-        let (mut sums, mut differs) = (Vec::new(), false);
+        let (mut checksums, mut differs) = (Vec::new(), false);
         for (n, known) in (0..).zip(&known) {
             let at = offset + n * BLOCK;
             let block = match self.data.read(ino, at, BLOCK as usize) {
@@ -165,14 +165,15 @@ impl Salvage<'_> {
                 fsck::allocate(&mut self.meta.write(), ino, at..at + 1)?;
             }
             differs |= ![UNKNOWN, UNVERIFIED, block_checksum(&block)].contains(known);
-            sums.push(if has_data || bitmap.has(n) {
+            checksums.push(if has_data || bitmap.has(n) {
                 block_checksum(&block)
             } else {
                 UNKNOWN
             });
         }
-        if sums != known {
-            self.checksum_table().put_checksums(ino, first, &sums)?;
+        if checksums != known {
+            self.checksum_table()
+                .put_checksums(ino, first, &checksums)?;
         }
         Ok(differs)
     }

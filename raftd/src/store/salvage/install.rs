@@ -42,7 +42,7 @@ const MARK: &str = "salvage";
 const BEGUN: &str = "begun\n";
 /// The subdirectories that a salvage replaces, and those that it only renames.
 const PARTS: [&str; 2] = ["wal", "meta"];
-const ASIDE: [&str; 3] = ["wal.bad", "meta.bad", "meta.new"];
+const QUARANTINE_PARTS: [&str; 3] = ["wal.bad", "meta.bad", "meta.new"];
 /// Files that describe the old log and database.
 const OBSOLETE: [&str; 4] = ["forgot", "resync", "fault", "reading"];
 
@@ -100,7 +100,7 @@ impl Stage<'_> {
     /// The lowest salvage number that no renamed directory has.
     fn number(&self) -> u32 {
         let is_free = |number: &u32| {
-            let mut parts = PARTS.iter().chain(&ASIDE);
+            let mut parts = PARTS.iter().chain(&QUARANTINE_PARTS);
             !parts.any(|part| damaged(self.0, part, *number).exists())
         };
         (1..u32::MAX).find(is_free).unwrap_or(0)
@@ -166,7 +166,7 @@ pub fn finish(dir: &Path) -> io::Result<()> {
         }
     }
     if is_all {
-        ASIDE.into_iter().try_for_each(keep)?;
+        QUARANTINE_PARTS.into_iter().try_for_each(keep)?;
         let remove = |name| ignore_missing(remove_file(dir.join(name)));
         OBSOLETE.into_iter().try_for_each(remove)?;
     }
@@ -182,7 +182,7 @@ pub fn finish(dir: &Path) -> io::Result<()> {
 pub fn rebuild_log(dir: &Path, node: NodeId, at: &Position, opts: &LogOptions) -> io::Result<bool> {
     let from = at.index().unwrap_or(0);
     let log = DamagedLog::read(&dir.join("wal"), &dir.join("data"), from)?;
-    let last = log.reach(at.last_applied);
+    let last = log.last_replayable(at.last_applied);
     let changes = log.from(from).filter_map(|entry| match &entry.payload {
         EntryPayload::Membership(members) => Some(members),
         _ => None,

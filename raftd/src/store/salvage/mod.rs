@@ -63,8 +63,8 @@ fn next(id: Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }
 
-fn refused(dir: &Path, why: &str) -> StoreError {
-    StoreError::Io(dir.to_owned(), io::Error::other(why))
+fn refused(dir: &Path, cause: &str) -> StoreError {
+    StoreError::Io(dir.to_owned(), io::Error::other(cause))
 }
 
 /// The state that is being built.
@@ -138,11 +138,11 @@ fn build(
     let files = dir.join("data");
     Data::create(&files).map_err(at(&files))?;
     let read = |name| DamagedLog::read(&dir.join(name), &files, 0).map_err(at(dir));
-    let (used, aside) = (read("wal")?, read("wal.bad")?);
+    let (used, quarantined) = (read("wal")?, read("wal.bad")?);
     // The log that replaced a damaged one says nothing about losses until it has entries.
     let is_quarantined = !matches!(quarantine::load(dir), Ok(None));
-    let (log_name, log) = match is_quarantined && used.from(aside.end()).next().is_none() {
-        true => ("wal.bad", aside),
+    let (log_name, log) = match is_quarantined && used.from(quarantined.end()).next().is_none() {
+        true => ("wal.bad", quarantined),
         false => ("wal", used),
     };
     let database = Database::choose(dir, &log).map_err(at(dir))?;
@@ -161,7 +161,7 @@ fn build(
     // An entry that fails is half applied, so a first pass finds the last one that does not.
     let mut trial = open()?;
     trial.set_lost(database.lost().clone());
-    let last = replay::trial(&trial, &log, database.position, database.reach);
+    let last = replay::trial(&trial, &log, database.position, database.last_replayable);
     drop(trial);
 
     let meta = open()?;
@@ -173,7 +173,7 @@ fn build(
         data: &data,
         log: &log,
         may_write,
-        is_complete: database.is_whole && !log.is_open_ended && next(last) == log.end(),
+        is_complete: database.is_complete && !log.is_open_ended && next(last) == log.end(),
         time: Time {
             sec: now.as_secs() as i64,
             nsec: 0,
@@ -214,7 +214,7 @@ fn build(
         seal(&meta, identity.node, id)?;
         let written = log.write(&stage.wal(), &opts.log, vote, (Some(id), Some(id)));
         written.map_err(at(&stage.wal()))?;
-        recover::save(dir, &others(dir, &meta, identity.node)?).map_err(at(dir))?;
+        recover::save(dir, &other_nodes(dir, &meta, identity.node)?).map_err(at(dir))?;
     }
     Ok(report)
 }
@@ -232,16 +232,20 @@ fn seal(meta: &Meta, node: NodeId, id: LogId) -> Result<(), MetaError> {
 }
 
 /// All other known nodes, which the salvaged node refuses from now on.
-fn others(dir: &Path, meta: &Meta, node: NodeId) -> Result<Vec<(NodeId, StoreId)>, StoreError> {
-    let mut others = BTreeMap::new();
+fn other_nodes(
+    dir: &Path,
+    meta: &Meta,
+    node: NodeId,
+) -> Result<Vec<(NodeId, StoreId)>, StoreError> {
+    let mut other_nodes = BTreeMap::new();
     for (id, member) in member::list(&meta.read())? {
         if member.role != common::ctl::MemberRole::Removed {
-            others.insert(id, StoreId(member.identity.store));
+            other_nodes.insert(id, StoreId(member.identity.store));
         }
     }
-    others.extend(KnownPeers::open(dir).map_err(at(&dir.join("peers")))?.all());
-    others.remove(&node);
-    Ok(others.into_iter().collect())
+    other_nodes.extend(KnownPeers::open(dir).map_err(at(&dir.join("peers")))?.all());
+    other_nodes.remove(&node);
+    Ok(other_nodes.into_iter().collect())
 }
 
 /// The report's lines about the log.  The entries below index `applied` were kept.

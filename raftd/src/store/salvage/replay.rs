@@ -58,15 +58,15 @@ fn apply(
     Ok(entry.log_id)
 }
 
-/// Finds the last entry after `after`, up to `reach`, that can be applied.  The caller must discard
-/// `meta` afterwards.
+/// Finds the last entry after `after`, up to `last_replayable`, that can be applied.  The caller
+/// must discard `meta` afterwards.
 pub fn trial(
     meta: &Meta,
     log: &DamagedLog,
     after: Option<LogId>,
-    reach: Option<LogId>,
+    last_replayable: Option<LogId>,
 ) -> Option<LogId> {
-    let indexes = next(after)..next(reach);
+    let indexes = next(after)..next(last_replayable);
     let applied = indexes.map_while(|index| apply(meta, log, index, |_, _, _| Ok(())).ok());
     applied.last().or(after)
 }

@@ -83,10 +83,10 @@ impl Segment {
         mut each: impl FnMut(EntryPos, &[u8]) -> io::Result<bool>,
     ) -> io::Result<()> {
         let mut cursor = SegmentCursor::with_window(self, READ_AHEAD);
-        let (mut place, mut chain) = (from, None);
-        while place.index < range.end {
-            let (at, index) = (place.offset, place.index);
-            let damaged = || self.damaged(place);
+        let (mut pos, mut chain) = (from, None);
+        while pos.index < range.end {
+            let (at, index) = (pos.offset, pos.index);
+            let damaged = || self.damaged(pos);
             let head = cursor.next(at, chain)?.ok_or_else(damaged)?;
             if head.kind == Kind::Entry {
                 if head.index != index {
@@ -94,22 +94,22 @@ impl Segment {
                 }
                 if index >= range.start {
                     let body = cursor.body(at, &head)?.ok_or_else(damaged)?;
-                    if !each(place, body)? {
+                    if !each(pos, body)? {
                         break;
                     }
                 }
-                place.index += 1;
+                pos.index += 1;
             }
-            place.offset = head.next(at);
+            pos.offset = head.next(at);
             chain = Some(head.chain);
         }
         Ok(())
     }
 
-    /// Marks the log as damaged, and returns the error for the corrupt entry at `place`.
-    fn damaged(&self, place: EntryPos) -> io::Error {
+    /// Marks the log as damaged, and returns the error for the corrupt entry at `pos`.
+    fn damaged(&self, pos: EntryPos) -> io::Error {
         self.note_damage();
-        let EntryPos { index, offset } = place;
+        let EntryPos { index, offset } = pos;
         let text = format!("{self}: entry {index}: checksum mismatch at offset {offset}");
         invalid(text)
     }

@@ -573,7 +573,7 @@ fn copy_tail(
 ) -> Result<(), WalError> {
     let mut cursor = SegmentCursor::new(segment);
     let (mut at, mut chain) = (tail.from, tail.chain);
-    let mut whole = image.len();
+    let mut valid_len = image.len();
     while at < tail.end {
         let Some(head) = cursor.record(at, chain)? else {
             return Err(bit_rot(segment.id(), at));
@@ -585,11 +585,11 @@ fn copy_tail(
         }
         // Drop a trailing payload whose entry was torn off.
         if !matches!(head.kind, Kind::Payload | Kind::Indirect) {
-            whole = image.len();
+            valid_len = image.len();
         }
         (at, chain) = (head.next(at), head.chain);
     }
-    image.truncate(whole);
+    image.truncate(valid_len);
     Ok(())
 }
 

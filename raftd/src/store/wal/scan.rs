@@ -139,7 +139,7 @@ fn read(path: &Path, most: u64) -> io::Result<(Vec<u8>, Option<usize>)> {
 }
 
 /// Decodes these bytes as they are or, failing that, tries to correct one flipped bit.
-fn corrected<T>(bytes: &[u8], decode: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
+fn decode_correcting<T>(bytes: &[u8], decode: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
     let mut flips = (0..8 * bytes.len()).map(|bit| {
         let mut flipped = bytes.to_vec();
         *flipped.get_mut(bit / 8)? ^= 1 << (bit % 8);
@@ -150,7 +150,7 @@ fn corrected<T>(bytes: &[u8], decode: impl Fn(&[u8]) -> Option<T>) -> Option<T> 
 
 /// The ID, salt and size in a segment's header, with one flipped bit corrected.
 fn header(bytes: &[u8]) -> Option<(SegmentId, u64, u64)> {
-    corrected(bytes.get(..SEGMENT_HEAD)?, decode_header)
+    decode_correcting(bytes.get(..SEGMENT_HEAD)?, decode_header)
 }
 
 /// The salt of a segment: the random number in all its records.  If the header is damaged, it is
@@ -194,7 +194,7 @@ fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usi
     while at < end.unwrap_or(usize::MAX) {
         let raw = bytes.get(at..at + HEADER_LEN);
         let head = raw.and_then(|raw| match chain {
-            Some(chain) => corrected(raw, |raw| {
+            Some(chain) => decode_correcting(raw, |raw| {
                 RecordHeader::decode(raw, salt).filter(|head| head.follows(chain))
             }),
             None => RecordHeader::decode(raw, salt).filter(|head| {
