@@ -23,11 +23,11 @@ use crate::fs::inode_set::InodeSet;
 use common::fs::InodeNo;
 use std::collections::HashMap;
 
-/// An inode stays in the table for this many ticks after its creation or last growth.
+/// An inode is tracked for this many ticks (100 ms each) after its creation or last growth.
 const LIFETIME: u64 = 6;
 /// A delegation costs two log entries and a recall, so this many creations must come first.
 const BULK: u32 = 8;
-/// A longer path is kept relative to a deeper directory.
+/// Once a directory's recorded path has this many bytes, paths beneath it start at that directory.
 const PATH_MAX: usize = 1024;
 
 /// Where a new inode is, for the report if a change to it is lost.
@@ -41,15 +41,17 @@ pub struct LossPath {
     pub path: Vec<u8>,
 }
 
+/// A tracked inode: a new directory that this node is still filling, or a new file in one.
 struct Growing {
     loss_path: LossPath,
-    /// The tick at which it leaves the table.
+    /// The tick at which the inode stops being tracked, unless it is a directory that grows first.
     until: u64,
     is_dir: bool,
     /// How far a directory's number of entries is below its peak.
     shrunk: u64,
 }
 
+/// The table of new directories that this node is still filling, and of the new files in them.
 #[derive(Default)]
 pub struct Filling {
     entries: HashMap<InodeNo, Growing>,
@@ -59,32 +61,38 @@ pub struct Filling {
 }
 
 impl Filling {
+    /// Whether this node is filling no new directory, so that no inode is tracked.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Whether so many files were created in new directories that it pays to ask for a write
-    /// delegation, which lets this node acknowledge further changes there before their commit.
+    /// Whether this node has created enough entries in the new directories that it is filling to
+    /// make a write delegation worthwhile.  That lets it acknowledge further changes there before
+    /// their commit.
     pub fn is_bulk(&self) -> bool {
         self.creations >= BULK
     }
 
+    /// Whether `ino` is a new directory that this node is still filling, or a new file in one.
     pub fn has(&self, ino: InodeNo) -> bool {
         self.entries.contains_key(&ino)
     }
 
-    /// Whether each inode in `scope` is a new directory that this node fills, or a file in one.
+    /// Whether every inode in `scope` is a new directory that this node is still filling, or a new
+    /// file in one.  Only then may a change to them be acknowledged before its commit.
     pub fn covers(&self, scope: &InodeSet) -> bool {
         scope.inodes().all(|ino| self.has(ino))
     }
 
-    /// Where a recently created inode is, for the report if a change to it is lost.
+    /// The path to log if a change to `ino` is acknowledged before its commit and then lost.  None
+    /// unless `ino` is a new directory that this node is still filling, or a new file in one.
     pub fn loss_path(&self, ino: InodeNo) -> Option<LossPath> {
         self.entries.get(&ino).map(|entry| entry.loss_path.clone())
     }
 
-    /// The path of `name` in `dir`, for the report if a change is lost.  None unless `dir` is a new
-    /// directory that this node is still filling.  Beyond PATH_MAX the path restarts at `dir`.
+    /// The path to log if a change to `name` in `dir` is acknowledged before its commit and then
+    /// lost.  None unless `dir` is a new directory that this node is still filling.  To bound
+    /// memory, the result is relative to `dir` itself once the path of `dir` reaches PATH_MAX.
     pub fn loss_path_in(&self, dir: InodeNo, name: &[u8]) -> Option<LossPath> {
         let LossPath { base, path, .. } = &self.entries.get(&dir)?.loss_path;
         let (base, path) = match path.len() < PATH_MAX {
@@ -121,9 +129,9 @@ impl Filling {
         self.entries.insert(ino, entry);
     }
 
-    /// Records a new name in the tracked directory `dir`.  If that only makes up for a removed one
-    /// (`shrunk`), it is not growth.  Otherwise `dir` and its ancestors count as being filled for
-    /// another LIFETIME ticks.
+    /// Records a new name in `dir`, if that is a new directory that this node is still filling.  A
+    /// name that only makes up for a removed one (`shrunk`) is not growth.  Any other keeps `dir`
+    /// and its tracked ancestors in the table for another LIFETIME ticks.
     fn added(&mut self, mut dir: InodeNo) {
         let Some(entry) = self.entries.get_mut(&dir) else {
             return;
@@ -140,17 +148,19 @@ impl Filling {
         }
     }
 
-    /// Records that a name was removed from `dir`, so that the next new one is not counted as
-    /// growth: a lock file that comes and goes must not look like a directory being filled.
+    /// Records that a name was removed from `dir`, if that is a new directory that this node is
+    /// still filling.  The next name added there then does not count as growth, so a lock file that
+    /// comes and goes cannot keep the directory in the table.
     pub fn removed(&mut self, dir: InodeNo) {
         if let Some(entry) = self.entries.get_mut(&dir) {
             entry.shrunk += 1;
         }
     }
 
-    /// Records that link(2) or rename(2) gives `ino` the name `name` in `dir`.  A file that gets a
-    /// name outside the new directories may now be used by other nodes, and is no longer tracked.
-    /// Moving a directory invalidates the recorded paths, so it clears the table.
+    /// Updates the table of new directories that this node is filling, and their new files, when
+    /// link(2) or rename(2) gives `ino` the name `name` in `dir`.  A tracked file gets its new
+    /// path, or leaves the table if `dir` is not tracked, since other nodes may now use it.  Moving
+    /// a tracked directory invalidates the recorded paths, so it clears the table.
     pub fn named(&mut self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
         let loss_path = self.loss_path_in(dir, name);
         match (self.entries.get_mut(&ino), loss_path) {
@@ -161,8 +171,9 @@ impl Filling {
         }
     }
 
-    /// Records an fsync(2) of `ino`.  A synced directory is finished, or is a spool, so changes to
-    /// it and its entries are no longer acknowledged before their commit: they leave the table.
+    /// Records an fsync(2) of `ino`.  If it is a new directory that this node was filling, it is
+    /// taken to be finished, or a spool: it and its direct entries leave the table, so changes to
+    /// them are no longer acknowledged before their commit.
     pub fn synced(&mut self, ino: InodeNo) {
         if self.entries.get(&ino).is_some_and(|entry| entry.is_dir) {
             self.entries
@@ -170,12 +181,16 @@ impl Filling {
         }
     }
 
+    /// Forgets all new directories that this node was filling, and their files, so that changes to
+    /// them are no longer acknowledged before their commit.
     pub fn clear(&mut self) {
         self.entries = HashMap::new();
         self.creations = 0;
     }
 
-    /// Advances time by one tick, and drops the inodes whose lifetime has ended.
+    /// Advances time by one tick.  Forgets the new directories that have not grown for LIFETIME
+    /// ticks and the files created that long ago, so that changes to them again wait for their
+    /// commit.
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.entries.retain(|_, entry| entry.until > self.ticks);

@@ -274,12 +274,14 @@ impl Delegations {
             .propose(op, Bytes::new(), options, permit, done);
     }
 
-    /// Whether this node may ask for a write delegation now: all members support them, its lease is
-    /// valid, and it is not stopping.  Nor may it while another session has recently been `refused`
-    /// because of a delegation, or it could starve that session.
+    /// Whether this node may now request a write delegation, the right to acknowledge changes in
+    /// some directories before their commit.  All of these must hold: the cluster version supports
+    /// delegations; this node's delegation lease is valid; its session exists and is not fenced; no
+    /// other session is waiting to retry an operation that a delegation blocked (`refused`), since
+    /// a new delegation could starve it; and this node is not stopping.
     fn may_acquire(&self) -> bool {
-        // A session that lost its locks is fenced: apply fails its writes to those files, which a
-        // result predicted before the commit would not show.
+        // A session is fenced when its file locks have expired.  Its writes to the files that it
+        // had locked then fail when applied, so they must not be acknowledged in advance.
         let session = self.proposer.session();
         let record = session.map(|id| session::session(&self.store.meta().read(), id));
         let is_fenced = !matches!(record, Some(Ok(Some(record))) if !record.fenced);

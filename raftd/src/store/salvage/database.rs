@@ -223,6 +223,9 @@ impl fmt::Display for Database {
         if !self.is_complete {
             f.write_str(", damaged")?;
         }
+        // Each lost range of keys is half-open, and a key followed by a zero byte is the smallest
+        // key after it.  So `key..key+0` is one damaged record, and a range that starts at `key+0`
+        // is a gap after the readable `key`.  Stripping the zero gives the key to print.
         for range in &self.lost().0 {
             let first = range.start.strip_suffix(&[0]).unwrap_or(&range.start);
             match range.end.strip_suffix(&[0]) == Some(&range.start) {

@@ -34,8 +34,10 @@ use std::io;
 const DIFFERS: &str = "data is newer or corrupt, kept as found";
 
 impl Salvage<'_> {
-    /// Reconciles all backing files with their inodes.  Returns the highest inode number that has
-    /// or had one.
+    /// Corrects the salvaged metadata wherever it disagrees with the backing files on disk.  First
+    /// `adopt` gives each backing file an inode that uses it; then `check` sets each inode's size
+    /// and checksums from its file, or deletes the inode if the file is missing.  Returns the
+    /// highest inode number that has a backing file or is known to be removed.
     pub(super) fn match_files(&mut self) -> Result<InodeNo, MetaError> {
         let mut highest = self.dead.last().copied().unwrap_or(InodeNo::ROOT);
         for dir in 0..=u8::MAX {
@@ -61,15 +63,18 @@ impl Salvage<'_> {
         Ok((file, len))
     }
 
-    /// Whether data beyond the inode's size is known not to be file data: the salvage has lost no
-    /// entry, and the log has written payloads into this file ahead of apply.
+    /// Whether bytes in the backing file beyond the inode's size can be discarded.  They can if the
+    /// salvage has lost nothing and the log stored write payloads directly in this file before
+    /// applying them: any excess then belongs to writes that were never applied.
     fn has_surplus(&self, ino: InodeNo) -> bool {
         self.is_complete && self.log.indirect.is_marked(ino)
     }
 
-    /// Gives a backing file an inode, or makes its inline inode use it.  Does nothing if the inode
-    /// already does.  A file that is empty or holds only leftover log payloads is queued for
-    /// removal.
+    /// Handles a backing file that the metadata does not refer to, because inode `ino` is lost or
+    /// says that its data is inline.  The file wins: the inode is created, or drops its inline
+    /// data, takes the file's length, and is listed in the report.  If the file is empty or holds
+    /// only unapplied writes, it is instead queued in `dead` for unlinking.  Does nothing for any
+    /// other inode, or for one known to be removed.
     fn adopt(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         let inode = inode::get(&self.meta.read(), ino)?;
         let what = match inode.map(|inode| inode.contents) {
@@ -87,9 +92,10 @@ impl Salvage<'_> {
         fsck::set_size(&mut self.meta.write(), ino, len, self.time)
     }
 
-    /// Makes an inode of `size` bytes agree with its backing file: takes over the file's length,
-    /// recomputes the checksums, and reports any difference.  Removes the inode if the file is
-    /// missing.  A dry run checks only that, and skips files that its replay would have created.
+    /// Compares an inode of `size` bytes with its backing file.  On a mismatch the file wins: the
+    /// inode takes the file's length and new checksums, and is listed in the report.  If the file
+    /// is missing, the inode is deleted.  A dry run looks only for missing files, and skips those
+    /// that a real log replay would have created (`spilled`).
     fn check(&mut self, ino: InodeNo, size: u64) -> Result<(), MetaError> {
         if !self.may_write && self.spilled.contains(&ino) {
             return Ok(());
@@ -116,6 +122,7 @@ impl Salvage<'_> {
             fsck::set_size(&mut self.meta.write(), ino, len, self.time)?;
         }
         self.checksum_table().truncate_checksums(ino, len)?;
+        // Visit each extent that has a record in the metadata or data in the file; skip holes.
         let mut from = 0;
         loop {
             let known = extent::extents(&self.meta.read(), ino, from, 1)?.pop();
@@ -137,8 +144,9 @@ impl Salvage<'_> {
         Ok(())
     }
 
-    /// Makes the checksums and the bitmap of an extent agree with its bytes.  Returns whether
-    /// a checksum was wrong.
+    /// Recomputes the block checksums of one extent from the bytes on disk, and marks blocks that
+    /// hold data as allocated.  An unreadable block is overwritten with zeros.  Returns whether a
+    /// block was unreadable or did not match its stored checksum.
     fn check_extent(
         &self,
         ino: InodeNo,
