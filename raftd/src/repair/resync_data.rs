@@ -107,8 +107,9 @@ struct StaleFile {
     blocks: u64,
     /// A local backing file exists, and parts of it may be current.
     exists: bool,
-    /// The next extent to request.  Below byte `done`, everything is requested or is a hole.
+    /// The next extent to request.
     extent: u64,
+    /// Below this byte offset, everything is requested or is a hole.
     done: u64,
 }
 

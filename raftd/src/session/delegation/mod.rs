@@ -126,6 +126,7 @@ impl Delegations {
         self.enabled.load(Ordering::Relaxed)
     }
 
+    /// Lets this node request write delegations; called when a mount with `ahead yes` attaches.
     pub fn enable(&self) {
         self.enabled.store(true, Ordering::Relaxed);
     }
