@@ -28,7 +28,7 @@ pub static MUST_LINGER: AtomicBool = AtomicBool::new(false);
 pub static EXITING: AtomicBool = AtomicBool::new(false);
 
 /// Delays an exit while the file system is mounted; call it from a thread that serves no requests.
-/// Closing the device fails all requests, and OpenBSD leaves a new vnode locked for ever if its
+/// Closing the device fails all requests, and OpenBSD leaves a new vnode locked forever if its
 /// first GETATTR fails.  During the delay those are answered, and no new vnodes are handed out.
 pub fn linger() {
     if MUST_LINGER.load(Ordering::Relaxed) {

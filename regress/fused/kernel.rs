@@ -245,7 +245,7 @@ impl Device {
         }
     }
 
-    /// Sends a request and returns the body of the reply.  The real kernel would wait for ever;
+    /// Sends a request and returns the body of the reply.  The real kernel would wait forever;
     /// this panics after `PATIENCE`.
     pub fn call(&self, op: Op, node: u64, uid: u32, body: &[u8]) -> Result<Vec<u8>> {
         self.call_sized(op, node, uid, body, 0)

@@ -693,7 +693,7 @@ fn a_forgotten_inode_is_usable_but_not_cached() {
     let (d, f) = (m.node("d").unwrap(), m.node("d/f").unwrap());
     m.link("d/f", "l").unwrap();
     m.reclaim();
-    // Had the LINK counted as a lookup, the inode would stay cached for ever.
+    // Had the LINK counted as a lookup, the inode would stay cached forever.
     for i in 0..3 {
         let before = m.raftd.asked("getattr");
         assert_eq!(m.getattr(f).unwrap().size, 4);

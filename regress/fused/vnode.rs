@@ -71,7 +71,7 @@ struct Handle {
 struct Vnode {
     parent: u64,
     nlookup: u64,
-    /// The vnode is locked for ever.
+    /// The vnode is locked forever.
     stuck: bool,
     handles: [Option<Handle>; 3],
 }

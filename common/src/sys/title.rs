@@ -111,7 +111,7 @@ mod os {
         let mut copy: Vec<*const c_char> = Vec::new();
         // SAFETY: environ is null or a null-terminated array of C strings;
         // there is one thread, so nobody changes it meanwhile.  Array and
-        // strings of the copy are leaked, thus valid for ever.
+        // strings of the copy are leaked, thus valid forever.
         unsafe {
             let mut var = environ;
             while !var.is_null() && !(*var).is_null() {

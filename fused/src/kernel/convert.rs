@@ -138,7 +138,7 @@ pub(super) fn serialized<R: Send + 'static, T: 'static>(
 }
 
 /// The callback for a reply with a directory entry.  It fails while fused is exiting: OpenBSD would
-/// create a vnode, and leave it locked for ever when its first GETATTR fails.
+/// create a vnode, and leave it locked forever when its first GETATTR fails.
 pub(super) fn entry_reply(reply: ReplyEntry) -> Reply<EntryOut> {
     serialized(reply, |reply, result: Result<EntryOut, _>| match result {
         Ok(_) if EXITING.load(Ordering::Relaxed) => reply.error(Errno::ENXIO),

@@ -73,7 +73,7 @@ impl DirStreams {
     }
 
     /// The last position that stream `fh` may list, so that names created after it began cannot
-    /// keep it going for ever.  The stream continues at `after`, and the directory now ends at
+    /// keep it going forever.  The stream continues at `after`, and the directory now ends at
     /// `last`.  Starting or rewinding fixes the limit at `last`; an unknown handle has none.
     pub fn end(&mut self, dir: InodeNo, fh: Fh, after: Cookie, last: Cookie) -> Cookie {
         let readers = self.table.get_mut(&dir).map(|l| l.readers.iter_mut());

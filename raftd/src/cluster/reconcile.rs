@@ -182,7 +182,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
         replace::begin(consensus, node, store).await?;
     }
     let replaced = replace::unfinished(consensus);
-    // An error for one node must not hold up the others.
+    // An error for one node must not delay the other nodes.
     let mut done = Ok(());
     for (store, lost) in &replaced {
         done = replace::advance(consensus, *store, *lost).await.and(done);

@@ -20,7 +20,7 @@
 //! until they expire.
 //!
 //! ```text
-//! Voter, Witness, Learner --> Leaving --> Removed: its data directory is refused for ever
+//! Voter, Witness, Learner --> Leaving --> Removed: its data directory is refused forever
 //! ```
 //!
 //! The cluster version is the protocol version that all members support.  No entry uses a feature

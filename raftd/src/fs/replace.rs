@@ -21,7 +21,7 @@
 //! Member    the new data directory is a full member
 //! ```
 //!
-//! The record is kept for ever, so that the old directory is never mistaken for its successor.
+//! The record is kept forever, so that the old directory is never mistaken for its successor.
 
 use super::effects::Change;
 use super::error::OpResult;

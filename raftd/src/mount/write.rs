@@ -59,7 +59,7 @@ pub(super) struct Mutation {
     paced: Option<PacedBytes>,
 }
 
-/// Who checks ownership and the sticky bit: the kernel on Linux, apply on OpenBSD.
+/// The layer that checks ownership and the sticky bit: the kernel on Linux, apply on OpenBSD.
 fn check(cred: Cred) -> PermCheck {
     match cfg!(target_os = "openbsd") {
         true => PermCheck::Apply(cred),
