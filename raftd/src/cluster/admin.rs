@@ -18,13 +18,13 @@
 
 use super::membership::{
     can_spare, commit, find_member, has_left, has_voter_slot, is_voter, member_table,
-    next_cluster_version, wait_until, TIMEOUT,
+    next_cluster_version, rejoins_as, wait_until, TIMEOUT,
 };
-use crate::fs::op::{Identity, Op};
+use crate::fs::op::Op;
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
 use crate::session::delegation::Delegations;
-use common::ctl::MemberRole;
+use common::ctl::MemberRole::{Learner, Leaving, Removed, Voter, Witness};
 use common::fs::NodeId;
 use std::net::SocketAddr;
 
@@ -46,7 +46,7 @@ pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(
     check_remaining(consensus, node)?;
     // Commit the operations that were acknowledged early: after the removal they would be lost.
     delegations.stop().await;
-    let role = MemberRole::Leaving;
+    let role = Leaving;
     commit(consensus, Op::SetRole { node, role }).await?;
     wait_until(|| has_left(consensus)).await
 }
@@ -102,12 +102,10 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
         wait_until(|| find_member(consensus, node).is_ok()).await?;
     }
     let member = find_member(consensus, node)?;
-    let role = MemberRole::Leaving;
+    let role = Leaving;
     for (next, other) in member_table(consensus) {
-        // If the node was about to rejoin under a new ID (same key), remove that ID too.
-        let is_same_node = other.identity.key == member.identity.key && next != node;
-        let is_active = !matches!(other.role, MemberRole::Leaving | MemberRole::Removed);
-        if is_same_node && is_active && !consensus.peers.is_alive(next).await {
+        // If the node was about to rejoin under a new ID, remove that ID too.
+        if next != node && rejoins_as(&member, &other) && !consensus.peers.is_alive(next).await {
             commit(consensus, Op::SetRole { node: next, role }).await?;
         }
     }
@@ -120,19 +118,15 @@ pub async fn set_voter(consensus: &Consensus, node: NodeId, votes: bool) -> Resu
     sync(consensus).await?;
     let member = find_member(consensus, node)?;
     let role = match (member.role, votes) {
-        (MemberRole::Voter | MemberRole::Learner, true) => MemberRole::Voter,
-        (MemberRole::Voter | MemberRole::Learner, false) => MemberRole::Learner,
-        (MemberRole::Witness, true) => return Ok(()),
-        (MemberRole::Witness, false) => {
-            return Err("a witness cannot be demoted: remove it instead".into())
-        }
-        (MemberRole::Leaving | MemberRole::Removed, _) => {
-            return Err("the node is leaving the cluster".into())
-        }
+        (Voter | Learner, true) => Voter,
+        (Voter | Learner, false) => Learner,
+        (Witness, true) => return Ok(()),
+        (Witness, false) => return Err("a witness cannot be demoted: remove it instead".into()),
+        (Leaving | Removed, _) => return Err("the node is leaving the cluster".into()),
     };
     if !votes {
         check_remaining(consensus, node)?;
-    } else if member.role == MemberRole::Learner && !has_voter_slot(consensus) {
+    } else if member.role == Learner && !has_voter_slot(consensus) {
         return Err("cluster: has seven voters already: demote one first".into());
     }
     commit(consensus, Op::SetRole { node, role }).await?;
@@ -146,10 +140,7 @@ pub async fn set_address(
     addr: SocketAddr,
 ) -> Result<(), String> {
     sync(consensus).await?;
-    let member = find_member(consensus, node)?;
-    let identity = Identity {
-        addr,
-        ..member.identity
-    };
+    let mut identity = find_member(consensus, node)?.identity;
+    identity.addr = addr;
     commit(consensus, Op::UpdateMember { node, identity }).await
 }

@@ -105,9 +105,8 @@ impl Discovery {
             task
         };
         let sources: Vec<_> = conf.discover.into_iter().zip(sockets).map(begin).collect();
-        let has_sources = !sources.is_empty();
         let discovery = Arc::new(Discovery(sources));
-        if has_sources {
+        if !discovery.0.is_empty() {
             spawn(discovery.clone().search(peers.clone()));
         }
         discovery
@@ -123,11 +122,10 @@ impl Discovery {
         for (task, mut result) in self.0.iter().zip(results) {
             let late = timeout_at(until, result.changed()).await.is_err();
             let result = result.borrow();
-            let error = result.error.clone();
             known.push(CtlSource {
                 source: task.source.to_string(),
                 found: result.found.clone(),
-                error: error.or_else(|| late.then(|| "no answer".into())),
+                error: result.error.clone().or(late.then(|| "no answer".into())),
             });
         }
         known
@@ -168,17 +166,15 @@ impl SourceTask {
     /// The task of one source of peer addresses: a multicast group, or a child process that looks
     /// them up.  Serves queries until `socket` fails, then answers each with that error.
     async fn run(self: Arc<Self>, peers: Arc<Peers>, own: SocketAddr, socket: OwnedFd) {
-        let ended = match self.source {
+        let Err(e) = match self.source {
             Source::Multicast(group) => self.query_multicast(&peers, (group, own), socket).await,
             _ => self.query_child(socket).await,
         };
-        let Err(e) = ended;
+        let cause = reason(&e);
         loop {
-            let error = Some(format!(
-                "source failed: {}: restart dfsd to use it again",
-                reason(&e)
+            self.fail(format!(
+                "source failed: {cause}: restart dfsd to use it again"
             ));
-            self.result.send_modify(|result| result.error = error);
             self.requested.notified().await;
         }
     }
@@ -213,11 +209,13 @@ impl SourceTask {
     /// addresses separated by spaces.
     fn parse_line(&self, line: &str) {
         match line.strip_prefix('!') {
-            Some(cause) => self
-                .result
-                .send_modify(|result| result.error = Some(cause.into())),
+            Some(cause) => self.fail(cause.into()),
             None => self.publish(line.split(' ').filter_map(|addr| addr.parse().ok())),
         }
+    }
+
+    fn fail(&self, error: String) {
+        self.result.send_modify(|result| result.error = Some(error));
     }
 
     /// Reports a successful query.  An empty result keeps the previous addresses.
@@ -255,7 +253,7 @@ impl SourceTask {
                     sent_nonce = random_u64()?;
                     match send(true, sent_nonce).await {
                         Ok(_) => due = Some(Instant::now() + MULTICAST_WAIT),
-                        Err(e) => self.result.send_modify(|result| result.error = Some(reason(&e))),
+                        Err(e) => self.fail(reason(&e)),
                     }
                 }
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
@@ -304,8 +302,7 @@ fn encode_datagram(
     datagram.extend(ip.octets());
     datagram.push(is_query.into());
     datagram.extend(nonce.to_le_bytes());
-    let signature = key::sign(key, &datagram)?;
-    datagram.extend(signature);
+    datagram.extend(key::sign(key, &datagram)?);
     Ok(datagram)
 }
 
@@ -343,8 +340,8 @@ mod tests {
             ),
             ("0.0.0.0:7400", false, "0000000000000000000000000000000000"),
         ] {
-            let datagram =
-                encode_datagram(NodeId(3), addr.parse().unwrap(), is_query, 9, &pkcs8).unwrap();
+            let addr = addr.parse().unwrap();
+            let datagram = encode_datagram(NodeId(3), addr, is_query, 9, &pkcs8).unwrap();
             let (fields, signature) = datagram.split_at(43);
             let want = format!("64667364686572650300000000000000e81c{ip_and_kind}0900000000000000");
             assert_eq!(fields, parse_hex(&want).unwrap());

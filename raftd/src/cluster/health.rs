@@ -22,6 +22,7 @@
 //! An unhealthy node still stands for election if no voter is healthy, or if there is no leader: it
 //! may be the only node with the newest entries.
 
+use super::membership::POLL_INTERVAL;
 use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::capacity;
@@ -35,7 +36,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A committed entry must be flushed to the local log within this time.
 const FLUSH_LAG_MAX: Duration = Duration::from_secs(1);
 const HEALTHY_AFTER: Duration = Duration::from_secs(10);
@@ -84,8 +84,7 @@ impl FlushLag {
         if self.behind.is_none_or(|(index, _)| flushed >= index) {
             self.behind = (flushed < committed).then_some((committed, now));
         }
-        self.behind
-            .is_some_and(|(_, since)| now.duration_since(since) >= FLUSH_LAG_MAX)
+        matches!(self.behind, Some((_, since)) if now - since >= FLUSH_LAG_MAX)
     }
 }
 
@@ -140,10 +139,8 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
         }
         if logged != unknown && started.elapsed() > CONTACT_WARNING {
             let nodes: Vec<String> = unknown.iter().map(NodeId::to_string).collect();
-            log_info!(
-                "election: not voting before first contact with node {}",
-                nodes.join(", ")
-            );
+            let nodes = nodes.join(", ");
+            log_info!("election: not voting before first contact with node {nodes}");
             logged = unknown;
         }
         sleep(CONTACT_POLL).await;
@@ -185,10 +182,8 @@ async fn watch(consensus: &Consensus, health: &Health) {
             false => has_disk_pressure(consensus).then_some(DISK_PRESSURE),
         };
         *health.0.lock() = cause.filter(|cause| *cause != WITNESS);
-        let is_high_latency =
-            latency.is_high_latency(peers.has_high_latency(), frame::traffic(), now);
-        let cause =
-            cause.or(is_high_latency.then_some("network: high latency to the other voters"));
+        let is_distant = latency.is_high_latency(peers.has_high_latency(), frame::traffic(), now);
+        let cause = cause.or(is_distant.then_some("network: high latency to the other voters"));
         if cause.is_some() {
             unhealthy_at = Some(now);
         }
@@ -198,11 +193,8 @@ async fn watch(consensus: &Consensus, health: &Health) {
             last_leading = now;
         }
         // Not by `current_leader`, which names a dead leader until the next election.
-        let has_leader = consensus
-            .leases
-            .since_leader_contact()
-            .min(now - last_leading)
-            < LEADERLESS_AFTER;
+        let since_contact = consensus.leases.since_leader_contact();
+        let has_leader = since_contact.min(now - last_leading) < LEADERLESS_AFTER;
         // A rolled-back node always declines.  A node that has the missing entries must lead, even
         // if the election takes longer.
         let declines = is_rolled_back || is_unhealthy && has_leader && peers.has_healthy_voter();
@@ -217,9 +209,7 @@ async fn watch(consensus: &Consensus, health: &Health) {
             transferred_at = Some(now);
             consensus.transfer_leadership().await;
         }
-        diverged_at = diverged_at
-            .filter(|_| has_diverged)
-            .or(has_diverged.then_some(now));
+        diverged_at = has_diverged.then_some(diverged_at.unwrap_or(now));
         is_recomputed &= has_diverged;
         let is_due = diverged_at.is_some_and(|since| now.duration_since(since) >= RECOMPUTE_AFTER);
         if is_due && !is_recomputed && !raft.is_leader() {
@@ -276,8 +266,8 @@ pub async fn send_heartbeats(consensus: Consensus) {
 mod tests {
     use super::*;
 
-    /// The seconds in which a node with constantly high latency counts as far.
-    fn far_from(bytes_in_second: impl Fn(u64) -> u64) -> Vec<u64> {
+    /// The seconds in which a node with constantly high latency is reported as such.
+    fn high_seconds(bytes_in_second: impl Fn(u64) -> u64) -> Vec<u64> {
         let start = Instant::now();
         let (mut latency, mut traffic) = (Latency::new(0, start), 0);
         let is_high_latency = |second: &u64| {
@@ -289,10 +279,10 @@ mod tests {
 
     #[test]
     fn bulk_traffic_does_not_affect_latency_detection() {
-        assert_eq!(far_from(|_| 10_000), Vec::from_iter(5..20));
-        assert_eq!(far_from(|second| second % 2 * (1 << 20)), [0; 0]);
+        assert_eq!(high_seconds(|_| 10_000), Vec::from_iter(5..20));
+        assert_eq!(high_seconds(|second| second % 2 * (1 << 20)), [0; 0]);
         let later = |second| u64::from(second > 10) << 20;
-        assert_eq!(far_from(later), Vec::from_iter(5..20));
+        assert_eq!(high_seconds(later), Vec::from_iter(5..20));
     }
 
     #[test]

@@ -27,7 +27,7 @@
 //! A token is hexadecimal: `Token` in postcard, then its CRC-32C (4 bytes, little-endian).
 
 use super::admin;
-use super::membership::{self, own_addr};
+use super::membership::{commit, has_voter_slot, member_table, own_addr, TIMEOUT};
 use crate::env::clock::{now, timeout};
 use crate::env::net::TcpStream;
 use crate::env::random::random_u64;
@@ -43,7 +43,7 @@ use crate::store::read_error::fs_error;
 use crate::util::invalid;
 use common::conf::{is_cluster_name, parse_hex, Conf};
 use common::ctl::MemberRole;
-use common::fs::{FsError, NodeId, Time};
+use common::fs::{FsError, NodeId};
 use common::log::reason;
 use common::log_info;
 use ring::digest::{digest, SHA256};
@@ -52,7 +52,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a token is valid, in seconds.
 const LIFETIME: i64 = 3600;
@@ -127,8 +126,7 @@ pub fn init(
             conf.cluster
         ));
     }
-    let listen = conf.listen;
-    let addr = SocketAddr::new(addr.unwrap_or(listen.ip()), listen.port());
+    let addr = SocketAddr::new(addr.unwrap_or(conf.listen.ip()), conf.listen.port());
     if addr.ip().is_unspecified() {
         return Err(
             "address required: dfsctl init name address (where peers reach this node)".into(),
@@ -166,32 +164,20 @@ pub async fn create_token(
     if let Some(node) = lost.filter(|node| !me.store.known_peers().is_removed(*node)) {
         admin::remove(consensus, node).await?;
     }
-    let halves = [random_u64(), random_u64()];
-    let [Ok(one), Ok(other)] = halves else {
+    let (Ok(low), Ok(high)) = (random_u64(), random_u64()) else {
         return Err("token: cannot get random numbers".into());
     };
-    let mut secret = [0; 16];
-    secret[..8].copy_from_slice(&one.to_le_bytes());
-    secret[8..].copy_from_slice(&other.to_le_bytes());
-    let now = now();
-    let op = Op::AddToken {
-        token: sha256(&secret),
-        until: Time {
-            sec: now.sec.saturating_add(LIFETIME),
-            ..now
-        },
-    };
-    let invited = consensus.commit(op, TIMEOUT).await;
-    invited.map_err(|e| e.to_string())?;
+    let secret = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
+    let (token, mut until) = (sha256(&secret), now());
+    until.sec = until.sec.saturating_add(LIFETIME);
+    commit(consensus, Op::AddToken { token, until }).await?;
     let token = Token {
         secret,
         fingerprint: fingerprint(&me.key),
         addr,
         cluster: me.cluster.clone(),
     };
-    token
-        .encode()
-        .ok_or_else(|| "token: cannot encode it".into())
+    token.encode().ok_or("token: cannot encode it".into())
 }
 
 /// Serves the join request of a node that has connected from address `from`.  `proof` begins with
@@ -204,12 +190,7 @@ pub async fn admit(
     proof: [u8; 32],
     key: PublicKey,
 ) -> io::Result<()> {
-    let Conn {
-        mut reader,
-        mut writer,
-        store,
-        ..
-    } = conn;
+    let (mut reader, mut writer) = (conn.reader, conn.writer);
     reader.restrict();
     let frame = timeout(TIMEOUT, reader.read()).await?;
     let Some((id, PeerMsg::Join(request))) = frame? else {
@@ -217,7 +198,7 @@ pub async fn admit(
     };
     let secret = proof.first_chunk::<16>().copied().unwrap_or_default();
     let identity = Identity {
-        store: store.0,
+        store: conn.store.0,
         key: key.0,
         addr: SocketAddr::new(request.addr.unwrap_or(from), request.port),
     };
@@ -237,29 +218,24 @@ async fn add_member(
     identity: Identity,
     role: MemberRole,
 ) -> Result<Joined, Denied> {
-    if identity.store == 0
-        || !matches!(
-            role,
-            MemberRole::Voter | MemberRole::Learner | MemberRole::Witness
-        )
-    {
+    use MemberRole::{Learner, Voter, Witness};
+    if identity.store == 0 || !matches!(role, Voter | Learner | Witness) {
         return Err(Denied::Failed);
     }
     let token = sha256(secret);
     // Check locally first, so that an invalid token costs no log entry.
     let known = member::check_token(&consensus.store.meta().read(), &token, &identity, now());
     known.map_err(fs_error)?;
-    let members = member::list(&consensus.store.meta().read()).unwrap_or_default();
+    let members = member_table(consensus);
     // A node that repeats its request already has its voter slot.
     let is_known = members.iter().any(|(_, m)| m.identity.key == identity.key);
-    if role != MemberRole::Learner && !is_known && !membership::has_voter_slot(consensus) {
+    if role != Learner && !is_known && !has_voter_slot(consensus) {
         return Err(Denied::Full);
     }
     // An unreachable node would copy the file system and never become a voter.
-    match timeout(CONNECT_TIMEOUT, TcpStream::connect(identity.addr)).await {
-        Ok(Ok(_)) => {}
-        _ => return Err(Denied::Unreachable(identity.addr)),
-    }
+    let Ok(Ok(_)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(identity.addr)).await else {
+        return Err(Denied::Unreachable(identity.addr));
+    };
     let op = Op::Join {
         token,
         identity,
@@ -283,12 +259,10 @@ pub fn join_reply(
     consensus: &Consensus,
     matches: impl Fn(&Identity) -> bool,
 ) -> Result<Joined, FsError> {
-    let members = member::list(&consensus.store.meta().read()).map_err(|_| FsError::Io)?;
-    let own = members.iter().rev().find(|(_, m)| matches(&m.identity));
+    let table = member_table(consensus);
+    let own = table.iter().rev().find(|(_, m)| matches(&m.identity));
     let (node, own) = own.ok_or(FsError::Io)?;
-    let current = members
-        .iter()
-        .filter(|(_, m)| m.role != MemberRole::Removed);
+    let current = table.iter().filter(|(_, m)| m.role != MemberRole::Removed);
     Ok(Joined {
         node: *node,
         role: own.role,
@@ -304,7 +278,7 @@ pub async fn join(
     token: &str,
     role: MemberRole,
 ) -> Result<(), String> {
-    let me = &consensus.peers.me;
+    let store = &consensus.store;
     check_unused(consensus, conf)?;
     let token = Token::parse(token).ok_or("not a token, or an incomplete one")?;
 
@@ -320,22 +294,17 @@ pub async fn join(
     if role == MemberRole::Witness {
         check_witness(consensus, conf)?;
     }
-    let joined = request_join(consensus, conf, &token, role)
-        .await
-        .map_err(|e| {
-            let (addr, cause) = (token.addr, reason(&e));
-            format!("{addr}: {cause}")
-        })?;
-    let joined = joined.map_err(|e| e.to_string())?;
+    let reply = request_join(consensus, conf, &token, role).await;
+    let reply = reply.map_err(|e| format!("{}: {}", token.addr, reason(&e)))?;
+    let joined = reply.map_err(|e| e.to_string())?;
     let done = block_in_place(|| {
         for (node, identity) in &joined.members {
-            me.store.known_peers().pin_member(*node, identity)?;
+            store.known_peers().pin_member(*node, identity)?;
         }
         // Mark the resync first: a member with an empty log would initialize a new cluster.
-        me.store.begin_resync()?;
+        store.begin_resync()?;
         let is_witness = joined.role == MemberRole::Witness;
-        me.store
-            .set_cluster(&token.cluster, joined.node, is_witness)
+        store.set_cluster(&token.cluster, joined.node, is_witness)
     });
     done.map_err(|e| reason(&e))
 }
@@ -346,22 +315,17 @@ fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     if !conf.mounts.is_empty() {
         return Err("a witness has no file data to mount: remove the mounts from dfsd.conf".into());
     }
-    let free = consensus
-        .store
-        .data()
-        .free_space()
-        .map_err(|e| reason(&e))?;
+    let data = consensus.store.data();
+    let free = data.free_space().map_err(|e| reason(&e))?;
     let need = match conf.log_limit {
         0 => WITNESS_SPACE,
         limit => limit,
     };
-    match free.bytes < need {
-        true => Err(format!(
-            "a witness needs {} MB free for the log",
-            need >> 20
-        )),
-        false => Ok(()),
+    if free.bytes < need {
+        let megabytes = need >> 20;
+        return Err(format!("a witness needs {megabytes} MB free for the log"));
     }
+    Ok(())
 }
 
 /// Connects to the issuer of the token, checks its key, and asks it to add this node.
@@ -374,13 +338,9 @@ async fn request_join(
     let matches = |key: &PublicKey| fingerprint(key) == token.fingerprint;
     let me = &consensus.peers.me;
     let mut conn = handshake::join(me, &token.cluster, token.addr, matches, &token.secret).await?;
-    let listen = conf.listen;
-    let request = JoinReq {
-        addr: Some(listen.ip()).filter(|ip| !ip.is_unspecified()),
-        port: listen.port(),
-        role,
-    };
-    let msg = PeerMsg::Join(request);
+    let addr = Some(conf.listen.ip()).filter(|ip| !ip.is_unspecified());
+    let port = conf.listen.port();
+    let msg = PeerMsg::Join(JoinReq { addr, port, role });
     conn.writer.write(RequestId(1), msg).await?;
     match timeout(2 * TIMEOUT, conn.reader.read()).await?? {
         Some((_, PeerMsg::JoinRep(joined))) => Ok(joined),

@@ -55,8 +55,17 @@ pub fn has_voter_slot(consensus: &Consensus) -> bool {
 }
 
 /// The member table of the replicated state; empty if it cannot be read.
-pub(super) fn member_table(consensus: &Consensus) -> Vec<(NodeId, Member)> {
+pub fn member_table(consensus: &Consensus) -> Vec<(NodeId, Member)> {
     member::list(&consensus.store.meta().read()).unwrap_or_default()
+}
+
+pub(super) fn is_departing(member: &Member) -> bool {
+    matches!(member.role, MemberRole::Leaving | MemberRole::Removed)
+}
+
+/// Whether `other` is the entry under which the node of `member` rejoins with a new ID.
+pub(super) fn rejoins_as(member: &Member, other: &Member) -> bool {
+    other.identity.key == member.identity.key && !is_departing(other)
 }
 
 /// Whether a session of `node` holds locks.  Such a node must not be removed until its lease has
@@ -74,17 +83,12 @@ pub(super) fn is_member(m: &RaftMetrics<TypeConfig>, node: NodeId) -> bool {
     m.membership_config.nodes().any(|(id, _)| *id == node)
 }
 
-/// The last index that the leader knows to be in the log of `node`; 0 on a follower.
-fn matched(m: &RaftMetrics<TypeConfig>, node: NodeId) -> u64 {
-    let matched = m.replication.as_ref().and_then(|all| all.get(&node));
-    matched.copied().flatten().map_or(0, |id| id.index)
-}
-
 /// On the leader: whether `node` is up, is not receiving a snapshot, and has nearly the entire log,
 /// so that it can become a voter without delaying commits.
 pub fn is_caught_up(consensus: &Consensus, node: NodeId) -> bool {
     let m = consensus.metrics();
-    let matched = matched(&m, node);
+    let matched = m.replication.as_ref().and_then(|all| *all.get(&node)?);
+    let matched = matched.map_or(0, |id| id.index);
     let last = m.last_log_index.unwrap_or(0);
     let view = consensus.peers.view(node);
     let is_complete = view.is_some_and(|view| view.up && view.resync.is_none());
@@ -168,10 +172,8 @@ pub(super) async fn wait_until(is_done: impl Fn() -> bool) -> Result<(), String>
 /// Whether this node has asked to leave, and a committed membership no longer has it as a voter.
 pub fn has_left(consensus: &Consensus) -> bool {
     let node = consensus.id();
-    let own = member::get(&consensus.store.meta().read(), node)
-        .ok()
-        .flatten();
-    let leaves = own.is_some_and(|m| matches!(m.role, MemberRole::Leaving | MemberRole::Removed));
+    let own = member::get(&consensus.store.meta().read(), node);
+    let leaves = matches!(own, Ok(Some(member)) if is_departing(&member));
     let members = consensus.metrics().committed_membership_config;
     leaves && !members.voter_ids().any(|id| id == node)
 }

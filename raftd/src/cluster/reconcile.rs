@@ -19,8 +19,8 @@
 //! if a majority of the remaining ones is up.
 
 use super::membership::{
-    can_spare, change_membership, commit, has_locks, is_caught_up, is_member, is_voter,
-    member_table, next_cluster_version, own_addr, POLL_INTERVAL, TIMEOUT,
+    can_spare, change_membership, commit, has_locks, is_caught_up, is_departing, is_member,
+    is_voter, member_table, next_cluster_version, own_addr, rejoins_as, POLL_INTERVAL, TIMEOUT,
 };
 use super::replace;
 use crate::env::clock::{tick, timeout, Instant};
@@ -32,10 +32,11 @@ use crate::raft::Consensus;
 use crate::store::datadir::known_peers::StoreId;
 use crate::store::types::{PeerNode, TypeConfig};
 use common::conf::{Conf, VOTERS_MAX};
-use common::ctl::MemberRole;
+use common::ctl::MemberRole::{self, Learner, Leaving, Removed, Voter, Witness};
 use common::fs::NodeId;
 use common::{log_debug, log_info, log_warn};
-use openraft::{ChangeMembers, RaftMetrics};
+use openraft::ChangeMembers::{AddVoterIds, RemoveNodes, RemoveVoters};
+use openraft::RaftMetrics;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -67,11 +68,8 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
             }
             continue;
         }
-        if !has_work(&consensus, my_addr) {
-            continue;
-        }
         // A new leader may not yet have applied the latest changes to the member table.
-        if consensus.sync(TIMEOUT).await.is_err() {
+        if !has_work(&consensus, my_addr) || consensus.sync(TIMEOUT).await.is_err() {
             continue;
         }
         let cause = match timeout(TIMEOUT, step(&consensus, my_addr)).await {
@@ -117,12 +115,9 @@ async fn introduce_replaced(
 ) -> Result<(), String> {
     let returned = || {
         let mut returned = outdated_identities(consensus, my_addr, &member_table(consensus));
-        let lost = replace::unfinished(consensus);
-        let is_awaited = |node| {
-            let mut lost = lost.iter().map(|(_, lost)| lost);
-            lost.any(|lost| lost.node == node && lost.step == ReplaceStep::Joining)
-        };
-        returned.retain(|(node, _)| is_awaited(*node));
+        let mut awaited = replace::unfinished(consensus);
+        awaited.retain(|(_, lost)| lost.step == ReplaceStep::Joining);
+        returned.retain(|(node, _)| awaited.iter().any(|(_, lost)| lost.node == *node));
         returned
     };
     if replace::unfinished(consensus).is_empty() || returned().is_empty() {
@@ -142,15 +137,11 @@ async fn introduce_replaced(
 fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
     let table = member_table(consensus);
     let m = consensus.metrics();
-    let is_in_effect = |(node, member): &(NodeId, Member)| {
-        let is_member = is_member(&m, *node);
-        let is_voter = is_voter(&m, *node);
-        match member.role {
-            MemberRole::Removed => !is_member,
-            MemberRole::Leaving => false,
-            MemberRole::Learner => is_member && !is_voter,
-            MemberRole::Voter | MemberRole::Witness => is_voter,
-        }
+    let is_in_effect = |(node, member): &(NodeId, Member)| match member.role {
+        Removed => !is_member(&m, *node),
+        Leaving => false,
+        Learner => is_member(&m, *node) && !is_voter(&m, *node),
+        Voter | Witness => is_voter(&m, *node),
     };
     m.membership_config.get_joint_config().len() > 1
         || consensus.store.lost_peers().is_some()
@@ -169,7 +160,7 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
     let config = consensus.metrics().membership_config;
     if config.get_joint_config().len() > 1 {
         // The previous leader failed during joint consensus; an empty change completes it.
-        return change_membership(consensus, ChangeMembers::AddVoterIds([].into()), true).await;
+        return change_membership(consensus, AddVoterIds([].into()), true).await;
     }
     if let Some(version) = next_cluster_version(consensus, None) {
         commit(consensus, Op::SetClusterVersion(version)).await?;
@@ -179,7 +170,8 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
         return commit_recovery(consensus, &lost).await;
     }
     for (node, store) in replace::lost_logs(consensus) {
-        replace::begin(consensus, node, store).await?;
+        let step = ReplaceStep::Leaving;
+        commit(consensus, Op::ReplaceStore { node, store, step }).await?;
     }
     let replaced = replace::unfinished(consensus);
     // An error for one node must not delay the other nodes.
@@ -188,24 +180,19 @@ async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), 
         done = replace::advance(consensus, *store, *lost).await.and(done);
     }
     for (node, identity) in outdated_identities(consensus, my_addr, &member_table(consensus)) {
-        done = commit(consensus, Op::UpdateMember { node, identity })
-            .await
-            .and(done);
+        let op = Op::UpdateMember { node, identity };
+        done = commit(consensus, op).await.and(done);
     }
     let table = member_table(consensus);
-    for (node, member) in &table {
-        let (node, member) = (*node, *member);
+    for &(node, member) in &table {
         let is_replaced = replaced.iter().any(|(_, lost)| lost.node == node);
         // A rejoining node keeps its old ID until it is up under the new one.
-        let is_awaited = member.role == MemberRole::Leaving
+        let is_awaited = member.role == Leaving
             && table.iter().any(|(next, other)| {
-                let is_same_node = other.identity.key == member.identity.key && *next != node;
                 let is_up = consensus.peers.view(*next).is_some_and(|view| view.up);
-                is_same_node
-                    && !is_up
-                    && !matches!(other.role, MemberRole::Leaving | MemberRole::Removed)
+                *next != node && rejoins_as(&member, other) && !is_up
             });
-        if !is_awaited && (!is_replaced || member.role == MemberRole::Leaving) {
+        if !is_awaited && (!is_replaced || member.role == Leaving) {
             done = converge(consensus, node, member.role).await.and(done);
         }
     }
@@ -229,8 +216,7 @@ async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> R
         store.trigger_checkpoint();
         checkpoints.changed().await.map_err(|e| e.to_string())?;
     }
-    let ended = block_in_place(|| consensus.store.end_recovery());
-    ended.map_err(|e| e.to_string())
+    block_in_place(|| store.end_recovery()).map_err(|e| e.to_string())
 }
 
 /// On the leader: takes one step to give `node` in the Raft membership the `role` that the member
@@ -239,11 +225,9 @@ async fn commit_recovery(consensus: &Consensus, lost: &[(NodeId, StoreId)]) -> R
 /// locks have expired.  A leader that must lose its vote transfers leadership first.
 async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Result<(), String> {
     let m = consensus.metrics();
-    let members = &m.membership_config;
-    let is_voter = is_voter(&m, node);
-    let is_member = is_member(&m, node);
+    let (is_voter, is_member) = (is_voter(&m, node), is_member(&m, node));
     match role {
-        MemberRole::Leaving | MemberRole::Removed | MemberRole::Learner if is_voter => {
+        Leaving | Removed | Learner if is_voter => {
             if !can_spare(consensus, node) {
                 return Err(format!("node {node}: keeps its vote: needed for a quorum"));
             }
@@ -251,36 +235,34 @@ async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Resu
                 consensus.transfer_leadership().await;
                 return Ok(());
             }
-            change_membership(consensus, ChangeMembers::RemoveVoters([node].into()), true).await?;
+            change_membership(consensus, RemoveVoters([node].into()), true).await?;
             log_info!("node {node}: no longer a voter");
         }
-        MemberRole::Leaving | MemberRole::Removed
-            if is_member && !knows_removal(consensus, &m, node) => {}
-        MemberRole::Leaving | MemberRole::Removed if is_member => {
-            change_membership(consensus, ChangeMembers::RemoveNodes([node].into()), false).await?;
+        Leaving | Removed if is_member && !knows_removal(consensus, &m, node) => {}
+        Leaving | Removed if is_member => {
+            change_membership(consensus, RemoveNodes([node].into()), false).await?;
         }
-        MemberRole::Leaving if has_locks(consensus, node) => {
+        Leaving if has_locks(consensus, node) => {
             return Err(format!("node {node}: waiting for its locks to expire"));
         }
-        MemberRole::Leaving => {
-            let role = MemberRole::Removed;
+        Leaving => {
+            let role = Removed;
             commit(consensus, Op::SetRole { node, role }).await?;
             log_info!("node {node}: has left");
         }
-        MemberRole::Removed => {}
-        MemberRole::Voter | MemberRole::Witness | MemberRole::Learner if !is_member => {
+        Removed => {}
+        Voter | Witness | Learner if !is_member => {
             let added = consensus.raft.add_learner(node, PeerNode, false).await;
             added.map_err(|e| e.to_string())?;
         }
-        MemberRole::Voter | MemberRole::Witness if !is_voter => {
-            let has_slot = members.voter_ids().count() < VOTERS_MAX;
+        Voter | Witness if !is_voter => {
+            let has_slot = m.membership_config.voter_ids().count() < VOTERS_MAX;
             if has_slot && is_caught_up(consensus, node) {
-                change_membership(consensus, ChangeMembers::AddVoterIds([node].into()), false)
-                    .await?;
+                change_membership(consensus, AddVoterIds([node].into()), false).await?;
                 log_info!("node {node}: promoted to voter");
             }
         }
-        MemberRole::Voter | MemberRole::Witness | MemberRole::Learner => {}
+        Voter | Witness | Learner => {}
     }
     Ok(())
 }
@@ -300,25 +282,24 @@ fn outdated_identities(
     my_addr: Option<SocketAddr>,
     table: &[(NodeId, Member)],
 ) -> Vec<(NodeId, Identity)> {
-    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
+    let (peers, pins) = (&consensus.peers, consensus.store.known_peers());
     let members = consensus.metrics().membership_config;
     let nodes = peers.nodes();
     let update = |node: NodeId| {
-        let is_me = node == peers.me.node;
         let known = table.iter().find(|(id, _)| *id == node);
-        if known.is_some_and(|(_, m)| matches!(m.role, MemberRole::Leaving | MemberRole::Removed)) {
+        if known.is_some_and(|(_, m)| is_departing(m)) {
             return None;
         }
         let known = known.map(|(_, member)| member.identity);
         if known.is_none() && !members.voter_ids().any(|id| id == node) {
             return None;
         }
-        let (addr, store, key) = match is_me {
+        let (addr, store, key) = match node == peers.me.node {
             true => (my_addr?, consensus.store.id(), peers.me.key),
             false => (
                 nodes.get(&node)?.0,
-                known_peers.store_of(node)?,
-                known_peers.key_of(node)?,
+                pins.store_of(node)?,
+                pins.key_of(node)?,
             ),
         };
         let identity = Identity {

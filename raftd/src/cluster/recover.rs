@@ -31,14 +31,13 @@ const CONTACT_TIME: Duration = Duration::from_secs(4);
 /// is the only member from its next start.  `cluster` must repeat the cluster's name.  Fails if the
 /// local copy is incomplete, if a majority is up, or if a live peer has a newer log.
 pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> Result<(), String> {
-    let (me, peers) = (&consensus.peers.me, &consensus.peers);
+    let (me, peers, store) = (&consensus.peers.me, &consensus.peers, &consensus.store);
     if me.node == NO_NODE_ID || cluster != me.cluster {
         return Err("not the name of this cluster".into());
     }
-    if consensus.store.is_witness() {
+    if store.is_witness() {
         return Err("a witness has no file data: recover on another node".into());
     }
-    let store = &consensus.store;
     if !store.is_resyncing() && store.resync_upto() > 0 {
         // A snapshot transfer (resync) counts as complete only after a checkpoint.
         store.trigger_checkpoint();
@@ -47,8 +46,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     if store.is_resyncing() || store.resync_upto() > 0 {
         return Err("this node's copy is incomplete: see \"Salvage\" in dfsd(8)".into());
     }
-    let m = consensus.metrics();
-    let members = &m.membership_config;
+    let members = consensus.metrics().membership_config;
     if members.voter_ids().all(|id| id == me.node) {
         return Err("this node is the only voter: nothing to recover".into());
     }
@@ -58,22 +56,20 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
         let is_complete = |p: PeerView| p.up && p.resync.is_none();
         *id == me.node || peers.view(*id).is_some_and(is_complete)
     };
-    let expels = |id: &&NodeId| **id != me.node && peers.reports_removal(**id);
-    if let Some((node, _)) = members.nodes().find(|(id, _)| expels(id)) {
+    let mut others: Vec<NodeId> = members.nodes().map(|(id, _)| *id).collect();
+    others.retain(|id| *id != me.node);
+    if let Some(node) = others.iter().find(|id| peers.reports_removal(**id)) {
         return Err(format!(
             "node {node}: reports that this node is no member any more: join again"
         ));
     }
-    let voters: Vec<NodeId> = members.voter_ids().collect();
-    if 2 * voters.iter().filter(|id| is_up(id)).count() > voters.len() {
+    if 2 * members.voter_ids().filter(is_up).count() > members.voter_ids().count() {
         return Err("a majority is up: use dfsctl remove, or stop those nodes first".into());
     }
-    let all: Vec<NodeId> = members.nodes().map(|(id, _)| *id).collect();
-    check_log_is_newest(consensus, &all).await?;
-    let mut lost = consensus.store.known_peers().all();
+    check_log_is_newest(consensus, &others).await?;
+    let mut lost = store.known_peers().all();
     lost.retain(|(node, _)| *node != me.node);
-    let marked = block_in_place(|| consensus.store.force_single_node(&lost));
-    marked.map_err(|e| e.to_string())
+    block_in_place(|| store.force_single_node(&lost)).map_err(|e| e.to_string())
 }
 
 /// Fails if one of `nodes` is up and has a newer log than this node.  It asks with a pre-vote
@@ -92,7 +88,7 @@ async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<
         transfer: false,
     };
     let order = |id: Option<LogId>| id.map(|id| (id.term, id.index));
-    for node in nodes.iter().filter(|id| **id != peers.me.node) {
+    for node in nodes {
         let is_complete = |p: PeerView| p.up && !p.is_witness && p.resync.is_none();
         if !peers.view(*node).is_some_and(is_complete) {
             continue;

@@ -25,7 +25,9 @@
 //!
 //! The leader takes the steps, from reconcile.rs.
 
-use super::membership::{self, change_membership, commit, is_member, is_voter, TIMEOUT};
+use super::membership::{
+    self, change_membership, commit, is_member, is_voter, POLL_INTERVAL, TIMEOUT,
+};
 use crate::env::clock::{sleep, Instant};
 use crate::fs::member;
 use crate::fs::op::{Op, ReplaceStep};
@@ -36,10 +38,7 @@ use common::conf::Conf;
 use common::ctl::{CtlResult, MemberRole};
 use common::fs::{FsError, NodeId};
 use common::log_info;
-use openraft::ChangeMembers;
-use std::time::Duration;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+use openraft::ChangeMembers::{AddVoterIds, RemoveNodes, RemoveVoters};
 
 /// The nodes that have lost their data directory and are not yet members again, each with the ID of
 /// the lost directory.
@@ -60,13 +59,6 @@ pub fn lost_logs(consensus: &Consensus) -> Vec<(NodeId, u64)> {
     nodes.into_iter().filter_map(store).collect()
 }
 
-/// Commits the first step in replacing `node`, which has lost the data directory with ID `store`:
-/// it must leave the Raft membership before it joins again.
-pub async fn begin(consensus: &Consensus, node: NodeId, store: u64) -> Result<(), String> {
-    let step = ReplaceStep::Leaving;
-    commit(consensus, Op::ReplaceStore { node, store, step }).await
-}
-
 /// On the leader: takes the next step in replacing the lost data directory `store` of `node`.  The
 /// node has forgotten its log and vote, so it is first removed from Raft (Leaving), then added as a
 /// learner and promoted once caught up (Joining), which completes it (Member).  If the old node
@@ -81,16 +73,11 @@ pub async fn advance(
     let is_up = consensus.peers.view(node).is_some_and(|view| view.up);
     let member = member::get(&consensus.store.meta().read(), node);
     let is_learner = matches!(member, Ok(Some(m)) if m.role == MemberRole::Learner);
-    let next = match step {
+    let change = |change| change_membership(consensus, change, false);
+    let step = match step {
         ReplaceStep::Leaving if is_up && is_voter => ReplaceStep::Alive,
-        ReplaceStep::Leaving if is_voter => {
-            return change_membership(consensus, ChangeMembers::RemoveVoters([node].into()), false)
-                .await;
-        }
-        ReplaceStep::Leaving if is_member => {
-            return change_membership(consensus, ChangeMembers::RemoveNodes([node].into()), false)
-                .await;
-        }
+        ReplaceStep::Leaving if is_voter => return change(RemoveVoters([node].into())).await,
+        ReplaceStep::Leaving if is_member => return change(RemoveNodes([node].into())).await,
         ReplaceStep::Leaving if membership::has_locks(consensus, node) => {
             return Err(format!("node {node}: waiting for its locks to expire"));
         }
@@ -102,19 +89,11 @@ pub async fn advance(
         }
         ReplaceStep::Joining if !membership::is_caught_up(consensus, node) => return Ok(()),
         ReplaceStep::Joining if is_learner => ReplaceStep::Member,
-        ReplaceStep::Joining => {
-            return change_membership(consensus, ChangeMembers::AddVoterIds([node].into()), false)
-                .await;
-        }
+        ReplaceStep::Joining => return change(AddVoterIds([node].into())).await,
         ReplaceStep::Member | ReplaceStep::Alive => return Ok(()),
     };
-    let op = Op::ReplaceStore {
-        node,
-        store,
-        step: next,
-    };
-    commit(consensus, op).await?;
-    match next {
+    commit(consensus, Op::ReplaceStore { node, store, step }).await?;
+    match step {
         ReplaceStep::Member => log_info!("node {node}: replacement complete"),
         ReplaceStep::Alive => log_info!("node {node}: is up: replacement cancelled"),
         _ => log_info!("node {node}: ready for replacement: start it with an empty data directory"),
@@ -141,9 +120,7 @@ pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlRes
         return CtlResult::NotInConf;
     }
     let is_member = is_member(&consensus.metrics(), node);
-    let is_begun = unfinished(consensus)
-        .iter()
-        .any(|(_, lost)| lost.node == node);
+    let is_begun = unfinished(consensus).iter().any(|(_, r)| r.node == node);
     let store = match peers.me.store.known_peers().store_of(node) {
         Some(store) if is_member || is_begun => store.0,
         // The old store is already retired, so the node can join.
@@ -151,23 +128,20 @@ pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlRes
         None if is_member => return CtlResult::UnknownPeer,
         _ => return CtlResult::NoSuchNode,
     };
-    let step = || {
+    let current_step = || {
         let lost = replace::list(&consensus.store.meta().read()).unwrap_or_default();
         let found = lost.into_iter().find(|(lost, _)| *lost == store);
         found.map(|(_, lost)| lost.step)
     };
-    if step().is_none() {
-        let op = Op::ReplaceStore {
-            node,
-            store,
-            step: ReplaceStep::Leaving,
-        };
+    if current_step().is_none() {
+        let step = ReplaceStep::Leaving;
+        let op = Op::ReplaceStore { node, store, step };
         if let Err(e) = consensus.commit(op, TIMEOUT).await {
             return CtlResult::Refused(e);
         }
     }
     loop {
-        match step() {
+        match current_step() {
             // Long enough for the lock lease of the lost node to expire.
             Some(ReplaceStep::Leaving) if Instant::now() < deadline + TIMEOUT => {
                 sleep(POLL_INTERVAL).await

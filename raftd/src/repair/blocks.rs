@@ -21,7 +21,7 @@
 //! must match it.
 
 use super::applied::{applied_index, is_replaying, wait_applied, wait_replayed};
-use super::fetch::request;
+use super::fetch::{no_source, request};
 use super::source;
 use crate::env::clock::{sleep, timeout_at};
 use crate::env::file::is_unreadable;
@@ -55,16 +55,14 @@ pub fn mismatches(store: &Store, (ino, extent): ExtentId, bytes: &io::Result<Vec
     };
     let count = (bytes.len() as u64).div_ceil(BLOCK);
     let recorded = store.checksums(ino, extent * EXTENT_BYTES / BLOCK, count);
-    let mut blocks = bytes
-        .chunks(BLOCK as usize)
-        .zip(recorded.unwrap_or_default());
+    let recorded = recorded.unwrap_or_default();
+    let mut blocks = bytes.chunks(BLOCK as usize).zip(recorded);
     blocks.any(|(block, recorded)| recorded != UNVERIFIED && !verify_blocks(block, &[recorded]))
 }
 
 /// Whether an extent (1 MiB of a file) is certainly corrupt on the disk.  Pauses apply, so that no
 /// write is half done.  False if that fails, or while file data and checksums need not agree.
-pub fn is_corrupt(store: &Store, at: ExtentId) -> bool {
-    let (ino, extent) = at;
+pub fn is_corrupt(store: &Store, at @ (ino, extent): ExtentId) -> bool {
     let between = store.between_entries_blocking();
     if between.is_none() || store.is_witness() || store.is_resyncing() || is_replaying(store) {
         return false;
@@ -165,10 +163,8 @@ fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
         let begin = n as u64 * BLOCK;
         let (at, size) = (extent * EXTENT_BYTES + begin, BLOCK as usize);
         // Check the page cache too: readers get its copy, which may differ from the disk's.
-        let (disk, memory) = (
-            store.data().read_direct(ino, at, size),
-            store.data().read(ino, at, size),
-        );
+        let disk = store.data().read_direct(ino, at, size);
+        let memory = store.data().read(ino, at, size);
         let rest = (u64::from(len) - begin).min(BLOCK) as usize;
         // Readers treat a backing file that is too short as corrupt, even where it had zeros.
         let memory = memory.ok().filter(|memory| memory.len() >= rest);
@@ -247,15 +243,14 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
             return outcome;
         }
     }
-    let wanted = ExtentRequest {
+    let extents = vec![ExtentRequest {
         ino,
         extent,
         len: local.len,
         sums: local.hashes.clone(),
-    };
-    let extents = vec![wanted];
+    }];
     let fetch = Fetch { after, extents };
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "no peer has a copy");
+    let mut last = no_source();
     for node in consensus.peers.sources() {
         let blocks = match request(consensus, node, PeerMsg::Fetch(fetch.clone())).await {
             Ok(PeerMsg::FetchRep(blocks)) => blocks,
@@ -295,10 +290,9 @@ fn write_blocks(
         return Ok(RepairOutcome::Retry);
     }
     let mut rest = blocks.bytes.bytes()?;
-    let states = blocks
-        .states
-        .first()
-        .ok_or(invalid("reply has no blocks"))?;
+    let Some(states) = blocks.states.first() else {
+        return Err(invalid("reply has no blocks"));
+    };
     if states.len() != local.recorded.len() {
         return Err(invalid("reply is too short"));
     }
@@ -319,14 +313,8 @@ fn write_blocks(
             is_complete = false;
             continue;
         }
-        let (at, number) = (
-            extent * EXTENT_BYTES + begin,
-            extent * EXTENT_BYTES / BLOCK + n as u64,
-        );
-        let own = || {
-            data.read_direct(ino, at, size)
-                .map(|own| block_checksum(&own))
-        };
+        let at = extent * EXTENT_BYTES + begin;
+        let own = || io::Result::Ok(block_checksum(&data.read_direct(ino, at, size)?));
         let is_own = match state {
             // The peer's block is corrupt, but its recorded checksum confirms the local block.
             Block::Corrupt(was) if *was > UNVERIFIED && own().is_ok_and(|own| own == *was) => true,
@@ -343,7 +331,7 @@ fn write_blocks(
             Block::Zeros | Block::Included => false,
         };
         if is_own {
-            store.set_checksums(ino, number, &[own()?])?;
+            store.set_checksums(ino, at / BLOCK, &[own()?])?;
             is_repaired |= *recorded != UNVERIFIED;
             continue;
         }
@@ -360,7 +348,7 @@ fn write_blocks(
         if size < BLOCK as usize {
             data.shorten(ino, at + size as u64)?;
         }
-        store.set_checksums(ino, number, &[block_checksum(&received)])?;
+        store.set_checksums(ino, at / BLOCK, &[block_checksum(&received)])?;
         is_repaired = true;
     }
     if let Some(cause) = failed {

@@ -42,19 +42,14 @@ pub async fn watch_peers(consensus: Consensus) {
         let is_reference = consensus.raft.is_leader() && !peers.has_diverged();
         let mut differing = peers.diverged_peers().into_iter().filter(|_| is_reference);
         let now = Instant::now();
-        diverged = differing
-            .find(|node| can_spare(&consensus, *node))
-            .map(|node| {
-                let since = diverged.filter(|(known, _)| *known == node);
-                since.unwrap_or((node, now))
-            });
+        let found = differing.find(|node| can_spare(&consensus, *node));
+        let unchanged = diverged.filter(|(node, _)| Some(*node) == found);
+        diverged = unchanged.or(found.map(|node| (node, now)));
         let Some((node, since)) = diverged else {
             continue;
         };
-        let is_new = requested
-            .get(&node)
-            .is_none_or(|at| now.duration_since(*at) >= REQUEST_INTERVAL);
-        if !is_new || now.duration_since(since) < REQUEST_AFTER {
+        let is_recent = |at: &Instant| now - *at < REQUEST_INTERVAL;
+        if requested.get(&node).is_some_and(is_recent) || now - since < REQUEST_AFTER {
             continue;
         }
         let vote = consensus.metrics().vote.into();

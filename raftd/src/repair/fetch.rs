@@ -22,8 +22,12 @@ use common::fs::NodeId;
 use std::io;
 use std::time::Duration;
 
-pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const RETRY: Duration = Duration::from_secs(1);
+
+pub(super) fn no_source() -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, "no peer has a copy")
+}
 
 /// Sends a request on the link for bulk data, and waits for the reply.
 pub async fn request(consensus: &Consensus, node: NodeId, msg: PeerMsg) -> io::Result<PeerMsg> {
@@ -43,18 +47,13 @@ pub(super) async fn fetch_blocks(
     loop {
         let sources = consensus.peers.sources();
         if let Some(node) = sources.get(attempt % sources.len().max(1)) {
-            if let Ok(PeerMsg::FetchRep(blocks)) =
-                request(consensus, *node, PeerMsg::Fetch(fetch.clone())).await
-            {
+            let reply = request(consensus, *node, PeerMsg::Fetch(fetch.clone())).await;
+            if let Ok(PeerMsg::FetchRep(blocks)) = reply {
                 // Another peer may have intact copies.  A reply with unverified blocks does not
                 // count as a try: after a crash, that peer soon verifies them.
-                let mut states = blocks.states.iter().flatten();
-                tried += usize::from(!states.any(|state| *state == Block::Corrupt(UNVERIFIED)));
-                let is_intact = blocks
-                    .states
-                    .iter()
-                    .flatten()
-                    .all(|state| !matches!(state, Block::Corrupt(_)));
+                let states = || blocks.states.iter().flatten();
+                tried += usize::from(!states().any(|state| *state == Block::Corrupt(UNVERIFIED)));
+                let is_intact = !states().any(|state| matches!(state, Block::Corrupt(_)));
                 if is_intact || tried >= 2 * sources.len() {
                     return blocks;
                 }

@@ -35,7 +35,7 @@
 //! If that is not enough the resync starts over, with less to fetch.
 
 use super::divergence::wait_diverged;
-use super::fetch::{request, RETRY};
+use super::fetch::{no_source, request, RETRY};
 use super::resync_data::{DataTransfer, Progress, BATCH_BYTES};
 use super::source::unpack;
 use crate::cluster::membership::can_spare;
@@ -61,21 +61,19 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// raftd was started so marked, it does the transfer, or first gets a new node ID if the Raft log
 /// was lost.
 pub async fn watch(consensus: &Consensus, progress: &Progress) {
-    match consensus.store.is_resyncing() {
-        true => match consensus.store.rejoin_id() {
+    if consensus.store.is_resyncing() {
+        return match consensus.store.rejoin_id() {
             Some(store) => rejoin(consensus, store.0).await,
             None => resync(consensus, progress).await,
-        },
-        false => {
-            let cause = tokio::select! {
-                () = wait_log_gone(consensus) => "log: the missing entries were compacted",
-                () = wait_corrupt(consensus) => "metadata: corrupt on disk",
-                () = wait_diverged(consensus) => "state: diverged from the majority",
-            };
-            log_warnx!("{cause}: starting a resync");
-            retry(|| consensus.store.begin_resync()).await;
-        }
+        };
     }
+    let cause = tokio::select! {
+        () = wait_log_gone(consensus) => "log: the missing entries were compacted",
+        () = wait_corrupt(consensus) => "metadata: corrupt on disk",
+        () = wait_diverged(consensus) => "state: diverged from the majority",
+    };
+    log_warnx!("{cause}: starting a resync");
+    retry(|| consensus.store.begin_resync()).await;
 }
 
 /// Returns when the leader has compacted entries that this node lacks, and a peer can serve a
@@ -120,15 +118,14 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
             Ok(new) => DataTransfer::new(consensus, progress, new).run().await,
             Err(e) => Err(e),
         };
-        let e = match result {
+        let cause = match result {
             Ok(upto) => break upto,
-            Err(e) => e,
+            Err(e) => e.to_string(),
         };
         // Ask the peers to retain their entire log again; the pause lets them learn of that.
         consensus.peers.set_resync_index(0);
         attempt += 1;
         pause = PAUSE_MAX.min(2 * pause);
-        let cause = e.to_string();
         if cause != logged {
             log_warnx!("resync: {cause}");
             logged = cause;
@@ -146,12 +143,8 @@ async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<
     let mut sources = consensus.peers.sources();
     let leader = consensus.metrics().current_leader;
     sources.sort_by_key(|node| Some(*node) != leader);
-    let Some(node) = sources.get(attempt % sources.len().max(1)).copied() else {
-        return Err(io::Error::new(
-            io::ErrorKind::NotFound,
-            "no peer has a copy",
-        ));
-    };
+    let node = sources.get(attempt % sources.len().max(1));
+    let node = *node.ok_or_else(no_source)?;
     let new = block_in_place(|| consensus.store.new_meta()).map_err(io::Error::other)?;
     let (mut snapshot, mut from, mut tries) = (None, Vec::new(), 0);
     let (mut parts, mut bytes) = (Vec::<Bytes>::new(), 0);
@@ -163,9 +156,8 @@ async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<
         let part = match request(consensus, node, msg).await {
             Ok(PeerMsg::SnapshotRep(part)) => part,
             Ok(_) => {
-                return Err(io::Error::other(format!(
-                    "node {node}: busy serving another resync"
-                )))
+                let cause = format!("node {node}: busy serving another resync");
+                return Err(io::Error::other(cause));
             }
             // The peer keeps the snapshot open for longer than a reconnection takes.
             Err(_) if tries < TRIES => {

@@ -38,7 +38,7 @@ use common::{fatal, log_warn, log_warnx};
 use futures_util::stream::FuturesOrdered;
 use futures_util::StreamExt;
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -71,7 +71,7 @@ pub struct Progress {
 
 impl Progress {
     pub fn show(&self, node: NodeId, seconds: u64) -> CtlSync {
-        let at = |n: &AtomicU64| n.load(Ordering::Relaxed);
+        let at = |n: &AtomicU64| n.load(Relaxed);
         CtlSync {
             node,
             files: at(&self.files),
@@ -85,16 +85,14 @@ impl Progress {
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = |n: &AtomicU64| n.load(Ordering::Relaxed);
+        let at = |n: &AtomicU64| n.load(Relaxed);
         let mib = |blocks: &AtomicU64| at(blocks).saturating_mul(BLOCK) >> 20;
+        let (files, done, total) = (at(&self.files), mib(&self.blocks), mib(&self.all_blocks));
         match at(&self.all_files) {
             0 => f.write_str("resync: copying metadata"),
             all => write!(
                 f,
-                "resync: copying: {} of {all} files, {} of {} MB",
-                at(&self.files),
-                mib(&self.blocks),
-                mib(&self.all_blocks)
+                "resync: copying: {files} of {all} files, {done} of {total} MB"
             ),
         }
     }
@@ -182,12 +180,10 @@ impl<'a> DataTransfer<'a> {
             return Ok(self.upto);
         }
         let totals = superblock::load(&self.new.read()).map_err(io::Error::other)?;
-        let progress = self.progress;
-        let set = |n: &AtomicU64, to| n.store(to, Ordering::Relaxed);
-        set(&progress.files, 0);
-        set(&progress.blocks, 0);
-        set(&progress.all_files, totals.used_inodes);
-        set(&progress.all_blocks, totals.used_blocks);
+        self.progress.files.store(0, Relaxed);
+        self.progress.blocks.store(0, Relaxed);
+        self.progress.all_files.store(totals.used_inodes, Relaxed);
+        self.progress.all_blocks.store(totals.used_blocks, Relaxed);
         block_in_place(|| self.free_space())?;
         let mut in_flight = FuturesOrdered::new();
         loop {
@@ -198,10 +194,7 @@ impl<'a> DataTransfer<'a> {
                 }
                 let fetch = Fetch {
                     after: self.snapshot_index,
-                    extents: requested
-                        .iter()
-                        .map(|requested| requested.extent.clone())
-                        .collect(),
+                    extents: requested.iter().map(|r| r.extent.clone()).collect(),
                 };
                 self.requests += 1;
                 let (consensus, attempt) = (self.consensus, self.requests);
@@ -209,15 +202,13 @@ impl<'a> DataTransfer<'a> {
                     (requested, fetch_blocks(consensus, attempt, fetch).await)
                 });
             }
-            match in_flight.next().await {
-                Some((requested, blocks)) => {
-                    let started = Instant::now();
-                    block_in_place(|| self.store_blocks(&requested, &blocks))?;
-                    if self.is_busy() {
-                        sleep(PAUSE * started.elapsed().as_millis() as u32).await;
-                    }
-                }
-                None => break,
+            let Some((requested, blocks)) = in_flight.next().await else {
+                break;
+            };
+            let started = Instant::now();
+            block_in_place(|| self.store_blocks(&requested, &blocks))?;
+            if self.is_busy() {
+                sleep(PAUSE * started.elapsed().as_millis() as u32).await;
             }
             if self.consensus.peers.compaction_index() > self.snapshot_index {
                 return Err(io::Error::other(
@@ -227,7 +218,7 @@ impl<'a> DataTransfer<'a> {
         }
         block_in_place(|| {
             self.sync();
-            self.commit_checksums()
+            self.commit_checksums(0)
         })?;
         Ok(self.upto)
     }
@@ -280,7 +271,7 @@ impl<'a> DataTransfer<'a> {
                 extent.filter(|(extent, _)| extent.saturating_mul(EXTENT_BYTES) < file.size);
             let Some((extent, bitmap)) = extent else {
                 self.punch_hole(&file, file.size)?;
-                self.progress.files.fetch_add(1, Ordering::Relaxed);
+                self.progress.files.fetch_add(1, Relaxed);
                 continue;
             };
             let offset = extent * EXTENT_BYTES;
@@ -290,7 +281,7 @@ impl<'a> DataTransfer<'a> {
                 break;
             }
             self.punch_hole(&file, offset)?;
-            let (checksums, own) = match file.exists {
+            let (sums, own) = match file.exists {
                 true => self.read_local(file.ino, offset, len),
                 false => Default::default(),
             };
@@ -299,7 +290,7 @@ impl<'a> DataTransfer<'a> {
                     ino: file.ino,
                     extent,
                     len: len as u32,
-                    sums: checksums,
+                    sums,
                 },
                 own,
                 exists: file.exists,
@@ -324,9 +315,8 @@ impl<'a> DataTransfer<'a> {
         }
         let file = self.files.pop_front();
         if let Some(file) = file.as_ref().filter(|file| file.extent == 0) {
-            let data = self.store.data();
-            data.truncate(file.ino, file.size)?;
-            data.clear_checksums(file.ino)?;
+            self.store.data().truncate(file.ino, file.size)?;
+            self.store.data().clear_checksums(file.ino)?;
             self.unsynced_files += 1;
         }
         Ok(file)
@@ -366,31 +356,26 @@ impl<'a> DataTransfer<'a> {
             });
         }
         drop(old);
-        let progress = self.progress;
-        progress.files.fetch_add(files, Ordering::Relaxed);
-        progress.blocks.fetch_add(blocks_same, Ordering::Relaxed);
+        self.progress.files.fetch_add(files, Relaxed);
+        self.progress.blocks.fetch_add(blocks_same, Relaxed);
         self.keep_checksums(&same).map_err(MetaError::Io)
     }
 
     /// Copies the block checksums of unchanged files from the old metadata to the new.  Only those
     /// of the first IN_RECORD blocks are stored there; the rest are in a file that stays in place.
     fn keep_checksums(&self, same: &[InodeNo]) -> io::Result<()> {
-        let store = self.store;
         for ino in same {
-            let checksums = store.checksums(*ino, 0, IN_RECORD)?;
+            let checksums = self.store.checksums(*ino, 0, IN_RECORD)?;
             if !checksums.is_empty() {
-                store.put_checksums(&self.new, *ino, 0, &checksums)?;
+                self.store.put_checksums(&self.new, *ino, 0, &checksums)?;
             }
         }
-        match self.new.overlay_bytes() > BATCH_BYTES {
-            true => self.commit_checksums(),
-            false => Ok(()),
-        }
+        self.commit_checksums(BATCH_BYTES)
     }
 
-    /// Writes the block checksums that were collected in memory (the overlay) to the new database.
-    fn commit_checksums(&self) -> io::Result<()> {
-        match self.new.overlay_bytes() > 0 && self.new.freeze() {
+    /// Writes the checksums collected in memory to the new database, if over `threshold` bytes.
+    fn commit_checksums(&self, threshold: usize) -> io::Result<()> {
+        match self.new.overlay_bytes() > threshold && self.new.freeze() {
             true => self.new.commit_frozen().map_err(io::Error::other),
             false => Ok(()),
         }
@@ -400,29 +385,21 @@ impl<'a> DataTransfer<'a> {
     /// checksum to record if they match.  Empty after a read error, so that all is fetched.  Reads
     /// the disk, because the page cache may hold data that never reached it.
     fn read_local(&self, ino: InodeNo, offset: u64, len: u64) -> (Vec<BlockSum>, Vec<u32>) {
-        let data = self.store.data();
-        match data.read_direct(ino, offset, len as usize) {
-            Ok(bytes) => {
-                let blocks = bytes.chunks(BLOCK as usize);
-                blocks
-                    .map(|block| (source::block_hash(block), block_checksum(block)))
-                    .unzip()
-            }
-            Err(e) => {
-                log_warn!(e, "inode {ino}");
-                Default::default()
-            }
-        }
+        let bytes = self.store.data().read_direct(ino, offset, len as usize);
+        let bytes = bytes.inspect_err(|e| log_warn!(e, "inode {ino}"));
+        let bytes = bytes.unwrap_or_default();
+        let sums = |block: &[u8]| (source::block_hash(block), block_checksum(block));
+        bytes.chunks(BLOCK as usize).map(sums).unzip()
     }
 
     /// Zeroes an old backing file from the end of the last requested extent to byte `upto`: the
     /// snapshot has a hole there.
     fn punch_hole(&self, file: &StaleFile, upto: u64) -> io::Result<()> {
         match file.exists && upto > file.done {
-            true => {
-                let data = self.store.data();
-                data.zero(file.ino, file.done, upto - file.done)
-            }
+            true => self
+                .store
+                .data()
+                .zero(file.ino, file.done, upto - file.done),
             false => Ok(()),
         }
     }
@@ -441,27 +418,23 @@ impl<'a> DataTransfer<'a> {
             if states.iter().any(|state| *state != Block::Included) {
                 self.reserve(requested)?;
             }
-            let count = (0..EXTENT_BLOCKS)
-                .filter(|block| requested.bitmap.has(*block))
-                .count();
-            let progress = self.progress;
-            progress.blocks.fetch_add(count as u64, Ordering::Relaxed);
+            let allocated = (0..EXTENT_BLOCKS).filter(|block| requested.bitmap.has(*block));
+            self.progress
+                .blocks
+                .fetch_add(allocated.count() as u64, Relaxed);
             self.unsynced_bytes += u64::from(requested.extent.len);
         }
         if !bytes.is_empty() {
             return Err(invalid("reply is too long"));
         }
-        let is_sync_due = match self.is_busy {
-            true => self.unsynced_bytes >= SYNC_BYTES_BUSY,
-            false => self.unsynced_bytes >= SYNC_BYTES,
+        let limit = match self.is_busy {
+            true => SYNC_BYTES_BUSY,
+            false => SYNC_BYTES,
         };
-        if is_sync_due || self.unsynced_files >= SYNC_FILES {
+        if self.unsynced_bytes >= limit || self.unsynced_files >= SYNC_FILES {
             self.sync();
         }
-        match self.new.overlay_bytes() > BATCH_BYTES {
-            true => self.commit_checksums(),
-            false => Ok(()),
-        }
+        self.commit_checksums(BATCH_BYTES)
     }
 
     /// Applies a peer's reply for one extent, run by run of blocks with the same state: keeps the
@@ -480,23 +453,18 @@ impl<'a> DataTransfer<'a> {
         if states.len() as u64 != len.div_ceil(BLOCK) {
             return Err(invalid("reply is too short"));
         }
-        let mut at = 0;
+        let (first, mut at) = (requested.extent.extent * EXTENT_BLOCKS, 0);
         while let Some(state) = states.get(at as usize) {
             let rest = states.iter().skip(at as usize);
             let next = at + rest.take_while(|other| *other == state).count() as u64;
-            let offset = requested.extent.extent * EXTENT_BYTES + at * BLOCK;
+            let offset = (first + at) * BLOCK;
             let run = (next * BLOCK).min(len) - at * BLOCK;
             match state {
                 Block::Same => {
                     checksums.extend(requested.own.get(at as usize..next as usize).unwrap_or(&[]))
                 }
                 Block::Corrupt(known) => {
-                    checksums.extend(self.checksums_of_corrupt(
-                        ino,
-                        offset / BLOCK,
-                        next - at,
-                        *known,
-                    ));
+                    checksums.extend(self.checksums_of_corrupt(ino, first + at, next - at, *known));
                 }
                 Block::Zeros => {
                     if requested.exists {
@@ -516,12 +484,7 @@ impl<'a> DataTransfer<'a> {
             checksums.resize(next as usize, UNKNOWN);
             at = next;
         }
-        store.put_checksums(
-            &self.new,
-            ino,
-            requested.extent.extent * EXTENT_BLOCKS,
-            &checksums,
-        )
+        store.put_checksums(&self.new, ino, first, &checksums)
     }
 
     /// The checksums to record for `count` blocks, from block `from`, that no peer has intact.  A
@@ -529,20 +492,12 @@ impl<'a> DataTransfer<'a> {
     /// other gets the marker BAD, so that reading it fails.
     fn checksums_of_corrupt(&self, ino: InodeNo, from: u64, count: u64, known: u32) -> Vec<u32> {
         let data = self.store.data();
-        let checksum = |block| {
-            let own = data.read(ino, block * BLOCK, BLOCK as usize);
-            let is_intact = known > BAD && own.is_ok_and(|own| verify_blocks(&own, &[known]));
-            if is_intact {
-                known
-            } else {
-                BAD
-            }
+        let checksum = |block| match data.read(ino, block * BLOCK, BLOCK as usize) {
+            Ok(own) if known > BAD && verify_blocks(&own, &[known]) => known,
+            _ => BAD,
         };
         let checksums: Vec<u32> = (from..from + count).map(checksum).collect();
-        let lost = checksums
-            .iter()
-            .filter(|checksum| **checksum == BAD)
-            .count();
+        let lost = checksums.iter().filter(|sum| **sum == BAD).count();
         if lost > 0 {
             log_warnx!(
                 "inode {ino}: {lost} blocks from {from} on: corrupt on all nodes: restore the file"
@@ -561,11 +516,8 @@ impl<'a> DataTransfer<'a> {
             let end = (at..EXTENT_BLOCKS).find(|block| requested.bitmap.has(*block) != state);
             let end = end.unwrap_or(EXTENT_BLOCKS);
             if state {
-                let (offset, len) = (
-                    extent.extent * EXTENT_BYTES + at * BLOCK,
-                    (end - at) * BLOCK,
-                );
-                data.reserve(extent.ino, offset, len, requested.blocks)?;
+                let offset = extent.extent * EXTENT_BYTES + at * BLOCK;
+                data.reserve(extent.ino, offset, (end - at) * BLOCK, requested.blocks)?;
             }
             at = end;
         }
@@ -580,8 +532,7 @@ impl<'a> DataTransfer<'a> {
         if let Err(e) = data.sync(&dirty) {
             fatal!(e, "resync");
         }
-        let left = data.unlink(&dirty.dead);
-        data.queue_unlink(left);
+        data.queue_unlink(data.unlink(&dirty.dead));
         (self.unsynced_bytes, self.unsynced_files) = (0, 0);
     }
 }

@@ -204,8 +204,7 @@ async fn throttle(conf: &watch::Receiver<Conf>, bytes_read: u64, started: Instan
 async fn wait_for_schedule(conf: &watch::Receiver<Conf>) -> u64 {
     loop {
         let conf = conf.borrow().clone();
-        let now = unix_time();
-        if conf.scrub_rate > 0 && is_within(conf.scrub_hours, now.as_secs() / 3600 % 24) {
+        if conf.scrub_rate > 0 && is_within(conf.scrub_hours, unix_time().as_secs() / 3600 % 24) {
             return conf.scrub_rate;
         }
         sleep(IDLE).await;
@@ -224,31 +223,26 @@ fn is_within(hours: Option<(u64, u64)>, hour: u64) -> bool {
 /// for blocks that have none.  An extent that apply writes meanwhile is skipped; `between_entries`
 /// pauses apply for the rest.  Returns the bytes read and the approximate size of new checksums.
 async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usize)> {
-    let (at, len) = ((ino, extent), extent_len(store, ino, extent)?);
+    let (at, len) = ((ino, extent), u64::from(extent_len(store, ino, extent)?));
     if len == 0 {
         return Ok((0, 0));
     }
     store.damage.begin_scrub(at);
-    let (first, count) = (
-        extent * EXTENT_BYTES / BLOCK,
-        u64::from(len).div_ceil(BLOCK),
-    );
+    let (offset, count) = (extent * EXTENT_BYTES, len.div_ceil(BLOCK));
     let read = block_in_place(|| {
-        let recorded = store.checksums(ino, first, count)?;
-        let bytes = store
-            .data()
-            .read_direct(ino, extent * EXTENT_BYTES, len as usize);
+        let recorded = store.checksums(ino, offset / BLOCK, count)?;
+        let bytes = store.data().read_direct(ino, offset, len as usize);
         Ok::<_, io::Error>((recorded, bytes))
     });
     let between = store.between_entries().await;
     let is_unchanged = store.damage.end_scrub() && between.is_some();
     let (mut recorded, bytes) = read?;
     if !is_unchanged {
-        return Ok((u64::from(len), 0));
+        return Ok((len, 0));
     }
     let Some(bytes) = bytes.ok().filter(|bytes| verify_blocks(bytes, &recorded)) else {
         store.damage.report(at);
-        return Ok((u64::from(len), 0));
+        return Ok((len, 0));
     };
     recorded.resize(count as usize, UNKNOWN);
     let mut is_new = false;
@@ -258,10 +252,10 @@ async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u
         }
     }
     if !is_new {
-        return Ok((u64::from(len), 0));
+        return Ok((len, 0));
     }
-    block_in_place(|| store.set_checksums(ino, first, &recorded))?;
-    Ok((u64::from(len), CHECKSUM_BYTES))
+    block_in_place(|| store.set_checksums(ino, offset / BLOCK, &recorded))?;
+    Ok((len, CHECKSUM_BYTES))
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ use common::checksum::{verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::fs::{NodeId, BLOCK};
 use common::log_warn;
 use ring::digest::{digest, SHA256};
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,13 +64,11 @@ pub async fn serve_metadata(
     };
     let store = consensus.store.clone();
     let read = spawn_blocking(move || pack(store.meta(), snapshot, &from));
-    match read.await.ok()? {
-        Ok(records) => records,
-        Err(e) => {
-            log_warn!(e, "resync");
-            None
-        }
-    }
+    ok_or_warn(read.await.ok()?)?
+}
+
+fn ok_or_warn<T>(result: Result<T, impl Display>) -> Option<T> {
+    result.inspect_err(|e| log_warn!(e, "resync")).ok()
 }
 
 /// Opens a metadata snapshot for peer `to`, and returns its random ID; None on timeout or while
@@ -77,14 +76,8 @@ pub async fn serve_metadata(
 /// retained, but the purge of any committed entry may already be decided, so this first waits for a
 /// checkpoint at the current commit index.
 async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
-    let Consensus {
-        raft,
-        leases,
-        peers,
-        store,
-        ..
-    } = consensus;
-    peers.note_snapshot_served(to);
+    let (raft, leases, store) = (&consensus.raft, &consensus.leases, &consensus.store);
+    consensus.peers.note_snapshot_served(to);
     let index = read_index::read_index(raft, leases).await.unwrap_or(0);
     let index = index.max(store.committed());
     let mut checkpoints = store.checkpoints();
@@ -97,13 +90,8 @@ async fn begin_export(consensus: &Consensus, to: NodeId) -> Option<u64> {
     };
     timeout(CHECKPOINT_TIMEOUT, checkpointed).await.ok()??;
     let number = random_u64().ok()?;
-    match block_in_place(|| store.meta().begin_export(number)) {
-        Ok(is_open) => is_open.then_some(number),
-        Err(e) => {
-            log_warn!(e, "resync");
-            None
-        }
-    }
+    let is_open = ok_or_warn(block_in_place(|| store.meta().begin_export(number)))?;
+    is_open.then_some(number)
 }
 
 /// Encodes records from key `from` on, up to `PART_BYTES`.  Each is its key length and value length
@@ -162,13 +150,7 @@ pub async fn serve_blocks(store: Arc<Store>, fetch: Fetch) -> Option<Blocks> {
             bytes: Payload::new(bytes.into()),
         })
     });
-    match read.await.ok()? {
-        Ok(blocks) => Some(blocks),
-        Err(e) => {
-            log_warn!(e, "resync");
-            None
-        }
-    }
+    ok_or_warn(read.await.ok()?)
 }
 
 /// Classifies each block of an extent for the requesting peer: Same if the peer's hash matches,
@@ -183,10 +165,8 @@ fn read_extent(
     let (ino, len) = (extent.ino, extent.len as usize);
     // Read whole blocks: the file may have grown, and a checksum covers the entire block.
     let aligned_len = len.next_multiple_of(BLOCK as usize);
-    let (offset, count) = (
-        extent.extent.saturating_mul(EXTENT_BYTES),
-        len.div_ceil(BLOCK as usize),
-    );
+    let offset = extent.extent.saturating_mul(EXTENT_BYTES);
+    let count = len.div_ceil(BLOCK as usize);
     let read = || match store.data().read(ino, offset, aligned_len) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok((Vec::new(), vec![BAD; count])),
         // Find out which blocks are unreadable.
@@ -223,8 +203,8 @@ fn read_extent(
         let is_intact = verify_blocks(block, &[recorded]);
         let rest = len - n * BLOCK as usize;
         let block = block.get(..rest).unwrap_or(block);
-        let theirs = extent.sums.get(n);
-        let is_same = theirs.is_some_and(|theirs| *theirs == block_hash(block));
+        let peer_hash = extent.sums.get(n);
+        let is_same = peer_hash.is_some_and(|hash| *hash == block_hash(block));
         states.push(match block.iter().all(|byte| *byte == 0) {
             // Two disks do not corrupt a block in the same way, so a match verifies it.
             _ if is_same && (is_intact || recorded == UNVERIFIED) => Block::Same,
@@ -236,10 +216,7 @@ fn read_extent(
             }
         });
     }
-    if states
-        .iter()
-        .any(|state| matches!(state, Block::Corrupt(_)))
-    {
+    if states.iter().any(|s| matches!(s, Block::Corrupt(_))) {
         store.damage.report((ino, extent.extent));
     }
     Ok(states)
@@ -254,7 +231,7 @@ mod tests {
         let want = common::conf::parse_hex("ba7816bf8f01cfea414140de5dae2223").unwrap();
         assert_eq!(block_hash(b"abc")[..], want);
 
-        let dir = std::env::temp_dir().join(format!("dfsd-lend-{}", std::process::id()));
+        let dir = std::env::temp_dir().join(format!("dfsd-export-{}", std::process::id()));
         std::fs::create_dir(&dir).unwrap();
         let meta = Meta::open(&dir, 1 << 20).unwrap();
         meta.import(&[(b"a", b"xy"), (b"bc", b"")]).unwrap();

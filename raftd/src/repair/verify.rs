@@ -36,11 +36,12 @@
 
 use super::applied::{applied_index, wait_applied};
 use super::blocks;
+use crate::cluster::membership::member_table;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn_blocking;
 use crate::fs::extent::{extent_at, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
-use crate::fs::{member, path};
+use crate::fs::path;
 use crate::meta::digest::DigestSum;
 use crate::meta::schema::{describe, EXTENT};
 use crate::meta::{self, MetaError};
@@ -87,12 +88,10 @@ const RECHECK: Duration = Duration::from_secs(2);
 /// Bytes of a path that are shown.
 const PATH_MAX: usize = 4096;
 
-type KeyDigest = (Vec<u8>, DigestSum);
-
 /// The digest of each key in a range, in key order.
 #[derive(Default)]
 struct KeyDigests {
-    items: Vec<KeyDigest>,
+    items: Vec<(Vec<u8>, DigestSum)>,
     bytes: u64,
     /// The key at which the next range begins; None at the end.
     next: Option<Vec<u8>>,
@@ -133,14 +132,12 @@ fn read_range(
         }
         found.next = next;
     }
-    match found.items.is_empty() {
-        true => read_contents(store, node, from, to, factor * EXTENTS),
-        // The extents come in a later range.
-        false => {
-            found.next.get_or_insert_with(|| vec![CONTENTS]);
-            Ok(found)
-        }
+    if found.items.is_empty() {
+        return read_contents(store, node, from, to, factor * EXTENTS);
     }
+    // The extents come in a later range.
+    found.next.get_or_insert_with(|| vec![CONTENTS]);
+    Ok(found)
 }
 
 /// Adds the digests of up to `STEP` metadata records, of the kinds in TAGS, to `items`.  A damaged
@@ -150,7 +147,7 @@ fn read_records(
     node: NodeId,
     from: &[u8],
     to: &[u8],
-    items: &mut Vec<KeyDigest>,
+    items: &mut Vec<(Vec<u8>, DigestSum)>,
 ) -> Result<Option<Vec<u8>>, MetaError> {
     let v = store.meta().read();
     let mut count = 0;
@@ -199,19 +196,16 @@ fn read_contents(
     let mut found = KeyDigests::default();
     for (key, extent) in extents(store, from, to, max, &mut found.next)? {
         let DataRange { ino, offset, len } = extent;
-        let (at, read) = (
-            (ino, offset / EXTENT_BYTES),
-            store.data().read_direct(ino, offset, len),
-        );
+        let at = (ino, offset / EXTENT_BYTES);
+        let read = store.data().read_direct(ino, offset, len);
         let is_corrupt = blocks::mismatches(store, at, &read) && blocks::is_corrupt(store, at);
         let sum = match read {
             _ if is_corrupt => corrupt(node),
             Ok(bytes) => meta::digest_of(&key, Some(&bytes)),
+            // It may have been removed just now.
+            Err(e) if e.kind() == io::ErrorKind::NotFound => unreadable(node),
             Err(e) => {
-                // It may have been removed just now.
-                if e.kind() != io::ErrorKind::NotFound {
-                    log_warn!(e, "inode {ino}");
-                }
+                log_warn!(e, "inode {ino}");
                 unreadable(node)
             }
         };
@@ -276,10 +270,7 @@ fn extents(
 /// metadata or file data, and with `range.each` that of each key.  Only then are corrupt extents
 /// queued for repair, or they would be gone before they could be named.  None on failure.
 pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> Option<RangeDigest> {
-    if range.from.len().max(range.to.len()) > KEY_MAX {
-        return None;
-    }
-    if !wait_applied(&store, range.after).await {
+    if range.from.len().max(range.to.len()) > KEY_MAX || !wait_applied(&store, range.after).await {
         return None;
     }
     let read_task = spawn_blocking(move || {
@@ -296,13 +287,8 @@ pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> O
             each: if range.each { part.items } else { Vec::new() },
         })
     });
-    match read_task.await.ok()? {
-        Ok(digest) => Some(digest),
-        Err(e) => {
-            log_warn!(e, "verify");
-            None
-        }
-    }
+    let digest = read_task.await.ok()?;
+    digest.inspect_err(|e| log_warn!(e, "verify")).ok()
 }
 
 struct Difference {
@@ -369,11 +355,8 @@ impl Verify {
     /// Sends each difference with a path of its file.  One scan finds all paths.
     async fn send_differences(&self) {
         let store = self.consensus.store.clone();
-        let inodes = self
-            .recorded
-            .values()
-            .filter_map(|difference| inode_of(&difference.key));
-        let inodes = inodes.collect();
+        let differences = self.recorded.values();
+        let inodes = differences.filter_map(|d| inode_of(&d.key)).collect();
         let paths = spawn_blocking(move || path::of(store.meta(), &inodes));
         let paths = paths.await.unwrap_or_default();
         for difference in self.recorded.values() {
@@ -429,13 +412,10 @@ impl Verify {
     /// range.
     async fn compare(&mut self, from: Vec<u8>) -> Result<Option<Vec<u8>>, MetaError> {
         let (store, node) = (self.consensus.store.clone(), self.consensus.id());
-        let part = {
-            let from = from.clone();
-            let read = move || read_range(&store, node, &from, END, 1);
-            let read = spawn_blocking(read).await;
-            read.unwrap_or_else(|e| Err(MetaError::Io(io::Error::other(e))))?
-        };
-        let range = KeyRange {
+        let start = from.clone();
+        let read = spawn_blocking(move || read_range(&store, node, &start, END, 1));
+        let part = read.await.map_err(io::Error::other)??;
+        let mut range = KeyRange {
             after: applied_index(&self.consensus.store),
             from,
             to: part.next.clone().unwrap_or_else(|| END.to_vec()),
@@ -443,25 +423,16 @@ impl Verify {
         };
         let mut others = self.nodes.clone();
         others.remove(&node);
-        let others = self.request_all(&others, &range).await;
+        let others = self.request_all(others, &range).await;
         let mut next = part.next.clone();
         let is_corrupt = part.items.iter().any(|(_, sum)| *sum == corrupt(node));
         if is_corrupt || others.values().any(|digest| digest.sum != part.sum()) {
-            let nodes = self.nodes.clone();
-            let from = range.from.clone();
-            let each = self
-                .request_all(
-                    &nodes,
-                    &KeyRange {
-                        each: true,
-                        ..range
-                    },
-                )
-                .await;
+            range.each = true;
+            let each = self.request_all(self.nodes.clone(), &range).await;
             // The range may have grown beyond what a node returns in one reply.
             let ends = each.values().filter_map(|digest| digest.next.clone());
             next = ends.chain(next).min();
-            if next.as_ref().is_some_and(|next| *next <= from) {
+            if next.as_ref().is_some_and(|next| *next <= range.from) {
                 return Err(MetaError::Corrupt("order of keys"));
             }
             let mut damaged = BTreeMap::<Vec<u8>, Vec<NodeId>>::new();
@@ -485,11 +456,11 @@ impl Verify {
     /// Requests a range from `nodes` concurrently.  Excludes each node that does not reply.
     async fn request_all(
         &mut self,
-        nodes: &BTreeSet<NodeId>,
+        nodes: BTreeSet<NodeId>,
         range: &KeyRange,
     ) -> BTreeMap<NodeId, RangeDigest> {
         let mut requests = JoinSet::new();
-        for node in nodes.iter().copied() {
+        for node in nodes {
             let (consensus, range) = (self.consensus.clone(), range.clone());
             requests.spawn(async move { (node, request(&consensus, node, range).await) });
         }
@@ -514,12 +485,10 @@ impl Verify {
         let mut range = range_of(&key);
         let (mut last, mut stable_rounds) = (BTreeMap::new(), 0);
         for _ in 0..ROUNDS {
-            let nodes = self.nodes.clone();
-            let answers = self.request_all(&nodes, &range).await;
+            let answers = self.request_all(self.nodes.clone(), &range).await;
             let applied = answers.values().map(|digest| digest.applied).max();
             range.after = applied.unwrap_or(0);
-            let sums: BTreeMap<NodeId, DigestSum> =
-                answers.iter().map(|(n, s)| (*n, s.sum)).collect();
+            let sums = BTreeMap::from_iter(answers.iter().map(|(id, digest)| (*id, digest.sum)));
             if is_same(sums.values().copied()) {
                 return;
             }
@@ -538,7 +507,7 @@ impl Verify {
 fn data_nodes(consensus: &Consensus) -> BTreeSet<NodeId> {
     let config = consensus.metrics().membership_config;
     let mut members: BTreeSet<NodeId> = config.nodes().map(|(id, _)| *id).collect();
-    for (node, member) in member::list(&consensus.store.meta().read()).unwrap_or_default() {
+    for (node, member) in member_table(consensus) {
         if member.role == MemberRole::Witness {
             members.remove(&node);
         }
@@ -571,9 +540,8 @@ pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
         };
         let mut sums = Vec::new();
         for node in data_nodes(&consensus) {
-            let sum = request(&consensus, node, range_of(&key))
-                .await
-                .map(|digest| digest.sum);
+            let digest = request(&consensus, node, range_of(&key)).await;
+            let sum = digest.map(|digest| digest.sum);
             sums.push(sum.filter(|sum| *sum != corrupt(node)));
         }
         match sums.into_iter().collect::<Option<Vec<DigestSum>>>() {
@@ -612,11 +580,10 @@ fn inode_of(key: &[u8]) -> Option<InodeNo> {
 
 /// Gets the digest of a range from `node`, which may be this one; None if it does not reply.
 async fn request(consensus: &Consensus, node: NodeId, range: KeyRange) -> Option<RangeDigest> {
-    let peers = &consensus.peers;
-    if node == peers.me.node {
+    if node == consensus.id() {
         return digest_range(consensus.store.clone(), node, range).await;
     }
-    let link = peers.control(node).ok()?;
+    let link = consensus.peers.control(node).ok()?;
     let started = Instant::now();
     loop {
         let answer = link.call(PeerMsg::Verify(range.clone()), REPLY_TIMEOUT);
@@ -663,15 +630,12 @@ fn minority(sums: &BTreeMap<NodeId, DigestSum>) -> Vec<NodeId> {
 
 /// Names the record or the byte range that a key stands for, for messages.
 fn describe_key(key: &[u8]) -> String {
-    match key.first() {
-        Some(&CONTENTS) => match extent_at(key) {
-            Ok((ino, extent)) => {
-                let from = extent.saturating_mul(EXTENT_BYTES);
-                let to = from.saturating_add(EXTENT_BYTES - 1);
-                format!("inode {ino}: contents, bytes {from} to {to}")
-            }
-            Err(_) => describe(key),
-        },
+    match (key.first(), extent_at(key)) {
+        (Some(&CONTENTS), Ok((ino, extent))) => {
+            let from = extent.saturating_mul(EXTENT_BYTES);
+            let to = from.saturating_add(EXTENT_BYTES - 1);
+            format!("inode {ino}: contents, bytes {from} to {to}")
+        }
         _ => describe(key),
     }
 }

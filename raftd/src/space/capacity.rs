@@ -68,10 +68,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             Some(_) => measure(&consensus, &conf).await,
             None => None,
         };
-        let due = disk
-            .as_ref()
-            .and_then(Measurement::step)
-            .map(|step| start + step);
+        let step = disk.as_ref().and_then(Measurement::step);
         if let Some(disk) = disk.as_ref().filter(|disk| disk.is_consistent) {
             for op in overwrites.report(&consensus, &disk.limits, disk.budget) {
                 consensus.submit(op, FOREVER).await;
@@ -87,9 +84,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             // Report pressure before the capacity, and its end after it, so that the reduced
             // capacity never limits the cluster.
             ops.extend(mark.take_if(|_| active));
-            if disk.is_consistent
-                && is_worth_reporting(reported, disk.capacity, disk.free, disk.reserve)
-            {
+            if disk.is_consistent && reported.is_none_or(|last| disk.is_worth_reporting(last)) {
                 reported = Some(disk.capacity);
                 ops.push(Op::Capacity {
                     node,
@@ -107,8 +102,8 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
             None => FIRST_INTERVAL,
             Some(_) => CAPACITY_INTERVAL,
         };
-        match due {
-            Some(due) => drop(timeout(interval, until_written(&consensus, due)).await),
+        match step {
+            Some(step) => drop(timeout(interval, until_written(&consensus, start + step)).await),
             None => tick(interval).await,
         }
     }
@@ -157,10 +152,22 @@ impl Measurement {
     /// not zero.
     fn step(&self) -> Option<u64> {
         let left = [Some(self.free.bytes), self.budget].into_iter().flatten();
-        let headroom = left
-            .filter(|bytes| (1..HEADROOM_LOW).contains(bytes))
-            .min()?;
-        Some((headroom / HEADROOM_SHARE).max(1 << 20))
+        let low = left.filter(|bytes| (1..HEADROOM_LOW).contains(bytes));
+        Some((low.min()? / HEADROOM_SHARE).max(1 << 20))
+    }
+
+    /// Whether the capacity differs enough from the `reported` one to be worth a log entry: by more
+    /// than a fixed step, and by more than 1/50 of it or 1/8 of the free space, whichever is less.
+    /// A drop by half of the `reserve`, the space kept free as a margin, always does.
+    fn is_worth_reporting(&self, reported: Capacity) -> bool {
+        let (now, free) = (self.capacity, self.free);
+        let moved = |reported: u64, now: u64, free: u64, step: u64| {
+            reported.abs_diff(now) > step.max((reported / 50).min(free / 8))
+        };
+        // With a larger error, one operation could need more than the reserve covers.
+        reported.bytes > now.bytes.saturating_add(self.reserve / 2)
+            || moved(reported.bytes, now.bytes, free.bytes, CAPACITY_STEP)
+            || moved(reported.inodes, now.inodes, free.inodes, 1024)
     }
 }
 
@@ -201,9 +208,8 @@ impl PressureDetector {
             let (most, least) = self.extremes.unwrap_or((ours, disk.file_bytes));
             // Space that vanishes as files are overwritten was not taken by other programs.
             let (was_ours, was_written) = std::mem::replace(&mut self.last, (ours, disk.written));
-            let copies = was_ours
-                .saturating_sub(ours)
-                .min(disk.written - was_written);
+            let vanished = was_ours.saturating_sub(ours);
+            let copies = vanished.min(disk.written - was_written);
             let most = most.saturating_sub(disk.budget.map_or(0, |_| copies));
             let (most, least) = (most.max(ours), least.min(disk.file_bytes));
             self.extremes = Some((most, least));
@@ -264,29 +270,6 @@ async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<
         budget: is_cow.then(|| overwrites::budget(disk.bytes.saturating_sub(indirect), reserve)),
         limits,
     })
-}
-
-/// Whether the disk's capacity has changed enough since the last report to be worth a log entry: by
-/// more than a fixed step, and by more than 1/50 of it or 1/8 of the free space, whichever is less.
-/// A drop by half of the `reserve`, the space kept free as a margin, always is.
-fn is_worth_reporting(
-    reported: Option<Capacity>,
-    now: Capacity,
-    free: Capacity,
-    reserve: u64,
-) -> bool {
-    let moved = |reported: u64, now: u64, free: u64, step: u64| {
-        reported.abs_diff(now) > step.max((reported / 50).min(free / 8))
-    };
-    match reported {
-        None => true,
-        Some(reported) => {
-            // With a larger error, one operation could need more than the reserve covers.
-            reported.bytes > now.bytes.saturating_add(reserve / 2)
-                || moved(reported.bytes, now.bytes, free.bytes, CAPACITY_STEP)
-                || moved(reported.inodes, now.inodes, free.inodes, 1024)
-        }
-    }
 }
 
 #[cfg(test)]

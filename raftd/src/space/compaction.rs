@@ -79,9 +79,8 @@ pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLi
             log_debug!("log: compaction index {index}");
             proposed = index;
             // Use a short timeout: later, a peer may need those entries again.
-            consensus
-                .submit(Op::SetCompactionIndex { index }, ADVANCE_TIMEOUT)
-                .await;
+            let op = Op::SetCompactionIndex { index };
+            consensus.submit(op, ADVANCE_TIMEOUT).await;
         }
     }
 }
@@ -110,10 +109,8 @@ impl LogLimit {
         let meta = consensus.store.meta().read();
         let mut disks = self.disks.lock();
         let peak = |(id, bytes): (NodeId, u64)| {
-            let peak = disks
-                .entry(id)
-                .or_default()
-                .update(bytes.saturating_add(log), now);
+            let disk = disks.entry(id).or_default();
+            let peak = disk.update(bytes.saturating_add(log), now);
             consensus.is_up(id).then_some(peak)
         };
         let smallest = capacity::bytes(&meta).filter_map(peak).min().unwrap_or(log);
@@ -151,16 +148,12 @@ impl PeerLag {
     /// Whether the peer has been `missing` more than half of the log's `entries`, without getting
     /// closer, for `RETENTION_GRACE`.
     fn is_stuck(&mut self, missing: u64, entries: u64, now: Instant) -> bool {
-        let (least, since) = match self.0 {
-            _ if missing <= entries / 2 => {
-                self.0 = None;
-                return false;
-            }
-            Some((least, since)) if missing >= least => (least, since),
-            _ => (missing, now),
+        self.0 = match self.0 {
+            _ if missing <= entries / 2 => None,
+            Some((least, since)) if missing >= least => Some((least, since)),
+            _ => Some((missing, now)),
         };
-        self.0 = Some((least, since));
-        now.duration_since(since) > RETENTION_GRACE
+        matches!(self.0, Some((_, since)) if now - since > RETENTION_GRACE)
     }
 }
 
@@ -196,8 +189,7 @@ fn unneeded_index(
     };
     let needed = |(id, matched): (&NodeId, &Option<LogId>)| {
         let index = matched.map_or(0, |id| id.index);
-        let view = peers.view(*id).filter(|_| *id != peers.me.node);
-        match view {
+        match peers.view(*id).filter(|_| *id != peers.me.node) {
             // A peer in a resync needs the log after its snapshot, or all if that index is unknown
             // (0).
             Some(view) if view.needs_resync && index + 1 < first => {

@@ -57,24 +57,18 @@ pub async fn run(consensus: Consensus) {
             true => block_in_place(|| due_ops(&consensus.store.meta().read(), may_recount)),
             false => Ok(Vec::new()),
         };
-        let done = match next {
-            Ok(ops) if ops.is_empty() => {
-                idle_at = leads.then_some(now);
-                Ok(false)
-            }
+        match next.map_err(fs_error) {
+            Ok(ops) if ops.is_empty() => idle_at = leads.then_some(now),
             Ok(ops) => {
                 if ops.contains(&Op::Recount) {
                     recounted = Some(Instant::now());
                 }
                 let commits = ops.into_iter().map(|op| consensus.commit(op, TIMEOUT));
-                let failed = join_all(commits).await.into_iter().find_map(Result::err);
-                failed.map_or(Ok(true), Err)
+                match join_all(commits).await.into_iter().find_map(Result::err) {
+                    Some(e) => log_debug!("garbage collection: {e}"),
+                    None => continue,
+                }
             }
-            Err(e) => Err(fs_error(e)),
-        };
-        match done {
-            Ok(true) => continue,
-            Ok(false) => {}
             Err(e) => log_debug!("garbage collection: {e}"),
         }
         tick(POLL_INTERVAL).await;

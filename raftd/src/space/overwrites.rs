@@ -109,10 +109,8 @@ mod tests {
         let (mut reporter, node, start) = (Reporter::default(), NodeId(1), Instant::now());
         let mut own = |second, written, applied: Option<u64>, blocks: Option<u64>| {
             let nodes = applied.map(|limit| (node, limit)).into_iter().collect();
-            let (budget, now) = (
-                blocks.map(|n| n * BLOCK),
-                start + Duration::from_secs(second),
-            );
+            let budget = blocks.map(|n| n * BLOCK);
+            let now = start + Duration::from_secs(second);
             match reporter.own(node, &OverwriteLimits { written, nodes }, budget, now) {
                 Some(Op::OverwriteLimit { limit, .. }) => Some(limit),
                 _ => None,
@@ -125,11 +123,8 @@ mod tests {
         assert_eq!(own(6, 500, Some(800), Some(800)), Some(Some(1300)));
         assert_eq!(own(9, 600, Some(1300), Some(0)), Some(Some(600)));
         assert_eq!(own(12, 900, Some(600), Some(0)), None);
-        assert_eq!(
-            own(15, 900, None, Some(0)),
-            Some(Some(900)),
-            "removed by the leader"
-        );
+        let renewed = own(15, 900, None, Some(0));
+        assert_eq!(renewed, Some(Some(900)), "removed by the leader");
         assert_eq!(own(18, 900, Some(900), None), Some(None), "on another disk");
     }
 }
