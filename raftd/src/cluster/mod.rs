@@ -23,19 +23,17 @@
 //! | `membership` | queries and single changes, shared by the other modules |
 //! | `reconcile` | makes the Raft membership follow the member table |
 //! | `admin` | dfsctl leave, remove, promote, demote and address |
-//! | `join`, `rejoin` | dfsctl init, token and join; readmission after the loss of Raft state |
+//! | `join` | dfsctl init, token and join; readmission after the loss of Raft state |
 //! | `replace` | dfsctl replace: a node of dfsd.conf returns with an empty disk |
-//! | `recover`, `expelled` | forced recovery without a majority; stopping a removed node |
+//! | `recover` | forced recovery without a majority; stopping a removed node |
 //! | `discovery` | finds members whose address has changed |
 //! | `health` | declines leadership while this node is unhealthy |
 
 pub mod admin;
 pub mod discovery;
-pub mod expelled;
 pub mod health;
 pub mod join;
 pub mod membership;
 pub mod reconcile;
 pub mod recover;
-pub mod rejoin;
 pub mod replace;

@@ -13,19 +13,25 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! dfsctl recover: forced recovery as a one-node cluster after the loss of a majority.
+//!
+//! The nodes that were taken for lost can return and form a majority of their own.  So a node that
+//! hears from a known peer that it is no longer a member records that on disk and restarts.  From
+//! then on it neither stands for election nor accepts peers, so it is part of no quorum.
 
-use super::membership::{wait_until, TIMEOUT};
-use crate::env::clock::{sleep, Instant};
+use super::membership::{has_left, wait_until, POLL_INTERVAL, TIMEOUT};
+use crate::env::clock::{sleep, tick, Instant};
 use crate::env::task::block_in_place;
 use crate::peer::handshake::NO_NODE_ID;
 use crate::peer::wire::{Candidate, LogId, PeerMsg, Vote};
 use crate::peer::PeerView;
 use crate::raft::Consensus;
 use common::fs::NodeId;
+use common::{fatal, log_warnx};
 use std::time::Duration;
 
 /// This long after the start, every live peer has connected or has refused this node.
 const CONTACT_TIME: Duration = Duration::from_secs(4);
+pub const EXPELLED: &str = "removed from the cluster: not serving, see dfsd(8)";
 
 /// Serves dfsctl recover, after the loss of a majority: marks the data directory so that this node
 /// is the only member from its next start.  `cluster` must repeat the cluster's name.  Fails if the
@@ -107,4 +113,27 @@ async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<
         }
     }
     Ok(())
+}
+
+/// Returns when a peer has reported this node's removal and that is recorded on disk; the caller
+/// must then restart raftd.  Never returns if the removal was recorded before the start.
+pub async fn wait_expelled(consensus: &Consensus) {
+    let (store, peers) = (&consensus.store, &consensus.peers);
+    if store.is_expelled() {
+        log_warnx!("{EXPELLED}");
+        return std::future::pending().await;
+    }
+    let by = loop {
+        tick(POLL_INTERVAL).await;
+        let mut nodes = peers.nodes().into_keys();
+        // A node that has left on request is stopped by that request.
+        match nodes.find(|node| peers.reports_removal(*node) && peers.knows(*node)) {
+            Some(node) if !has_left(consensus) => break node,
+            _ => {}
+        }
+    };
+    log_warnx!("node {by}: reports that this node was removed: stopping service");
+    if let Err(e) = block_in_place(|| store.expel()) {
+        fatal!(e, "expelled");
+    }
 }

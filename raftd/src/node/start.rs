@@ -17,7 +17,7 @@
 use super::applied::{apply_callback, restore_members, Subscribers};
 use super::parent::Parent;
 use super::Node;
-use crate::cluster::{expelled, health, reconcile};
+use crate::cluster::{health, reconcile, recover};
 use crate::env::clock::{sleep, timeout, Instant};
 use crate::env::net::TcpListener;
 use crate::env::task::{block_in_place, spawn};
@@ -31,7 +31,7 @@ use crate::raft::proposer::Proposer;
 use crate::raft::read_index::ReadIndex;
 use crate::raft::Consensus;
 use crate::repair::resync_data::Progress;
-use crate::repair::{blocks, divergence, resync, scrub, verify};
+use crate::repair::{blocks, resync, scrub, verify};
 use crate::session::delegation::Delegations;
 use crate::session::expiry::{self, Liveness};
 use crate::session::keepalive::probe;
@@ -199,7 +199,7 @@ impl Node {
         spawn(gc::sweep(consensus().store));
         spawn(gc::run(consensus()));
         spawn(reconcile::run(consensus(), conf()));
-        spawn(divergence::watch_peers(consensus()));
+        spawn(resync::watch_peers(consensus()));
         spawn(health::send_heartbeats(consensus()));
         if !is_resyncing {
             spawn(blocks::run(consensus()));
@@ -236,7 +236,7 @@ impl Node {
         });
         let (consensus, to) = (self.consensus.clone(), parent.clone());
         spawn(async move {
-            expelled::watch(&consensus).await;
+            recover::wait_expelled(&consensus).await;
             to.send(&RaftdToParent::Restart);
         });
     }

@@ -15,7 +15,7 @@
 //! The records of dfsctl show.
 
 use super::Node;
-use crate::cluster::{expelled, health, membership};
+use crate::cluster::{health, membership, recover};
 use crate::env::clock::Instant;
 use crate::fs::member::{self, ForcedRecovery};
 use crate::fs::{lock, quota, recount, session};
@@ -86,7 +86,7 @@ impl Node {
             return Some("has left the cluster: stop dfsd and empty the data directory".into());
         }
         if store.is_expelled() {
-            return Some(expelled::ALARM.into());
+            return Some(recover::EXPELLED.into());
         }
         if store.is_resyncing() {
             return Some(self.resync_progress.to_string());

@@ -20,19 +20,57 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `resync`, `resync_data` | when to resync, and the transfer of metadata; then of file data |
-//! | `source`, `fetch` | serves snapshots and blocks to peers; requests them |
+//! | `source` | serves snapshots and blocks to peers; requests them |
 //! | `blocks` | repairs blocks that failed their checksum |
 //! | `scrub` | reads everything in the background to find damage |
-//! | `divergence` | resyncs a node whose state digest differs from the majority's |
 //! | `verify` | dfsctl verify: compares the disks of all nodes |
-//! | `applied` | how far this node has applied the log |
 
-mod applied;
 pub mod blocks;
-pub mod divergence;
-mod fetch;
 pub mod resync;
 pub mod resync_data;
 pub mod scrub;
 pub mod source;
 pub mod verify;
+
+use crate::env::clock::{sleep, Instant};
+use crate::store::Store;
+use std::time::Duration;
+
+/// How long `wait_applied` waits.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(10);
+
+/// The index of the last entry that is completely applied.  Apply records a state digest after each
+/// entry; before the first, the checkpoint gives the index.
+fn applied_index(store: &Store) -> u64 {
+    let last = store.digests().last().map_or(0, |digest| digest.index);
+    last.max(store.checkpointed().index().unwrap_or(0))
+}
+
+/// Waits until entry `index` is applied; false after a timeout.
+async fn wait_applied(store: &Store, index: u64) -> bool {
+    let started = Instant::now();
+    while applied_index(store) < index {
+        if started.elapsed() > APPLY_TIMEOUT {
+            return false;
+        }
+        sleep(POLL).await;
+    }
+    true
+}
+
+/// Waits until the entries that were committed before the start are applied again.  Until then,
+/// after a crash, backing files can be newer than the metadata.
+async fn wait_replayed(store: &Store) {
+    let known = store.log().recovered().committed.map_or(0, |id| id.index);
+    while !wait_applied(store, known).await {}
+}
+
+/// Whether backing files may be newer than their checksums, so that a mismatch proves nothing.
+/// That holds until this node has applied the log that it had at the start, all of which may have
+/// been written before a crash, and the entries that data copied from a peer may include.
+fn is_replaying(store: &Store) -> bool {
+    let last = [store.log().recovered().last, store.log().last()];
+    let tail = last.map(|id| id.map_or(0, |id| id.index)).into_iter().min();
+    applied_index(store) < tail.unwrap_or(0).max(store.resync_upto())
+}

@@ -17,21 +17,20 @@
 //! Files whose data version is unchanged are kept.  For the others, this node sends the hashes of
 //! its blocks, and the peer returns only the blocks that differ.
 
-use super::fetch::fetch_blocks;
-use super::source::{self, EXTENTS_MAX, FETCH_BYTES_MAX};
+use super::source::{self, request, EXTENTS_MAX, FETCH_BYTES_MAX, RETRY};
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
 use crate::fs::superblock;
 use crate::meta::{Meta, MetaError};
-use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch};
+use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
 use crate::store::checksum::IN_RECORD;
 use crate::store::{position, Store};
 use crate::util::invalid;
 use bytes::Bytes;
-use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN};
+use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
 use common::ctl::CtlSync;
 use common::fs::{InodeNo, NodeId, BLOCK};
 use common::{fatal, log_warn, log_warnx};
@@ -534,5 +533,29 @@ impl<'a> DataTransfer<'a> {
         }
         data.queue_unlink(data.unlink(&dirty.dead));
         (self.unsynced_bytes, self.unsynced_files) = (0, 0);
+    }
+}
+
+/// Fetches file data from the peers in turn, starting with the one that `attempt` selects, and
+/// retries forever.  A reply with corrupt blocks is accepted only after two tries per peer.
+async fn fetch_blocks(consensus: &Consensus, mut attempt: usize, fetch: Fetch) -> Blocks {
+    let mut tried = 0;
+    loop {
+        let sources = consensus.peers.sources();
+        if let Some(node) = sources.get(attempt % sources.len().max(1)) {
+            let reply = request(consensus, *node, PeerMsg::Fetch(fetch.clone())).await;
+            if let Ok(PeerMsg::FetchRep(blocks)) = reply {
+                // Another peer may have intact copies.  A reply with unverified blocks does not
+                // count as a try: after a crash, that peer soon verifies them.
+                let states = || blocks.states.iter().flatten();
+                tried += usize::from(!states().any(|state| *state == Block::Corrupt(UNVERIFIED)));
+                let is_intact = !states().any(|state| matches!(state, Block::Corrupt(_)));
+                if is_intact || tried >= 2 * sources.len() {
+                    return blocks;
+                }
+            }
+        }
+        attempt += 1;
+        sleep(RETRY).await;
     }
 }

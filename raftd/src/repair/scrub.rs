@@ -17,8 +17,8 @@
 //! Its rate and hours come from dfsd.conf.  It reports damaged blocks to blocks.rs; damaged
 //! metadata or log lead to a resync.  It also records checksums for blocks that have none.
 
-use super::applied::wait_replayed;
 use super::blocks::{extent_len, RETRY_SOON};
+use super::wait_replayed;
 use crate::env::clock::{sleep, unix_time, Instant};
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;

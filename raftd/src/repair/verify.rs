@@ -34,8 +34,7 @@
 //! a digest reserved for that.  It starts the repair only when it is asked for the digest of each
 //! key, or the damage would be gone before it could be named.
 
-use super::applied::{applied_index, wait_applied};
-use super::blocks;
+use super::{applied_index, blocks, wait_applied};
 use crate::cluster::membership::member_table;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::spawn_blocking;

@@ -17,8 +17,7 @@
 //! The file system is as large as the smallest reported disk (fs/capacity.rs).  A disk that other
 //! programs have filled is reported as under pressure instead, so that it stalls only its node.
 
-use super::overwrites;
-use crate::env::clock::{sleep, tick, timeout};
+use crate::env::clock::{sleep, tick, timeout, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::capacity;
 use crate::fs::op::Op;
@@ -27,7 +26,7 @@ use crate::fs::superblock::{self, Capacity};
 use crate::raft::Consensus;
 use crate::store::{limits, Store};
 use common::conf::Conf;
-use common::fs::BLOCK;
+use common::fs::{NodeId, BLOCK};
 use common::log_warn;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::io;
@@ -49,6 +48,12 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(20);
 const CAPACITY_STEP: u64 = 4 << 20;
 /// Reports are retried without a deadline.
 const FOREVER: Duration = Duration::from_secs(365 * 86400);
+/// A proposed overwrite limit is expected to be applied within this time.
+const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+/// The overwrite limit of a peer that has been down for so long is removed.
+const DOWN_AFTER: Duration = Duration::from_secs(1);
+/// The overwrite limit is renewed when it is off by this part of the budget.
+const STEP_SHARE: u64 = 8;
 
 /// Task: measures the local disk periodically, and more often while it fills.  Proposes each change
 /// of its capacity, of disk pressure (other programs have filled it), and of the limit on
@@ -61,7 +66,7 @@ pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) 
     }
     let (mut reported, mut reported_pressure) = (None, None);
     let mut detector = PressureDetector::default();
-    let mut overwrites = overwrites::Reporter::default();
+    let mut overwrites = LimitReporter::default();
     loop {
         let (session, start) = (consensus.proposer.session(), traffic(&consensus));
         let disk = match session {
@@ -267,9 +272,82 @@ async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<
         file_bytes: files,
         ours: (before == after && store.data().is_reclaimed()).then_some(ours),
         written: store.data().written(),
-        budget: is_cow.then(|| overwrites::budget(disk.bytes.saturating_sub(indirect), reserve)),
+        budget: is_cow.then(|| overwrite_budget(disk.bytes.saturating_sub(indirect), reserve)),
         limits,
     })
+}
+
+/// How many bytes may be overwritten on a copy-on-write disk before its next report, given its
+/// `free` bytes.  Overwrites may use half of the `reserve` (the space kept free as a margin), so
+/// that a full file system can still be overwritten.  Half of the result is left to the log.
+fn overwrite_budget(free: u64, reserve: u64) -> u64 {
+    free.saturating_sub(reserve / 2) / 2
+}
+
+/// Decides when to propose the overwrite limits of fs/overwrite.rs.
+#[derive(Default)]
+struct LimitReporter {
+    /// The limit that this node has last proposed, and when.
+    proposed: Option<(Option<u64>, Instant)>,
+}
+
+impl LimitReporter {
+    /// The changes to propose to the overwrite limits, beyond which overwrites fail with ENOSPC so
+    /// that they cannot fill a copy-on-write disk: this node's new limit and, on the leader, the
+    /// removal of those of dead nodes.  `budget` is the bytes that this disk can still take,
+    /// measured together with `limits`; None if it overwrites in place.
+    fn report(
+        &mut self,
+        consensus: &Consensus,
+        limits: &OverwriteLimits,
+        budget: Option<u64>,
+    ) -> Vec<Op> {
+        if consensus.store.cluster_version() < overwrite::SINCE {
+            return Vec::new();
+        }
+        let peers = &consensus.peers;
+        let own = self.own(peers.me.node, limits, budget, Instant::now());
+        // A node that is down cannot raise its limit, and must not block the live nodes.
+        let is_down = |node: &NodeId| {
+            let view = peers.view(*node).filter(|_| *node != peers.me.node);
+            view.is_some_and(|view| !view.up && view.since > DOWN_AFTER)
+        };
+        let nodes = limits.nodes.iter().map(|(node, _)| *node);
+        let down = nodes.filter(|node| is_down(node) && consensus.raft.is_leader());
+        let removals = down.map(|node| Op::OverwriteLimit { node, limit: None });
+        own.into_iter().chain(removals).collect()
+    }
+
+    /// The operation that sets this node's overwrite limit to the cluster's count of written blocks
+    /// plus `budget` (bytes), or removes it if `budget` is None.  None if the current limit is
+    /// close enough.  A limit that was just proposed, and may not be applied yet, counts as
+    /// current.
+    fn own(
+        &mut self,
+        node: NodeId,
+        limits: &OverwriteLimits,
+        budget: Option<u64>,
+        now: Instant,
+    ) -> Option<Op> {
+        let written = limits.written;
+        let current = match self.proposed {
+            Some((limit, at)) if now.duration_since(at) < APPLIED_WITHIN => limit,
+            _ => limits.of(node),
+        };
+        let blocks = budget.map(|budget| budget / BLOCK);
+        let is_close = match (current, blocks) {
+            (Some(limit), Some(blocks)) => {
+                limit.saturating_sub(written).abs_diff(blocks) <= blocks / STEP_SHARE
+            }
+            (current, blocks) => current == blocks,
+        };
+        if is_close {
+            return None;
+        }
+        let limit = blocks.map(|blocks| written.saturating_add(blocks));
+        self.proposed = Some((limit, now));
+        Some(Op::OverwriteLimit { node, limit })
+    }
 }
 
 #[cfg(test)]
@@ -310,5 +388,29 @@ mod tests {
         assert!(!active(40, Some(930), 500, false) && active(0, Some(930), 500, false));
         assert!(active(0, Some(930), 530, true) && active(63, Some(930), 500, true));
         assert!(!active(64, Some(930), 499, true) && active(0, Some(930), 530, false));
+    }
+
+    #[test]
+    fn only_changes_are_proposed() {
+        let (mut reporter, node, start) = (LimitReporter::default(), NodeId(1), Instant::now());
+        let mut own = |second, written, applied: Option<u64>, blocks: Option<u64>| {
+            let nodes = applied.map(|limit| (node, limit)).into_iter().collect();
+            let budget = blocks.map(|n| n * BLOCK);
+            let now = start + Duration::from_secs(second);
+            match reporter.own(node, &OverwriteLimits { written, nodes }, budget, now) {
+                Some(Op::OverwriteLimit { limit, .. }) => Some(limit),
+                _ => None,
+            }
+        };
+        assert_eq!(own(0, 0, None, None), None);
+        assert_eq!(own(0, 0, None, Some(800)), Some(Some(800)));
+        assert_eq!(own(1, 0, None, Some(800)), None, "not applied yet");
+        assert_eq!(own(5, 50, Some(800), Some(800)), None);
+        assert_eq!(own(6, 500, Some(800), Some(800)), Some(Some(1300)));
+        assert_eq!(own(9, 600, Some(1300), Some(0)), Some(Some(600)));
+        assert_eq!(own(12, 900, Some(600), Some(0)), None);
+        let renewed = own(15, 900, None, Some(0));
+        assert_eq!(renewed, Some(Some(900)), "removed by the leader");
+        assert_eq!(own(18, 900, Some(900), None), Some(None), "on another disk");
     }
 }

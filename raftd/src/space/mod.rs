@@ -17,11 +17,9 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `capacity` | reports this node's disk through the log, so that all decide ENOSPC alike |
-//! | `overwrites` | limits overwrites on a copy-on-write disk, where they take space |
 //! | `compaction` | frees the log that no checkpoint and no peer needs |
 //! | `gc` | frees deleted file data and orphans in small steps |
 
 pub mod capacity;
 pub mod compaction;
 pub mod gc;
-mod overwrites;

@@ -20,7 +20,7 @@
 //! ```text
 //! recover    text, one line for each excluded peer:
 //!              N ID    node ID, decimal; store ID, 16 hexadecimal digits
-//! expelled   empty; a peer's recovery has excluded this node    (cluster/expelled.rs)
+//! expelled   empty; a peer's recovery has excluded this node    (cluster/recover.rs)
 //! ```
 //!
 //! While `recover` exists, every start appends a membership with this node alone, and refuses the
