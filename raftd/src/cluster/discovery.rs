@@ -112,8 +112,7 @@ impl Discovery {
         discovery
     }
 
-    /// Has every address source of dfsd.conf queried again, and returns the latest addresses and
-    /// error of each.  A source that does not answer in time keeps its previous addresses.
+    /// Queries every address source again; one that is too slow keeps its previous addresses.
     pub async fn query(&self) -> Vec<CtlSource> {
         let until = Instant::now() + QUERY_TIMEOUT;
         let results: Vec<_> = self.0.iter().map(|s| s.result.subscribe()).collect();
@@ -131,8 +130,7 @@ impl Discovery {
         known
     }
 
-    /// Task: while members are unreachable, looks for them at the addresses from all `discover`
-    /// sources of dfsd.conf, with exponential backoff.
+    /// Task: looks for unreachable members at the addresses from all sources, with backoff.
     async fn search(self: Arc<Self>, peers: Arc<Peers>) {
         let mut pause = SEARCH_INTERVAL_MIN;
         loop {
@@ -152,8 +150,7 @@ impl Discovery {
     }
 }
 
-/// Checks by a handshake whether one of the unreachable members now listens at `addr`, and if so
-/// uses that address for it.
+/// Finds by handshakes the unreachable member, if any, that now listens at `addr`.
 async fn try_address(peers: Arc<Peers>, addr: SocketAddr) {
     for node in peers.missing() {
         if peers.try_addr(node, addr).await {
@@ -163,8 +160,7 @@ async fn try_address(peers: Arc<Peers>, addr: SocketAddr) {
 }
 
 impl SourceTask {
-    /// The task of one source of peer addresses: a multicast group, or a child process that looks
-    /// them up.  Serves queries until `socket` fails, then answers each with that error.
+    /// Task: serves queries for addresses until `socket` fails, then answers each with that error.
     async fn run(self: Arc<Self>, peers: Arc<Peers>, own: SocketAddr, socket: OwnedFd) {
         let Err(e) = match self.source {
             Source::Multicast(group) => self.query_multicast(&peers, (group, own), socket).await,
@@ -205,8 +201,7 @@ impl SourceTask {
         }
     }
 
-    /// Publishes a reply of the process that looks up peer addresses: "!" and an error message, or
-    /// addresses separated by spaces.
+    /// Publishes a reply of the child process: "!" and an error, or space-separated addresses.
     fn parse_line(&self, line: &str) {
         match line.strip_prefix('!') {
             Some(cause) => self.fail(cause.into()),
@@ -282,8 +277,7 @@ impl SourceTask {
     }
 }
 
-/// Builds a multicast discovery query or reply: magic, node ID, the port and address of `own`, kind
-/// and nonce, signed with this node's private `key`.
+/// Builds a multicast query or reply for address `own`, signed with this node's private `key`.
 fn encode_datagram(
     me: NodeId,
     own: SocketAddr,

@@ -51,8 +51,7 @@ const TRANSFER_RETRY: Duration = Duration::from_secs(2);
 /// its state digest.
 const RECOMPUTE_AFTER: Duration = Duration::from_secs(3);
 
-/// A new node checks this often whether it has had contact with all voters, and logs the missing
-/// ones after `CONTACT_WARNING`.
+/// How often a new node checks for contact with all voters, and when it logs the missing ones.
 const CONTACT_POLL: Duration = Duration::from_millis(50);
 const CONTACT_WARNING: Duration = Duration::from_secs(3);
 
@@ -105,10 +104,9 @@ impl Latency {
         }
     }
 
-    /// Whether this node has had much higher latency to a quorum than another voter (`is_high_now`)
-    /// for all of `HIGH_LATENCY_AFTER`, and so should not lead.  `traffic` counts the bytes
-    /// exchanged with peers.  Bulk traffic would delay any leader, so it restarts a wait that is
-    /// not over.
+    /// Whether this node's latency to a quorum has been much higher than another voter's
+    /// (`is_high_now`) for all of `HIGH_LATENCY_AFTER`.  `traffic` counts bytes exchanged with
+    /// peers.  Bulk traffic would delay any leader, so it restarts a wait that is not over.
     fn is_high_latency(&mut self, is_high_now: bool, traffic: u64, now: Instant) -> bool {
         if traffic - self.sample.0 >= BULK {
             self.bulk_at = Some(now);
@@ -152,10 +150,9 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
     watch(&consensus, &health).await;
 }
 
-/// Checks periodically whether this node is fit to lead, and publishes that to the peers and in
-/// `health`.  An unfit node transfers leadership and declines elections, provided that there is a
-/// leader and a healthy voter.  If its state digest (a checksum of all metadata) differs from the
-/// majority's, it recomputes that once.
+/// Checks periodically whether this node is fit to lead, and tells the peers and `health`.  An
+/// unfit node transfers leadership and declines elections, provided that there is a leader and a
+/// healthy voter.  A node whose state digest differs from the majority's recomputes it once.
 async fn watch(consensus: &Consensus, health: &Health) {
     let (raft, store, peers) = (&consensus.raft, &consensus.store, &consensus.peers);
     let mut lag = FlushLag::default();

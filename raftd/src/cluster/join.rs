@@ -151,9 +151,8 @@ pub fn init(
     stored.map_err(|e| reason(&e))
 }
 
-/// Serves dfsctl token: commits the hash of a random secret, and returns the token with which one
-/// node can join within LIFETIME seconds.  If `lost` names a member, which must be down, that
-/// member is removed first.
+/// Serves dfsctl token: commits the hash of a random secret, and returns a token that admits one
+/// node within LIFETIME seconds.  The member `lost`, which must be down, is removed first.
 pub async fn create_token(
     consensus: &Consensus,
     conf: &Conf,
@@ -215,8 +214,7 @@ pub async fn admit(
     writer.write(id, PeerMsg::JoinRep(joined)).await
 }
 
-/// Checks a join request with the token's `secret`, commits the new member, and returns its node ID
-/// and the member list.  `identity` has its address, public key and data directory ID (`store`).
+/// Checks a join request with the token's `secret`, and commits the new member.
 async fn add_member(
     consensus: &Consensus,
     conf: &Conf,
@@ -313,8 +311,7 @@ pub async fn join(
     done.map_err(|e| reason(&e))
 }
 
-/// Fails unless this node can be a witness, a voter without file data: it must have no mounts, and
-/// enough space for the entire log.
+/// Fails unless this node can be a witness: it needs space for the entire log, and no mounts.
 fn check_witness(consensus: &Consensus, conf: &Conf) -> Result<(), String> {
     if !conf.mounts.is_empty() {
         return Err("a witness has no file data to mount: remove the mounts from dfsd.conf".into());

@@ -96,8 +96,7 @@ pub fn is_caught_up(consensus: &Consensus, node: NodeId) -> bool {
 }
 
 /// Whether the cluster can continue without `node`, as seen from here: a majority of the other
-/// voters is up and needs no snapshot (resync), and at least one of those stores file data, which a
-/// witness does not.
+/// voters is up and needs no resync, and at least one of those stores file data.
 pub fn can_spare(consensus: &Consensus, node: NodeId) -> bool {
     let peers = &consensus.peers;
     let (me, store) = (peers.me.node, &consensus.store);
@@ -131,9 +130,8 @@ pub(super) async fn commit(consensus: &Consensus, op: Op) -> Result<(), String> 
     done.map_err(|e| e.to_string())
 }
 
-/// The protocol version to which the cluster can be raised: the highest that all members support,
-/// ignoring node `without`.  None if that is not above the current one, or if a member is not
-/// connected.
+/// The highest protocol version that all members except `without` support.  None unless that is
+/// above the current cluster version and all of them are connected.
 pub(super) fn next_cluster_version(consensus: &Consensus, without: Option<NodeId>) -> Option<u16> {
     let (peers, members) = (&consensus.peers, consensus.metrics().membership_config);
     // A node that has just stopped may come back with a different version.

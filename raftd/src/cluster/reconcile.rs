@@ -45,9 +45,8 @@ use tokio::sync::watch;
 /// Longer than an election takes.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 
-/// Task: keeps a connection to each member and, on the leader, changes the Raft membership step by
-/// step to match the replicated member table, which dfsctl edits.  Without a live leader, asks the
-/// peers for the members' addresses.
+/// Task: keeps a connection to each member and, on the leader, makes the Raft membership match the
+/// member table.  Without a live leader, asks the peers for the members' addresses.
 pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let (mut logged, mut last_leader) = (String::new(), Instant::now());
     loop {
@@ -131,9 +130,8 @@ async fn introduce_replaced(
     Ok(())
 }
 
-/// Whether the leader may have membership work to do: an unfinished joint consensus, forced
-/// recovery or disk replacement, a protocol upgrade, or a difference between the member table and
-/// the actual members.  Uses the local state only, to spare an idle cluster a read barrier.
+/// Whether `step` may have membership work to do.  Uses the local state only, to spare an idle
+/// cluster a read barrier.
 fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
     let table = member_table(consensus);
     let m = consensus.metrics();
@@ -152,10 +150,8 @@ fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
         || !table.iter().all(is_in_effect)
 }
 
-/// On the leader: takes the next step of all pending membership work.  In order: completes joint
-/// consensus, raises the protocol version, records a forced recovery, advances the replacement of
-/// lost data directories, updates addresses and keys, and gives each node the role that the member
-/// table has for it.
+/// On the leader: takes the next step of all pending membership work: joint consensus, protocol
+/// upgrade, forced recovery, disk replacements, outdated addresses and keys, and changes of role.
 async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), String> {
     let config = consensus.metrics().membership_config;
     if config.get_joint_config().len() > 1 {

@@ -21,9 +21,7 @@
 //! Raft membership before it joins again.  A majority of the other voters then has every entry that
 //! was committed with its help.  A peer accepts the new data directory only after it has applied
 //! that removal (fs/replace.rs).  The node returns as a learner, catches up through the log or a
-//! resync, and is then promoted.
-//!
-//! The leader takes the steps, from reconcile.rs.
+//! resync, and is then promoted.  The leader takes the steps, from reconcile.rs.
 
 use super::membership::{
     self, change_membership, commit, is_member, is_voter, POLL_INTERVAL, TIMEOUT,
@@ -40,16 +38,14 @@ use common::fs::{FsError, NodeId};
 use common::log_info;
 use openraft::ChangeMembers::{AddVoterIds, RemoveNodes, RemoveVoters};
 
-/// The nodes that have lost their data directory and are not yet members again, each with the ID of
-/// the lost directory.
+/// The replacements in progress, each with the ID of the lost data directory.
 pub fn unfinished(consensus: &Consensus) -> Vec<(u64, Replacement)> {
     let mut lost = replace::list(&consensus.store.meta().read()).unwrap_or_default();
     lost.retain(|(_, lost)| lost.step != ReplaceStep::Member);
     lost
 }
 
-/// The peers that have reported the loss of their Raft log and must be replaced, each with the ID
-/// of its old data directory.
+/// The peers that have reported the loss of their Raft log, each with its old data directory ID.
 pub fn lost_logs(consensus: &Consensus) -> Vec<(NodeId, u64)> {
     let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
     let mut nodes = known_peers.awaiting_rejoin();
@@ -101,9 +97,8 @@ pub async fn advance(
     Ok(())
 }
 
-/// Serves dfsctl replace for a node of dfsd.conf that has lost its disk.  Commits the request, and
-/// waits until the leader has removed `node` from Raft (step Leaving).  It may then be started with
-/// an empty data directory.  `store` is the ID of its old one.
+/// Serves dfsctl replace for a node of dfsd.conf that has lost its disk.  Waits until the leader
+/// has removed `node` from Raft; it may then be started with an empty data directory.
 pub async fn replace(consensus: &Consensus, conf: &Conf, node: NodeId) -> CtlResult {
     let deadline = Instant::now() + TIMEOUT;
     if let Err(e) = consensus.read_barrier.wait(deadline).await {

@@ -44,9 +44,8 @@ pub(super) const RETRY_SOON: Duration = Duration::from_millis(20);
 /// An unverified block is accepted if no peer could check it for this long.
 const UNVERIFIED_MAX: Duration = Duration::from_secs(10);
 
-/// Whether `bytes`, the result of reading an extent (1 MiB of a file), show damage: an unreadable
-/// or missing file, or a block that fails its checksum.  Blocks whose checksum is in doubt after a
-/// crash (UNVERIFIED) do not count.
+/// Whether `bytes`, the result of reading an extent, show damage: an unreadable or missing file, or
+/// a block that fails its checksum, unless that is in doubt after a crash (UNVERIFIED).
 pub fn mismatches(store: &Store, (ino, extent): ExtentId, bytes: &io::Result<Vec<u8>>) -> bool {
     let bytes = match bytes {
         Ok(bytes) => bytes,
@@ -72,8 +71,7 @@ pub fn is_corrupt(store: &Store, at @ (ino, extent): ExtentId) -> bool {
 }
 
 /// Task: repairs the extents (1 MiB of a file) that readers or the scrub have reported as damaged,
-/// one by one, and postpones those that fail.  `next` returns an error if none is due, with the
-/// time at which one will be.
+/// one by one, and postpones those that fail.
 pub async fn run(consensus: Consensus) {
     wait_replayed(&consensus.store).await;
     let damage = &consensus.store.damage;
@@ -81,6 +79,7 @@ pub async fn run(consensus: Consensus) {
     loop {
         let at = match damage.next(last) {
             Ok(at) => at,
+            // No extent is due yet.
             Err(Some(due)) => {
                 let _ = timeout_at(due, damage.reported.notified()).await;
                 continue;
@@ -128,8 +127,7 @@ struct LocalExtent {
 }
 
 impl LocalExtent {
-    /// Whether no suspect block is known to be corrupt: all merely have a checksum that is in doubt
-    /// after a crash (UNVERIFIED).
+    /// Whether all suspect blocks merely have a checksum that is in doubt after a crash.
     fn is_only_unverified(&self) -> bool {
         let recorded = |n: &usize| self.recorded.get(*n) == Some(&UNVERIFIED);
         self.suspect.iter().all(recorded)
@@ -150,8 +148,7 @@ impl LocalExtent {
     }
 }
 
-/// Reads an extent (1 MiB of a file) block by block.  Returns the hash of each block, for a peer to
-/// compare, and as `suspect` those that are unreadable or do not match their recorded checksum.
+/// Reads an extent block by block, hashes each block, and notes those that may be damaged.
 fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
     let len = extent_len(store, ino, extent)?;
     let blocks = u64::from(len).div_ceil(BLOCK);
@@ -191,8 +188,7 @@ fn examine(store: &Store, (ino, extent): ExtentId) -> io::Result<LocalExtent> {
     })
 }
 
-/// The number of bytes that a file has in its 1 MiB extent number `extent`; 0 if it has no backing
-/// file on the local disk.
+/// The number of bytes that a file has in extent number `extent`; 0 if it has no backing file.
 pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result<u32> {
     let inode = inode::get(&store.meta().read(), ino).map_err(io::Error::other)?;
     let size = match inode.map(|inode| inode.contents) {
@@ -202,10 +198,9 @@ pub(super) fn extent_len(store: &Store, ino: InodeNo, extent: u64) -> io::Result
     Ok(size.saturating_sub(extent * EXTENT_BYTES).min(EXTENT_BYTES) as u32)
 }
 
-/// Repairs one extent (1 MiB of a file): finds its bad blocks, and asks the peers in turn for
-/// copies.  `between_entries` pauses apply; `watch` records the blocks that apply writes meanwhile,
-/// which are left alone.  Blocks whose checksum is only in doubt after a crash (UNVERIFIED) are
-/// accepted as they are if no peer exists, or none has checked them in time.
+/// Repairs one extent: finds its bad blocks, and asks the peers in turn for copies.  Blocks that
+/// apply writes meanwhile (`damage.watch`) are left alone.  Those whose checksum is only in doubt
+/// after a crash are accepted as they are if no peer exists, or none has checked them in time.
 async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome> {
     let (store, (ino, extent)) = (&consensus.store, at);
     let after = match store.between_entries().await {
@@ -274,10 +269,9 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
     Err(last)
 }
 
-/// Repairs the suspect blocks of an extent from a peer's reply, and records their checksums.  Apply
-/// must be paused.  A block that apply has written since it was examined is skipped, and causes
-/// Retry.  Values up to UNVERIFIED are markers, not checksums.  An error means that this reply
-/// could not repair all blocks.
+/// Repairs the suspect blocks of an extent from a peer's reply, and records their checksums; fails
+/// if the reply cannot repair all.  Apply must be paused.  A block written since it was examined is
+/// skipped, and causes Retry.  Values up to UNVERIFIED are markers, not checksums.
 fn write_blocks(
     store: &Store,
     at: ExtentId,

@@ -63,10 +63,8 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(3600);
 /// Long enough for the peers to exchange their state digests.
 const EXCHANGE_TIME: Duration = Duration::from_secs(3);
 
-/// Drives a resync, the replacement of this node's state by a peer's snapshot, and returns whenever
-/// raftd must restart.  Normally it waits until a resync is needed, and marks that on disk.  If
-/// raftd was started so marked, it does the transfer, or first gets a new node ID if the Raft log
-/// was lost.
+/// Waits until a resync is needed, and marks that on disk.  If raftd was started so marked, does
+/// the transfer, or first gets a new node ID if the log was lost.  Returns when raftd must restart.
 pub async fn watch(consensus: &Consensus, progress: &Progress) {
     if consensus.store.is_resyncing() {
         return match consensus.store.rejoin_id() {
@@ -106,9 +104,8 @@ async fn wait_corrupt(consensus: &Consensus) {
     }
 }
 
-/// Task: on the leader, tells a member whose metadata checksum differs from the majority's to
-/// replace its state with a snapshot (a resync).  It tells only one at a time, and only if the
-/// cluster can spare it, because a bug could make all nodes diverge.
+/// Task: on the leader, tells a member whose state digest differs from the majority's to resync.
+/// Only one at a time, and only if the cluster can spare it: a bug could make all nodes diverge.
 pub async fn watch_peers(consensus: Consensus) {
     let mut diverged: Option<(NodeId, Instant)> = None;
     let mut requested: HashMap<NodeId, Instant> = HashMap::new();
@@ -138,9 +135,8 @@ pub async fn watch_peers(consensus: Consensus) {
     }
 }
 
-/// Returns when this node should replace its state with a snapshot: the leader has reported that
-/// its metadata checksum (digest) differs from the majority's, that still holds after it is
-/// recomputed, and the cluster can spare this node.
+/// Returns when the leader has reported that this node's state digest differs from the majority's,
+/// that still holds after it is recomputed, and the cluster can spare this node.
 async fn wait_diverged(consensus: &Consensus) {
     let (peers, meta) = (&consensus.peers, consensus.store.meta());
     loop {
@@ -163,9 +159,8 @@ async fn retry(mut operation: impl FnMut() -> io::Result<()>) {
     }
 }
 
-/// Copies a snapshot from the peers, metadata and then file data, starting over with backoff after
-/// each error.  Then records on disk that it is complete, and `upto`, the last log entry whose
-/// writes the copied data may include.
+/// Copies a snapshot from the peers, starting over with backoff after each error.  Then records on
+/// disk that it is complete, and the last entry whose writes the data may include (`upto`).
 async fn resync(consensus: &Consensus, progress: &Progress) {
     let mut logged = String::new();
     let (mut attempt, mut pause) = (0, PAUSE_MIN / 2);
@@ -193,8 +188,7 @@ async fn resync(consensus: &Consensus, progress: &Progress) {
 }
 
 /// Copies a peer's last metadata checkpoint, in parts, into a new database, and verifies its
-/// overall checksum.  The first `attempt` asks the leader, which retains the log; later ones ask
-/// the other peers in turn.
+/// digest.  The first `attempt` asks the leader, which retains the log; later ones rotate.
 async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<Meta> {
     let mut sources = consensus.peers.sources();
     let leader = consensus.metrics().current_leader;

@@ -160,10 +160,9 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Brings the backing files up to the metadata of a received snapshot: fetches the extents that
-    /// differ, pausing while the cluster is busy, and syncs them.  The peers send current data, so
-    /// this returns the last log entry whose writes they may include; this node must not serve
-    /// reads before it has applied that entry.
+    /// Fetches and syncs the extents that differ from the snapshot's, pausing while the cluster is
+    /// busy.  The peers send current data, so this returns the last log entry whose writes they may
+    /// include; this node must not serve reads before it has applied that entry.
     pub async fn run(mut self) -> io::Result<u64> {
         debug_assert!(self.store.is_resyncing(), "files change outside the log");
         self.snapshot_index = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
@@ -255,9 +254,8 @@ impl<'a> DataTransfer<'a> {
         Ok(())
     }
 
-    /// Collects the allocated extents (1 MiB each) of outdated files for the next request to a
-    /// peer, with the hashes of the local blocks, so that only differing ones are sent.  Zeroes the
-    /// holes between the extents on the way.  Empty when everything has been requested.
+    /// Collects the next request's extents of outdated files, with the hashes of the local blocks,
+    /// and zeroes the holes between them.  Empty when everything has been requested.
     fn next_extents(&mut self) -> io::Result<Vec<RequestedExtent>> {
         let (mut requested, mut bytes) = (Vec::new(), 0);
         while bytes < FETCH_BYTES_MAX && requested.len() < EXTENTS_MAX {
@@ -321,9 +319,8 @@ impl<'a> DataTransfer<'a> {
         Ok(file)
     }
 
-    /// Compares a batch of the snapshot's inodes, starting at `from`, with this node's old
-    /// metadata, and queues the files whose data must be fetched.  Unchanged files keep their data
-    /// and checksums; a file without a backing file has all its contents in the metadata.
+    /// Compares a batch of the snapshot's inodes, starting at `from`, with the old metadata, and
+    /// queues the files whose data must be fetched.  Unchanged files keep their data and checksums.
     fn find_stale_files(&mut self, from: InodeNo) -> Result<(), MetaError> {
         let inodes = inode::list(&self.new.read(), from, INODES)?;
         self.next = inodes.last().map(|(last, _)| InodeNo(last.0 + 1));
@@ -391,8 +388,7 @@ impl<'a> DataTransfer<'a> {
         bytes.chunks(BLOCK as usize).map(sums).unzip()
     }
 
-    /// Zeroes an old backing file from the end of the last requested extent to byte `upto`: the
-    /// snapshot has a hole there.
+    /// Zeroes the hole in an old backing file from the last requested extent to byte `upto`.
     fn punch_hole(&self, file: &StaleFile, upto: u64) -> io::Result<()> {
         match file.exists && upto > file.done {
             true => self
@@ -403,9 +399,8 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Writes a peer's reply to the backing files, and syncs them from time to time, more often
-    /// while the cluster is busy.  Blocks that were not sent still get their disk space
-    /// (`reserve`).
+    /// Writes a peer's reply to the backing files, and syncs them from time to time.  Blocks that
+    /// were not sent still get their disk space.
     fn store_blocks(&mut self, requested: &[RequestedExtent], blocks: &Blocks) -> io::Result<()> {
         let mut bytes = blocks.bytes.bytes()?;
         if requested.len() != blocks.states.len() {
@@ -436,10 +431,9 @@ impl<'a> DataTransfer<'a> {
         self.commit_checksums(BATCH_BYTES)
     }
 
-    /// Applies a peer's reply for one extent, run by run of blocks with the same state: keeps the
-    /// local block (Same), zeroes it, or writes data from the front of `bytes` (Included).  Corrupt
-    /// means that the peer has no intact copy.  Also records the checksums, so that reads are
-    /// verified from the start.
+    /// Applies a peer's reply for one extent, by runs of blocks with the same state: keeps the
+    /// local block, zeroes it, or writes data from the front of `bytes`.  Also records the
+    /// checksums, so that reads are verified from the start.
     fn store_extent(
         &self,
         requested: &RequestedExtent,
@@ -486,9 +480,8 @@ impl<'a> DataTransfer<'a> {
         store.put_checksums(&self.new, ino, first, &checksums)
     }
 
-    /// The checksums to record for `count` blocks, from block `from`, that no peer has intact.  A
-    /// local block that matches `known`, the checksum that the peer had recorded, is kept.  Any
-    /// other gets the marker BAD, so that reading it fails.
+    /// The checksums for `count` blocks, from block `from`, that no peer has intact: `known`, the
+    /// peer's recorded checksum, if the local block matches it, or else BAD, so that reads fail.
     fn checksums_of_corrupt(&self, ino: InodeNo, from: u64, count: u64, known: u32) -> Vec<u32> {
         let data = self.store.data();
         let checksum = |block| match data.read(ino, block * BLOCK, BLOCK as usize) {
@@ -523,8 +516,7 @@ impl<'a> DataTransfer<'a> {
         Ok(())
     }
 
-    /// Makes the changed backing files durable, and unlinks the removed ones.  Those that could not
-    /// be unlinked yet are queued for the next time.
+    /// Syncs the changed backing files, and unlinks the removed ones or queues them for next time.
     fn sync(&mut self) {
         let data = self.store.data();
         let dirty = data.take_dirty();

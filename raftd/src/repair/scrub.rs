@@ -50,12 +50,12 @@ const UNSYNCED_MAX: usize = 4 << 20;
 
 /// Task: reads all file data, then the metadata and the Raft log, to find corruption, and repeats.
 /// It begins at a random inode, so that everything is covered even if raftd restarts often.
-/// `unsynced` counts the bytes of newly computed checksums that await a checkpoint.
 pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     let (store, conf) = (&*store, &conf);
     wait_replayed(store).await;
     let next = superblock::load(&store.meta().read()).map_or(1, |totals| totals.next_ino.0);
     let mut from = Some(InodeNo(random_u64().unwrap_or(0) % next.max(1)));
+    // Bytes of new checksums that await a checkpoint.
     let mut unsynced = 0;
     loop {
         wait_for_schedule(conf).await;
@@ -146,9 +146,8 @@ struct MetaScan {
 }
 
 impl MetaScan {
-    /// Adds metadata records to the running digest for one time slice, and keeps the stored digest
-    /// and log position when it passes them.  False if the read transaction (the export) was taken
-    /// over to serve a peer a snapshot.
+    /// Adds metadata records to the running digest for one time slice, and notes the stored digest
+    /// and log position.  False if a peer's resync has taken over the read transaction.
     fn advance(&mut self, meta: &Meta, started: Instant) -> Result<bool, MetaError> {
         let from = std::mem::take(&mut self.next);
         meta.read_export(SCRUB_EXPORT, &from, |key, value| {
@@ -219,9 +218,8 @@ fn is_within(hours: Option<(u64, u64)>, hour: u64) -> bool {
     })
 }
 
-/// Verifies one extent (1 MiB of a file), queues it for repair if damaged, and records checksums
-/// for blocks that have none.  An extent that apply writes meanwhile is skipped; `between_entries`
-/// pauses apply for the rest.  Returns the bytes read and the approximate size of new checksums.
+/// Verifies one extent, unless apply writes it meanwhile; queues it for repair if damaged, and adds
+/// missing checksums.  Returns the bytes read and the approximate size of the new checksums.
 async fn scrub_extent(store: &Store, ino: InodeNo, extent: u64) -> io::Result<(u64, usize)> {
     let (at, len) = ((ino, extent), u64::from(extent_len(store, ino, extent)?));
     if len == 0 {

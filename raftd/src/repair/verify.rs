@@ -26,13 +26,8 @@
 //!
 //! Records that change with every entry are left out; the state digest covers them.
 //!
-//! Writes continue meanwhile.  A key that differs is therefore requested repeatedly, each time
-//! after all nodes have applied what any had applied in the previous round.  That ends when the
-//! digests agree, or when each node's digest has stayed the same for several rounds.
-//!
-//! A checksum mismatch needs no comparison, so it is found on a single node too.  The node returns
-//! a digest reserved for that.  It starts the repair only when it is asked for the digest of each
-//! key, or the damage would be gone before it could be named.
+//! Writes continue meanwhile, so a difference counts only if it persists (`confirm_difference`).
+//! A checksum mismatch has a reserved digest, so it is found on a single node too.
 
 use super::{applied_index, blocks, wait_applied};
 use crate::cluster::membership::member_table;
@@ -113,9 +108,8 @@ fn corrupt(node: NodeId) -> DigestSum {
     DigestSum(u64::MAX / 2 - node.0)
 }
 
-/// Computes a digest for each key from `from` up to `to`, for comparison between nodes.  Metadata
-/// records come first; keys that begin with CONTENTS stand for extents of file data.  One call
-/// returns only one kind, and at most `factor` times the usual number; `next` says where to go on.
+/// Computes a digest for each key from `from` up to `to`.  One call returns either metadata records
+/// or extents of file data (tag CONTENTS), at most `factor` times the usual number.
 fn read_range(
     store: &Store,
     node: NodeId,
@@ -182,9 +176,8 @@ struct DataRange {
     len: usize,
 }
 
-/// Computes the digests of up to `max` extents of file data between two keys, reading the disk and
-/// not the page cache.  A corrupt or unreadable extent gets a value unique to `node`, so that it
-/// matches no other node's.
+/// Computes the digests of up to `max` extents between two keys, reading the disk and not the page
+/// cache.  A corrupt or unreadable extent gets a value that no other node gives.
 fn read_contents(
     store: &Store,
     node: NodeId,
@@ -214,9 +207,8 @@ fn read_contents(
     Ok(found)
 }
 
-/// Lists up to `max` allocated extents between two keys, each with its key and byte range, and sets
-/// `next` if there are more.  The key of an extent's data is that of its metadata record, with the
-/// tag CONTENTS in place of EXTENT.
+/// Lists up to `max` allocated extents between two keys, and sets `next` if there are more.  The
+/// key of an extent's data is that of its metadata record, with tag CONTENTS in place of EXTENT.
 fn extents(
     store: &Store,
     from: &[u8],
@@ -405,10 +397,9 @@ impl Verify {
         self.totals.missing.push(node);
     }
 
-    /// Compares the key range that begins at `from` on all nodes: first by one digest for the range
-    /// and, if that differs or the local data are corrupt, key by key.  A checksum failure is
-    /// recorded at once; another difference only if it persists.  Returns the start of the next
-    /// range.
+    /// Compares the key range that begins at `from` on all nodes: by one digest and, if that
+    /// differs or the local data are corrupt, key by key.  A checksum failure is recorded at once,
+    /// another difference only if it persists.  Returns the start of the next range.
     async fn compare(&mut self, from: Vec<u8>) -> Result<Option<Vec<u8>>, MetaError> {
         let (store, node) = (self.consensus.store.clone(), self.consensus.id());
         let start = from.clone();
@@ -475,8 +466,7 @@ impl Verify {
 
     /// Records a difference at `key` unless concurrent writes explain it.  Asks all nodes again,
     /// each time after they have applied what any had applied before, until their digests agree or
-    /// have all stayed the same for STABLE_ROUNDS.  A key that never settles is counted as
-    /// `changing`.
+    /// stay the same for STABLE_ROUNDS.  A key that never settles counts as `changing`.
     async fn confirm_difference(&mut self, key: Vec<u8>) {
         if self.is_recorded(&key) {
             return;
@@ -528,9 +518,8 @@ impl Differences {
     }
 }
 
-/// The task that clears the alarm of dfsctl verify: it drops each recorded difference once all
-/// nodes have the same intact data for its key.  It stays with the first key until then, so that
-/// damage beyond repair costs little.
+/// Task: drops each difference that dfsctl verify has recorded once all nodes have the same intact
+/// data for its key.  It stays with the first key, so that damage beyond repair costs little.
 pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
     loop {
         let Some(key) = differences.keys.lock().first().cloned() else {

@@ -56,9 +56,8 @@ const DOWN_AFTER: Duration = Duration::from_secs(1);
 const STEP_SHARE: u64 = 8;
 
 /// Task: measures the local disk periodically, and more often while it fills.  Proposes each change
-/// of its capacity, of disk pressure (other programs have filled it), and of the limit on
-/// overwrites (which take space on a copy-on-write disk).  They go through the log so that all
-/// nodes decide ENOSPC alike.  A witness stores no file data, and reports nothing.
+/// of its capacity, of disk pressure, and of the limit on overwrites, so that all nodes decide
+/// ENOSPC alike.  A witness stores no file data, and reports nothing.
 pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let node = consensus.id();
     if consensus.store.is_witness() {
@@ -152,9 +151,8 @@ struct Measurement {
 }
 
 impl Measurement {
-    /// How many bytes may be written before the disk is measured again: a share of the free space
-    /// or of the `budget` for overwrites, whichever is less.  None unless one of them is low but
-    /// not zero.
+    /// The bytes that may be written before the next measurement: a share of the free space or of
+    /// the overwrite `budget`, whichever is less.  None unless one of them is low but not zero.
     fn step(&self) -> Option<u64> {
         let left = [Some(self.free.bytes), self.budget].into_iter().flatten();
         let low = left.filter(|bytes| (1..HEADROOM_LOW).contains(bytes));
@@ -188,9 +186,8 @@ struct PressureDetector {
 }
 
 impl PressureDetector {
-    /// Whether to skip a measurement: space is low, but files are still being removed (`ours` is
-    /// None), and the next checkpoint will free their space.  Only a few are skipped, because
-    /// removals could continue indefinitely.
+    /// Whether to skip a measurement: space is low, but the next checkpoint will free that of files
+    /// being removed.  Only a few are skipped, because removals could continue indefinitely.
     fn should_wait(&mut self, disk: &Measurement, store: &Store) -> bool {
         if disk.ours.is_some() || disk.free.bytes >= superblock::LOW_SPACE / 2 {
             self.inexact = 0;
@@ -203,10 +200,9 @@ impl PressureDetector {
         self.inexact <= INEXACT_MAX
     }
 
-    /// Whether other programs have filled the disk.  `ours` is the space that they leave to dfsd,
-    /// used or free.  Pressure begins when the disk is nearly full and `ours` has fallen from its
-    /// peak by more than the file data have grown.  It ends when there is free space again and
-    /// apply is not stalled (`is_consistent`).  `budget` is set only on a copy-on-write disk.
+    /// Whether other programs have filled the disk.  Pressure begins when it is nearly full and the
+    /// space left to dfsd (`ours`) has fallen from its peak by more than the file data have grown.
+    /// It ends when there is free space again and apply is not stalled (`is_consistent`).
     fn has_pressure(&mut self, disk: &Measurement, was_active: bool) -> bool {
         let mut others_took_more = false;
         if let Some(ours) = disk.ours {
@@ -229,9 +225,8 @@ impl PressureDetector {
     }
 }
 
-/// Measures how many bytes and inodes the local disk can hold for the file system: what it uses,
-/// plus the free space less the reserve and the room for copies of large writes whose data bypass
-/// the log (`indirect`).  None after an error.
+/// Measures the bytes and inodes that the local disk can hold for the file system: what it uses,
+/// plus the free space less the reserve and the room for copies of indirect writes.
 async fn measure(consensus: &Consensus, conf: &watch::Receiver<Conf>) -> Option<Measurement> {
     let store = &consensus.store;
     let is_cow = store.data().is_cow();
@@ -292,10 +287,9 @@ struct LimitReporter {
 }
 
 impl LimitReporter {
-    /// The changes to propose to the overwrite limits, beyond which overwrites fail with ENOSPC so
-    /// that they cannot fill a copy-on-write disk: this node's new limit and, on the leader, the
-    /// removal of those of dead nodes.  `budget` is the bytes that this disk can still take,
-    /// measured together with `limits`; None if it overwrites in place.
+    /// The changes to propose to the limits that keep overwrites from filling a copy-on-write disk:
+    /// this node's new limit and, on the leader, the removal of those of dead nodes.  `budget` is
+    /// the bytes this disk can still take, measured with `limits`; None if it overwrites in place.
     fn report(
         &mut self,
         consensus: &Consensus,
@@ -319,9 +313,8 @@ impl LimitReporter {
     }
 
     /// The operation that sets this node's overwrite limit to the cluster's count of written blocks
-    /// plus `budget` (bytes), or removes it if `budget` is None.  None if the current limit is
-    /// close enough.  A limit that was just proposed, and may not be applied yet, counts as
-    /// current.
+    /// plus `budget` (bytes), or removes it if `budget` is None.  None if the current limit, or one
+    /// that was just proposed and may not be applied yet, is close enough.
     fn own(
         &mut self,
         node: NodeId,

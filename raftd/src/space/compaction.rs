@@ -99,9 +99,7 @@ impl LogLimit {
     }
 
     /// The log size in bytes above which entries are no longer kept for a dead peer: from
-    /// dfsd.conf, or else derived from the smallest disk of a live node.  Each disk counts with its
-    /// recent peak capacity, so that a temporary shortage does not force a peer to fetch a
-    /// snapshot.
+    /// dfsd.conf, or else derived from the smallest recent peak capacity of a live node's disk.
     pub fn get(&self, consensus: &Consensus) -> u64 {
         // Reported capacities exclude the log, which has about the same size on every node.
         let log = consensus.store.log().bytes();
@@ -190,8 +188,7 @@ fn unneeded_index(
     let needed = |(id, matched): (&NodeId, &Option<LogId>)| {
         let index = matched.map_or(0, |id| id.index);
         match peers.view(*id).filter(|_| *id != peers.me.node) {
-            // A peer in a resync needs the log after its snapshot, or all if that index is unknown
-            // (0).
+            // A peer in a resync needs the log after its snapshot; all if that is unknown (0).
             Some(view) if view.needs_resync && index + 1 < first => {
                 let has = match view.resync {
                     Some(0) => first.saturating_sub(1),
@@ -213,10 +210,9 @@ fn unneeded_index(
     Some(lowest.unwrap_or(applied).min(applied))
 }
 
-/// The highest index up to which this node knows that no member needs the log: the one that the
-/// leader has committed as such (the compaction index), as applied here or reported by a peer, or
-/// the index that all members have applied.  The latter needs no commit, so it also works when no
-/// disk has space for another entry.
+/// The highest index up to which no member needs the log: the compaction index, as applied here or
+/// reported by a peer, or the index that all members have applied.  The latter needs no commit, so
+/// it also works when no disk has space for another entry.
 fn purgeable_index(consensus: &Consensus) -> u64 {
     let (peers, m) = (&consensus.peers, consensus.metrics());
     let committed = consensus.store.compaction_index();

@@ -43,8 +43,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(600);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Task: on the leader, commits the steps of background cleanup (`due_ops`) until none is due.  A
-/// recount of the usage counters blocks all other operations, so it is rate limited.
+/// Task: on the leader, commits the steps of background cleanup (`due_ops`) until none is due.
 pub async fn run(consensus: Consensus) {
     let mut recounted: Option<Instant> = None;
     // The state in which there was last nothing to do; it need not be scanned again.
