@@ -63,7 +63,7 @@ pub(super) fn is_departing(member: &Member) -> bool {
     matches!(member.role, MemberRole::Leaving | MemberRole::Removed)
 }
 
-/// Whether `other` is the entry under which the node of `member` rejoins with a new ID.
+/// Whether `other` is the entry under which the node of `member` rejoins: same key, new ID.
 pub(super) fn rejoins_as(member: &Member, other: &Member) -> bool {
     other.identity.key == member.identity.key && !is_departing(other)
 }

@@ -246,7 +246,6 @@ async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Resu
             commit(consensus, Op::SetRole { node, role }).await?;
             log_info!("node {node}: has left");
         }
-        Removed => {}
         Voter | Witness | Learner if !is_member => {
             let added = consensus.raft.add_learner(node, PeerNode, false).await;
             added.map_err(|e| e.to_string())?;
@@ -258,7 +257,7 @@ async fn converge(consensus: &Consensus, node: NodeId, role: MemberRole) -> Resu
                 log_info!("node {node}: promoted to voter");
             }
         }
-        Voter | Witness | Learner => {}
+        Voter | Witness | Learner | Removed => {}
     }
     Ok(())
 }
@@ -278,7 +277,7 @@ fn outdated_identities(
     my_addr: Option<SocketAddr>,
     table: &[(NodeId, Member)],
 ) -> Vec<(NodeId, Identity)> {
-    let (peers, pins) = (&consensus.peers, consensus.store.known_peers());
+    let (peers, known_peers) = (&consensus.peers, consensus.store.known_peers());
     let members = consensus.metrics().membership_config;
     let nodes = peers.nodes();
     let update = |node: NodeId| {
@@ -294,8 +293,8 @@ fn outdated_identities(
             true => (my_addr?, consensus.store.id(), peers.me.key),
             false => (
                 nodes.get(&node)?.0,
-                pins.store_of(node)?,
-                pins.key_of(node)?,
+                known_peers.store_of(node)?,
+                known_peers.key_of(node)?,
             ),
         };
         let identity = Identity {

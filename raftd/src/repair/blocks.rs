@@ -77,7 +77,7 @@ pub async fn run(consensus: Consensus) {
     let damage = &consensus.store.damage;
     let mut last = None;
     loop {
-        let at = match damage.next(last) {
+        let at @ (ino, extent) = match damage.next(last) {
             Ok(at) => at,
             // No extent is due yet.
             Err(Some(due)) => {
@@ -90,7 +90,6 @@ pub async fn run(consensus: Consensus) {
             }
         };
         last = Some(at);
-        let (ino, extent) = at;
         match repair(&consensus, at).await {
             Ok(RepairOutcome::Intact) => damage.resolve(at),
             Ok(RepairOutcome::Repaired) => {
@@ -274,11 +273,10 @@ async fn repair(consensus: &Consensus, at: ExtentId) -> io::Result<RepairOutcome
 /// skipped, and causes Retry.  Values up to UNVERIFIED are markers, not checksums.
 fn write_blocks(
     store: &Store,
-    at: ExtentId,
+    at @ (ino, extent): ExtentId,
     local: &LocalExtent,
     blocks: &Blocks,
 ) -> io::Result<RepairOutcome> {
-    let (ino, extent) = at;
     if extent_len(store, ino, extent)? != local.len {
         return Ok(RepairOutcome::Retry);
     }

@@ -50,8 +50,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc::Sender;
-use tokio::sync::Notify;
+use tokio::sync::{mpsc::Sender, Notify};
 use tokio::task::JoinSet;
 
 /// The tags of the compared records, in key order.
