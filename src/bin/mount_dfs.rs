@@ -25,9 +25,10 @@ use common::imsg::{ImsgError, Imsgbuf};
 use common::sys::pledge::pledge;
 use common::text::escape;
 use common::{fatal, fatalx, log};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Component, Path, PathBuf};
 use std::thread::sleep;
@@ -162,16 +163,15 @@ impl Options {
         }
     }
 
-    /// Parses the comma-separated list of one -o.
-    fn mount_options(&mut self, list: &str) {
-        for word in list.split(',') {
-            let known = match word.split_once('=') {
-                Some(("socket", path)) => {
-                    self.socket = path.into();
-                    true
-                }
-                _ => self.attach_option(word) || is_ignored(word),
-            };
+    /// Parses the comma-separated list of one -o.  The path of the socket need not be UTF-8.
+    fn mount_options(&mut self, list: &OsStr) {
+        for word in list.as_bytes().split(|b| *b == b',') {
+            if let Some(path) = word.strip_prefix(b"socket=") {
+                self.socket = OsStr::from_bytes(path).into();
+                continue;
+            }
+            let word = &*String::from_utf8_lossy(word);
+            let known = self.attach_option(word) || is_ignored(word);
             if matches!(word, "remount" | "update") {
                 fatalx!("{word}: change dfsd.conf and use: dfsctl reload");
             }
@@ -215,7 +215,7 @@ fn options_bsd(args: impl Iterator<Item = OsString>) -> Options {
     let mut options = Options::new();
     for (option, value) in args.options {
         match option {
-            'o' => options.mount_options(&value.to_string_lossy()),
+            'o' => options.mount_options(&value),
             's' => options.socket = value.into(),
             'u' => options.unmount = true,
             _ => options.verbose = true,
@@ -245,7 +245,7 @@ fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
             match option {
                 'f' => options.fake = true,
                 'N' => fatalx!("-N: not supported: dfsd mounts in its own namespace"),
-                'o' => lists.push(value.to_string_lossy().into_owned()),
+                'o' => lists.push(value),
                 'r' => lists.push("ro".into()),
                 's' => options.sloppy = true,
                 't' if value != "dfs" => fatalx!("-t: {}: not dfs", value.display()),
@@ -436,13 +436,23 @@ mod tests {
     }
 
     #[test]
+    fn the_socket_option_need_not_be_utf8() {
+        let list = OsStr::from_bytes(b"-oro,socket=/caf\xe9=\xff,nodev");
+        let line = || [list.into()].into_iter().chain(args("prod /dfs"));
+        for o in [options_bsd(line()), options_linux(line())] {
+            assert_eq!(o.socket.as_os_str().as_bytes(), b"/caf\xe9=\xff");
+            assert_eq!(restrictions(&o), "ro nodev ");
+        }
+    }
+
+    #[test]
     fn the_last_option_counts() {
         let mut o = Options::new();
-        o.mount_options("ro,rw,nosuid,nodev,noexec,defaults,exec,,comment=a");
+        o.mount_options("ro,rw,nosuid,nodev,noexec,defaults,exec,,comment=a".as_ref());
         assert_eq!(restrictions(&o), "nosuid nodev ");
-        o.mount_options("noatime,nodiratime");
+        o.mount_options("noatime,nodiratime".as_ref());
         assert_eq!(restrictions(&o), "nosuid nodev noatime ");
-        o.mount_options("relatime");
+        o.mount_options("relatime".as_ref());
         assert_eq!(restrictions(&o), "nosuid nodev ");
     }
 
