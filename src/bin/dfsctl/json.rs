@@ -21,53 +21,40 @@ use common::ctl::{
 };
 use common::fs::NodeId;
 use common::text::is_unprintable;
-use std::fmt::{self, Write};
+use std::fmt::Display;
 
 /// Formats the reply to `req` as one object on one line.
 pub fn format(req: &CtlReq, records: &Records) -> String {
-    let mut object = Object::default();
-    match req {
-        CtlReq::ShowPeers => object.list("peers", &records.peers, peer),
-        CtlReq::ShowMounts => object.list("mounts", &records.mounts, mount),
-        CtlReq::ShowQuota(_) => object.list("quotas", &records.quotas, quota),
-        CtlReq::ShowLocks => object.list("locks", &records.locks, lock),
-        CtlReq::Verify => verify(&mut object, records),
-        CtlReq::ShowSync => object.list("syncs", &records.syncs, sync),
-        CtlReq::ShowRecoveries => {
-            object.list("recoveries", &records.recoveries, recovery);
-        }
-        CtlReq::ShowDiscovery => object.list("sources", &records.sources, source),
-        CtlReq::ShowLog => {
-            if let Some(l) = &records.log {
-                log(&mut object, l);
-            }
-        }
+    let reply = object(|o| match req {
+        CtlReq::ShowPeers => o.list("peers", &records.peers, peer),
+        CtlReq::ShowMounts => o.list("mounts", &records.mounts, mount),
+        CtlReq::ShowQuota(_) => o.list("quotas", &records.quotas, quota),
+        CtlReq::ShowLocks => o.list("locks", &records.locks, lock),
+        CtlReq::Verify => verify(o, records),
+        CtlReq::ShowSync => o.list("syncs", &records.syncs, sync),
+        CtlReq::ShowRecoveries => o.list("recoveries", &records.recoveries, recovery),
+        CtlReq::ShowDiscovery => o.list("sources", &records.sources, source),
+        CtlReq::ShowLog => records.log.iter().for_each(|l| log(o, l)),
         _ => {
-            if let Some(s) = &records.summary {
-                summary(&mut object, s);
-            }
-            object.list("peers", &records.peers, peer);
-            object.list("mounts", &records.mounts, mount);
+            records.summary.iter().for_each(|s| summary(o, s));
+            o.list("peers", &records.peers, peer);
+            o.list("mounts", &records.mounts, mount);
         }
-    }
-    object.close() + "\n"
+    });
+    reply + "\n"
 }
 
 fn verify(o: &mut Object, records: &Records) {
-    let differing = records.differing.iter().map(|(d, path)| {
-        let mut o = Object::default();
-        o.field("nodes", &numbers(&d.nodes));
-        o.string("what", Some(&d.what));
+    o.list("differing", &records.differing, |o, (d, path)| {
+        o.plain("nodes", array(&d.nodes, NodeId::to_string));
+        o.string("what", &d.what);
         if let Some(path) = path {
-            o.string("path", Some(path));
+            o.string("path", path);
         }
-        o.close()
     });
-    let differing: Vec<String> = differing.collect();
-    o.field("differing", &format!("[{}]", differing.join(",")));
     if let Some(v) = &records.verified {
-        o.field("nodes", &numbers(&v.nodes));
-        o.field("missing", &numbers(&v.missing));
+        o.plain("nodes", array(&v.nodes, NodeId::to_string));
+        o.plain("missing", array(&v.missing, NodeId::to_string));
         o.plain("records", v.records);
         o.plain("bytes", v.bytes);
         o.plain("changing", v.changing);
@@ -80,24 +67,24 @@ fn lock(o: &mut Object, l: &CtlLock) {
     o.plain("inode", l.ino);
     o.plain("node", l.node);
     o.plain("pid", l.pid);
-    o.string("kind", Some(l.kind.name()));
+    o.string("kind", &l.kind.name());
     o.plain("start", l.range.start);
     o.plain("end", l.range.end);
     o.plain("held", l.held);
 }
 
 fn summary(o: &mut Object, s: &CtlSummary) {
-    o.string("cluster", Some(&s.cluster));
+    o.string("cluster", &s.cluster);
     o.plain("node", s.node);
-    o.string("role", role(s.role).as_deref());
-    o.number("leader", s.leader.map(|id| id.0));
+    o.nullable("role", role(s.role));
+    o.nullable("leader", s.leader);
     o.plain("term", s.term);
     o.plain("applied", s.applied);
     o.plain("committed", s.committed);
     o.plain("quorum", s.quorum);
     o.plain("current", s.current);
-    o.number("age", s.age);
-    o.string("alarm", s.alarm.as_deref());
+    o.nullable("age", s.age);
+    o.nullable("alarm", s.alarm.as_ref().map(quoted));
     o.plain("version", s.version);
     o.plain("newest_version", s.newest_version);
     o.plain("bytes", s.bytes);
@@ -108,16 +95,16 @@ fn summary(o: &mut Object, s: &CtlSummary) {
 
 fn peer(o: &mut Object, p: &CtlPeer) {
     o.plain("id", p.id);
-    o.string("addr", Some(&p.addr));
-    o.string("descr", p.descr.as_deref());
-    o.string("role", role(p.role).as_deref());
-    o.number("matched", p.matched);
-    o.number("lag", p.lag);
-    o.number("round_trip", p.round_trip);
+    o.string("addr", &p.addr);
+    o.nullable("descr", p.descr.as_ref().map(quoted));
+    o.nullable("role", role(p.role));
+    o.nullable("matched", p.matched);
+    o.nullable("lag", p.lag);
+    o.nullable("round_trip", p.round_trip);
     o.plain("since", p.since);
     o.plain("this_node", p.state == PeerState::ThisNode);
-    o.string("state", Some(&p.state.to_string()));
-    o.string("member", p.member.map(|role| role.to_string()).as_deref());
+    o.string("state", &p.state);
+    o.nullable("member", p.member.as_ref().map(quoted));
 }
 
 fn sync(o: &mut Object, s: &CtlSync) {
@@ -133,35 +120,30 @@ fn recovery(o: &mut Object, r: &CtlRecovery) {
     o.plain("time", r.time);
     o.plain("node", r.node);
     o.plain("index", r.index);
-    o.field("lost", &numbers(&r.lost));
+    o.plain("lost", array(&r.lost, NodeId::to_string));
 }
 
 fn source(o: &mut Object, s: &CtlSource) {
-    o.string("source", Some(&s.source));
-    let found: Vec<String> = s
-        .found
-        .iter()
-        .map(|addr| quoted(&addr.to_string()))
-        .collect();
-    o.field("found", &format!("[{}]", found.join(",")));
-    o.string("error", s.error.as_deref());
+    o.string("source", &s.source);
+    o.plain("found", array(&s.found, quoted));
+    o.nullable("error", s.error.as_ref().map(quoted));
 }
 
 fn mount(o: &mut Object, m: &CtlMount) {
     o.plain("id", m.id);
-    o.string("point", Some(&m.point));
-    o.string("subtree", Some(&m.subtree));
+    o.string("point", &m.point);
+    o.string("subtree", &m.subtree);
     o.plain("read_only", m.read_only);
     o.plain("open", m.open);
-    o.string("state", Some(&m.state.to_string()));
+    o.string("state", &m.state);
 }
 
 fn quota(o: &mut Object, q: &CtlQuota) {
-    o.string("path", Some(&q.path));
+    o.string("path", &q.path);
     o.plain("used_bytes", q.used_bytes);
-    o.number("limit_bytes", Some(q.limit_bytes).filter(|n| *n != 0));
+    o.nullable("limit_bytes", Some(q.limit_bytes).filter(|n| *n != 0));
     o.plain("used_inodes", q.used_inodes);
-    o.number("limit_inodes", Some(q.limit_inodes).filter(|n| *n != 0));
+    o.nullable("limit_inodes", Some(q.limit_inodes).filter(|n| *n != 0));
     o.plain("counting", q.counting);
 }
 
@@ -187,65 +169,50 @@ fn log(o: &mut Object, l: &CtlLog) {
 }
 
 fn role(role: Role) -> Option<String> {
-    (role != Role::Unknown).then(|| role.to_string())
+    (role != Role::Unknown).then(|| quoted(&role))
 }
 
-/// A JSON object being written.
-#[derive(Default)]
-struct Object(String);
+/// The members of a JSON object being written, each as `"name":value`.
+struct Object(Vec<String>);
 
 impl Object {
-    fn field(&mut self, name: &str, value: &str) {
-        self.0.push(if self.0.is_empty() { '{' } else { ',' });
-        let _ = write!(self.0, "\"{name}\":{value}");
+    /// Adds a value that already prints as JSON, such as a number or a boolean.
+    fn plain(&mut self, name: &str, value: impl Display) {
+        self.0.push(format!("\"{name}\":{value}"));
     }
 
-    /// Adds a number or a boolean, without quotes.
-    fn plain(&mut self, name: &str, value: impl fmt::Display) {
-        self.field(name, &value.to_string());
+    /// Adds a value like `plain`, or null for None.
+    fn nullable(&mut self, name: &str, value: Option<impl Display>) {
+        self.plain(name, value.map_or("null".into(), |v| v.to_string()));
     }
 
-    fn number(&mut self, name: &str, value: Option<u64>) {
-        self.field(name, &value.map_or("null".into(), |n| n.to_string()));
+    fn string(&mut self, name: &str, value: &impl Display) {
+        self.plain(name, quoted(value));
     }
 
-    fn string(&mut self, name: &str, value: Option<&str>) {
-        self.field(name, &value.map_or("null".into(), quoted));
-    }
-
+    /// Adds an array with an object for each record.
     fn list<T>(&mut self, name: &str, records: &[T], fields: fn(&mut Object, &T)) {
-        let objects: Vec<String> = records
-            .iter()
-            .map(|record| {
-                let mut object = Object::default();
-                fields(&mut object, record);
-                object.close()
-            })
-            .collect();
-        self.field(name, &format!("[{}]", objects.join(",")));
-    }
-
-    fn close(mut self) -> String {
-        if self.0.is_empty() {
-            self.0.push('{');
-        }
-        self.0 + "}"
+        self.plain(name, array(records, |record| object(|o| fields(o, record))));
     }
 }
 
-fn numbers(nodes: &[NodeId]) -> String {
-    let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-    format!("[{}]", nodes.join(","))
+fn object(add_fields: impl FnOnce(&mut Object)) -> String {
+    let mut object = Object(Vec::new());
+    add_fields(&mut object);
+    format!("{{{}}}", object.0.join(","))
 }
 
-fn quoted(text: &str) -> String {
+fn array<T>(items: &[T], to_json: impl Fn(&T) -> String) -> String {
+    let items: Vec<String> = items.iter().map(to_json).collect();
+    format!("[{}]", items.join(","))
+}
+
+fn quoted(text: &impl Display) -> String {
     let mut out = String::from("\"");
-    for c in text.chars() {
+    for c in text.to_string().chars() {
         match c {
             '"' | '\\' => out.extend(['\\', c]),
-            c if is_unprintable(c) => {
-                let _ = write!(out, "\\u{:04x}", u32::from(c));
-            }
+            c if is_unprintable(c) => out += &format!("\\u{:04x}", u32::from(c)),
             c => out.push(c),
         }
     }
