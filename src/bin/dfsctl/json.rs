@@ -15,6 +15,7 @@
 //! The output of `dfsctl -j`.  Its keys are a stable interface.
 
 use crate::client::Records;
+use crate::output::limit;
 use common::ctl::{
     CtlLock, CtlLog, CtlMount, CtlPeer, CtlQuota, CtlRecovery, CtlReq, CtlSource, CtlSummary,
     CtlSync, PeerState, Role,
@@ -141,9 +142,9 @@ fn mount(o: &mut Object, m: &CtlMount) {
 fn quota(o: &mut Object, q: &CtlQuota) {
     o.string("path", &q.path);
     o.plain("used_bytes", q.used_bytes);
-    o.nullable("limit_bytes", Some(q.limit_bytes).filter(|n| *n != 0));
+    o.nullable("limit_bytes", limit(q.limit_bytes));
     o.plain("used_inodes", q.used_inodes);
-    o.nullable("limit_inodes", Some(q.limit_inodes).filter(|n| *n != 0));
+    o.nullable("limit_inodes", limit(q.limit_inodes));
     o.plain("counting", q.counting);
 }
 

@@ -25,28 +25,31 @@ use common::fatal;
 use common::fs::NodeId;
 use common::lock::LockRange;
 use common::text::is_unprintable;
-use std::fmt;
 use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
+use Align::{Left, Right};
 
 /// Formats the reply to `req` as complete lines.
 pub fn columns(req: &CtlReq, records: &Records) -> String {
     match req {
-        CtlReq::ShowPeers => peers(&records.peers),
-        CtlReq::ShowMounts => mounts(&records.mounts),
-        CtlReq::ShowLog => records.log.as_ref().map(log).unwrap_or_default(),
-        CtlReq::ShowQuota(_) => quotas(&records.quotas),
-        CtlReq::ShowLocks => locks(&records.locks),
+        CtlReq::ShowPeers => table(PEERS, &records.peers),
+        CtlReq::ShowMounts => table(MOUNTS, &records.mounts),
+        CtlReq::ShowLog => match records.log.as_slice() {
+            [] => String::new(),
+            log => table(LOG_INDEXES, log) + &table(LOG_USAGE, log),
+        },
+        CtlReq::ShowQuota(_) => table(QUOTAS, &records.quotas),
+        CtlReq::ShowLocks => table(LOCKS, &records.locks),
         CtlReq::Verify => verify(records),
-        CtlReq::ShowSync => syncs(&records.syncs),
+        CtlReq::ShowSync => table(SYNCS, &records.syncs),
         CtlReq::ShowRecoveries => recoveries(&records.recoveries),
         CtlReq::ShowDiscovery => records.sources.iter().map(source).collect(),
         _ => {
             let mut out = records.summary.as_ref().map(summary).unwrap_or_default();
-            out += &peers(&records.peers);
+            out += &table(PEERS, &records.peers);
             if !records.mounts.is_empty() {
-                out += &mounts(&records.mounts);
+                out += &table(MOUNTS, &records.mounts);
             }
             out
         }
@@ -56,11 +59,8 @@ pub fn columns(req: &CtlReq, records: &Records) -> String {
 /// Formats the first lines of dfsctl status: the node's Raft state, whether it has caught up with
 /// the cluster ("current"), and any alarm.
 fn summary(s: &CtlSummary) -> String {
-    let alarm = s
-        .alarm
-        .as_ref()
-        .map(|alarm| format!("alarm: {}\n", visible(alarm)));
-    let alarm = alarm.unwrap_or_default();
+    let alarm = s.alarm.as_deref().map(visible);
+    let alarm = alarm.map_or(String::new(), |text| format!("alarm: {text}\n"));
     // Before init or join the node has no Raft state worth showing.
     if s.node == NodeId(0) {
         return alarm;
@@ -77,7 +77,7 @@ fn summary(s: &CtlSummary) -> String {
     }
     match (s.current, s.age) {
         (true, _) => {}
-        (false, Some(age)) => out += &format!(", not current for {}", Age(age)),
+        (false, Some(age)) => out += &format!(", not current for {}", duration(age)),
         (false, None) => out += ", not current since its start",
     }
     if s.version < s.newest_version {
@@ -86,33 +86,49 @@ fn summary(s: &CtlSummary) -> String {
     out + "\n" + &alarm
 }
 
-fn peers(peers: &[CtlPeer]) -> String {
-    let row = |star: char, cells: [String; 8]| {
-        let [node, addr, role, matched, lag, rtt, age, state] = cells;
-        format!("{star}{node:>5} {addr:<21} {role:<9} {matched:>8} {lag:>6} {rtt:>5} {age:>8}  {state}\n")
-    };
-    let names = [
-        "Node", "Address", "Role", "Match", "Lag", "RTT", "Up/Down", "State",
-    ];
-    let mut out = row(' ', names.map(String::from));
-    for p in peers {
-        let cells = [
-            p.id.to_string(),
-            visible(&address(&p.addr)),
-            match (p.role, p.member) {
-                (Role::Follower, Some(MemberRole::Witness)) => MemberRole::Witness.to_string(),
-                (role, _) => role.to_string(),
-            },
-            or_dash(p.matched),
-            or_dash(p.lag),
-            milliseconds(p.round_trip),
-            Age(p.since).to_string(),
-            p.state.to_string(),
-        ];
-        out += &row(if p.role == Role::Leader { '*' } else { ' ' }, cells);
-    }
-    out
+/// The alignment and the least width of a column.
+enum Align {
+    Left(usize),
+    Right(usize),
 }
+
+/// The heading of a column, its alignment, and the function that formats a record's cell.
+type Column<T> = (&'static str, Align, fn(&T) -> String);
+
+/// Formats the headings, and a line for each record.  Columns are one space apart, or two where a
+/// left-aligned one follows a right-aligned one.
+fn table<T>(columns: &[Column<T>], records: &[T]) -> String {
+    let line = |record: Option<&T>| {
+        let (mut line, mut gap) = (String::new(), "");
+        for (heading, align, cell) in columns {
+            let text = record.map_or(heading.to_string(), cell);
+            line += &match *align {
+                Left(width) => format!("{gap}{text:<width$} "),
+                Right(width) => format!("{text:>width$} "),
+            };
+            gap = if let Right(_) = align { " " } else { "" };
+        }
+        line.trim_end().to_string() + "\n"
+    };
+    line(None) + &records.iter().map(Some).map(line).collect::<String>()
+}
+
+const PEERS: &[Column<CtlPeer>] = &[
+    ("  Node", Left(6), |p| match p.role {
+        Role::Leader => format!("*{:>5}", p.id),
+        _ => format!(" {:>5}", p.id),
+    }),
+    ("Address", Left(21), |p| visible(&address(&p.addr))),
+    ("Role", Left(9), |p| match (p.role, p.member) {
+        (Role::Follower, Some(MemberRole::Witness)) => MemberRole::Witness.to_string(),
+        (role, _) => role.to_string(),
+    }),
+    ("Match", Right(8), |p| or_dash(p.matched)),
+    ("Lag", Right(6), |p| or_dash(p.lag)),
+    ("RTT", Right(5), |p| milliseconds(p.round_trip)),
+    ("Up/Down", Right(8), |p| duration(p.since)),
+    ("State", Left(0), |p| p.state.to_string()),
+];
 
 /// Omits the port if it is the default.
 fn address(addr: &str) -> String {
@@ -130,75 +146,52 @@ fn milliseconds(microseconds: Option<u64>) -> String {
     }
 }
 
-fn or_dash(n: Option<u64>) -> String {
-    n.map_or("-".into(), |n| n.to_string())
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or("-".into(), |value| value.to_string())
 }
 
-fn mounts(mounts: &[CtlMount]) -> String {
-    let row = |cells: [String; 5]| {
-        let [point, subtree, mode, open, state] = cells;
-        format!("{point:<20} {subtree:<16} {mode:<4} {open:>5}  {state}\n")
-    };
-    let mut out = row(["Mount", "Subtree", "Mode", "Open", "State"].map(String::from));
-    for m in mounts {
-        out += &row([
-            visible(&m.point),
-            visible(&m.subtree),
-            if m.read_only { "ro" } else { "rw" }.into(),
-            m.open.to_string(),
-            m.state.to_string(),
-        ]);
-    }
-    out
+const MOUNTS: &[Column<CtlMount>] = &[
+    ("Mount", Left(20), |m| visible(&m.point)),
+    ("Subtree", Left(16), |m| visible(&m.subtree)),
+    ("Mode", Left(4), |m| {
+        if m.read_only { "ro" } else { "rw" }.into()
+    }),
+    ("Open", Right(5), |m| m.open.to_string()),
+    ("State", Left(0), |m| m.state.to_string()),
+];
+
+const QUOTAS: &[Column<CtlQuota>] = &[
+    ("Directory", Left(32), |q| visible(&q.path)),
+    ("Used", Right(6), |q| size(q.used_bytes)),
+    ("Limit", Right(6), |q| {
+        or_dash(limit(q.limit_bytes).map(size))
+    }),
+    ("Inodes", Right(10), |q| q.used_inodes.to_string()),
+    ("Limit", Right(10), |q| or_dash(limit(q.limit_inodes))),
+    ("State", Left(0), |q| {
+        if q.counting { "counting" } else { "" }.into()
+    }),
+];
+
+/// A quota limit, of which 0 means none.
+pub fn limit(n: u64) -> Option<u64> {
+    (n != 0).then_some(n)
 }
 
-fn quotas(quotas: &[CtlQuota]) -> String {
-    let row = |cells: [String; 6]| {
-        let [path, used, limit, inodes, inode_limit, state] = cells;
-        let row =
-            format!("{path:<32} {used:>6} {limit:>6} {inodes:>10} {inode_limit:>10}  {state}");
-        row.trim_end().to_string() + "\n"
-    };
-    let limit = |limit: u64, text: String| if limit == 0 { "-".into() } else { text };
-    let names = ["Directory", "Used", "Limit", "Inodes", "Limit", "State"];
-    let mut out = row(names.map(String::from));
-    for q in quotas {
-        out += &row([
-            visible(&q.path),
-            size(q.used_bytes),
-            limit(q.limit_bytes, size(q.limit_bytes)),
-            q.used_inodes.to_string(),
-            limit(q.limit_inodes, q.limit_inodes.to_string()),
-            if q.counting { "counting" } else { "" }.into(),
-        ]);
-    }
-    out
-}
-
-fn locks(locks: &[CtlLock]) -> String {
-    let row = |cells: [String; 7]| {
-        let [id, ino, node, pid, kind, range, state] = cells;
-        format!("{id:>10} {ino:>10} {node:>5} {pid:>7}  {kind:<9} {range:<21} {state}\n")
-    };
-    let names = ["Number", "Inode", "Node", "Pid", "Kind", "Bytes", "State"];
-    let mut out = row(names.map(String::from));
-    for l in locks {
-        let end = match l.range.end >= LockRange::WHOLE.end {
-            true => String::new(),
-            false => l.range.end.to_string(),
-        };
-        out += &row([
-            l.id.to_string(),
-            l.ino.to_string(),
-            l.node.to_string(),
-            l.pid.to_string(),
-            l.kind.name().into(),
-            format!("{}-{end}", l.range.start),
-            if l.held { "held" } else { "waits" }.into(),
-        ]);
-    }
-    out
-}
+const LOCKS: &[Column<CtlLock>] = &[
+    ("Number", Right(10), |l| l.id.to_string()),
+    ("Inode", Right(10), |l| l.ino.to_string()),
+    ("Node", Right(5), |l| l.node.to_string()),
+    ("Pid", Right(7), |l| l.pid.to_string()),
+    ("Kind", Left(9), |l| l.kind.name().into()),
+    ("Bytes", Left(21), |l| match l.range.end {
+        end if end >= LockRange::WHOLE.end => format!("{}-", l.range.start),
+        end => format!("{}-{end}", l.range.start),
+    }),
+    ("State", Left(0), |l| {
+        if l.held { "held" } else { "waits" }.into()
+    }),
+];
 
 /// Describes in one line the progress of copying all data to a node.
 pub fn progress(s: &CtlSync) -> String {
@@ -207,7 +200,7 @@ pub fn progress(s: &CtlSync) -> String {
     }
     let (files, all) = (s.files, s.all_files);
     let (done, of, rate) = (size(s.bytes), size(s.all_bytes), size(rate(s)));
-    let left = left(s).map_or("-".into(), |left| Age(left).to_string());
+    let left = time_left(s);
     format!("{files} of {all} files, {done} of {of}, {rate}/s, {left} left")
 }
 
@@ -216,42 +209,30 @@ fn rate(s: &CtlSync) -> u64 {
     s.bytes / s.seconds.max(1)
 }
 
-/// The seconds remaining at the average rate.
-fn left(s: &CtlSync) -> Option<u64> {
-    s.all_bytes.saturating_sub(s.bytes).checked_div(rate(s))
+/// Formats the time remaining at the average rate.
+fn time_left(s: &CtlSync) -> String {
+    let seconds = s.all_bytes.saturating_sub(s.bytes).checked_div(rate(s));
+    or_dash(seconds.map(duration))
 }
 
-/// Formats the table of nodes that are receiving a full copy of the data, with their progress.
-fn syncs(syncs: &[CtlSync]) -> String {
-    let row = |cells: [String; 7]| {
-        let [node, files, all, bytes, of, rate, left] = cells;
-        format!("{node:>5} {files:>10} {all:>10} {bytes:>6} {of:>6} {rate:>6} {left:>9}\n")
-    };
-    let names = ["Node", "Files", "Of", "Bytes", "Of", "Rate", "Left"];
-    let mut out = row(names.map(String::from));
-    for s in syncs {
-        out += &row([
-            s.node.to_string(),
-            s.files.to_string(),
-            s.all_files.to_string(),
-            size(s.bytes),
-            size(s.all_bytes),
-            size(rate(s)),
-            left(s).map_or("-".into(), |left| Age(left).to_string()),
-        ]);
-    }
-    out
-}
+const SYNCS: &[Column<CtlSync>] = &[
+    ("Node", Right(5), |s| s.node.to_string()),
+    ("Files", Right(10), |s| s.files.to_string()),
+    ("Of", Right(10), |s| s.all_files.to_string()),
+    ("Bytes", Right(6), |s| size(s.bytes)),
+    ("Of", Right(6), |s| size(s.all_bytes)),
+    ("Rate", Right(6), |s| size(rate(s))),
+    ("Left", Right(9), time_left),
+];
 
 fn recoveries(recoveries: &[CtlRecovery]) -> String {
     let now = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_secs());
     let line = |r: &CtlRecovery| {
-        let ago = Age(now.saturating_sub(r.time.max(0) as u64));
+        let ago = duration(now.saturating_sub(r.time.max(0) as u64));
         let (node, index, lost) = (r.node, r.index, nodes(&r.lost));
-        let without = if lost.is_empty() {
-            ""
-        } else {
-            ", without node "
+        let without = match lost.is_empty() {
+            true => "",
+            false => ", without node ",
         };
         format!("{ago} ago node {node} was recovered as a one-node cluster at entry {index}{without}{lost}\n")
     };
@@ -288,10 +269,8 @@ fn verify(records: &Records) -> String {
         out += &format!("node {}: not compared\n", nodes(&v.missing));
     }
     if v.changing > 0 {
-        out += &format!(
-            "{} skipped: kept changing during the comparison\n",
-            v.changing
-        );
+        let count = v.changing;
+        out += &format!("{count} skipped: kept changing during the comparison\n");
     }
     let differing = match records.differing.len() {
         0 => "nothing differs".into(),
@@ -303,11 +282,8 @@ fn verify(records: &Records) -> String {
 }
 
 pub fn compared(v: &CtlVerified) -> String {
-    let (records, bytes) = (v.records, size(v.bytes));
-    format!(
-        "node {}: {records} records and {bytes} compared",
-        nodes(&v.nodes)
-    )
+    let (nodes, records, bytes) = (nodes(&v.nodes), v.records, size(v.bytes));
+    format!("node {nodes}: {records} records and {bytes} compared")
 }
 
 fn nodes(nodes: &[NodeId]) -> String {
@@ -315,45 +291,25 @@ fn nodes(nodes: &[NodeId]) -> String {
     nodes.join(", ")
 }
 
-fn log(l: &CtlLog) -> String {
-    let row = |cells: [String; 7]| {
-        let [a, b, c, d, e, f, g] = cells;
-        format!("{a:>10} {b:>10} {c:>10} {d:>10} {e:>10} {f:>10} {g:>10}\n")
-    };
-    let names = |names: [&str; 7]| row(names.map(String::from));
-    let indexes = [
-        l.first,
-        l.last,
-        l.flushed,
-        l.committed,
-        l.applied,
-        l.checkpoint,
-        l.floor,
-    ];
-    let mut out = names([
-        "First",
-        "Last",
-        "Flushed",
-        "Committed",
-        "Applied",
-        "Checkpoint",
-        "Floor",
-    ]);
-    out += &row(indexes.map(|n| n.to_string()));
-    out += &names([
-        "Segments", "Spare", "Bytes", "Limit", "Groups", "Flushes", "Written",
-    ]);
-    out += &row([
-        l.segments.to_string(),
-        l.spare.to_string(),
-        size(l.bytes),
-        size(l.limit),
-        l.groups.to_string(),
-        l.flushes.to_string(),
-        size(l.written),
-    ]);
-    out
-}
+const LOG_INDEXES: &[Column<CtlLog>] = &[
+    ("First", Right(10), |l| l.first.to_string()),
+    ("Last", Right(10), |l| l.last.to_string()),
+    ("Flushed", Right(10), |l| l.flushed.to_string()),
+    ("Committed", Right(10), |l| l.committed.to_string()),
+    ("Applied", Right(10), |l| l.applied.to_string()),
+    ("Checkpoint", Right(10), |l| l.checkpoint.to_string()),
+    ("Floor", Right(10), |l| l.floor.to_string()),
+];
+
+const LOG_USAGE: &[Column<CtlLog>] = &[
+    ("Segments", Right(10), |l| l.segments.to_string()),
+    ("Spare", Right(10), |l| l.spare.to_string()),
+    ("Bytes", Right(10), |l| size(l.bytes)),
+    ("Limit", Right(10), |l| size(l.limit)),
+    ("Groups", Right(10), |l| l.groups.to_string()),
+    ("Flushes", Right(10), |l| l.flushes.to_string()),
+    ("Written", Right(10), |l| size(l.written)),
+];
 
 /// Formats a size with at most three digits and a unit.
 fn size(bytes: u64) -> String {
@@ -364,27 +320,17 @@ fn size(bytes: u64) -> String {
         unit += 1;
     }
     let suffix = ["B", "K", "M", "G", "T", "P", "E"][unit];
-    if unit > 0 && rest < 9.95 {
-        format!("{rest:.1}{suffix}")
-    } else {
-        format!("{rest:.0}{suffix}")
-    }
+    let decimals = if unit > 0 && rest < 9.95 { 1 } else { 0 };
+    format!("{rest:.decimals$}{suffix}")
 }
 
-/// Seconds as 02:14:07, 1d03h22m or 01w2d03h.
-struct Age(u64);
-
-impl fmt::Display for Age {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (sec, min, hour) = (self.0 % 60, self.0 / 60 % 60, self.0 / 3600 % 24);
-        let (day, week) = (self.0 / 86400 % 7, self.0 / (7 * 86400));
-        if week > 0 {
-            write!(f, "{week:02}w{day}d{hour:02}h")
-        } else if day > 0 {
-            write!(f, "{day}d{hour:02}h{min:02}m")
-        } else {
-            write!(f, "{hour:02}:{min:02}:{sec:02}")
-        }
+/// Formats seconds as 02:14:07, 1d03h22m or 01w2d03h.
+fn duration(seconds: u64) -> String {
+    let (sec, min, hour) = (seconds % 60, seconds / 60 % 60, seconds / 3600 % 24);
+    match (seconds / (7 * 86400), seconds / 86400 % 7) {
+        (0, 0) => format!("{hour:02}:{min:02}:{sec:02}"),
+        (0, day) => format!("{day}d{hour:02}h{min:02}m"),
+        (week, day) => format!("{week:02}w{day}d{hour:02}h"),
     }
 }
 
