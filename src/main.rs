@@ -26,16 +26,15 @@
 //! No file data passes through the parent.  A write goes from the kernel to fused, over a
 //! socket pair to raftd, and into the Raft log; see the overviews of those two crates.
 //!
-//! | module             | job                                                          |
-//! | ------------------ | ------------------------------------------------------------ |
-//! | `parent`           | the event loop: startup, mounts, reload, restart, shutdown   |
-//! | `salvage`          | dfsd -s and -S: runs raftd offline on the data directory     |
-//! | `config`           | reads and prints dfsd.conf; reads dfsd.key                   |
-//! | `setup`            | directories, sockets and unveil(2) at startup                |
-//! | `child`, `libexec` | a child process and its imsg channel; finding its program    |
-//! | `mount`, `covered` | mount and unmount; keeping the covered directory immutable   |
-//! | `discover`, `srv`  | the discovery processes; decoding DNS SRV answers            |
-//! | `lookup`           | the lookup process                                           |
+//! | module            | job                                                            |
+//! | ----------------- | -------------------------------------------------------------- |
+//! | `parent`          | the event loop: startup, mounts, reload, restart, shutdown     |
+//! | `config`          | reads and prints dfsd.conf; reads dfsd.key                     |
+//! | `setup`           | directories, sockets and unveil(2) at startup                  |
+//! | `child`           | a child process and its imsg channel; finding its program      |
+//! | `mount`           | mount and unmount; keeping the covered directory immutable     |
+//! | `discover`, `srv` | the discovery processes; decoding DNS SRV answers              |
+//! | `lookup`          | the lookup process                                             |
 //!
 //! Invariants:
 //!
@@ -54,21 +53,20 @@
 
 mod child;
 mod config;
-mod covered;
 mod discover;
-mod libexec;
 mod lookup;
 mod mount;
 mod parent;
-mod salvage;
 mod setup;
 mod srv;
 
-use common::conf::CONF_FILE;
+use common::conf::{Conf, CONF_FILE};
 use common::getopt::getopt;
+use common::proc::{self, Exit};
 use common::sys::signal::{Signal, Signals};
+use common::sys::socket::socketpair;
 use common::sys::{daemon, release};
-use common::{fatal, fatalx, log, log_info, proc};
+use common::{fatal, fatalx, log, log_info};
 use parent::{Options, Parent};
 
 enum Mode {
@@ -85,7 +83,7 @@ fn usage() -> ! {
 
 /// Prints the version and the directory for raftd and fused, which "make install" reads, and exits.
 fn version() -> ! {
-    println!("dfsd {} {}", env!("CARGO_PKG_VERSION"), libexec::LIBEXECDIR);
+    println!("dfsd {} {}", env!("CARGO_PKG_VERSION"), child::LIBEXECDIR);
     std::process::exit(0)
 }
 
@@ -118,6 +116,26 @@ fn parse_args() -> (Options, Mode) {
     (options, if configtest { Mode::ConfigTest } else { mode })
 }
 
+/// dfsd -s and -S: runs raftd offline to repair the data directory, in which the parent itself reads
+/// nothing.  Exits with 0 on success.  Without `cluster`, raftd only reports what it would do.
+fn salvage(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
+    if let Err(e) = setup::check_running(&conf.socket) {
+        fatalx!("{e}");
+    }
+    let Some(data) = conf.data.to_str() else {
+        fatalx!("{}: not UTF-8", conf.data.display());
+    };
+    let args: Vec<&str> = ["-s", data].into_iter().chain(cluster).collect();
+    let raftd = child::program_path("raftd", debug);
+    // Every child expects a channel, although this one does not use it.
+    let child = socketpair().and_then(|(_, channel)| proc::spawn(&raftd, &args, channel, true));
+    match child.and_then(proc::wait) {
+        Ok(Exit::Exited(code)) => std::process::exit(i32::from(code != 0)),
+        Ok(exit) => fatalx!("raftd {exit}"),
+        Err(e) => fatal!(e, "exec: {}", raftd.display()),
+    }
+}
+
 fn main() {
     log::log_init("dfsd", true, false);
     let (mut options, mode) = parse_args();
@@ -136,7 +154,7 @@ fn main() {
         fatalx!("{e}");
     }
     if let Mode::Salvage(cluster) = mode {
-        salvage::run(&conf, cluster.as_deref(), options.debug);
+        salvage(&conf, cluster.as_deref(), options.debug);
     }
 
     log::log_init("dfsd", options.debug, log::log_verbose());
@@ -147,7 +165,7 @@ fn main() {
             Err(e) => fatal!(e, "{}", options.file.display()),
         }
         // On OpenBSD this resolves argv[0], which can be relative.
-        libexec::path("raftd", options.debug);
+        child::program_path("raftd", options.debug);
         if let Err(e) = daemon::daemon() {
             fatal!(e, "daemon");
         }

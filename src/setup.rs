@@ -118,7 +118,7 @@ pub fn restrict(conf: &Conf, debug: bool) -> io::Result<()> {
         unveil(Path::new(device), "rw")?;
     }
     for program in ["raftd", "fused"] {
-        unveil(&crate::libexec::path(program, debug), "rx")?;
+        unveil(&crate::child::program_path(program, debug), "rx")?;
     }
     unveil_lock()
 }

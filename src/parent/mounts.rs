@@ -26,7 +26,7 @@
 //!
 //! In Lost the dead mount stays attached, so that nothing writes to the covered directory.  The
 //! next mount replaces it, or goes on top of it (`mount::detaches_dead`).  At shutdown, a mount
-//! whose covered directory is writable (covered.rs) also stays: it is aborted after LINGER.
+//! whose covered directory is writable (mount.rs) also stays: it is aborted after LINGER.
 //!
 //! unmount(2) is called while fused still serves, and can block as long as fused does.  So it runs
 //! in a helper process, and a stop is complete when both have exited.
@@ -38,9 +38,8 @@
 
 use super::{Parent, Stop};
 use crate::child::Child;
-use crate::covered::Covered;
 use crate::lookup;
-use crate::mount::{self, Mounted};
+use crate::mount::{self, Covered, Mounted};
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlAttach, CtlResult};
 use common::log::reason;

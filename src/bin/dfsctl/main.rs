@@ -16,12 +16,12 @@
 //! dfsctl has no privileges of its own: raftd authorizes each request by the user ID of the
 //! connection.
 //!
-//! | module                    | job                                                  |
-//! | ------------------------- | ---------------------------------------------------- |
-//! | `parser`                  | the command tables, abbreviations and help           |
-//! | `client`                  | one request and its reply                            |
-//! | `output`, `json`          | replies as tables, and as JSON                       |
-//! | `join`, `lock`, `recover` | the commands that take more than one request         |
+//! | module           | job                                           |
+//! | ---------------- | --------------------------------------------- |
+//! | `parser`         | the command tables, abbreviations and help    |
+//! | `client`         | one request and its reply                     |
+//! | `output`, `json` | replies as tables, and as JSON                |
+//! | `join`, `lock`   | waiting for a join; running a locked command  |
 
 #![forbid(unsafe_code)]
 
@@ -31,7 +31,6 @@ mod json;
 mod lock;
 mod output;
 mod parser;
-mod recover;
 
 use client::{restrict, Records, Reply};
 use common::conf::DEFAULTS;
@@ -41,10 +40,23 @@ use common::{fatal, fatalx, log};
 use output::{print, show_progress};
 use parser::Command;
 use std::ffi::{OsStr, OsString};
+use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: dfsctl [-hjV] [-s socket] command [argument ...]";
+
+const RECOVER_WARNING: &str = "
+Use this only if a majority of the nodes is permanently lost.  This node becomes
+a one-node cluster and continues from the last log entry that it has:
+
+- Acknowledged changes that did not reach this node are lost.  There is no way
+  to tell whether there are any.
+- Entries in this node's log that were not committed become committed.
+- The other nodes can return only as new members.  If one is still running,
+  there are two clusters of this name until it reaches this node and stops.
+
+Type the name of the cluster to go on: ";
 
 fn main() -> ExitCode {
     log::log_init("dfsctl", true, false);
@@ -73,10 +85,7 @@ fn main() -> ExitCode {
         Ok(Command::Request(req)) => req,
         Ok(Command::Help) => return help(),
         Ok(Command::Lock(words)) => return lock::main(words, &socket),
-        Ok(Command::Recover) => {
-            restrict("stdio unix");
-            recover::confirm(&socket)
-        }
+        Ok(Command::Recover) => confirm_recovery(&socket),
         Err(invalid) => {
             eprintln!("{invalid}");
             return ExitCode::FAILURE;
@@ -100,6 +109,26 @@ fn help() -> ExitCode {
 fn succeed(line: &str) -> ExitCode {
     print(&format!("{line}\n"));
     ExitCode::SUCCESS
+}
+
+/// Shows the status and a warning, reads the cluster's name as confirmation, and returns the
+/// request that forces this node to continue alone.  raftd checks the name.
+fn confirm_recovery(socket: &Path) -> CtlReq {
+    restrict("stdio unix");
+    let (name, req) = (socket.display(), CtlReq::ShowSummary);
+    let mut connection = client::connect(socket).unwrap_or_else(|e| fatal!(e, "connect: {name}"));
+    match client::request(&mut connection, &req, |_| ()) {
+        Ok(Reply::Records(records)) => print(&output::columns(&req, &records)),
+        Ok(_) => fatalx!("{name}: closed by dfsd: see the log"),
+        Err(e) => fatal!(e, "{name}"),
+    }
+    drop(connection);
+    print(RECOVER_WARNING);
+    let mut line = Vec::new();
+    if let Err(e) = io::stdin().lock().read_until(b'\n', &mut line) {
+        fatal!(e, "stdin");
+    }
+    CtlReq::Recover(String::from_utf8_lossy(&line).trim().into())
 }
 
 /// Sends `req` and prints the reply.  An error message begins with `command`.
