@@ -22,12 +22,12 @@ use common::proc::{self, Pid};
 use common::sys::poll::{PollFd, PollFlags};
 use common::sys::process;
 use common::sys::signal::Signal;
-use common::sys::socket::socketpair;
+use common::sys::socket::{set_bufs, socketpair};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::{env, fs};
+use std::{env, fs, io};
 
 pub struct Child<Tx, Rx> {
     pub program: &'static str,
@@ -126,6 +126,14 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         events.set(PollFlags::POLLOUT, chan.queued_bytes() > 0);
         Some(PollFd::new(chan.as_fd(), events))
     }
+}
+
+/// A socket pair with buffers of `bytes` at both ends.
+pub fn channel_pair(bytes: usize) -> io::Result<(OwnedFd, OwnedFd)> {
+    let (a, b) = socketpair()?;
+    set_bufs(a.as_fd(), bytes)?;
+    set_bufs(b.as_fd(), bytes)?;
+    Ok((a, b))
 }
 
 /// The directory to which `make install` copies raftd and fused; fixed at build time.

@@ -19,18 +19,18 @@
 //! It runs as root in order to traverse any directory, but is pledged to reading.  It reports only
 //! that it is done, never what it saw, and exits with its fused.
 
+use crate::child::channel_pair;
+use crate::mount::open_dir;
 use common::proc::setproctitle;
 use common::sys::pledge::pledge;
 use common::sys::process::fork_call;
 use common::sys::rlimit::raise_nofile;
-use common::sys::socket::{set_bufs, socketpair};
 use std::collections::VecDeque;
 use std::ffi::OsStr;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::mpsc;
@@ -49,9 +49,7 @@ const IDLE: Duration = Duration::from_secs(1);
 /// their vnodes cached.  Returns a socket that takes one relative path on each line, and answers
 /// each with an empty line.
 pub fn start(point: &Path) -> io::Result<OwnedFd> {
-    let (ours, theirs) = socketpair()?;
-    set_bufs(ours.as_fd(), SOCKET_BUF)?;
-    set_bufs(theirs.as_fd(), SOCKET_BUF)?;
+    let (ours, theirs) = channel_pair(SOCKET_BUF)?;
     let theirs = UnixStream::from(theirs);
     theirs.set_nonblocking(false)?;
     theirs.set_read_timeout(Some(IDLE))?;
@@ -92,12 +90,7 @@ fn serve(point: &Path) -> i32 {
             }
             _ => return 1,
         }
-        // The flags prevent opening a device or FIFO if fused answers with a symbolic link.
-        let dir = OpenOptions::new()
-            .read(true)
-            .custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW)
-            .open(point.join(OsStr::from_bytes(&path)));
-        open.extend(dir);
+        open.extend(open_dir(&point.join(OsStr::from_bytes(&path))));
         if open.len() > OPEN_MAX {
             open.pop_front().map(|dir| closed.send(dir));
         }

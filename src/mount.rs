@@ -25,9 +25,9 @@ use common::proc::Pid;
 use common::sys::flags::set_immutable;
 use common::sys::mount::{self, MountEntry, MountFlags, FSTYPE};
 use common::{log_warn, log_warnx};
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -97,10 +97,6 @@ pub fn check(point: &Path) -> Result<Mounted, String> {
         }
     }
     Ok(found)
-}
-
-pub fn open_device() -> io::Result<OwnedFd> {
-    mount::fuse_open()
 }
 
 /// Makes the empty mount point immutable, so that nothing is written there while unmounted, and
@@ -180,11 +176,13 @@ pub fn release(point: &Path) {
 
 /// This opens the mount point, so nothing may be mounted on it.
 fn set_immutable_flag(point: &Path, on: bool) -> io::Result<()> {
-    let dir = OpenOptions::new()
-        .read(true)
-        .custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW)
-        .open(point)?;
-    set_immutable(dir.as_fd(), on)
+    set_immutable(open_dir(point)?.as_fd(), on)
+}
+
+/// Opens a directory, and never a device or FIFO, even if fused answers with a symbolic link.
+pub fn open_dir(path: &Path) -> io::Result<File> {
+    let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
+    File::options().read(true).custom_flags(flags).open(path)
 }
 
 /// Raises the kernel's readahead from its default of 128 KiB to the size of one READ.  Call this

@@ -34,10 +34,10 @@ use common::sys::signal::{Signal, Signals};
 use common::{fatal, fatalx, log_info, log_warn, log_warnx};
 use mounts::Slot;
 use std::collections::{BTreeMap, VecDeque};
+use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 /// The limit for a whole shutdown, in which raftd transfers leadership and writes a last
 /// checkpoint.  rc.subr kills everything after 30 seconds.
@@ -53,16 +53,13 @@ pub struct Options {
 }
 
 /// The phase of a shutdown.
+#[derive(PartialEq)]
 enum Stop {
     No,
-    /// Waiting for the mounts to be detached and their fused processes to exit.
-    Mounts {
-        since: Instant,
-    },
-    /// Waiting for raftd to exit; its channel is closed.
-    Raftd {
-        kill_at: Instant,
-    },
+    /// Waiting, since this time, for the mounts to be detached and their fused processes to exit.
+    Mounts(Instant),
+    /// Waiting for raftd to exit; its channel is closed.  It is killed at this time.
+    Raftd(Instant),
 }
 
 pub struct Parent {
@@ -90,28 +87,23 @@ pub struct Parent {
     pending_channels: Vec<(MountId, ChannelKind, OwnedFd)>,
 }
 
-/// The secret and sockets that raftd cannot obtain without root.
-struct RaftdResources {
-    secret: Option<Secret>,
-    listener: OwnedFd,
-    control: OwnedFd,
-    sources: Vec<OwnedFd>,
-}
+/// Messages for raftd, each with the descriptor that it carries.
+type Messages = Vec<(ParentToRaftd, Option<OwnedFd>)>;
 
-impl RaftdResources {
-    fn new(
-        conf: &Conf,
-        secret: Option<Secret>,
-        sources: &[OwnedFd],
-    ) -> Result<RaftdResources, String> {
-        let sources: io::Result<_> = sources.iter().map(OwnedFd::try_clone).collect();
-        Ok(RaftdResources {
-            secret,
-            listener: setup::listener(conf.listen)?,
-            control: setup::control_socket(&conf.socket)?,
-            sources: sources.map_err(|e| format!("dup: {}", reason(&e)))?,
-        })
+/// Prepares the sockets that raftd cannot obtain without root.
+fn raftd_sockets(conf: &Conf, sources: &[OwnedFd]) -> Result<Messages, String> {
+    let copies: Vec<_> = sources.iter().map(OwnedFd::try_clone).collect();
+    let listener = setup::listener(conf.listen)?;
+    let control = setup::control_socket(&conf.socket)?;
+    let mut sockets = vec![
+        (ParentToRaftd::Listener, Some(listener)),
+        (ParentToRaftd::ControlFd, Some(control)),
+    ];
+    for copy in copies {
+        let copy = copy.map_err(|e| format!("dup: {}", reason(&e)))?;
+        sockets.push((ParentToRaftd::SourceFd, Some(copy)));
     }
+    Ok(sockets)
 }
 
 fn remove_socket(conf: &Conf) {
@@ -136,7 +128,7 @@ impl Parent {
             0 | 1 => None,
             _ => config::read_secret(&options.file, &conf.data)?,
         };
-        let resources = RaftdResources::new(&conf, secret.clone(), &sources)?;
+        let sockets = raftd_sockets(&conf, &sources)?;
         setup::restrict(&conf, options.debug).map_err(|e| format!("unveil: {}", reason(&e)))?;
 
         let raftd = Child::start("raftd", options.debug).inspect_err(|_| remove_socket(&conf))?;
@@ -157,7 +149,7 @@ impl Parent {
             options,
             conf,
         };
-        parent.send_startup(resources);
+        parent.send_startup(sockets);
         let auto = |m: &Mount| m.auto.then_some(m.id);
         let ids: Vec<MountId> = parent.conf.mounts.iter().filter_map(auto).collect();
         for id in ids {
@@ -179,8 +171,7 @@ impl Parent {
                 }
             }
             self.dispatch_raftd();
-            let ids: Vec<MountId> = self.mounts.keys().copied().collect();
-            for id in ids {
+            for id in self.mount_ids(|_| true) {
                 self.dispatch_fused(id);
             }
             self.report_started();
@@ -206,10 +197,8 @@ impl Parent {
         let mut fds = vec![PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
         fds.extend(self.raftd.poll_fd());
         fds.extend(fused.filter_map(Child::poll_fd));
-        let timeout = self
-            .deadline()
-            .map(|at| at.saturating_duration_since(Instant::now()));
-        if let Err(e) = poll(&mut fds, timeout) {
+        let time_left = |at: Instant| at.saturating_duration_since(Instant::now());
+        if let Err(e) = poll(&mut fds, self.deadline().map(time_left)) {
             fatal!(e, "poll");
         }
     }
@@ -217,8 +206,8 @@ impl Parent {
     fn deadline(&self) -> Option<Instant> {
         let stop = match self.stop {
             Stop::No => None,
-            Stop::Mounts { since } => Some(since + STOP_MOUNTS_LIMIT),
-            Stop::Raftd { kill_at } => Some(kill_at),
+            Stop::Mounts(since) => Some(since + STOP_MOUNTS_LIMIT),
+            Stop::Raftd(kill_at) => Some(kill_at),
         };
         let mounts = self.mounts.values().filter_map(Slot::deadline);
         mounts.chain(stop).chain(self.restart).min()
@@ -240,31 +229,27 @@ impl Parent {
         if self.restart.is_some() && !self.mounts.values().any(Slot::is_stopping) {
             self.raftd.close();
         }
-        if let Some(kill_at) = self.restart.as_mut().filter(|at| **at <= now) {
-            *kill_at = now + STOP_LIMIT;
-            log_warnx!("raftd: did not exit in time: killing it");
-            self.raftd.kill();
-        }
+        let kill_if_late = |kill_at: &mut Instant| {
+            if *kill_at <= now {
+                *kill_at = now + STOP_LIMIT;
+                log_warnx!("raftd: did not exit in time: killing it");
+                self.raftd.kill();
+            }
+        };
+        self.restart.iter_mut().for_each(kill_if_late);
         match &mut self.stop {
             Stop::No => (),
-            Stop::Mounts { since } => {
+            Stop::Mounts(since) => {
                 let detached = self.mounts.values().all(Slot::is_detached);
                 if detached || *since + STOP_MOUNTS_LIMIT <= now {
                     if !detached {
                         log_warnx!("mounts: not detached in time: stopping without them");
                     }
                     self.raftd.close();
-                    let kill_at = *since + STOP_LIMIT;
-                    self.stop = Stop::Raftd { kill_at };
+                    self.stop = Stop::Raftd(*since + STOP_LIMIT);
                 }
             }
-            Stop::Raftd { kill_at } => {
-                if *kill_at <= now {
-                    log_warnx!("raftd: did not exit in time: killing it");
-                    self.raftd.kill();
-                    *kill_at = now + STOP_LIMIT;
-                }
-            }
+            Stop::Raftd(kill_at) => kill_if_late(kill_at),
         }
     }
 
@@ -305,7 +290,7 @@ impl Parent {
     /// Handles the messages from raftd, including the control requests (`Ctl*`) it has authorized.
     fn dispatch_raftd(&mut self) {
         for msg in self.raftd.receive() {
-            let stopping = !matches!(self.stop, Stop::No);
+            let stopping = self.stop != Stop::No;
             match msg {
                 RaftdToParent::Ready if !self.ready => {
                     self.ready = true;
@@ -341,26 +326,21 @@ impl Parent {
     fn log_verbose(&mut self, verbose: bool) {
         log::log_setverbose(verbose);
         self.raftd.send(ParentToRaftd::LogVerbose(verbose), None);
-        for slot in self.mounts.values_mut() {
-            if let Some(fused) = slot.fused_mut() {
-                fused.send(ParentToFused::LogVerbose(verbose), None);
-            }
+        for fused in self.mounts.values_mut().filter_map(Slot::fused_mut) {
+            fused.send(ParentToFused::LogVerbose(verbose), None);
         }
     }
 
     /// Sends a new raftd its configuration and sockets, and tells it to start.
-    fn send_startup(&mut self, resources: RaftdResources) {
+    fn send_startup(&mut self, sockets: Messages) {
         self.send_config();
-        if let Some(secret) = resources.secret {
+        if let Some(secret) = self.secret.clone() {
             self.raftd.send(ParentToRaftd::Secret(secret), None);
         }
-        let raftd = &mut self.raftd;
-        raftd.send(ParentToRaftd::Listener, Some(resources.listener));
-        raftd.send(ParentToRaftd::ControlFd, Some(resources.control));
-        for source in resources.sources {
-            raftd.send(ParentToRaftd::SourceFd, Some(source));
+        for (msg, socket) in sockets {
+            self.raftd.send(msg, socket);
         }
-        raftd.send(ParentToRaftd::Startup, None);
+        self.raftd.send(ParentToRaftd::Startup, None);
     }
 
     /// Begins a restart that raftd has requested, for example after init, join or a resync.  The
@@ -368,20 +348,19 @@ impl Parent {
     /// channel to raftd once the old fused processes have exited.
     fn restart(&mut self) {
         self.restart = Some(Instant::now() + STOP_LIMIT);
-        let running = self.mounts.iter().filter(|(_, slot)| slot.is_running());
-        for id in running.map(|(id, _)| *id).collect::<Vec<_>>() {
+        for id in self.mount_ids(Slot::is_running) {
             self.mount_stop(id, true);
         }
     }
 
     /// Starts a new raftd after a requested restart, and gives it the sockets of the new mounts.
     fn respawn_raftd(&mut self) -> Result<(), String> {
-        let resources = RaftdResources::new(&self.conf, self.secret.clone(), &self.sources)?;
+        let sockets = raftd_sockets(&self.conf, &self.sources)?;
         self.raftd = Child::start("raftd", self.options.debug)?;
         (self.ready, self.restart) = (false, None);
         // Their clients were connected to the old raftd.
         self.reloads.clear();
-        self.send_startup(resources);
+        self.send_startup(sockets);
         self.pass_channels();
         self.mounts.values_mut().for_each(Slot::retry_now);
         Ok(())
@@ -391,7 +370,7 @@ impl Parent {
     /// attached, failing every access, so that nothing writes to the local directories beneath
     /// them.
     fn raftd_exited(&mut self, exit: Exit) {
-        if let Stop::Raftd { .. } = self.stop {
+        if let Stop::Raftd(_) = self.stop {
             if exit != Exit::Exited(0) {
                 log_warnx!("raftd {exit}");
             }
@@ -419,15 +398,12 @@ impl Parent {
 
     /// Begins a shutdown.  The mounts stop first, while raftd can still accept their writes.
     fn stop(&mut self) {
-        if !matches!(self.stop, Stop::No) {
+        if self.stop != Stop::No {
             return;
         }
-        self.stop = Stop::Mounts {
-            since: Instant::now(),
-        };
+        self.stop = Stop::Mounts(Instant::now());
         self.added.clear();
-        let ids: Vec<MountId> = self.mounts.keys().copied().collect();
-        for id in ids {
+        for id in self.mount_ids(|_| true) {
             self.mount_stop(id, false);
         }
     }

@@ -37,7 +37,7 @@
 //! checked periodically.
 
 use super::{Parent, Stop};
-use crate::child::Child;
+use crate::child::{channel_pair, Child};
 use crate::lookup;
 use crate::mount::{self, Covered, Mounted};
 use common::conf::{Mount, MountId};
@@ -47,8 +47,7 @@ use common::msg::{
     ChannelKind, FusedToParent, ParentToFused, ParentToRaftd, BULK_BUF, CONTROL_BUF,
 };
 use common::proc::{Exit, Pid};
-use common::sys::mount::LOSES_PARENTS;
-use common::sys::socket::{set_bufs, socketpair};
+use common::sys::mount::{fuse_open, LOSES_PARENTS};
 use common::{log_debug, log_info, log_warnx};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -71,7 +70,7 @@ type Fused = Child<ParentToFused, FusedToParent>;
 
 /// The runtime state of one configured mount.
 pub struct Slot {
-    point: PathBuf,
+    pub point: PathBuf,
     state: State,
     backoff: Duration,
     /// The number of dead mounts underneath the current one.
@@ -83,22 +82,8 @@ pub struct Slot {
 
 enum State {
     Detached,
-    Running {
-        fused: Fused,
-        since: Instant,
-        serving: bool,
-        check_at: Instant,
-    },
-    Stopping {
-        /// None once it has exited.
-        fused: Option<Fused>,
-        /// The helper process that calls unmount(2); None once it has exited.
-        unmount: Option<Pid>,
-        kill_at: Instant,
-        /// At `kill_at`, only abort the mount, so that fused can exit cleanly.
-        abort_first: bool,
-        remount: bool,
-    },
+    Running(Running),
+    Stopping(Stopping),
     Lost {
         retry_at: Instant,
         /// The FUSE device for the next fused, opened right after the loss.  OpenBSD identifies a
@@ -106,6 +91,24 @@ enum State {
         /// unmounted in its place.
         device: Option<OwnedFd>,
     },
+}
+
+struct Running {
+    fused: Fused,
+    since: Instant,
+    serving: bool,
+    check_at: Instant,
+}
+
+struct Stopping {
+    /// None once it has exited.
+    fused: Option<Fused>,
+    /// The helper process that calls unmount(2); None once it has exited.
+    unmount: Option<Pid>,
+    kill_at: Instant,
+    /// At `kill_at`, only abort the mount, so that fused can exit cleanly.
+    abort_first: bool,
+    remount: bool,
 }
 
 impl Slot {
@@ -122,16 +125,16 @@ impl Slot {
 
     pub fn fused(&self) -> Option<&Fused> {
         match &self.state {
-            State::Running { fused, .. } => Some(fused),
-            State::Stopping { fused, .. } => fused.as_ref(),
+            State::Running(run) => Some(&run.fused),
+            State::Stopping(stop) => stop.fused.as_ref(),
             State::Detached | State::Lost { .. } => None,
         }
     }
 
     pub fn fused_mut(&mut self) -> Option<&mut Fused> {
         match &mut self.state {
-            State::Running { fused, .. } => Some(fused),
-            State::Stopping { fused, .. } => fused.as_mut(),
+            State::Running(run) => Some(&mut run.fused),
+            State::Stopping(stop) => stop.fused.as_mut(),
             State::Detached | State::Lost { .. } => None,
         }
     }
@@ -141,27 +144,22 @@ impl Slot {
     }
 
     pub fn is_running(&self) -> bool {
-        matches!(self.state, State::Running { .. })
+        matches!(self.state, State::Running(_))
     }
 
     pub fn is_stopping(&self) -> bool {
-        matches!(self.state, State::Stopping { .. })
+        matches!(self.state, State::Stopping(_))
     }
 
     pub fn is_starting(&self) -> bool {
-        matches!(self.state, State::Running { serving: false, .. })
-    }
-
-    /// Whether this mount point is the same as that of `other`, or one lies beneath the other.
-    pub fn overlaps(&self, other: &Mount) -> bool {
-        other.overlaps(&self.point)
+        matches!(self.state, State::Running(Running { serving: false, .. }))
     }
 
     /// When `mount_timers` next has work for this mount.
     pub fn deadline(&self) -> Option<Instant> {
         match &self.state {
-            State::Running { check_at, .. } => Some(*check_at),
-            State::Stopping { kill_at, .. } => Some(*kill_at),
+            State::Running(run) => Some(run.check_at),
+            State::Stopping(stop) => Some(stop.kill_at),
             State::Lost { retry_at, .. } => Some(*retry_at),
             State::Detached => None,
         }
@@ -173,29 +171,6 @@ impl Slot {
         if let Some(fused) = self.fused() {
             fused.kill();
             self.abort();
-        }
-    }
-
-    /// Aborts the FUSE connection if fused is a zombie, whose threads may be stuck in its own
-    /// mount, and kills a fused that is too slow to start.  The state changes when the process is
-    /// reaped.
-    fn check_alive(&mut self, now: Instant) {
-        let State::Running {
-            fused,
-            since,
-            serving,
-            ..
-        } = &mut self.state
-        else {
-            return;
-        };
-        if fused.is_zombie() {
-            self.abort();
-        } else if !*serving && *since + START_LIMIT <= now {
-            *since = now;
-            let point = self.point.display();
-            log_warnx!("mount {point}: fused did not start in time: killing it");
-            self.kill();
         }
     }
 
@@ -231,7 +206,7 @@ impl Slot {
         let retry_at = Instant::now() + self.backoff;
         self.backoff = BACKOFF_MAX.min(2 * self.backoff);
         // On failure, the next start opens it again and logs the error.
-        let device = mount::open_device().ok();
+        let device = fuse_open().ok();
         self.state = State::Lost { retry_at, device };
     }
 
@@ -239,7 +214,7 @@ impl Slot {
     /// programs from writing to the local directory beneath it, if that could not be made
     /// immutable.
     fn stays_attached(&self, stop: &Stop) -> bool {
-        !matches!(stop, Stop::No) && self.covered == Covered::Writable && mount::detaches_dead()
+        *stop != Stop::No && self.covered == Covered::Writable && mount::detaches_dead()
     }
 
     /// Cancels the back-off after a restart of raftd, whose exit caused the loss.
@@ -262,13 +237,17 @@ impl Slot {
 const UNNAMED: &str = "dfs";
 
 impl Parent {
+    /// The IDs of the mounts that `select` accepts.
+    pub fn mount_ids(&self, select: impl Fn(&Slot) -> bool) -> Vec<MountId> {
+        let selected = self.mounts.iter().filter(|(_, slot)| select(slot));
+        selected.map(|(id, _)| *id).collect()
+    }
+
     /// Starts fused and attaches the mount.  A failure is logged, and retried if this was a restart
     /// after a crash.  Where mounts without a fused cannot be unmounted (OpenBSD), those underneath
     /// are counted, to tell later whether the new one is still there.
     pub fn mount_start(&mut self, id: MountId) -> Result<(), CtlResult> {
-        let Some(m) = self.conf.mount(id).cloned() else {
-            return Err(CtlResult::NoSuchMount);
-        };
+        let m = self.conf.mount(id).ok_or(CtlResult::NoSuchMount)?.clone();
         debug_assert!(self.mounts.get(&id).and_then(Slot::fused).is_none());
         let device = self.mounts.get_mut(&id).and_then(Slot::take_device);
         let dead_below = match mount::detaches_dead() {
@@ -283,12 +262,12 @@ impl Parent {
                 slot.point = m.point;
                 slot.dead_below = dead_below;
                 let since = Instant::now();
-                slot.state = State::Running {
+                slot.state = State::Running(Running {
                     fused,
                     since,
                     serving: false,
                     check_at: since + CHECK_INTERVAL,
-                };
+                });
                 Ok(())
             }
             Err(e) => {
@@ -314,7 +293,7 @@ impl Parent {
         let found = mount::check(&m.point)?;
         let device = match device {
             Some(device) => device,
-            None => mount::open_device().map_err(context("FUSE device"))?,
+            None => fuse_open().map_err(context("FUSE device"))?,
         };
         let mut fused = Fused::start("fused", self.options.debug)?;
         fused.send(ParentToFused::ReconfMount(m.clone()), None);
@@ -366,10 +345,9 @@ impl Parent {
         if let Some(unmet) = self.conf.mount(id).and_then(|m| attach.unmet(m)) {
             return self.answer(client, CtlResult::NotRestricted(unmet));
         }
-        let slot = self.mounts.get_mut(&id);
-        let result = match slot.as_ref().map(|slot| &slot.state) {
-            Some(State::Running { .. }) => Err(CtlResult::AlreadyMounted),
-            Some(State::Stopping { .. }) => Err(CtlResult::Failed),
+        let result = match self.mounts.get(&id).map(|slot| &slot.state) {
+            Some(State::Running(_)) => Err(CtlResult::AlreadyMounted),
+            Some(State::Stopping(_)) => Err(CtlResult::Failed),
             Some(State::Detached | State::Lost { .. }) | None => self.mount_start(id),
         };
         match (result, self.mounts.get_mut(&id)) {
@@ -402,30 +380,30 @@ impl Parent {
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
-        if let State::Stopping { remount: again, .. } = &mut slot.state {
-            *again = remount;
+        if let State::Stopping(stop) = &mut slot.state {
+            stop.remount = remount;
             return;
         }
         match std::mem::replace(&mut slot.state, State::Detached) {
-            State::Running { fused, .. } => {
+            State::Running(run) => {
                 let stays = is_replaced || slot.stays_attached(&self.stop);
                 let (unmount, limit) = match stays {
                     true if is_replaced => (None, Duration::ZERO),
                     true => (None, LINGER),
                     false => (slot.begin_detach(), UNMOUNT_LIMIT),
                 };
-                slot.state = State::Stopping {
-                    fused: Some(fused),
+                slot.state = State::Stopping(Stopping {
+                    fused: Some(run.fused),
                     unmount,
                     kill_at: Instant::now() + limit,
                     abort_first: stays,
                     remount,
-                };
+                });
                 // Clients that were waiting for the start.
                 self.answer_waiting(id, CtlResult::Failed);
             }
             State::Lost { .. } => self.mount_stopped(id, remount),
-            State::Detached | State::Stopping { .. } => self.forget_removed(id),
+            State::Detached | State::Stopping(_) => self.forget_removed(id),
         }
     }
 
@@ -438,25 +416,20 @@ impl Parent {
     /// Handles the exit of an unmount helper.  Returns false if `pid` was not one.
     pub fn unmount_exited(&mut self, pid: Pid, exit: Exit) -> bool {
         for (&id, slot) in &mut self.mounts {
-            let State::Stopping {
-                unmount, kill_at, ..
-            } = &mut slot.state
-            else {
-                continue;
+            let stop = match &mut slot.state {
+                State::Stopping(stop) if stop.unmount == Some(pid) => stop,
+                _ => continue,
             };
-            if *unmount != Some(pid) {
-                continue;
-            }
-            *unmount = None;
+            stop.unmount = None;
             let error = match exit {
                 Exit::Exited(errno) => io::Error::from_raw_os_error(errno),
                 Exit::Signaled(_) => io::ErrorKind::Interrupted.into(),
             };
             if error.kind() == io::ErrorKind::ResourceBusy {
                 // The mount is in use: allow LINGER, but never extend the deadline.
-                *kill_at = (*kill_at).min(Instant::now() + LINGER);
+                stop.kill_at = stop.kill_at.min(Instant::now() + LINGER);
             } else if exit != Exit::Exited(0) {
-                *kill_at = Instant::now();
+                stop.kill_at = Instant::now();
                 slot.log_error("unmount", Err(error));
             }
             self.finish_stop_if_done(id);
@@ -467,14 +440,10 @@ impl Parent {
 
     /// Completes a stop once both fused and the unmount helper have exited.
     fn finish_stop_if_done(&mut self, id: MountId) {
-        if let Some(State::Stopping {
-            fused: None,
-            unmount: None,
-            remount,
-            ..
-        }) = self.mounts.get(&id).map(|slot| &slot.state)
-        {
-            self.mount_stopped(id, *remount);
+        if let Some(State::Stopping(stop)) = self.mounts.get(&id).map(|slot| &slot.state) {
+            if stop.fused.is_none() && stop.unmount.is_none() {
+                self.mount_stopped(id, stop.remount);
+            }
         }
     }
 
@@ -500,12 +469,8 @@ impl Parent {
         self.forget_removed(id);
         if remount && self.mounts.contains_key(&id) {
             // A failure is logged.  If it leaves the old mount attached, try again.
-            let has_failed = self.mount_start(id).is_err();
-            if let Some(slot) = self
-                .mounts
-                .get_mut(&id)
-                .filter(|_| has_failed && is_replaced)
-            {
+            let must_retry = self.mount_start(id).is_err() && is_replaced;
+            if let Some(slot) = self.mounts.get_mut(&id).filter(|_| must_retry) {
                 slot.schedule_retry(Instant::now());
             }
         }
@@ -541,42 +506,36 @@ impl Parent {
     /// Acts on every mount whose deadline has passed: checks a running fused, retries a lost one,
     /// or escalates a stop from aborting the FUSE connection to killing fused to reporting a hang.
     pub fn mount_timers(&mut self, now: Instant) {
-        let due = |slot: &Slot| slot.deadline().is_some_and(|at| at <= now);
-        let ids: Vec<MountId> = self
-            .mounts
-            .iter()
-            .filter(|(_, slot)| due(slot))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in ids {
+        let is_due = |slot: &Slot| slot.deadline().is_some_and(|at| at <= now);
+        for id in self.mount_ids(is_due) {
             let Some(slot) = self.mounts.get_mut(&id) else {
                 continue;
             };
+            let point = slot.point.display();
             match &mut slot.state {
                 State::Detached => (),
-                State::Running { check_at, .. } => {
-                    *check_at = now + CHECK_INTERVAL;
-                    slot.check_alive(now);
+                // The state changes only when the process is reaped.
+                State::Running(run) => {
+                    run.check_at = now + CHECK_INTERVAL;
+                    if run.fused.is_zombie() {
+                        // Its other threads may be stuck in its own mount.
+                        slot.abort();
+                    } else if !run.serving && run.since + START_LIMIT <= now {
+                        run.since = now;
+                        log_warnx!("mount {point}: fused did not start in time: killing it");
+                        slot.kill();
+                    }
                 }
-                State::Stopping {
-                    abort_first: abort_first @ true,
-                    kill_at,
-                    ..
-                } => {
-                    (*abort_first, *kill_at) = (false, now + LINGER);
+                State::Stopping(stop) if stop.abort_first => {
+                    (stop.abort_first, stop.kill_at) = (false, now + LINGER);
                     slot.abort();
                 }
-                State::Stopping {
-                    fused: Some(_),
-                    kill_at,
-                    ..
-                } => {
-                    *kill_at = now + UNMOUNT_LIMIT;
+                State::Stopping(stop) if stop.fused.is_some() => {
+                    stop.kill_at = now + UNMOUNT_LIMIT;
                     slot.kill();
                 }
-                State::Stopping { kill_at, .. } => {
-                    *kill_at = now + HANG_WARNING_INTERVAL;
-                    let point = slot.point.display();
+                State::Stopping(stop) => {
+                    stop.kill_at = now + HANG_WARNING_INTERVAL;
                     log_warnx!("mount {point}: unmount does not return: reboot the machine");
                     self.answer_waiting(id, CtlResult::Failed);
                 }
@@ -594,12 +553,12 @@ impl Parent {
             return false;
         };
         match &mut slot.state {
-            State::Stopping { fused, .. } => {
-                *fused = None;
+            State::Stopping(stop) => {
+                stop.fused = None;
                 self.finish_stop_if_done(id);
             }
-            State::Running { since, .. } => {
-                let since = *since;
+            State::Running(run) => {
+                let since = run.since;
                 slot.state = State::Detached;
                 self.fused_lost(id, exit, since);
             }
@@ -635,16 +594,9 @@ impl Parent {
     }
 
     pub fn dispatch_fused(&mut self, id: MountId) {
-        let Some(slot) = self.mounts.get_mut(&id) else {
-            return;
-        };
-        let Some(fused) = slot.fused_mut() else {
-            return;
-        };
-        for msg in fused.receive() {
-            match msg {
-                FusedToParent::Ready => self.fused_ready(id),
-            }
+        let fused = self.mounts.get_mut(&id).and_then(Slot::fused_mut);
+        for FusedToParent::Ready in fused.map(Fused::receive).unwrap_or_default() {
+            self.fused_ready(id);
         }
     }
 
@@ -654,8 +606,8 @@ impl Parent {
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;
         };
-        if let State::Running { serving, .. } = &mut slot.state {
-            *serving = true;
+        if let State::Running(run) = &mut slot.state {
+            run.serving = true;
             log_info!("mount {}: serving", slot.point.display());
             if let Err(e) = mount::raise_read_ahead(&slot.point) {
                 log_debug!("mount {}: read-ahead: {e}", slot.point.display());
@@ -663,12 +615,4 @@ impl Parent {
             self.answer_waiting(id, CtlResult::Ok);
         }
     }
-}
-
-/// A socket pair with buffers of `bytes` at both ends.
-fn channel_pair(bytes: usize) -> io::Result<(OwnedFd, OwnedFd)> {
-    let (a, b) = socketpair()?;
-    set_bufs(a.as_fd(), bytes)?;
-    set_bufs(b.as_fd(), bytes)?;
-    Ok((a, b))
 }

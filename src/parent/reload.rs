@@ -25,7 +25,7 @@ use common::{log_info, log_warnx};
 impl Parent {
     /// Handles SIGHUP, or a reload request of the control client `client`.
     pub fn reload(&mut self, client: Option<u32>) {
-        if !matches!(self.stop, Stop::No) {
+        if self.stop != Stop::No {
             return;
         }
         let conf = match self.new_config() {
@@ -84,7 +84,7 @@ impl Parent {
                 continue;
             };
             let blocks_it = |(other, slot): (&MountId, &Slot)| {
-                *other != id && !slot.is_detached() && slot.overlaps(m)
+                *other != id && !slot.is_detached() && m.overlaps(&slot.point)
             };
             if self.mounts.iter().any(blocks_it) {
                 self.added.push(id);
@@ -168,10 +168,8 @@ mod tests {
         let mut new = [mount(0, "/new"), mount(1, "/b"), mount(2, "/other")];
         keep_ids(&old, &mut new, &mut next);
         let got: Vec<_> = new.iter().map(|m| (m.id.0, m.point.to_str())).collect();
-        assert_eq!(
-            got,
-            [(3, Some("/b")), (5, Some("/new")), (6, Some("/other"))]
-        );
+        let want = [(3, Some("/b")), (5, Some("/new")), (6, Some("/other"))];
+        assert_eq!(got, want);
         assert_eq!(next, 7);
     }
 
