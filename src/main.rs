@@ -63,7 +63,8 @@ mod srv;
 use common::conf::{Conf, CONF_FILE};
 use common::getopt::getopt;
 use common::proc::{self, Exit};
-use common::sys::signal::{Signal, Signals};
+use common::sys::signal::Signal::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
+use common::sys::signal::Signals;
 use common::sys::socket::socketpair;
 use common::sys::{daemon, release};
 use common::{fatal, fatalx, log, log_info};
@@ -172,13 +173,8 @@ fn main() {
     }
     log_info!("startup");
 
-    let signals = [
-        Signal::SIGCHLD,
-        Signal::SIGHUP,
-        Signal::SIGINT,
-        Signal::SIGTERM,
-    ];
-    let signals = Signals::new(&signals).unwrap_or_else(|e| fatal!(e, "signal"));
+    let signals = Signals::new(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM]);
+    let signals = signals.unwrap_or_else(|e| fatal!(e, "signal"));
     match Parent::start(options, conf, user) {
         Ok(parent) => parent.run(signals),
         Err(e) => fatalx!("{e}"),

@@ -27,7 +27,7 @@ use common::text::escape;
 use common::{fatal, fatalx, log};
 use std::ffi::{OsStr, OsString};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::io::ErrorKind::{ConnectionRefused, NotFound};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Component, Path, PathBuf};
@@ -35,6 +35,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 type Connection = Imsgbuf<CtlReq, CtlRep>;
+type Status = (Option<CtlSummary>, Vec<CtlMount>);
 
 /// How long to wait for the control socket: at boot, mount(8) may run just before dfsd.
 const SOCKET_WAIT: Duration = Duration::from_secs(5);
@@ -43,24 +44,8 @@ const SOCKET_WAIT: Duration = Duration::from_secs(5);
 const LINUX_NAME: &str = "mount.dfs";
 
 /// fstab(5) options that have no effect here: they always hold, or are meant for other programs.
-const IGNORED: [&str; 16] = [
-    "",
-    "_netdev",
-    "async",
-    "auto",
-    "defaults",
-    "diratime",
-    "group",
-    "net",
-    "noauto",
-    "nodiratime",
-    "nofail",
-    "nouser",
-    "owner",
-    "silent",
-    "user",
-    "users",
-];
+const IGNORED: &str = "_netdev,async,auto,defaults,diratime,group,net,noauto,nodiratime,nofail,\
+                       nouser,owner,silent,user,users";
 
 struct Options {
     attach: CtlAttach,
@@ -93,9 +78,7 @@ fn restrict(promises: &str) {
 fn main() {
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
-    let linux = Path::new(&name)
-        .file_name()
-        .is_some_and(|n| n == LINUX_NAME);
+    let linux = Path::new(&name).file_name() == Some(OsStr::new(LINUX_NAME));
     log::log_init(if linux { LINUX_NAME } else { "mount_dfs" }, true, false);
     // unix: the control socket.  rpath: resolving symbolic links above a mount point.
     restrict("stdio unix rpath");
@@ -105,21 +88,16 @@ fn main() {
     };
     let (directory, socket) = (options.directory.display(), options.socket.display());
 
-    let stream = match connect(&options) {
-        Ok(stream) => stream,
-        Err(e) => fatal!(e, "connect: {socket}"),
-    };
-    let mut connection = Connection::new(OwnedFd::from(stream), CTL_FRAME_MAX);
-    let status = match show(&mut connection, options.spec.is_some()) {
-        Ok(status) => status,
-        Err(e) => fatal!(e, "{socket}"),
-    };
+    let stream = connect(&options).unwrap_or_else(|e| fatal!(e, "connect: {socket}"));
+    let mut connection = Connection::new(stream.into(), CTL_FRAME_MAX);
+    let status = show(&mut connection, options.spec.is_some());
+    let (summary, mounts) = status.unwrap_or_else(|e| fatal!(e, "{socket}"));
     let wanted = absolute(&options.directory);
-    let Some(mount) = find(&status.mounts, &wanted) else {
+    let Some(mount) = find(&mounts, &wanted) else {
         let point = wanted.display();
         fatalx!("{point}: not in dfsd.conf; add: mount \"{point}\" {{ }}");
     };
-    if let (Some(spec), Some(summary)) = (&options.spec, &status.summary) {
+    if let (Some(spec), Some(summary)) = (&options.spec, &summary) {
         if let Err(e) = check_spec(spec, &summary.cluster, mount) {
             fatalx!("{spec}: {e}");
         }
@@ -204,14 +182,13 @@ impl Options {
 /// Whether a mount option has no effect here, such as those meant for other readers of fstab(5).
 fn is_ignored(word: &str) -> bool {
     let prefixes = ["x-", "X-", "comment="];
-    IGNORED.contains(&word) || prefixes.iter().any(|prefix| word.starts_with(prefix))
+    let is_listed = IGNORED.split(',').any(|ignored| ignored == word);
+    word.is_empty() || is_listed || prefixes.iter().any(|prefix| word.starts_with(prefix))
 }
 
 /// Parses the arguments as typed by hand or passed by BSD's mount(8): options first.
 fn options_bsd(args: impl Iterator<Item = OsString>) -> Options {
-    let Some(args) = getopt(args, "o:s:uv") else {
-        usage(false);
-    };
+    let args = getopt(args, "o:s:uv").unwrap_or_else(|| usage(false));
     let mut options = Options::new();
     for (option, value) in args.options {
         match option {
@@ -238,9 +215,7 @@ fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
     let (mut operands, mut lists) = (Vec::new(), Vec::new());
     let mut rest: Vec<OsString> = args.collect();
     while !rest.is_empty() {
-        let Some(args) = getopt(rest, "fN:no:rst:vw") else {
-            usage(true);
-        };
+        let args = getopt(rest, "fN:no:rst:vw").unwrap_or_else(|| usage(true));
         for (option, value) in args.options {
             match option {
                 'f' => options.fake = true,
@@ -262,9 +237,7 @@ fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
     for list in lists {
         options.mount_options(&list);
     }
-    let Ok([spec, directory]) = <[OsString; 2]>::try_from(operands) else {
-        usage(true);
-    };
+    let [spec, directory] = operands.try_into().unwrap_or_else(|_| usage(true));
     options.spec = Some(spec.to_string_lossy().into());
     options.directory = directory.into();
     options
@@ -274,16 +247,10 @@ fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
 /// because at boot dfsd may not have started yet.
 fn connect(options: &Options) -> io::Result<UnixStream> {
     let begun = Instant::now();
+    let is_absent = |e: &io::Error| matches!(e.kind(), NotFound | ConnectionRefused);
     loop {
         match UnixStream::connect(&options.socket) {
-            Err(e)
-                if options.spec.is_some()
-                    && begun.elapsed() < SOCKET_WAIT
-                    && matches!(
-                        e.kind(),
-                        io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
-                    ) =>
-            {
+            Err(e) if options.spec.is_some() && begun.elapsed() < SOCKET_WAIT && is_absent(&e) => {
                 sleep(Duration::from_millis(100));
             }
             other => return other,
@@ -301,26 +268,20 @@ fn recv(connection: &mut Connection) -> Result<CtlRep, ImsgError> {
     imsg.map(|imsg| imsg.msg).ok_or(ImsgError::Truncated)
 }
 
-#[derive(Default)]
-struct Status {
-    summary: Option<CtlSummary>,
-    mounts: Vec<CtlMount>,
-}
-
-/// Fetches the mounts.  With `summary` it also fetches the cluster name, which is slower.
-fn show(connection: &mut Connection, summary: bool) -> Result<Status, ImsgError> {
-    let req = match summary {
+/// Fetches the mounts, and `with_summary` also the summary for its cluster name, which is slower.
+fn show(connection: &mut Connection, with_summary: bool) -> Result<Status, ImsgError> {
+    let req = match with_summary {
         true => CtlReq::ShowSummary,
         false => CtlReq::ShowMounts,
     };
     send(connection, &req)?;
-    let mut status = Status::default();
+    let (mut summary, mut mounts) = (None, Vec::new());
     loop {
         match recv(connection)? {
-            CtlRep::Summary(summary) => status.summary = Some(summary),
-            CtlRep::Mount(mount) => status.mounts.push(mount),
+            CtlRep::Summary(record) => summary = Some(record),
+            CtlRep::Mount(mount) => mounts.push(mount),
             CtlRep::Result(result) => fatalx!("{result}"),
-            CtlRep::End => return Ok(status),
+            CtlRep::End => return Ok((summary, mounts)),
             _ => (),
         }
     }
@@ -346,10 +307,8 @@ fn check_spec(spec: &str, cluster: &str, mount: &CtlMount) -> Result<(), String>
         return Err(format!("the cluster of this node is \"{cluster}\""));
     };
     if Path::new(subtree) != Path::new(&mount.subtree) {
-        return Err(format!(
-            "{} has subtree \"{}\" in dfsd.conf",
-            mount.point, mount.subtree
-        ));
+        let (point, subtree) = (&mount.point, &mount.subtree);
+        return Err(format!("{point} has subtree \"{subtree}\" in dfsd.conf"));
     }
     Ok(())
 }
@@ -365,13 +324,9 @@ fn find<'a>(mounts: &'a [CtlMount], wanted: &Path) -> Option<&'a CtlMount> {
 
 /// Makes the path absolute, and removes "." and repeated slashes.
 fn absolute(directory: &Path) -> PathBuf {
-    let path = match std::env::current_dir() {
-        Ok(cwd) => cwd.join(directory),
-        Err(_) => directory.into(),
-    };
-    path.components()
-        .filter(|c| *c != Component::CurDir)
-        .collect()
+    let path = std::env::current_dir().unwrap_or_default().join(directory);
+    let components = path.components().filter(|c| *c != Component::CurDir);
+    components.collect()
 }
 
 /// Resolves symbolic links without accessing the last component.
@@ -420,19 +375,12 @@ mod tests {
         ));
         assert_eq!(o.spec.as_deref(), Some("prod:/www"));
         assert_eq!(o.directory, Path::new("/var/www"));
-        assert_eq!(
-            (restrictions(&o).as_str(), o.verbose, o.fake),
-            ("noexec ", true, false)
-        );
+        assert_eq!(restrictions(&o), "noexec ");
+        assert!(o.verbose && !o.fake);
         let o = options_linux(args("-sfo nosense,socket=/s -r prod -t dfs /dfs"));
-        assert_eq!(
-            (o.fake, o.sloppy, &*o.socket),
-            (true, true, Path::new("/s"))
-        );
-        assert_eq!(
-            (restrictions(&o).as_str(), &*o.directory),
-            ("ro ", Path::new("/dfs"))
-        );
+        assert!(o.fake && o.sloppy);
+        assert_eq!(restrictions(&o), "ro ");
+        assert_eq!((o.socket, o.directory), ("/s".into(), "/dfs".into()));
     }
 
     #[test]

@@ -61,10 +61,8 @@ pub fn restrict(promises: &str) {
 }
 
 pub fn connect(socket: &Path) -> io::Result<Connection> {
-    Ok(Connection::new(
-        UnixStream::connect(socket)?.into(),
-        CTL_FRAME_MAX,
-    ))
+    let stream = UnixStream::connect(socket)?;
+    Ok(Connection::new(stream.into(), CTL_FRAME_MAX))
 }
 
 /// Sends `req` and collects the reply.  `progress` sees each progress record of a verify.

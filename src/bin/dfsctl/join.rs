@@ -17,7 +17,7 @@
 
 use crate::client::{self, Records, Reply};
 use crate::output::{self, print, show_progress, visible};
-use common::ctl::{CtlReq, MemberRole, MountState, PeerState, Role};
+use common::ctl::{CtlPeer, CtlReq, MemberRole, MountState, PeerState, Role};
 use common::fatalx;
 use std::path::Path;
 use std::process::ExitCode;
@@ -38,9 +38,7 @@ pub fn wait(socket: &Path) -> ExitCode {
         sleep(POLL_INTERVAL);
         if let Some(records) = poll(socket) {
             last_reply = Instant::now();
-            member_since = member_since
-                .or(Some(last_reply))
-                .filter(|_| is_member(&records));
+            member_since = is_member(&records).then(|| member_since.unwrap_or(last_reply));
             let mut states = records.mounts.iter().map(|m| m.state);
             let is_mounted = states.all(|state| state == MountState::Serving);
             let is_done = member_since.is_some_and(|t| is_mounted || t.elapsed() > MOUNT_TIMEOUT);
@@ -76,13 +74,11 @@ fn poll(socket: &Path) -> Option<Records> {
 /// Whether this node has caught up with the cluster and, unless it joined as a learner, is a voter.
 fn is_member(records: &Records) -> bool {
     let is_current = records.summary.as_ref().is_some_and(|s| s.current);
-    let own = records
-        .peers
-        .iter()
-        .find(|p| p.state == PeerState::ThisNode);
-    let has_role = |role| match role {
-        MemberRole::Learner => true,
-        _ => own.is_some_and(|own| matches!(own.role, Role::Leader | Role::Follower)),
+    let is_own = |p: &&CtlPeer| p.state == PeerState::ThisNode;
+    let has_role = |own: &CtlPeer| match own.member {
+        None => false,
+        Some(MemberRole::Learner) => true,
+        Some(_) => matches!(own.role, Role::Leader | Role::Follower),
     };
-    is_current && own.and_then(|own| own.member).is_some_and(has_role)
+    is_current && records.peers.iter().find(is_own).is_some_and(has_role)
 }

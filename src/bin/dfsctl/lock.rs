@@ -24,6 +24,7 @@ use common::imsg::{ImsgError, ReadStatus};
 use common::log::reason;
 use common::proc::{self, Pid};
 use common::sys::poll::{self, PollFd, PollFlags};
+use common::sys::signal::Signal::{SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGTERM};
 use common::sys::signal::{Signal, Signals};
 use common::{log_warn, log_warnx};
 use std::ffi::OsString;
@@ -82,19 +83,16 @@ fn parse(words: &[OsString]) -> Option<Lock> {
     let args = getopt(words.to_vec(), "w:")?;
     let mut wait = None;
     for (_, seconds) in args.options {
-        wait = Some(Duration::from_secs(
-            seconds.to_str()?.parse::<u32>().ok()?.into(),
-        ));
+        let seconds: u32 = seconds.to_str()?.parse().ok()?;
+        wait = Some(Duration::from_secs(seconds.into()));
     }
     let (path, command) = args.operands.split_first()?;
     if path.is_empty() || command.is_empty() {
         return None;
     }
-    let command = command.to_vec();
-    let path = PathBuf::from(path);
     Some(Lock {
-        path,
-        command,
+        path: path.into(),
+        command: command.to_vec(),
         wait,
     })
 }
@@ -135,12 +133,7 @@ impl Lock {
             .acquire(&mut connection, path, resolved)
             .map_err(fail(EX_UNAVAILABLE, socket_name))?
             .map_err(|result| fail(exit_code(result), &name)(result))?;
-        let signals = [
-            Signal::SIGCHLD,
-            Signal::SIGHUP,
-            Signal::SIGINT,
-            Signal::SIGTERM,
-        ];
+        let signals = [SIGCHLD, SIGHUP, SIGINT, SIGTERM];
         let mut signals = Signals::new(&signals).map_err(fail(EX_OSERR, "signals"))?;
         let program = self.command.first().cloned().unwrap_or_default();
         let mut running =
@@ -166,9 +159,9 @@ impl Lock {
         let wait = self.wait != Some(Duration::ZERO);
         connection.compose(&CtlReq::Lock { path, pid, wait }, 0, None, &[])?;
         connection.flush_blocking()?;
-        let limit = match wait {
-            true => self.wait,
-            false => Some(REPLY_TIMEOUT),
+        let (limit, timeout_error) = match wait {
+            true => (self.wait, FsError::WouldBlock),
+            false => (Some(REPLY_TIMEOUT), FsError::NoQuorum),
         };
         let until = limit.map(|limit| Instant::now() + limit);
         loop {
@@ -181,10 +174,7 @@ impl Lock {
             }
             let left = until.map(|until| until.saturating_duration_since(Instant::now()));
             if !connection.wait_readable(left)? {
-                return Ok(Err(match wait {
-                    true => CtlResult::Lock(FsError::WouldBlock),
-                    false => CtlResult::Lock(FsError::NoQuorum),
-                }));
+                return Ok(Err(CtlResult::Lock(timeout_error)));
             }
             if connection.read()? == ReadStatus::Closed {
                 return Ok(Err(CtlResult::Failed));
@@ -214,12 +204,10 @@ impl Running {
         if has_own_group {
             command.process_group(0);
         }
-        let child = command.spawn()?;
-        let lock_lost = false;
         Ok(Running {
-            child,
+            child: command.spawn()?,
             has_own_group,
-            lock_lost,
+            lock_lost: false,
         })
     }
 
@@ -227,7 +215,7 @@ impl Running {
         let pid = self.child.id() as i32;
         let to = if self.has_own_group { -pid } else { pid };
         // SIGCONT lets a stopped process act on the signal.  The process may have exited.
-        for signal in [signal, Signal::SIGCONT] {
+        for signal in [signal, SIGCONT] {
             let _ = proc::kill(Pid::from_raw(to), signal);
         }
     }
@@ -246,7 +234,7 @@ impl Running {
             if !self.lock_lost && is_lost(connection) {
                 self.lock_lost = true;
                 log_warnx!("dfsctl: {}: lock lost", path.display());
-                self.signal(Signal::SIGTERM);
+                self.signal(SIGTERM);
             }
             let mut fds = vec![PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
             if !self.lock_lost {
@@ -258,9 +246,9 @@ impl Running {
             drop(fds);
             for signal in signals.take() {
                 match signal {
-                    Signal::SIGCHLD => {}
+                    SIGCHLD => {}
                     // The terminal has already sent it to the command.
-                    Signal::SIGINT if !self.has_own_group => {}
+                    SIGINT if !self.has_own_group => {}
                     signal => self.signal(signal),
                 }
             }
@@ -271,12 +259,8 @@ impl Running {
         if self.lock_lost {
             return EX_SOFTWARE;
         }
-        let code = match (status.code(), status.signal()) {
-            (Some(code), _) => code,
-            (None, Some(signal)) => 128 + signal,
-            (None, None) => EX_SOFTWARE.into(),
-        };
-        code as u8
+        let code = status.code().or(status.signal().map(|signal| 128 + signal));
+        code.map_or(EX_SOFTWARE, |code| code as u8)
     }
 }
 

@@ -100,10 +100,8 @@ fn main() -> ExitCode {
 }
 
 fn help() -> ExitCode {
-    succeed(&format!(
-        "{USAGE}\n\n{}\nCommands may be abbreviated.  See dfsctl(8).",
-        parser::help()
-    ))
+    let footer = "Commands may be abbreviated.  See dfsctl(8).";
+    succeed(&format!("{USAGE}\n\n{}\n{footer}", parser::help()))
 }
 
 fn succeed(line: &str) -> ExitCode {

@@ -80,7 +80,8 @@ impl Keyword {
 #[rustfmt::skip]
 const MAIN: Table = &[
     &[
-        keyword("cancel number", "end a wait that show locks lists", Parse(cancel)),
+        keyword("cancel number", "end a wait that show locks lists",
+            Parse(|w| number(w).map(CtlReq::CancelLock))),
         keyword("lock [-w seconds] path command ...", "run a command under a file lock", Lock),
         keyword("log", "", Next(LOG)),
         keyword(QUOTA, "show, set or delete a quota", Parse(quota)),
@@ -199,10 +200,8 @@ fn match_keyword(word: &str, table: Table) -> Result<&'static Keyword, Invalid> 
             (None, _) => {}
         }
     }
-    Err(match is_ambiguous {
-        true => invalid(format!("ambiguous argument: {word}"), table),
-        false => invalid(format!("unknown argument: {word}"), table),
-    })
+    let problem = if is_ambiguous { "ambiguous" } else { "unknown" };
+    Err(invalid(format!("{problem} argument: {word}"), table))
 }
 
 pub fn parse(mut words: &[OsString]) -> Result<Command<'_>, Invalid> {
@@ -211,10 +210,8 @@ pub fn parse(mut words: &[OsString]) -> Result<Command<'_>, Invalid> {
         let Some(word) = words.split_off_first().filter(|word| !word.is_empty()) else {
             return Err(invalid("missing argument:".into(), table));
         };
-        match (
-            &match_keyword(&word.to_string_lossy(), table)?.action,
-            words,
-        ) {
+        let keyword = match_keyword(&word.to_string_lossy(), table)?;
+        match (&keyword.action, words) {
             (Next(next), _) => table = next,
             (Parse(parse), _) => return parse(words).map(Command::Request),
             (Help, _) => return Ok(Command::Help),
@@ -263,10 +260,6 @@ fn optional_node(words: &[OsString]) -> Result<Option<NodeId>, Invalid> {
     words.first().map(|_| node(words)).transpose()
 }
 
-fn cancel(words: &[OsString]) -> Result<CtlReq, Invalid> {
-    number(words).map(CtlReq::CancelLock)
-}
-
 fn set_voter(words: &[OsString], votes: bool) -> Result<CtlReq, Invalid> {
     node(words).map(|node| CtlReq::SetVoter { node, votes })
 }
@@ -304,13 +297,9 @@ fn join(words: &[OsString]) -> Result<CtlReq, Invalid> {
         [('w', _)] => MemberRole::Witness,
         _ => return Err(usage()),
     };
-    match args.operands.as_slice() {
-        [token] => Ok(CtlReq::Join {
-            token: token.to_string_lossy().into(),
-            role,
-        }),
-        _ => Err(usage()),
-    }
+    let [token] = args.operands.try_into().map_err(|_| usage())?;
+    let token = token.to_string_lossy().into();
+    Ok(CtlReq::Join { token, role })
 }
 
 fn quota(words: &[OsString]) -> Result<CtlReq, Invalid> {
