@@ -42,13 +42,8 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
     pub fn start(program: &'static str, debug: bool) -> Result<Self, String> {
         let path = program_path(program, debug);
         let (ours, theirs) = socketpair().map_err(|e| format!("socketpair: {}", reason(&e)))?;
-        let mut args = Vec::new();
-        if debug {
-            args.push("-d");
-        }
-        if log::log_verbose() {
-            args.push("-v");
-        }
+        let flags = [debug.then_some("-d"), log::log_verbose().then_some("-v")];
+        let args: Vec<&str> = flags.into_iter().flatten().collect();
         let pid = proc::spawn(&path, &args, theirs, debug)
             .map_err(|e| format!("exec: {}: {}", path.display(), reason(&e)))?;
         let mut chan = Imsgbuf::new(ours, PARENT_FRAME_MAX);
@@ -85,16 +80,12 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
     pub fn receive(&mut self) -> Vec<Rx> {
         let mut msgs = Vec::new();
         while let Some(chan) = &mut self.chan {
-            let status = match chan.read() {
-                Ok(status) => status,
-                Err(e) => fatal!(e, "{}: imsg_read", self.program),
-            };
-            loop {
-                match chan.get() {
-                    Ok(Some(imsg)) => msgs.push(imsg.msg),
-                    Ok(None) => break,
-                    Err(e) => fatal!(e, "{}: imsg_get", self.program),
-                }
+            let name = self.program;
+            let status = chan
+                .read()
+                .unwrap_or_else(|e| fatal!(e, "{name}: imsg_read"));
+            while let Some(imsg) = chan.get().unwrap_or_else(|e| fatal!(e, "{name}: imsg_get")) {
+                msgs.push(imsg.msg);
             }
             match status {
                 ReadStatus::Data => (),

@@ -77,10 +77,7 @@ fn spawn(source: &Source) -> io::Result<OwnedFd> {
     let (ours, theirs) = socketpair()?;
     let theirs = UnixStream::from(theirs);
     theirs.set_nonblocking(false)?;
-    fork_call(Some(theirs.into()), || match serve(source) {
-        Ok(()) => 0,
-        Err(_) => 1,
-    })?;
+    fork_call(Some(theirs.into()), || serve(source).map_or(1, |()| 0))?;
     Ok(ours)
 }
 
@@ -110,18 +107,17 @@ fn serve(source: &Source) -> io::Result<()> {
     let mut raftd = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     while raftd.read(&mut [0])? == 1 {
         let line = match query(source) {
-            Ok(found) => {
-                let found = found.iter().take(ADDRESSES_MAX);
-                found
-                    .map(SocketAddr::to_string)
-                    .collect::<Vec<_>>()
-                    .join(" ")
-            }
+            Ok(found) => format_addresses(&found),
             Err(e) => format!("!{}", reason(&e).replace('\n', " ")),
         };
         raftd.write_all(format!("{line}\n").as_bytes())?;
     }
     Ok(())
+}
+
+fn format_addresses(found: &[SocketAddr]) -> String {
+    let words = found.iter().take(ADDRESSES_MAX).map(SocketAddr::to_string);
+    words.collect::<Vec<_>>().join(" ")
 }
 
 /// Asks `source` for the addresses of other nodes.  raftd handles multicast itself.
@@ -130,10 +126,8 @@ fn query(source: &Source) -> io::Result<Vec<SocketAddr>> {
         Source::Command(text) => Ok(addresses(&run_command(text)?)),
         Source::Dns(name, port) => Ok((name.as_str(), *port).to_socket_addrs()?.collect()),
         Source::File(path) => {
-            let mut bytes = Vec::new();
-            File::open(path)?
-                .take(TEXT_MAX as u64)
-                .read_to_end(&mut bytes)?;
+            let (file, mut bytes) = (File::open(path)?, Vec::new());
+            file.take(TEXT_MAX as u64).read_to_end(&mut bytes)?;
             Ok(addresses(&bytes))
         }
         Source::Srv(name) => {
@@ -231,8 +225,7 @@ mod tests {
     use super::*;
 
     fn found(bytes: &[u8]) -> String {
-        let found: Vec<_> = addresses(bytes).iter().map(SocketAddr::to_string).collect();
-        found.join(" ")
+        format_addresses(&addresses(bytes))
     }
 
     #[test]

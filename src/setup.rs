@@ -17,7 +17,7 @@
 
 use common::conf::Conf;
 use common::log::reason;
-use common::proc;
+use common::proc::DFSD_USER;
 use common::sys::mount::FUSE_DEVICE;
 use common::sys::privilege::User;
 use common::sys::unveil::{unveil, unveil_lock};
@@ -85,8 +85,7 @@ pub fn empty_dir() -> Result<(), String> {
 
 /// Creates the data directory, or checks that only raftd's user can access it.
 pub fn data_dir(path: &Path, user: User) -> Result<(), String> {
-    let created = DirBuilder::new().mode(0o700).create(path);
-    match created {
+    match DirBuilder::new().mode(0o700).create(path) {
         Ok(()) => return chown(path, Some(user.uid), Some(user.gid)).map_err(|e| reason(&e)),
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => (),
         Err(e) => return Err(reason(&e)),
@@ -96,10 +95,7 @@ pub fn data_dir(path: &Path, user: User) -> Result<(), String> {
         return Err("not a directory".into());
     }
     if meta.uid() != user.uid {
-        return Err(format!(
-            "not owned by {0}: run chown -R {0}",
-            proc::DFSD_USER
-        ));
+        return Err(format!("not owned by {0}: run chown -R {0}", DFSD_USER));
     }
     match meta.mode() & 0o7777 {
         0o700 => Ok(()),

@@ -42,22 +42,16 @@ pub struct Draft {
 
 /// Adds a peer, and reports an unusable or duplicate address, a duplicate ID or too many peers.
 pub fn add_peer(p: &mut Parser, draft: &mut Draft, peer: Peer, at: &Location) {
-    if peer.addr.ip().is_unspecified() {
-        p.error(
-            at,
-            format!("peer {}: not the address of a node", peer.addr.ip()),
-        );
+    let (id, addr) = (peer.id, peer.addr);
+    if addr.ip().is_unspecified() {
+        p.error(at, format!("peer {}: not the address of a node", addr.ip()));
     }
-    if let Some((_, first)) = draft.peers.iter().find(|(other, _)| other.id == peer.id) {
+    if let Some((_, first)) = draft.peers.iter().find(|(other, _)| other.id == id) {
         let line = first.relative_to(at);
-        p.error(at, format!("peer id {} already used at {line}", peer.id));
+        p.error(at, format!("peer id {id} already used at {line}"));
     }
-    if let Some((_, first)) = draft
-        .peers
-        .iter()
-        .find(|(other, _)| other.addr == peer.addr)
-    {
-        let (addr, line) = (print::addr(peer.addr), first.relative_to(at));
+    if let Some((_, first)) = draft.peers.iter().find(|(other, _)| other.addr == addr) {
+        let (addr, line) = (print::addr(addr), first.relative_to(at));
         p.error(at, format!("peer {addr} already used at {line}"));
     }
     if draft.peers.len() == conf::VOTERS_MAX {
@@ -78,10 +72,8 @@ pub fn add_mount(p: &mut Parser, draft: &mut Draft, mount: Mount, at: &Location)
         p.error(at, format!("mount {point}: ahead and {other}: choose one"));
     }
     if mount.maxage.is_some() && !mount.dirty {
-        p.error(
-            at,
-            format!("mount {point}: maxage without dirty: add \"dirty yes\""),
-        );
+        let text = format!("mount {point}: maxage without dirty: add \"dirty yes\"");
+        p.error(at, text);
     }
     if mount.point == Path::new("/") {
         p.error(at, "mount /: the root directory cannot be a mount point");
@@ -89,16 +81,12 @@ pub fn add_mount(p: &mut Parser, draft: &mut Draft, mount: Mount, at: &Location)
     }
     let other = draft.mounts.iter().find(|(m, _)| m.overlaps(&mount.point));
     if let Some((other, first)) = other {
-        let line = first.relative_to(at);
-        let text = if other.point == mount.point {
-            format!("mount point {point} already used at {line}")
-        } else {
-            format!(
-                "mount point {point} overlaps {} at {line}",
-                other.point.display()
-            )
+        let conflict = match other.point == mount.point {
+            true => "already used".into(),
+            false => format!("overlaps {}", other.point.display()),
         };
-        p.error(at, text);
+        let line = first.relative_to(at);
+        p.error(at, format!("mount point {point} {conflict} at {line}"));
     }
     if draft.mounts.len() == conf::MOUNTS_MAX {
         p.error(at, format!("more than {} mounts", conf::MOUNTS_MAX));
@@ -179,10 +167,8 @@ fn check_paths(p: &mut Parser, draft: &Draft) -> (PathBuf, PathBuf) {
             p.error(at, format!("mount point {point} overlaps data {data_name}"));
         }
         if socket.starts_with(&mount.point) {
-            p.error(
-                at,
-                format!("mount point {point} hides socket {socket_name}"),
-            );
+            let text = format!("mount point {point} hides socket {socket_name}");
+            p.error(at, text);
         }
     }
     (data, socket)

@@ -87,9 +87,7 @@ mod tests {
             let key = dir.join("dfsd.key");
             fs::write(&key, bytes).unwrap();
             fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
-            read_secret(&dir.join("dfsd.conf"), &dir)
-                .ok()?
-                .map(|secret| secret.0)
+            Some(read_secret(&dir.join("dfsd.conf"), &dir).ok()??.0)
         };
         let hex = "aB".repeat(32);
         let windows = format!("\u{feff}{hex}\r\n");

@@ -81,36 +81,28 @@ const PEER_OPTIONS: &[Rule<PeerOptions>] = &[
 ];
 
 const MOUNT_OPTIONS: &[Rule<Mount>] = &[
-    one("ahead", |p, mount, _| p.yesno("ahead", &mut mount.ahead)),
-    one("async close", |p, mount, _| {
-        p.yesno("async close", &mut mount.async_close)
-    }),
-    one("auto", |p, mount, _| p.yesno("auto", &mut mount.auto)),
-    one("dirty", |p, mount, _| p.yesno("dirty", &mut mount.dirty)),
-    one("local lock", |p, mount, _| {
-        p.yesno("local lock", &mut mount.local_lock)
-    }),
-    one("maxage", |p, mount, at| {
+    one("ahead", |p, m, _| p.yesno(&mut m.ahead)),
+    one("async close", |p, m, _| p.yesno(&mut m.async_close)),
+    one("auto", |p, m, _| p.yesno(&mut m.auto)),
+    one("dirty", |p, m, _| p.yesno(&mut m.dirty)),
+    one("local lock", |p, m, _| p.yesno(&mut m.local_lock)),
+    one("maxage", |p, m, at| {
         let seconds = p.number("maxage", conf::MAXAGE_RANGE, at)?;
-        mount.maxage = Some(Duration::from_secs(seconds));
+        m.maxage = Some(Duration::from_secs(seconds));
         Ok(())
     }),
-    one("noatime", |p, mount, _| {
-        p.yesno("noatime", &mut mount.noatime)
-    }),
-    one("nodev", |p, mount, _| p.yesno("nodev", &mut mount.nodev)),
-    one("noexec", |p, mount, _| p.yesno("noexec", &mut mount.noexec)),
-    one("nosuid", |p, mount, _| p.yesno("nosuid", &mut mount.nosuid)),
-    one("read only", |p, mount, _| {
-        p.yesno("read only", &mut mount.read_only)
-    }),
-    one("strict", |p, mount, _| p.yesno("strict", &mut mount.strict)),
-    one("subtree", |p, mount, at| {
-        mount.subtree = p.directory("subtree", at)?;
+    one("noatime", |p, m, _| p.yesno(&mut m.noatime)),
+    one("nodev", |p, m, _| p.yesno(&mut m.nodev)),
+    one("noexec", |p, m, _| p.yesno(&mut m.noexec)),
+    one("nosuid", |p, m, _| p.yesno(&mut m.nosuid)),
+    one("read only", |p, m, _| p.yesno(&mut m.read_only)),
+    one("strict", |p, m, _| p.yesno(&mut m.strict)),
+    one("subtree", |p, m, at| {
+        m.subtree = p.directory("subtree", at)?;
         Ok(())
     }),
-    one("timeout", |p, mount, at| {
-        mount.timeout = Duration::from_secs(p.number("timeout", conf::TIMEOUT_RANGE, at)?);
+    one("timeout", |p, m, at| {
+        m.timeout = Duration::from_secs(p.number("timeout", conf::TIMEOUT_RANGE, at)?);
         Ok(())
     }),
 ];
@@ -148,9 +140,7 @@ fn scrub(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     let mut hours = None;
     if p.take_word("from") {
         let from = p.number("hour", conf::HOUR_RANGE, at)?;
-        if !p.take_word("to") {
-            return Err(p.expected("\"to\""));
-        }
+        p.require(&Kind::Word("to".into()))?;
         hours = Some((from, p.number("hour", conf::HOUR_RANGE, at)?));
     }
     draft.scrub = Some((rate, hours));
@@ -190,20 +180,11 @@ fn peer(p: &mut Parser, draft: &mut Draft, at: &Location) -> Parsed<()> {
     let before = p.errors.len();
     let mut options = PeerOptions::default();
     p.block("peer", PEER_OPTIONS, &mut options)?;
-    let addr = SocketAddr::new(ip, port);
-    match options.id {
-        Some(id) => {
-            let peer = Peer {
-                id,
-                addr,
-                descr: options.descr,
-            };
-            add_peer(p, draft, peer, at);
-        }
-        None if p.errors.len() == before => {
-            p.error(at, format!("peer {}: no id", print::addr(addr)));
-        }
-        None => (),
+    let (addr, descr) = (SocketAddr::new(ip, port), options.descr);
+    if let Some(id) = options.id {
+        add_peer(p, draft, Peer { id, addr, descr }, at);
+    } else if p.errors.len() == before {
+        p.error(at, format!("peer {}: no id", print::addr(addr)));
     }
     Ok(())
 }

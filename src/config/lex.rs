@@ -95,10 +95,8 @@ pub fn lex(text: &str, is_keyword: fn(&str) -> bool) -> VecDeque<Token> {
 /// Whether a keyword follows a bare CR in a comment.  An editor may show that as a line of its own,
 /// although the comment extends to the next LF.
 fn hides_statement(comment: &str, is_keyword: fn(&str) -> bool) -> bool {
-    let later_lines = comment.split('\r').skip(1);
-    later_lines
-        .filter_map(|line| line.split_whitespace().next())
-        .any(is_keyword)
+    let is_statement = |line: &str| line.split_whitespace().next().is_some_and(is_keyword);
+    comment.split('\r').skip(1).any(is_statement)
 }
 
 fn unexpected(c: char, context: &str) -> Kind {

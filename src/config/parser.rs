@@ -41,29 +41,25 @@ pub struct Rule<T: 'static> {
 
 /// A rule that may occur once in its scope.
 pub const fn one<T>(name: &'static str, action: Action<T>) -> Rule<T> {
-    let repeats = false;
     Rule {
         name,
-        repeats,
+        repeats: false,
         action,
     }
 }
 
 /// A rule that may occur repeatedly.
 pub const fn many<T>(name: &'static str, action: Action<T>) -> Rule<T> {
-    let repeats = true;
     Rule {
-        name,
-        repeats,
-        action,
+        repeats: true,
+        ..one(name, action)
     }
 }
 
 /// The rule whose name begins with the word `word`.
 pub fn lookup<T>(table: &'static [Rule<T>], word: &str) -> Option<&'static Rule<T>> {
-    table
-        .iter()
-        .find(|rule| rule.name.split(' ').next() == Some(word))
+    let begins_with_word = |rule: &&Rule<T>| rule.name.split(' ').next() == Some(word);
+    table.iter().find(begins_with_word)
 }
 
 /// Which words begin a rule.
@@ -102,6 +98,8 @@ pub struct Parser {
     pub errors: Vec<String>,
     /// The file that `tokens` come from.
     pub file: Rc<Path>,
+    /// The name of the statement or option that was begun last.
+    pub rule: &'static str,
     tokens: VecDeque<Token>,
     keywords: Keywords,
     /// Macros from the command line, which override those of the file.
@@ -122,6 +120,7 @@ impl Parser {
         Parser {
             errors: Vec::new(),
             file: Path::new("").into(),
+            rule: "",
             tokens: VecDeque::new(),
             keywords,
             overrides: overrides.iter().cloned().collect(),
@@ -196,6 +195,14 @@ impl Parser {
         self.peek() == *kind && self.tokens.pop_front().is_some()
     }
 
+    /// Consumes the next token, which must be `kind`.
+    pub fn require(&mut self, kind: &Kind) -> Parsed<()> {
+        match self.take(kind) {
+            true => Ok(()),
+            false => Err(self.expected(&kind.to_string())),
+        }
+    }
+
     /// Consumes the next token if it is `word`, unquoted.
     pub fn take_word(&mut self, word: &str) -> bool {
         self.take(&Kind::Word(word.into()))
@@ -262,10 +269,8 @@ impl Parser {
             return Err("includes itself".into());
         }
         let file = replace(&mut self.file, path.into());
-        let tokens = replace(
-            &mut self.tokens,
-            lex(&text, self.keywords.is_statement_or_option),
-        );
+        let tokens = lex(&text, self.keywords.is_statement_or_option);
+        let tokens = replace(&mut self.tokens, tokens);
         self.include_stack.push(id);
         while self.peek() != Kind::End {
             if !self.take(&Kind::Newline) && self.statement(table, into).is_err() {
@@ -286,10 +291,7 @@ impl Parser {
         } else {
             self.apply_rule("statement", table, TOP_LEVEL, &word, into, &at)?;
         }
-        match self.take(&Kind::Newline) {
-            true => Ok(()),
-            false => Err(self.expected("end of line")),
-        }
+        self.require(&Kind::Newline)
     }
 
     /// Parses the value of the macro `name`, and tracks the macro as unused until it is expanded.
@@ -314,10 +316,8 @@ impl Parser {
             let rule = table.iter().find(is_named);
             if let Some(rule) = rule.filter(|rule| !self.has_statement(rule.name)) {
                 let fix = format!("write \"{}\" without \"=\"", rule.name);
-                self.error(
-                    &at,
-                    format!("\"{name} =\" defines a macro that is never used: {fix}"),
-                );
+                let text = format!("\"{name} =\" defines a macro that is never used: {fix}");
+                self.error(&at, text);
             }
         }
     }
@@ -342,9 +342,7 @@ impl Parser {
             return Err(self.error(at, format!("unknown {what} \"{word}\"")));
         };
         for part in rule.name.split(' ').skip(1) {
-            if !self.take_word(part) {
-                return Err(self.expected(&format!("\"{part}\"")));
-            }
+            self.require(&Kind::Word(part.into()))?;
         }
         let key = (scope, rule.name);
         if let Some(first) = self.seen.get(&key).filter(|_| !rule.repeats) {
@@ -353,6 +351,7 @@ impl Parser {
         } else {
             self.seen.insert(key, at.clone());
         }
+        self.rule = rule.name;
         (rule.action)(self, into, at)
     }
 
@@ -360,9 +359,7 @@ impl Parser {
     /// statement keyword inside is reported as a missing closing brace.
     pub fn block<T>(&mut self, what: &str, table: &'static [Rule<T>], into: &mut T) -> Parsed<()> {
         let opened = self.location().line;
-        if !self.take(&Kind::Open) {
-            return Err(self.expected("\"{\""));
-        }
+        self.require(&Kind::Open)?;
         self.last_scope += 1;
         while !self.take(&Kind::Close) {
             match self.peek() {

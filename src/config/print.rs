@@ -51,8 +51,7 @@ pub fn print_config(conf: &Conf) -> String {
         out += &print_peer(peer);
     }
     for mount in &conf.mounts {
-        out.push('\n');
-        out += &print_mount(mount);
+        out += &format!("\n{}", print_mount(mount));
     }
     out
 }
@@ -78,6 +77,7 @@ fn print_peer(peer: &Peer) -> String {
 }
 
 fn print_mount(mount: &Mount) -> String {
+    let yesno = |value| if value { "yes" } else { "no" };
     let mut out = format!("mount {} {{\n", path(&mount.point));
     out += &format!("\tsubtree {}\n", path(&mount.subtree));
     out += &format!("\tread only {}\n", yesno(mount.read_only));
@@ -111,14 +111,6 @@ pub fn size(bytes: u64) -> String {
         }
     }
     bytes.to_string()
-}
-
-fn yesno(value: bool) -> &'static str {
-    if value {
-        "yes"
-    } else {
-        "no"
-    }
 }
 
 /// Quotes a path.  It came from the UTF-8 configuration file, so the conversion loses nothing.

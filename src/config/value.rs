@@ -65,11 +65,11 @@ impl Parser {
         Err(self.error(at, format!("{what} {}: {cause}", show(&text))))
     }
 
-    pub fn yesno(&mut self, what: &str, into: &mut bool) -> Parsed<()> {
+    pub fn yesno(&mut self, into: &mut bool) -> Parsed<()> {
         *into = self.take_word("yes");
         match *into || self.take_word("no") {
             true => Ok(()),
-            false => Err(self.expected(&format!("yes or no after {what}"))),
+            false => Err(self.expected(&format!("yes or no after {}", self.rule))),
         }
     }
 
@@ -179,11 +179,8 @@ fn resolve(text: &str) -> Result<IpAddr, String> {
 /// Rejects names like "1" or "0x7f.1", which getaddrinfo(3) would take for addresses.
 fn is_host_name(text: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    let last = text
-        .trim_end_matches('.')
-        .rsplit('.')
-        .next()
-        .unwrap_or_default();
+    let name = text.trim_end_matches('.');
+    let last = name.rsplit('.').next().unwrap_or_default();
     let number = last.bytes().all(|b| b.is_ascii_digit()) || last.starts_with("0x");
     text.chars().all(allowed) && !number
 }
