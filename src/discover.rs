@@ -81,8 +81,7 @@ fn spawn(source: &Source) -> io::Result<OwnedFd> {
     Ok(ours)
 }
 
-/// The main loop of a discovery process.  Drops privileges, then answers each byte from raftd on
-/// stdin with a line of peer addresses from `source`, or with "!" and an error.
+/// The main loop of a discovery process: drops privileges, then answers raftd on stdin.
 fn serve(source: &Source) -> io::Result<()> {
     setproctitle(&format!("discover {source}"));
     for handled in [Signal::SIGCHLD, Signal::SIGINT, Signal::SIGTERM] {

@@ -45,9 +45,8 @@ const SOCKET_BUF: usize = 128 << 10;
 const OPEN_MAX: usize = 64;
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Forks the helper that opens directories of the mount at `point` for fused, so that OpenBSD keeps
-/// their vnodes cached.  Returns a socket that takes one relative path on each line, and answers
-/// each with an empty line.
+/// Forks the lookup process for the mount at `point`.  Returns a socket that takes one relative
+/// path on each line, and answers each with an empty line.
 pub fn start(point: &Path) -> io::Result<OwnedFd> {
     let (ours, theirs) = channel_pair(SOCKET_BUF)?;
     let theirs = UnixStream::from(theirs);
@@ -66,8 +65,7 @@ pub fn start(point: &Path) -> io::Result<OwnedFd> {
     Ok(ours)
 }
 
-/// The helper's main loop: opens each directory that fused names on stdin, and keeps the latest
-/// `OPEN_MAX` open so that the kernel keeps their vnodes.  Returns the exit status.
+/// The main loop, which reads the paths from stdin.  Returns the exit status.
 fn serve(point: &Path) -> i32 {
     let Ok(socket) = io::stdin().as_fd().try_clone_to_owned() else {
         return 1;

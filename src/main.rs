@@ -117,8 +117,8 @@ fn parse_args() -> (Options, Mode) {
     (options, if configtest { Mode::ConfigTest } else { mode })
 }
 
-/// dfsd -s and -S: runs raftd offline to repair the data directory, in which the parent itself reads
-/// nothing.  Exits with 0 on success.  Without `cluster`, raftd only reports what it would do.
+/// dfsd -s and -S: runs raftd offline to repair the data directory; the parent reads nothing there.
+/// Exits with 0 on success.  Without `cluster`, raftd only reports what it would do.
 fn salvage(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
     if let Err(e) = setup::check_running(&conf.socket) {
         fatalx!("{e}");

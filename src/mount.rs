@@ -16,7 +16,7 @@
 //! even with stat(2), which would wait for its fused: the mount table says what is there.
 //!
 //! A file created in the covered directory while nothing is mounted would be hidden by the next
-//! mount and never replicated, so the directory is made immutable.  That outlasts dfsd and a reboot.
+//! mount and never replicated, so the directory is made immutable.  The flag outlasts a reboot.
 
 use common::conf::Mount;
 use common::fs::IO_MAX;
@@ -99,8 +99,7 @@ pub fn check(point: &Path) -> Result<Mounted, String> {
     Ok(found)
 }
 
-/// Makes the empty mount point immutable, so that nothing is written there while unmounted, and
-/// mounts on it.  Returns whether that protection worked.  Nothing may be mounted there yet.
+/// Protects the covered directory and mounts on it.  Nothing may be mounted there yet.
 pub fn attach(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<Covered> {
     let covered = protect(&m.point);
     mount_on(device, cluster, m)?;
@@ -121,10 +120,9 @@ fn mount_on(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<()> 
     mount::fuse_mount(device, &source, &point, flags, IO_MAX as u32)
 }
 
-/// Replaces a mount whose fused has died, or mounts on top of it where it cannot be unmounted
-/// (OpenBSD).  Returns whether the local directory beneath is write-protected.
+/// Replaces a dead mount, or mounts on top of it where it cannot be unmounted (OpenBSD).
 ///
-/// That directory is exposed between the unmount and the mount.  The kernel takes tens of
+/// The covered directory is exposed between the unmount and the mount.  The kernel takes tens of
 /// milliseconds to free a mount, so the old one is pinned until the new one is attached.
 pub fn replace(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> Result<Covered, String> {
     let context = |what: &'static str| move |e: io::Error| format!("{what}: {}", reason(&e));
@@ -213,8 +211,7 @@ pub fn begin_detach(point: &Path) -> io::Result<Option<Pid>> {
     Ok(Some(Pid::from_raw(pid)))
 }
 
-/// Aborts the FUSE connection of dfsd's mount at `point`: it stays attached, but every access
-/// fails.
+/// Aborts the FUSE connection of dfsd's mount at `point`, which stays attached as a dead mount.
 pub fn abort(point: &Path) -> io::Result<()> {
     match top_mount(point)? {
         Mounted::Dfsd => mount::abort(point),

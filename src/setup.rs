@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! What only root can prepare at startup: directories, the sockets that raftd serves, and
-//! the parent's own unveil(2).
+//! What only root can prepare at startup: directories, raftd's sockets, and the parent's unveil(2).
 
 use common::conf::Conf;
 use common::log::reason;

@@ -243,8 +243,7 @@ fn options_linux(args: impl Iterator<Item = OsString>) -> Options {
     options
 }
 
-/// Connects to the control socket.  When run by mount(8), which passes `spec`, retries for a while,
-/// because at boot dfsd may not have started yet.
+/// Connects to the control socket.  Retries for `SOCKET_WAIT` if run by mount(8), with `spec`.
 fn connect(options: &Options) -> io::Result<UnixStream> {
     let begun = Instant::now();
     let is_absent = |e: &io::Error| matches!(e.kind(), NotFound | ConnectionRefused);

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reads dfsd.conf, the files that it includes, and dfsd.key, after checking their owner
-//! and mode.
+//! Reads dfsd.conf, its included files and dfsd.key, after checking their owner and mode.
 
 use common::conf::{parse_hex, Secret};
 use common::log::reason;

@@ -106,8 +106,7 @@ fn unexpected(c: char, context: &str) -> Kind {
     }
 }
 
-/// Reads a string up to the closing `quote` on the same line.  A backslash escapes the quote and
-/// itself.
+/// Reads a string up to `quote` on the same line.  A backslash escapes the quote and itself.
 fn lex_quoted(quote: char, chars: &mut Chars<'_>) -> Kind {
     let mut text = String::new();
     loop {

@@ -32,8 +32,7 @@ use common::conf::Conf;
 use common::{log, log_warnx};
 use std::path::Path;
 
-/// Reads the configuration, with the `macros` from the command line.  Logs all errors, and
-/// returns the first.
+/// Reads the configuration, with the command line's `macros`.  Logs all errors; returns the first.
 pub fn load(path: &Path, macros: &[(String, String)]) -> Result<Conf, String> {
     let mut parser = parser::Parser::new(grammar::KEYWORDS, macros);
     let mut draft = check::Draft::default();

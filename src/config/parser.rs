@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A table-driven recursive descent parser: the token stream, macros, blocks and error
-//! recovery.  The tables are in grammar.rs.
+//! A recursive descent parser for the tables of grammar.rs, with macros and error recovery.
 
 use super::file::{read_config, FileId};
 use super::lex::{is_macro_char, lex, Kind, Token};
@@ -31,8 +30,7 @@ pub type Parsed<T> = Result<T, Reported>;
 /// Parses the arguments of a statement or option into a `T`.
 type Action<T> = fn(&mut Parser, &mut T, &Location) -> Parsed<()>;
 
-/// One statement, or one option of a block.  The first word of its name is unique in its
-/// table.
+/// A statement, or an option of a block.  The first word of its name is unique in its table.
 pub struct Rule<T: 'static> {
     name: &'static str,
     repeats: bool,

@@ -26,8 +26,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 impl Parser {
-    /// Consumes a word or string and converts it.  For error messages, `what` names the statement,
-    /// and `wanted` the kind of value.
+    /// Consumes a word or string and converts it.  `wanted` describes it for the error message.
     fn value<T>(
         &mut self,
         what: &str,

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The parent's state and event loop: starts raftd and the mounts, restarts raftd when it
-//! asks, and shuts down in order.
+//! The parent's state and event loop: startup, messages from raftd, its restart, and shutdown.
 
 mod mounts;
 mod reload;
@@ -220,9 +219,8 @@ impl Parent {
         }
     }
 
-    /// Advances the mounts' timers, a restart of raftd and a shutdown.  In the last two, raftd is
-    /// told to exit, by closing its channel, once the mounts have stopped, and is killed if it is
-    /// late.
+    /// Advances the mounts' timers, a restart and a shutdown.  In the last two, raftd's channel is
+    /// closed once the mounts have stopped, which makes it exit.  It is killed if it is late.
     fn run_timers(&mut self) {
         let now = Instant::now();
         self.mount_timers(now);
@@ -366,9 +364,8 @@ impl Parent {
         Ok(())
     }
 
-    /// Starts raftd again if it asked for a restart, and otherwise exits.  The mounts stay
-    /// attached, failing every access, so that nothing writes to the local directories beneath
-    /// them.
+    /// Starts raftd again if it asked for a restart, and otherwise exits.  The dead mounts stay
+    /// attached, so that nothing writes to the covered directories.
     fn raftd_exited(&mut self, exit: Exit) {
         if let Stop::Raftd(_) = self.stop {
             if exit != Exit::Exited(0) {

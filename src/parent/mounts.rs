@@ -26,7 +26,7 @@
 //!
 //! In Lost the dead mount stays attached, so that nothing writes to the covered directory.  The
 //! next mount replaces it, or goes on top of it (`mount::detaches_dead`).  At shutdown, a mount
-//! whose covered directory is writable (mount.rs) also stays: it is aborted after LINGER.
+//! whose covered directory is writable also stays: it is aborted after LINGER.
 //!
 //! unmount(2) is called while fused still serves, and can block as long as fused does.  So it runs
 //! in a helper process, and a stop is complete when both have exited.
@@ -165,8 +165,7 @@ impl Slot {
         }
     }
 
-    /// Kills fused and aborts its FUSE connection, so that blocked programs get an error.  The
-    /// mount stays attached.
+    /// Kills fused and aborts the mount, so that blocked programs get an error.
     pub fn kill(&self) {
         if let Some(fused) = self.fused() {
             fused.kill();
@@ -210,9 +209,7 @@ impl Slot {
         self.state = State::Lost { retry_at, device };
     }
 
-    /// Whether to leave the mount attached, failing every access, when dfsd shuts down.  That keeps
-    /// programs from writing to the local directory beneath it, if that could not be made
-    /// immutable.
+    /// Whether to leave a dead mount at shutdown, because the covered directory is writable.
     fn stays_attached(&self, stop: &Stop) -> bool {
         *stop != Stop::No && self.covered == Covered::Writable && mount::detaches_dead()
     }
@@ -280,10 +277,8 @@ impl Parent {
         }
     }
 
-    /// Starts a fused process, connects it to raftd and mounts it.  Also returns whether the local
-    /// directory beneath is write-protected.  The mount left by an earlier fused is replaced last,
-    /// so that it still hides that directory after a failure.  OpenBSD also needs a helper process
-    /// that keeps parent directories in the kernel's cache (`LOSES_PARENTS`).
+    /// Starts a fused process, connects it to raftd and mounts it.  A dead mount is replaced last,
+    /// so that it still hides the covered directory after a failure.
     fn start_fused(
         &mut self,
         m: &Mount,
@@ -312,6 +307,7 @@ impl Parent {
             "" => UNNAMED,
             cluster => cluster,
         };
+        // OpenBSD needs a process that keeps parent directories in the kernel's cache.
         if LOSES_PARENTS {
             let lookups = lookup::start(&m.point).map_err(context("fork"))?;
             fused.send(ParentToFused::LookupFd, Some(lookups));
@@ -372,9 +368,8 @@ impl Parent {
         }
     }
 
-    /// Begins to unmount and to end fused; with `remount` the mount is started again afterwards.
-    /// If the mount must stay to hide the directory beneath it, no unmount is started, and its FUSE
-    /// connection is aborted at `kill_at`.
+    /// Begins to unmount and to end fused; with `remount` the mount is started again afterwards.  A
+    /// mount that must keep hiding the covered directory is only aborted, at `kill_at`.
     pub fn mount_stop(&mut self, id: MountId, remount: bool) {
         let is_replaced = self.is_replaced_in_place(remount);
         let Some(slot) = self.mounts.get_mut(&id) else {
@@ -447,9 +442,8 @@ impl Parent {
         }
     }
 
-    /// Completes a stop after fused has exited: unmounts, unless the dead mount must keep hiding
-    /// the directory beneath, answers waiting clients, and remounts if asked.  Then starts any new
-    /// mounts that had to wait for this one.
+    /// Completes a stop after fused has exited: unmounts, unless the dead mount must stay, answers
+    /// waiting clients, and remounts if asked.  Then starts the mounts that waited for this one.
     fn mount_stopped(&mut self, id: MountId, remount: bool) {
         let is_replaced = self.is_replaced_in_place(remount) && self.conf.mount(id).is_some();
         let Some(slot) = self.mounts.get_mut(&id) else {
@@ -600,8 +594,7 @@ impl Parent {
         }
     }
 
-    /// Marks a mount as serving once fused has answered the kernel's INIT, and tells waiting
-    /// clients.
+    /// Handles fused's report that it has answered the kernel's INIT: the mount now serves.
     fn fused_ready(&mut self, id: MountId) {
         let Some(slot) = self.mounts.get_mut(&id) else {
             return;

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The second half of dfsctl init and join: polls the node and shows its progress until it
-//! is a working member.  Interrupting this does not stop the join.
+//! The wait after dfsctl init and join.  Interrupting it does not stop the join.
 
 use crate::client::{self, Records, Reply};
 use crate::output::{self, print, show_progress, visible};

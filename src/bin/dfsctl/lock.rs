@@ -141,8 +141,7 @@ impl Lock {
         running.wait(&mut signals, &mut connection, &self.path)
     }
 
-    /// Requests the lock on the `resolved` path if that is in a mount, else on the `typed` one, and
-    /// waits up to the -w limit.  Returns the fencing token, or the reason for refusal.
+    /// Waits up to the -w limit for the lock.  Returns the fencing token, or the refusal.
     fn acquire(
         &self,
         connection: &mut Connection,
@@ -193,8 +192,7 @@ struct Running {
 }
 
 impl Running {
-    /// Spawns the command with the lock's fencing token in its environment.  It gets its own
-    /// process group, for signals, unless at a terminal, where it would then be a background job.
+    /// Spawns the command with the lock's fencing token in its environment.
     fn start(words: &[OsString], fence: u64) -> std::io::Result<Running> {
         let (stdin, stdout, stderr) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
         let has_own_group = !(stdin.is_terminal() || stdout.is_terminal() || stderr.is_terminal());

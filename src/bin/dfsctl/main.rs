@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! dfsctl(8): sends a request to raftd over the control socket and prints the reply.
-//! dfsctl has no privileges of its own: raftd authorizes each request by the user ID of the
-//! connection.
+//! dfsctl(8): sends a request to raftd over the control socket and prints the reply.  It has no
+//! privileges of its own: raftd authorizes each request by the user ID of the connection.
 //!
 //! | module           | job                                           |
 //! | ---------------- | --------------------------------------------- |

@@ -56,8 +56,7 @@ pub fn columns(req: &CtlReq, records: &Records) -> String {
     }
 }
 
-/// Formats the first lines of dfsctl status: the node's Raft state, whether it has caught up with
-/// the cluster ("current"), and any alarm.
+/// Formats the first lines of dfsctl status.  "Current" means caught up with the cluster.
 fn summary(s: &CtlSummary) -> String {
     let alarm = s.alarm.as_deref().map(visible);
     let alarm = alarm.map_or(String::new(), |text| format!("alarm: {text}\n"));

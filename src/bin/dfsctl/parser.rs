@@ -184,9 +184,8 @@ fn invalid(error: String, table: Table) -> Invalid {
     Invalid { error, valid }
 }
 
-/// Finds the keyword that `word` is or abbreviates.  The table has one group for each release,
-/// oldest first, and the first group with a match decides, so that new commands never change an old
-/// abbreviation.  A prefix that is ambiguous in one group must be a whole word of a later one.
+/// Finds the keyword that `word` is or abbreviates.  The first group with a match decides.  A
+/// prefix that is ambiguous in one group must be a whole word of a later one.
 fn match_keyword(word: &str, table: Table) -> Result<&'static Keyword, Invalid> {
     let mut is_ambiguous = false;
     for group in table {
