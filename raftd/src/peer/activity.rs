@@ -37,14 +37,12 @@ pub struct Activity {
 }
 
 impl Activity {
-    /// Records a ReadIndex request of the follower.  It now waits for the commit index, so this
-    /// wakes the replication task, which may be delaying that.
+    /// Records a ReadIndex request, and wakes replication: the follower waits for the commit index.
     pub fn note_read(&self) {
         self.wake.notify_one();
     }
 
-    /// Records a proposal of the follower's `session`.  Its callers will wait for the commit index,
-    /// so this wakes the replication task, which may be delaying that.
+    /// Records a proposal, and wakes replication: the follower will wait for the commit index.
     pub fn note_proposal(&self, session: Option<SessionId>) {
         let session = session.map_or(0, |session| session.0);
         self.session.store(session, Ordering::Relaxed);

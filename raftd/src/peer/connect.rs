@@ -38,8 +38,7 @@ const MISSING_AFTER: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Peers {
-    /// Opens links to `members` and closes all others.  A node that knows no members yet opens
-    /// links to every peer in the table.
+    /// Keeps links to exactly `members`; to every peer in the table if no members are known yet.
     pub fn keep_links(self: &Arc<Self>, members: &BTreeSet<NodeId>, voters: &BTreeSet<NodeId>) {
         for (id, peer) in self.table.lock().iter_mut() {
             peer.is_voter = voters.contains(id);
@@ -53,8 +52,7 @@ impl Peers {
         }
     }
 
-    /// Opens the two connections to a member, for urgent messages and for bulk data, and starts
-    /// pinging it.  Does nothing if they are open or the node is unknown.
+    /// Opens the two links to a known peer and starts pinging it, unless they are open already.
     fn open_links(self: &Arc<Self>, id: NodeId) {
         if self.get(id, |peer| peer.links.is_some()) != Some(false) {
             return;
@@ -91,9 +89,8 @@ impl Peers {
         Ok(self.links(id)?.entries)
     }
 
-    /// Opens an authenticated connection to a peer, and records its version, its incarnation (a
-    /// random ID per process start) and any new address.  Fails if the process that this node knew
-    /// under that node ID still answers, because the new one is then a clone.
+    /// Opens an authenticated connection to a peer, and records its version, its incarnation and
+    /// any new address.  Refuses a clone: the earlier process with that node ID still answers.
     pub(super) async fn connect(&self, to: NodeId, limit: Duration) -> io::Result<Conn> {
         let (conn, other) = self.connect_anywhere(to, limit).await?;
         if self.status_of(to, conn.incarnation).await == PeerStatus::Duplicate {
@@ -256,8 +253,7 @@ impl Peers {
 }
 
 impl Peer {
-    /// Other addresses to try: where the peer last connected from, and its addresses in dfsd.conf
-    /// and in the member table.
+    /// Other addresses to try: that of its last call, of dfsd.conf and of the member table.
     fn other_addrs(&self) -> Vec<SocketAddr> {
         let seen = self
             .caller_ip

@@ -183,9 +183,8 @@ impl FrameReader {
         !self.buf.is_empty()
     }
 
-    /// Takes the next message from the buffer; None if it is incomplete.  A frame is a header (two
-    /// lengths and a request ID), the postcard-encoded message (the head), and its raw payloads.  A
-    /// caller that is not a member has a lower `head_max`, and may send no payloads.
+    /// Takes the next frame (header, encoded message, raw payloads) from the buffer; None if it is
+    /// incomplete.  A caller that is not a member has a lower `head_max`, and may send no payloads.
     pub fn parse(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
         let Some(mut header) = self.buf.get(..HEADER_LEN) else {
             self.buf.reserve(HEADER_LEN);
@@ -249,13 +248,11 @@ pub struct FrameWriter {
 }
 
 impl FrameWriter {
-    /// The number of bytes written so far.
     pub fn written(&self) -> u64 {
         self.written
     }
 
-    /// Sends one frame: a header (two lengths and `id`), the postcard-encoded message (the head),
-    /// and its raw payloads.  Small payloads are copied, so that all goes in one write.
+    /// Sends one frame: header, encoded message, raw payloads.  Small payloads share one write.
     pub async fn write(&mut self, id: RequestId, mut msg: PeerMsg) -> io::Result<()> {
         let mut buf = vec![0; HEADER_LEN];
         buf = postcard::to_extend(&msg, buf).map_err(|e| invalid(format!("frame: {e}")))?;

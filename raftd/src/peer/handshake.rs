@@ -101,7 +101,6 @@ enum Side {
     Server = b's',
 }
 
-/// The contents of a received hello.
 struct Hello {
     from: NodeId,
     store: StoreId,
@@ -163,10 +162,8 @@ impl LocalNode {
         })
     }
 
-    /// Builds this node's handshake message to node `to`: protocol versions, cluster name, both
-    /// node IDs, the IDs of both data directories as known here, and an HMAC with the cluster
-    /// secret that is bound to this TLS session.  A `refusal` code replaces the receiver's data
-    /// directory ID.
+    /// Builds this node's hello to node `to`, laid out as at the top of this file, with an HMAC
+    /// bound to this TLS session.  A `refusal` code replaces the receiver's pinned store ID.
     fn hello(
         &self,
         to: NodeId,
@@ -197,8 +194,7 @@ impl LocalNode {
         buf
     }
 
-    /// The lowest protocol version that this node accepts: the oldest of this release, or the
-    /// version that the cluster has agreed to use, if that is higher.
+    /// The oldest protocol version of this release, or the cluster version if that is higher.
     fn lowest_version(&self) -> u16 {
         self.store.cluster_version().max(*VERSIONS.start())
     }
@@ -419,9 +415,8 @@ pub async fn join(
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// The server side of the handshake: TLS, then an exchange of hellos.  Returns an authenticated
-/// peer, or a node without an ID that wants to join, whose token the caller must check.
-/// `status_of` tells whether the client is a member, a removed one, or a clone of a running one.
+/// The server side of the handshake.  Returns an authenticated peer, or a node that wants to join,
+/// whose token the caller must check.  `status_of` classifies the client.
 pub async fn accept<F: Future<Output = PeerStatus>>(
     me: &LocalNode,
     status_of: impl Fn(NodeId, Incarnation) -> F,

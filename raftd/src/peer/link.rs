@@ -132,8 +132,7 @@ impl Link {
         self.requests.send(request).await.map_err(|_| lost())
     }
 
-    /// Queues a request.  The returned receiver yields the reply, or an error if the connection is
-    /// lost first.
+    /// Queues a request.  The receiver yields the reply, or fails if the connection is lost first.
     pub async fn request(&self, msg: PeerMsg) -> io::Result<oneshot::Receiver<PeerMsg>> {
         let (tx, rx) = oneshot::channel();
         let answer = Some(tx);
@@ -167,8 +166,7 @@ impl Link {
     }
 }
 
-/// A random time between half of `pause` and all of it, so that nodes that lost their connections
-/// together do not retry in step.
+/// A random time from half of `pause` to all of it, so that nodes do not reconnect in step.
 fn jitter(pause: Duration) -> Duration {
     let half = pause / 2;
     let part = random_u64().unwrap_or(0) % (half.as_micros() as u64 + 1);

@@ -188,9 +188,8 @@ impl Peers {
         }
     }
 
-    /// Records the address that the replicated member table has for `id`, and whether it is a
-    /// witness (a voter without file data).  An address in dfsd.conf takes precedence; a new entry
-    /// ends the use of an address that was found by searching.
+    /// Records the member table's address for `id`, and whether it is a witness.  dfsd.conf takes
+    /// precedence; a new entry ends the use of an address that was found by searching.
     pub fn set_member(&self, id: NodeId, addr: SocketAddr, is_witness: bool) {
         let mut table = self.table.lock();
         let peer = table.entry(id).or_insert_with(|| Peer::new(addr));
@@ -256,7 +255,6 @@ impl Peers {
         self.get(id, |p| p.configured_addr.is_some()) == Some(true)
     }
 
-    /// The last index of this node's log.
     pub fn own_last_index(&self) -> u64 {
         self.me.store.log().last().map_or(0, |id| id.index)
     }

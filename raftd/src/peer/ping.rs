@@ -28,8 +28,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// A peer that has not answered since startup is logged as down only after this long, because the
-/// whole cluster may be starting.
+/// A peer that has never answered is logged as down only after this long: it may be starting too.
 const SILENT_AFTER: Duration = Duration::from_secs(10);
 /// A voter that answers neither pings nor heartbeats for this long is out of reach.
 const LOST_AFTER: Duration = Duration::from_secs(2);

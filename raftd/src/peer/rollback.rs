@@ -62,8 +62,7 @@ impl Peers {
         }
     }
 
-    /// The highest index that the peer has ever reported as applied, even if its data directory has
-    /// since been restored from an older copy.
+    /// The highest index that the peer has ever reported as applied, even if it was rolled back.
     pub fn once_applied(&self, id: NodeId) -> u64 {
         self.get(id, |p| p.once_applied.max(p.applied)).unwrap_or(0)
     }
@@ -93,8 +92,7 @@ impl Peers {
         known.iter().all(|known| last >= *known)
     }
 
-    /// Whether this node's log lacks entries that, according to a peer, it once applied.  Its data
-    /// directory was then restored from an older copy.
+    /// Whether this node's log lacks entries that it once applied, as after a restore from a copy.
     pub fn is_rolled_back(&self) -> bool {
         let last = self.own_last_index();
         last < self.once_applied.load(Ordering::Relaxed)

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The accepting side of peer connections: the accept loop, keep-alives and replies.
-//! What a request means is left to a `Handler`.
+//! The accept loop for peers, with keep-alives and replies.  A `Handler` interprets the requests.
 
 use super::frame::{Conn, FrameReader, FrameWriter};
 use super::handshake::{self, Caller};
@@ -51,8 +50,7 @@ const DEFERRED_MAX: usize = 64;
 
 /// Serves connections after their handshake.
 pub trait Handler: Clone + Send + 'static {
-    /// Serves a node that wants to join the cluster.  It has shown `secret`, which is not
-    /// checked yet, and has proven that it owns `key`.
+    /// Serves a node that wants to join.  It has proven that it owns `key`; `secret` is unchecked.
     fn serve_joining(
         self,
         conn: Conn,

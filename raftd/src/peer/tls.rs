@@ -102,7 +102,6 @@ impl Tls {
     }
 
     /// Runs the client side of the TLS handshake.  The caller must check the server's key.
-    /// `binding` is unique to this session; the proof of the cluster secret is tied to it.
     pub async fn connect(&self, stream: TcpStream) -> io::Result<Session> {
         // rustls requires a name.  It is neither sent nor checked.
         let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
@@ -117,7 +116,6 @@ impl Tls {
     }
 
     /// Runs the server side of the TLS handshake.  The caller must check the client's key.
-    /// `binding` is unique to this session; the proof of the cluster secret is tied to it.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Session> {
         let stream = BufReader::with_capacity(READ_MAX, stream);
         let stream = self.acceptor.accept(stream).await?;

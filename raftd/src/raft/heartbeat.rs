@@ -12,11 +12,6 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A follower's answer to a heartbeat.
-//!
-//! openraft answers a heartbeat only when all earlier appends are flushed, so bulk writes or slow
-//! disks would cost the leader its lease.  But the lease needs no entry to be durable.  It needs
-//! only that the follower's vote is, and that the follower has restarted its election timer.
 
 use super::config::Raft;
 use super::leader_lease::Leases;
@@ -33,10 +28,12 @@ const FLUSH_WAIT: Duration = Duration::from_millis(20);
 /// How often a heartbeat is checked again while the log is stalled for lack of space.
 const STALLED_WAIT: Duration = Duration::from_secs(1);
 
-/// Passes a heartbeat to openraft and returns its answer; None if openraft has stopped.  openraft
-/// answers only after earlier appends are flushed, and a slow disk must not cost the leader its
-/// lease.  So this acknowledges early (`UpTo(None)`, which claims no entry) once the vote for this
-/// leader is durable and the election timer has restarted.
+/// Passes a heartbeat to openraft and returns its answer; None if openraft has stopped.
+///
+/// openraft answers only when all earlier appends are flushed, so bulk writes or slow disks would
+/// cost the leader its lease.  But the lease needs no entry to be durable.  So this acknowledges
+/// early (`UpTo(None)`, which claims no entry) once the vote for this leader is durable and the
+/// election timer has restarted.
 pub async fn answer(
     raft: &Raft,
     leases: &Leases,

@@ -60,8 +60,7 @@ impl Inbound {
         }
     }
 
-    /// Reads the peer's next request; None at the end of the connection.  Each part of a frame from
-    /// the leader counts as contact with it.
+    /// Reads the next request; None at the end.  Partial frames from the leader count as contact.
     pub async fn read(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
         let (peer, has_appended) = (self.conn.peer, self.appends.is_some());
         let leader = || self.raft.server_metrics().borrow_watched().current_leader;
@@ -75,8 +74,7 @@ impl Inbound {
         self.conn.read(on_partial).await
     }
 
-    /// Serves a heartbeat, an AppendEntries RPC without entries.  A separate task writes the reply,
-    /// so that the connection can take further requests meanwhile.
+    /// Serves an AppendEntries RPC without entries; further requests do not wait for the reply.
     pub async fn heartbeat(&mut self, id: RequestId, rpc: Append) -> io::Result<()> {
         check_leader(self.conn.peer, &rpc.vote)?;
         if !rpc.entries.is_empty() {
@@ -138,8 +136,7 @@ impl Inbound {
         self.conn.reply_later(id, answer).await
     }
 
-    /// Whether this node's log ends before the entry that precedes `first`, so that a log which
-    /// begins at `first` cannot continue it.
+    /// Whether this node's log ends too early to be continued by a log that begins at `first`.
     pub fn has_gap_before(&self, first: u64) -> bool {
         let last = self.raft.metrics().borrow_watched().last_log_index;
         first > last.map_or(0, |last| last.saturating_add(1))
@@ -174,8 +171,7 @@ impl Inbound {
         nodes.any(|(id, _)| *id == self.conn.peer)
     }
 
-    /// Appends the peer's proposals to the log.  Replies only if this node is not the leader: the
-    /// peer learns the results by applying the entries.
+    /// Appends the peer's proposals to the log.  Replies only NotLeader: results come from apply.
     pub async fn propose(&mut self, id: RequestId, batch: Vec<Proposal>) -> io::Result<()> {
         check_proposals(&batch)?;
         let session = batch.first().and_then(|p| p.origin).map(|o| o.session);
@@ -216,9 +212,8 @@ impl Inbound {
         }
     }
 
-    /// Validates an AppendEntries RPC and passes it to openraft through this connection's pipeline
-    /// (`AppendStream`), whose task writes the reply.  Starts a new pipeline if a rejected append
-    /// has ended the last one.
+    /// Validates an AppendEntries RPC and passes it to this connection's `AppendStream`, whose task
+    /// writes the reply.  Starts a new stream if a rejected append has ended the last one.
     pub async fn append(&mut self, id: RequestId, rpc: Append) -> io::Result<()> {
         check_leader(self.conn.peer, &rpc.vote)?;
         check_entries(&rpc)?;
@@ -238,9 +233,8 @@ impl Inbound {
         Ok(())
     }
 
-    /// Starts an append stream and the task that writes its replies.  The stream ends at the
-    /// first append that openraft rejects, and the task refuses all later ones: the leader has
-    /// to resume from an earlier index.
+    /// Starts an append stream and the task that writes its replies.  After the first append that
+    /// openraft rejects, the task refuses all later ones: the leader must resume further back.
     fn start_append_stream(&self) -> AppendStream {
         let (requests, rx) = mpsc::channel(APPENDS_MAX);
         let input = stream::unfold(

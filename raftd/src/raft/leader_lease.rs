@@ -89,12 +89,10 @@ impl Leases {
         self.transfer_term.store(term, Ordering::SeqCst);
     }
 
-    /// Whether this node has begun a leadership transfer in `term`.
     pub fn began_transfer(&self, term: u64) -> bool {
         self.transfer_term.load(Ordering::SeqCst) == term
     }
 
-    /// Records that this node has just heard from the leader that it follows.
     pub(super) fn note_leader_contact(&self) {
         *self.leader_contact.lock() = Some(Instant::now());
     }
@@ -137,13 +135,11 @@ impl Leases {
         self.acks.send_replace(());
     }
 
-    /// Returns a receiver that is signalled at each acknowledgement from a follower.
     pub(super) fn watch_acks(&self) -> watch::Receiver<()> {
         self.acks.subscribe()
     }
 
-    /// Records whether a majority of `voters` is out of reach, in which case the leader stops
-    /// heartbeats to its remaining followers (`withholds_heartbeat`).
+    /// Records whether a majority of `voters` is out of reach, for `withholds_heartbeat`.
     pub fn check_quorum(&self, voters: &[BTreeSet<NodeId>]) {
         let in_minority = self.peers.lacks_quorum(voters);
         self.in_minority.store(in_minority, Ordering::Relaxed);
@@ -177,8 +173,7 @@ pub(super) fn was_suspended() -> bool {
     now < clock.trusted_from
 }
 
-/// Readings of the monotonic clock and the boot clock at one moment, and the time from which the
-/// lease can be trusted again.
+/// The monotonic and the boot clock at one moment, and the time from which the lease is trusted.
 struct ClockSample {
     monotonic: Instant,
     boottime: Duration,

@@ -58,8 +58,7 @@ use read_index::ReadIndex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A cloneable handle to the replicated log, for the services in higher layers.  It must never
-/// gain a field from one of those layers.
+/// A handle to the replicated log for higher layers.  It must never gain a field from one of them.
 #[derive(Clone)]
 pub struct Consensus {
     pub raft: Raft,

@@ -216,8 +216,7 @@ struct Pipeline<'s, S> {
     /// The leader's term, which is the same in all of the appends.
     term: u64,
     input: Option<S>,
-    /// An append without entries, and the time until which it is held back.  A later append
-    /// supersedes it.
+    /// An append without entries, and until when it is held back.  A later append supersedes it.
     held: Option<(Append, Instant)>,
     activity: Arc<Activity>,
     inflight: VecDeque<InFlight>,
@@ -312,9 +311,8 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         Some(Ok(()))
     }
 
-    /// The positions in `req` of the entries whose payloads need not be sent, because the follower
-    /// has proposed them and still has them.  Small payloads are always sent, and so are all until
-    /// every member runs a version that supports this.
+    /// The positions in `req` of the entries whose payloads the follower has proposed and still
+    /// has.  Small payloads are always sent, and so are all until every member supports AppendOwn.
     fn own_entries(&self, req: &Append) -> BTreeSet<u32> {
         if self.net.leases.peers.me.store.cluster_version() < OWN_SINCE {
             return BTreeSet::new();
@@ -400,8 +398,7 @@ fn commit_index(req: &Append) -> u64 {
     req.leader_commit.map_or(0, |id| id.index)
 }
 
-/// The payload bytes that `req` carries.  Those of the entries at the positions `own` are omitted,
-/// because the follower has proposed them.
+/// The payload bytes that `req` carries, without those omitted at the positions `own`.
 fn payload_bytes(req: &Append, own: &BTreeSet<u32>) -> usize {
     let entries = (0..).zip(&req.entries);
     let bytes = entries.map(|(i, e)| match &e.payload {

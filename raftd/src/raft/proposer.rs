@@ -180,8 +180,7 @@ impl Proposer {
         self.window.lock().session
     }
 
-    /// The semaphore that limits pending bytes for a payload of this size.  Small payloads have
-    /// their own, so that they do not wait behind bulk writes.
+    /// The limit on pending bytes for a payload of this size; small ones do not wait for bulk data.
     fn byte_limit(&self, payload: usize) -> Arc<Semaphore> {
         match payload <= SMALL {
             true => self.small_bytes.clone(),
@@ -189,8 +188,7 @@ impl Proposer {
         }
     }
 
-    /// Waits until the limits on pending operations and bytes admit one more operation, with a
-    /// payload of `bytes`.  This wait is the back-pressure on writers.
+    /// Waits for room for one more operation with a payload of `bytes`: back-pressure on writers.
     pub async fn acquire(&self, bytes: usize) -> Permit {
         let ops = self.ops.clone().acquire_owned().await;
         let bytes = match bytes {
@@ -206,8 +204,7 @@ impl Proposer {
         }
     }
 
-    /// Reserves room for one more pending operation with a payload of `bytes`, without waiting.
-    /// None if the limit on pending operations or bytes is reached.
+    /// Reserves room for one more operation with a payload of `bytes`; None if the window is full.
     pub fn try_acquire(&self, bytes: usize) -> Option<Permit> {
         let ops = self.ops.clone().try_acquire_owned().ok()?;
         let bytes = match bytes {
@@ -296,8 +293,7 @@ impl Proposer {
         self.send_now(&mut window);
     }
 
-    /// Sends all queued operations, waits until this node has applied them, and returns the index
-    /// of the last one's log entry.
+    /// Sends all queued operations, waits until they are applied, and returns the last log index.
     pub async fn flush(&self, deadline: Instant) -> Result<u64, FsError> {
         let last = self.window.lock().last();
         self.flush_batch();
@@ -340,8 +336,7 @@ impl Proposer {
         while self.queued() > most && resolved.changed().await.is_ok() {}
     }
 
-    /// Resumes sending mutations, which were held up because one of them needed inodes that were
-    /// delegated to other nodes.  Those delegations have now ended.
+    /// Resumes sending mutations, after the other nodes' delegations that blocked them have ended.
     pub fn resume(&self) {
         self.window.lock().blocked = false;
         self.wake.notify_one();
@@ -372,9 +367,8 @@ impl Proposer {
     }
 
     /// Ends the batching delay, and wakes the sending task.  On the leader (`window.local`) it
-    /// first tries to append the unsent operations to the log itself, which saves a task switch,
-    /// unless the task is in the middle of a batch.  If this node no longer leads, the task
-    /// resends.
+    /// first tries to append the unsent operations itself, which saves a task switch, unless the
+    /// task is in the middle of a batch.  If this node no longer leads, the task resends.
     ///
     /// This reads metadata under the window lock, so never propose while holding a metadata view.
     fn send_now(&self, window: &mut Window) {
@@ -410,10 +404,9 @@ impl Proposer {
         pending.done.as_ref().and(pending.client)
     }
 
-    /// Completes this node's pending operations that an applied entry contains: drops their
-    /// speculative (pre-commit) changes, which the applied state now has, and calls their
-    /// callbacks.  Also notices the entry that opens this node's session.  Called for every entry,
-    /// in log order.
+    /// Called for each applied entry, in log order.  Completes this node's operations in it: drops
+    /// their speculative changes, which the applied state now has, and calls their callbacks.  Also
+    /// notices the entry that opens this node's session.
     pub fn applied(&self, applied: &Applied) {
         debug_assert!(
             applied.index <= self.leases.acked_index(),
@@ -449,8 +442,7 @@ impl Proposer {
         self.resolved.send_replace((last, applied.index));
     }
 
-    /// Records the ID that the log has given this node's session, and wakes the sending task.  Only
-    /// the first counts: a repeated request may be logged twice.
+    /// Records this node's session ID.  Only the first counts: the request may be logged twice.
     fn opened(&self, session: SessionId) {
         let mut window = self.window.lock();
         if window.session.is_none() {
@@ -537,9 +529,8 @@ impl Proposer {
         }
     }
 
-    /// Returns the route to `leader`: this node's own log, or a link.  If the leader or the term
-    /// has changed, or the old route may have lost a proposal, marks all pending operations as
-    /// unsent (`rewind`).  The state machine ignores duplicates.
+    /// Returns the route to `leader`.  If the leader or the term has changed, or the old route may
+    /// have lost a proposal, all pending operations are resent; apply ignores the duplicates.
     fn update_route(&self, route: Route, leader: Option<NodeId>, new_term: u64) -> Route {
         let me = self.leases.peers.me.node;
         match (leader, route) {

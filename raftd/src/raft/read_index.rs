@@ -93,8 +93,7 @@ impl ReadIndex {
         }
     }
 
-    /// A read barrier: waits until this node has applied every entry that was acknowledged anywhere
-    /// before the call.
+    /// Read barrier: waits until this node has applied all that any node acknowledged before now.
     pub async fn wait(&self, deadline: Instant) -> Result<(), FsError> {
         self.wait_applied(self.index(deadline).await?, deadline)
             .await
@@ -117,7 +116,6 @@ impl ReadIndex {
         *self.applied.borrow()
     }
 
-    /// Waits until this node has applied `index`.
     pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), FsError> {
         let mut applied = self.applied.clone();
         let wait = applied.wait_for(|&at| at >= index);
@@ -143,8 +141,7 @@ impl ReadIndex {
     }
 }
 
-/// The task that collects all waiting callers, and repeats one request for them until it succeeds
-/// or they have all timed out.
+/// The task that repeats one request for all waiting callers, until it succeeds or they time out.
 async fn request_loop(
     raft: Raft,
     leases: Arc<Leases>,
@@ -174,9 +171,8 @@ async fn request_loop(
     }
 }
 
-/// Asks the current leader, which may be this node, for a read index; None if no leader can answer
-/// now.  A follower that reads often also asks for a read lease, which spares it these requests for
-/// a short time, provided that all members support that (`SINCE`).
+/// Asks the leader, which may be this node, for a read index; None if no leader can answer now.  A
+/// read-heavy follower also asks for a read lease, if the cluster version allows that.
 async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     let leader = raft.server_metrics().borrow_watched().current_leader;
     let Some(leader) = leader else {
@@ -219,8 +215,7 @@ pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> Pee
     }
 }
 
-/// On the leader: grants follower `node` a read lease, which lets it read without ReadIndex
-/// requests until the lease ends or a write revokes it.  Returns its ID and the inodes that it
+/// On the leader: grants follower `node` a read lease, and returns its ID and the inodes that it
 /// excludes.  None if leadership is not certain for that long, or the follower is distant.
 fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(LeaseId, InodeSet)> {
     // The read lease must end before the leader lease does.

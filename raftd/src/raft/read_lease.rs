@@ -79,10 +79,9 @@ struct Grant {
 }
 
 impl GrantedLeases {
-    /// Grants follower `node` a lease to read without asking the leader.  Returns its ID and the
-    /// inodes that it excludes: those being written (the write set).  None if that is all inodes,
-    /// or a lease was revoked a moment ago.  Forgets the node's older leases that the new one
-    /// includes.
+    /// Grants follower `node` a read lease, replacing its older ones that the new one includes.
+    /// Returns its ID and the inodes that it excludes, those being written.  None if that is all
+    /// inodes, or a lease was revoked a moment ago.
     pub fn grant(
         &self,
         meta: &Meta,
@@ -115,8 +114,8 @@ impl GrantedLeases {
         Some((id, except))
     }
 
-    /// Excludes from future read leases the inodes that an applied entry has renamed, linked or
-    /// delegated.  Called in log order.
+    /// Excludes from future read leases what an applied entry has renamed, linked or delegated.
+    /// Called in log order.
     pub fn applied(&self, meta: &Meta, changes: &[Change]) {
         self.table.lock().write_set.note_applied(meta, changes);
     }
@@ -127,9 +126,8 @@ impl GrantedLeases {
         self.revoke_for(peers, &[&Op::AcquireGlobal]).await;
     }
 
-    /// Before the leader logs `ops`: revokes the followers' read leases on inodes that they may
-    /// change, and waits until each is confirmed as revoked or has expired.  Leases granted from
-    /// now on exclude those inodes.
+    /// Before the leader logs `ops`: revokes the read leases on inodes that they may change, and
+    /// waits for confirmation or expiry.  Later leases exclude those inodes.
     pub async fn revoke_for(&self, peers: &Peers, ops: &[&Op]) {
         let meta = peers.me.store.meta();
         if self.conflicting(meta, ops).is_empty() {
@@ -206,9 +204,8 @@ struct HeldState {
 }
 
 impl HeldLease {
-    /// If this follower's read lease covers the inodes in `scope`, returns the index that must be
-    /// applied before they are read; None if the leader must be asked.  Also counts reads per
-    /// second, since only a node that reads often asks for a lease.
+    /// The index that must be applied before `scope` is read under this node's read lease; None if
+    /// the leader must be asked.  Also counts reads per second, for `is_read_heavy`.
     pub fn check(&self, scope: &InodeSet) -> Option<u64> {
         let now = boottime().ok()?;
         let mut lease = self.lease.lock();
@@ -231,9 +228,8 @@ impl HeldLease {
         lease.was_read_heavy || lease.reads >= READ_HEAVY
     }
 
-    /// Stores a read lease from the leader, unless its revocation has overtaken it.  It lasts
-    /// LENGTH from `asked`, the boot time of the request, and allows reads of all inodes but
-    /// `except` once `index` is applied.
+    /// Stores a read lease, unless its revocation has overtaken it.  It lasts LENGTH from `asked`,
+    /// the request's boot time, and covers all inodes but `except` once `index` is applied.
     pub fn accept(&self, id: LeaseId, index: u64, except: InodeSet, asked: Duration) {
         let mut lease = self.lease.lock();
         if id > lease.revoked {

@@ -103,8 +103,7 @@ fn choose_target(
     matched.filter_map(target).max().map(|(_, _, id)| id)
 }
 
-/// On any node: has the leader transfer leadership to `to`, or to any other node, and retries until
-/// that has happened.  Returns whether it has.
+/// On any node: requests a transfer to `to`, or to any other node, until it happens or times out.
 pub async fn request_transfer(consensus: &Consensus, to: Option<NodeId>) -> bool {
     let (raft, peers) = (&consensus.raft, &consensus.peers);
     let until = Instant::now() + REQUEST_MAX;

@@ -20,10 +20,9 @@ use crate::peer::Peers;
 use common::fs::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
-/// Whether this node may vote for a candidate whose log ends at `last`.  A node with an emptied or
-/// restored data directory could help to elect a leader that lacks committed entries.  So its peers
-/// must first have checked for both, and the candidate must have all that they know to be
-/// committed.
+/// Whether this node may vote for a candidate whose log ends at `last`.  An emptied or restored
+/// data directory could elect a leader that lacks committed entries.  So its peers must first have
+/// checked for both, and the candidate must have all that they know to be committed.
 pub fn may_vote(raft: &Raft, peers: &Peers, last: u64) -> bool {
     unknown_voters(raft, peers).is_empty()
         && !awaits_rollback_check(raft, peers)

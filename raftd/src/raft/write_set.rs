@@ -44,8 +44,7 @@ pub struct LogProgress {
 }
 
 pub struct WriteSet {
-    /// The inodes of the current period.  All inodes, which needs no upkeep, until the first
-    /// request for a lease.
+    /// The inodes of the current period.  Until a lease is requested: all, which needs no upkeep.
     scope: InodeSet,
     /// The inode numbers that were unallocated when the period began.  Any write adds them all.
     unallocated: InodeSet,
@@ -73,10 +72,9 @@ impl Default for WriteSet {
 }
 
 impl WriteSet {
-    /// The inodes that are being written, which a read lease must exclude.  They age out in two
-    /// generations: the current period (`scope`) and a closed one.  The closed one is dropped when
-    /// its proposals must all be in the log (after APPEND_TIME_MAX) and are applied; the next call
-    /// then closes the current one.
+    /// The inodes being written, which a read lease must exclude: those of the current period and
+    /// of a closed one.  The closed one is dropped when its proposals must all be in the log (after
+    /// APPEND_TIME_MAX) and are applied; the next call then closes the current one.
     pub fn inodes(&mut self, v: &View<'_>, log: LogProgress, now: Instant) -> InodeSet {
         let mut closed = self.closed.take().unwrap_or_else(|| self.end_period(v));
         if closed.logged.is_none_or(|at| at + APPEND_TIME_MAX <= now) {
@@ -101,9 +99,8 @@ impl WriteSet {
         }
     }
 
-    /// Before `ops` are logged: adds the inodes that they may change to the set that read leases
-    /// exclude, and returns them.  Any change also adds all unallocated inode numbers, which stand
-    /// for the files that it may create.
+    /// Before `ops` are logged: adds the inodes that they may change to the write set, and returns
+    /// them.  Any change also adds all unallocated inode numbers, for the files that it may create.
     pub fn note_proposed(&mut self, meta: &Meta, ops: &[&Op], now: Instant) -> InodeSet {
         self.logged = Some(now);
         if self.scope.is_all() {

@@ -102,20 +102,17 @@ impl Liveness {
         !evicts && !revokes && !table.expiring.contains_key(&node)
     }
 
-    /// Records that another node waits for the write delegation of `node` and cannot reach it.  The
-    /// leader then revokes the delegation after a much shorter silence.
+    /// Records that another node waits for the delegation of `node`, which hastens its revocation.
     pub fn note_wanted(&self, node: NodeId) {
         self.table.lock().wanted.insert(node, now());
     }
 
-    /// Records that the end of the session's write delegation is applied.  If the leader was
-    /// revoking it, the node may now renew its leases again.
+    /// Records that the end of the session's delegation is applied, so its node may renew again.
     pub fn delegation_released(&self, session: SessionId) {
         self.table.lock().revoking.remove(&session);
     }
 
-    /// Records that the eviction of a presumed-dead node's session is applied, so that the node may
-    /// renew its leases again.
+    /// Records that the eviction of the session is applied, so its node may renew again.
     pub fn session_evicted(&self, session: SessionId) {
         self.table.lock().evicting.remove(&session);
     }
@@ -142,10 +139,9 @@ impl Renewals {
         }
     }
 
-    /// Whether the leader should now propose to release the session's file locks, because its node
-    /// has been silent for longer than its lease plus a margin for clock drift.  Silence counts
-    /// from `since` at the earliest, when this leader began to watch.  Records the proposal, and
-    /// repeats it after EXPIRE_AGAIN.
+    /// Whether to propose now to release the session's file locks: its node has been silent,
+    /// counted from `since` at the earliest, for its lease plus a margin for clock drift.  Records
+    /// the proposal, and repeats it after EXPIRE_AGAIN.
     fn expires_locks(&mut self, session: &SessionRecord, since: Duration, now: Duration) -> bool {
         let node = session.node;
         let contact = self.last_contact.get(&node).copied().unwrap_or_default();
@@ -162,10 +158,9 @@ impl Renewals {
         again
     }
 
-    /// Whether the leader should now propose to revoke the write delegation of `node`: it has been
-    /// silent for WANTED_MAX and another node waits for it, or else for the longer UNWANTED_MAX.
-    /// Silence counts from `since` at the earliest.  The decision is recorded and final, and is
-    /// proposed again until it is applied.
+    /// Whether to propose now to revoke the delegation of `node`: it has been silent, counted from
+    /// `since` at the earliest, for WANTED_MAX if another node waits, or else for UNWANTED_MAX.
+    /// The decision is recorded and final, and is proposed again until it is applied.
     fn revokes(
         &mut self,
         delegation: &Delegation,
@@ -186,9 +181,8 @@ impl Renewals {
         revokes
     }
 
-    /// Whether the leader should now propose to evict the session of a presumed-dead node, which
-    /// releases its open files.  The decision is recorded and final even if the node responds
-    /// again, and is proposed again until it is applied.
+    /// Whether to propose now to evict the session of a presumed-dead node.  The decision is
+    /// recorded, is final even if the node responds, and is proposed again until it is applied.
     fn evicts(&mut self, session: SessionId, node: NodeId, is_dead: bool, now: Duration) -> bool {
         let evicts = match self.evicting.get(&session) {
             Some((_, at)) => now.saturating_sub(*at) > EXPIRE_AGAIN,
@@ -248,9 +242,8 @@ async fn submit_ops(raft: &Raft, leases: &Leases, ops: impl IntoIterator<Item = 
     submit(raft, leases, ops.into_iter().map(proposal).collect()).await
 }
 
-/// On the leader, the sessions of other nodes whose file locks must be released now, because they
-/// have not renewed their lease.  Also records since when this node leads (`leads`), on which the
-/// checks of delegations and dead nodes depend.
+/// On the leader, the sessions of other nodes whose lease on their file locks has run out.  Also
+/// records since when this node leads (`leads`), for the checks of delegations and dead nodes.
 fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId, SessionId)> {
     let term = {
         let m = raft.metrics();
@@ -360,8 +353,7 @@ fn dead_sessions(
 }
 
 /// Whether a peer is presumed dead: it has been down for longer than `after`, or the entries that
-/// it lacks are no longer kept (`needs_resync`).  A live peer is spared if the leader knows that
-/// the retained log still continues the peer's (`has_log`).
+/// it lacks are purged.  A live peer is spared if the log still continues its own (`has_log`).
 fn is_presumed_dead(view: &PeerView, has_log: bool, after: Duration) -> bool {
     match view.up {
         true => view.needs_resync && !has_log,

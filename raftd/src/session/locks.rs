@@ -82,8 +82,7 @@ struct LockTable {
     unacked: HashSet<(u64, InodeNo, u64)>,
     /// Locks were lost, and ResetLocks is yet to be proposed.
     lost: bool,
-    /// The number of pending ResetLocks.  One of them could release a new lock, so none is
-    /// requested.
+    /// The number of pending ResetLocks.  No lock is requested meanwhile: they could release it.
     resets: u32,
 }
 
@@ -249,8 +248,7 @@ impl Locks {
     }
 
     /// Marks request `req` of client `mount` as cancelled if it is blocked on a lock, and returns
-    /// its ticket (its ID in the wait queue) for `cancel_at`.  Returns that only once, since one
-    /// proposal to cancel suffices.
+    /// its ticket in the wait queue for `cancel_at`; only once, since one proposal suffices.
     pub fn mark_cancelled(&self, mount: u64, req: ReqId) -> Option<u64> {
         let mut table = self.table.lock();
         let LockTable {
@@ -273,9 +271,8 @@ impl Locks {
         rx.await.unwrap_or(Err(FsError::Io))
     }
 
-    /// Handles the result of lock request `id`, applied at log `index`.  If it must wait for
+    /// Completes lock request `id` with its result, applied at `index`.  If it must wait for
     /// another lock, remembers the ticket by which the log will announce the end of the wait.
-    /// Otherwise completes it with its fencing number or an error.
     fn resolved(&self, id: u64, index: u64, outcome: Outcome) {
         match outcome {
             Ok(Reply::Waiting { ticket }) => {
@@ -405,7 +402,6 @@ impl Locks {
 }
 
 impl LockTable {
-    /// Removes and returns the requests that match `which`.
     fn drain(&mut self, which: impl Fn(&LockWaiter) -> bool) -> Vec<LockWaiter> {
         let gone: Vec<LockWaiter> = self
             .requests

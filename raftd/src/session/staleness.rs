@@ -41,15 +41,13 @@ impl Staleness {
         self.0.lock()
     }
 
-    /// Records the success of a read barrier that started at boot time `asked`: this node has
-    /// everything that was acknowledged anywhere before then.
+    /// Records that this node has all that any node had acknowledged before boot time `asked`.
     pub fn passed(&self, asked: Duration) {
         let mut last = self.asked();
         *last = (*last).max(Some(asked));
     }
 
-    /// How far the local state may be out of date: the time since the start of the last successful
-    /// read barrier.  None if there has been none since startup.
+    /// The time since the start of the last successful read barrier; None before the first.
     pub fn get(&self) -> Option<Duration> {
         let asked = (*self.asked())?;
         Some(boottime().ok()?.saturating_sub(asked))

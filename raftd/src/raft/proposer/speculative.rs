@@ -34,9 +34,8 @@ const NSEC: u64 = 1_000_000_000;
 const SET_BACK: i64 = 5;
 
 impl Proposer {
-    /// Takes the lock that orders speculative operations (those acknowledged before their commit);
-    /// its value counts them.  Replies sent under it leave in the order of the states they
-    /// describe.
+    /// Takes the lock that orders speculative operations (acknowledged before their commit), and
+    /// counts them.  Replies sent under it leave in the order of the states that they describe.
     pub fn order(&self) -> MutexGuard<'_, u64> {
         self.order.lock()
     }
@@ -53,8 +52,7 @@ impl Proposer {
         is_idle
     }
 
-    /// Stops acknowledging operations before their commit.  Returns the lock that orders such
-    /// operations, so that the caller can queue its own behind them.
+    /// Stops acknowledging before the commit.  The caller can queue under the returned order lock.
     pub fn stop_speculation(&self) -> MutexGuard<'_, u64> {
         let order = self.order();
         self.speculating.store(false, Ordering::SeqCst);
@@ -66,8 +64,7 @@ impl Proposer {
         window.pending.iter().any(|p| p.op.is_mutation())
     }
 
-    /// Ends the batching delay, and waits until this node has applied all its pending mutations,
-    /// but not past `until`.
+    /// Ends the batching delay, and waits until no mutation is pending, but not past `until`.
     pub async fn wait_no_mutations(&self, until: Instant) {
         let mut resolved = self.resolved.subscribe();
         self.flush_batch();
@@ -110,8 +107,7 @@ impl Proposer {
         (!window.pending.is_empty()).then_some(window.first)
     }
 
-    /// Whether operation `seq` of `session` is this node's oldest pending one, and was acknowledged
-    /// before its commit.
+    /// Whether operation `seq` of `session` is this node's oldest pending one, and is speculative.
     pub fn is_oldest_speculative(&self, session: SessionId, seq: u64) -> bool {
         let window = self.window.lock();
         let is_speculative = window
@@ -121,10 +117,9 @@ impl Proposer {
         is_speculative && window.session == Some(session) && window.first == seq
     }
 
-    /// Discards the pending operations that were acknowledged before their commit, after the write
-    /// delegation for them was lost.  Also discards each later mutation that `depends` on their
-    /// inodes.  All become Nops, to keep their sequence numbers, and everything pending is resent.
-    /// Returns the callbacks of the discarded operations.
+    /// After the loss of a write delegation: turns the pending speculative operations, and each
+    /// later mutation that `depends` on their inodes, into Nops, which keep the sequence numbers.
+    /// Resends everything pending, and returns the callbacks of the discarded operations.
     pub fn take_speculative(
         &self,
         _order: &MutexGuard<'_, u64>,
@@ -147,10 +142,9 @@ impl Proposer {
         taken
     }
 
-    /// The timestamp for an operation that is acknowledged before the leader can stamp it: the
-    /// leader's time in this session's last applied entry, plus the time since, so never ahead of
-    /// the leader.  It increases with each call, because programs detect changes by ctime, unless
-    /// the leader's clock went back.
+    /// The timestamp for a speculative operation: the leader's time in this session's last applied
+    /// entry plus the time since, so never ahead of the leader.  It increases with each call,
+    /// because programs detect changes by ctime, unless the leader's clock went back.
     pub fn leader_time(&self) -> Time {
         let mut window = self.window.lock();
         let (stamp, at) = window.clock;

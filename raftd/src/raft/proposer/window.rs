@@ -35,8 +35,7 @@ const ENTRY_BYTES: usize = 64 << 10;
 /// proposal that reaches it just as its lease expires.  Doubled for each further probe.
 const STALL_MIN: Duration = Duration::from_secs(1);
 const STALL_MAX: Duration = Duration::from_secs(16);
-/// The first probe also waits until a batch could have crossed a link this slow, in
-/// bytes a second.
+/// The first probe also waits until a batch could have crossed a link this slow, in bytes a second.
 const SLOW_LINK: usize = 256 << 10;
 
 /// Called once with the log index and the result of an operation when this node has applied it, or
@@ -117,11 +116,9 @@ impl Window {
         }
     }
 
-    /// Handles the state machine's verdict on the operation with sequence number `seq`.  If that
-    /// was executed and is the first pending one, removes it and returns it with its result.  After
-    /// Gap (an earlier proposal is missing from the log) or Blocked (its inodes are delegated to
-    /// another node), sets `sent` back so that it is sent again.  `probe` is a Nop sent to detect
-    /// losses.
+    /// Handles the state machine's verdict on operation `seq`.  If that was executed and is the
+    /// first pending one, removes it and returns it with its result.  After Gap (an earlier
+    /// proposal is missing) or Blocked (by another node's delegation), sets `sent` back to resend.
     pub fn resolve(&mut self, seq: u64, verdict: &Verdict) -> Option<(Pending, Outcome)> {
         let outcome = match verdict {
             Verdict::Done(outcome) | Verdict::Duplicate(Some(outcome)) => outcome.clone(),
@@ -170,8 +167,8 @@ impl Window {
         self.rewinds += 1;
     }
 
-    /// Queues a Nop to detect lost proposals: if the leader has dropped an earlier one, the state
-    /// machine reports a gap in the sequence numbers, which causes a resend.
+    /// Queues a Nop: if the leader has dropped an earlier proposal, its Gap verdict causes a
+    /// resend.
     fn queue_probe(&mut self) {
         self.pending.push_back(Pending {
             op: Op::Nop,
@@ -190,8 +187,7 @@ impl Window {
         self.delay_until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// The number of unsent operations, and the payload bytes of the newest `few` of them.  `sent`
-    /// and `first` are the sequence numbers of the last sent and the first pending operation.
+    /// The number of unsent operations, and the payload bytes of the newest `few` of them.
     pub fn unsent(&self, few: usize) -> (usize, usize) {
         let skip = (self.sent + 1).saturating_sub(self.first) as usize;
         let unsent = self.pending.len().saturating_sub(skip);
@@ -204,10 +200,9 @@ impl Window {
         self.first + self.pending.len() as u64 - 1
     }
 
-    /// Builds the next proposals for the leader from the unsent operations, and returns them with
-    /// the last sequence number.  Consecutive speculative (already acknowledged) operations are
-    /// joined into one log entry.  While another node's write delegation blocks this node, the
-    /// batch ends before the first mutation.
+    /// The next proposals for the leader, and the last sequence number in them.  Consecutive
+    /// speculative operations are joined into one log entry.  While another node's write delegation
+    /// blocks this node, the batch ends before the first mutation.
     pub fn batch(&self) -> (Vec<Proposal>, Option<u64>) {
         debug_assert!(self.sent <= self.last(), "an issued seq is never dropped");
         let Some(session) = self.session else {
@@ -254,8 +249,7 @@ impl Window {
 }
 
 impl Pending {
-    /// Whether both operations can share a log entry: both were acknowledged before their commit
-    /// (`Op::Batch`), under the same write delegation, and for the same fused process.
+    /// Whether both can share a log entry: speculative, under one delegation and for one client.
     fn can_join(&self, other: &Pending) -> bool {
         match (&self.op, &other.op) {
             (Op::Batch { delegation: a, .. }, Op::Batch { delegation: b, .. }) => {
@@ -278,8 +272,7 @@ pub fn concat<'p>(payloads: impl Iterator<Item = &'p Payload> + Clone) -> Payloa
     }
 }
 
-/// Makes one operation and payload, for one log entry, from `group`: either a single operation, or
-/// several `Op::Batch`, whose encoded items and payloads are concatenated.
+/// One log entry's operation and payload: a single operation, or several `Op::Batch` concatenated.
 fn join_group(group: &[&Pending]) -> (Op, Payload) {
     let [first, others @ ..] = group else {
         return (Op::Nop, Payload::none());
@@ -316,8 +309,7 @@ impl Stall {
     }
 
     /// Queues a probe, a Nop whose result reveals lost proposals, if sent operations have had no
-    /// result for `limit`; then doubles that limit.  Waits longer by the time that their payloads
-    /// would take on a slow link (SLOW_LINK bytes a second).
+    /// result for `limit` plus the time that their payloads take on a SLOW_LINK.  Doubles `limit`.
     pub fn probe_if_due(&mut self, window: &mut Window, now: Instant) {
         let awaits_result = window.sent >= window.first && !window.blocked;
         if window.resolved != self.resolved || !awaits_result {

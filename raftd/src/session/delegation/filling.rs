@@ -51,7 +51,7 @@ struct Growing {
     shrunk: u64,
 }
 
-/// The table of new directories that this node is still filling, and of the new files in them.
+/// The tracked inodes: new directories that this node is still filling, and new files in them.
 #[derive(Default)]
 pub struct Filling {
     entries: HashMap<InodeNo, Growing>,
@@ -61,14 +61,11 @@ pub struct Filling {
 }
 
 impl Filling {
-    /// Whether this node is filling no new directory, so that no inode is tracked.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Whether this node has created enough entries in the new directories that it is filling to
-    /// make a write delegation worthwhile.  That lets it acknowledge further changes there before
-    /// their commit.
+    /// Whether this node has created enough in new directories to make a delegation worthwhile.
     pub fn is_bulk(&self) -> bool {
         self.creations >= BULK
     }
@@ -78,21 +75,18 @@ impl Filling {
         self.entries.contains_key(&ino)
     }
 
-    /// Whether every inode in `scope` is a new directory that this node is still filling, or a new
-    /// file in one.  Only then may a change to them be acknowledged before its commit.
+    /// Whether all of `scope` is being filled, so that changes to it may be acknowledged early.
     pub fn covers(&self, scope: &InodeSet) -> bool {
         scope.inodes().all(|ino| self.has(ino))
     }
 
-    /// The path to log if a change to `ino` is acknowledged before its commit and then lost.  None
-    /// unless `ino` is a new directory that this node is still filling, or a new file in one.
+    /// The path to log if an acknowledged change to `ino` is lost; None unless `ino` is tracked.
     pub fn loss_path(&self, ino: InodeNo) -> Option<LossPath> {
         self.entries.get(&ino).map(|entry| entry.loss_path.clone())
     }
 
-    /// The path to log if a change to `name` in `dir` is acknowledged before its commit and then
-    /// lost.  None unless `dir` is a new directory that this node is still filling.  To bound
-    /// memory, the result is relative to `dir` itself once the path of `dir` reaches PATH_MAX.
+    /// The path to log if an acknowledged change to `name` in `dir` is lost; None unless `dir` is
+    /// tracked.  To bound memory, it is relative to `dir` once the path of `dir` reaches PATH_MAX.
     pub fn loss_path_in(&self, dir: InodeNo, name: &[u8]) -> Option<LossPath> {
         let LossPath { base, path, .. } = &self.entries.get(&dir)?.loss_path;
         let (base, path) = match path.len() < PATH_MAX {
@@ -106,9 +100,8 @@ impl Filling {
         })
     }
 
-    /// Records that this node has created `ino` as `name` in `parent`.  The table tracks new
-    /// directories and the files created in them, for LIFETIME ticks; only changes to those may be
-    /// acknowledged before their commit.  A file in any other directory is ignored.
+    /// Records that this node has created `ino` as `name` in `parent`.  Tracks it for LIFETIME
+    /// ticks if it is a directory, or a file in a new directory that is still being filled.
     pub fn created(&mut self, parent: InodeNo, name: &[u8], ino: InodeNo, is_dir: bool) {
         let loss_path = match self.loss_path_in(parent, name) {
             Some(loss_path) => loss_path,
@@ -129,9 +122,8 @@ impl Filling {
         self.entries.insert(ino, entry);
     }
 
-    /// Records a new name in `dir`, if that is a new directory that this node is still filling.  A
-    /// name that only makes up for a removed one (`shrunk`) is not growth.  Any other keeps `dir`
-    /// and its tracked ancestors in the table for another LIFETIME ticks.
+    /// Records a new name in `dir`.  Unless it only makes up for a removed one (`shrunk`), that is
+    /// growth, which keeps `dir` and its ancestors tracked for another LIFETIME ticks.
     fn added(&mut self, mut dir: InodeNo) {
         let Some(entry) = self.entries.get_mut(&dir) else {
             return;
@@ -148,19 +140,17 @@ impl Filling {
         }
     }
 
-    /// Records that a name was removed from `dir`, if that is a new directory that this node is
-    /// still filling.  The next name added there then does not count as growth, so a lock file that
-    /// comes and goes cannot keep the directory in the table.
+    /// Records that a name was removed from `dir`.  The next one added does not count as growth, so
+    /// a lock file that comes and goes cannot keep the directory tracked as being filled.
     pub fn removed(&mut self, dir: InodeNo) {
         if let Some(entry) = self.entries.get_mut(&dir) {
             entry.shrunk += 1;
         }
     }
 
-    /// Updates the table of new directories that this node is filling, and their new files, when
-    /// link(2) or rename(2) gives `ino` the name `name` in `dir`.  A tracked file gets its new
-    /// path, or leaves the table if `dir` is not tracked, since other nodes may now use it.  Moving
-    /// a tracked directory invalidates the recorded paths, so it clears the table.
+    /// Records that link(2) or rename(2) names `ino` as `name` in `dir`.  A tracked new file gets
+    /// its new path, or leaves the table if `dir` is not tracked, since other nodes may now use it.
+    /// Moving a tracked directory invalidates the recorded paths, so it clears the table.
     pub fn named(&mut self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
         let loss_path = self.loss_path_in(dir, name);
         match (self.entries.get_mut(&ino), loss_path) {
@@ -171,9 +161,8 @@ impl Filling {
         }
     }
 
-    /// Records an fsync(2) of `ino`.  If it is a new directory that this node was filling, it is
-    /// taken to be finished, or a spool: it and its direct entries leave the table, so changes to
-    /// them are no longer acknowledged before their commit.
+    /// Records an fsync(2) of `ino`.  A new directory is then taken to be finished, or a spool: it
+    /// and its direct entries leave the table, so changes to them wait for their commit again.
     pub fn synced(&mut self, ino: InodeNo) {
         if self.entries.get(&ino).is_some_and(|entry| entry.is_dir) {
             self.entries
@@ -181,16 +170,13 @@ impl Filling {
         }
     }
 
-    /// Forgets all new directories that this node was filling, and their files, so that changes to
-    /// them are no longer acknowledged before their commit.
+    /// Forgets all new directories and files, so that changes to them wait for their commit again.
     pub fn clear(&mut self) {
         self.entries = HashMap::new();
         self.creations = 0;
     }
 
-    /// Advances time by one tick.  Forgets the new directories that have not grown for LIFETIME
-    /// ticks and the files created that long ago, so that changes to them again wait for their
-    /// commit.
+    /// Advances time, and forgets the inodes whose creation or last growth is LIFETIME ticks old.
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.entries.retain(|_, entry| entry.until > self.ticks);

@@ -120,8 +120,8 @@ impl Delegations {
         })
     }
 
-    /// Whether a mount has, or had, the option `ahead yes`, which lets it use write delegations to
-    /// acknowledge changes before their commit.
+    /// Whether a mount has, or had, `ahead yes`, and so may acknowledge changes before their
+    /// commit.
     pub fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Relaxed)
     }
@@ -131,8 +131,7 @@ impl Delegations {
         self.enabled.store(true, Ordering::Relaxed);
     }
 
-    /// This node's write delegation.  None if it has none, or if its lease has expired, after which
-    /// the leader may revoke it.
+    /// This node's write delegation, while its lease is valid; after that the leader may revoke it.
     pub fn current(&self) -> Option<Arc<Delegation>> {
         match &*self.own.lock() {
             OwnState::Held(delegation, _) if self.lease.is_valid() => Some(delegation.clone()),
@@ -175,23 +174,20 @@ impl Delegations {
         self.backlogged.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// The inodes that `op` changes or depends on, taking this node's uncommitted changes into
-    /// account; all inodes if a record is damaged.
+    /// The inodes that `op` changes or depends on in the speculative state; all if that is damaged.
     pub fn touched(&self, op: &Op) -> InodeSet {
         let touched = InodeSet::touched(&self.store.meta().read_speculative(), op);
         touched.unwrap_or_else(|_| InodeSet::all())
     }
 
-    /// Records that a mount has created this inode as `name` in `parent`.  This is how the node
-    /// finds the new directories that it is filling, for which it asks for a write delegation.
+    /// Records that a mount has created this inode, to find the directories that it is filling.
     pub fn created(&self, parent: InodeNo, name: &[u8], attr: &Attr) {
         let mut filling = self.filling.lock();
         filling.created(parent, name, attr.ino, attr.is_dir());
     }
 
-    /// Updates the table of new directories that this node is filling, and may hold a write
-    /// delegation for, with the names that `op` removes, adds or moves.  Every mount calls this
-    /// before it proposes.
+    /// Updates the table of new directories that this node is filling with the names that `op`
+    /// removes, adds or moves.  Every mount calls this before it proposes.
     pub fn note_proposal(&self, op: &Op) {
         match op {
             Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } => {
@@ -226,15 +222,13 @@ impl Delegations {
         }
     }
 
-    /// Records an fsync(2) of `ino`.  A synced directory counts as finished, so changes in it are
-    /// no longer acknowledged before their commit.
+    /// Records an fsync(2) of `ino`.  A synced directory is no longer considered to be filling.
     pub fn synced(&self, ino: InodeNo) {
         self.filling.lock().synced(ino);
     }
 
-    /// The path that `op` changes, for the report if the change is lost.  None unless all inodes in
-    /// `touched` belong to new directories that this node is still filling; `op` must then not be
-    /// acknowledged before its commit.
+    /// The path to report if `op` is lost.  None, and `op` must then wait for its commit, unless
+    /// all inodes in `touched` belong to new directories that this node is still filling.
     pub fn loss_path(&self, op: &Op, touched: &InodeSet) -> Option<LossPath> {
         let filling = self.filling.lock();
         match op.entry() {
@@ -245,9 +239,8 @@ impl Delegations {
     }
 
     /// Proposes that this node's write delegation include `dir`, a new directory that it is
-    /// filling.  The grant also refills its range of inode numbers.  A first delegation is
-    /// requested only after several creations.  Best effort: does not wait, and does nothing if the
-    /// queue is full.
+    /// filling; the grant also refills its inode numbers.  A first delegation needs several
+    /// creations.  Best effort: does not wait, and does nothing if the queue is full.
     pub fn request(&self, dir: InodeNo) {
         let is_worthwhile = match &*self.own.lock() {
             OwnState::None => self.filling.lock().is_bulk(),
@@ -275,11 +268,8 @@ impl Delegations {
             .propose(op, Bytes::new(), options, permit, done);
     }
 
-    /// Whether this node may now request a write delegation, the right to acknowledge changes in
-    /// some directories before their commit.  All of these must hold: the cluster version supports
-    /// delegations; this node's delegation lease is valid; its session exists and is not fenced; no
-    /// other session is waiting to retry an operation that a delegation blocked (`refused`), since
-    /// a new delegation could starve it; and this node is not stopping.
+    /// Whether this node may now request a write delegation.  It may not while another session
+    /// waits to retry an operation that a delegation blocked (`refused`): that one could starve.
     fn may_acquire(&self) -> bool {
         // A session is fenced when its file locks have expired.  Its writes to the files that it
         // had locked then fail when applied, so they must not be acknowledged in advance.
@@ -295,10 +285,9 @@ impl Delegations {
             && !self.stopping.load(Ordering::SeqCst)
     }
 
-    /// Tracks the grants and ends of write delegations, and the operations that one has blocked.
-    /// If this node's operation was blocked, recalls the delegations in its way.  If another
-    /// session's was, notes it in `refused`, so that this node asks for none until that session has
-    /// had its turn.  Called for each applied entry, in log order.
+    /// Called for each applied entry, in log order.  Tracks the grants and ends of delegations.
+    /// Recalls those that have blocked an operation of this node.  Notes another blocked session in
+    /// `refused`, so that this node asks for no delegation until that session has had its turn.
     pub fn applied(&self, applied: &Applied) {
         let own = self.proposer.session();
         for change in &applied.changes {
@@ -344,9 +333,8 @@ impl Delegations {
         }
     }
 
-    /// Proposes to give up this node's write delegation, behind all operations that were
-    /// acknowledged under it, and stops acknowledging before the commit.  Does nothing while the
-    /// proposal queue is full; every caller tries again.
+    /// Stops speculation, and proposes to return this node's delegation, behind all operations
+    /// acknowledged under it.  Does nothing while the queue is full; every caller tries again.
     fn release(&self) {
         let (Some(session), Some(permit)) = (self.proposer.session(), self.proposer.try_acquire(0))
         else {
@@ -362,8 +350,7 @@ impl Delegations {
         self.propose(Op::ReleaseDelegation { session }, permit, done);
     }
 
-    /// Before a clean stop: gives up the write delegation, and waits for a limited time until the
-    /// operations that were acknowledged early under it are committed.
+    /// Before a clean stop: returns the delegation, and waits a limited time for pending commits.
     pub async fn stop(&self) {
         self.stopping.store(true, Ordering::SeqCst);
         let has_delegation = !matches!(*self.own.lock(), OwnState::None);

@@ -104,8 +104,7 @@ impl Delegations {
         self.recall_all(&delegations, kind, deadline).await
     }
 
-    /// The write delegations of other nodes that include an inode which `op` needs.  The state
-    /// machine would block `op` until they have ended.
+    /// The other nodes' delegations that include an inode of `op`, and so would block it.
     pub fn conflicting(&self, op: &Op) -> Vec<(NodeId, Delegation)> {
         let mut delegations = self.of_others();
         if !delegations.is_empty() {
@@ -128,9 +127,8 @@ impl Delegations {
         try_join_all(recalls.collect::<Vec<_>>()).await.map(drop)
     }
 
-    /// Asks `node` to commit what it has acknowledged under its write delegation (Flush), or also
-    /// to give that up (Return).  Retries until it answers with a log index, and waits until that
-    /// is applied here.  Also succeeds if the delegation ends meanwhile.
+    /// Asks `node` to commit what it has acknowledged under its delegation, or also to return it.
+    /// Retries until the delegation ends, or the node answers with an index that is then applied.
     async fn recall(
         &self,
         node: NodeId,
@@ -193,9 +191,8 @@ impl Delegations {
         index
     }
 
-    /// Sends a recall to the holder of a write delegation, and through the leader if that fails.
-    /// The leader thereby learns that the delegation is wanted, and revokes it if the holder stays
-    /// silent.  Returns the log index by which the holder's operations are committed.
+    /// Sends a recall to `holder`, and through the leader if that fails.  The leader thereby learns
+    /// that the delegation is wanted, and revokes it if the holder stays silent.
     async fn send_or_forward(&self, holder: NodeId, kind: RecallKind) -> Option<u64> {
         match self.send_recall(holder, holder, kind).await {
             None if self.read_barrier.is_leader() => {
@@ -210,9 +207,8 @@ impl Delegations {
         }
     }
 
-    /// Sends a recall of the write delegation of `holder` to `node`, which is the holder or else
-    /// the leader, which forwards it.  Returns the log index by which the holder's acknowledged
-    /// operations are committed; None on failure.
+    /// Sends a recall of the delegation of `holder` to `node`: the holder, or the leader to forward
+    /// it.  Returns the index by which the acknowledged operations are committed; None on failure.
     async fn send_recall(&self, node: NodeId, holder: NodeId, kind: RecallKind) -> Option<u64> {
         let link = self.peers.control(node).ok()?;
         let release = kind == RecallKind::Return;
@@ -227,14 +223,12 @@ impl Delegations {
         }
     }
 
-    /// Records that the write delegations of these sessions have blocked an operation of this node,
-    /// and wakes the task that recalls them.
+    /// Has the delegations of these sessions recalled: they have blocked an operation of this node.
     pub(super) fn refused_for(&self, by: &[SessionId]) {
         self.recalls.blockers.send_replace(by.to_vec());
     }
 
-    /// Records the end of another session's write delegation.  If it was the last one that blocked
-    /// this node's pending operation, has the proposer send that again.
+    /// Records the end of another session's delegation; resumes proposing after the last blocker.
     pub(super) fn other_released(&self, session: SessionId) {
         let was_last = self.recalls.blockers.send_if_modified(|sessions| {
             let was_any = !sessions.is_empty();
@@ -246,8 +240,7 @@ impl Delegations {
         }
     }
 
-    /// The task that recalls the write delegations of other nodes which block a pending operation
-    /// of this node.  It starts over whenever that set changes.
+    /// The task that recalls the delegations which block this node, starting over when they change.
     pub async fn recall_blockers(self: Arc<Self>) {
         let mut blockers = self.recalls.blockers.subscribe();
         loop {
