@@ -15,10 +15,10 @@
 //! Opens the links to the members, follows a peer to a new address, and detects cloned nodes.
 
 use super::frame::{Conn, Incarnation};
-use super::handshake::{self, PeerStatus};
+use super::handshake::{self, PeerStatus, STAGGER};
 use super::link::Link;
 use super::wire::PeerMsg;
-use super::{dial, Links, Peer, Peers, PING_INTERVAL};
+use super::{Links, Peer, Peers, PING_INTERVAL};
 use crate::env::clock::timeout;
 use crate::env::task::spawn;
 use crate::util::invalid;
@@ -43,11 +43,12 @@ impl Peers {
         for (id, peer) in self.table.lock().iter_mut() {
             peer.is_voter = voters.contains(id);
         }
-        let ids: Vec<NodeId> = self.table.lock().keys().copied().collect();
+        let ids = self.ids(|_| true);
         for id in ids.into_iter().filter(|id| *id != self.me.node) {
             match members.is_empty() || members.contains(&id) {
                 true => self.open_links(id),
-                false => self.close_links(id),
+                // Dropping the links ends their tasks and the pings.
+                false => self.update(id, |peer| (peer.links, peer.up) = (None, false)),
             }
         }
     }
@@ -62,16 +63,7 @@ impl Peers {
             entries: Link::open(self.clone(), id),
         };
         spawn(self.clone().ping_loop(id, Arc::downgrade(&links.control)));
-        if let Some(peer) = self.table.lock().get_mut(&id) {
-            peer.links = Some(links);
-        }
-    }
-
-    /// Drops the links to a peer, which ends their tasks and the pings.
-    fn close_links(&self, id: NodeId) {
-        if let Some(peer) = self.table.lock().get_mut(&id) {
-            (peer.links, peer.up) = (None, false);
-        }
+        self.update(id, |peer| peer.links = Some(links));
     }
 
     fn links(&self, id: NodeId) -> io::Result<Links> {
@@ -94,9 +86,8 @@ impl Peers {
     pub(super) async fn connect(&self, to: NodeId, limit: Duration) -> io::Result<Conn> {
         let (conn, other) = self.connect_anywhere(to, limit).await?;
         if self.status_of(to, conn.incarnation).await == PeerStatus::Duplicate {
-            return Err(invalid(
-                "cloned: another node with its data directory is running",
-            ));
+            let cause = "cloned: another node with its data directory is running";
+            return Err(invalid(cause));
         }
         if let Some(peer) = self.table.lock().get_mut(&to) {
             (peer.version, peer.incarnation) = (conn.version, conn.incarnation);
@@ -115,14 +106,13 @@ impl Peers {
         to: NodeId,
         limit: Duration,
     ) -> io::Result<(Conn, Option<SocketAddr>)> {
-        let Some(addr) = self.get(to, |peer| peer.addr) else {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "no such peer"));
-        };
+        let addr = self.get(to, |peer| peer.addr);
+        let addr = addr.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such peer"))?;
         let at = |addr| async move { (addr, handshake::connect(&self.me, to, addr, limit).await) };
         let mut attempts = FuturesUnordered::from_iter([at(addr)]);
         let (mut tried, mut error) = (vec![addr], None);
         loop {
-            match timeout(dial::STAGGER, attempts.next()).await {
+            match timeout(STAGGER, attempts.next()).await {
                 Ok(Some((candidate, Ok(conn)))) if candidate == addr => return Ok((conn, None)),
                 Ok(Some((candidate, Ok(conn)))) => {
                     // Prefer the known address: a peer that has just started is slow to answer at
@@ -135,7 +125,7 @@ impl Peers {
                         }
                         None
                     };
-                    return Ok(match timeout(dial::STAGGER, known).await {
+                    return Ok(match timeout(STAGGER, known).await {
                         Ok(Some(conn)) => (conn, None),
                         _ => (conn, Some(candidate)),
                     });
@@ -214,10 +204,7 @@ impl Peers {
 
     /// The members that have been down long enough to be searched for at other addresses.
     pub fn missing(&self) -> Vec<NodeId> {
-        let table = self.table.lock();
-        let is_missing = |p: &Peer| p.links.is_some() && !p.up && p.since.elapsed() > MISSING_AFTER;
-        let missing = table.iter().filter(|(_, peer)| is_missing(peer));
-        missing.map(|(id, _)| *id).collect()
+        self.ids(|p| p.links.is_some() && !p.up && p.since.elapsed() > MISSING_AFTER)
     }
 
     /// Tests by a handshake whether member `id` answers at `candidate`, and if so uses that address
@@ -246,18 +233,15 @@ impl Peers {
 
     /// The address of a live peer that was found somewhere other than at its known address.
     pub fn moved_addr(&self, id: NodeId) -> Option<SocketAddr> {
-        let table = self.table.lock();
-        let peer = table.get(&id).filter(|peer| peer.has_moved && peer.up);
-        peer.map(|peer| peer.addr)
+        self.get(id, |p| (p.has_moved && p.up).then_some(p.addr))?
     }
 }
 
 impl Peer {
     /// Other addresses to try: that of its last call, of dfsd.conf and of the member table.
     fn other_addrs(&self) -> Vec<SocketAddr> {
-        let seen = self
-            .caller_ip
-            .map(|ip| SocketAddr::new(ip, self.addr.port()));
+        let port = self.addr.port();
+        let seen = self.caller_ip.map(|ip| SocketAddr::new(ip, port));
         let known = self.configured_addr.into_iter().chain(self.member_addr);
         let mut others: Vec<SocketAddr> = seen.into_iter().chain(known).collect();
         others.retain(|addr| *addr != self.addr);

@@ -193,11 +193,8 @@ impl FrameReader {
         let head_len = header.get_u32_le() as usize;
         let payload_len = header.get_u32_le() as usize;
         let id = RequestId(header.get_u32_le());
-        let payload_max = if self.head_max == HEAD_MAX {
-            PAYLOAD_MAX
-        } else {
-            0
-        };
+        let is_member = self.head_max == HEAD_MAX;
+        let payload_max = if is_member { PAYLOAD_MAX } else { 0 };
         if head_len > self.head_max || payload_len > payload_max {
             return Err(invalid("frame: too large"));
         }
@@ -288,17 +285,10 @@ impl FrameWriter {
 /// The bytes of a message's payloads, read back from the log where needed.
 fn load_payloads(msg: &mut PeerMsg) -> io::Result<Vec<Bytes>> {
     let payloads = msg.payloads();
-    let from_disk = payloads
-        .iter()
-        .any(|p| matches!(p.at, Location::Log { .. }));
-    let read = || {
-        payloads
-            .iter()
-            .filter(|p| p.len > 0)
-            .map(|p| p.bytes())
-            .collect()
-    };
-    match from_disk {
+    let is_on_disk = |p: &&mut Payload| matches!(p.at, Location::Log { .. });
+    let nonempty = payloads.iter().filter(|p| p.len > 0);
+    let read = || nonempty.map(|p| p.bytes()).collect();
+    match payloads.iter().any(is_on_disk) {
         // Reading the log may block on the disk.
         true => block_in_place(read),
         false => read(),
@@ -337,11 +327,8 @@ mod tests {
             let Some((RequestId(7), PeerMsg::Propose(got))) = frame else {
                 panic!("another message");
             };
-            let got: Vec<Bytes> = got
-                .iter()
-                .map(|p| p.payload.bytes().expect("bytes"))
-                .collect();
-            assert_eq!(got, [&b"one"[..], b"", b"three"]);
+            let got = got.iter().map(|p| p.payload.bytes().expect("bytes"));
+            assert_eq!(Vec::from_iter(got), [&b"one"[..], b"", b"three"]);
             drop(a);
             assert!(b.reader.read().await.expect("end").is_none());
         });

@@ -45,7 +45,6 @@
 //! A node that wants to join has no ID yet, and sends 0 for both IDs.  It checks the server's key
 //! against its token (cluster/join.rs), and sends the token's secret in place of the proof.
 
-use super::dial::dial;
 use super::frame::{Conn, Incarnation};
 use super::tls::{Session, Tls};
 use crate::env::clock::timeout;
@@ -60,6 +59,7 @@ use bytes::Buf;
 use common::conf::{Conf, Secret};
 use common::fs::NodeId;
 use common::{fatal, fatalx};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use ring::hmac;
 use std::fmt;
 use std::future::Future;
@@ -81,6 +81,8 @@ const HELLO_LEN: usize = 144;
 const CLAIM_LEN: usize = 112;
 const NAME_LEN: usize = 64;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between parallel connection attempts; longer than a round trip may be.
+pub const STAGGER: Duration = Duration::from_millis(300);
 
 /// This node's identity and credentials.
 pub struct LocalNode {
@@ -128,6 +130,11 @@ pub enum PeerStatus {
 /// Reasons for a refusal, sent in place of a store ID.
 const REMOVED: u64 = u64::MAX;
 const DUPLICATE: u64 = u64::MAX - 1;
+
+const SECRETS_DIFFER: &str = "cluster secrets differ: use the same key file";
+const KEY_CHANGED: &str = "its node key has changed";
+const OWN_STORE_CHANGED: &str = "this node's data directory has changed: see dfsctl replace";
+const PEER_STORE_CHANGED: &str = "its data directory has changed: see dfsctl replace";
 
 /// The handshake error of a node that was removed from the cluster.
 #[derive(Debug)]
@@ -226,12 +233,9 @@ impl LocalNode {
         let proven = self.hmac_key().is_some_and(|key| {
             hmac::verify(&key, &proof_input(side, session, claim), proof).is_ok()
         });
-        let mut hello = claim;
-        let mut magic = [0; 8];
-        hello.copy_to_slice(&mut magic);
-        if &magic != MAGIC {
+        let Some(mut hello) = claim.strip_prefix(MAGIC) else {
             return Err(invalid("handshake: not a dfsd peer"));
-        }
+        };
         let (lowest, highest) = (hello.get_u16_le(), hello.get_u16_le());
         if lowest > *VERSIONS.end() || highest < self.lowest_version() {
             let (from, to) = (self.lowest_version(), VERSIONS.end());
@@ -244,9 +248,8 @@ impl LocalNode {
         hello.copy_to_slice(&mut incarnation.0);
         let from = NodeId(hello.get_u64_le());
         let to = NodeId(hello.get_u64_le());
-        match hello.get(..len.min(NAME_LEN)) {
-            Some(name) if name == self.cluster.as_bytes() => {}
-            _ => return Err(invalid("handshake: cluster names differ")),
+        if hello.get(..len.min(NAME_LEN)) != Some(self.cluster.as_bytes()) {
+            return Err(invalid("handshake: cluster names differ"));
         }
         let is_new = from == NO_NODE_ID && to == NO_NODE_ID && self.node != NO_NODE_ID;
         if to != self.node && !is_new {
@@ -273,7 +276,8 @@ impl LocalNode {
         if hello.store.0 == 0 {
             return Err(invalid("handshake: no store ID"));
         }
-        let known = known_peers.key_of(hello.from).is_some();
+        let pinned_key = || known_peers.key_of(hello.from);
+        let known = pinned_key().is_some();
         // A member that lost its Raft state keeps the key that the member table has for it.
         let member = member::get(&self.store.meta().read(), hello.from);
         let has_key = member.is_ok_and(|m| m.is_some_and(|m| m.identity.key == key.0));
@@ -285,44 +289,30 @@ impl LocalNode {
             && known_peers.store_of(hello.from) == Some(hello.store)
             && hello.pinned_store == self.store.id().0;
         if !known && !hello.proven && !has_key && !is_migrated {
-            return Err(invalid("cluster secrets differ: use the same key file"));
+            return Err(invalid(SECRETS_DIFFER));
         }
         match hello.pinned_store {
             0 => {}
             // Believe a removal only from a node that has the pinned key, if one is pinned.
-            REMOVED
-                if known_peers
-                    .key_of(hello.from)
-                    .is_none_or(|known| known == key) =>
-            {
-                return Err(invalid(RemovedError))
-            }
-            REMOVED => return Err(invalid("its node key has changed")),
-            DUPLICATE if known_peers.key_of(hello.from) == Some(key) => self.exit_as_clone(),
+            REMOVED if pinned_key().is_none_or(|k| k == key) => return Err(invalid(RemovedError)),
+            REMOVED => return Err(invalid(KEY_CHANGED)),
+            DUPLICATE if pinned_key() == Some(key) => self.exit_as_clone(),
             DUPLICATE => return Err(invalid("data directory: clone of a running node")),
             ours if ours == self.store.id().0 => {}
-            _ => {
-                return Err(invalid(
-                    "this node's data directory has changed: see dfsctl replace",
-                ))
-            }
+            _ => return Err(invalid(OWN_STORE_CHANGED)),
         }
         let verify = || known_peers.verify_or_pin(hello.from, hello.store, key);
         let result = match known {
             true => verify(),
             false => block_in_place(verify),
         };
-        match result? {
-            PinResult::Pinned | PinResult::Matches => Ok(()),
-            PinResult::StoreMismatch => Err(invalid(
-                "its data directory has changed: see dfsctl replace",
-            )),
-            PinResult::LostState => Err(invalid(
-                "it has lost its Raft log: waiting for it to rejoin",
-            )),
-            PinResult::KeyMismatch => Err(invalid("its node key has changed")),
-            PinResult::Retired => Err(invalid("its data directory was retired")),
-        }
+        Err(invalid(match result? {
+            PinResult::Pinned | PinResult::Matches => return Ok(()),
+            PinResult::StoreMismatch => PEER_STORE_CHANGED,
+            PinResult::LostState => "it has lost its Raft log: waiting for it to rejoin",
+            PinResult::KeyMismatch => KEY_CHANGED,
+            PinResult::Retired => "its data directory was retired",
+        }))
     }
 }
 
@@ -344,6 +334,18 @@ async fn read_hello(session: &mut Session) -> io::Result<[u8; HELLO_LEN]> {
 async fn write_hello(session: &mut Session, hello: [u8; HELLO_LEN]) -> io::Result<()> {
     session.stream.write_all(&hello).await?;
     session.stream.flush().await
+}
+
+/// Makes a TCP connection.  Starts another attempt every STAGGER, because the kernel repeats a lost
+/// SYN only after one second or more.  The first result counts; the caller sets the time limit.
+async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        attempts.push(TcpStream::connect(addr));
+        if let Ok(Some(result)) = timeout(STAGGER, attempts.next()).await {
+            return result;
+        }
+    }
 }
 
 /// Connects to `addr` and verifies that the node there is `to`.
@@ -368,16 +370,11 @@ pub async fn connect(
             )));
         }
         me.verify_or_pin(&hello, session.key, Side::Server)?;
-        let conn = Conn::new(session.stream, peer, hello.store, hello.version);
-        let incarnation = hello.incarnation;
-        Ok(Conn {
-            incarnation,
-            ..conn
-        })
+        let mut conn = Conn::new(session.stream, peer, hello.store, hello.version);
+        conn.incarnation = hello.incarnation;
+        Ok(conn)
     };
-    timeout(limit, connecting)
-        .await
-        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    timeout(limit, connecting).await?
 }
 
 /// Connects to `addr` in order to join `cluster`.  Sends the token's secret only if `is_expected`
@@ -402,17 +399,10 @@ pub async fn join(
         hello[32..32 + cluster.len()].copy_from_slice(cluster.as_bytes());
         hello[CLAIM_LEN..CLAIM_LEN + secret.len()].copy_from_slice(secret);
         write_hello(&mut session, hello).await?;
-        let store = StoreId(0);
-        Ok(Conn::new(
-            session.stream,
-            NO_NODE_ID,
-            store,
-            *VERSIONS.end(),
-        ))
+        let (store, version) = (StoreId(0), *VERSIONS.end());
+        Ok(Conn::new(session.stream, NO_NODE_ID, store, version))
     };
-    timeout(HELLO_TIMEOUT, connecting)
-        .await
-        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    timeout(HELLO_TIMEOUT, connecting).await?
 }
 
 /// The server side of the handshake.  Returns an authenticated peer, or a node that wants to join,
@@ -438,24 +428,17 @@ pub async fn accept<F: Future<Output = PeerStatus>>(
             PeerStatus::Duplicate => Some((DUPLICATE, "handshake: clone of a running node")),
         };
         // A refused client gets a hello too, which tells it the reason.
-        let ours = me.hello(
-            hello.from,
-            cause.map(|(code, _)| code),
-            Side::Server,
-            &session,
-        );
+        let code = cause.map(|(code, _)| code);
+        let ours = me.hello(hello.from, code, Side::Server, &session);
         write_hello(&mut session, ours).await?;
         if let Some((_, cause)) = cause {
             return Err(invalid(cause));
         }
         me.verify_or_pin(&hello, session.key, Side::Client)?;
-        let (peer, store) = (hello.from, hello.store);
-        let conn = Conn::new(session.stream, peer, store, hello.version);
+        let conn = Conn::new(session.stream, hello.from, hello.store, hello.version);
         Ok(Caller::Peer(conn))
     };
-    timeout(HELLO_TIMEOUT, greeting)
-        .await
-        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    timeout(HELLO_TIMEOUT, greeting).await?
 }
 
 #[cfg(test)]
@@ -497,11 +480,8 @@ pub(crate) mod tests {
         }
 
         fn has_pinned(&self, node: u64) -> bool {
-            self.identity
-                .store
-                .known_peers()
-                .store_of(NodeId(node))
-                .is_some()
+            let known_peers = self.identity.store.known_peers();
+            known_peers.store_of(NodeId(node)).is_some()
         }
     }
 
@@ -528,7 +508,7 @@ pub(crate) mod tests {
             node: NodeId(node),
             store: Arc::new(store),
             key: key::public(&key).expect("key"),
-            incarnation: Incarnation::new().expect("run"),
+            incarnation: Incarnation::new().expect("incarnation"),
             tls: Tls::new(&key).expect("TLS"),
             secret: SECRET,
         };
@@ -544,7 +524,7 @@ pub(crate) mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let addr = listener.local_addr().expect("addr");
         tokio::join!(
-            async { connect(&from.identity, to, addr, HELLO_TIMEOUT).await },
+            connect(&from.identity, to, addr, HELLO_TIMEOUT),
             take(&listener, at),
         )
     }
@@ -574,6 +554,11 @@ pub(crate) mod tests {
             .block_on(f)
     }
 
+    async fn both_accept(from: &Node, at: &Node) -> bool {
+        let (client, server) = greet(from, at.identity.node, at).await;
+        client.is_ok() && server.is_ok()
+    }
+
     fn cause(conn: io::Result<Conn>) -> String {
         conn.err().expect("refused").to_string()
     }
@@ -595,12 +580,12 @@ pub(crate) mod tests {
     fn a_refused_node_learns_the_reason() {
         run(async {
             let at = me(2);
-            for (from, said) in [
+            for (from, reason) in [
                 (4, "this node was removed and is no member any more"),
                 (5, "data directory: clone of a running node"),
             ] {
                 let (client, server) = greet(&me(from), NodeId(2), &at).await;
-                assert_eq!(cause(client), said);
+                assert_eq!(cause(client), reason);
                 assert!(server.is_err() && !at.has_pinned(from));
             }
         });
@@ -611,30 +596,16 @@ pub(crate) mod tests {
         run(async {
             let (a, b) = (me(1), me(2));
             for _ in 0..2 {
-                let (client, server) = greet(&a, NodeId(2), &b).await;
-                assert!(client.is_ok() && server.is_ok());
+                assert!(both_accept(&a, &b).await);
             }
             // Either side of the connection may be the one that remembers.
             let (client, server) = greet(&me(1), NodeId(2), &b).await;
-            assert_eq!(
-                cause(client),
-                "this node's data directory has changed: see dfsctl replace"
-            );
-            assert_eq!(
-                cause(server),
-                "its data directory has changed: see dfsctl replace"
-            );
+            assert_eq!(cause(client), OWN_STORE_CHANGED);
+            assert_eq!(cause(server), PEER_STORE_CHANGED);
             let (client, server) = greet(&a, NodeId(2), &me(2)).await;
-            assert_eq!(
-                cause(client),
-                "its data directory has changed: see dfsctl replace"
-            );
-            assert_eq!(
-                cause(server),
-                "this node's data directory has changed: see dfsctl replace"
-            );
-            let (client, server) = greet(&a, NodeId(2), &b).await;
-            assert!(client.is_ok() && server.is_ok());
+            assert_eq!(cause(client), PEER_STORE_CHANGED);
+            assert_eq!(cause(server), OWN_STORE_CHANGED);
+            assert!(both_accept(&a, &b).await);
         });
     }
 
@@ -644,14 +615,8 @@ pub(crate) mod tests {
             for secret in [None, Some(Secret([8; 32]))] {
                 let (a, b) = (me(1).with_secret(secret), me(2));
                 let (client, server) = greet(&a, NodeId(2), &b).await;
-                assert_eq!(
-                    cause(client),
-                    "cluster secrets differ: use the same key file"
-                );
-                assert_eq!(
-                    cause(server),
-                    "cluster secrets differ: use the same key file"
-                );
+                assert_eq!(cause(client), SECRETS_DIFFER);
+                assert_eq!(cause(server), SECRETS_DIFFER);
                 assert!(!a.has_pinned(2) && !b.has_pinned(1));
             }
         });
@@ -692,23 +657,21 @@ pub(crate) mod tests {
     fn later_handshakes_need_the_pinned_key() {
         run(async {
             let (a, b) = (me(1), me(2));
-            let (client, server) = greet(&a, NodeId(2), &b).await;
-            assert!(client.is_ok() && server.is_ok());
+            assert!(both_accept(&a, &b).await);
             // An attacker who has the secret and the store IDs, but not the key.
             let thief = me(3);
             let a = a.with_key_of(&thief);
             let (client, server) = greet(&a, NodeId(2), &b).await;
             drop(client);
-            assert_eq!(cause(server), "its node key has changed");
+            assert_eq!(cause(server), KEY_CHANGED);
             // The owner of the key needs no secret.
             let own = a.identity.store.key().expect("key");
             let mut a = a.with_secret(None);
             a.identity.tls = Tls::new(&own).expect("TLS");
-            let (client, server) = greet(&a, NodeId(2), &b).await;
-            assert!(client.is_ok() && server.is_ok());
+            assert!(both_accept(&a, &b).await);
             let b = b.with_key_of(&thief);
             let (client, _) = greet(&a, NodeId(2), &b).await;
-            assert_eq!(cause(client), "its node key has changed");
+            assert_eq!(cause(client), KEY_CHANGED);
         });
     }
 
@@ -734,14 +697,8 @@ pub(crate) mod tests {
                 take(&back, &b),
                 between,
             );
-            assert_eq!(
-                cause(client),
-                "cluster secrets differ: use the same key file"
-            );
-            assert_eq!(
-                cause(server),
-                "cluster secrets differ: use the same key file"
-            );
+            assert_eq!(cause(client), SECRETS_DIFFER);
+            assert_eq!(cause(server), SECRETS_DIFFER);
             assert!(!a.has_pinned(2) && !b.has_pinned(1));
         });
     }

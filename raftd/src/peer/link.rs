@@ -94,13 +94,9 @@ impl Link {
     /// Starts the task that maintains the connection.  It ends when the link is dropped.
     pub fn open(peers: Arc<Peers>, to: NodeId) -> Arc<Link> {
         let (requests, taken) = mpsc::channel(QUEUE);
-        let (state_tx, state) = watch::channel(State {
-            down: Some(io::Error::new(
-                io::ErrorKind::NotConnected,
-                "not connected yet",
-            )),
-            losses: 0,
-        });
+        let cause = io::Error::new(io::ErrorKind::NotConnected, "not connected yet");
+        let down = Some(cause);
+        let (state_tx, state) = watch::channel(State { down, losses: 0 });
         spawn(maintain(peers, to, taken, state_tx));
         Arc::new(Link { requests, state })
     }
@@ -143,9 +139,7 @@ impl Link {
     /// Sends a request and waits at most `limit` for its reply.
     pub async fn call(&self, msg: PeerMsg, limit: Duration) -> io::Result<PeerMsg> {
         let exchange = async { self.request(msg).await?.await.map_err(|_| lost()) };
-        timeout(limit, exchange)
-            .await
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        timeout(limit, exchange).await?
     }
 
     /// Queues a one-way message, to which the peer replies only to refuse it.
@@ -190,13 +184,8 @@ async fn maintain(
                 pause = RETRY_MIN;
                 logged.clear();
                 state.send_modify(|state| state.down = None);
-                let Err(e) = exchange(
-                    &mut conn,
-                    &mut requests,
-                    &state,
-                    peers.me.store.known_peers(),
-                )
-                .await;
+                let known_peers = peers.me.store.known_peers();
+                let Err(e) = exchange(&mut conn, &mut requests, &state, known_peers).await;
                 conn.abort();
                 e
             }

@@ -17,7 +17,7 @@
 //! ```text
 //! tls, handshake   authenticate a connection and negotiate the protocol version
 //! frame, wire      the framing and the messages
-//! dial, connect    find a peer, and keep two links to each member
+//! connect          find a peer, and keep two links to each member
 //! link             one outgoing connection: requests, replies, reconnection
 //! server           accepted connections; node/rpc.rs answers their requests
 //! ping             the failure detector
@@ -30,7 +30,6 @@
 
 mod activity;
 mod connect;
-mod dial;
 pub mod frame;
 pub mod handshake;
 pub mod link;
@@ -177,6 +176,20 @@ impl Peers {
         self.table.lock().get(&id).map(f)
     }
 
+    /// Changes the entry of peer `id`, if there is one, under the table lock.
+    fn update(&self, id: NodeId, f: impl FnOnce(&mut Peer)) {
+        if let Some(peer) = self.table.lock().get_mut(&id) {
+            f(peer);
+        }
+    }
+
+    /// The IDs of the peers that satisfy `filter`, in no particular order.
+    fn ids(&self, filter: impl Fn(&Peer) -> bool) -> Vec<NodeId> {
+        let table = self.table.lock();
+        let peers = table.iter().filter(|(_, peer)| filter(peer));
+        peers.map(|(id, _)| *id).collect()
+    }
+
     /// Takes addresses and descriptions from dfsd.conf, at startup and on reload.
     pub fn reconf(&self, nodes: &[common::conf::Peer]) {
         let mut table = self.table.lock();
@@ -202,17 +215,14 @@ impl Peers {
 
     /// Adds a node that a peer has named as a member, unless it is already in the table.
     pub fn add_if_unknown(&self, id: NodeId, addr: SocketAddr) {
-        self.table
-            .lock()
-            .entry(id)
-            .or_insert_with(|| Peer::new(addr));
+        let mut table = self.table.lock();
+        table.entry(id).or_insert_with(|| Peer::new(addr));
     }
 
     /// Forgets a node that is no longer a member, unless dfsd.conf still names it.
     pub fn remove(&self, id: NodeId) {
-        self.table
-            .lock()
-            .retain(|node, peer| *node != id || peer.configured_addr.is_some());
+        let mut table = self.table.lock();
+        table.retain(|node, peer| *node != id || peer.configured_addr.is_some());
     }
 
     /// The address and description of every node in the table.
@@ -224,8 +234,7 @@ impl Peers {
 
     /// The peer's highest protocol version; None before the first handshake since startup.
     pub fn version(&self, id: NodeId) -> Option<u16> {
-        let version = self.get(id, |peer| peer.version);
-        version.filter(|version| *version > 0)
+        self.get(id, |p| p.version).filter(|version| *version > 0)
     }
 
     /// Whether `id` is another node that is in the table and has not been removed.
@@ -262,9 +271,7 @@ impl Peers {
     /// Records that the peer has acknowledged, as a follower in `term`, a request sent at `sent`.
     /// The record is part of the peer's entry, so it ends when the peer is removed.
     pub fn note_ack(&self, id: NodeId, term: u64, sent: Instant) {
-        if let Some(peer) = self.table.lock().get_mut(&id) {
-            peer.last_ack = peer.last_ack.max(Some((term, sent)));
-        }
+        self.update(id, |p| p.last_ack = p.last_ack.max(Some((term, sent))));
     }
 
     /// The term and the send time of the latest request that the peer has acknowledged.
@@ -274,9 +281,7 @@ impl Peers {
 
     /// The record of the peer's recent proposals and reads; an unused one for an unknown peer.
     pub fn activity(&self, id: NodeId) -> Arc<Activity> {
-        let table = self.table.lock();
-        let activity = table.get(&id).map(|p| p.activity.clone());
-        activity.unwrap_or_default()
+        self.get(id, |p| p.activity.clone()).unwrap_or_default()
     }
 
     /// The highest compaction index that a peer has reported: no node needs the log up to it.
@@ -312,9 +317,7 @@ impl Peers {
     /// Records that this node serves the peer a snapshot, so that the log is retained for it.  0
     /// stands for the snapshot's index until the peer reports it.
     pub fn note_snapshot_served(&self, id: NodeId) {
-        if let Some(peer) = self.table.lock().get_mut(&id) {
-            peer.resync = Some(0);
-        }
+        self.update(id, |peer| peer.resync = Some(0));
     }
 
     /// While this node receives a snapshot (a resync): its log index, or 0 if not known yet.
@@ -389,6 +392,11 @@ impl Peer {
             links: None,
             last_ack: None,
         }
+    }
+
+    /// Whether the peer is a live, healthy voter that can follow the log.
+    fn is_fit_to_lead(&self) -> bool {
+        self.up && self.is_voter && !self.unhealthy && !self.needs_resync
     }
 
     /// The peer's name in log messages.

@@ -55,13 +55,12 @@ impl Peers {
                 self.compare_digest(id, pong.digest);
             }
             self.record_ping(id, pong, sent.elapsed());
-            let is_checked = self.get(id, |p| p.rollback_checked) == Some(true);
+            let interval = match self.get(id, |p| p.rollback_checked) {
+                Some(true) => PING_INTERVAL,
+                _ => UNCHECKED_INTERVAL,
+            };
             drop(control);
-            tick(match is_checked {
-                true => PING_INTERVAL,
-                false => UNCHECKED_INTERVAL,
-            })
-            .await;
+            tick(interval).await;
         }
     }
 
@@ -143,9 +142,8 @@ impl Peers {
         };
         let before = std::mem::replace(&mut peer.digest, reported);
         for digest in [before, reported].into_iter().flatten() {
-            let diverged = match digests.matches(digest) {
-                Some(matches) => !matches,
-                None => continue,
+            let Some(diverged) = digests.matches(digest).map(|matches| !matches) else {
+                continue;
             };
             if std::mem::replace(&mut peer.diverged, diverged) != diverged {
                 let (label, index) = (peer.label(), digest.index);
@@ -159,9 +157,7 @@ impl Peers {
 
     /// The members whose state differs from this node's, in order of ID.
     pub fn diverged_peers(&self) -> Vec<NodeId> {
-        let table = self.table.lock();
-        let diverged = table.iter().filter(|(_, peer)| peer.diverged);
-        let mut nodes: Vec<NodeId> = diverged.map(|(id, _)| *id).collect();
+        let mut nodes = self.ids(|peer| peer.diverged);
         nodes.sort();
         nodes
     }
@@ -185,9 +181,7 @@ impl Peers {
 
     /// Whether another voter is up and fit to lead.
     pub fn has_healthy_voter(&self) -> bool {
-        let table = self.table.lock();
-        let mut peers = table.values();
-        peers.any(|p| p.up && p.is_voter && !p.unhealthy && !p.needs_resync)
+        self.table.lock().values().any(Peer::is_fit_to_lead)
     }
 
     /// The round-trip time within which a majority of the voters, counting this node, answers.
@@ -195,11 +189,11 @@ impl Peers {
     pub fn quorum_rtt(&self) -> Option<Duration> {
         let table = self.table.lock();
         let members = table.values().filter(|p| p.links.is_some() && p.is_voter);
-        let (mut others, mut rtts) = (0_usize, Vec::new());
-        for peer in members {
-            others += 1;
-            rtts.extend(peer.round_trip.filter(|_| peer.up));
-        }
+        let others = members.clone().count();
+        let mut rtts: Vec<_> = members
+            .filter(|p| p.up)
+            .flat_map(|p| p.round_trip)
+            .collect();
         rtts.sort();
         match others.div_ceil(2) {
             0 => Some(Duration::ZERO),
@@ -214,9 +208,7 @@ impl Peers {
         };
         let is_much_lower = |rtt: Duration| own > rtt.saturating_mul(4).saturating_add(RTT_MARGIN);
         let table = self.table.lock();
-        let mut fit = table
-            .values()
-            .filter(|p| p.up && p.is_voter && !p.unhealthy && !p.needs_resync);
+        let mut fit = table.values().filter(|p| p.is_fit_to_lead());
         fit.any(|p| p.quorum_rtt.is_some_and(is_much_lower))
     }
 

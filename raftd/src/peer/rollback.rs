@@ -57,9 +57,7 @@ impl Peers {
                 "log: entries {first} to {once_applied} missing: this is an old copy of the data directory"
             );
         }
-        if let Some(peer) = self.table.lock().get_mut(&id) {
-            peer.rollback_checked = true;
-        }
+        self.update(id, |peer| peer.rollback_checked = true);
     }
 
     /// The highest index that the peer has ever reported as applied, even if it was rolled back.
@@ -87,15 +85,13 @@ impl Peers {
     /// committed, or as once applied by this node.  Raft compares only with this node's log, which
     /// lacks them if it was restored from a backup.
     pub fn may_vote_for(&self, last: u64) -> bool {
-        let known =
-            [&self.once_applied, &self.known_committed].map(|known| known.load(Ordering::Relaxed));
-        known.iter().all(|known| last >= *known)
+        last >= self.once_applied.load(Ordering::Relaxed)
+            && last >= self.known_committed.load(Ordering::Relaxed)
     }
 
     /// Whether this node's log lacks entries that it once applied, as after a restore from a copy.
     pub fn is_rolled_back(&self) -> bool {
-        let last = self.own_last_index();
-        last < self.once_applied.load(Ordering::Relaxed)
+        self.own_last_index() < self.once_applied.load(Ordering::Relaxed)
     }
 
     /// Whether to count the vote of a peer whose log ends at `last`.  If that is less than it once
@@ -132,39 +128,27 @@ mod tests {
     #[test]
     fn the_vote_of_a_rolled_back_peer_does_not_count() {
         let node = me(1);
-        let it = common::conf::Peer {
-            id: NodeId(2),
-            addr: ([127, 0, 0, 1], 1).into(),
-            descr: None,
+        let (peers, peer) = (Peers::new(node.identity, &[]), NodeId(2));
+        peers.add_if_unknown(peer, ([127, 0, 0, 1], 1).into());
+        let report = |last_index, applied| {
+            let mut pong = peers.own_status();
+            (pong.last_index, pong.applied) = (last_index, applied);
+            peers.record_ping(peer, Ok(pong), Duration::ZERO);
+            peers.table.lock().get(&peer).unwrap().once_applied
         };
-        let peers = Peers::new(node.identity, &[it]);
-        let it = NodeId(2);
-        let says = |last_index, applied| {
-            let pong = Pong {
-                last_index,
-                applied,
-                compaction_index: 0,
-                unhealthy: false,
-                quorum_rtt: None,
-                digest: None,
-                resync: None,
-            };
-            peers.record_ping(it, Ok(pong), Duration::ZERO);
-            peers.table.lock().get(&it).unwrap().once_applied
-        };
-        assert_eq!(says(10, 8), 0);
-        assert!(peers.vote_counts(it, 10));
-        assert!(!peers.vote_counts(it, 7), "not even before the next ping");
+        assert_eq!(report(10, 8), 0);
+        assert!(peers.vote_counts(peer, 10));
+        assert!(!peers.vote_counts(peer, 7), "not even before the next ping");
         // After a restart the peer has applied less, but its log is intact.
-        assert_eq!(says(10, 3), 0);
-        assert_eq!(says(5, 3), 8);
-        assert_eq!(says(6, 4), 8);
-        assert!(!peers.vote_counts(it, 6));
-        assert!(peers.vote_counts(it, 8));
-        assert_eq!(says(9, 4), 0);
+        assert_eq!(report(10, 3), 0);
+        assert_eq!(report(5, 3), 8);
+        assert_eq!(report(6, 4), 8);
+        assert!(!peers.vote_counts(peer, 6));
+        assert!(peers.vote_counts(peer, 8));
+        assert_eq!(report(9, 4), 0);
         // With a new data directory it starts without a history.
-        peers.reset(it);
-        assert!(peers.vote_counts(it, 0));
-        assert_eq!(says(1, 1), 0);
+        peers.reset(peer);
+        assert!(peers.vote_counts(peer, 0));
+        assert_eq!(report(1, 1), 0);
     }
 }

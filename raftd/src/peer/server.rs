@@ -93,9 +93,7 @@ pub async fn serve(
         let is_peer_addr = peers.is_peer_addr(from);
         handshakes.retain(|(_, task)| !task.is_finished());
         if handshakes.len() >= handshakes_max {
-            let from_elsewhere = handshakes
-                .iter()
-                .position(|(is_peer_addr, _)| !is_peer_addr);
+            let from_elsewhere = handshakes.iter().position(|(is_known, _)| !is_known);
             let oldest = from_elsewhere.or(is_peer_addr.then_some(0));
             let Some((_, oldest)) = oldest.and_then(|at| handshakes.remove(at)) else {
                 continue;
@@ -153,9 +151,8 @@ async fn serve_peer(conn: Conn, peers: Arc<Peers>, handler: impl Handler) -> io:
 /// one.  Only the request ID matters; `Refused` is filler that older peers ignore.
 async fn keep_alive(writer: ReplyWriter) -> io::Result<()> {
     loop {
-        writer
-            .reply(RequestId::KEEP_ALIVE, PeerMsg::Refused)
-            .await?;
+        let filler = PeerMsg::Refused;
+        writer.reply(RequestId::KEEP_ALIVE, filler).await?;
         tick(KEEP_ALIVE).await;
     }
 }
@@ -167,7 +164,7 @@ pub struct ReplyWriter(Arc<tokio::sync::Mutex<FrameWriter>>);
 impl ReplyWriter {
     pub async fn reply(&self, id: RequestId, msg: PeerMsg) -> io::Result<()> {
         let write = async { self.0.lock().await.write(id, msg).await };
-        timeout(REPLY_MAX, write).await.map_err(io::Error::from)?
+        timeout(REPLY_MAX, write).await?
     }
 }
 

@@ -74,19 +74,17 @@ impl Tls {
         let provider = Arc::new(ring::default_provider());
         let any = Arc::new(AnyKey(provider.signature_verification_algorithms));
         let key = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(pkcs8))?;
-        let public = key
-            .public_key()
-            .ok_or(Error::General("no public key".into()))?;
+        let public = key.public_key();
+        let public = public.ok_or(Error::General("no public key".into()))?;
         let certs = vec![CertificateDer::from(public.to_vec())];
         let key = Arc::new(CertifiedKey::new(certs, key));
 
+        let own_key = AlwaysResolvesClientRawPublicKeys::new(key.clone());
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(any.clone())
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
-                key.clone(),
-            )));
+            .with_client_cert_resolver(Arc::new(own_key));
         client.enable_sni = false;
         // Without resumption, every session proves the keys again.
         client.resumption = Resumption::disabled();
@@ -108,10 +106,8 @@ impl Tls {
         let stream = BufReader::with_capacity(READ_MAX, stream);
         let stream = self.connector.connect(name, stream).await;
         let stream = stream.map_err(hung_up)?;
-        let binding = stream
-            .get_ref()
-            .1
-            .export_keying_material([0; 32], LABEL, None);
+        let (_, tls) = stream.get_ref();
+        let binding = tls.export_keying_material([0; 32], LABEL, None);
         session(stream.into(), binding)
     }
 
@@ -119,10 +115,8 @@ impl Tls {
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Session> {
         let stream = BufReader::with_capacity(READ_MAX, stream);
         let stream = self.acceptor.accept(stream).await?;
-        let binding = stream
-            .get_ref()
-            .1
-            .export_keying_material([0; 32], LABEL, None);
+        let (_, tls) = stream.get_ref();
+        let binding = tls.export_keying_material([0; 32], LABEL, None);
         session(stream.into(), binding)
     }
 }
@@ -139,15 +133,11 @@ fn hung_up(e: io::Error) -> io::Error {
 fn session(stream: TlsStream, binding: Result<[u8; 32], Error>) -> io::Result<Session> {
     let certs = stream.get_ref().1.peer_certificates();
     let key = certs.and_then(|certs| public_key(certs.first()?));
-    match (key, binding) {
-        (Some(key), Ok(binding)) => Ok(Session {
-            stream,
-            key,
-            binding,
-        }),
-        (None, _) => Err(io::Error::other("TLS: no key")),
-        (_, Err(e)) => Err(io::Error::other(e)),
-    }
+    Ok(Session {
+        key: key.ok_or_else(|| io::Error::other("TLS: no key"))?,
+        binding: binding.map_err(io::Error::other)?,
+        stream,
+    })
 }
 
 /// Extracts the key from a DER SubjectPublicKeyInfo; None unless it is an Ed25519 key.
@@ -155,6 +145,11 @@ fn public_key(info: &[u8]) -> Option<PublicKey> {
     let key = info.strip_prefix(&ED25519)?;
     key.try_into().ok().map(PublicKey)
 }
+
+/// rustls passes a raw public key in place of a certificate.
+type RawKey<'a> = CertificateDer<'a>;
+type Signed = DigitallySignedStruct;
+type Verified = Result<HandshakeSignatureValid, Error>;
 
 /// A verifier that accepts any Ed25519 key with which the other side can sign.
 #[derive(Debug)]
@@ -167,19 +162,14 @@ impl AnyKey {
         key.map(|_| ()).ok_or(CertificateError::BadEncoding.into())
     }
 
-    fn verify(
-        &self,
-        message: &[u8],
-        info: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
+    fn verify(&self, message: &[u8], info: &RawKey<'_>, signed: &Signed) -> Verified {
         let key = SubjectPublicKeyInfoDer::from(info.as_ref());
         verify_tls13_signature_with_raw_key(message, &key, signed, &self.0)
     }
 }
 
 /// Required by the verifier traits, but never called: only TLS 1.3 is enabled.
-fn no_tls12() -> Result<HandshakeSignatureValid, Error> {
+fn no_tls12() -> Verified {
     Err(Error::General("TLS 1.2".into()))
 }
 
@@ -196,22 +186,12 @@ impl ServerCertVerifier for AnyKey {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
+    fn verify_tls12_signature(&self, _: &[u8], _: &RawKey<'_>, _: &Signed) -> Verified {
         no_tls12()
     }
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify(message, cert, dss)
+    fn verify_tls13_signature(&self, msg: &[u8], key: &RawKey<'_>, signed: &Signed) -> Verified {
+        self.verify(msg, key, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -238,22 +218,12 @@ impl ClientCertVerifier for AnyKey {
         Ok(ClientCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
+    fn verify_tls12_signature(&self, _: &[u8], _: &RawKey<'_>, _: &Signed) -> Verified {
         no_tls12()
     }
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify(message, cert, dss)
+    fn verify_tls13_signature(&self, msg: &[u8], key: &RawKey<'_>, signed: &Signed) -> Verified {
+        self.verify(msg, key, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

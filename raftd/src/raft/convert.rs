@@ -16,6 +16,7 @@
 
 use crate::peer::wire::{Append, Appended, Body, Candidate, Entry, LogId, PeerMsg, Vote, Voted};
 use crate::store::types::{self, TypeConfig};
+use crate::util::invalid;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
     VoteRequest, VoteResponse,
@@ -121,9 +122,7 @@ impl Entry {
                 Body::Blank => EntryPayload::Blank,
                 Body::Command(command) => EntryPayload::Normal(command),
                 Body::Members { voters, nodes } => {
-                    let nodes = types::members(nodes);
-                    let members = Membership::new(voters, nodes);
-                    let invalid = |e| io::Error::new(io::ErrorKind::InvalidData, e);
+                    let members = Membership::new(voters, types::members(nodes));
                     EntryPayload::Membership(members.map_err(invalid)?)
                 }
             },
@@ -208,16 +207,9 @@ mod tests {
 
     #[test]
     fn the_commit_index_of_a_later_term_is_dropped() {
-        let (node, committed) = (NodeId(1), true);
+        let (node, index) = (NodeId(1), 9);
+        let vote = Vote::from(types::Vote::new_committed(5, node));
         for (term, is_kept) in [(4, true), (5, true), (6, false)] {
-            let (vote, index) = (
-                Vote {
-                    term: 5,
-                    node,
-                    committed,
-                },
-                9,
-            );
             let commit = Some(LogId { term, node, index });
             let append = Append {
                 vote,

@@ -18,11 +18,11 @@
 use super::config::Raft;
 use super::leader_lease::Leases;
 use super::proposer::Proposer;
-use super::{heartbeat, read_index, submit, vote_guard, Consensus};
-use crate::env::clock::timeout;
+use super::{read_index, submit, vote_guard, Consensus};
+use crate::env::clock::{sleep, timeout};
 use crate::env::task::spawn;
 use crate::peer::server::{Accepted, REPLY_MAX};
-use crate::peer::wire::{Append, Body, Candidate, PeerMsg, Proposal, RequestId, Vote};
+use crate::peer::wire::{Append, Appended, Body, Candidate, PeerMsg, Proposal, RequestId, Vote};
 use crate::store::types::{LogId, TypeConfig};
 use crate::store::wal::ENTRY_MAX;
 use crate::util::{invalid, Mutex};
@@ -30,15 +30,21 @@ use common::fs::NodeId;
 use futures_util::{stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
+use openraft::type_config::TypeConfigExt;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// An upper bound on the bytes that a log entry adds to its proposal.
 const ENTRY_OVERHEAD: usize = 512;
 /// The most appends of one connection that wait for openraft to take them.
 const APPENDS_MAX: usize = 16;
+/// openraft has this long for its own answer, which can also report a conflict.
+const FLUSH_WAIT: Duration = Duration::from_millis(20);
+/// How often a heartbeat is checked again while the log is stalled for lack of space.
+const STALLED_WAIT: Duration = Duration::from_secs(1);
 
 /// Serves the Raft RPCs that arrive on one connection.
 pub struct Inbound {
@@ -77,13 +83,11 @@ impl Inbound {
     /// Serves an AppendEntries RPC without entries; further requests do not wait for the reply.
     pub async fn heartbeat(&mut self, id: RequestId, rpc: Append) -> io::Result<()> {
         check_leader(self.conn.peer, &rpc.vote)?;
-        if !rpc.entries.is_empty() {
-            return Err(invalid("heartbeat with entries"));
-        }
+        require(rpc.entries.is_empty(), "heartbeat with entries")?;
         let rpc = rpc.try_into()?;
         let (raft, leases) = (self.raft.clone(), self.leases.clone());
         let answer = async move {
-            let answer = heartbeat::answer(&raft, &leases, rpc).await;
+            let answer = answer_heartbeat(&raft, &leases, rpc).await;
             answer.map(PeerMsg::AppendRep)
         };
         self.conn.reply_later(id, answer).await
@@ -175,10 +179,8 @@ impl Inbound {
     pub async fn propose(&mut self, id: RequestId, batch: Vec<Proposal>) -> io::Result<()> {
         check_proposals(&batch)?;
         let session = batch.first().and_then(|p| p.origin).map(|o| o.session);
-        self.leases
-            .peers
-            .activity(self.conn.peer)
-            .note_proposal(session);
+        let activity = self.leases.peers.activity(self.conn.peer);
+        activity.note_proposal(session);
         match submit::submit(&self.raft, &self.leases, batch).await {
             true => Ok(()),
             false => self.conn.reply(id, PeerMsg::NotLeader).await,
@@ -200,9 +202,8 @@ impl Inbound {
                 return false;
             };
             let (len, crc) = (cmd.payload.len, cmd.payload.crc);
-            let kept = cmd
-                .origin
-                .and_then(|origin| self.proposer.pending_payload(origin, len));
+            let pending = |origin| self.proposer.pending_payload(origin, len);
+            let kept = cmd.origin.and_then(pending);
             let kept = kept.filter(|kept| (kept.len, kept.crc) == (len, crc));
             kept.map(|kept| cmd.payload = kept).is_some()
         });
@@ -236,11 +237,8 @@ impl Inbound {
     /// Starts an append stream and the task that writes its replies.  After the first append that
     /// openraft rejects, the task refuses all later ones: the leader must resume further back.
     fn start_append_stream(&self) -> AppendStream {
-        let (requests, rx) = mpsc::channel(APPENDS_MAX);
-        let input = stream::unfold(
-            rx,
-            |mut rx| async move { rx.recv().await.map(|rpc| (rpc, rx)) },
-        );
+        let (requests, mut rx) = mpsc::channel(APPENDS_MAX);
+        let input = stream::poll_fn(move |cx| rx.poll_recv(cx));
         let mut results = Box::pin(self.raft.stream_append(input));
         let writer = self.conn.writer.clone();
         let unanswered = Arc::new(Mutex::new(Some(VecDeque::new())));
@@ -286,20 +284,20 @@ impl AppendStream {
     }
 }
 
+fn require(is_valid: bool, error: &str) -> io::Result<()> {
+    is_valid.then_some(()).ok_or_else(|| invalid(error))
+}
+
 /// Checks that a message from a leader carries the sender's own vote, granted by a quorum.
 pub fn check_leader(peer: NodeId, vote: &Vote) -> io::Result<()> {
-    match vote.committed && vote.node == peer {
-        true => Ok(()),
-        false => Err(invalid("sender is not the leader")),
-    }
+    let is_leader = vote.committed && vote.node == peer;
+    require(is_leader, "sender is not the leader")
 }
 
 /// Checks that a candidate asks for a vote for itself, and does not claim to be elected.
 fn check_candidate(peer: NodeId, rpc: &Candidate) -> io::Result<()> {
-    match !rpc.vote.committed && rpc.vote.node == peer {
-        true => Ok(()),
-        false => Err(invalid("vote request for another node")),
-    }
+    let is_candidate = !rpc.vote.committed && rpc.vote.node == peer;
+    require(is_candidate, "vote request for another node")
 }
 
 /// Checks that each proposal fits in a log entry: openraft stops if the log refuses one.
@@ -308,10 +306,7 @@ fn check_proposals(batch: &[Proposal]) -> io::Result<()> {
         let head = postcard::experimental::serialized_size(p).unwrap_or(usize::MAX);
         head.saturating_add(p.payload.len as usize) < ENTRY_MAX - ENTRY_OVERHEAD
     };
-    match batch.iter().all(fits) {
-        true => Ok(()),
-        false => Err(invalid("proposal too large")),
-    }
+    require(batch.iter().all(fits), "proposal too large")
 }
 
 /// Checks that indexes are consecutive, and that terms neither decrease nor exceed the sender's.
@@ -327,4 +322,125 @@ fn check_entries(rpc: &Append) -> io::Result<()> {
         prev = Some(id);
     }
     Ok(())
+}
+
+/// Passes a heartbeat to openraft and returns its answer; None if openraft has stopped.
+///
+/// openraft answers only when all earlier appends are flushed, so bulk writes or slow disks would
+/// cost the leader its lease.  But the lease needs no entry to be durable.  So this acknowledges
+/// early (`UpTo(None)`, which claims no entry) once the vote for this leader is durable and the
+/// election timer has restarted.
+async fn answer_heartbeat(
+    raft: &Raft,
+    leases: &Leases,
+    rpc: AppendEntriesRequest<TypeConfig>,
+) -> Option<Appended> {
+    let (vote, received) = (rpc.vote, TypeConfig::now());
+    let mut answers = Box::pin(raft.stream_append(stream::iter([rpc])));
+    let accepted = async {
+        let log = leases.peers.me.store.log();
+        let mut wait = FLUSH_WAIT;
+        loop {
+            sleep(wait).await;
+            let is_renewed = raft.with_raft_state(move |state| {
+                *state.vote_ref() == vote && state.vote_last_modified() >= Some(received)
+            });
+            if !is_renewed.await.ok()? || log.vote() != Some(vote) {
+                continue;
+            }
+            // A log that is out of space will not flush at all, and must not count toward a quorum.
+            if !log.stats().stalled {
+                return Some(Appended::UpTo(None));
+            }
+            if wait == FLUSH_WAIT {
+                leases.note_leader_contact();
+                wait = STALLED_WAIT;
+            }
+        }
+    };
+    let answer = tokio::select! {
+        biased;
+        answer = answers.next() => Appended::from(answer?.ok()?),
+        answer = accepted => answer?,
+    };
+    if !matches!(answer, Appended::HigherVote(_)) {
+        leases.note_leader_contact();
+    }
+    Some(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::handshake::tests::{me, run};
+    use crate::peer::Peers;
+    use crate::raft::{config, network::NetworkFactory};
+    use crate::store::state_machine::StateMachine;
+    use crate::store::types::{Entry, EntryPayload, LeaderId, Vote};
+    use openraft::entry::RaftEntry;
+    use openraft::vote::RaftLeaderId;
+    use std::pin::pin;
+
+    const LEADER: NodeId = NodeId(2);
+
+    fn append(count: u64) -> AppendEntriesRequest<TypeConfig> {
+        let id = |index| LogId::new(LeaderId::new(1, LEADER).to_committed(), index);
+        let entry = |index| Entry::new(id(index), EntryPayload::Blank);
+        AppendEntriesRequest {
+            vote: Vote::new_committed(1, LEADER),
+            prev_log_id: None,
+            entries: (0..count).map(entry).collect(),
+            leader_commit: None,
+        }
+    }
+
+    async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+        let poll = async {
+            while !condition() {
+                sleep(FLUSH_WAIT).await;
+            }
+        };
+        timeout(Duration::from_secs(60), poll).await.expect(what);
+    }
+
+    /// An unhealthy follower declines leadership only while it hears a leader (cluster/health.rs).
+    #[test]
+    fn a_follower_with_a_full_log_notes_the_leader() {
+        run(async {
+            let node = me(1);
+            let store = node.identity.store.clone();
+            let leases = Leases::new(Peers::new(node.identity, &[]));
+            let config = config::checked(config::config("test")).unwrap();
+            let network = NetworkFactory {
+                leases: leases.clone(),
+            };
+            let log = store.log();
+            let machine = StateMachine::new(store.clone(), Box::new(drop));
+            let raft = Raft::new(NodeId(1), config, network, log.clone(), machine);
+            let raft = raft.await.unwrap();
+            raft.append_entries(append(0)).await.unwrap();
+
+            // No segment can be created while a directory has its temporary name.
+            let obstacle = node.dir.0.join("wal/new");
+            wait_until("mkdir", || std::fs::create_dir(&obstacle).is_ok()).await;
+            // More entries than the spare segments can hold.
+            let mut appended = pin!(raft.append_entries(append(20_000)));
+            tokio::select! {
+                _ = &mut appended => panic!("the log is not full"),
+                () = wait_until("a stalled log", || log.stats().stalled) => {}
+            }
+
+            let has_contact = || leases.since_leader_contact() < Duration::MAX;
+            assert!(!has_contact());
+            tokio::select! {
+                biased;
+                _ = answer_heartbeat(&raft, &leases, append(0)) => panic!("a full log has answered"),
+                () = wait_until("contact with the leader", has_contact) => {}
+            }
+
+            std::fs::remove_dir(obstacle).unwrap();
+            appended.await.unwrap();
+            raft.shutdown().await.unwrap();
+        });
+    }
 }

@@ -17,7 +17,7 @@
 //! ```text
 //! config, convert     openraft's settings; its types to and from those on the wire
 //! network             outgoing Raft RPCs
-//! inbound, heartbeat  incoming Raft RPCs and their validation
+//! inbound             incoming Raft RPCs and their validation
 //! vote_guard          no vote from a new or rolled-back data directory
 //! proposer, submit    a write: queued here, sent to the leader, appended there
 //! read_index          a read: waits until the leader's read index is applied here
@@ -30,7 +30,6 @@
 
 pub mod config;
 mod convert;
-mod heartbeat;
 pub mod inbound;
 pub mod leader_lease;
 pub mod network;
@@ -94,14 +93,9 @@ impl Consensus {
     /// operation is abandoned if it is not applied within `timeout`.
     pub async fn submit(&self, op: Op, timeout: Duration) {
         let permit = self.proposer.acquire(0).await;
-        let options = ProposeOptions {
-            deadline: Instant::now() + timeout,
-            client: None,
-            awaited: false,
-        };
-        let done = Box::new(|_, _| {});
-        self.proposer
-            .propose(op, Bytes::new(), options, permit, done);
+        let options = ProposeOptions::batched(timeout);
+        let (proposer, done) = (&self.proposer, Box::new(|_, _| {}));
+        proposer.propose(op, Bytes::new(), options, permit, done);
     }
 
     /// Transfers leadership to any suitable voter, if this node is the leader.

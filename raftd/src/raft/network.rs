@@ -18,7 +18,7 @@ use super::config::SnapshotData;
 use super::leader_lease::Leases;
 use crate::env::clock::{sleep_until, timeout, Instant};
 use crate::peer::link::Link;
-use crate::peer::wire::{PeerMsg, Voted};
+use crate::peer::wire::PeerMsg;
 use crate::peer::Activity;
 use crate::store::types::{Entry, EntryPayload, PeerNode, TypeConfig, Vote};
 use crate::util::invalid;
@@ -98,10 +98,12 @@ pub struct Network {
 
 type Append = AppendEntriesRequest<TypeConfig>;
 type RpcError = RPCError<TypeConfig>;
-type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>;
+type AppendResult = Result<StreamAppendResult<TypeConfig>, RpcError>;
+type VoteResult = Result<VoteResponse<TypeConfig>, RpcError>;
+type AppendResults<'s> = BoxStream<'s, AppendResult>;
 
-fn unexpected() -> io::Error {
-    invalid("unexpected reply")
+fn unexpected() -> RpcError {
+    lost(invalid("unexpected reply"))
 }
 
 impl Network {
@@ -109,17 +111,13 @@ impl Network {
     /// this call when the next heartbeat is due, which may be sooner than a round trip.  An earlier
     /// reply is safe to pass on, because the leader lease counts from each heartbeat's true send
     /// time.  A leader without a quorum sends none to live followers, which frees their votes.
-    async fn heartbeat(&mut self, rpc: Append) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
+    async fn heartbeat(&mut self, rpc: Append) -> AppendResult {
         if self.leases.withholds_heartbeat(self.target) {
             return Err(unreachable(io::Error::other("no quorum")));
         }
         let (at, term, prev) = (Instant::now(), rpc.vote.leader_id.term, rpc.prev_log_id);
         self.leases.raise_acked_index(commit_index(&rpc));
-        let link = self
-            .leases
-            .peers
-            .control(self.target)
-            .map_err(unreachable)?;
+        let link = self.control()?;
         let answer = link.request(PeerMsg::Heartbeat(rpc.into())).await;
         let answer = answer.map_err(unreachable)?;
         let in_flight = self.heartbeats.get_or_insert_default();
@@ -152,7 +150,7 @@ impl Network {
                 }
             }
             Some((_, Err(e))) => Err(lost(e)),
-            Some(_) | None => Err(lost(unexpected())),
+            Some(_) | None => Err(unexpected()),
         }
     }
 
@@ -163,9 +161,12 @@ impl Network {
         }
     }
 
-    /// Passes a vote reply on to openraft.  A vote from a peer whose log has lost applied entries
-    /// (it was restored from a backup) becomes an error: it could elect a leader that lacks them.
-    fn check_vote(&self, rep: Voted) -> Result<VoteResponse<TypeConfig>, RpcError> {
+    /// Asks for a vote or pre-vote.  One from a peer whose log has lost applied entries (it was
+    /// restored from a backup) becomes an error: it could elect a leader that lacks them.
+    async fn request_vote(&self, msg: PeerMsg, option: RPCOption) -> VoteResult {
+        let PeerMsg::VoteRep(rep) = self.call(msg, option.soft_ttl()).await? else {
+            return Err(unexpected());
+        };
         let last = rep.last.map_or(0, |id| id.index);
         match rep.granted && !self.leases.peers.vote_counts(self.target, last) {
             true => Err(lost(io::Error::other("vote of a rolled-back node"))),
@@ -173,14 +174,13 @@ impl Network {
         }
     }
 
-    /// Sends an RPC on the link for urgent messages, and waits at most `limit` for the reply.
+    /// The link for urgent messages to the peer.
+    fn control(&self) -> Result<Arc<Link>, RpcError> {
+        self.leases.peers.control(self.target).map_err(unreachable)
+    }
+
     async fn call(&self, msg: PeerMsg, limit: Duration) -> Result<PeerMsg, RpcError> {
-        let link = self
-            .leases
-            .peers
-            .control(self.target)
-            .map_err(unreachable)?;
-        link.call(msg, limit).await.map_err(lost)
+        self.control()?.call(msg, limit).await.map_err(lost)
     }
 }
 
@@ -202,14 +202,12 @@ impl Future for InFlight {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = Pin::new(&mut self.answer).poll(cx);
-        answer.map(|answer| {
-            let answer = answer.map_err(|_| io::ErrorKind::ConnectionReset.into());
-            (self.at, answer)
-        })
+        let reset = |_| io::ErrorKind::ConnectionReset.into();
+        answer.map(|answer| (self.at, answer.map_err(reset)))
     }
 }
 
-/// A pipeline of appends to one follower.
+/// A pipeline of appends to one follower.  It is dropped at the first failure or rejection.
 struct Pipeline<'s, S> {
     net: &'s mut Network,
     link: Arc<Link>,
@@ -227,30 +225,28 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     /// Returns the follower's next reply.  Meanwhile sends the appends from openraft's `input`,
     /// within the limits on unanswered ones.  An append that only carries a new commit index is
     /// `held` briefly, in case entries follow.  None when the input has ended and all is answered.
-    async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RpcError>> {
+    async fn next(&mut self) -> Option<AppendResult> {
         loop {
             let has_capacity = self.inflight.len() < INFLIGHT_MAX && self.bytes < INFLIGHT_BYTES;
             let waiting = !self.inflight.is_empty();
             if self.input.is_none() && !waiting && self.held.is_none() {
                 return None;
             }
-            tokio::select! {
+            let due = tokio::select! {
                 biased;
                 rep = oldest_reply(&mut self.inflight), if waiting => {
                     return Some(self.handle_reply(rep).await);
                 }
                 req = next_of(&mut self.input), if self.input.is_some() && has_capacity => {
-                    let now = self.delay_commit_only(req);
-                    if let Some(Err(e)) = self.send(now).await {
-                        return Some(Err(self.fail(e)));
-                    }
+                    self.delay_commit_only(req)
                 }
                 () = held_is_due(&self.held, &self.activity), if self.held.is_some() => {
-                    let now = self.held.take().map(|(req, _)| req);
-                    if let Some(Err(e)) = self.send(now).await {
-                        return Some(Err(self.fail(e)));
-                    }
+                    self.held.take().map(|(req, _)| req)
                 }
+            };
+            let Some(req) = due else { continue };
+            if let Err(e) = self.send(req).await {
+                return Some(Err(lost(e)));
             }
         }
     }
@@ -275,23 +271,13 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         }
     }
 
-    /// Abandons the pipeline and converts the error for openraft.
-    fn fail(&mut self, e: io::Error) -> RpcError {
-        self.input = None;
-        self.held = None;
-        self.inflight.clear();
-        lost(e)
-    }
-
-    /// Sends `req` and adds it to the appends in flight; None if there is no `req`.  Omits the
-    /// payloads that the follower has proposed itself, and still has.
-    async fn send(&mut self, req: Option<Append>) -> Option<io::Result<()>> {
-        let req = req?;
+    /// Sends `req`, less the payloads that the follower has, and adds it to the appends in flight.
+    async fn send(&mut self, req: Append) -> io::Result<()> {
         // A log that was out of space may have purged entries behind openraft's back.  They read as
         // none, and openraft would ask for them forever unless this stream ends.
         if req.entries.is_empty() && req.prev_log_id < self.net.leases.peers.me.store.log().purged()
         {
-            return Some(Err(io::Error::other("entries purged")));
+            return Err(io::Error::other("entries purged"));
         }
         let own = self.own_entries(&req);
         let (at, bytes) = (Instant::now(), payload_bytes(&req, &own));
@@ -301,14 +287,10 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
             true => PeerMsg::Append(req.into()),
             false => PeerMsg::AppendOwn(req.into(), own),
         });
-        let answer = match timeout(APPEND_TIMEOUT, request).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(e)) => return Some(Err(e)),
-            Err(_) => return Some(Err(io::ErrorKind::TimedOut.into())),
-        };
+        let answer = timeout(APPEND_TIMEOUT, request).await??;
         self.bytes += bytes;
         self.inflight.push_back(InFlight { at, bytes, answer });
-        Some(Ok(()))
+        Ok(())
     }
 
     /// The positions in `req` of the entries whose payloads the follower has proposed and still
@@ -319,9 +301,8 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         }
         let is_own = |entry: &Entry| match &entry.payload {
             EntryPayload::Normal(cmd) if cmd.payload.len >= OWN_MIN => {
-                let session = cmd.origin.map(|origin| origin.session);
-                session
-                    .is_some_and(|session| self.activity.has_payload(session, entry.log_id.index))
+                let (origin, index) = (cmd.origin, entry.log_id.index);
+                origin.is_some_and(|origin| self.activity.has_payload(origin.session, index))
             }
             _ => false,
         };
@@ -330,22 +311,19 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     }
 
     /// Handles the reply to the oldest append in flight.  Anything but success ends the pipeline.
-    async fn handle_reply(
-        &mut self,
-        (sent, rep): (Instant, io::Result<PeerMsg>),
-    ) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
+    async fn handle_reply(&mut self, (sent, rep): (Instant, io::Result<PeerMsg>)) -> AppendResult {
         let rep = match rep {
             Ok(PeerMsg::AppendRep(rep)) => StreamAppendResult::from(rep),
             Ok(PeerMsg::Refused) => {
                 // It may lack an omitted payload, so send all present entries whole from now on.
-                let last = self.net.leases.peers.me.store.log().last();
-                self.activity.note_refusal(last.map_or(0, |id| id.index));
+                let last = self.net.leases.peers.own_last_index();
+                self.activity.note_refusal(last);
                 self.inflight.pop_front();
                 self.drain().await;
-                return Err(self.fail(io::Error::other("refused")));
+                return Err(lost(io::Error::other("refused")));
             }
-            Ok(_) => return Err(self.fail(unexpected())),
-            Err(e) => return Err(self.fail(e)),
+            Ok(_) => return Err(unexpected()),
+            Err(e) => return Err(lost(e)),
         };
         self.bytes -= self.inflight.pop_front().map_or(0, |sent| sent.bytes);
         self.net.note_ack(self.term, sent, &rep);
@@ -372,9 +350,8 @@ async fn oldest_reply(inflight: &mut VecDeque<InFlight>) -> (Instant, io::Result
         return std::future::pending().await;
     };
     let at = sent.at;
-    timeout(APPEND_TIMEOUT, sent)
-        .await
-        .unwrap_or_else(|_| (at, Err(io::ErrorKind::TimedOut.into())))
+    let reply = timeout(APPEND_TIMEOUT, sent).await;
+    reply.unwrap_or_else(|_| (at, Err(io::ErrorKind::TimedOut.into())))
 }
 
 /// Waits until the delayed commit index in `held` must be sent: its delay is over, or the follower
@@ -388,10 +365,7 @@ async fn held_is_due(held: &Option<(Append, Instant)>, activity: &Activity) {
 }
 
 async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
-    match input {
-        Some(input) => input.next().await,
-        None => None,
-    }
+    input.as_mut()?.next().await
 }
 
 fn commit_index(req: &Append) -> u64 {
@@ -417,12 +391,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         self.leases.raise_acked_index(commit_index(&rpc));
-        match self
-            .call(PeerMsg::Append(rpc.into()), APPEND_TIMEOUT)
-            .await?
-        {
+        let msg = PeerMsg::Append(rpc.into());
+        match self.call(msg, APPEND_TIMEOUT).await? {
             PeerMsg::AppendRep(rep) => Ok(StreamAppendResult::from(rep).into()),
-            _ => Err(lost(unexpected())),
+            _ => Err(unexpected()),
         }
     }
 
@@ -450,35 +422,28 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 let answer = self.heartbeat(rpc).await?;
                 return Ok(stream::iter([Ok(answer)]).boxed());
             }
-            let link = self
-                .leases
-                .peers
-                .entries(self.target)
-                .map_err(unreachable)?;
+            let peers = &self.leases.peers;
+            let link = peers.entries(self.target).map_err(unreachable)?;
             // An error now would cost another RETRY, however soon the link is back.
             let _ = timeout(RETRY, link.wait_up()).await;
             link.check().map_err(unreachable)?;
-            let activity = self.leases.peers.activity(self.target);
             let appends = Pipeline {
+                activity: peers.activity(self.target),
                 net: self,
                 link,
                 term: 0,
                 input: Some(input),
                 held: None,
-                activity,
                 inflight: VecDeque::new(),
                 bytes: 0,
             };
             let results = stream::unfold(Some(appends), |appends| async {
                 let mut appends = appends?;
-                match appends.next().await {
-                    Some(Ok(Ok(log_id))) => Some((Ok(Ok(log_id)), Some(appends))),
-                    Some(failed) => Some((failed, None)),
-                    None => None,
-                }
+                let result = appends.next().await?;
+                let goes_on = matches!(result, Ok(Ok(_)));
+                Some((result, goes_on.then_some(appends)))
             });
-            let results: AppendResults<'s> = Box::pin(results);
-            Ok(results)
+            Ok(results.boxed())
         })
     }
 
@@ -486,32 +451,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
         Some(Backoff::new(std::iter::repeat(RETRY)))
     }
 
-    async fn vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        match self
-            .call(PeerMsg::Vote(rpc.into()), option.soft_ttl())
-            .await?
-        {
-            PeerMsg::VoteRep(rep) => self.check_vote(rep),
-            _ => Err(lost(unexpected())),
-        }
+    async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> VoteResult {
+        self.request_vote(PeerMsg::Vote(rpc.into()), option).await
     }
 
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        match self
-            .call(PeerMsg::PreVote(rpc.into()), option.soft_ttl())
-            .await?
-        {
-            PeerMsg::VoteRep(rep) => self.check_vote(rep),
-            _ => Err(lost(unexpected())),
-        }
+    async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> VoteResult {
+        self.request_vote(PeerMsg::PreVote(rpc.into()), option)
+            .await
     }
 
     /// Sends no snapshot, but tells the follower that the entries it lacks are purged, and fails.
@@ -524,18 +470,15 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let peers = &self.leases.peers;
         let begins = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         // A rolled-back follower lacks entries that it has reported as applied.
-        let last = self
-            .leases
-            .peers
-            .view(self.target)
-            .map_or(0, |p| p.last_index);
-        if self.leases.peers.applied(self.target).min(last) >= begins {
+        let last = peers.view(self.target).map_or(0, |p| p.last_index);
+        if peers.applied(self.target).min(last) >= begins {
             return Ok(SnapshotResponse::new(vote));
         }
-        self.leases.peers.mark_needs_resync(self.target);
-        if let Ok(link) = self.leases.peers.control(self.target) {
+        peers.mark_needs_resync(self.target);
+        if let Ok(link) = self.control() {
             let (from, first) = (vote.into(), begins + 1);
             let _ = link.send(PeerMsg::LogGone { from, first }).await;
         }
@@ -550,7 +493,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         match self.call(req.into(), option.soft_ttl()).await? {
             PeerMsg::TransferLeaderRep(true) => Ok(Ok(())),
-            _ => Err(lost(unexpected())),
+            _ => Err(unexpected()),
         }
     }
 }

@@ -102,6 +102,24 @@ pub struct ProposeOptions {
     pub awaited: bool,
 }
 
+impl ProposeOptions {
+    /// For an operation of raftd itself that is sent at once, and abandoned after `limit`.
+    pub fn awaited(limit: Duration) -> ProposeOptions {
+        ProposeOptions {
+            deadline: Instant::now() + limit,
+            client: None,
+            awaited: true,
+        }
+    }
+
+    /// For an operation of raftd itself that may wait for a batch.
+    pub fn batched(limit: Duration) -> ProposeOptions {
+        let mut options = ProposeOptions::awaited(limit);
+        options.awaited = false;
+        options
+    }
+}
+
 struct BatchDelay {
     time: Duration,
     ops: usize,
@@ -300,11 +318,8 @@ impl Proposer {
         let mut resolved = self.resolved.subscribe();
         let wait = resolved.wait_for(|(seq, _)| *seq >= last);
         let waited = timeout_at(deadline, wait).await;
-        match waited.map(|resolved| resolved.map(|resolved| resolved.1)) {
-            Ok(Ok(index)) => Ok(index),
-            Ok(Err(_)) => Err(FsError::Io),
-            Err(_) => Err(FsError::TimedOut),
-        }
+        let waited = waited.map_err(|_| FsError::TimedOut)?;
+        waited.map(|resolved| resolved.1).map_err(|_| FsError::Io)
     }
 
     /// Rebuilds the payload of a log entry that this node has proposed, so that the leader need not
@@ -345,11 +360,7 @@ impl Proposer {
     /// Proposes an operation without payload or client, and waits until this node has applied it.
     pub async fn commit(&self, op: Op, limit: Duration) -> Outcome {
         let permit = self.acquire(0).await;
-        let options = ProposeOptions {
-            deadline: Instant::now() + limit,
-            client: None,
-            awaited: true,
-        };
+        let options = ProposeOptions::awaited(limit);
         let (tx, rx) = oneshot::channel();
         let done = Box::new(move |_, outcome| {
             let _ = tx.send(outcome);
@@ -518,10 +529,7 @@ impl Proposer {
                     p.speculative.is_none(),
                     "acknowledged operations never expire"
                 );
-                p.op = Op::Nop;
-                p.payload = Payload::none();
-                p.permit = None;
-                expired.extend(p.done.take());
+                expired.extend(p.abandon());
             }
         }
         for done in expired {
@@ -538,9 +546,7 @@ impl Proposer {
                 self.window.lock().rewind();
                 Route::None
             }
-            (Some(to), Route::Local { term }) if to == me && term == new_term => {
-                Route::Local { term }
-            }
+            (Some(to), route @ Route::Local { term }) if to == me && term == new_term => route,
             (Some(leader), route @ Route::Remote { term, to, .. })
                 if to == leader && term == new_term && !route.has_losses() =>
             {

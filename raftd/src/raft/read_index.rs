@@ -62,13 +62,13 @@ pub struct ReadIndex {
 impl ReadIndex {
     /// Starts the task that sends the ReadIndex requests.
     pub fn start(raft: Raft, leases: Arc<Leases>, applied: watch::Receiver<u64>) -> ReadIndex {
-        let (queue, waiters) = mpsc::unbounded_channel();
-        spawn(request_loop(raft.clone(), leases.clone(), waiters));
+        let (waiters, queue) = mpsc::unbounded_channel();
+        spawn(request_loop(raft.clone(), leases.clone(), queue));
         ReadIndex {
             raft,
             leases,
             applied,
-            waiters: queue,
+            waiters,
         }
     }
 
@@ -95,8 +95,8 @@ impl ReadIndex {
 
     /// Read barrier: waits until this node has applied all that any node acknowledged before now.
     pub async fn wait(&self, deadline: Instant) -> Result<(), FsError> {
-        self.wait_applied(self.index(deadline).await?, deadline)
-            .await
+        let index = self.index(deadline).await?;
+        self.wait_applied(index, deadline).await
     }
 
     /// Obtains Raft's read index, the index that a linearizable read must wait for, without waiting
@@ -120,24 +120,17 @@ impl ReadIndex {
         let mut applied = self.applied.clone();
         let wait = applied.wait_for(|&at| at >= index);
         let waited = timeout_at(deadline, wait).await;
-        match waited.map(|got| got.is_ok()) {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(FsError::Io),
-            Err(_) => Err(FsError::TimedOut),
-        }
+        let waited = waited.map_err(|_| FsError::TimedOut)?;
+        waited.map(drop).map_err(|_| FsError::Io)
     }
 
     /// Has the request task obtain a read index.  Fails with NoQuorum at the deadline.
     async fn request(&self, deadline: Instant) -> Result<u64, FsError> {
         let (tx, rx) = oneshot::channel();
-        if self.waiters.send(tx).is_err() {
-            return Err(FsError::Io);
-        }
-        match timeout_at(deadline, rx).await {
-            Ok(Ok(index)) => Ok(index),
-            Ok(Err(_)) => Err(FsError::Io),
-            Err(_) => Err(FsError::NoQuorum),
-        }
+        self.waiters.send(tx).map_err(|_| FsError::Io)?;
+        let index = timeout_at(deadline, rx).await;
+        let index = index.map_err(|_| FsError::NoQuorum)?;
+        index.map_err(|_| FsError::Io)
     }
 }
 
@@ -149,9 +142,7 @@ async fn request_loop(
 ) {
     while let Some(first) = waiters.recv().await {
         let mut all = vec![first];
-        while let Ok(more) = waiters.try_recv() {
-            all.push(more);
-        }
+        all.extend(std::iter::from_fn(|| waiters.try_recv().ok()));
         let index = loop {
             all.retain(|w| !w.is_closed());
             if all.is_empty() {
@@ -233,11 +224,8 @@ fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(Lease
     let view = leases.peers.view(node).filter(|view| view.up);
     let is_near = view.and_then(|view| view.round_trip).is_some_and(is_near);
     let may_grant = is_safe && is_near && !leases.began_transfer(term);
-    may_grant.then(|| {
-        leases
-            .granted
-            .grant(leases.peers.me.store.meta(), node, term, log)
-    })?
+    let meta = leases.peers.me.store.meta();
+    may_grant.then(|| leases.granted.grant(meta, node, term, log))?
 }
 
 /// On the leader, the index that a linearizable read which starts now has to wait for.  Answers at

@@ -97,14 +97,11 @@ impl GrantedLeases {
             return None;
         }
         table.last += 1;
-        let id = LeaseId {
-            term,
-            number: table.last,
-        };
+        let number = table.last;
+        let id = LeaseId { term, number };
         let is_replaced = |old: &Grant| old.node == node && old.except.covers(&except);
-        table
-            .leases
-            .retain(|old| old.until > now && !is_replaced(old));
+        let is_kept = |old: &Grant| old.until > now && !is_replaced(old);
+        table.leases.retain(is_kept);
         table.leases.push(Grant {
             node,
             id,
@@ -141,10 +138,8 @@ impl GrantedLeases {
             }
             join_all(leases.iter().map(|lease| lease.revoke(peers))).await;
             let has_ended = |id| leases.iter().any(|lease| lease.id == id);
-            self.table
-                .lock()
-                .leases
-                .retain(|lease| !has_ended(lease.id));
+            let mut table = self.table.lock();
+            table.leases.retain(|lease| !has_ended(lease.id));
         }
     }
 
@@ -169,9 +164,8 @@ impl Grant {
     async fn revoke(&self, peers: &Peers) {
         let confirmed = async {
             let link = peers.control(self.node).ok()?;
-            link.call(PeerMsg::RevokeReadLease(self.id), LENGTH)
-                .await
-                .ok()
+            let msg = PeerMsg::RevokeReadLease(self.id);
+            link.call(msg, LENGTH).await.ok()
         };
         // Without a confirmation, wait until the lease has expired.
         if !matches!(timeout_at(self.until, confirmed).await, Ok(Some(_))) {
@@ -270,11 +264,7 @@ mod tests {
         held.accept(id(2, 1), 9, busy.clone(), now());
         assert_eq!(held.check(&read), Some(9));
         held.revoke(id(1, 3));
-        assert_eq!(
-            held.check(&read),
-            Some(9),
-            "revocation from an earlier term"
-        );
+        assert_eq!(held.check(&read), Some(9), "of an earlier term");
         held.accept(id(2, 2), 9, busy.clone(), now() - LENGTH);
         assert_eq!(held.check(&read), None, "expired on arrival");
         assert!(!held.is_read_heavy());

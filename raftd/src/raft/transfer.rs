@@ -120,19 +120,12 @@ pub async fn request_transfer(consensus: &Consensus, to: Option<NodeId>) -> bool
         }
         if leader == peers.me.node {
             transfer_leadership(consensus, Target::Healthy(to)).await;
-        } else {
-            ask_leader(peers, leader, to).await;
+        } else if let Ok(link) = peers.control(leader) {
+            // The next round observes the outcome.
+            let msg = PeerMsg::RequestTransfer(to);
+            let _ = link.call(msg, CATCH_UP + TRANSFER_TIMEOUT).await;
         }
         sleep(POLL).await;
     }
     false
-}
-
-/// Asks a remote leader for a transfer.  The caller observes the outcome itself.
-async fn ask_leader(peers: &Peers, leader: NodeId, to: Option<NodeId>) {
-    if let Ok(link) = peers.control(leader) {
-        let _ = link
-            .call(PeerMsg::RequestTransfer(to), CATCH_UP + TRANSFER_TIMEOUT)
-            .await;
-    }
 }

@@ -40,15 +40,13 @@ pub fn unknown_voters(raft: &Raft, peers: &Peers) -> Vec<NodeId> {
     if known_peers.is_replaced(peers.me.node) {
         return Vec::new();
     }
-    let is_unknown = |id| {
-        peers.is_configured(id)
+    let is_unknown = |&id: &NodeId| {
+        id != peers.me.node
+            && peers.is_configured(id)
             && known_peers.store_of(id).is_none()
             && !known_peers.is_replaced(id)
     };
-    let voters = m.membership_config.voter_ids();
-    voters
-        .filter(|id| *id != peers.me.node && is_unknown(*id))
-        .collect()
+    m.membership_config.voter_ids().filter(is_unknown).collect()
 }
 
 /// Whether a running voter has yet to tell this node, after its start, how much of the log it once

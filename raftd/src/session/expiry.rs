@@ -145,9 +145,8 @@ impl Renewals {
     fn expires_locks(&mut self, session: &SessionRecord, since: Duration, now: Duration) -> bool {
         let node = session.node;
         let contact = self.last_contact.get(&node).copied().unwrap_or_default();
-        if now.saturating_sub(contact.max(since))
-            <= session.lease.saturating_add(SLACK.max(session.lease / 10))
-        {
+        let limit = session.lease.saturating_add(SLACK.max(session.lease / 10));
+        if now.saturating_sub(contact.max(since)) <= limit {
             return false;
         }
         let started_at = self.expiring.get(&node);
@@ -211,11 +210,8 @@ pub async fn expire(raft: Raft, leases: Arc<Leases>, liveness: Arc<Liveness>) {
         for (node, session) in expired_locks(&raft, peers, &liveness) {
             // Revoke the delegation first: writes made under the locks must not commit after
             // another node has acquired them.
-            let ops = [
-                Op::ReleaseDelegation { session },
-                Op::ExpireLocks { session },
-            ];
-            if submit_ops(&raft, &leases, ops).await {
+            let release = Op::ReleaseDelegation { session };
+            if submit_ops(&raft, &leases, [release, Op::ExpireLocks { session }]).await {
                 log_warnx!("node {node}: unresponsive: releasing its locks");
             }
         }
@@ -331,9 +327,8 @@ fn dead_sessions(
     let Some((_, since)) = table.leads else {
         return Vec::new();
     };
-    table
-        .evicting
-        .retain(|id, _| active.iter().any(|(session, _)| session == id));
+    let is_active = |id: &SessionId| active.iter().any(|(session, _)| session == id);
+    table.evicting.retain(|id, _| is_active(id));
     let now = now();
     let grace_cutoff = now.saturating_sub(CONTACT_GRACE.min(dead_after));
     let mut dead = Vec::new();
@@ -379,6 +374,14 @@ mod tests {
         }
     }
 
+    fn delegation_of(scope: InodeSet) -> Delegation {
+        Delegation {
+            session: SessionId(7),
+            since: 8,
+            scope,
+        }
+    }
+
     #[test]
     fn each_session_has_its_own_lease_length() {
         let [short, long, ever] = [5 * S, 100 * S, Duration::MAX];
@@ -397,11 +400,7 @@ mod tests {
     fn a_global_delegation_is_revoked_only_if_wanted() {
         let (liveness, node) = (Liveness::default(), NodeId(2));
         liveness.table.lock().last_contact.insert(node, 100 * S);
-        let delegation = Delegation {
-            session: SessionId(7),
-            since: 8,
-            scope: InodeSet::all(),
-        };
+        let delegation = delegation_of(InodeSet::all());
         let revokes = |at| liveness.table.lock().revokes(&delegation, node, S, at * S);
         liveness.table.lock().wanted.insert(NodeId(3), 101 * S);
         assert!(!revokes(999));
@@ -415,11 +414,7 @@ mod tests {
 
     #[test]
     fn a_partial_delegation_is_revoked_even_if_unwanted() {
-        let delegation = Delegation {
-            session: SessionId(7),
-            since: 8,
-            scope: InodeSet::default(),
-        };
+        let delegation = delegation_of(InodeSet::default());
         let mut table = Renewals::default();
         assert!(!table.revokes(&delegation, NodeId(2), S, 31 * S));
         assert!(table.revokes(&delegation, NodeId(2), S, 32 * S));
@@ -469,15 +464,9 @@ mod tests {
         let ten = &session(node, 10 * S);
         let mut table = Renewals::default();
         let since = table.begin_check(1, 100 * S);
-        assert!(
-            !table.expires_locks(ten, since, 111 * S),
-            "a full lease first"
-        );
+        assert!(!table.expires_locks(ten, since, 111 * S), "a full lease");
         assert!(table.expires_locks(ten, since, 112 * S));
-        assert!(
-            !table.expires_locks(ten, since, 113 * S),
-            "already proposed"
-        );
+        assert!(!table.expires_locks(ten, since, 113 * S), "under way");
         assert!(table.expires_locks(ten, since, 118 * S), "proposed again");
         table.last_contact.insert(node, 118 * S);
         assert!(!table.expires_locks(ten, since, 129 * S));

@@ -27,12 +27,12 @@
 //! follows the request in the log.
 
 use super::lease::Lease;
-use crate::env::clock::{tick, Instant};
+use crate::env::clock::tick;
 use crate::env::task::spawn;
 use crate::fs::lock::{self, LockOwner};
 use crate::fs::op::{LockRequest, Op};
 use crate::fs::{Change, Outcome, Reply};
-use crate::raft::proposer::{ProposeOptions, Proposer, NO_DEADLINE};
+use crate::raft::proposer::{Done, Permit, ProposeOptions, Proposer, NO_DEADLINE};
 use crate::store::read_error::fs_error;
 use crate::store::Store;
 use crate::util::Mutex;
@@ -78,8 +78,8 @@ struct LockTable {
     tickets: HashMap<u64, u64>,
     /// Incremented each time that locks are lost.
     losses: u64,
-    /// The client, inode and owner of each lost lock whose client has not acknowledged the loss.
-    unacked: HashSet<(u64, InodeNo, u64)>,
+    /// The inode, client and owner of each lost lock whose client has not acknowledged the loss.
+    unacked: HashSet<(InodeNo, u64, u64)>,
     /// Locks were lost, and ResetLocks is yet to be proposed.
     lost: bool,
     /// The number of pending ResetLocks.  No lock is requested meanwhile: they could release it.
@@ -106,14 +106,11 @@ impl Locks {
     }
 
     /// Registers a user of file locks (a mount, or dfsctl lock), and returns its ID, unique in this
-    /// process.  `lost` is called for each of its locks that is lost with the lease.
-    pub fn register(&self, lost: OnLoss) -> u64 {
+    /// process.  `on_loss` is called for each of its locks that is lost with the lease.
+    pub fn register(&self, on_loss: OnLoss) -> u64 {
         let mount = self.mounts.fetch_add(1, Ordering::Relaxed);
         let used = AtomicBool::new(false);
-        let entry = Arc::new(Locker {
-            on_loss: lost,
-            used,
-        });
+        let entry = Arc::new(Locker { on_loss, used });
         self.table.lock().mounts.insert(mount, entry);
         mount
     }
@@ -124,10 +121,10 @@ impl Locks {
         let (left, dropped) = {
             let mut table = self.table.lock();
             let left = table.mounts.remove(&mount);
-            table.unacked.retain(|(of, ..)| *of != mount);
-            (left, table.drain(|asked| asked.mount == mount))
+            table.unacked.retain(|(_, of, _)| *of != mount);
+            (left, table.drain(|waiter| waiter.mount == mount))
         };
-        fail_all(dropped, FsError::Io);
+        fail_all(dropped);
         self.reset();
         if left.is_some_and(|mount| mount.used.load(Ordering::Relaxed)) {
             let locks = self.clone();
@@ -138,10 +135,14 @@ impl Locks {
         }
     }
 
-    async fn propose(&self, op: Op, done: crate::raft::proposer::Done) {
+    async fn propose(&self, op: Op, done: Done) {
         let permit = self.proposer.acquire(0).await;
-        self.proposer
-            .propose(op, Bytes::new(), options(), permit, done);
+        self.queue(op, permit, done);
+    }
+
+    fn queue(&self, op: Op, permit: Permit, done: Done) {
+        let (proposer, options) = (&self.proposer, ProposeOptions::awaited(NO_DEADLINE));
+        proposer.propose(op, Bytes::new(), options, permit, done);
     }
 
     /// Proposes a file lock for client `mount`, whose ID for the request is `req`.  With `wait`, a
@@ -171,15 +172,13 @@ impl Locks {
         entry.used.store(true, Ordering::Relaxed);
         table.last += 1;
         let id = table.last;
-        table.requests.insert(
-            id,
-            LockWaiter {
-                mount,
-                req,
-                cancelled: false,
-                done,
-            },
-        );
+        let waiter = LockWaiter {
+            mount,
+            req,
+            cancelled: false,
+            done,
+        };
+        table.requests.insert(id, waiter);
         let locks = self.clone();
         let resolved = move |index, outcome| locks.resolved(id, index, outcome);
         let op = Op::Lock {
@@ -189,8 +188,7 @@ impl Locks {
             wait,
         };
         // Propose under the table lock, so that a later reset or unregistration follows in the log.
-        self.proposer
-            .propose(op, Bytes::new(), options(), permit, Box::new(resolved));
+        self.queue(op, permit, Box::new(resolved));
     }
 
     /// Proposes to unlock `range` for `owner`.  `done` gets the log index and the result.
@@ -250,25 +248,18 @@ impl Locks {
     /// Marks request `req` of client `mount` as cancelled if it is blocked on a lock, and returns
     /// its ticket in the wait queue for `cancel_at`; only once, since one proposal suffices.
     pub fn mark_cancelled(&self, mount: u64, req: ReqId) -> Option<u64> {
-        let mut table = self.table.lock();
-        let LockTable {
-            tickets, requests, ..
-        } = &mut *table;
+        let table = &mut *self.table.lock();
         let is = |a: &LockWaiter| (a.mount, a.req, a.cancelled) == (mount, req, false);
-        let mut tickets = tickets.iter();
-        let (ticket, id) = tickets.find(|(_, id)| requests.get(id).is_some_and(is))?;
-        requests.get_mut(id)?.cancelled = true;
+        let mut tickets = table.tickets.iter();
+        let (ticket, id) = tickets.find(|(_, id)| table.requests.get(id).is_some_and(is))?;
+        table.requests.get_mut(id)?.cancelled = true;
         Some(*ticket)
     }
 
     /// Proposes to cancel the blocked lock request `ticket` on `ino`, and waits for the result.
     pub async fn cancel_at(&self, ino: InodeNo, ticket: u64) -> Result<(), FsError> {
-        let (tx, rx) = tokio::sync::oneshot::channel();
-        let done = Box::new(move |_, outcome: Outcome| {
-            let _ = tx.send(outcome.map(drop));
-        });
-        self.propose(Op::CancelLock { ino, ticket }, done).await;
-        rx.await.unwrap_or(Err(FsError::Io))
+        let op = Op::CancelLock { ino, ticket };
+        self.proposer.commit(op, NO_DEADLINE).await.map(drop)
     }
 
     /// Completes lock request `id` with its result, applied at `index`.  If it must wait for
@@ -290,9 +281,9 @@ impl Locks {
     /// Calls the callback of lock request `id`.  If that has already been failed (client gone, or
     /// lease expired), a lock granted now is released by an entry that follows in the log.
     fn finish(&self, id: u64, index: u64, result: Result<u64, FsError>) {
-        let asked = self.table.lock().requests.remove(&id);
-        if let Some(asked) = asked {
-            (asked.done)(index, result);
+        let waiter = self.table.lock().requests.remove(&id);
+        if let Some(waiter) = waiter {
+            (waiter.done)(index, result);
         }
     }
 
@@ -319,15 +310,14 @@ impl Locks {
 
     /// The task that reports all locks as lost when the lease expires.
     pub async fn watch(self: Arc<Self>) {
-        let mut over = true;
+        let mut was_valid = false;
         loop {
             tick(TICK).await;
-            if self.lease.is_valid() {
-                over = false;
-            } else if !over {
-                over = true;
+            let is_valid = self.lease.is_valid();
+            if was_valid && !is_valid {
                 self.lease_expired();
             }
+            was_valid = is_valid;
         }
     }
 
@@ -356,18 +346,15 @@ impl Locks {
             }
             table.losses += 1;
             table.lost = true;
-            let all = held
-                .iter()
-                .map(|(ino, mount, owner)| (*mount, *ino, *owner));
-            table.unacked.extend(all);
+            table.unacked.extend(&held);
             (dropped, table.mounts.clone())
         };
         log_warnx!("lock lease: expired: {} locks lost", held.len());
-        fail_all(dropped, FsError::Io);
+        fail_all(dropped);
         for (ino, mount, owner) in held {
             let notified = mounts.get(&mount).is_some_and(|m| (m.on_loss)(ino, owner));
             if !notified {
-                self.table.lock().unacked.remove(&(mount, ino, owner));
+                self.table.lock().unacked.remove(&(ino, mount, owner));
             }
         }
         self.reset();
@@ -376,7 +363,7 @@ impl Locks {
     /// Records a client's acknowledgement of a lost lock: all that it wrote under the lock is now
     /// in the log, where writes that came too late were refused.
     pub fn loss_acked(self: &Arc<Self>, mount: u64, ino: InodeNo, owner: u64) {
-        self.table.lock().unacked.remove(&(mount, ino, owner));
+        self.table.lock().unacked.remove(&(ino, mount, owner));
         self.reset();
     }
 
@@ -403,27 +390,15 @@ impl Locks {
 
 impl LockTable {
     fn drain(&mut self, which: impl Fn(&LockWaiter) -> bool) -> Vec<LockWaiter> {
-        let gone: Vec<LockWaiter> = self
-            .requests
-            .extract_if(|_, a| which(a))
-            .map(|(_, a)| a)
-            .collect();
-        let requests = &self.requests;
-        self.tickets.retain(|_, id| requests.contains_key(id));
+        let gone = self.requests.extract_if(|_, waiter| which(waiter));
+        let gone = gone.map(|(_, waiter)| waiter).collect();
+        self.tickets.retain(|_, id| self.requests.contains_key(id));
         gone
     }
 }
 
-fn fail_all(all: Vec<LockWaiter>, error: FsError) {
-    for asked in all {
-        (asked.done)(0, Err(error));
-    }
-}
-
-fn options() -> ProposeOptions {
-    ProposeOptions {
-        deadline: Instant::now() + NO_DEADLINE,
-        client: None,
-        awaited: true,
+fn fail_all(all: Vec<LockWaiter>) {
+    for waiter in all {
+        (waiter.done)(0, Err(FsError::Io));
     }
 }

@@ -22,9 +22,8 @@ use crate::env::clock::boottime;
 use crate::fs::batch;
 use crate::fs::op::Op;
 use crate::store::log_store::LogStore;
-use crate::store::types;
-use crate::store::types::EntryPayload;
-use crate::util::{Mutex, MutexGuard};
+use crate::store::types::{EntryPayload, LogId};
+use crate::util::Mutex;
 use common::fs::InodeNo;
 use futures_util::TryStreamExt;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
@@ -32,24 +31,20 @@ use std::collections::HashSet;
 use std::io;
 use std::time::Duration;
 
+/// The boot time at which the last successful read barrier started.
 #[derive(Default)]
 pub struct Staleness(Mutex<Option<Duration>>);
 
 impl Staleness {
-    /// The boot time at which the last successful read barrier started.
-    fn asked(&self) -> MutexGuard<'_, Option<Duration>> {
-        self.0.lock()
-    }
-
     /// Records that this node has all that any node had acknowledged before boot time `asked`.
     pub fn passed(&self, asked: Duration) {
-        let mut last = self.asked();
+        let mut last = self.0.lock();
         *last = (*last).max(Some(asked));
     }
 
     /// The time since the start of the last successful read barrier; None before the first.
     pub fn get(&self) -> Option<Duration> {
-        let asked = (*self.asked())?;
+        let asked = (*self.0.lock())?;
         Some(boottime().ok()?.saturating_sub(asked))
     }
 
@@ -63,7 +58,7 @@ impl Staleness {
 /// index.  Until a quorum answers, their state is uncertain: such an entry may have been
 /// acknowledged, even by this node, or may never commit.
 pub async fn uncertain_inodes(log: &LogStore) -> io::Result<HashSet<InodeNo>> {
-    let next = |id: &types::LogId| id.index + 1;
+    let next = |id: &LogId| id.index + 1;
     let recovered = log.recovered();
     let from = recovered.committed.as_ref().map_or(0, next);
     let to = recovered.last.as_ref().map_or(0, next);

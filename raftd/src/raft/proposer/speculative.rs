@@ -22,7 +22,6 @@ use crate::env::clock::{timeout_at, Instant};
 use crate::fs::batch;
 use crate::fs::inode_set::InodeSet;
 use crate::fs::op::{Command, Op};
-use crate::fs::payload::Payload;
 use crate::util::MutexGuard;
 use common::fatalx;
 use common::fs::{SessionId, Time};
@@ -87,11 +86,8 @@ impl Proposer {
             Ok(items) => Op::Batch { delegation, items },
             Err(e) => fatalx!("speculative operation: {e}"),
         };
-        let options = ProposeOptions {
-            deadline: Instant::now() + NO_DEADLINE,
-            client: Some(client),
-            awaited: false,
-        };
+        let mut options = ProposeOptions::batched(NO_DEADLINE);
+        options.client = Some(client);
         self.queue(op, cmd.payload, options, permit, done, Some(number));
     }
 
@@ -110,10 +106,8 @@ impl Proposer {
     /// Whether operation `seq` of `session` is this node's oldest pending one, and is speculative.
     pub fn is_oldest_speculative(&self, session: SessionId, seq: u64) -> bool {
         let window = self.window.lock();
-        let is_speculative = window
-            .pending
-            .front()
-            .is_some_and(|p| p.speculative.is_some());
+        let oldest = window.pending.front();
+        let is_speculative = oldest.is_some_and(|p| p.speculative.is_some());
         is_speculative && window.session == Some(session) && window.first == seq
     }
 
@@ -133,8 +127,7 @@ impl Proposer {
             } else if !p.op.is_mutation() || !depends(&p.op, &lost) {
                 continue;
             }
-            (p.op, p.payload, p.permit) = (Op::Nop, Payload::none(), None);
-            taken.extend(p.done.take());
+            taken.extend(p.abandon());
         }
         window.sent = window.first - 1;
         window.rewinds += 1;

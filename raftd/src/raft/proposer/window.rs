@@ -249,6 +249,12 @@ impl Window {
 }
 
 impl Pending {
+    /// Turns the operation into a Nop, which keeps its sequence number, and returns its callback.
+    pub fn abandon(&mut self) -> Option<Done> {
+        (self.op, self.payload, self.permit) = (Op::Nop, Payload::none(), None);
+        self.done.take()
+    }
+
     /// Whether both can share a log entry: speculative, under one delegation and for one client.
     fn can_join(&self, other: &Pending) -> bool {
         match (&self.op, &other.op) {

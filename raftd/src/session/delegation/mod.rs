@@ -259,11 +259,8 @@ impl Delegations {
     /// Proposes the grant or release of a delegation, without a deadline.  A release skips the
     /// batching delay, because another node may be waiting for it.
     fn propose(&self, op: Op, permit: Permit, done: Done) {
-        let options = ProposeOptions {
-            deadline: Instant::now() + NO_DEADLINE,
-            client: None,
-            awaited: matches!(op, Op::ReleaseDelegation { .. }),
-        };
+        let mut options = ProposeOptions::batched(NO_DEADLINE);
+        options.awaited = matches!(op, Op::ReleaseDelegation { .. });
         self.proposer
             .propose(op, Bytes::new(), options, permit, done);
     }

@@ -248,12 +248,8 @@ impl Delegations {
             let mut delegations = self.of_others();
             delegations.retain(|(_, delegation)| sessions.contains(&delegation.session));
             let recalls = async {
-                join_all(
-                    delegations
-                        .iter()
-                        .map(|(node, d)| self.recall_until_ended(*node, d)),
-                )
-                .await;
+                let held = delegations.iter();
+                join_all(held.map(|(node, d)| self.recall_until_ended(*node, d))).await;
                 std::future::pending().await
             };
             tokio::select! {
@@ -267,9 +263,8 @@ impl Delegations {
     async fn recall_until_ended(&self, node: NodeId, delegation: &Delegation) {
         while self.is_still_held(delegation) {
             let deadline = Instant::now() + RECALL_TIMEOUT;
-            let _ = self
-                .recall(node, delegation, RecallKind::Return, deadline)
-                .await;
+            let recall = self.recall(node, delegation, RecallKind::Return, deadline);
+            let _ = recall.await;
             sleep(RETRY).await;
         }
     }
