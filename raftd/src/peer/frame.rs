@@ -26,6 +26,7 @@
 
 use super::tls::TlsStream;
 use super::wire::{Body, Entry, PeerMsg, RequestId};
+use crate::env::clock::timeout;
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
 use crate::fs::payload::{Location, Payload};
@@ -35,6 +36,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use common::fs::NodeId;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::io::{split, AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 const HEADER_LEN: usize = 12;
@@ -162,9 +164,28 @@ impl FrameReader {
         }
     }
 
-    /// Reads more bytes into the buffer, for `parse`.  Returns false at the end of the connection,
-    /// or an error if it ends within a frame.
-    pub async fn receive(&mut self) -> io::Result<bool> {
+    /// Reads the next message like `read`, but fails if a gap between bytes exceeds `silence`.
+    /// Calls `on_partial` whenever it has to wait for the rest of a frame.
+    pub async fn read_within(
+        &mut self,
+        silence: Duration,
+        on_partial: impl Fn(),
+    ) -> io::Result<Option<(RequestId, PeerMsg)>> {
+        loop {
+            if let Some(frame) = self.parse()? {
+                return Ok(Some(frame));
+            }
+            if !self.buf.is_empty() {
+                on_partial();
+            }
+            if !timeout(silence, self.receive()).await?? {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Reads more bytes; false at the end of the connection, or an error if that is within a frame.
+    async fn receive(&mut self) -> io::Result<bool> {
         let read = match self.half.read_buf(&mut self.buf).await {
             // Peers send no TLS close_notify.  The framing detects truncation.
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => 0,
@@ -178,14 +199,9 @@ impl FrameReader {
         }
     }
 
-    /// Whether a part of a frame has been received and the rest has not.
-    pub fn is_in_frame(&self) -> bool {
-        !self.buf.is_empty()
-    }
-
     /// Takes the next frame (header, encoded message, raw payloads) from the buffer; None if it is
     /// incomplete.  A caller that is not a member has a lower `head_max`, and may send no payloads.
-    pub fn parse(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
+    fn parse(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
         let Some(mut header) = self.buf.get(..HEADER_LEN) else {
             self.buf.reserve(HEADER_LEN);
             return Ok(None);
@@ -241,14 +257,11 @@ fn attach_payloads(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
 
 pub struct FrameWriter {
     pub(crate) half: WriteHalf<TlsStream>,
-    written: u64,
+    /// The number of bytes written so far.
+    pub(super) written: u64,
 }
 
 impl FrameWriter {
-    pub fn written(&self) -> u64 {
-        self.written
-    }
-
     /// Sends one frame: header, encoded message, raw payloads.  Small payloads share one write.
     pub async fn write(&mut self, id: RequestId, mut msg: PeerMsg) -> io::Result<()> {
         let mut buf = vec![0; HEADER_LEN];

@@ -30,7 +30,7 @@
 //! entries  messages with payloads: appends, proposals, snapshot data
 //! ```
 
-use super::frame::{Conn, FrameReader};
+use super::frame::Conn;
 use super::handshake::RemovedError;
 use super::wire::{PeerMsg, RequestId};
 use super::Peers;
@@ -233,7 +233,7 @@ async fn exchange(
         loop {
             let next_ping = match sends_keep_alives.load(Ordering::Relaxed) {
                 true => IDLE_PING,
-                false if writer.written() - pinged_after >= PING_BYTES => Duration::ZERO,
+                false if writer.written - pinged_after >= PING_BYTES => Duration::ZERO,
                 false => PING_EVERY,
             };
             let left = next_ping.checked_sub(pinged_at.elapsed());
@@ -243,7 +243,7 @@ async fn exchange(
                     Err(_) => continue,
                 },
                 None => {
-                    (pinged_at, pinged_after) = (Instant::now(), writer.written());
+                    (pinged_at, pinged_after) = (Instant::now(), writer.written);
                     let (msg, answer) = (PeerMsg::Ping, None);
                     Request { msg, answer }
                 }
@@ -270,7 +270,7 @@ async fn exchange(
     let read = async {
         let mut silence = SILENCE_PINGED;
         loop {
-            let (id, msg) = next_frame(reader, silence).await?;
+            let (id, msg) = reader.read_within(silence, || {}).await?.ok_or_else(lost)?;
             if id == RequestId::KEEP_ALIVE {
                 sends_keep_alives.store(true, Ordering::Relaxed);
                 silence = SILENCE;
@@ -289,20 +289,5 @@ async fn exchange(
     tokio::select! {
         end = write => end,
         end = read => end,
-    }
-}
-
-/// Reads one frame.  That may take any time, provided that no gap between bytes exceeds `silence`.
-async fn next_frame(
-    reader: &mut FrameReader,
-    silence: Duration,
-) -> io::Result<(RequestId, PeerMsg)> {
-    loop {
-        if let Some(frame) = reader.parse()? {
-            return Ok(frame);
-        }
-        if !timeout(silence, reader.receive()).await?? {
-            return Err(lost());
-        }
     }
 }

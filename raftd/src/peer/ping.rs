@@ -190,10 +190,8 @@ impl Peers {
         let table = self.table.lock();
         let members = table.values().filter(|p| p.links.is_some() && p.is_voter);
         let others = members.clone().count();
-        let mut rtts: Vec<_> = members
-            .filter(|p| p.up)
-            .flat_map(|p| p.round_trip)
-            .collect();
+        let live = members.filter(|p| p.up);
+        let mut rtts: Vec<Duration> = live.filter_map(|p| p.round_trip).collect();
         rtts.sort();
         match others.div_ceil(2) {
             0 => Some(Duration::ZERO),

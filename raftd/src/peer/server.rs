@@ -189,20 +189,11 @@ impl Accepted {
         &mut self,
         on_partial: impl Fn(),
     ) -> io::Result<Option<(RequestId, PeerMsg)>> {
-        loop {
-            if let Some(frame) = self.reader.parse()? {
-                if self.peers.me.store.known_peers().is_retired(self.store) {
-                    return Err(invalid("its data directory was retired"));
-                }
-                return Ok(Some(frame));
-            }
-            if self.reader.is_in_frame() {
-                on_partial();
-            }
-            if !timeout(self.idle_max, self.reader.receive()).await?? {
-                return Ok(None);
-            }
+        let frame = self.reader.read_within(self.idle_max, on_partial).await?;
+        if frame.is_some() && self.peers.me.store.known_peers().is_retired(self.store) {
+            return Err(invalid("its data directory was retired"));
         }
+        Ok(frame)
     }
 
     pub async fn reply(&self, id: RequestId, msg: PeerMsg) -> io::Result<()> {

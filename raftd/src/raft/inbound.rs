@@ -434,7 +434,7 @@ mod tests {
             assert!(!has_contact());
             tokio::select! {
                 biased;
-                _ = answer_heartbeat(&raft, &leases, append(0)) => panic!("a full log has answered"),
+                _ = answer_heartbeat(&raft, &leases, append(0)) => panic!("a full log answered"),
                 () = wait_until("contact with the leader", has_contact) => {}
             }
 

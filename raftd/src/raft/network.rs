@@ -456,8 +456,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> VoteResult {
-        self.request_vote(PeerMsg::PreVote(rpc.into()), option)
-            .await
+        let msg = PeerMsg::PreVote(rpc.into());
+        self.request_vote(msg, option).await
     }
 
     /// Sends no snapshot, but tells the follower that the entries it lacks are purged, and fails.

@@ -470,7 +470,7 @@ impl Proposer {
     pub async fn run(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         let mut route = Route::None;
-        let mut stall = Stall::new(0, Instant::now());
+        let mut stall = Stall::new(1, Instant::now());
         let mut session_asked = None;
         loop {
             self.expire();

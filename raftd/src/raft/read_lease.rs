@@ -264,7 +264,7 @@ mod tests {
         held.accept(id(2, 1), 9, busy.clone(), now());
         assert_eq!(held.check(&read), Some(9));
         held.revoke(id(1, 3));
-        assert_eq!(held.check(&read), Some(9), "of an earlier term");
+        assert_eq!(held.check(&read), Some(9), "stale revocation");
         held.accept(id(2, 2), 9, busy.clone(), now() - LENGTH);
         assert_eq!(held.check(&read), None, "expired on arrival");
         assert!(!held.is_read_heavy());

@@ -74,8 +74,6 @@ pub struct Window {
     pub pending: VecDeque<Pending>,
     /// The last seq that has been sent on the current route.
     pub sent: u64,
-    /// The number of operations resolved so far.
-    pub resolved: u64,
     /// This node is the leader, and no operation is in flight on an older route.
     pub local: bool,
     /// The sending task has taken a batch and not finished sending it.
@@ -103,7 +101,6 @@ impl Window {
             first: 1,
             pending: VecDeque::new(),
             sent: 0,
-            resolved: 0,
             local: false,
             sending: false,
             gap: None,
@@ -154,7 +151,6 @@ impl Window {
         self.blocked = false;
         self.first += 1;
         self.sent = self.sent.max(seq);
-        self.resolved += 1;
         Some((pending, outcome))
     }
 
@@ -167,8 +163,7 @@ impl Window {
         self.rewinds += 1;
     }
 
-    /// Queues a Nop: if the leader has dropped an earlier proposal, its Gap verdict causes a
-    /// resend.
+    /// Queues a Nop, whose Gap verdict causes a resend if the leader has dropped a proposal.
     fn queue_probe(&mut self) {
         self.pending.push_back(Pending {
             op: Op::Nop,
@@ -298,17 +293,17 @@ fn join_group(group: &[&Pending]) -> (Op, Payload) {
 
 /// Decides when to send a probe.
 pub struct Stall {
-    /// The value of `Window::resolved` at the last result.
-    resolved: u64,
+    /// The value of `Window::first` at the last result.
+    first: u64,
     /// The time of the last result or probe.
     since: Instant,
     limit: Duration,
 }
 
 impl Stall {
-    pub fn new(resolved: u64, since: Instant) -> Stall {
+    pub fn new(first: u64, since: Instant) -> Stall {
         Stall {
-            resolved,
+            first,
             since,
             limit: STALL_MIN,
         }
@@ -318,8 +313,8 @@ impl Stall {
     /// result for `limit` plus the time that their payloads take on a SLOW_LINK.  Doubles `limit`.
     pub fn probe_if_due(&mut self, window: &mut Window, now: Instant) {
         let awaits_result = window.sent >= window.first && !window.blocked;
-        if window.resolved != self.resolved || !awaits_result {
-            *self = Stall::new(window.resolved, now);
+        if window.first != self.first || !awaits_result {
+            *self = Stall::new(window.first, now);
             return;
         }
         let Some(late) = now.duration_since(self.since).checked_sub(self.limit) else {
@@ -348,7 +343,7 @@ mod tests {
     #[test]
     fn a_stall_sends_probes_and_resends_nothing() {
         let (mut window, start) = (three_sent(), Instant::now());
-        let mut stall = Stall::new(0, start);
+        let mut stall = Stall::new(1, start);
         let mut probes = Vec::new();
         for second in 0..50 {
             stall.probe_if_due(&mut window, start + Duration::from_secs(second));

@@ -120,8 +120,7 @@ impl Delegations {
         })
     }
 
-    /// Whether a mount has, or had, `ahead yes`, and so may acknowledge changes before their
-    /// commit.
+    /// Whether a mount has, or had, `ahead yes`, which acknowledges changes before their commit.
     pub fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Relaxed)
     }
