@@ -40,13 +40,11 @@ mod writer;
 pub use reader::{ImsgReader, ReadStatus};
 pub use writer::ImsgWriter;
 
-use serde::de::DeserializeOwned;
-use serde::Serialize;
-use std::fmt;
-use std::io;
+use serde::{de::DeserializeOwned, Serialize};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 /// Increment this when any message type changes, so that different builds refuse each other.
 pub const IMSG_VERSION: u32 = 15;
@@ -75,6 +73,19 @@ pub trait Message: Serialize + DeserializeOwned {
     fn wants_fd(&self) -> bool {
         false
     }
+}
+
+/// Checks that `msg` announces the `got` bulk bytes of its frame, and that it may carry a
+/// descriptor if the frame has one.
+fn check_attachments(msg: &impl Message, got: usize, fd_mark: bool) -> Result<(), ImsgError> {
+    let (name, want) = (msg.name(), msg.bulk_len());
+    if got != want {
+        return Err(ImsgError::Bulk { name, got, want });
+    }
+    if fd_mark && !msg.wants_fd() {
+        return Err(ImsgError::FdUnexpected { name });
+    }
+    Ok(())
 }
 
 /// A received message.
@@ -109,23 +120,16 @@ impl<M: Message> Imsg<M> {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ImsgError {
+    /// A system call failed.
     Io(io::Error),
     /// The programs come from different builds.
-    Version {
-        ours: u32,
-        theirs: u32,
-    },
+    Version { ours: u32, theirs: u32 },
     /// The first frame was not a version frame.
     NoVersion,
     /// A frame's length is not between a header and the maximum.
-    Length {
-        len: usize,
-        max: usize,
-    },
-    Type {
-        got: u32,
-        want: u32,
-    },
+    Length { len: usize, max: usize },
+    /// The frame belongs to another channel or direction.
+    Type { got: u32, want: u32 },
     /// The message does not decode (or, when sending, encode).
     Payload(postcard::Error),
     /// More or fewer bytes follow the message than it announces.
@@ -134,12 +138,10 @@ pub enum ImsgError {
         got: usize,
         want: usize,
     },
-    FdUnexpected {
-        name: &'static str,
-    },
-    FdMissing {
-        name: &'static str,
-    },
+    /// The message has a descriptor, and may not carry one.
+    FdUnexpected { name: &'static str },
+    /// `Imsg::take_fd` found no descriptor.
+    FdMissing { name: &'static str },
     /// A descriptor was passed without `allow_fdpass`.
     FdNotAllowed,
     /// The stream ended inside a frame.
@@ -173,15 +175,7 @@ impl fmt::Display for ImsgError {
     }
 }
 
-impl std::error::Error for ImsgError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            ImsgError::Io(err) => Some(err),
-            ImsgError::Payload(err) => Some(err),
-            _ => None,
-        }
-    }
-}
+impl std::error::Error for ImsgError {}
 
 impl From<io::Error> for ImsgError {
     fn from(err: io::Error) -> Self {
@@ -189,6 +183,7 @@ impl From<io::Error> for ImsgError {
     }
 }
 
+/// A frame header.  `fd_mark`, the top bit of the encoded length, announces a descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Header {
     typ: u32,
@@ -199,7 +194,6 @@ struct Header {
 }
 
 impl Header {
-    /// Parses a frame header.  The top bit of the length (`FD_MARK`) announces a descriptor.
     fn decode(bytes: &[u8; IMSG_HEADER_SIZE]) -> Header {
         let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = *bytes;
         let len = u32::from_le_bytes([e, f, g, h]);
@@ -212,7 +206,6 @@ impl Header {
         }
     }
 
-    /// Encodes a frame header.  The top bit of the length (`FD_MARK`) announces a descriptor.
     fn encode(&self) -> [u8; IMSG_HEADER_SIZE] {
         let mark = if self.fd_mark { FD_MARK } else { 0 };
         let words = [self.typ, self.len as u32 | mark, self.peerid, self.pid];
@@ -275,20 +268,6 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         bulk: &[u8],
     ) -> Result<(), ImsgError> {
         self.w.compose(msg, peerid, fd, bulk)
-    }
-
-    /// Queues a message, followed by the raw bytes `bulk`, which are not copied.
-    pub fn compose_owned<B>(
-        &mut self,
-        msg: &Tx,
-        peerid: u32,
-        fd: Option<OwnedFd>,
-        bulk: B,
-    ) -> Result<(), ImsgError>
-    where
-        B: AsRef<[u8]> + Send + Sync + 'static,
-    {
-        self.w.compose_owned(msg, peerid, fd, bulk)
     }
 
     /// Sends until nothing is queued (true) or the socket is full (false).

@@ -205,7 +205,8 @@ fn one_byte_at_a_time() {
 /// own frame.  On OpenBSD the buffers also need room for a descriptor.
 #[test]
 fn partial_writes() {
-    let (mut child, mut parent) = ends();
+    let (child, mut parent) = ends();
+    let (_, mut child) = child.into_split();
     socket::set_bufs(child.as_fd(), 4096).unwrap();
     let mut want = Vec::new();
     for i in 0..200u32 {

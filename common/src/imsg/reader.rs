@@ -14,7 +14,10 @@
 
 //! The receiving half of a channel: splits the stream into frames and decodes them.
 
-use super::{Header, Imsg, ImsgError, Message, IMSG_HEADER_SIZE, IMSG_VERSION, TYPE_VERSION};
+use super::{
+    check_attachments, Header, Imsg, ImsgError, Message, IMSG_HEADER_SIZE, IMSG_VERSION,
+    TYPE_VERSION,
+};
 use crate::sys::poll::{wait, PollFlags};
 use crate::sys::socket;
 use std::collections::VecDeque;
@@ -38,7 +41,7 @@ struct Frame {
 }
 
 /// Cuts a stream into frames.  Does no I/O.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Decoder {
     max_frame: usize,
     fdpass: bool,
@@ -51,18 +54,6 @@ struct Decoder {
 }
 
 impl Decoder {
-    fn new(max_frame: usize) -> Decoder {
-        Decoder {
-            max_frame,
-            fdpass: false,
-            head: Vec::with_capacity(IMSG_HEADER_SIZE),
-            head_fd: None,
-            partial: None,
-            ready: VecDeque::new(),
-            broken: None,
-        }
-    }
-
     /// Returns the part of the partial frame's buffer that is still to be filled.
     fn missing(&mut self) -> &mut [u8] {
         match &mut self.partial {
@@ -73,17 +64,15 @@ impl Decoder {
 
     /// Processes one recvmsg(2): `direct` bytes that went straight into the incomplete frame, then
     /// `rest`, which is split into frames, and the descriptor that came with either.
-    fn received(&mut self, direct: usize, rest: &[u8], mut fd: Option<OwnedFd>) {
+    fn received(&mut self, direct: usize, mut rest: &[u8], mut fd: Option<OwnedFd>) {
         if let Some(frame) = &mut self.partial {
             frame.got += direct;
         }
         self.finish_partial();
-        let mut rest = rest;
         while !rest.is_empty() && self.broken.is_none() {
-            rest = if self.partial.is_some() {
-                self.fill(rest)
-            } else {
-                self.take_head(rest, &mut fd)
+            rest = match self.partial {
+                Some(_) => self.fill(rest),
+                None => self.take_head(rest, &mut fd),
             };
         }
         if self.broken.is_some() {
@@ -142,18 +131,16 @@ impl Decoder {
     /// Allocates the frame for a complete header, or marks the stream as broken if the length is
     /// invalid or the header announces a descriptor (`fd_mark`) where none is allowed.
     fn begin(&mut self, header: Header, head: [u8; IMSG_HEADER_SIZE], fd: Option<OwnedFd>) {
-        if header.len < IMSG_HEADER_SIZE || header.len > self.max_frame {
-            self.broken = Some(ImsgError::Length {
-                len: header.len,
-                max: self.max_frame,
-            });
+        let (len, max) = (header.len, self.max_frame);
+        if len < IMSG_HEADER_SIZE || len > max {
+            self.broken = Some(ImsgError::Length { len, max });
             return;
         }
         if header.fd_mark && !self.fdpass {
             self.broken = Some(ImsgError::FdNotAllowed);
             return;
         }
-        let mut bytes = vec![0; header.len];
+        let mut bytes = vec![0; len];
         if let Some(to) = bytes.first_chunk_mut() {
             *to = head;
         }
@@ -191,32 +178,23 @@ fn check_version(frame: &Frame) -> Result<(), ImsgError> {
     Ok(())
 }
 
-/// Decodes a frame into a message.  Fails if the type is wrong, if the raw bytes after the message
-/// (bulk) are not as many as it announces, or if it has a descriptor that it may not carry.
+/// Decodes a frame into a message, and checks its type, bulk bytes and descriptor.
 fn decode<M: Message>(frame: Frame) -> Result<Imsg<M>, ImsgError> {
     let header = frame.header;
-    if header.typ != M::CHANNEL {
-        return Err(ImsgError::Type {
-            got: header.typ,
-            want: M::CHANNEL,
-        });
+    let (got, want) = (header.typ, M::CHANNEL);
+    if got != want {
+        return Err(ImsgError::Type { got, want });
     }
     let payload = frame.bytes.get(IMSG_HEADER_SIZE..).unwrap_or(&[]);
     let (msg, bulk) = postcard::take_from_bytes::<M>(payload).map_err(ImsgError::Payload)?;
-    let (name, want, got) = (msg.name(), msg.bulk_len(), bulk.len());
-    if got != want {
-        return Err(ImsgError::Bulk { name, got, want });
-    }
-    if header.fd_mark && !msg.wants_fd() {
-        return Err(ImsgError::FdUnexpected { name });
-    }
+    check_attachments(&msg, bulk.len(), header.fd_mark)?;
     Ok(Imsg {
         msg,
         peerid: header.peerid,
         pid: header.pid,
         fd_lost: header.fd_mark && frame.fd.is_none(),
         fd: frame.fd,
-        bulk_at: frame.bytes.len() - got,
+        bulk_at: frame.bytes.len() - bulk.len(),
         frame: frame.bytes,
     })
 }
@@ -243,7 +221,10 @@ impl<Rx: Message> ImsgReader<Rx> {
     pub(super) fn new(socket: Arc<OwnedFd>, max_frame: usize) -> Self {
         ImsgReader {
             socket,
-            decoder: Decoder::new(max_frame),
+            decoder: Decoder {
+                max_frame,
+                ..Decoder::default()
+            },
             versioned: false,
             buf: vec![0; max_frame.clamp(IMSG_HEADER_SIZE, READ_SIZE)],
             rx: PhantomData,

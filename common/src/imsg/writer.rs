@@ -14,7 +14,9 @@
 
 //! The sending half of a channel: encodes messages and queues them for the socket.
 
-use super::{Header, ImsgError, Message, IMSG_HEADER_SIZE, IMSG_VERSION, TYPE_VERSION};
+use super::{
+    check_attachments, Header, ImsgError, Message, IMSG_HEADER_SIZE, IMSG_VERSION, TYPE_VERSION,
+};
 use crate::sys::poll::{wait, PollFlags};
 use crate::sys::socket;
 use std::collections::VecDeque;
@@ -26,10 +28,12 @@ use std::sync::Arc;
 /// Below every system's IOV_MAX.
 const WRITE_IOVS: usize = 64;
 
+type Bulk = Box<dyn AsRef<[u8]> + Send + Sync>;
+
 /// A queued frame.  `head` has the header, the message and any copied bulk bytes.
 struct Out {
     head: Vec<u8>,
-    bulk: Option<Box<dyn AsRef<[u8]> + Send + Sync>>,
+    bulk: Option<Bulk>,
     bulk_len: usize,
     fd: Option<OwnedFd>,
 }
@@ -40,10 +44,9 @@ impl Out {
     }
 
     fn bulk(&self) -> &[u8] {
-        match &self.bulk {
-            Some(bulk) => (**bulk).as_ref().get(..self.bulk_len).unwrap_or(&[]),
-            None => &[],
-        }
+        let bulk = self.bulk.as_deref();
+        bulk.and_then(|bulk| bulk.as_ref().get(..self.bulk_len))
+            .unwrap_or(&[])
     }
 }
 
@@ -93,16 +96,13 @@ impl<Tx: Message> ImsgWriter<Tx> {
 
     /// Queues a message, followed by the raw bytes `bulk`, which are not copied.  `bulk` must
     /// always return the same slice, as a Vec, Arc or Bytes does.
-    pub fn compose_owned<B>(
+    pub fn compose_owned(
         &mut self,
         msg: &Tx,
         peerid: u32,
         fd: Option<OwnedFd>,
-        bulk: B,
-    ) -> Result<(), ImsgError>
-    where
-        B: AsRef<[u8]> + Send + Sync + 'static,
-    {
+        bulk: impl AsRef<[u8]> + Send + Sync + 'static,
+    ) -> Result<(), ImsgError> {
         let len = bulk.as_ref().len();
         let head = self.encode(msg, peerid, fd.is_some(), len, 0)?;
         self.enqueue(head, Some(Box::new(bulk)), len, fd);
@@ -119,13 +119,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         bulk_len: usize,
         spare: usize,
     ) -> Result<Vec<u8>, ImsgError> {
-        let (name, want, got) = (msg.name(), msg.bulk_len(), bulk_len);
-        if got != want {
-            return Err(ImsgError::Bulk { name, got, want });
-        }
-        if fd_mark && !msg.wants_fd() {
-            return Err(ImsgError::FdUnexpected { name });
-        }
+        check_attachments(msg, bulk_len, fd_mark)?;
         if fd_mark && !self.fdpass {
             return Err(ImsgError::FdNotAllowed);
         }
@@ -149,13 +143,7 @@ impl<Tx: Message> ImsgWriter<Tx> {
         Ok(head)
     }
 
-    fn enqueue(
-        &mut self,
-        head: Vec<u8>,
-        bulk: Option<Box<dyn AsRef<[u8]> + Send + Sync>>,
-        bulk_len: usize,
-        fd: Option<OwnedFd>,
-    ) {
+    fn enqueue(&mut self, head: Vec<u8>, bulk: Option<Bulk>, bulk_len: usize, fd: Option<OwnedFd>) {
         let out = Out {
             head,
             bulk,
@@ -237,21 +225,16 @@ impl<Tx: Message> ImsgWriter<Tx> {
         self.drop_fd();
         self.queued = self.queued.saturating_sub(n);
         self.sent += n;
-        while let Some(len) = self.queue.front().map(Out::len) {
-            if self.sent < len {
-                break;
-            }
-            self.sent -= len;
+        while let Some(frame) = self.queue.front().filter(|frame| frame.len() <= self.sent) {
+            self.sent -= frame.len();
             self.queue.pop_front();
         }
     }
 
     /// Closes the first frame's descriptor.  Returns whether it had one.
     fn drop_fd(&mut self) -> bool {
-        match self.queue.front_mut() {
-            Some(first) => first.fd.take().is_some(),
-            None => false,
-        }
+        let first = self.queue.front_mut();
+        first.is_some_and(|frame| frame.fd.take().is_some())
     }
 
     /// Bytes not yet sent; the measure for back-pressure.
