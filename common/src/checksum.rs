@@ -55,8 +55,8 @@ pub fn encode(size: u64, checksums: &[u32]) -> Vec<u8> {
 /// Decodes a file size and its block checksums.  Truncated input yields what is complete.
 pub fn decode(bytes: &[u8]) -> (u64, Vec<u32>) {
     let (size, checksums) = bytes.split_first_chunk().unwrap_or((&[0; 8], &[]));
-    let checksums = checksums.chunks_exact(4);
-    let checksums = checksums.filter_map(|sum| sum.try_into().ok().map(u32::from_le_bytes));
+    let (words, _) = checksums.as_chunks();
+    let checksums = words.iter().map(|sum| u32::from_le_bytes(*sum));
     (u64::from_le_bytes(*size), checksums.collect())
 }
 
@@ -73,9 +73,9 @@ mod tests {
         for at in [0, 4095, 4096, 8191, 8192, 8291] {
             bytes[at] ^= 1;
             assert!(!verify_blocks(&bytes, &sums), "{at}");
-            let mut unsure = sums.clone();
-            unsure[at / BLOCK as usize] = UNKNOWN;
-            assert!(verify_blocks(&bytes, &unsure));
+            let mut unknown = sums.clone();
+            unknown[at / BLOCK as usize] = UNKNOWN;
+            assert!(verify_blocks(&bytes, &unknown));
             bytes[at] ^= 1;
         }
         // Zeros after the end of the file do not change the checksum.

@@ -15,7 +15,7 @@
 //! The parsed configuration, with the defaults and limits of its options.  The parent parses
 //! dfsd.conf and sends these types to raftd and fused.
 
-use crate::fs::NodeId;
+use crate::fs::{id, NodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -76,15 +76,10 @@ pub const PATH_MAX: usize = 1023;
 /// Longest socket path in bytes; sun_path of OpenBSD without its NUL.
 pub const SOCKET_PATH_MAX: usize = 103;
 
-/// Identifies a mount while dfsd runs.  At startup it is the position in dfsd.conf, from 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct MountId(pub u32);
-
-impl fmt::Display for MountId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
+id!(
+    /// Identifies a mount while dfsd runs.  At startup it is the position in dfsd.conf, from 0.
+    MountId(u32)
+);
 
 /// The whole configuration.  In ReconfConf, `peers` and `mounts` are empty and follow separately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,7 +19,7 @@
 
 use crate::conf::{Mount, MountId};
 use crate::fs::{as_bytes, FsError, InodeNo, NodeId};
-use crate::imsg::Message;
+use crate::imsg::message;
 use crate::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
 use std::ffi::{OsStr, OsString};
@@ -168,7 +168,7 @@ impl CtlReq {
 
 /// A request to attach a mount, with the restrictions that the client expects.  They are only
 /// checked against dfsd.conf: one applied at run time would be lost when fused is replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CtlAttach {
     pub mount: MountId,
     pub read_only: bool,
@@ -183,11 +183,7 @@ impl CtlAttach {
     pub fn as_is(mount: MountId) -> CtlAttach {
         CtlAttach {
             mount,
-            read_only: false,
-            nosuid: false,
-            nodev: false,
-            noexec: false,
-            noatime: false,
+            ..CtlAttach::default()
         }
     }
 
@@ -201,7 +197,7 @@ impl CtlAttach {
             (self.noatime, conf.noatime, Restriction::Noatime),
         ]
         .into_iter()
-        .find_map(|(want, is, narrow)| (want && !is).then_some(narrow))
+        .find_map(|(want, has, option)| (want && !has).then_some(option))
     }
 }
 
@@ -528,8 +524,8 @@ pub enum CtlResult {
 impl fmt::Display for CtlResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            CtlResult::NotRestricted(narrow) => {
-                return write!(f, "not {narrow} in dfsd.conf; add: {narrow} yes")
+            CtlResult::NotRestricted(option) => {
+                return write!(f, "not {option} in dfsd.conf; add: {option} yes")
             }
             CtlResult::Refused(e) => return e.fmt(f),
             CtlResult::NestedQuota => {
@@ -564,67 +560,55 @@ impl fmt::Display for CtlResult {
     }
 }
 
-impl Message for CtlReq {
-    const CHANNEL: u32 = 7;
+message!(CtlReq, 7, {
+    CtlReq::ShowSummary => "IMSG_CTL_SHOW_SUMMARY",
+    CtlReq::ShowPeers => "IMSG_CTL_SHOW_PEER",
+    CtlReq::ShowMounts => "IMSG_CTL_SHOW_MOUNT",
+    CtlReq::ShowLog => "IMSG_CTL_SHOW_LOG",
+    CtlReq::ShowLocks => "IMSG_CTL_SHOW_LOCK",
+    CtlReq::Lock { .. } => "IMSG_CTL_LOCK",
+    CtlReq::CancelLock(..) => "IMSG_CTL_LOCK_CANCEL",
+    CtlReq::Transfer(..) => "IMSG_CTL_TRANSFER",
+    CtlReq::Verify => "IMSG_CTL_VERIFY",
+    CtlReq::Replace(..) => "IMSG_CTL_REPLACE",
+    CtlReq::ShowSync => "IMSG_CTL_SHOW_SYNC",
+    CtlReq::ShowRecoveries => "IMSG_CTL_SHOW_RECOVERY",
+    CtlReq::ShowDiscovery => "IMSG_CTL_SHOW_SOURCE",
+    CtlReq::Init { .. } => "IMSG_CTL_INIT",
+    CtlReq::CreateToken(..) => "IMSG_CTL_INVITE",
+    CtlReq::Join { .. } => "IMSG_CTL_JOIN",
+    CtlReq::Leave => "IMSG_CTL_LEAVE",
+    CtlReq::Remove(..) => "IMSG_CTL_REMOVE",
+    CtlReq::SetVoter { .. } => "IMSG_CTL_SET_VOTES",
+    CtlReq::SetAddress { .. } => "IMSG_CTL_SET_ADDRESS",
+    CtlReq::Recover(..) => "IMSG_CTL_RECOVER",
+    CtlReq::LogVerbose(..) => "IMSG_CTL_LOG_VERBOSE",
+    CtlReq::Reload => "IMSG_CTL_RELOAD",
+    CtlReq::Stop => "IMSG_CTL_STOP",
+    CtlReq::Mount(..) => "IMSG_CTL_MOUNT",
+    CtlReq::Umount(..) => "IMSG_CTL_UMOUNT",
+    CtlReq::ShowQuota(..) => "IMSG_CTL_SHOW_QUOTA",
+    CtlReq::SetQuota { .. } => "IMSG_CTL_SET_QUOTA",
+    CtlReq::DropQuota(..) => "IMSG_CTL_DROP_QUOTA",
+});
 
-    fn name(&self) -> &'static str {
-        match self {
-            CtlReq::ShowSummary => "IMSG_CTL_SHOW_SUMMARY",
-            CtlReq::ShowPeers => "IMSG_CTL_SHOW_PEER",
-            CtlReq::ShowMounts => "IMSG_CTL_SHOW_MOUNT",
-            CtlReq::ShowLog => "IMSG_CTL_SHOW_LOG",
-            CtlReq::ShowLocks => "IMSG_CTL_SHOW_LOCK",
-            CtlReq::Lock { .. } => "IMSG_CTL_LOCK",
-            CtlReq::CancelLock(..) => "IMSG_CTL_LOCK_CANCEL",
-            CtlReq::Transfer(..) => "IMSG_CTL_TRANSFER",
-            CtlReq::Verify => "IMSG_CTL_VERIFY",
-            CtlReq::Replace(..) => "IMSG_CTL_REPLACE",
-            CtlReq::ShowSync => "IMSG_CTL_SHOW_SYNC",
-            CtlReq::ShowRecoveries => "IMSG_CTL_SHOW_RECOVERY",
-            CtlReq::ShowDiscovery => "IMSG_CTL_SHOW_SOURCE",
-            CtlReq::Init { .. } => "IMSG_CTL_INIT",
-            CtlReq::CreateToken(..) => "IMSG_CTL_INVITE",
-            CtlReq::Join { .. } => "IMSG_CTL_JOIN",
-            CtlReq::Leave => "IMSG_CTL_LEAVE",
-            CtlReq::Remove(..) => "IMSG_CTL_REMOVE",
-            CtlReq::SetVoter { .. } => "IMSG_CTL_SET_VOTES",
-            CtlReq::SetAddress { .. } => "IMSG_CTL_SET_ADDRESS",
-            CtlReq::Recover(..) => "IMSG_CTL_RECOVER",
-            CtlReq::LogVerbose(..) => "IMSG_CTL_LOG_VERBOSE",
-            CtlReq::Reload => "IMSG_CTL_RELOAD",
-            CtlReq::Stop => "IMSG_CTL_STOP",
-            CtlReq::Mount(..) => "IMSG_CTL_MOUNT",
-            CtlReq::Umount(..) => "IMSG_CTL_UMOUNT",
-            CtlReq::ShowQuota(..) => "IMSG_CTL_SHOW_QUOTA",
-            CtlReq::SetQuota { .. } => "IMSG_CTL_SET_QUOTA",
-            CtlReq::DropQuota(..) => "IMSG_CTL_DROP_QUOTA",
-        }
-    }
-}
-
-impl Message for CtlRep {
-    const CHANNEL: u32 = 8;
-
-    fn name(&self) -> &'static str {
-        match self {
-            CtlRep::Summary(..) => "IMSG_CTL_SHOW_SUMMARY",
-            CtlRep::Peer(..) => "IMSG_CTL_SHOW_PEER",
-            CtlRep::Mount(..) => "IMSG_CTL_SHOW_MOUNT",
-            CtlRep::Log(..) => "IMSG_CTL_SHOW_LOG",
-            CtlRep::Lock(..) => "IMSG_CTL_SHOW_LOCK",
-            CtlRep::Locked(..) => "IMSG_CTL_LOCKED",
-            CtlRep::LockLost => "IMSG_CTL_LOCK_LOST",
-            CtlRep::End => "IMSG_CTL_END",
-            CtlRep::Result(..) => "IMSG_CTL_RESULT",
-            CtlRep::Quota(..) => "IMSG_CTL_SHOW_QUOTA",
-            CtlRep::Difference(..) => "IMSG_CTL_DIFFERS",
-            CtlRep::Verified(..) => "IMSG_CTL_VERIFY",
-            CtlRep::Sync(..) => "IMSG_CTL_SHOW_SYNC",
-            CtlRep::Recovery(..) => "IMSG_CTL_SHOW_RECOVERY",
-            CtlRep::Source(..) => "IMSG_CTL_SHOW_SOURCE",
-            CtlRep::Token(..) => "IMSG_CTL_TOKEN",
-            CtlRep::Error(..) => "IMSG_CTL_ERROR",
-            CtlRep::Path(..) => "IMSG_CTL_PATH",
-        }
-    }
-}
+message!(CtlRep, 8, {
+    CtlRep::Summary(..) => "IMSG_CTL_SHOW_SUMMARY",
+    CtlRep::Peer(..) => "IMSG_CTL_SHOW_PEER",
+    CtlRep::Mount(..) => "IMSG_CTL_SHOW_MOUNT",
+    CtlRep::Log(..) => "IMSG_CTL_SHOW_LOG",
+    CtlRep::Lock(..) => "IMSG_CTL_SHOW_LOCK",
+    CtlRep::Locked(..) => "IMSG_CTL_LOCKED",
+    CtlRep::LockLost => "IMSG_CTL_LOCK_LOST",
+    CtlRep::End => "IMSG_CTL_END",
+    CtlRep::Result(..) => "IMSG_CTL_RESULT",
+    CtlRep::Quota(..) => "IMSG_CTL_SHOW_QUOTA",
+    CtlRep::Difference(..) => "IMSG_CTL_DIFFERS",
+    CtlRep::Verified(..) => "IMSG_CTL_VERIFY",
+    CtlRep::Sync(..) => "IMSG_CTL_SHOW_SYNC",
+    CtlRep::Recovery(..) => "IMSG_CTL_SHOW_RECOVERY",
+    CtlRep::Source(..) => "IMSG_CTL_SHOW_SOURCE",
+    CtlRep::Token(..) => "IMSG_CTL_TOKEN",
+    CtlRep::Error(..) => "IMSG_CTL_ERROR",
+    CtlRep::Path(..) => "IMSG_CTL_PATH",
+});

@@ -56,12 +56,9 @@ mod tests {
         let words = line.split(|b| *b == b' ').filter(|word| !word.is_empty());
         let args = getopt(words.map(|w| OsStr::from_bytes(w).into()), "df:nv")?;
         let show = |arg: &OsString| format!("{} ", arg.as_bytes().escape_ascii());
-        let options: String = args
-            .options
-            .iter()
-            .map(|(c, v)| format!("{c}{}", show(v)))
-            .collect();
-        Some(options + "| " + &args.operands.iter().map(show).collect::<String>())
+        let options = args.options.iter().map(|(c, v)| format!("{c}{}", show(v)));
+        let operands: String = args.operands.iter().map(show).collect();
+        Some(options.collect::<String>() + "| " + &operands)
     }
 
     #[test]

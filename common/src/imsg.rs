@@ -75,6 +75,35 @@ pub trait Message: Serialize + DeserializeOwned {
     }
 }
 
+/// Implements `Message`: the channel number, each variant's name for logs, and the variants that
+/// carry a descriptor or bulk bytes.
+macro_rules! message {
+    ($enum:ident, $channel:literal, { $($pat:pat => $name:literal),+ $(,)? }
+     $(, fd: $fd:pat)? $(, bulk: $bulk:pat => $len:expr)?) => {
+        impl $crate::imsg::Message for $enum {
+            const CHANNEL: u32 = $channel;
+
+            fn name(&self) -> &'static str {
+                match self {
+                    $($pat => $name),+
+                }
+            }
+
+            $(fn wants_fd(&self) -> bool {
+                matches!(self, $fd)
+            })?
+
+            $(fn bulk_len(&self) -> usize {
+                match self {
+                    $bulk => $len,
+                    _ => 0,
+                }
+            })?
+        }
+    };
+}
+pub(crate) use message;
+
 /// Checks that `msg` announces the `got` bulk bytes of its frame, and that it may carry a
 /// descriptor if the frame has one.
 fn check_attachments(msg: &impl Message, got: usize, fd_mark: bool) -> Result<(), ImsgError> {

@@ -47,15 +47,10 @@ impl LockRange {
     pub fn without(&self, other: &LockRange) -> [Option<LockRange>; 2] {
         let before = other.start.checked_sub(1).filter(|end| *end >= self.start);
         let behind = other.end.checked_add(1).filter(|start| *start <= self.end);
+        let range = |start, end| LockRange { start, end };
         [
-            before.map(|end| LockRange {
-                start: self.start,
-                end: end.min(self.end),
-            }),
-            behind.map(|start| LockRange {
-                start: start.max(self.start),
-                end: self.end,
-            }),
+            before.map(|end| range(self.start, end.min(self.end))),
+            behind.map(|start| range(start.max(self.start), self.end)),
         ]
     }
 }

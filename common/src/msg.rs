@@ -32,7 +32,7 @@ use crate::fs::{
     Attr, Cookie, Cred, Dirent, Fallocate, FsError, InodeNo, KillPriv, ReqId, SetAttr, Statfs,
     IO_MAX,
 };
-use crate::imsg::Message;
+use crate::imsg::message;
 use crate::lock::{LockInfo, LockKind, LockRange};
 use crate::xattr::XattrMode;
 use serde::{Deserialize, Serialize};
@@ -492,34 +492,6 @@ pub enum FsRep {
     /// Answers Close under a delegation.  The pending changes are not applied yet, but they will
     /// have the acknowledged results, and other nodes wait for them before reading.
     Speculative,
-}
-
-/// Implements `Message`: the channel number, each variant's name for logs, and the variants that
-/// carry a descriptor or bulk bytes.
-macro_rules! message {
-    ($enum:ident, $channel:literal, { $($pat:pat => $name:literal),+ $(,)? }
-     $(, fd: $fd:pat)? $(, bulk: $bulk:pat => $len:expr)?) => {
-        impl Message for $enum {
-            const CHANNEL: u32 = $channel;
-
-            fn name(&self) -> &'static str {
-                match self {
-                    $($pat => $name),+
-                }
-            }
-
-            $(fn wants_fd(&self) -> bool {
-                matches!(self, $fd)
-            })?
-
-            $(fn bulk_len(&self) -> usize {
-                match self {
-                    $bulk => $len,
-                    _ => 0,
-                }
-            })?
-        }
-    };
 }
 
 message!(ParentToRaftd, 1, {

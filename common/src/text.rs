@@ -23,12 +23,9 @@ pub const INVALID: char = '\u{80}';
 /// A bare CR becomes LF only if the text has no LF at all.
 pub fn decode(bytes: &[u8]) -> String {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| -> String {
-        let units = bytes
-            .chunks(2)
-            .map(|pair| pair.try_into().map_or(INVALID as u16, unit));
-        char::decode_utf16(units)
-            .map(|c| c.unwrap_or(INVALID))
-            .collect()
+        let to_unit = |pair: &[u8]| pair.try_into().map_or(INVALID as u16, unit);
+        let chars = char::decode_utf16(bytes.chunks(2).map(to_unit));
+        chars.map(|c| c.unwrap_or(INVALID)).collect()
     };
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),

@@ -60,22 +60,14 @@ pub fn namespace(name: &[u8]) -> Result<Namespace, FsError> {
         return Err(FsError::Invalid);
     }
     match name {
-        ACL_ACCESS => return Ok(Namespace::AclAccess),
-        ACL_DEFAULT => return Ok(Namespace::AclDefault),
-        _ => {}
+        ACL_ACCESS => Ok(Namespace::AclAccess),
+        ACL_DEFAULT => Ok(Namespace::AclDefault),
+        b"user." | b"trusted." | b"security." => Err(FsError::Invalid),
+        _ if name.starts_with(b"user.") => Ok(Namespace::User),
+        _ if name.starts_with(b"trusted.") => Ok(Namespace::Trusted),
+        _ if name.starts_with(b"security.") => Ok(Namespace::Security),
+        _ => Err(FsError::Unsupported),
     }
-    for (prefix, namespace) in [
-        (&b"user."[..], Namespace::User),
-        (b"trusted.", Namespace::Trusted),
-        (b"security.", Namespace::Security),
-    ] {
-        match name.strip_prefix(prefix) {
-            Some(b"") => return Err(FsError::Invalid),
-            Some(_) => return Ok(namespace),
-            None => {}
-        }
-    }
-    Err(FsError::Unsupported)
 }
 
 #[cfg(test)]
