@@ -23,12 +23,14 @@
 //! | `log_info!`               | info  | a state change worth knowing         |
 //! | `log_debug!`              | debug | only when verbose                    |
 
-use crate::sys::syslog::{self, Priority};
+use crate::sys::syslog;
 use crate::text::escape;
 use std::fmt;
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{OnceLock, RwLock};
+
+pub use syslog::Priority;
 
 static DEBUG: AtomicBool = AtomicBool::new(true);
 static VERBOSE: AtomicBool = AtomicBool::new(false);
@@ -75,7 +77,7 @@ pub fn reason(err: &dyn fmt::Display) -> String {
 
 /// Logs one line, with control characters escaped: to stderr in debug mode, otherwise to syslog.
 /// Errors always go to stderr too, so that the command that started dfsd shows them.
-fn logit(priority: Priority, args: fmt::Arguments<'_>) {
+pub fn logit(priority: Priority, args: fmt::Arguments<'_>) {
     let mut line = escape(&args.to_string());
     let debug = DEBUG.load(Ordering::Relaxed);
     if !debug {
@@ -87,26 +89,19 @@ fn logit(priority: Priority, args: fmt::Arguments<'_>) {
     }
 }
 
-fn fatal_line(args: fmt::Arguments<'_>) -> ! {
-    let procname = PROCNAME.read().ok().and_then(|name| name.clone());
-    match procname {
+/// Logs the message under the name of the process, and exits with status 1.
+pub fn fatalx(args: fmt::Arguments<'_>) -> ! {
+    let ident = IDENT.get().copied().unwrap_or("dfsd");
+    match PROCNAME.read().ok().and_then(|name| name.clone()) {
         Some(name) => logit(Priority::Crit, format_args!("fatal in {name}: {args}")),
-        None => {
-            let ident = IDENT.get().copied().unwrap_or("dfsd");
-            logit(Priority::Crit, format_args!("{ident}: {args}"));
-        }
+        None => logit(Priority::Crit, format_args!("{ident}: {args}")),
     }
     std::process::exit(1)
 }
 
 #[doc(hidden)]
 pub fn fatal(err: &dyn fmt::Display, args: fmt::Arguments<'_>) -> ! {
-    fatal_line(format_args!("{args}: {}", reason(err)))
-}
-
-#[doc(hidden)]
-pub fn fatalx(args: fmt::Arguments<'_>) -> ! {
-    fatal_line(args)
+    fatalx(format_args!("{args}: {}", reason(err)))
 }
 
 #[doc(hidden)]
@@ -114,51 +109,32 @@ pub fn warn(err: &dyn fmt::Display, args: fmt::Arguments<'_>) {
     logit(Priority::Err, format_args!("{args}: {}", reason(err)))
 }
 
-#[doc(hidden)]
-pub fn warnx(args: fmt::Arguments<'_>) {
-    logit(Priority::Err, args)
-}
-
-#[doc(hidden)]
-pub fn info(args: fmt::Arguments<'_>) {
-    logit(Priority::Info, args)
-}
-
-#[doc(hidden)]
-pub fn debug(args: fmt::Arguments<'_>) {
-    logit(Priority::Debug, args)
-}
-
 /// `fatal!(err, "what")`: logs `what: err` and exits 1.
 #[macro_export]
 macro_rules! fatal {
-    ($err:expr, $($arg:tt)+) => {
-        $crate::log::fatal(&$err, ::core::format_args!($($arg)+))
-    };
+    ($err:expr, $($arg:tt)+) => { $crate::log::fatal(&$err, format_args!($($arg)+)) };
 }
 
 /// `fatalx!("what: reason")`: logs it and exits 1.
 #[macro_export]
 macro_rules! fatalx {
-    ($($arg:tt)+) => { $crate::log::fatalx(::core::format_args!($($arg)+)) };
+    ($($arg:tt)+) => { $crate::log::fatalx(format_args!($($arg)+)) };
 }
 
 /// `log_warn!(err, "what")`: logs `what: err`.
 #[macro_export]
 macro_rules! log_warn {
-    ($err:expr, $($arg:tt)+) => {
-        $crate::log::warn(&$err, ::core::format_args!($($arg)+))
-    };
+    ($err:expr, $($arg:tt)+) => { $crate::log::warn(&$err, format_args!($($arg)+)) };
 }
 
 #[macro_export]
 macro_rules! log_warnx {
-    ($($arg:tt)+) => { $crate::log::warnx(::core::format_args!($($arg)+)) };
+    ($($arg:tt)+) => { $crate::log::logit($crate::log::Priority::Err, format_args!($($arg)+)) };
 }
 
 #[macro_export]
 macro_rules! log_info {
-    ($($arg:tt)+) => { $crate::log::info(::core::format_args!($($arg)+)) };
+    ($($arg:tt)+) => { $crate::log::logit($crate::log::Priority::Info, format_args!($($arg)+)) };
 }
 
 /// Evaluates its arguments only when verbose.
@@ -166,7 +142,7 @@ macro_rules! log_info {
 macro_rules! log_debug {
     ($($arg:tt)+) => {
         if $crate::log::log_verbose() {
-            $crate::log::debug(::core::format_args!($($arg)+))
+            $crate::log::logit($crate::log::Priority::Debug, format_args!($($arg)+))
         }
     };
 }
@@ -176,7 +152,7 @@ mod tests {
     use super::reason;
 
     #[test]
-    fn reasons_are_as_strerror_says() {
+    fn reason_omits_the_error_number() {
         let err = std::io::Error::from_raw_os_error(libc::EACCES);
         assert_eq!(reason(&err), "Permission denied");
         assert_eq!(reason(&"x (os error y)"), "x (os error y)");

@@ -25,32 +25,18 @@ use crate::sys::privilege::{self, User};
 use crate::sys::signal::{self, Signal};
 use crate::sys::{daemon, process, title};
 use nix::sys::wait::{waitpid, WaitPidFlag, WaitStatus};
-use std::ffi::CString;
-use std::fmt;
-use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::{fmt, io};
 
 pub use nix::unistd::Pid;
+pub use process::spawn;
 
 /// The exit status with which raftd asks to be started again.
 pub const RESTART: i32 = 75;
 
 /// The user that raftd and fused run as.
 pub const DFSD_USER: &str = "_dfsd";
-
-/// Executes a program with `chan` as descriptor 3 and all higher ones closed.  Without `debug`,
-/// standard input and output are /dev/null.  A failed exec is returned as an error.  The caller
-/// must be single-threaded.
-pub fn spawn(path: &Path, args: &[&str], chan: OwnedFd, debug: bool) -> io::Result<Pid> {
-    let mut argv = vec![CString::new(path.as_os_str().as_bytes())?];
-    for arg in args {
-        argv.push(CString::new(*arg)?);
-    }
-    let pid = process::fork_exec(&argv, chan, debug)?;
-    Ok(Pid::from_raw(pid))
-}
 
 /// How a process ended.  It prints as in `lost child: raftd terminated; signal 9`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,10 +80,8 @@ pub fn reap() -> Option<(Pid, Exit)> {
 
 /// Waits for the end of one child.
 pub fn wait(pid: Pid) -> io::Result<Exit> {
-    match wait_once(Some(pid), WaitPidFlag::empty())? {
-        Some((_, exit)) => Ok(exit),
-        None => Err(io::ErrorKind::NotFound.into()),
-    }
+    let (_, exit) = wait_once(Some(pid), WaitPidFlag::empty())?.ok_or(io::ErrorKind::NotFound)?;
+    Ok(exit)
 }
 
 pub fn kill(pid: Pid, signal: Signal) -> io::Result<()> {
@@ -109,17 +93,13 @@ pub fn kill(pid: Pid, signal: Signal) -> io::Result<()> {
 /// once; it exits when the channel closes.
 pub fn child_init(name: &'static str, debug: bool, verbose: bool) -> OwnedFd {
     crate::log::log_init(name, debug, verbose);
-    let chan = match process::take_channel() {
-        Ok(chan) => chan,
-        Err(err) => crate::fatal!(err, "descriptor 3: only dfsd starts this program"),
-    };
+    let chan = process::take_channel()
+        .unwrap_or_else(|err| crate::fatal!(err, "descriptor 3: only dfsd starts this program"));
     if let Err(err) = title::init() {
         crate::log_warn!(err, "setproctitle");
     }
     for sig in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM] {
-        if let Err(err) = signal::ignore(sig) {
-            crate::fatal!(err, "signal");
-        }
+        signal::ignore(sig).unwrap_or_else(|err| crate::fatal!(err, "signal"));
     }
     chan
 }
@@ -140,58 +120,31 @@ pub fn setproctitle(text: &str) {
     crate::log::log_procname(text.to_string());
 }
 
-/// Why privileges cannot be dropped.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum PrivilegeError {
-    NeedRoot,
-    UnknownUser(&'static str),
-    Call { call: String, err: io::Error },
-}
-
-impl fmt::Display for PrivilegeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PrivilegeError::NeedRoot => write!(f, "need root privileges"),
-            PrivilegeError::UnknownUser(name) => write!(f, "unknown user {name}"),
-            PrivilegeError::Call { call, err } => {
-                write!(f, "{call}: {}", crate::log::reason(err))
-            }
-        }
-    }
-}
-
-impl std::error::Error for PrivilegeError {}
-
-fn call<T>(what: impl Into<String>, result: io::Result<T>) -> Result<T, PrivilegeError> {
-    result.map_err(|err| PrivilegeError::Call {
-        call: what.into(),
-        err,
-    })
+/// Prefixes an error with the name of the call that failed.
+fn call<T>(name: &str, result: io::Result<T>) -> Result<T, String> {
+    result.map_err(|err| format!("{name}: {}", crate::log::reason(&err)))
 }
 
 /// Checks that this process is root, and returns the user that the children run as.
-pub fn check_privileges() -> Result<User, PrivilegeError> {
+pub fn check_privileges() -> Result<User, String> {
     if !privilege::is_root() {
-        return Err(PrivilegeError::NeedRoot);
+        return Err("need root privileges".into());
     }
-    match call("getpwnam", privilege::user(DFSD_USER))? {
-        Some(user) => Ok(user),
-        None => Err(PrivilegeError::UnknownUser(DFSD_USER)),
-    }
+    let user = call("getpwnam", privilege::user(DFSD_USER))?;
+    user.ok_or_else(|| format!("unknown user {DFSD_USER}"))
 }
 
 /// Changes root to `dir` and permanently becomes `_dfsd`.  With `allow_unprivileged`, for tests, a
 /// process that is not root only changes directory and logs a warning.
-pub fn drop_privileges(dir: &Path, allow_unprivileged: bool) -> Result<(), PrivilegeError> {
+pub fn drop_privileges(dir: &Path, allow_unprivileged: bool) -> Result<(), String> {
     if allow_unprivileged && !privilege::is_root() {
         crate::log_warnx!("need root privileges: running without chroot or change of user");
         let chdir = format!("chdir: {}", dir.display());
-        return call(chdir, std::env::set_current_dir(dir));
+        return call(&chdir, std::env::set_current_dir(dir));
     }
     let user = check_privileges()?;
     let chroot = format!("chroot: {}", dir.display());
-    call(chroot, privilege::chroot(dir))?;
+    call(&chroot, privilege::chroot(dir))?;
     call("setresuid", privilege::become_user(user))?;
     call("no_new_privs", privilege::no_new_privs())
 }

@@ -323,7 +323,7 @@ fn detaches() {
 
 fn drop_privileges(dir: &Path, report: &mut Report) {
     let result = proc::drop_privileges(dir, false);
-    let text = result.map_or_else(|err| err.to_string(), |()| "dropped".into());
+    let text = result.err().unwrap_or_else(|| "dropped".into());
     report.put("drop", text);
     report_who(report);
 }

@@ -26,9 +26,10 @@
 //! Each process closes its end of the pipe when it is ready.
 
 use super::poll::{self, PollFlags};
+use super::process::open_device;
 use nix::fcntl::OFlag;
 use nix::unistd::{self, ForkResult};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
@@ -40,10 +41,7 @@ const START_LIMIT: Duration = Duration::from_secs(10);
 /// Forks, and returns in the child: with a new session, `/` as its directory, standard input and
 /// output on /dev/null, and standard error piped to the original process.
 pub fn daemon() -> io::Result<()> {
-    let null = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open("/dev/null")?;
+    let null = open_device("/dev/null")?;
     let (from, to) = unistd::pipe2(OFlag::O_CLOEXEC)?;
     // SAFETY: the process is single-threaded, so the child may run any code.
     if let ForkResult::Parent { .. } = unsafe { unistd::fork() }? {
@@ -69,10 +67,8 @@ fn watch(mut from: File) -> i32 {
             let _ = io::stderr().write_all(text);
             return 0;
         };
-        let text = match from.read(&mut text) {
-            Ok(n) => text.get(..n).unwrap_or_default(),
-            Err(_) => &[],
-        };
+        let len = from.read(&mut text).unwrap_or(0);
+        let text = text.get(..len).unwrap_or_default();
         let serves = text.contains(&0);
         let errors: Vec<u8> = text.iter().copied().filter(|b| *b != 0).collect();
         // stderr may be closed.

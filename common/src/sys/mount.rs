@@ -18,7 +18,6 @@
 #[cfg(target_os = "openbsd")]
 use std::ffi::CString;
 use std::ffi::OsStr;
-use std::fs::OpenOptions;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -69,11 +68,7 @@ pub struct MountEntry {
 /// Opens a new instance of the FUSE device.  fused must end up with the only descriptor, or the
 /// kernel does not notice when it dies.
 pub fn fuse_open() -> io::Result<OwnedFd> {
-    let device = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(FUSE_DEVICE)?;
-    Ok(device.into())
+    super::process::open_device(FUSE_DEVICE)
 }
 
 #[cfg(target_os = "openbsd")]

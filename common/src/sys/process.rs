@@ -15,34 +15,43 @@
 //! fork(2) and exec(2), and the channel that a child inherits.
 
 use super::closefrom::closefrom;
+use nix::errno::Errno;
 use nix::fcntl::{fcntl, FcntlArg, OFlag};
 use nix::sys::stat::{fstat, SFlag};
+use nix::sys::wait::waitpid;
+use nix::unistd::Pid;
 use std::ffi::{c_char, c_int, CString};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 /// A child's channel to its parent.
 const CHANNEL_FD: RawFd = 3;
 /// Where the new child reports a failed exec.
 const ERROR_FD: RawFd = 4;
 
-/// Executes `argv[0]` with `chan` as descriptor 3 and all higher ones closed.  Standard input and
+/// Opens a device for reading and writing.
+pub(super) fn open_device(path: &str) -> io::Result<OwnedFd> {
+    Ok(File::options().read(true).write(true).open(path)?.into())
+}
+
+/// Executes a program with `chan` as descriptor 3 and all higher ones closed.  Standard input and
 /// output are /dev/null unless `keep_stdio`.  A failed exec is returned as an error.  The caller
 /// must be single-threaded.
-pub fn fork_exec(argv: &[CString], chan: OwnedFd, keep_stdio: bool) -> io::Result<libc::pid_t> {
-    let Some(path) = argv.first() else {
-        return Err(io::ErrorKind::InvalidInput.into());
-    };
+pub fn spawn(path: &Path, args: &[&str], chan: OwnedFd, keep_stdio: bool) -> io::Result<Pid> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    let mut argv = vec![path.clone()];
+    for arg in args {
+        argv.push(CString::new(*arg)?);
+    }
     let mut ptrs: Vec<*const c_char> = argv.iter().map(|arg| arg.as_ptr()).collect();
     ptrs.push(std::ptr::null());
-    let null = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open("/dev/null")?;
+    let null = open_device("/dev/null")?;
     let (report, error) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
     // Move them above the descriptor numbers that the child assigns.
-    let (chan, null, error) = (move_up(chan)?, move_up(null.into())?, move_up(error)?);
+    let (chan, null, error) = (move_up(chan)?, move_up(null)?, move_up(error)?);
     let fds = ChildFds {
         chan: chan.as_raw_fd(),
         error: error.as_raw_fd(),
@@ -50,15 +59,11 @@ pub fn fork_exec(argv: &[CString], chan: OwnedFd, keep_stdio: bool) -> io::Resul
     };
     // SAFETY: the process is single-threaded.  The child only makes system calls on memory prepared
     // above, and ends in exec or _exit.
-    let pid = unsafe {
-        match libc::fork() {
-            0 => child(&fds, path.as_ptr(), ptrs.as_ptr()),
-            pid => pid,
-        }
+    let pid = match Errno::result(unsafe { libc::fork() })? {
+        // SAFETY: this is the new child, and `ptrs` is a null-terminated array of C strings.
+        0 => unsafe { child(&fds, path.as_ptr(), ptrs.as_ptr()) },
+        pid => Pid::from_raw(pid),
     };
-    if pid < 0 {
-        return Err(io::Error::last_os_error());
-    }
     drop((chan, null, error));
     exec_result(pid, report)?;
     Ok(pid)
@@ -71,13 +76,12 @@ pub fn fork_call(stdin: Option<OwnedFd>, call: impl FnOnce() -> c_int) -> io::Re
     // SAFETY: the process is single-threaded.  The child uses no descriptor that it has closed, and
     // ends in _exit.
     unsafe {
-        match libc::fork() {
+        match Errno::result(libc::fork())? {
             0 => {
                 let stdin = stdin.map(|fd| libc::dup2(fd.as_raw_fd(), 0));
                 closefrom(stdin.map_or(0, |_| 1));
                 libc::_exit(call())
             }
-            pid if pid < 0 => Err(io::Error::last_os_error()),
             pid => Ok(pid),
         }
     }
@@ -122,24 +126,20 @@ unsafe fn child(fds: &ChildFds, path: *const c_char, argv: *const *const c_char)
             libc::sigprocmask(libc::SIG_SETMASK, &none, std::ptr::null_mut());
             libc::execv(path, argv);
         }
-        let errno = nix::Error::last_raw().to_ne_bytes();
+        let errno = Errno::last_raw().to_ne_bytes();
         libc::write(ERROR_FD, errno.as_ptr().cast(), errno.len());
         libc::_exit(1)
     }
 }
 
 /// Reads the error pipe, which closes on a successful exec and otherwise delivers the errno.
-fn exec_result(pid: libc::pid_t, report: OwnedFd) -> io::Result<()> {
+fn exec_result(pid: Pid, report: OwnedFd) -> io::Result<()> {
     let mut errno = Vec::new();
     File::from(report).read_to_end(&mut errno)?;
     if errno.is_empty() {
         return Ok(());
     }
-    let mut status: c_int = 0;
-    // SAFETY: status is valid for the call; the child ends by itself.
-    while unsafe { libc::waitpid(pid, &mut status, 0) } < 0
-        && io::Error::last_os_error().kind() == io::ErrorKind::Interrupted
-    {}
+    while waitpid(pid, None) == Err(Errno::EINTR) {}
     let errno = <[u8; 4]>::try_from(errno.as_slice()).unwrap_or_default();
     Err(io::Error::from_raw_os_error(c_int::from_ne_bytes(errno)))
 }
@@ -148,9 +148,7 @@ fn exec_result(pid: libc::pid_t, report: OwnedFd) -> io::Result<()> {
 /// thread is still blocked.
 #[cfg(target_os = "linux")]
 pub fn is_zombie(pid: libc::pid_t) -> bool {
-    let Ok(stat) = std::fs::read(format!("/proc/{pid}/stat")) else {
-        return false;
-    };
+    let stat = std::fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
     // `PID (name) state ...`; the name may have anything in it.
     let name_end = stat.iter().rposition(|b| *b == b')');
     name_end.is_some_and(|at| stat.get(at..).is_some_and(|rest| rest.starts_with(b") Z")))
@@ -166,10 +164,8 @@ pub fn is_zombie(_pid: libc::pid_t) -> bool {
 /// once, before opening anything else.
 pub fn take_channel() -> io::Result<OwnedFd> {
     // SAFETY: fcntl on a number is harmless whether or not it is open.
-    if unsafe { libc::fcntl(CHANNEL_FD, libc::F_SETFD, libc::FD_CLOEXEC) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the descriptor is open, and fork_exec passed it for this purpose.
+    Errno::result(unsafe { libc::fcntl(CHANNEL_FD, libc::F_SETFD, libc::FD_CLOEXEC) })?;
+    // SAFETY: the descriptor is open, and `spawn` passed it for this purpose.
     let fd = unsafe { OwnedFd::from_raw_fd(CHANNEL_FD) };
     let mode = SFlag::from_bits_truncate(fstat(&fd)?.st_mode);
     if mode & SFlag::S_IFMT != SFlag::S_IFSOCK {

@@ -19,11 +19,12 @@ use std::sync::OnceLock;
 
 /// Severity, as syslog(3) numbers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(i32)]
 pub enum Priority {
-    Crit,
-    Err,
-    Info,
-    Debug,
+    Crit = libc::LOG_CRIT,
+    Err = libc::LOG_ERR,
+    Info = libc::LOG_INFO,
+    Debug = libc::LOG_DEBUG,
 }
 
 /// Static, because openlog(3) keeps the pointer.
@@ -37,29 +38,20 @@ extern "C" {
 /// its file can still be reached.
 pub fn open(ident: &str) {
     let ident = IDENT.get_or_init(|| CString::new(ident).unwrap_or_default());
+    let options = libc::LOG_PID | libc::LOG_NDELAY;
     // SAFETY: ident is NUL terminated and is never freed (a static); tzset
     // has no arguments and is called before there are threads.
     unsafe {
         tzset();
-        libc::openlog(
-            ident.as_ptr(),
-            libc::LOG_PID | libc::LOG_NDELAY,
-            libc::LOG_DAEMON,
-        );
+        libc::openlog(ident.as_ptr(), options, libc::LOG_DAEMON);
     }
 }
 
 pub fn write(priority: Priority, line: &str) {
-    let priority = match priority {
-        Priority::Crit => libc::LOG_CRIT,
-        Priority::Err => libc::LOG_ERR,
-        Priority::Info => libc::LOG_INFO,
-        Priority::Debug => libc::LOG_DEBUG,
-    };
     // log.rs has escaped control characters, so there is no NUL.
     let Ok(line) = CString::new(line) else {
         return;
     };
     // SAFETY: the format is a constant with one %s, matched by one string.
-    unsafe { libc::syslog(priority, c"%s".as_ptr(), line.as_ptr()) }
+    unsafe { libc::syslog(priority as i32, c"%s".as_ptr(), line.as_ptr()) }
 }
