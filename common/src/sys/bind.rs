@@ -15,6 +15,8 @@
 //! Creates bound sockets, close-on-exec and nonblocking.  The parent binds them as root, and the
 //! process that receives one calls listen(2).
 
+use libc::c_int;
+use nix::errno::Errno;
 use nix::ifaddrs::{getifaddrs, InterfaceAddress};
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{
@@ -26,18 +28,19 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
-fn stream(family: AddressFamily) -> io::Result<OwnedFd> {
+fn new_socket(family: AddressFamily, kind: SockType) -> io::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    Ok(socket(family, SockType::Stream, flags, None)?)
+    Ok(socket(family, kind, flags, None)?)
 }
 
 /// Binds a TCP socket.  Lingering connections of an earlier process do not block the address; a
 /// listener does.
 pub fn tcp(addr: SocketAddr) -> io::Result<OwnedFd> {
-    let fd = stream(match addr {
+    let family = match addr {
         SocketAddr::V4(_) => AddressFamily::Inet,
         SocketAddr::V6(_) => AddressFamily::Inet6,
-    })?;
+    };
+    let fd = new_socket(family, SockType::Stream)?;
     setsockopt(&fd, sockopt::ReuseAddr, &true)?;
     bind(fd.as_raw_fd(), &SockaddrStorage::from(addr))?;
     // Until listen(2), Linux would let any user bind the same address and listen first.
@@ -54,13 +57,10 @@ pub fn multicast(group: IpAddr, port: u16, own: IpAddr) -> io::Result<OwnedFd> {
         IpAddr::V4(_) => (AddressFamily::Inet, IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
         IpAddr::V6(_) => (AddressFamily::Inet6, IpAddr::V6(Ipv6Addr::UNSPECIFIED)),
     };
-    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let fd = socket(family, SockType::Datagram, flags, None)?;
+    let fd = new_socket(family, SockType::Datagram)?;
     setsockopt(&fd, sockopt::ReusePort, &true)?;
-    bind(
-        fd.as_raw_fd(),
-        &SockaddrStorage::from(SocketAddr::new(any, port)),
-    )?;
+    let addr = SockaddrStorage::from(SocketAddr::new(any, port));
+    bind(fd.as_raw_fd(), &addr)?;
     let socket = UdpSocket::from(fd);
     match (group, own) {
         (IpAddr::V4(group), IpAddr::V4(own)) if !own.is_unspecified() => {
@@ -72,14 +72,9 @@ pub fn multicast(group: IpAddr, port: u16, own: IpAddr) -> io::Result<OwnedFd> {
         }
         (IpAddr::V4(group), _) => socket.join_multicast_v4(&group, &Ipv4Addr::UNSPECIFIED)?,
         (IpAddr::V6(group), own) => {
-            let interface = interface(own)?;
-            socket.join_multicast_v6(&group, interface)?;
-            send_from(
-                &socket,
-                libc::IPPROTO_IPV6,
-                libc::IPV6_MULTICAST_IF,
-                interface,
-            )?;
+            let index = interface(own)?;
+            socket.join_multicast_v6(&group, index)?;
+            send_from(&socket, libc::IPPROTO_IPV6, libc::IPV6_MULTICAST_IF, index)?;
         }
     }
     Ok(socket.into())
@@ -101,32 +96,18 @@ fn interface(own: IpAddr) -> io::Result<libc::c_uint> {
 }
 
 /// Sets the outgoing multicast interface.  `T` must be the type that `option` takes.
-fn send_from<T>(
-    socket: &UdpSocket,
-    level: libc::c_int,
-    option: libc::c_int,
-    interface: T,
-) -> io::Result<()> {
+fn send_from<T>(socket: &UdpSocket, level: c_int, option: c_int, interface: T) -> io::Result<()> {
+    let (value, len) = (&raw const interface, size_of::<T>() as libc::socklen_t);
     // SAFETY: the kernel reads `interface`, which outlives the call, and checks its length.
-    let set = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            level,
-            option,
-            std::ptr::addr_of!(interface).cast(),
-            std::mem::size_of::<T>() as libc::socklen_t,
-        )
-    };
-    match set {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+    let set = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, value.cast(), len) };
+    Errno::result(set)?;
+    Ok(())
 }
 
 /// Binds a Unix socket, which has `mode` from its creation.
 pub fn unix(path: &Path, mode: u32) -> io::Result<OwnedFd> {
     let addr = UnixAddr::new(path)?;
-    let fd = stream(AddressFamily::Unix)?;
+    let fd = new_socket(AddressFamily::Unix, SockType::Stream)?;
     let before = umask(Mode::from_bits_truncate(!mode as libc::mode_t & 0o777));
     let bound = bind(fd.as_raw_fd(), &addr);
     umask(before);
@@ -144,10 +125,8 @@ mod tests {
     fn binding_a_used_port_fails() {
         let first = tcp("127.0.0.1:0".parse().unwrap()).unwrap();
         nix::sys::socket::listen(&first, nix::sys::socket::Backlog::MAXCONN).unwrap();
-        let addr = std::net::TcpListener::from(first.try_clone().unwrap())
-            .local_addr()
-            .unwrap();
-        let err = tcp(addr).unwrap_err();
+        let listener = std::net::TcpListener::from(first);
+        let err = tcp(listener.local_addr().unwrap()).unwrap_err();
         assert_eq!(err.raw_os_error(), Some(libc::EADDRINUSE));
     }
 
@@ -159,10 +138,8 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600);
         let err = UnixStream::connect(&path).unwrap_err();
         assert_eq!(err.raw_os_error(), Some(libc::ECONNREFUSED));
-        assert_eq!(
-            unix(&path, 0o600).unwrap_err().raw_os_error(),
-            Some(libc::EADDRINUSE)
-        );
+        let err = unix(&path, 0o600).unwrap_err();
+        assert_eq!(err.raw_os_error(), Some(libc::EADDRINUSE));
         drop(fd);
         std::fs::remove_file(&path).unwrap();
     }

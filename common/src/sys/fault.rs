@@ -49,12 +49,9 @@ extern "C" fn handler(signal: c_int) {
         let Some(note) = NOTE.get() else {
             libc::_exit(1)
         };
+        let flags = libc::O_CREAT | libc::O_WRONLY | libc::O_APPEND;
         // Without a marker, a restart would crash here again, so exit with 1 instead.
-        let create = |name: &CString| match libc::open(
-            name.as_ptr(),
-            libc::O_CREAT | libc::O_WRONLY | libc::O_APPEND,
-            0o600,
-        ) {
+        let create = |name: &CString| match libc::open(name.as_ptr(), flags, 0o600) {
             -1 => libc::_exit(1),
             fd => fd,
         };
@@ -82,12 +79,9 @@ pub fn note(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
     if NOTE.set(note).is_err() {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
+    let handler = SigHandler::Handler(handler);
     // Use the alternate signal stack, in case the thread's own has overflowed.
-    let action = SigAction::new(
-        SigHandler::Handler(handler),
-        SaFlags::SA_ONSTACK,
-        SigSet::empty(),
-    );
+    let action = SigAction::new(handler, SaFlags::SA_ONSTACK, SigSet::empty());
     for signal in SIGNALS {
         // SAFETY: the handler calls only async-signal-safe functions.
         unsafe { sigaction(signal, &action)? };

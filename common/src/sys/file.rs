@@ -14,8 +14,9 @@
 
 //! Blocking file system calls that std lacks, and the guarantees that differ between systems.
 
+use nix::errno::Errno;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 /// Whether memory maps are coherent with read(2) and write(2).  OpenBSD has no unified buffer
 /// cache, so there a file must be accessed in only one of the two ways at a time.
@@ -41,8 +42,6 @@ pub const LOST: &[i32] = &[libc::EIO];
 /// before 6.14) or the file system does not support that.
 #[cfg(target_os = "linux")]
 pub fn read_uncached(fd: impl AsFd, buf: &mut [u8], offset: u64) -> Option<io::Result<usize>> {
-    use nix::errno::Errno;
-    use std::os::fd::AsRawFd;
     // A negative offset would mean the current file position.
     let offset = libc::off_t::try_from(offset).ok()?;
     let iov = libc::iovec {
@@ -67,7 +66,7 @@ pub fn read_uncached(_fd: impl AsFd, _buf: &mut [u8], _offset: u64) -> Option<io
 #[cfg(target_os = "linux")]
 pub fn next_data(fd: impl AsFd, offset: u64) -> Option<u64> {
     match nix::unistd::lseek(fd, offset.try_into().ok()?, nix::unistd::Whence::SeekData) {
-        Err(nix::errno::Errno::ENXIO) => None,
+        Err(Errno::ENXIO) => None,
         found => Some(found.map_or(offset, |at| at as u64)),
     }
 }
@@ -90,33 +89,21 @@ pub fn syncfs(_fd: impl AsFd) -> Option<io::Result<()>> {
 }
 
 /// Punches a hole without changing the file size.  Returns None if that is unsupported.
-#[cfg(target_os = "linux")]
 pub fn punch(fd: impl AsFd, offset: u64, len: u64) -> Option<io::Result<()>> {
-    use nix::fcntl::FallocateFlags;
-    let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-    fallocate(fd, flags, offset, len)
+    fallocate(fd, true, offset, len)
 }
 
 /// Allocates disk space for the range without changing the file size.  None if unsupported.
-#[cfg(target_os = "linux")]
 pub fn preallocate(fd: impl AsFd, offset: u64, len: u64) -> Option<io::Result<()>> {
-    fallocate(
-        fd,
-        nix::fcntl::FallocateFlags::FALLOC_FL_KEEP_SIZE,
-        offset,
-        len,
-    )
+    fallocate(fd, false, offset, len)
 }
 
 /// Calls fallocate(2), again after EINTR.  Returns None if the file system does not support it.
 #[cfg(target_os = "linux")]
-fn fallocate(
-    fd: impl AsFd,
-    flags: nix::fcntl::FallocateFlags,
-    offset: u64,
-    len: u64,
-) -> Option<io::Result<()>> {
-    use nix::errno::Errno;
+fn fallocate(fd: impl AsFd, punch_hole: bool, offset: u64, len: u64) -> Option<io::Result<()>> {
+    use nix::fcntl::FallocateFlags;
+    let mut flags = FallocateFlags::FALLOC_FL_KEEP_SIZE;
+    flags.set(FallocateFlags::FALLOC_FL_PUNCH_HOLE, punch_hole);
     let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) else {
         return Some(Err(io::ErrorKind::InvalidInput.into()));
     };
@@ -130,11 +117,6 @@ fn fallocate(
 }
 
 #[cfg(not(target_os = "linux"))]
-pub fn punch(_fd: impl AsFd, _offset: u64, _len: u64) -> Option<io::Result<()>> {
-    None
-}
-
-#[cfg(not(target_os = "linux"))]
-pub fn preallocate(_fd: impl AsFd, _offset: u64, _len: u64) -> Option<io::Result<()>> {
+fn fallocate(_fd: impl AsFd, _punch_hole: bool, _offset: u64, _len: u64) -> Option<io::Result<()>> {
     None
 }

@@ -19,9 +19,10 @@ use landlock::{
     Access, AccessFs, AccessNet, BitFlags, PathBeneath, PathFd, Ruleset, RulesetAttr,
     RulesetCreatedAttr, RulesetStatus, Scope, ABI,
 };
-use std::error::Error;
 use std::io;
 use std::os::fd::BorrowedFd;
+
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Limits this single-threaded process to the file access that `promises` allow, without execution.
 /// It may also read files under the directory `below`.  It cannot bind TCP ports, signal other
@@ -36,12 +37,8 @@ pub fn restrict(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<()>
     }
 }
 
-/// Enforces a ruleset that denies file access, TCP bind, and signals and abstract sockets outside
-/// the sandbox.  It allows what the pledge(2) `promises` name, and reading under `below`.
-fn apply(
-    promises: &str,
-    below: Option<BorrowedFd<'_>>,
-) -> Result<RulesetStatus, Box<dyn Error + Send + Sync>> {
+/// Builds and enforces the ruleset of `restrict`.
+fn apply(promises: &str, below: Option<BorrowedFd<'_>>) -> Result<RulesetStatus, AnyError> {
     let mut rules = Ruleset::default()
         .handle_access(AccessFs::from_all(ABI::V5))?
         .handle_access(AccessNet::BindTcp)?

@@ -15,6 +15,8 @@
 //! The FUSE device, mount(2), unmount(2) and the mount table, for the parent.  Nothing here sends a
 //! request to a mount, which would block on its fused.
 
+#[cfg(not(target_os = "openbsd"))]
+use nix::mount::{mount, MntFlags, MsFlags};
 #[cfg(target_os = "openbsd")]
 use std::ffi::CString;
 use std::ffi::OsStr;
@@ -87,7 +89,6 @@ pub fn fuse_mount(
     flags: MountFlags,
     max_read: u32,
 ) -> io::Result<()> {
-    use nix::mount::{mount, MsFlags};
     let data = format!(
         "fd={},rootmode=40000,user_id=0,group_id=0,allow_other,default_permissions,\
          max_read={max_read}",
@@ -104,9 +105,8 @@ pub fn fuse_mount(
 }
 
 #[cfg(not(target_os = "openbsd"))]
-fn umount(point: &Path, flags: nix::mount::MntFlags) -> nix::Result<()> {
-    use nix::mount::{umount2, MntFlags};
-    umount2(point, flags | MntFlags::UMOUNT_NOFOLLOW)
+fn umount(point: &Path, flags: MntFlags) -> nix::Result<()> {
+    nix::mount::umount2(point, flags | MntFlags::UMOUNT_NOFOLLOW)
 }
 
 /// Forks a helper that unmounts `point`, which can block as long as fused does.  The helper exits
@@ -115,7 +115,7 @@ fn umount(point: &Path, flags: nix::mount::MntFlags) -> nix::Result<()> {
 pub fn spawn_unmount(point: &Path) -> io::Result<libc::pid_t> {
     super::process::fork_call(None, || {
         super::title::set("unmount");
-        let done = umount(point, nix::mount::MntFlags::empty());
+        let done = umount(point, MntFlags::empty());
         done.map_or_else(|e| e as i32, |()| 0)
     })
 }
@@ -123,7 +123,6 @@ pub fn spawn_unmount(point: &Path) -> io::Result<libc::pid_t> {
 /// Unmounts `point` even if it is in use.  Pending and later requests fail.
 #[cfg(not(target_os = "openbsd"))]
 pub fn unmount(point: &Path) -> io::Result<()> {
-    use nix::mount::MntFlags;
     Ok(umount(point, MntFlags::MNT_FORCE | MntFlags::MNT_DETACH)?)
 }
 
@@ -141,7 +140,6 @@ pub fn pin(point: &Path) -> io::Result<OwnedFd> {
 /// enough if it is blocked in a notification, on a lock held by a program that waits for fused.
 #[cfg(not(target_os = "openbsd"))]
 pub fn abort(point: &Path) -> io::Result<()> {
-    use nix::mount::MntFlags;
     let _busy = pin(point)?;
     match umount(point, MntFlags::MNT_FORCE) {
         Err(nix::Error::EBUSY) => Ok(()),
@@ -170,10 +168,8 @@ pub fn set_read_ahead(point: &Path, bytes: usize) -> io::Result<()> {
 #[cfg(not(target_os = "openbsd"))]
 fn mountinfo() -> io::Result<Vec<(String, MountEntry)>> {
     let table = std::fs::read("/proc/self/mountinfo")?;
-    Ok(table
-        .split(|b| *b == b'\n')
-        .filter_map(parse_mountinfo)
-        .collect())
+    let lines = table.split(|b| *b == b'\n');
+    Ok(lines.filter_map(parse_mountinfo).collect())
 }
 
 /// Parses a line of /proc/self/mountinfo into its device (major:minor) and its entry: `36 35 98:0
@@ -262,19 +258,10 @@ pub fn fuse_mount(
         max_read: libc::c_int::try_from(max_read).unwrap_or(libc::c_int::MAX),
         allow_other: 1,
     };
+    let data = (&raw mut args).cast();
     // SAFETY: two C strings and the arguments that this type takes; all are
     // read during the call only.  The name is not used by the kernel.
-    let ret = unsafe {
-        ffi::mount(
-            c"fuse".as_ptr(),
-            point.as_ptr(),
-            bits,
-            std::ptr::addr_of_mut!(args).cast(),
-        )
-    };
-    if ret < 0 {
-        return Err(io::Error::last_os_error());
-    }
+    nix::Error::result(unsafe { ffi::mount(c"fuse".as_ptr(), point.as_ptr(), bits, data) })?;
     Ok(())
 }
 
@@ -321,9 +308,7 @@ pub fn set_read_ahead(_point: &Path, _bytes: usize) -> io::Result<()> {
 pub fn mounts() -> io::Result<Vec<MountEntry>> {
     // SAFETY: without a buffer the call only counts.
     let count = unsafe { libc::getfsstat(std::ptr::null_mut(), 0, libc::MNT_NOWAIT) };
-    if count < 0 {
-        return Err(io::Error::last_os_error());
-    }
+    nix::Error::result(count)?;
     // Leave room for mounts that are made in the meantime.
     let mut table: Vec<libc::statfs> = Vec::with_capacity(count as usize + 8);
     let size = table.capacity() * std::mem::size_of::<libc::statfs>();
@@ -331,9 +316,7 @@ pub fn mounts() -> io::Result<Vec<MountEntry>> {
     // says how many.
     unsafe {
         let count = libc::getfsstat(table.as_mut_ptr(), size, libc::MNT_NOWAIT);
-        if count < 0 {
-            return Err(io::Error::last_os_error());
-        }
+        nix::Error::result(count)?;
         table.set_len(table.capacity().min(count as usize));
     }
     Ok(table.iter().map(entry).collect())

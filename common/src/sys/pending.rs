@@ -149,10 +149,8 @@ mod tests {
 
     #[test]
     fn parses_supplementary_groups() {
-        assert_eq!(
-            groups("Gid:\t1\t1\t1\t1\nGroups:\t4 20 \nNS"),
-            Some(vec![4, 20])
-        );
+        let status = "Gid:\t1\t1\t1\t1\nGroups:\t4 20 \nNS";
+        assert_eq!(groups(status), Some(vec![4, 20]));
         assert_eq!(groups("Groups:\t \n"), Some(vec![]));
         assert_eq!(groups("Groups:\t4 x\n"), None);
         assert_eq!(groups("Gid:\t1\n"), None);
@@ -196,20 +194,15 @@ mod tests {
         };
         assert!(!processes.has_signal(std::process::id()));
         assert!(!processes.has_signal(0), "no such process");
-        let read = |path: &str| openat(&processes.0, path, OFlag::O_RDONLY, Mode::empty());
+        let open = |path: &str, flags| openat(&processes.0, path, flags, Mode::empty());
+        let read = |path: &str| open(path, OFlag::O_RDONLY);
         let own = |what: &str| read(&format!("{}/{what}", std::process::id()));
         let file = std::fs::File::open("/dev/null").unwrap();
         assert!(own("status").is_ok());
         assert!(own(&format!("fd/{}", file.as_raw_fd())).is_err());
         assert!(own("root").is_err() && own("cwd").is_err());
-        let change = openat(
-            &processes.0,
-            "self/oom_score_adj",
-            OFlag::O_WRONLY,
-            Mode::empty(),
-        );
-        assert!(change.is_err());
-        assert!(read("../etc/passwd").is_err(), "the way out");
+        assert!(open("self/oom_score_adj", OFlag::O_WRONLY).is_err());
+        assert!(read("../etc/passwd").is_err(), "escapes from /proc");
         assert!(read("../../etc/passwd").is_err());
     }
 }

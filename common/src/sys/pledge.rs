@@ -27,55 +27,30 @@ pub fn pledge(promises: &str, execpromises: Option<&str>) -> io::Result<()> {
     }
 }
 
+/// Each sandbox mechanism that could not be fully enabled, with the reason.
+type Missing = Vec<(&'static str, io::Error)>;
+
 /// Restricts raftd or fused to `promises` on any system.  Call it in the chroot, before creating
-/// threads.  On Linux, files under the directory `below` stay readable.  Returns each mechanism
-/// that could not be fully enabled, with the reason.
-pub fn pledge_child(
-    promises: &str,
-    below: Option<BorrowedFd<'_>>,
-) -> io::Result<Vec<(&'static str, io::Error)>> {
+/// threads.  On Linux, files under the directory `below` stay readable.
+pub fn pledge_child(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<Missing> {
     pledge(promises, Some(""))?;
-    Ok(os::restrict(promises, below))
+    Ok(restrict(promises, below))
 }
 
 #[cfg(target_os = "linux")]
-mod os {
-    use crate::sys::landlock;
+fn restrict(promises: &str, below: Option<BorrowedFd<'_>>) -> Missing {
+    // landlock comes first, because the seccomp filter blocks the calls that set it up.
+    let landlock = super::landlock::restrict(promises, below);
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-    use crate::sys::seccomp;
-    use std::io;
-    use std::os::fd::BorrowedFd;
-
+    let seccomp = super::seccomp::restrict(promises, below);
     #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-    mod seccomp {
-        pub fn restrict(_: &str, _: Option<super::BorrowedFd<'_>>) -> super::io::Result<()> {
-            Err(super::io::ErrorKind::Unsupported.into())
-        }
-    }
-
-    /// Enforces pledge(2) `promises` on Linux.  Returns each mechanism that failed, with its error.
-    pub fn restrict(
-        promises: &str,
-        below: Option<BorrowedFd<'_>>,
-    ) -> Vec<(&'static str, io::Error)> {
-        // landlock comes first, because the seccomp filter blocks the calls that set it up.
-        let done = [
-            ("landlock", landlock::restrict(promises, below)),
-            ("seccomp", seccomp::restrict(promises, below)),
-        ];
-        let missing = done.into_iter();
-        missing
-            .filter_map(|(name, done)| Some((name, done.err()?)))
-            .collect()
-    }
+    let seccomp = Err(io::ErrorKind::Unsupported.into());
+    let results = [("landlock", landlock), ("seccomp", seccomp)].into_iter();
+    let failures = results.filter_map(|(name, result)| Some((name, result.err()?)));
+    failures.collect()
 }
 
 #[cfg(not(target_os = "linux"))]
-mod os {
-    use std::io;
-    use std::os::fd::BorrowedFd;
-
-    pub fn restrict(_: &str, _: Option<BorrowedFd<'_>>) -> Vec<(&'static str, io::Error)> {
-        Vec::new()
-    }
+fn restrict(_promises: &str, _below: Option<BorrowedFd<'_>>) -> Missing {
+    Vec::new()
 }

@@ -28,14 +28,10 @@ pub fn fill(mut buf: &mut [u8]) -> io::Result<()> {
     while !buf.is_empty() {
         // SAFETY: pointer and length are those of one slice.
         let n = unsafe { libc::getrandom(buf.as_mut_ptr().cast(), buf.len(), 0) };
-        if n < 0 {
-            let err = io::Error::last_os_error();
-            if err.kind() != io::ErrorKind::Interrupted {
-                return Err(err);
-            }
-            continue;
+        match nix::Error::result(n) {
+            Err(nix::Error::EINTR) => (),
+            filled => buf = buf.get_mut(filled? as usize..).unwrap_or(&mut []),
         }
-        buf = buf.get_mut(n as usize..).unwrap_or(&mut []);
     }
     Ok(())
 }

@@ -22,29 +22,17 @@ const CLASS_IN: c_int = 1;
 const ANSWER_MAX: usize = 16384;
 
 extern "C" {
-    fn res_query(
-        name: *const c_char,
-        class: c_int,
-        kind: c_int,
-        answer: *mut u8,
-        len: c_int,
-    ) -> c_int;
+    fn res_query(name: *const c_char, class: c_int, kind: c_int, buf: *mut u8, len: c_int)
+        -> c_int;
 }
 
 /// Queries the DNS for records of the type `kind`, and returns the raw answer (RFC 1035).
 pub fn query(name: &str, kind: u16) -> io::Result<Vec<u8>> {
     let name = CString::new(name)?;
     let mut answer = vec![0; ANSWER_MAX];
+    let (buf, size) = (answer.as_mut_ptr(), ANSWER_MAX as c_int);
     // SAFETY: the name ends in a NUL, the buffer has the length passed, and both outlive the call.
-    let len = unsafe {
-        res_query(
-            name.as_ptr(),
-            CLASS_IN,
-            kind.into(),
-            answer.as_mut_ptr(),
-            ANSWER_MAX as c_int,
-        )
-    };
+    let len = unsafe { res_query(name.as_ptr(), CLASS_IN, kind.into(), buf, size) };
     // The length may exceed the buffer; truncate() then does nothing.
     match usize::try_from(len) {
         Ok(len) => answer.truncate(len),

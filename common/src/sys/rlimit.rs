@@ -24,22 +24,10 @@ fn ceiling() -> io::Result<u64> {
     let name = [libc::CTL_KERN, libc::KERN_MAXFILES];
     let mut max: libc::c_int = 0;
     let mut len = size_of_val(&max);
-    // SAFETY: `name` has two numbers, and `max` room for the `len` bytes that
-    // are written; nothing is set.
-    let rc = unsafe {
-        libc::sysctl(
-            name.as_ptr(),
-            2,
-            (&raw mut max).cast(),
-            &mut len,
-            std::ptr::null_mut(),
-            0,
-        )
-    };
-    match rc {
-        0 => Ok(u64::try_from(max).unwrap_or(0) / 8),
-        _ => Err(io::Error::last_os_error()),
-    }
+    let (old, new) = ((&raw mut max).cast(), std::ptr::null_mut());
+    // SAFETY: `name` has two numbers, and `max` has room for `len` bytes; nothing is set.
+    nix::Error::result(unsafe { libc::sysctl(name.as_ptr(), 2, old, &mut len, new, 0) })?;
+    Ok(u64::try_from(max).unwrap_or(0) / 8)
 }
 
 #[cfg(not(target_os = "openbsd"))]

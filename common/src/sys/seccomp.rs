@@ -249,7 +249,7 @@ impl Promised {
             "rpath" => RPATH,
             "wpath" => {
                 for request in [libc::FS_IOC_GETFLAGS, libc::FS_IOC_SETFLAGS] {
-                    self.add_if(libc::SYS_ioctl, [is(1, request as u32)])?;
+                    self.add_if(libc::SYS_ioctl, &[is(1, request as u32)])?;
                 }
                 WPATH
             }
@@ -272,19 +272,19 @@ impl Promised {
     /// and no signals to other processes.
     fn add_stdio(&mut self) -> io::Result<()> {
         for call in [libc::SYS_mmap, libc::SYS_mprotect] {
-            self.add_if(call, [bits(2, libc::PROT_EXEC, 0)])?;
+            self.add_if(call, &[bits(2, libc::PROT_EXEC, 0)])?;
         }
         let thread = libc::CLONE_THREAD;
-        self.add_if(libc::SYS_clone, [bits(0, thread, thread)])?;
+        self.add_if(libc::SYS_clone, &[bits(0, thread, thread)])?;
         let own = std::process::id();
-        self.add_if(libc::SYS_tgkill, [is(0, own)])?;
+        self.add_if(libc::SYS_tgkill, &[is(0, own)])?;
         // Limits are read, never set.
-        self.add_if(libc::SYS_prlimit64, [(2, Qword, Eq, 0)])?;
+        self.add_if(libc::SYS_prlimit64, &[(2, Qword, Eq, 0)])?;
         for option in [libc::PR_SET_NAME, libc::PR_SET_VMA] {
-            self.add_if(libc::SYS_prctl, [is(0, option.unsigned_abs())])?;
+            self.add_if(libc::SYS_prctl, &[is(0, option.unsigned_abs())])?;
         }
         for request in [libc::FIONBIO, libc::FIOCLEX] {
-            self.add_if(libc::SYS_ioctl, [is(1, request as u32)])?;
+            self.add_if(libc::SYS_ioctl, &[is(1, request as u32)])?;
         }
         Ok(())
     }
@@ -293,11 +293,11 @@ impl Promised {
     fn add_tcp(&mut self) -> io::Result<()> {
         const TYPE: c_int = 0xf;
         for family in [libc::AF_INET, libc::AF_INET6] {
-            let conditions = [
-                is(0, family.unsigned_abs()),
-                bits(1, TYPE, libc::SOCK_STREAM),
-            ];
-            self.add_if(libc::SYS_socket, conditions)?;
+            let family = is(0, family.unsigned_abs());
+            self.add_if(
+                libc::SYS_socket,
+                &[family, bits(1, TYPE, libc::SOCK_STREAM)],
+            )?;
         }
         Ok(())
     }
@@ -306,17 +306,14 @@ impl Promised {
     fn open_below(&mut self, dir: BorrowedFd<'_>) -> io::Result<()> {
         let write = libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC;
         let dir = is(0, dir.as_raw_fd().unsigned_abs());
-        self.add_if(libc::SYS_openat, [dir, bits(2, write, libc::O_RDONLY)])
+        self.add_if(libc::SYS_openat, &[dir, bits(2, write, libc::O_RDONLY)])
     }
 
     /// Allows `call` if its arguments meet all `conditions`.
-    fn add_if<const N: usize>(
-        &mut self,
-        call: c_long,
-        conditions: [Condition; N],
-    ) -> io::Result<()> {
-        let conditions = conditions.into_iter();
+    fn add_if(&mut self, call: c_long, conditions: &[Condition]) -> io::Result<()> {
         let rule = conditions
+            .iter()
+            .cloned()
             .map(|(arg, len, op, value)| SeccompCondition::new(arg, len, op, value))
             .collect::<Result<_, _>>()
             .and_then(SeccompRule::new)

@@ -67,19 +67,17 @@ impl Signals {
             // SAFETY: the handler calls only async-signal-safe functions.
             unsafe { sigaction(*signal, &action)? };
         }
-        Ok(Signals {
-            wake,
-            signals: signals.to_vec(),
-        })
+        let signals = signals.to_vec();
+        Ok(Signals { wake, signals })
     }
 
     /// Returns the signals that have arrived since the last call, each once.
     pub fn take(&mut self) -> Vec<Signal> {
         let mut buf = [0; 64];
         while matches!(nix::unistd::read(&self.wake, &mut buf), Ok(n) if n > 0) {}
-        let take_pending = |signal: &&Signal| match PENDING.get(**signal as usize) {
-            Some(pending) => pending.swap(false, Ordering::SeqCst),
-            None => false,
+        let take_pending = |signal: &&Signal| {
+            let pending = PENDING.get(**signal as usize);
+            pending.is_some_and(|pending| pending.swap(false, Ordering::SeqCst))
         };
         self.signals.iter().filter(take_pending).copied().collect()
     }

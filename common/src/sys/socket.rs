@@ -15,6 +15,7 @@
 //! Unix sockets between dfsd's processes: socket pairs, descriptor passing and peer credentials.
 //! Received descriptors are close-on-exec.
 
+use nix::errno::Errno;
 use nix::fcntl::{fcntl, FcntlArg, OFlag};
 use nix::sys::socket::{self, sockopt, AddressFamily, SockFlag, SockType};
 use std::io::{self, IoSlice, IoSliceMut};
@@ -22,12 +23,9 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 /// Returns two connected stream sockets, close-on-exec and nonblocking.
 pub fn socketpair() -> io::Result<(OwnedFd, OwnedFd)> {
-    Ok(socket::socketpair(
-        AddressFamily::Unix,
-        SockType::Stream,
-        None,
-        SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK,
-    )?)
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    let pair = socket::socketpair(AddressFamily::Unix, SockType::Stream, None, flags);
+    Ok(pair?)
 }
 
 /// Lets `recv` block when asked to.  `send` never blocks.
@@ -40,7 +38,7 @@ pub fn set_blocking(fd: BorrowedFd<'_>) -> io::Result<()> {
 /// Sets both socket buffers to `bytes`, or to as much as the system allows.  Linux lets root exceed
 /// its maximum and caps others.  OpenBSD fails above its maximum, so the size is halved until it is
 /// accepted.
-pub fn set_bufs(fd: BorrowedFd<'_>, bytes: usize) -> io::Result<()> {
+pub fn set_bufs(fd: BorrowedFd<'_>, mut bytes: usize) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {
         let forced = socket::setsockopt(&fd, sockopt::SndBufForce, &bytes)
@@ -49,7 +47,6 @@ pub fn set_bufs(fd: BorrowedFd<'_>, bytes: usize) -> io::Result<()> {
             return Ok(());
         }
     }
-    let mut bytes = bytes;
     loop {
         let set = socket::setsockopt(&fd, sockopt::SndBuf, &bytes)
             .and_then(|()| socket::setsockopt(&fd, sockopt::RcvBuf, &bytes));
@@ -65,10 +62,7 @@ pub fn set_bufs(fd: BorrowedFd<'_>, bytes: usize) -> io::Result<()> {
 pub fn listen(fd: &impl AsFd) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     socket::setsockopt(fd, sockopt::ReuseAddr, &true)?;
-    Ok(nix::sys::socket::listen(
-        fd,
-        nix::sys::socket::Backlog::MAXCONN,
-    )?)
+    Ok(socket::listen(fd, socket::Backlog::MAXCONN)?)
 }
 
 /// The user and group of the process that connected or made the pair.
@@ -122,18 +116,14 @@ pub fn send(
             (*cmsg).cmsg_level = libc::SOL_SOCKET;
             (*cmsg).cmsg_type = libc::SCM_RIGHTS;
             (*cmsg).cmsg_len = libc::CMSG_LEN(FD_LEN) as _;
-            libc::CMSG_DATA(cmsg)
-                .cast::<RawFd>()
-                .write_unaligned(fd.as_raw_fd());
+            let data = libc::CMSG_DATA(cmsg).cast::<RawFd>();
+            data.write_unaligned(fd.as_raw_fd());
         }
     }
     let flags = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
     // SAFETY: IoSlice has the layout of iovec; iov, control and the slices
     // behind iov outlive the call.
-    let n = unsafe { libc::sendmsg(socket.as_raw_fd(), &msg, flags) };
-    if n < 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let n = Errno::result(unsafe { libc::sendmsg(socket.as_raw_fd(), &msg, flags) })?;
     Ok(n as usize)
 }
 
@@ -155,15 +145,9 @@ pub fn recv(
         msg.msg_control = std::ptr::addr_of_mut!(control).cast();
         msg.msg_controllen = cmsg_space() as _;
     }
-    let flags = match wait {
-        true => libc::MSG_CMSG_CLOEXEC,
-        false => libc::MSG_CMSG_CLOEXEC | libc::MSG_DONTWAIT,
-    };
+    let flags = libc::MSG_CMSG_CLOEXEC | if wait { 0 } else { libc::MSG_DONTWAIT };
     // SAFETY: IoSliceMut has the layout of iovec; all buffers outlive the call.
-    let n = unsafe { libc::recvmsg(socket.as_raw_fd(), &mut msg, flags) };
-    if n < 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let n = Errno::result(unsafe { libc::recvmsg(socket.as_raw_fd(), &mut msg, flags) })?;
     let fd = if want_fd { take_fd(&msg) } else { None };
     Ok((n as usize, fd))
 }

@@ -15,17 +15,7 @@
 //! setproctitle(3), for children only: rc.subr finds the parent by its command line.  On Linux the
 //! title overwrites the arguments and environment, so `std::env::args` is useless after `set`.
 
-use std::io;
-
-/// Locates the memory for the title.  Call it before chroot and before creating threads.
-pub fn init() -> io::Result<()> {
-    os::init()
-}
-
-/// Sets the title, truncated if necessary.  On Linux it does nothing without `init`.
-pub fn set(title: &str) {
-    os::set(title)
-}
+pub use os::{init, set};
 
 #[cfg(target_os = "openbsd")]
 mod os {
@@ -66,8 +56,7 @@ mod os {
         static mut environ: *const *const c_char;
     }
 
-    /// Finds the memory of the arguments and environment, which ps(1) shows, and moves the
-    /// environment away so that a title can overwrite it.
+    /// Locates the memory for the title.  Call it before chroot and before creating threads.
     pub fn init() -> io::Result<()> {
         let Ok(mut area) = AREA.lock() else {
             return Ok(());
@@ -98,11 +87,8 @@ mod os {
         let mut field = || fields.next()?.parse::<usize>().ok();
         let (start, arg_end) = (field()?, field()?);
         let (env_start, env_end) = (field()?, field()?);
-        let end = if env_start == arg_end {
-            env_end
-        } else {
-            arg_end
-        };
+        let adjacent = env_start == arg_end;
+        let end = if adjacent { env_end } else { arg_end };
         (start != 0 && start < end).then_some((start, end))
     }
 
@@ -123,13 +109,10 @@ mod os {
         }
     }
 
+    /// Sets the title, truncated if necessary.  Does nothing without `init`.
     pub fn set(title: &str) {
-        let Ok(area) = AREA.lock() else {
-            return;
-        };
-        let Some(area) = area.as_ref() else {
-            return;
-        };
+        let Ok(area) = AREA.lock() else { return };
+        let Some(area) = area.as_ref() else { return };
         let mut line = format!("{}: {title}", area.progname).into_bytes();
         line.truncate(area.len - 1);
         line.resize(area.len, 0);
