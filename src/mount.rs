@@ -22,7 +22,7 @@ use common::conf::Mount;
 use common::fs::IO_MAX;
 use common::log::reason;
 use common::proc::Pid;
-use common::sys::flags::set_immutable;
+use common::sys::file::set_immutable;
 use common::sys::mount::{self, MountEntry, MountFlags, FSTYPE};
 use common::{log_warn, log_warnx};
 use std::fs::{self, File};

@@ -126,7 +126,7 @@ fn log_panics(what: &'static str) {
 }
 
 fn main() {
-    sys::malloc::limit_arenas();
+    sys::memory::limit_arenas();
     let (mut debug, mut verbose) = (false, false);
     for arg in std::env::args().skip(1) {
         match arg.as_str() {

@@ -55,7 +55,7 @@ const SALVAGE_FILES: usize = 16;
 /// Runs an offline salvage (-s), or else the daemon: receives its configuration and sockets from
 /// the parent, drops privileges, opens the data directory and serves until told to stop.
 fn main() {
-    sys::malloc::limit_arenas();
+    sys::memory::limit_arenas();
     let args: Vec<_> = std::env::args_os().skip(1).collect();
     match args.as_slice() {
         [flag, data] if flag == "-s" => salvage(Path::new(data), None),
@@ -74,7 +74,7 @@ fn main() {
     let mut startup = parent::startup(&mut channel);
 
     // The last steps as root: raise the descriptor limit and enter the chroot.
-    sys::maps::open();
+    sys::memory::open_maps();
     let files = sys::rlimit::raise_nofile(NOFILE).unwrap_or_else(|e| {
         common::log_warn!(e, "setrlimit");
         NOFILE_LEAST

@@ -331,7 +331,7 @@ fn manual_mount_and_unmount() {
     // A missing mount point makes the mount fail.
     must(mount_dfs(&dir, &["-u", name]), 0, "");
     let covered = fs::File::open(&hand).expect("open");
-    common::sys::flags::set_immutable(std::os::fd::AsFd::as_fd(&covered), false).expect("flags");
+    common::sys::file::set_immutable(std::os::fd::AsFd::as_fd(&covered), false).expect("flags");
     fs::remove_dir(&hand).expect("rmdir");
     let failed = format!("mount_dfs: {name}: mount failed: see the log\n");
     must(mount_dfs(&dir, &[name]), 1, &failed);

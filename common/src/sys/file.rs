@@ -12,7 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Blocking file system calls that std lacks, and the guarantees that differ between systems.
+//! Blocking file system calls that std lacks, the file flags of chattr(1) and chflags(1), and the
+//! guarantees and error numbers that differ between systems.
 
 use nix::errno::Errno;
 use std::io;
@@ -119,4 +120,70 @@ fn fallocate(fd: impl AsFd, punch_hole: bool, offset: u64, len: u64) -> Option<i
 #[cfg(not(target_os = "linux"))]
 fn fallocate(_fd: impl AsFd, _punch_hole: bool, _offset: u64, _len: u64) -> Option<io::Result<()>> {
     None
+}
+
+/// The error for a missing extended attribute: ENODATA on Linux, ENOATTR on OpenBSD.
+pub fn no_attr() -> Errno {
+    Errno::from_raw(if cfg!(target_os = "openbsd") { 83 } else { 61 })
+}
+
+/// FS_IMMUTABLE_FL on Linux, UF_IMMUTABLE on OpenBSD.  The latter also applies to root, and unlike
+/// SF_IMMUTABLE it can be cleared at any securelevel.
+const IMMUTABLE: u32 = if cfg!(target_os = "linux") { 0x10 } else { 0x2 };
+/// FS_NOCOW_FL; OpenBSD has no such flag.
+const NOCOW: u32 = if cfg!(target_os = "linux") {
+    0x80_0000
+} else {
+    0
+};
+
+/// Sets or clears the flag that forbids any change to a file, or to the entries of a directory.
+pub fn set_immutable(fd: BorrowedFd<'_>, on: bool) -> io::Result<()> {
+    change_flag(fd, IMMUTABLE, on)
+}
+
+/// Makes btrfs overwrite a file in place, or the files that are created in a directory.
+pub fn set_nocow(fd: BorrowedFd<'_>) -> io::Result<()> {
+    change_flag(fd, NOCOW, true)
+}
+
+pub fn is_nocow(fd: BorrowedFd<'_>) -> io::Result<bool> {
+    Ok(get_flags(fd)? & NOCOW != 0)
+}
+
+fn change_flag(fd: BorrowedFd<'_>, flag: u32, on: bool) -> io::Result<()> {
+    let old = get_flags(fd)?;
+    let new = if on { old | flag } else { old & !flag };
+    match new == old {
+        true => Ok(()),
+        false => set_flags(fd, new),
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn get_flags(fd: BorrowedFd<'_>) -> io::Result<u32> {
+    let mut flags = 0u32;
+    // SAFETY: the kernel writes one int, although the request is declared with a long.
+    Errno::result(unsafe { libc::ioctl(fd.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) })?;
+    Ok(flags)
+}
+
+#[cfg(target_os = "linux")]
+fn set_flags(fd: BorrowedFd<'_>, flags: u32) -> io::Result<()> {
+    // SAFETY: the kernel reads one int.
+    Errno::result(unsafe { libc::ioctl(fd.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) })?;
+    Ok(())
+}
+
+#[cfg(target_os = "openbsd")]
+fn get_flags(fd: BorrowedFd<'_>) -> io::Result<u32> {
+    Ok(nix::sys::stat::fstat(fd)?.st_flags)
+}
+
+/// Uses the descriptor, because unveil(2) denies the parent write access by path.
+#[cfg(target_os = "openbsd")]
+fn set_flags(fd: BorrowedFd<'_>, flags: u32) -> io::Result<()> {
+    // SAFETY: the call takes no pointer.
+    Errno::result(unsafe { libc::fchflags(fd.as_raw_fd(), flags) })?;
+    Ok(())
 }

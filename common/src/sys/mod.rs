@@ -28,18 +28,13 @@
 //! raftd/Cargo.toml also does, to choose the semaphores of LMDB.
 
 pub mod bind;
-pub mod clock;
-pub mod closefrom;
 pub mod daemon;
-pub mod errno;
 pub mod fault;
 pub mod file;
-pub mod flags;
 pub mod fskind;
 #[cfg(target_os = "linux")]
 mod landlock;
-pub mod malloc;
-pub mod maps;
+pub mod memory;
 pub mod mount;
 pub mod pending;
 pub mod pledge;
@@ -59,4 +54,3 @@ pub mod signal;
 pub mod socket;
 pub mod syslog;
 pub mod title;
-pub mod unveil;

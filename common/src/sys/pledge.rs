@@ -12,17 +12,18 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! pledge(2) on OpenBSD.  On Linux, `pledge` does nothing, and `pledge_child` enforces the promises
-//! of raftd and fused with landlock and seccomp.
+//! pledge(2) and unveil(2) on OpenBSD.  On Linux they succeed and do nothing, but `pledge_child`
+//! enforces the promises of raftd and fused with landlock and seccomp.
 
-use pledge::Error;
 use std::io;
 use std::os::fd::BorrowedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 pub fn pledge(promises: &str, execpromises: Option<&str>) -> io::Result<()> {
     match pledge::pledge(promises, execpromises) {
-        Ok(()) | Err(Error::UnsupportedPlatform) => Ok(()),
-        Err(Error::Other(errno)) => Err(io::Error::from_raw_os_error(errno)),
+        Ok(()) | Err(pledge::Error::UnsupportedPlatform) => Ok(()),
+        Err(pledge::Error::Other(errno)) => Err(io::Error::from_raw_os_error(errno)),
         Err(err) => Err(io::Error::new(io::ErrorKind::InvalidInput, err.to_string())),
     }
 }
@@ -53,4 +54,26 @@ fn restrict(promises: &str, below: Option<BorrowedFd<'_>>) -> Missing {
 #[cfg(not(target_os = "linux"))]
 fn restrict(_promises: &str, _below: Option<BorrowedFd<'_>>) -> Missing {
     Vec::new()
+}
+
+/// Leaves `path` visible, for the operations in `permissions` (of `rwxc`).
+pub fn unveil(path: &Path, permissions: &str) -> io::Result<()> {
+    // The crate takes an empty path to mean `unveil_lock`.
+    if path.as_os_str().is_empty() {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    call_unveil(path.as_os_str().as_bytes(), permissions)
+}
+
+/// Forbids any further call of `unveil`.
+pub fn unveil_lock() -> io::Result<()> {
+    call_unveil(b"", "")
+}
+
+fn call_unveil(path: &[u8], permissions: &str) -> io::Result<()> {
+    match unveil::unveil(path, permissions) {
+        Ok(()) | Err(unveil::Error::NotSupported) => Ok(()),
+        Err(unveil::Error::Os(errno)) => Err(io::Error::from_raw_os_error(errno)),
+        Err(err) => Err(io::Error::new(io::ErrorKind::InvalidInput, err.to_string())),
+    }
 }

@@ -14,7 +14,6 @@
 
 //! fork(2) and exec(2), and the channel that a child inherits.
 
-use super::closefrom::closefrom;
 use nix::errno::Errno;
 use nix::fcntl::{fcntl, FcntlArg, OFlag};
 use nix::sys::stat::{fstat, SFlag};
@@ -176,6 +175,34 @@ pub fn take_channel() -> io::Result<OwnedFd> {
     let flags = OFlag::from_bits_retain(fcntl(&fd, FcntlArg::F_GETFL)?);
     fcntl(&fd, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
     Ok(fd)
+}
+
+/// Closes every descriptor from `low` upward.  It runs between fork and exec, so it allocates
+/// nothing and takes no lock.
+///
+/// # Safety
+///
+/// The owners of those descriptors must never use them again.
+unsafe fn closefrom(low: c_int) {
+    #[cfg(target_os = "openbsd")]
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        libc::closefrom(low);
+    }
+    #[cfg(not(target_os = "openbsd"))]
+    // SAFETY: guaranteed by the caller.  Old C libraries have no wrapper for close_range.
+    unsafe {
+        let last = libc::c_uint::MAX;
+        if libc::syscall(libc::SYS_close_range, low as libc::c_uint, last, 0) == 0 {
+            return;
+        }
+        // A kernel before 5.9, or a filter without the call.
+        let mut limit: libc::rlimit = std::mem::zeroed();
+        libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit);
+        for fd in low..limit.rlim_cur.min(65536) as c_int {
+            libc::close(fd);
+        }
+    }
 }
 
 #[cfg(all(test, target_os = "linux"))]

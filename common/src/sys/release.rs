@@ -21,7 +21,6 @@ const OPENBSD_MIN: (u32, u32) = (8, 0);
 /// Fails with a message if this release is too old.
 pub fn check() -> Result<(), String> {
     if !cfg!(target_os = "openbsd") {
-        // Linux has no check here.
         return Ok(());
     }
     let name = nix::sys::utsname::uname().map_err(|e| format!("uname: {}", e.desc()))?;
@@ -42,12 +41,8 @@ fn check_openbsd(release: &str) -> Result<(), String> {
 fn parse(release: &str) -> Option<(u32, u32)> {
     let (major, minor) = release.split_once('.')?;
     // parse() alone would accept a sign.
-    let number = |s: &str| {
-        s.bytes()
-            .all(|b| b.is_ascii_digit())
-            .then(|| s.parse().ok())
-    };
-    Some((number(major)??, number(minor)??))
+    let number = |s: &str| s.parse().ok().filter(|_| !s.starts_with('+'));
+    Some((number(major)?, number(minor)?))
 }
 
 #[cfg(test)]
@@ -72,9 +67,8 @@ mod tests {
             assert_eq!(check_openbsd(new), Ok(()));
         }
         for old in ["7.8", "7.9", "6.10", "", "eight"] {
-            assert!(check_openbsd(old)
-                .unwrap_err()
-                .contains("need 8.0 or newer"));
+            let message = check_openbsd(old).unwrap_err();
+            assert!(message.contains("need 8.0 or newer"));
         }
     }
 

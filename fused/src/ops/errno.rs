@@ -43,7 +43,7 @@ pub(super) fn errno(e: FsError) -> Errno {
         // Never ENOSYS: the kernel would disable the operation for the whole mount.
         FsError::Unsupported => Errno::EOPNOTSUPP,
         FsError::Quota => Errno::EDQUOT,
-        FsError::NoAttr => sys::errno::no_attr(),
+        FsError::NoAttr => sys::file::no_attr(),
         FsError::Range => Errno::ERANGE,
         FsError::TooLong => Errno::E2BIG,
         FsError::WouldBlock => Errno::EAGAIN,

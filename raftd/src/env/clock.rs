@@ -21,6 +21,7 @@
 //! | `unix_time`, `now` | yes; can be set  | timestamps and token lifetime |
 
 use common::fs::Time;
+use nix::time::{clock_gettime, ClockId};
 use std::future::IntoFuture;
 use std::io;
 use std::sync::LazyLock;
@@ -29,9 +30,10 @@ use tokio::time::{Sleep, Timeout};
 
 pub use std::time::Instant;
 
-/// Monotonic time that keeps running while the machine is suspended.
+/// Monotonic time since boot.  It keeps running during suspend, which `Instant` does not on Linux.
+/// Its values are never compared between machines.
 pub fn boottime() -> io::Result<Duration> {
-    common::sys::clock::boottime()
+    Ok(clock_gettime(ClockId::CLOCK_BOOTTIME)?.into())
 }
 
 /// Wall-clock time since 1970; zero if the clock is set earlier.
@@ -76,4 +78,14 @@ pub async fn tick(every: Duration) {
     let half = ORIGIN.elapsed() + every / 2;
     let ticks = half.as_micros() / every.as_micros().max(1) + 1;
     sleep_until(*ORIGIN + every * ticks as u32).await;
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn clock_is_monotonic() {
+        let before = super::boottime().unwrap();
+        assert!(!before.is_zero());
+        assert!(super::boottime().unwrap() >= before);
+    }
 }

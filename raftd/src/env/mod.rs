@@ -22,8 +22,30 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod clock;
-pub mod exit;
 pub mod file;
-pub mod net;
-pub mod random;
 pub mod task;
+
+/// Ends the process without running destructors.  For errors, see `common::fatal!`.
+pub mod exit {
+    /// Exits with the status that makes dfsd start raftd again.
+    pub fn restart() -> ! {
+        std::process::exit(common::proc::RESTART)
+    }
+
+    pub fn success() -> ! {
+        std::process::exit(0)
+    }
+}
+
+pub mod net {
+    pub type TcpListener = tokio::net::TcpListener;
+    pub type TcpStream = tokio::net::TcpStream;
+    pub type UdpSocket = tokio::net::UdpSocket;
+}
+
+/// Random numbers from the kernel.
+pub mod random {
+    pub fn random_u64() -> std::io::Result<u64> {
+        common::sys::random::random_u64()
+    }
+}

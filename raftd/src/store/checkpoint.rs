@@ -304,8 +304,8 @@ fn checkpoint(store: &Store) -> bool {
     left.extend(store.data.unlink(&needed));
     store.data.queue_unlink(left);
     // Return the freed overlay and LMDB's mapped pages to the system.
-    common::sys::malloc::trim();
-    common::sys::maps::release(meta::MAP_PATH);
+    common::sys::memory::trim_heap();
+    common::sys::memory::release_mapped(meta::MAP_PATH);
     true
 }
 

@@ -12,8 +12,37 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Removes the pages of mapped files from this process's resident set; they stay in the page cache.
-//! Does nothing on OpenBSD.
+//! Keeps the resident set small after a burst, by returning free heap memory and the pages of
+//! mapped files.  Does nothing on OpenBSD, whose allocator returns memory by itself.
+
+/// Limits the number of arenas.  glibc adds one whenever threads contend, and memory freed in one
+/// arena cannot be reused in another.
+pub fn limit_arenas() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: mallopt takes two integers; a refusal changes nothing.
+    unsafe {
+        const ARENAS: libc::c_int = 2;
+        libc::mallopt(libc::M_ARENA_MAX, ARENAS);
+    }
+}
+
+/// Returns the free pages of the heap to the system.
+pub fn trim_heap() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: malloc_trim takes one integer and touches free memory only.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
+pub use os::{open_maps, release_mapped};
+
+#[cfg(not(target_os = "linux"))]
+mod os {
+    pub fn open_maps() {}
+
+    pub fn release_mapped(_path: &str) {}
+}
 
 #[cfg(target_os = "linux")]
 mod os {
@@ -25,13 +54,15 @@ mod os {
     /// /proc/self/maps, kept open because it cannot be reached after the chroot.
     static MAPS: Mutex<Option<File>> = Mutex::new(None);
 
-    pub fn open() {
+    /// Must be called before the chroot.
+    pub fn open_maps() {
         let maps = File::open("/proc/self/maps").ok();
         *MAPS.lock().unwrap_or_else(PoisonError::into_inner) = maps;
     }
 
-    /// Drops the resident pages of all shared mappings of files whose name ends in `path`.
-    pub fn release(path: &str) {
+    /// Drops the resident pages of all shared mappings of files whose name ends in `path`.  They
+    /// stay in the page cache.
+    pub fn release_mapped(path: &str) {
         let mut maps = MAPS.lock().unwrap_or_else(PoisonError::into_inner);
         let mut text = String::new();
         let Some(file) = maps.as_mut() else { return };
@@ -75,17 +106,3 @@ mod os {
         }
     }
 }
-
-/// Must be called before the chroot.
-#[cfg(target_os = "linux")]
-pub use os::open;
-
-/// Drops the pages of all shared mappings of files whose name ends in the given path.
-#[cfg(target_os = "linux")]
-pub use os::release;
-
-#[cfg(not(target_os = "linux"))]
-pub fn open() {}
-
-#[cfg(not(target_os = "linux"))]
-pub fn release(_path: &str) {}
