@@ -80,15 +80,11 @@ fn main() {
         NOFILE_LEAST
     });
     let part = (files / PARTS).clamp(1, PART_MAX) as usize;
-    if let Err(e) = proc::drop_privileges(&startup.conf.data, false) {
-        fatalx!("{e}");
-    }
+    proc::drop_privileges(&startup.conf.data, false).unwrap_or_else(|e| fatalx!("{e}"));
     proc::setproctitle("raft engine");
     pledge();
 
-    if let Err(e) = crash::watch(Path::new("/")) {
-        fatal!(e, "signal");
-    }
+    crash::watch(Path::new("/")).unwrap_or_else(|e| fatal!(e, "signal"));
     let store = open_store(&startup, 2 * part);
     let owner = store.identity().clone();
     startup.conf.node = owner.node;
@@ -99,16 +95,12 @@ fn main() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads((cpus / CPUS_PER_WORKER).clamp(1, WORKERS_MAX))
         .enable_all()
-        .build();
-    match runtime {
-        Ok(runtime) => {
-            runtime.block_on(run(channel, startup, store, part, debug));
-            log_info!("raft engine exiting");
-            // Do not drop the runtime: that would wait for tasks that are blocked on a disk.
-            std::process::exit(0);
-        }
-        Err(e) => fatal!(e, "runtime"),
-    }
+        .build()
+        .unwrap_or_else(|e| fatal!(e, "runtime"));
+    runtime.block_on(run(channel, startup, store, part, debug));
+    log_info!("raft engine exiting");
+    // Do not drop the runtime: that would wait for tasks that are blocked on a disk.
+    std::process::exit(0);
 }
 
 /// Salvages a damaged data directory offline, in the same chroot and sandbox as the daemon, and
@@ -119,19 +111,15 @@ fn salvage(data: &Path, cluster: Option<&str>) -> ! {
     if !sys::file::ORDERS_ALLOCATION {
         inodes::start().unwrap_or_else(|e| fatal!(e, "sync process"));
     }
-    if let Err(e) = proc::drop_privileges(data, false) {
-        fatalx!("{e}");
-    }
+    proc::drop_privileges(data, false).unwrap_or_else(|e| fatalx!("{e}"));
     pledge();
     let opts = StoreOptions {
         map_size: raftd::meta::MAP_SIZE,
         open_files: SALVAGE_FILES,
         log: Default::default(),
     };
-    let report = match store::salvage::run(Path::new("/"), cluster, &opts) {
-        Ok(report) => report,
-        Err(e) => fatalx!("{}: {e}", data.display()),
-    };
+    let report = store::salvage::run(Path::new("/"), cluster, &opts)
+        .unwrap_or_else(|e| fatalx!("{}: {e}", data.display()));
     match io::stdout().write_all(report.as_bytes()) {
         Err(e) if e.kind() != io::ErrorKind::BrokenPipe => fatal!(e, "stdout"),
         _ => std::process::exit(0),
@@ -164,13 +152,9 @@ fn flags() -> (bool, bool) {
 /// sendfd: backing files to fused, read-only.
 fn pledge() {
     let promises = "stdio rpath wpath cpath flock inet unix recvfd sendfd";
-    match sys::pledge::pledge_child(promises, None) {
-        Ok(missing) => {
-            for (wall, e) in missing {
-                log_info!("{wall}: {}", common::log::reason(&e));
-            }
-        }
-        Err(e) => fatal!(e, "pledge"),
+    let missing = sys::pledge::pledge_child(promises, None).unwrap_or_else(|e| fatal!(e, "pledge"));
+    for (mechanism, e) in missing {
+        log_info!("{mechanism}: {}", common::log::reason(&e));
     }
 }
 
@@ -197,18 +181,10 @@ fn open_store(startup: &Startup, open_files: usize) -> Arc<Store> {
     if owner.node != NO_NODE_ID && !conf.cluster.is_empty() && owner.cluster != conf.cluster {
         fatalx!("{data}: belongs to cluster \"{}\"", owner.cluster);
     }
-    let others = || {
-        store
-            .known_peers()
-            .all()
-            .into_iter()
-            .filter(|(node, _)| *node != owner.node)
-    };
-    if conf.peers.is_empty() && store.known_peers().addresses().is_empty() && others().count() > 0 {
-        fatalx!(
-            "{}: peers are needed until all nodes have this version",
-            conf.data.display()
-        );
+    let known = store.known_peers();
+    let knows_peers = || known.all().into_iter().any(|(node, _)| node != owner.node);
+    if conf.peers.is_empty() && known.addresses().is_empty() && knows_peers() {
+        fatalx!("{data}: peers are needed until all nodes have this version");
     }
     if owner.is_witness && !conf.mounts.is_empty() {
         fatalx!("{data}: a witness has no file data to mount: remove the mounts from dfsd.conf");
@@ -226,49 +202,29 @@ async fn run(
     part: usize,
     debug: bool,
 ) {
-    let Startup {
-        conf,
-        secret,
-        listener,
-        control,
-        sources,
-        sockets,
-    } = startup;
-    let incarnation = match store.next_incarnation() {
-        Ok(run) => run,
-        Err(e) => fatal!(e, "runs"),
-    };
-    let parent = match Parent::new(channel) {
-        Ok(parent) => parent,
-        Err(e) => fatal!(e, "parent"),
-    };
-    let checkpoint = match Checkpoint::start(store.clone()) {
-        Ok(checkpoint) => checkpoint,
-        Err(e) => fatal!(e, "checkpoint"),
-    };
-    let me = match LocalNode::new(&conf, store, secret) {
-        Ok(me) => me,
-        Err(e) => fatal!(e, "key"),
-    };
-    let node = Node::start(conf, me, incarnation).await;
-    let discovery = Discovery::start(&node.consensus.peers, node.conf(), sources);
+    let incarnation = store
+        .next_incarnation()
+        .unwrap_or_else(|e| fatal!(e, "runs"));
+    let parent = Parent::new(channel).unwrap_or_else(|e| fatal!(e, "parent"));
+    let checkpoint = Checkpoint::start(store.clone()).unwrap_or_else(|e| fatal!(e, "checkpoint"));
+    let local =
+        LocalNode::new(&startup.conf, store, startup.secret).unwrap_or_else(|e| fatal!(e, "key"));
+    let node = Node::start(startup.conf, local, incarnation).await;
+    let discovery = Discovery::start(&node.consensus.peers, node.conf(), startup.sources);
     let clients = Control::new(node.clone(), parent.clone(), discovery, part);
     if !node.consensus.store.is_expelled() {
-        node.clone().serve_peers(listener, part);
+        node.clone().serve_peers(startup.listener, part);
     }
-    tokio::spawn(clients.serve(control_listener(control)));
+    tokio::spawn(clients.serve(control_listener(startup.control)));
     node.watch_for_restart(&parent);
     proc::child_ready(debug);
     parent.send(&RaftdToParent::Ready);
-    parent.serve(&node, sockets).await;
+    parent.serve(&node, startup.sockets).await;
     node.shutdown(checkpoint).await;
 }
 
 fn control_listener(control: OwnedFd) -> UnixListener {
     let listener = std::os::unix::net::UnixListener::from(control);
     let listening = sys::socket::listen(&listener).and_then(|()| UnixListener::from_std(listener));
-    match listening {
-        Ok(listener) => listener,
-        Err(e) => fatal!(e, "control socket"),
-    }
+    listening.unwrap_or_else(|e| fatal!(e, "control socket"))
 }

@@ -134,9 +134,7 @@ pub struct ByteReader<'a>(pub &'a [u8]);
 
 impl<'a> ByteReader<'a> {
     pub fn bytes(&mut self, n: usize) -> Option<&'a [u8]> {
-        let (head, tail) = self.0.split_at_checked(n)?;
-        self.0 = tail;
-        Some(head)
+        self.0.split_off(..n)
     }
 
     pub fn u8(&mut self) -> Option<u8> {

@@ -16,9 +16,8 @@
 
 pub mod inodes;
 
-use super::clock::sleep_blocking;
-use super::clock::Instant;
-use crate::util::{ignore_missing, Mutex};
+use super::clock::{sleep_blocking, Instant};
+use crate::util::{ignore_missing, invalid, Mutex};
 use common::fs::BLOCK;
 use common::log_warn;
 use common::sys::file::{LOST, O_DIRECT};
@@ -58,14 +57,10 @@ impl Disk {
         let st = statvfs(dir)?;
         // The widths of these fields differ between systems.
         #[allow(clippy::unnecessary_cast)]
-        let (unit, free, all) = (
-            st.fragment_size() as u64,
-            st.blocks_available() as u64,
-            st.blocks() as u64,
-        );
+        let bytes = |blocks| (blocks as u64).saturating_mul(st.fragment_size() as u64);
         Ok(Disk {
-            free: free.saturating_mul(unit),
-            all: all.saturating_mul(unit),
+            free: bytes(st.blocks_available()),
+            all: bytes(st.blocks()),
         })
     }
 }
@@ -106,12 +101,8 @@ pub fn read_full(file: &File, buf: &mut [u8], offset: u64, unit: usize) -> io::R
     while let Some(rest) = buf.get_mut(got..).filter(|r| !r.is_empty()) {
         match file.read_at(rest, offset.saturating_add(got as u64)) {
             Ok(0) => break,
-            Ok(n) => {
-                got += n;
-                if n % unit != 0 {
-                    break;
-                }
-            }
+            Ok(n) if n % unit != 0 => return Ok(got + n),
+            Ok(n) => got += n,
             Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
             Err(e) => return Err(e),
         }
@@ -157,18 +148,14 @@ pub fn read_retrying<T>(
             Err(err) => err,
             read => return read,
         };
-        let is_lost = is_unreadable(&err);
-        if is_lost && Instant::now() < end {
-            log_warn!(err, "{what}");
-            sleep_blocking(READ_RETRY);
-            continue;
+        if !is_unreadable(&err) {
+            return Err(io::Error::new(err.kind(), format!("{what}: read: {err}")));
         }
-        let kind = if is_lost {
-            io::ErrorKind::InvalidData
-        } else {
-            err.kind()
-        };
-        return Err(io::Error::new(kind, format!("{what}: read: {err}")));
+        if Instant::now() >= end {
+            return Err(invalid(format!("{what}: read: {err}")));
+        }
+        log_warn!(err, "{what}");
+        sleep_blocking(READ_RETRY);
     }
 }
 
