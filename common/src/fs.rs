@@ -56,8 +56,7 @@ id!(
     ReqId(u64)
 );
 id!(
-    /// A directory tree with its own quota: the index of the log entry that created it; never
-    /// reused.
+    /// A directory tree with a quota: the index of the log entry that created it.  Never reused.
     TreeNo(u64)
 );
 id!(

@@ -246,7 +246,8 @@ impl Header {
     }
 }
 
-/// One end of a channel: sends `Tx`, receives `Rx`.  The methods are those of its two halves.
+/// One end of a channel: sends `Tx`, receives `Rx`.  Most methods forward to `ImsgReader` or
+/// `ImsgWriter`, and are described there.
 pub struct Imsgbuf<Tx, Rx> {
     r: ImsgReader<Rx>,
     w: ImsgWriter<Tx>,
@@ -269,12 +270,10 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         self.w.allow_fdpass();
     }
 
-    /// Receives once from the socket, without blocking.  `get` returns the messages.
     pub fn read(&mut self) -> io::Result<ReadStatus> {
         self.r.read()
     }
 
-    /// Returns the next message that has been received completely, if any.
     pub fn get(&mut self) -> Result<Option<Imsg<Rx>>, ImsgError> {
         self.r.get()
     }
@@ -288,7 +287,6 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         self.r.wait_readable(timeout)
     }
 
-    /// Queues a message, followed by a copy of the raw bytes `bulk`.  `peerid` goes in the header.
     pub fn compose(
         &mut self,
         msg: &Tx,
@@ -299,7 +297,6 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         self.w.compose(msg, peerid, fd, bulk)
     }
 
-    /// Sends until nothing is queued (true) or the socket is full (false).
     pub fn write(&mut self) -> io::Result<bool> {
         self.w.write()
     }

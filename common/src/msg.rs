@@ -101,24 +101,16 @@ pub enum RaftdToParent {
     ReconfDone,
     /// Asks the parent to restart raftd and all mounts.
     Restart,
-    CtlReload {
-        client: u32,
-    },
-    CtlStop {
-        client: u32,
-    },
-    CtlLogVerbose {
-        client: u32,
-        verbose: bool,
-    },
-    CtlMount {
-        client: u32,
-        mount: CtlAttach,
-    },
-    CtlUmount {
-        client: u32,
-        mount: MountId,
-    },
+    /// Forwards CtlReq::Reload.  The parent answers each Ctl* message with CtlResult or CtlError.
+    CtlReload { client: u32 },
+    /// Forwards CtlReq::Stop.
+    CtlStop { client: u32 },
+    /// Forwards CtlReq::LogVerbose.
+    CtlLogVerbose { client: u32, verbose: bool },
+    /// Forwards CtlReq::Mount.
+    CtlMount { client: u32, mount: CtlAttach },
+    /// Forwards CtlReq::Umount.
+    CtlUmount { client: u32, mount: MountId },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -185,6 +177,7 @@ pub enum FsOp {
         dir: InodeNo,
         names: Vec<Vec<u8>>,
     },
+    /// Answered with Attr.
     Getattr {
         ino: InodeNo,
     },
@@ -197,6 +190,7 @@ pub enum FsOp {
         /// The owner on which the kernel based its permission check, if it did so.
         owner: Option<u32>,
     },
+    /// Answered with Target.
     Readlink {
         ino: InodeNo,
     },
@@ -234,10 +228,12 @@ pub enum FsOp {
         parent: InodeNo,
         name: Vec<u8>,
     },
+    /// Removes an entry that is not a directory.
     Unlink {
         parent: InodeNo,
         name: Vec<u8>,
     },
+    /// Removes an empty directory.
     Rmdir {
         parent: InodeNo,
         name: Vec<u8>,
@@ -307,6 +303,7 @@ pub enum FsOp {
         /// Include attributes.  Each entry that has them counts as a lookup.
         plus: bool,
     },
+    /// Fetches the capacity and free space.
     Statfs,
     /// Answered with Data.
     Getxattr {
@@ -446,19 +443,18 @@ pub enum RaftdToFused {
     LowSpace(bool),
     /// The owner's locks on the inode have expired.  fused answers with LockLostAck.
     LockLost { ino: InodeNo, owner: u64 },
-    /// An acknowledged change to this open file is lost: its writers are to be told EIO.
+    /// An acknowledged change to this open file is lost: its writers must get EIO.
     Lost { ino: InodeNo },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FsRep {
+    /// Success without a value.
     Done,
+    /// The attributes, after the change if there was one.
     Attr(Attr),
     /// Answers every operation that creates a name.  After Create, the inode is also pinned.
-    Entry {
-        attr: Attr,
-        created: bool,
-    },
+    Entry { attr: Attr, created: bool },
     /// Answers Open, after its read barrier.  It carries the backing file's descriptor, unless the
     /// data is inline, the descriptor limit is reached, or the inode is not a regular file.
     Opened {
@@ -466,28 +462,24 @@ pub enum FsRep {
         /// The checksums of the first blocks, if there is a descriptor.
         sums: Vec<u32>,
     },
+    /// The target of a symbolic link.
     Target(Vec<u8>),
     /// `len` bulk bytes follow.  A read is short only at the end of the file.
-    Data {
-        len: u32,
-    },
-    Written {
-        offset: u64,
-        attr: Attr,
-    },
+    Data { len: u32 },
+    /// Answers Write.  For an append, `offset` is where the data went.
+    Written { offset: u64, attr: Attr },
     Dirents {
         entries: Vec<Dirent>,
         /// The position of the directory's last entry, which need not be in `entries`.
         last: Cookie,
     },
+    /// Answers Statfs.
     Statfs(Statfs),
     /// The offset that Seek found.
     Offset(u64),
     /// The file's size and its last byte, which is 0 for an empty file.
-    LastByte {
-        size: u64,
-        last: u8,
-    },
+    LastByte { size: u64, last: u8 },
+    /// Answers TestLock with the conflicting lock, if any.
     Lock(Option<LockInfo>),
     /// Answers Close under a delegation.  The pending changes are not applied yet, but they will
     /// have the acknowledged results, and other nodes wait for them before reading.
