@@ -137,10 +137,8 @@ fn main() {
     }
     let fd = child_init("fused", debug, verbose);
     log_panics("panic");
-    let nofile = match raise_nofile(NOFILE) {
-        Ok(nofile) => nofile,
-        Err(e) => fatal!(e, "cannot raise the open file limit"),
-    };
+    let nofile =
+        raise_nofile(NOFILE).unwrap_or_else(|e| fatal!(e, "cannot raise the open file limit"));
     let processes = Processes::open();
     if let Err(e) = drop_privileges(Path::new(CHROOT), debug) {
         fatal!(e, "fused");
@@ -180,15 +178,11 @@ fn main() {
     ops::start(&ops, [control_reader, bulk_reader]);
     // fuser panics on the first message of a kernel older than OpenBSD 8.0.
     log_panics("FUSE device: unknown protocol");
-    let serve = match kernel::open(setup.device, &ops) {
-        Ok(serve) => serve,
-        Err(e) => fatal!(e, "FUSE device"),
-    };
+    let serve = kernel::open(setup.device, &ops).unwrap_or_else(|e| fatal!(e, "FUSE device"));
     log_panics("panic");
 
     child_ready(debug);
-    let ready = parent.compose(&FusedToParent::Ready, 0, None, &[]);
-    if let Err(e) = ready {
+    if let Err(e) = parent.compose(&FusedToParent::Ready, 0, None, &[]) {
         fatal!(e, "dfsd: cannot queue message");
     }
     if let Err(e) = parent.flush_blocking() {

@@ -16,10 +16,11 @@
 
 use crate::util::{linger, spawn};
 use common::conf::Mount;
-use common::imsg::{Imsg, ImsgReader, Imsgbuf, Message};
+use common::imsg::{ImsgReader, Imsgbuf, Message};
 use common::log::log_setverbose;
 use common::msg::{ChannelKind, FusedToParent, ParentToFused};
 use common::{fatal, fatalx};
+use std::fmt::Display;
 use std::os::fd::OwnedFd;
 
 pub type Parent = Imsgbuf<FusedToParent, ParentToFused>;
@@ -39,21 +40,15 @@ pub fn receive(parent: &mut Parent) -> Setup {
     let (mut mount, mut control, mut bulk, mut device) = (None, None, None, None);
     let mut lookups = None;
     loop {
-        let mut imsg = match parent.recv_blocking() {
-            Ok(Some(imsg)) => imsg,
-            Ok(None) => exit_lost_parent(),
-            Err(e) => fatal!(e, "dfsd: cannot receive"),
-        };
+        let mut imsg = received(parent.recv_blocking()).unwrap_or_else(|| exit_lost_parent());
         match &imsg.msg {
             ParentToFused::ReconfMount(conf) => mount = Some(conf.clone()),
-            ParentToFused::SocketIpc {
-                channel: ChannelKind::Control,
-            } => control = Some(take_fd(&mut imsg)),
-            ParentToFused::SocketIpc {
-                channel: ChannelKind::Bulk,
-            } => bulk = Some(take_fd(&mut imsg)),
-            ParentToFused::FuseFd => device = Some(take_fd(&mut imsg)),
-            ParentToFused::LookupFd => lookups = Some(take_fd(&mut imsg)),
+            ParentToFused::SocketIpc { channel } => match channel {
+                ChannelKind::Control => control = Some(received(imsg.take_fd())),
+                ChannelKind::Bulk => bulk = Some(received(imsg.take_fd())),
+            },
+            ParentToFused::FuseFd => device = Some(received(imsg.take_fd())),
+            ParentToFused::LookupFd => lookups = Some(received(imsg.take_fd())),
             ParentToFused::LogVerbose(verbose) => log_setverbose(*verbose),
             ParentToFused::Startup => break,
         }
@@ -70,11 +65,8 @@ pub fn receive(parent: &mut Parent) -> Setup {
     }
 }
 
-fn take_fd(imsg: &mut Imsg<ParentToFused>) -> OwnedFd {
-    match imsg.take_fd() {
-        Ok(fd) => fd,
-        Err(e) => fatal!(e, "dfsd: cannot receive"),
-    }
+fn received<T>(result: Result<T, impl Display>) -> T {
+    result.unwrap_or_else(|e| fatal!(e, "dfsd: cannot receive"))
 }
 
 fn exit_lost_parent() -> ! {
@@ -85,17 +77,10 @@ fn exit_lost_parent() -> ! {
 /// Starts the thread that reads the parent's messages.  fused exits when the parent does.
 pub fn start(mut reader: ImsgReader<ParentToFused>) {
     spawn("parent", move || loop {
-        match reader.recv_blocking() {
-            Ok(Some(imsg)) => dispatch_parent(imsg.msg),
-            Ok(None) => exit_lost_parent(),
-            Err(e) => fatal!(e, "dfsd: cannot receive"),
+        let imsg = received(reader.recv_blocking()).unwrap_or_else(|| exit_lost_parent());
+        match imsg.msg {
+            ParentToFused::LogVerbose(verbose) => log_setverbose(verbose),
+            other => fatalx!("dfsd: unexpected message {}: exiting", other.name()),
         }
     });
-}
-
-fn dispatch_parent(msg: ParentToFused) {
-    match msg {
-        ParentToFused::LogVerbose(verbose) => log_setverbose(verbose),
-        other => fatalx!("dfsd: unexpected message {}: exiting", other.name()),
-    }
 }

@@ -126,15 +126,13 @@ impl RaftdChannel {
         }
     }
 
-    /// Copies `bytes` into a buffer from the pool, to save an allocation for each large WRITE.
-    fn payload(&self, bytes: &[u8]) -> Payload {
-        let mut own = lock(&self.spare).pop().unwrap_or_default();
-        own.clear();
-        own.extend_from_slice(bytes);
-        Payload {
-            bytes: own,
-            spare: self.spare.clone(),
-        }
+    /// Copies `data` into a buffer from the pool, to save an allocation for each large WRITE.
+    fn payload(&self, data: &[u8]) -> Payload {
+        let spare = self.spare.clone();
+        let mut bytes = lock(&spare).pop().unwrap_or_default();
+        bytes.clear();
+        bytes.extend_from_slice(data);
+        Payload { bytes, spare }
     }
 
     /// Whether the send queue is short enough for another WRITE.

@@ -51,10 +51,8 @@ pub fn wait_timeout<'a, T>(
     guard: MutexGuard<'a, T>,
     timeout: Duration,
 ) -> MutexGuard<'a, T> {
-    match condvar.wait_timeout(guard, timeout) {
-        Ok((guard, _)) => guard,
-        Err(e) => e.into_inner().0,
-    }
+    let woken = condvar.wait_timeout(guard, timeout);
+    woken.unwrap_or_else(|e| e.into_inner()).0
 }
 
 /// Starts a thread that lives as long as the process.

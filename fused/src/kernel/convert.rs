@@ -16,16 +16,16 @@
 
 use super::serial::Serial;
 use crate::ops::locks::LockIn;
-use crate::ops::lookup::EntryOut;
+use crate::ops::lookup::{is_dot, EntryOut};
 use crate::ops::open::OpenOut;
 use crate::ops::readdir::DirentOut;
-use crate::ops::{AttrOut, DataReply, Reply};
+use crate::ops::{AttrOut, DataReply, Dentry, FilePos, Reply};
 use crate::util::EXITING;
 use common::fs::{Attr, Cred, Dirent, Fh, InodeNo, SetTime, Time, BLOCK, S_IFDIR, S_IFLNK, S_IFMT};
 use common::lock::{LockKind, LockRange};
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, LockOwner, ReplyAttr,
-    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyXattr, Request, TimeOrNow,
+    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyData,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyXattr, Request, TimeOrNow,
 };
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -47,8 +47,17 @@ pub(super) fn cred(req: &Request) -> Cred {
     }
 }
 
-pub(super) fn ino(ino: INodeNo) -> InodeNo {
+pub(super) fn inode(ino: INodeNo) -> InodeNo {
     InodeNo(ino.0)
+}
+
+pub(super) fn dentry(parent: INodeNo, name: &OsStr) -> Dentry<'_> {
+    Dentry::new(inode(parent), name.as_bytes())
+}
+
+pub(super) fn file_pos(ino: INodeNo, fh: FileHandle, offset: u64) -> FilePos {
+    let (ino, fh) = (inode(ino), Fh(fh.0));
+    FilePos { ino, fh, offset }
 }
 
 pub(super) fn errno(e: nix::errno::Errno) -> Errno {
@@ -64,9 +73,8 @@ fn time(time: SystemTime) -> Time {
         },
         Err(before) => {
             let before = before.duration();
-            let seconds = before
-                .as_secs()
-                .saturating_add(u64::from(before.subsec_nanos() > 0));
+            let borrow = u64::from(before.subsec_nanos() > 0);
+            let seconds = before.as_secs().saturating_add(borrow);
             Time {
                 sec: 0i64.saturating_sub_unsigned(seconds),
                 nsec: (NANOS - before.subsec_nanos()) % NANOS,
@@ -76,10 +84,8 @@ fn time(time: SystemTime) -> Time {
 }
 
 fn system_time(time: Time) -> SystemTime {
-    let (epoch, nsec) = (
-        SystemTime::UNIX_EPOCH,
-        Duration::from_nanos(time.nsec.into()),
-    );
+    let epoch = SystemTime::UNIX_EPOCH;
+    let nsec = Duration::from_nanos(time.nsec.into());
     let seconds = Duration::from_secs(time.sec.unsigned_abs());
     let whole = match time.sec < 0 {
         true => epoch.checked_sub(seconds),
@@ -127,92 +133,74 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
     }
 }
 
-/// Returns a callback that writes `reply` by calling `send`.  On OpenBSD it holds a global lock
-/// meanwhile, because that kernel cannot take concurrent replies.
-pub(super) fn serialized<R: Send + 'static, T: 'static>(
+/// Returns a callback that writes `reply`, through a `Serial`, by calling `fail` or `succeed`.
+pub(super) fn callback<R: Send + 'static, T: 'static>(
     reply: R,
-    send: impl FnOnce(R, Result<T, nix::errno::Errno>) + Send + 'static,
+    fail: impl FnOnce(R, Errno) + Send + 'static,
+    succeed: impl FnOnce(R, T) + Send + 'static,
 ) -> Reply<T> {
     let reply = Serial::new(reply);
-    Box::new(move |result| reply.send(|reply| send(reply, result)))
+    Box::new(move |result| match result {
+        Ok(value) => reply.send(|reply| succeed(reply, value)),
+        Err(e) => reply.send(|reply| fail(reply, errno(e))),
+    })
 }
 
 /// The callback for a reply with a directory entry.  It fails while fused is exiting: OpenBSD would
 /// create a vnode, and leave it locked forever when its first GETATTR fails.
 pub(super) fn entry_reply(reply: ReplyEntry) -> Reply<EntryOut> {
-    serialized(reply, |reply, result: Result<EntryOut, _>| match result {
-        Ok(_) if EXITING.load(Ordering::Relaxed) => reply.error(Errno::ENXIO),
-        Ok(entry) => reply.entry_with_ttls(
-            &entry.attr_ttl,
-            &entry.entry_ttl,
-            &file_attr(&entry.attr),
-            Generation(0),
-        ),
-        Err(e) => reply.error(errno(e)),
+    callback(reply, ReplyEntry::error, |reply, entry: EntryOut| {
+        if EXITING.load(Ordering::Relaxed) {
+            return reply.error(Errno::ENXIO);
+        }
+        let attr = file_attr(&entry.attr);
+        reply.entry_with_ttls(&entry.attr_ttl, &entry.entry_ttl, &attr, Generation(0));
     })
 }
 
 pub(super) fn attr_reply(reply: ReplyAttr) -> Reply<AttrOut> {
-    serialized(reply, |reply, result: Result<AttrOut, _>| match result {
-        Ok(out) => reply.attr(&out.ttl, &file_attr(&out.attr)),
-        Err(e) => reply.error(errno(e)),
-    })
+    let send = |reply: ReplyAttr, out: AttrOut| reply.attr(&out.ttl, &file_attr(&out.attr));
+    callback(reply, ReplyAttr::error, send)
 }
 
 pub(super) fn empty_reply(reply: ReplyEmpty) -> Reply<()> {
-    serialized(reply, |reply, result: Result<(), _>| match result {
-        Ok(()) => reply.ok(),
-        Err(e) => reply.error(errno(e)),
-    })
+    callback(reply, ReplyEmpty::error, |reply, ()| reply.ok())
 }
 
 pub(super) fn data_reply(reply: ReplyData) -> DataReply {
     let reply = Serial::new(reply);
-    Box::new(move |result| {
-        reply.send(|reply| match result {
-            Ok(data) => reply.data(data),
-            Err(e) => reply.error(errno(e)),
-        });
+    Box::new(move |result| match result {
+        Ok(data) => reply.send(|reply| reply.data(data)),
+        Err(e) => reply.send(|reply| reply.error(errno(e))),
     })
 }
 
 /// The callback for GETXATTR and LISTXATTR.  A `size` of 0 asks for the length only.
 pub(super) fn xattr_reply(size: u32, reply: ReplyXattr) -> DataReply {
     let reply = Serial::new(reply);
-    Box::new(move |result| {
-        reply.send(|reply| match result {
-            Ok(data) if size == 0 => reply.size(data.len() as u32),
-            Ok(data) => reply.data(data),
-            Err(e) => reply.error(errno(e)),
-        });
+    Box::new(move |result| match result {
+        Ok(data) if size == 0 => reply.send(|reply| reply.size(data.len() as u32)),
+        Ok(data) => reply.send(|reply| reply.data(data)),
+        Err(e) => reply.send(|reply| reply.error(errno(e))),
     })
 }
 
-pub(super) fn lock_kind(typ: i32) -> Option<LockKind> {
-    match typ {
-        F_RDLCK => Some(LockKind::Shared),
-        F_WRLCK => Some(LockKind::Exclusive),
-        _ => None,
-    }
-}
-
-pub(super) fn lock_in(
-    inode: INodeNo,
-    fh: FileHandle,
-    owner: LockOwner,
-    pid: u32,
-    start: u64,
-    end: u64,
-    kind: LockKind,
-) -> LockIn {
-    LockIn {
-        ino: ino(inode),
-        fh: Fh(fh.0),
-        owner: owner.0,
+/// The arguments of a lock request, or None if `typ` is neither a read nor a write lock.
+pub(super) fn lock_in(at: FilePos, end: u64, owner: u64, pid: u32, typ: i32) -> Option<LockIn> {
+    let kind = match typ {
+        F_RDLCK => LockKind::Shared,
+        F_WRLCK => LockKind::Exclusive,
+        _ => return None,
+    };
+    let start = at.offset;
+    Some(LockIn {
+        ino: at.ino,
+        fh: at.fh,
+        owner,
         pid,
         range: LockRange { start, end },
         kind,
-    }
+    })
 }
 
 pub(super) fn open_flags(opened: &OpenOut) -> FopenFlags {
@@ -223,14 +211,10 @@ pub(super) fn open_flags(opened: &OpenOut) -> FopenFlags {
     flags
 }
 
-fn is_dot(listed: &DirentOut) -> bool {
-    matches!(listed.dirent.name.as_slice(), b"." | b"..")
-}
-
 /// Whether fuser can encode the entry in a READDIRPLUS reply: it has attributes, or is "." or "..",
 /// whose attributes the kernel ignores.
 pub(super) fn has_attr(listed: &DirentOut) -> bool {
-    listed.dirent.attr.is_some() || is_dot(listed)
+    listed.dirent.attr.is_some() || is_dot(&listed.dirent.name)
 }
 
 /// The entry's attributes, or only its inode number and type if it has none.

@@ -87,7 +87,7 @@ pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::
 fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
     // Ask for each feature separately, since the kernel may lack some.  FUSE_ATOMIC_O_TRUNC is left
     // out: it would truncate a file before the kernel checks whether it is being executed.
-    for capability in [
+    let wanted = [
         InitFlags::FUSE_PARALLEL_DIROPS,
         InitFlags::FUSE_DO_READDIRPLUS,
         InitFlags::FUSE_READDIRPLUS_AUTO,
@@ -98,16 +98,12 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
         InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
         // A link's target never changes, and inode numbers are never reused.
         InitFlags::FUSE_CACHE_SYMLINKS,
-    ] {
+    ];
+    let locks = [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_FLOCK_LOCKS];
+    let locks = locks.into_iter().filter(|_| ops.shares_locks());
+    for capability in wanted.into_iter().chain(locks) {
         if config.add_capabilities(capability).is_err() {
             log_debug!("kernel: {capability:?} not supported: continuing without it");
-        }
-    }
-    if ops.shares_locks() {
-        for capability in [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_FLOCK_LOCKS] {
-            if config.add_capabilities(capability).is_err() {
-                log_debug!("kernel: {capability:?} not supported: continuing without it");
-            }
         }
     }
     // A kernel with this feature accepts invalidations.  OpenBSD (protocol 7.19) offers none.
@@ -116,9 +112,8 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
         true => CacheMode::Kernel,
         // An old Linux: it would cache pages that fused cannot invalidate reliably.
         false if ops.device_readers > 1 => {
-            return Err(io::Error::other(
-                "kernel is too old: use Linux 5.2 or later",
-            ));
+            let why = "kernel is too old: use Linux 5.2 or later";
+            return Err(io::Error::other(why));
         }
         false => CacheMode::Fused,
     };

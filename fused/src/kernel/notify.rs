@@ -22,29 +22,30 @@ use common::fs::InodeNo;
 use common::{log_debug, log_warn};
 use std::fs::File;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 /// Probes for optional notifications and starts one thread for inodes and one for names.  Each can
 /// block in the kernel: the first on a page under I/O, the second on a locked directory.
 pub(super) fn start_notifying(ops: &Arc<Ops>, raw: &Arc<File>) {
     match inc_epoch(raw) {
-        Ok(()) => ops.set_can_inc_epoch(true),
+        Ok(()) => ops.can_inc_epoch.store(true, Ordering::Relaxed),
         Err(e) => {
             log_debug!("kernel: no FUSE_NOTIFY_INC_EPOCH ({e}): names are cached for 1 s only")
         }
     }
     match prune(raw, &[]) {
-        Ok(()) => ops.set_can_prune(true),
+        Ok(()) => ops.can_prune.store(true, Ordering::Relaxed),
         Err(e) => log_debug!("kernel: no FUSE_NOTIFY_PRUNE ({e}): unused inodes stay in memory"),
     }
-    let (inodes, entries) = (ops.clone(), ops.clone());
-    let (raw1, raw2) = (raw.clone(), raw.clone());
-    spawn("inodes", move || loop {
-        notify_inode(&inodes, &raw1);
-    });
-    spawn("entries", move || loop {
-        notify_entry(&entries, &raw2);
-    });
+    let start = |name, notify: fn(&Ops, &File)| {
+        let (ops, raw) = (ops.clone(), raw.clone());
+        spawn(name, move || loop {
+            notify(&ops, &raw);
+        });
+    };
+    start("inodes", notify_inode);
+    start("entries", notify_entry);
 }
 
 /// Sends the next inode invalidation, and resumes the replies that waited for it.  ENOENT for a
@@ -59,9 +60,7 @@ fn notify_inode(ops: &Ops, raw: &File) {
     let must_retry = not_found && ino != InodeNo::ROOT && ops.is_known(ino);
     let deferred = ops.invalidations.inode_done(ino, inval, must_retry);
     ops.notified(ino);
-    for id in deferred {
-        ops.resume_reply(id);
-    }
+    ops.resume_replies(deferred);
 }
 
 /// Waits for the next dentry task and sends it to the kernel: invalidate all names (`Epoch`), evict
@@ -81,7 +80,7 @@ fn notify_entry(ops: &Ops, raw: &File) {
         EntryWork::Prune(count) => {
             if let Err(e) = prune(raw, &ops.prune_candidates(count)) {
                 log_warn!(e, "kernel: cannot prune unused inodes");
-                ops.set_can_prune(false);
+                ops.can_prune.store(false, Ordering::Relaxed);
             }
         }
         EntryWork::Entry { parent, name, lost } => {
@@ -95,7 +94,5 @@ fn notify_entry(ops: &Ops, raw: &File) {
             ops.names_dropped(&lost);
         }
     }
-    for id in ops.invalidations.entry_done() {
-        ops.resume_reply(id);
-    }
+    ops.resume_replies(ops.invalidations.entry_done());
 }

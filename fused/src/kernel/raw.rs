@@ -87,19 +87,11 @@ pub(super) fn send_partial_end<R>(reply: R, raw: &File, unique: u64) {
 
 /// Writes the reply to request `unique` to the device, bypassing fuser's `reply`.  Linux only.
 fn send_raw_reply<R>(reply: R, raw: &File, unique: u64, body: &[u8]) {
-    let mut header = Vec::with_capacity(OUT_HEADER);
-    put_header(&mut header, body.len(), 0, unique);
     // This fails only after the unmount.
-    let _ = send(raw, &[IoSlice::new(&header), IoSlice::new(body)]);
+    let _ = send(raw, 0, unique, body);
     // fuser tracks a request until its own reply is sent or dropped.  The kernel rejects that
     // second reply, because it never reuses a request ID.
     drop(reply);
-}
-
-fn put_header(out: &mut Vec<u8>, body: usize, code: i32, unique: u64) {
-    out.extend(((OUT_HEADER + body) as u32).to_ne_bytes());
-    out.extend(code.to_ne_bytes());
-    out.extend(unique.to_ne_bytes());
 }
 
 fn put_u64(out: &mut Vec<u8>, values: &[u64]) {
@@ -121,10 +113,8 @@ fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
     put_u64(out, &[a.ino.0, a.size, a.blocks]);
     put_u64(out, &[a.atime, a.mtime, a.ctime].map(|t| t.sec as u64));
     put_u32(out, &[a.atime, a.mtime, a.ctime].map(|t| t.nsec));
-    put_u32(
-        out,
-        &[a.mode, a.nlink, a.uid, a.gid, a.rdev, BLOCK as u32, 0],
-    );
+    put_u32(out, &[a.mode, a.nlink, a.uid, a.gid, a.rdev]);
+    put_u32(out, &[BLOCK as u32, 0]);
     put_u64(out, &[dirent.ino.0, dirent.next.0]);
     put_u32(out, &[dirent.name.len() as u32, dirent.kind >> 12]);
     out.extend_from_slice(&dirent.name);
@@ -137,19 +127,23 @@ fn is_notifier() -> bool {
     matches!(std::thread::current().name(), Some("inodes" | "entries"))
 }
 
-/// Writes one message.  The device requires a single write(2).
-pub(super) fn send(mut raw: &File, message: &[IoSlice<'_>]) -> io::Result<()> {
-    raw.write_vectored(message).map(drop)
+/// Writes a header and `body`.  The device requires a single system call.
+fn send(mut raw: &File, code: i32, unique: u64, body: &[u8]) -> io::Result<()> {
+    let mut header = [0; OUT_HEADER];
+    header[..4].copy_from_slice(&((OUT_HEADER + body.len()) as u32).to_ne_bytes());
+    header[4..8].copy_from_slice(&code.to_ne_bytes());
+    header[8..].copy_from_slice(&unique.to_ne_bytes());
+    let message = [IoSlice::new(&header), IoSlice::new(body)];
+    raw.write_vectored(&message).map(drop)
 }
 
 /// Invalidates the attributes of `ino` and, if `data` is an offset, its pages from there on.
 pub(super) fn inval_inode(raw: &File, ino: InodeNo, data: Option<u64>) -> io::Result<()> {
     debug_assert!(is_notifier());
     let offset = data.map_or(-1, |from| i64::try_from(from).unwrap_or(0));
-    let mut message = Vec::with_capacity(OUT_HEADER + 24);
-    put_header(&mut message, 24, NOTIFY_INVAL_INODE, 0);
-    put_u64(&mut message, &[ino.0, offset as u64, 0]);
-    send(raw, &[IoSlice::new(&message)])
+    let mut body = Vec::with_capacity(24);
+    put_u64(&mut body, &[ino.0, offset as u64, 0]);
+    send(raw, NOTIFY_INVAL_INODE, 0, &body)
 }
 
 /// Raises the kernel's size of the file to at least `size`, by storing its last byte in the cache.
@@ -157,46 +151,37 @@ pub(super) fn store_last_byte(raw: &File, ino: InodeNo, size: u64, last: u8) -> 
     let Some(at) = size.checked_sub(1) else {
         return Ok(());
     };
-    let mut message = Vec::with_capacity(OUT_HEADER + 25);
-    put_header(&mut message, 25, NOTIFY_STORE, 0);
-    put_u64(&mut message, &[ino.0, at]);
-    put_u32(&mut message, &[1, 0]);
-    message.push(last);
-    send(raw, &[IoSlice::new(&message)])?;
+    let mut body = Vec::with_capacity(25);
+    put_u64(&mut body, &[ino.0, at]);
+    put_u32(&mut body, &[1, 0]);
+    body.push(last);
+    send(raw, NOTIFY_STORE, 0, &body)?;
     // Drop that page again: the byte may have changed meanwhile.
     inval_inode(raw, ino, Some(at))
 }
 
 pub(super) fn inval_entry(raw: &File, parent: InodeNo, name: &[u8]) -> io::Result<()> {
     debug_assert!(is_notifier());
-    let body = 16 + name.len() + 1;
-    let mut message = Vec::with_capacity(OUT_HEADER + body);
-    put_header(&mut message, body, NOTIFY_INVAL_ENTRY, 0);
-    put_u64(&mut message, &[parent.0]);
-    put_u32(&mut message, &[name.len() as u32, 0]);
-    message.extend_from_slice(name);
-    message.push(0);
-    send(raw, &[IoSlice::new(&message)])
+    let mut body = Vec::with_capacity(16 + name.len() + 1);
+    put_u64(&mut body, &[parent.0]);
+    put_u32(&mut body, &[name.len() as u32, 0]);
+    body.extend_from_slice(name);
+    body.push(0);
+    send(raw, NOTIFY_INVAL_ENTRY, 0, &body)
 }
 
 /// Invalidates all of the kernel's cached names.
 pub(super) fn inc_epoch(raw: &File) -> io::Result<()> {
-    let mut message = Vec::with_capacity(OUT_HEADER);
-    put_header(&mut message, 0, NOTIFY_INC_EPOCH, 0);
-    send(raw, &[IoSlice::new(&message)])
+    send(raw, NOTIFY_INC_EPOCH, 0, &[])
 }
 
 /// Asks the kernel to evict those of `inodes` that no program uses.
 pub(super) fn prune(raw: &File, inodes: &[InodeNo]) -> io::Result<()> {
-    let body = 16 + 8 * inodes.len();
-    let mut message = Vec::with_capacity(OUT_HEADER + body);
-    put_header(&mut message, body, NOTIFY_PRUNE, 0);
-    put_u32(&mut message, &[inodes.len() as u32, 0]);
-    put_u64(&mut message, &[0]);
-    inodes
-        .iter()
-        .for_each(|ino| put_u64(&mut message, &[ino.0]));
-    send(raw, &[IoSlice::new(&message)])
+    let mut body = Vec::with_capacity(16 + 8 * inodes.len());
+    put_u32(&mut body, &[inodes.len() as u32, 0]);
+    put_u64(&mut body, &[0]);
+    inodes.iter().for_each(|ino| put_u64(&mut body, &[ino.0]));
+    send(raw, NOTIFY_PRUNE, 0, &body)
 }
 
 #[cfg(test)]

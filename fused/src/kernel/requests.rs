@@ -18,7 +18,7 @@
 //!
 //! fuser answers ENOSYS to the requests that are not implemented here, and Linux then stops sending
 //! them and falls back or returns EOPNOTSUPP: TMPFILE, STATX, POLL, INTERRUPT (see
-//! ops/interrupt.rs) and COPY_FILE_RANGE.  A copy could not be one log entry anyway, because the
+//! ops/locks.rs) and COPY_FILE_RANGE.  A copy could not be one log entry anyway, because the
 //! source may have changed by the time of a replay.  ACCESS is not sent, as the kernel checks
 //! permissions.  All that OpenBSD sends is implemented.  flock(2) arrives in `setlk`, as a lock on
 //! the whole file.
@@ -27,9 +27,9 @@
 //! header, and panics if the length in a header, a WRITE or an IOCTL is wrong.
 
 use super::convert::{
-    attr_reply, cred, data_reply, empty_reply, entry_reply, errno, file_attr, file_type, has_attr,
-    ino, lock_in, lock_kind, open_flags, reply_dirents, serialized, set_time, xattr_reply, F_RDLCK,
-    F_UNLCK, F_WRLCK,
+    attr_reply, callback, cred, data_reply, dentry, empty_reply, entry_reply, errno, file_attr,
+    file_pos, file_type, has_attr, inode, lock_in, open_flags, reply_dirents, set_time,
+    xattr_reply, F_RDLCK, F_UNLCK, F_WRLCK,
 };
 use super::negotiate;
 use super::raw::{send_partial_end, send_raw_dirents, READDIR_MIN};
@@ -38,8 +38,8 @@ use crate::ops::lookup::EntryOut;
 use crate::ops::open::OpenOut;
 use crate::ops::readdir::{DirentOut, ReaddirOut};
 use crate::ops::write::WriteIn;
-use crate::ops::{Caller, DataReply, FilePos, Ops};
-use common::fs::{Cookie, Fh, KillPriv, SetAttr, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};
+use crate::ops::{Caller, DataReply, Ops};
+use common::fs::{Fh, KillPriv, SetAttr, Statfs, BLOCK, NAME_MAX, S_IFDIR, S_IFREG};
 use common::lock::{LockInfo, LockKind, LockRange};
 use fuser::{
     BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig,
@@ -71,10 +71,8 @@ impl Device {
     /// request proves that the kernel has processed the thread's previous reply.
     fn caller(&self, req: &Request) -> Caller {
         self.ops.note_request(req.pid());
-        Caller {
-            cred: cred(req),
-            pid: req.pid(),
-        }
+        let (cred, pid) = (cred(req), req.pid());
+        Caller { cred, pid }
     }
 }
 
@@ -90,24 +88,23 @@ impl Filesystem for Device {
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let reply = entry_reply(reply);
-        self.ops
-            .lookup(self.caller(req), ino(parent), name.as_bytes(), reply);
+        let (caller, at) = (self.caller(req), dentry(parent, name));
+        self.ops.lookup(caller, at, entry_reply(reply));
     }
 
-    fn forget(&self, _req: &Request, inode: INodeNo, nlookup: u64) {
-        self.ops.forget(ino(inode), nlookup);
+    fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
+        self.ops.forget(inode(ino), nlookup);
     }
 
-    fn getattr(&self, req: &Request, inode: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let reply = attr_reply(reply);
-        self.ops.getattr(self.caller(req), ino(inode), reply);
+        self.ops.getattr(self.caller(req), inode(ino), reply);
     }
 
     fn setattr(
         &self,
         req: &Request,
-        inode: INodeNo,
+        ino: INodeNo,
         mode: Option<u32>,
         uid: Option<u32>,
         gid: Option<u32>,
@@ -132,13 +129,12 @@ impl Filesystem for Device {
             mtime: mtime.map(set_time),
             kill_priv: KillPriv::No,
         };
-        let (fh, reply) = (fh.map(|fh| Fh(fh.0)), attr_reply(reply));
-        self.ops
-            .setattr(self.caller(req), ino(inode), fh, set, reply);
+        let (caller, fh, reply) = (self.caller(req), fh.map(|fh| Fh(fh.0)), attr_reply(reply));
+        self.ops.setattr(caller, inode(ino), fh, set, reply);
     }
 
-    fn readlink(&self, req: &Request, inode: INodeNo, reply: ReplyData) {
-        self.ops.readlink(cred(req), ino(inode), data_reply(reply));
+    fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
+        self.ops.readlink(cred(req), inode(ino), data_reply(reply));
     }
 
     fn mknod(
@@ -152,10 +148,9 @@ impl Filesystem for Device {
         _owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (mode, reply) = ((mode, umask), entry_reply(reply));
-        let name = name.as_bytes();
-        self.ops
-            .mknod(self.caller(req), ino(parent), name, mode, rdev, reply);
+        let (caller, at) = (self.caller(req), dentry(parent, name));
+        let reply = entry_reply(reply);
+        self.ops.mknod(caller, at, (mode, umask), rdev, reply);
     }
 
     fn mkdir(
@@ -168,22 +163,19 @@ impl Filesystem for Device {
         _owner: Owner,
         reply: ReplyEntry,
     ) {
+        let (caller, at) = (self.caller(req), dentry(parent, name));
         let mode = (S_IFDIR | mode & 0o7777, umask);
-        let reply = entry_reply(reply);
-        self.ops
-            .mkdir(self.caller(req), ino(parent), name.as_bytes(), mode, reply);
+        self.ops.mkdir(caller, at, mode, entry_reply(reply));
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let reply = empty_reply(reply);
-        self.ops
-            .unlink(self.caller(req), ino(parent), name.as_bytes(), reply);
+        let (caller, at) = (self.caller(req), dentry(parent, name));
+        self.ops.unlink(caller, at, empty_reply(reply));
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let reply = empty_reply(reply);
-        self.ops
-            .rmdir(self.caller(req), ino(parent), name.as_bytes(), reply);
+        let (caller, at) = (self.caller(req), dentry(parent, name));
+        self.ops.rmdir(caller, at, empty_reply(reply));
     }
 
     fn symlink(
@@ -195,10 +187,9 @@ impl Filesystem for Device {
         _owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (name, target) = (name.as_bytes(), target.as_os_str().as_bytes());
-        let reply = entry_reply(reply);
-        self.ops
-            .symlink(self.caller(req), ino(parent), name, target, reply);
+        let (caller, at) = (self.caller(req), dentry(parent, name));
+        let target = target.as_os_str().as_bytes();
+        self.ops.symlink(caller, at, target, entry_reply(reply));
     }
 
     fn rename(
@@ -212,50 +203,28 @@ impl Filesystem for Device {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        self.ops.rename(
-            self.caller(req),
-            ino(parent),
-            name.as_bytes(),
-            ino(newparent),
-            newname.as_bytes(),
-            flags.bits(),
-            empty_reply(reply),
-        );
+        let (from, to) = (dentry(parent, name), dentry(newparent, newname));
+        let (caller, reply) = (self.caller(req), empty_reply(reply));
+        self.ops.rename(caller, from, to, flags.bits(), reply);
     }
 
-    fn link(
-        &self,
-        req: &Request,
-        inode: INodeNo,
-        newparent: INodeNo,
-        newname: &OsStr,
-        reply: ReplyEntry,
-    ) {
-        let (name, reply) = (newname.as_bytes(), entry_reply(reply));
-        self.ops
-            .link(self.caller(req), ino(inode), ino(newparent), name, reply);
+    fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let (caller, at) = (self.caller(req), dentry(parent, name));
+        self.ops.link(caller, inode(ino), at, entry_reply(reply));
     }
 
-    fn open(
-        &self,
-        req: &Request,
-        inode: INodeNo,
-        flags: OpenFlags,
-        _kill_suid_gid: bool,
-        reply: ReplyOpen,
-    ) {
-        let reply = serialized(reply, |reply, result: Result<OpenOut, _>| match result {
-            Ok(opened) => reply.opened(FileHandle(opened.fh.0), open_flags(&opened)),
-            Err(e) => reply.error(errno(e)),
+    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill: bool, reply: ReplyOpen) {
+        let reply = callback(reply, ReplyOpen::error, |reply, opened: OpenOut| {
+            reply.opened(FileHandle(opened.fh.0), open_flags(&opened));
         });
-        self.ops.open(self.caller(req), ino(inode), flags.0, reply);
+        self.ops.open(self.caller(req), inode(ino), flags.0, reply);
     }
 
     /// A short buffered read makes the kernel lower its file size, so that is recorded too.
     fn read(
         &self,
         req: &Request,
-        inode: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         size: u32,
@@ -263,11 +232,7 @@ impl Filesystem for Device {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let at = FilePos {
-            ino: ino(inode),
-            fh: Fh(fh.0),
-            offset,
-        };
+        let at = file_pos(ino, fh, offset);
         // Linux sends a lock owner only with direct reads.
         let buffered = lock_owner.is_none();
         let (ops, reply) = (self.ops.clone(), data_reply(reply));
@@ -288,7 +253,7 @@ impl Filesystem for Device {
     fn write(
         &self,
         req: &Request,
-        inode: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         data: &[u8],
@@ -299,30 +264,23 @@ impl Filesystem for Device {
     ) {
         let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         if !mapped {
-            self.ops.end_size_check(req.pid(), ino(inode));
+            self.ops.end_size_check(req.pid(), inode(ino));
         }
         let kills = match self.killpriv_v2 {
             true => write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             false => !mapped && cred(req).uid != 0,
         };
-        let at = FilePos {
-            ino: ino(inode),
-            fh: Fh(fh.0),
-            offset,
-        };
+        let at = file_pos(ino, fh, offset);
         // Not `self.caller`: the thread need not be waiting for this WRITE.
-        let writer = Caller {
-            cred: cred(req),
-            pid: req.pid(),
-        };
+        let (cred, pid) = (cred(req), req.pid());
         let write = WriteIn {
             at,
             data,
             flags: flags.0,
             mapped,
-            kill_priv: self.ops.kill_priv(writer, at.ino, kills),
+            kill_priv: self.ops.kill_priv(Caller { cred, pid }, at.ino, kills),
         };
-        let (ops, len, pid) = (self.ops.clone(), data.len() as u64, req.pid());
+        let (ops, len) = (self.ops.clone(), data.len() as u64);
         let reply = Serial::new(reply);
         let reply = Box::new(move |result| match result {
             Ok(len) => reply.send(|reply| reply.written(len)),
@@ -333,26 +291,25 @@ impl Filesystem for Device {
                 reply.send(|reply| reply.error(errno(e)));
             }
         });
-        self.ops.write(cred(req), write, reply);
+        self.ops.write(cred, write, reply);
     }
 
     fn flush(
         &self,
         req: &Request,
-        inode: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let (fh, owner, reply) = (Fh(fh.0), lock_owner.0, empty_reply(reply));
-        let caller = self.caller(req);
-        self.ops.flush(caller, ino(inode), fh, owner, reply);
+        let (caller, fh, reply) = (self.caller(req), Fh(fh.0), empty_reply(reply));
+        self.ops.flush(caller, inode(ino), fh, lock_owner.0, reply);
     }
 
     fn release(
         &self,
         _req: &Request,
-        _inode: INodeNo,
+        _ino: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
@@ -363,79 +320,51 @@ impl Filesystem for Device {
         Serial::new(reply).send(ReplyEmpty::ok);
     }
 
-    fn fsync(
-        &self,
-        req: &Request,
-        inode: INodeNo,
-        fh: FileHandle,
-        _datasync: bool,
-        reply: ReplyEmpty,
-    ) {
+    fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
         let reply = empty_reply(reply);
-        self.ops.fsync(cred(req), ino(inode), Fh(fh.0), reply);
+        self.ops.fsync(cred(req), inode(ino), Fh(fh.0), reply);
     }
 
-    fn opendir(&self, _req: &Request, inode: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let reply = serialized(reply, |reply, result: Result<(Fh, bool), _>| match result {
-            Ok((fh, keep)) => {
-                let mut flags = FopenFlags::empty();
-                flags.set(FopenFlags::FOPEN_CACHE_DIR, keep);
-                flags.set(FopenFlags::FOPEN_KEEP_CACHE, keep);
-                reply.opened(FileHandle(fh.0), flags);
-            }
-            Err(e) => reply.error(errno(e)),
+    fn opendir(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        let reply = callback(reply, ReplyOpen::error, |reply, (fh, keep): (Fh, bool)| {
+            let mut flags = FopenFlags::empty();
+            flags.set(FopenFlags::FOPEN_CACHE_DIR, keep);
+            flags.set(FopenFlags::FOPEN_KEEP_CACHE, keep);
+            reply.opened(FileHandle(fh.0), flags);
         });
-        self.ops.opendir(ino(inode), reply);
+        self.ops.opendir(inode(ino), reply);
     }
 
     fn releasedir(
         &self,
         _req: &Request,
-        inode: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.ops.releasedir(ino(inode), Fh(fh.0));
+        self.ops.releasedir(inode(ino), Fh(fh.0));
         Serial::new(reply).send(ReplyEmpty::ok);
     }
 
     /// `partial_end` ends the stream without letting Linux cache the listing as complete.
-    fn readdir(
-        &self,
-        req: &Request,
-        inode: INodeNo,
-        fh: FileHandle,
-        offset: u64,
-        reply: ReplyDirectory,
-    ) {
+    fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, at: u64, reply: ReplyDirectory) {
         let (unique, raw) = (req.request_id().0, self.raw.clone());
-        let entries = serialized(
-            reply,
-            move |mut reply, result: Result<ReaddirOut, _>| match result {
-                Ok(listing) if listing.partial_end => send_partial_end(reply, &raw, unique),
-                Ok(listing) => {
-                    for DirentOut { dirent, .. } in listing.entries {
-                        let (number, kind) = (INodeNo(dirent.ino.0), file_type(dirent.kind));
-                        let name = OsStr::from_bytes(&dirent.name);
-                        if reply.add(number, dirent.next.0, kind, name) {
-                            break;
-                        }
-                    }
-                    reply.ok();
+        let send = move |mut reply: ReplyDirectory, listing: ReaddirOut| {
+            if listing.partial_end {
+                return send_partial_end(reply, &raw, unique);
+            }
+            for DirentOut { dirent, .. } in listing.entries {
+                let (number, kind) = (INodeNo(dirent.ino.0), file_type(dirent.kind));
+                if reply.add(number, dirent.next.0, kind, OsStr::from_bytes(&dirent.name)) {
+                    break;
                 }
-                Err(e) => reply.error(errno(e)),
-            },
-        );
-        let (at, after) = ((ino(inode), Fh(fh.0)), Cookie(offset));
-        self.ops.readdir(
-            cred(req),
-            at,
-            after,
-            readdir_size(&self.ops),
-            false,
-            entries,
-        );
+            }
+            reply.ok();
+        };
+        let reply = callback(reply, ReplyDirectory::error, send);
+        let (at, size) = (file_pos(ino, fh, at), readdir_size(&self.ops));
+        self.ops.readdir(cred(req), at, size, false, reply);
     }
 
     /// `partial_end` ends the stream without letting Linux cache the listing as complete.  `Ops`
@@ -443,7 +372,7 @@ impl Filesystem for Device {
     fn readdirplus(
         &self,
         req: &Request,
-        inode: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         reply: ReplyDirectoryPlus,
@@ -470,80 +399,56 @@ impl Filesystem for Device {
             }
             Err(e) => reply.send(|reply| reply.error(errno(e))),
         });
-        let (at, after) = ((ino(inode), Fh(fh.0)), Cookie(offset));
-        self.ops
-            .readdir(cred(req), at, after, readdir_size(&self.ops), true, entries);
+        let (at, size) = (file_pos(ino, fh, offset), readdir_size(&self.ops));
+        self.ops.readdir(cred(req), at, size, true, entries);
     }
 
     fn fallocate(
         &self,
         req: &Request,
-        inode: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         length: u64,
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let (inode, fh, reply) = (ino(inode), Fh(fh.0), empty_reply(reply));
-        self.ops
-            .fallocate(self.caller(req), inode, fh, offset, length, mode, reply);
+        let (caller, reply) = (self.caller(req), empty_reply(reply));
+        let at = file_pos(ino, fh, offset);
+        self.ops.fallocate(caller, at, length, mode, reply);
     }
 
     fn lseek(
         &self,
         req: &Request,
-        inode: INodeNo,
+        ino: INodeNo,
         _fh: FileHandle,
         offset: i64,
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let reply = serialized(reply, |reply, result| match result {
-            Ok(at) => reply.offset(at),
-            Err(e) => reply.error(errno(e)),
+        let reply = callback(reply, ReplyLseek::error, ReplyLseek::offset);
+        let ino = inode(ino);
+        self.ops.lseek(cred(req), ino, offset, whence, reply);
+    }
+
+    fn fsyncdir(&self, req: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.ops.fsyncdir(cred(req), inode(ino), empty_reply(reply));
+    }
+
+    fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+        let reply = callback(reply, ReplyStatfs::error, |reply, st: Statfs| {
+            let (blocks, free, bsize) = (st.bytes / BLOCK, st.bytes_free / BLOCK, BLOCK as u32);
+            let (files, ffree, namelen) = (st.inodes, st.inodes_free, NAME_MAX as u32);
+            reply.statfs(blocks, free, free, files, ffree, bsize, namelen, bsize);
         });
-        self.ops.lseek(cred(req), ino(inode), offset, whence, reply);
-    }
-
-    fn fsyncdir(
-        &self,
-        req: &Request,
-        inode: INodeNo,
-        _fh: FileHandle,
-        _datasync: bool,
-        reply: ReplyEmpty,
-    ) {
-        self.ops.fsyncdir(cred(req), ino(inode), empty_reply(reply));
-    }
-
-    fn statfs(&self, req: &Request, _inode: INodeNo, reply: ReplyStatfs) {
-        let reply = serialized(
-            reply,
-            |reply, result: Result<common::fs::Statfs, _>| match result {
-                Ok(st) => {
-                    let free = st.bytes_free / BLOCK;
-                    reply.statfs(
-                        st.bytes / BLOCK,
-                        free,
-                        free,
-                        st.inodes,
-                        st.inodes_free,
-                        BLOCK as u32,
-                        NAME_MAX as u32,
-                        BLOCK as u32,
-                    );
-                }
-                Err(e) => reply.error(errno(e)),
-            },
-        );
         self.ops.statfs(cred(req), reply);
     }
 
     fn getlk(
         &self,
         req: &Request,
-        inode: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         lock_owner: LockOwner,
         start: u64,
@@ -552,32 +457,28 @@ impl Filesystem for Device {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let Some(kind) = lock_kind(typ) else {
+        let Some(lock_in) = lock_in(file_pos(ino, fh, start), end, lock_owner.0, pid, typ) else {
             return Serial::new(reply).send(|reply| reply.error(Errno::EINVAL));
         };
-        let lock_in = lock_in(inode, fh, lock_owner, pid, start, end, kind);
-        let reply = serialized(
-            reply,
-            move |reply, result: Result<Option<LockInfo>, _>| match result {
-                Ok(None) => reply.locked(start, end, F_UNLCK, 0),
-                Ok(Some(found)) => {
-                    let typ = match found.kind {
-                        LockKind::Shared => F_RDLCK,
-                        LockKind::Exclusive => F_WRLCK,
-                    };
-                    let end = found.range.end.min(LockRange::WHOLE.end);
-                    reply.locked(found.range.start, end, typ, found.pid);
-                }
-                Err(e) => reply.error(errno(e)),
-            },
-        );
+        let send = move |reply: ReplyLock, found: Option<LockInfo>| {
+            let Some(found) = found else {
+                return reply.locked(start, end, F_UNLCK, 0);
+            };
+            let typ = match found.kind {
+                LockKind::Shared => F_RDLCK,
+                LockKind::Exclusive => F_WRLCK,
+            };
+            let end = found.range.end.min(LockRange::WHOLE.end);
+            reply.locked(found.range.start, end, typ, found.pid);
+        };
+        let reply = callback(reply, ReplyLock::error, send);
         self.ops.test_lock(cred(req), lock_in, reply);
     }
 
     fn setlk(
         &self,
         req: &Request,
-        inode: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         lock_owner: LockOwner,
         start: u64,
@@ -587,54 +488,45 @@ impl Filesystem for Device {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        match (lock_kind(typ), typ) {
-            (Some(kind), _) => {
-                let lock_in = lock_in(inode, fh, lock_owner, pid, start, end, kind);
-                self.ops
-                    .lock(self.caller(req), lock_in, sleep, empty_reply(reply));
+        let (owner, reply) = (lock_owner.0, empty_reply(reply));
+        match lock_in(file_pos(ino, fh, start), end, owner, pid, typ) {
+            Some(lock_in) => self.ops.lock(self.caller(req), lock_in, sleep, reply),
+            None if typ == F_UNLCK => {
+                let (pid, range) = (self.caller(req).pid, LockRange { start, end });
+                self.ops.unlock(pid, inode(ino), owner, range, reply);
             }
-            (None, F_UNLCK) => {
-                let range = LockRange { start, end };
-                let (owner, reply) = (lock_owner.0, empty_reply(reply));
-                let pid = self.caller(req).pid;
-                self.ops.unlock(pid, ino(inode), owner, range, reply);
-            }
-            _ => Serial::new(reply).send(|reply| reply.error(Errno::EINVAL)),
+            None => reply(Err(nix::errno::Errno::EINVAL)),
         }
     }
 
     fn setxattr(
         &self,
         req: &Request,
-        inode: INodeNo,
+        ino: INodeNo,
         name: &OsStr,
         value: &[u8],
         flags: i32,
         position: u32,
         reply: ReplyEmpty,
     ) {
-        let (inode, name, reply) = (ino(inode), name.as_bytes(), empty_reply(reply));
-        let caller = self.caller(req);
+        let (ino, name, reply) = (inode(ino), name.as_bytes(), empty_reply(reply));
         self.ops
-            .setxattr(caller, inode, name, value, flags, position, reply);
+            .setxattr(self.caller(req), ino, name, value, flags, position, reply);
     }
 
-    fn getxattr(&self, req: &Request, inode: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let reply = xattr_reply(size, reply);
-        self.ops
-            .getxattr(self.caller(req), ino(inode), name.as_bytes(), size, reply);
+    fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let (caller, name, reply) = (self.caller(req), name.as_bytes(), xattr_reply(size, reply));
+        self.ops.getxattr(caller, inode(ino), name, size, reply);
     }
 
-    fn listxattr(&self, req: &Request, inode: INodeNo, size: u32, reply: ReplyXattr) {
-        let reply = xattr_reply(size, reply);
-        self.ops
-            .listxattr(self.caller(req), ino(inode), size, reply);
+    fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let (caller, reply) = (self.caller(req), xattr_reply(size, reply));
+        self.ops.listxattr(caller, inode(ino), size, reply);
     }
 
-    fn removexattr(&self, req: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let reply = empty_reply(reply);
-        self.ops
-            .removexattr(self.caller(req), ino(inode), name.as_bytes(), reply);
+    fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let (caller, name, reply) = (self.caller(req), name.as_bytes(), empty_reply(reply));
+        self.ops.removexattr(caller, inode(ino), name, reply);
     }
 
     fn create(
@@ -649,24 +541,16 @@ impl Filesystem for Device {
         _owner: Owner,
         reply: ReplyCreate,
     ) {
-        let mode = (S_IFREG | mode & 0o7777, umask);
-        let reply = serialized(
-            reply,
-            |reply, result: Result<(EntryOut, OpenOut), _>| match result {
-                Ok((entry, opened)) => reply.created(
-                    &entry.attr_ttl.min(entry.entry_ttl),
-                    &file_attr(&entry.attr),
-                    Generation(0),
-                    FileHandle(opened.fh.0),
-                    open_flags(&opened),
-                ),
-                Err(e) => reply.error(errno(e)),
-            },
-        );
+        let send = |reply: ReplyCreate, (entry, opened): (EntryOut, OpenOut)| {
+            let (attr, ttl) = (file_attr(&entry.attr), entry.attr_ttl.min(entry.entry_ttl));
+            let (fh, flags) = (FileHandle(opened.fh.0), open_flags(&opened));
+            reply.created(&ttl, &attr, Generation(0), fh, flags);
+        };
+        let reply = callback(reply, ReplyCreate::error, send);
         let reply = move |_: &Ops, result| reply(result);
-        let name = name.as_bytes();
-        self.ops
-            .create(self.caller(req), ino(parent), name, mode, flags, reply);
+        let (caller, at) = (self.caller(req), dentry(parent, name));
+        let mode = (S_IFREG | mode & 0o7777, umask);
+        self.ops.create(caller, at, mode, flags, reply);
     }
 }
 

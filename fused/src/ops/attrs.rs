@@ -14,18 +14,16 @@
 
 //! GETATTR, SETATTR, READLINK and STATFS.
 
-use super::errno::{errno, error_reply};
+use super::errno::errno;
 use super::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
-use super::revalidate::Resolution;
-use super::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, State};
+use super::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, Slot, State};
 use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
 use common::fs::{
-    Attr, Cred, Fh, FsError, InodeNo, ReqId, SetAttr, SetTime, Statfs, FILE_MAX, S_IFDIR,
+    Attr, Cred, Fh, FsError, InodeNo, KillPriv, SetAttr, SetTime, Statfs, FILE_MAX, S_IFDIR,
 };
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
-use std::sync::MutexGuard;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How long the first GETATTR of an OpenBSD vnode waits for raftd, if older attributes exist.
@@ -54,26 +52,20 @@ impl State {
         if self.cache_mode == CacheMode::Kernel || ino == InodeNo::ROOT {
             return None;
         }
-        let recorded = match self.inodes.get(ino) {
-            None => None,
-            Some(inode) => match inode.take_first_getattr() {
-                true => inode.last_attr().cloned(),
-                false => return None,
-            },
-        };
-        Some(match recorded {
-            Some(recorded) => (recorded, FIRST_GETATTR_TIMEOUT),
+        let mut inode = self.inodes.get(ino);
+        if inode.as_mut().is_some_and(|i| !i.take_first_getattr()) {
+            return None;
+        }
+        Some(match inode.and_then(|inode| inode.last_attr()) {
+            Some(recorded) => (recorded.clone(), FIRST_GETATTR_TIMEOUT),
             None => (removed_dir_attr(ino), FALLBACK_TIMEOUT),
         })
     }
 
     /// The attributes last sent for directory `ino`, or else those of a removed directory.
     pub(super) fn last_dir_attr(&mut self, ino: InodeNo) -> Attr {
-        let recorded = self
-            .inodes
-            .get(ino)
-            .and_then(|inode| inode.last_attr().cloned());
-        recorded.unwrap_or_else(|| removed_dir_attr(ino))
+        let recorded = self.inodes.get(ino).and_then(|inode| inode.last_attr());
+        recorded.cloned().unwrap_or_else(|| removed_dir_attr(ino))
     }
 }
 
@@ -106,22 +98,18 @@ impl Ops {
     pub fn getattr(&self, caller: Caller, ino: InodeNo, reply: Reply<AttrOut>) {
         let now = Instant::now();
         let mut state = lock(&self.state);
-        match state.parent_pins.unpinned_parent(ino, caller.pid, now) {
-            None => {
-                drop(state);
-                self.getattr_now(caller, ino, reply);
+        let Some(up) = state.parent_pins.unpinned_parent(ino, caller.pid, now) else {
+            drop(state);
+            return self.getattr_now(caller, ino, reply);
+        };
+        let slot = Slot::until(now + PIN_TIMEOUT);
+        let id = self.defer_reply(&mut state, slot, move |ops, pinned| {
+            if pinned.is_err() {
+                lock(&ops.state).parent_pins.cancel(up);
             }
-            Some(up) => {
-                let then = move |ops: &Ops, seen: Result<(), Errno>| {
-                    if seen.is_err() {
-                        lock(&ops.state).parent_pins.cancel(up);
-                    }
-                    ops.getattr_now(caller, ino, reply);
-                };
-                let id = self.defer_reply(&mut state, ReqId(0), now + PIN_TIMEOUT, then);
-                state.parent_pins.pin(up, id, now);
-            }
-        }
+            ops.getattr_now(caller, ino, reply);
+        });
+        state.parent_pins.pin(up, id, now);
     }
 
     /// Replies with the attributes of `ino`, from fused's caches or from raftd.  If raftd fails or
@@ -133,14 +121,10 @@ impl Ops {
         let fallback = state.first_getattr_fallback(ino);
         if let Some(attr) = state.cached_attr(ino) {
             drop(state);
-            let ttl = Duration::ZERO;
-            return reply(Ok(AttrOut { attr, ttl }));
+            return reply(Ok(AttrOut::uncached(attr)));
         }
         let cached = is_root && state.root_attr.is_some() && !state.strict;
-        let recorded = match state.strict {
-            true => None,
-            false => state.dir_cache.get(ino),
-        };
+        let recorded = state.dir_cache.get(ino).filter(|_| !state.strict);
         drop(state);
         let deadline = match &fallback {
             Some((_, timeout)) => Instant::now() + *timeout,
@@ -150,29 +134,20 @@ impl Ops {
         let ttl_max = if recorded.is_some() { SHORT_TTL } else { TTL };
         let then = move |ops: &Ops, response: Response<'_>| {
             let mut state = lock(&ops.state);
-            let out = match response.result {
-                Ok(rep) => {
-                    let attr = attr_of(rep);
-                    if state.cache_mode == CacheMode::Kernel
-                        && state.dir_cache.overtakes_writer(pid, &attr)
-                    {
-                        ops.drop_cached_inode(&mut state, ino, None);
-                    }
-                    let out = state.attr_out(attr, response.index);
-                    Ok(state.mask_zero_nlink(out))
+            let out = response.result.map(attr_of).map(|attr| {
+                if state.cache_mode == CacheMode::Kernel
+                    && state.dir_cache.overtakes_writer(pid, &attr)
+                {
+                    ops.drop_cached_inode(&mut state, ino, None);
                 }
-                Err(e) => Err(e),
-            };
-            let out = out.map(|out| AttrOut {
-                ttl: out.ttl.min(ttl_max),
-                ..out
+                let mut out = state.attr_out(attr, response.index);
+                out.ttl = out.ttl.min(ttl_max);
+                state.mask_zero_nlink(out)
             });
             state.note_attr_reply(pid, ino, response.index);
             let out = match (out, is_root) {
-                (out, false) => out.or_else(|e| {
-                    let ttl = Duration::ZERO;
-                    fallback.map(|(attr, _)| AttrOut { attr, ttl }).ok_or(e)
-                }),
+                (Ok(out), false) => Ok(out),
+                (Err(e), false) => fallback.map(|(attr, _)| AttrOut::uncached(attr)).ok_or(e),
                 (Ok(out), true) => {
                     state.root_attr = Some(out.attr.clone());
                     Ok(out)
@@ -183,28 +158,25 @@ impl Ops {
                     state.root_attr = None;
                     Err(FsError::NotFound)
                 }
-                (Err(e), true) => state.root_attr.clone().ok_or(e).map(|attr| AttrOut {
-                    attr,
-                    ttl: Duration::ZERO,
-                }),
+                (Err(e), true) => state.root_attr.clone().map(AttrOut::uncached).ok_or(e),
             };
             let strict = state.strict;
             drop(state);
             let out = out.map_err(|e| ops.errno_noting_retry(pid, e));
             // The kernel may still cache older attributes and serve the next stat(2) from them, so
             // wait for queued invalidations.  Wait only briefly: this reply is correct either way.
-            match strict {
-                true => reply(out),
-                false => {
-                    let until = response.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
-                    ops.after_inode_notified(ino, response.id, until, |_, _| reply(out));
-                }
+            if strict {
+                return reply(out);
             }
+            let mut slot = response.slot;
+            slot.deadline = slot.deadline.min(Instant::now() + FALLBACK_TIMEOUT);
+            ops.after_inode_notified(ino, slot, |_, _| reply(out));
         };
-        match recorded {
-            Some((attr, index)) => then(self, Response::cached(deadline, index, attr)),
-            None => self.request_until(deadline, cred, FsOp::Getattr { ino }, then),
-        }
+        let Some((attr, index)) = recorded else {
+            return self.request_until(deadline, cred, FsOp::Getattr { ino }, then);
+        };
+        let result = Ok(FsRep::Attr(attr));
+        then(self, Response::local(Slot::until(deadline), index, result));
     }
 
     /// Handles SETATTR: chmod, chown, truncate and utimes.  Before sending it to raftd, rejects a
@@ -230,10 +202,8 @@ impl Ops {
         let mut state = lock(&self.state);
         // The thread that created the file is answered before the change is applied, also if it
         // uses a path, as tar does.  Its close reports a failure.
-        let created = state
-            .inodes
-            .if_active(ino)
-            .and_then(|active| active.created_by);
+        let active = state.inodes.if_active(ino);
+        let created = active.and_then(|active| active.created_by);
         let creator = created.and_then(|fh| state.handles.created_by(fh, ino, pid));
         let early = creator.is_some() && !set_size;
         let fh = if early { creator } else { fh };
@@ -255,7 +225,7 @@ impl Ops {
             let recorded = state.kernel_size(ino);
             if let Some(e) = state.handles.take_rollback(fh, pid, size, recorded) {
                 drop(state);
-                return self.skip_rollback(cred, ino, (size, e), reply);
+                return self.skip_rollback(cred, ino, size, e, reply);
             }
         }
         let resolution = match state.check_path(&self.mount, pid, ino, &op) {
@@ -271,29 +241,12 @@ impl Ops {
             fh,
             reply: Some(reply),
         };
-        self.send_setattr(state, cred, (op, resolution), setattr);
-    }
-
-    /// Sends a SETATTR to raftd, and records it as pending so that reads wait for a size change.
-    /// `resolution` says whether raftd must first check for stale dentries.
-    fn send_setattr(
-        &self,
-        mut state: MutexGuard<'_, State>,
-        cred: Cred,
-        (op, resolution): (FsOp, Resolution),
-        setattr: PendingSetattr,
-    ) {
-        let FsOp::Setattr { ino, set, .. } = &op else {
-            unexpected_response();
-        };
-        let (ino, set_size) = (*ino, set.size.is_some());
+        // Reads wait for a pending change of the size.
         let range = if set_size { 0..u64::MAX } else { 0..0 };
         let then = Completion::Setattr(Box::new(setattr));
         let id = self.register(&mut state, self.deadline(), &op, then);
         let inode = state.inodes.get_or_new(ino);
-        inode.clear_cache(set_size);
-        inode.kernel_cache.local_change(Instant::now());
-        inode.active().pending.begin(id, range);
+        inode.begin_mutation(id, range, set_size);
         let channel = self.channel_for(&state, ino);
         let req = state.request_message(resolution, id, cred, op);
         drop(state);
@@ -301,28 +254,22 @@ impl Ops {
     }
 
     /// Answers, without truncating, a SETATTR that may be Linux's rollback of a WRITE that failed
-    /// with `error`.  The kernel ignores the reply, but a program's own ftruncate(2) looks the
+    /// with `e`.  The kernel ignores the reply, but a program's own ftruncate(2) looks the
     /// same.  So it succeeds only if the file already has `size` and the write can no longer be
     /// applied.
-    fn skip_rollback(
-        &self,
-        cred: Cred,
-        ino: InodeNo,
-        (size, error): (u64, Errno),
-        reply: Reply<AttrOut>,
-    ) {
+    fn skip_rollback(&self, cred: Cred, ino: InodeNo, size: u64, e: Errno, reply: Reply<AttrOut>) {
         let refused = [Errno::EDQUOT, Errno::ENOSPC, Errno::EFBIG, Errno::EROFS];
-        let is_final = refused.contains(&error);
+        let is_final = refused.contains(&e);
         // Bypass `getattr`: it may wait for invalidations, which wait for writes that the kernel
         // sends only after this truncation.
         self.request(cred, FsOp::Getattr { ino }, move |ops, response| {
             let out = match response.result {
                 Ok(rep) => lock(&ops.state).attr_out_of_mutation(attr_of(rep), response.index),
-                Err(_) => return reply(Err(error)),
+                Err(_) => return reply(Err(e)),
             };
             match is_final && out.attr.size == size {
                 true => reply(Ok(out)),
-                false => reply(Err(error)),
+                false => reply(Err(e)),
             }
         });
     }
@@ -332,7 +279,7 @@ impl Ops {
     pub(super) fn finish_setattr(&self, setattr: PendingSetattr, response: Response<'_>) {
         let ino = setattr.ino;
         let mut state = lock(&self.state);
-        let ready = state.inodes.end_pending(ino, response.id);
+        let ready = state.inodes.end_pending(ino, response.slot.id);
         let attr = match response.result {
             Ok(rep) => attr_of(rep),
             Err(e) => {
@@ -341,8 +288,7 @@ impl Ops {
                     FsError::Moved => state.estale.begin_moved(setattr.pid, Instant::now()),
                     _ => (),
                 }
-                let reply = setattr.reply.map(error_reply);
-                return self.fail_mutation(state, ino, setattr.fh, e, reply, ready);
+                return self.fail_mutation(state, ino, setattr.fh, e, setattr.reply, ready);
             }
         };
         if let Some(inode) = state.inodes.get(ino) {
@@ -362,9 +308,8 @@ impl Ops {
     }
 
     pub fn readlink(&self, cred: Cred, ino: InodeNo, reply: DataReply) {
-        let accessed = lock(&self.state).take_atime_due(&self.mount, ino);
-        if accessed {
-            self.report_access(ino);
+        if lock(&self.state).take_atime_due(&self.mount, ino) {
+            self.send_oneway(FsOp::Accessed { ino });
         }
         self.request(cred, FsOp::Readlink { ino }, |_, response| {
             match response.result {
@@ -389,5 +334,33 @@ impl Ops {
             drop(state);
             reply(statfs.map_err(errno));
         });
+    }
+
+    /// Whether the caller is a member of `group`.  FUSE does not send supplementary groups, so they
+    /// are read from /proc.  None if that fails.
+    pub(super) fn is_in_group(&self, caller: Caller, group: u32) -> Option<bool> {
+        if caller.cred.gid == group {
+            return Some(true);
+        }
+        let groups = self.processes.as_ref()?.groups(caller.pid)?;
+        Some(groups.contains(&group))
+    }
+
+    /// Which set-ID bits and capabilities the caller's change clears from `ino`; none unless
+    /// `kills`.  `Program` is the usual rule, which spares a set-group-ID bit without group
+    /// execute.  `NotInGroup` clears that too, for an unprivileged caller outside the file's group.
+    pub fn kill_priv(&self, caller: Caller, ino: InodeNo, kills: bool) -> KillPriv {
+        if !kills {
+            return KillPriv::No;
+        }
+        let mut state = lock(&self.state);
+        let inode = state.inodes.get(ino).filter(|i| i.is_sgid_without_exec());
+        let group = inode.and_then(|inode| inode.group);
+        drop(state);
+        let is_outside = |group| self.is_in_group(caller, group) == Some(false);
+        match group {
+            Some(group) if caller.cred.uid != 0 && is_outside(group) => KillPriv::NotInGroup,
+            _ => KillPriv::Program,
+        }
     }
 }

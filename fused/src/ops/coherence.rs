@@ -32,10 +32,11 @@
 //! OpenBSD caches no names or attributes and accepts no notifications.  There fused caches them
 //! itself, along with readahead data, and an invalidation drops them at once.
 
+use super::inflight::changed_names;
 use super::lookup::is_dot;
-use super::{AttrOut, State};
+use super::{AttrOut, Dentry, State};
 use crate::state::{CacheMode, TTL};
-use common::fs::{Attr, InodeNo};
+use common::fs::{Attr, InodeNo, ReqId};
 use common::msg::FsOp;
 use std::time::{Duration, Instant};
 
@@ -49,46 +50,36 @@ impl State {
         self.inodes.get(ino).and_then(|inode| inode.owner())
     }
 
-    /// The group last sent to the kernel.
-    pub(super) fn kernel_gid(&mut self, ino: InodeNo) -> Option<u32> {
-        self.inodes.get(ino).and_then(|inode| inode.group())
-    }
-
     /// The size last sent to the kernel.
     pub(super) fn kernel_size(&mut self, ino: InodeNo) -> u64 {
-        self.inodes.get(ino).map_or(0, |inode| inode.size())
+        self.inodes.get(ino).map_or(0, |inode| inode.size)
     }
 
     /// Prepares `attr`, valid as of log `index`, for the kernel, and records that it was sent.  The
     /// TTL is zero if a newer change is known, if a remote change has suspended caching, on a
     /// `strict` mount, and on OpenBSD (`CacheMode::Fused`), where fused caches it instead.
     pub(super) fn attr_out(&mut self, mut attr: Attr, index: u64) -> AttrOut {
-        if let Some(inode) = self.inodes.get(attr.ino) {
+        let newest = self.inodes.get(attr.ino).is_none_or(|inode| {
             attr.size = inode.kernel_cache.newest_size(index, attr.size);
             inode.kernel_cache.lower_min_size(attr.size);
-        }
-        let newest = match self.inodes.get(attr.ino) {
-            Some(inode) => inode.record_sent(&attr, index),
-            None => true,
-        };
+            inode.record_sent(&attr, index)
+        });
         let stale = !newest || self.changes.inode_changed_since(attr.ino, index);
         if let Some(inode) = self.inodes.get(attr.ino).filter(|_| !stale) {
             inode.has_xattrs = Some(attr.xattrs);
         }
-        let ttl = match self.cache_mode {
-            CacheMode::Kernel if self.strict => Duration::ZERO,
+        let cacheable = match self.cache_mode {
+            CacheMode::Kernel if self.strict => false,
             CacheMode::Kernel => {
-                let inode = self.inodes.get(attr.ino);
-                match inode.is_some_and(|inode| inode.kernel_cache.send_attrs(stale)) {
-                    true => TTL,
-                    false => Duration::ZERO,
-                }
+                let cache = self.inodes.kernel_cache(attr.ino);
+                cache.is_some_and(|cache| cache.send_attrs(stale))
             }
             CacheMode::Fused => {
                 self.inodes.cache_attr(&attr, !stale && !self.strict);
-                Duration::ZERO
+                false
             }
         };
+        let ttl = if cacheable { TTL } else { Duration::ZERO };
         debug_assert!(ttl.is_zero() || !(stale || self.strict), "stale TTL");
         AttrOut { attr, ttl }
     }
@@ -100,10 +91,7 @@ impl State {
         if let Some(inode) = self.inodes.get(out.attr.ino) {
             inode.kernel_cache.local_change(Instant::now());
         }
-        AttrOut {
-            ttl: Duration::ZERO,
-            ..out
-        }
+        AttrOut::uncached(out.attr)
     }
 
     /// The attributes in fused's own cache (OpenBSD only).
@@ -122,13 +110,8 @@ impl State {
 
     /// Caches a lookup result (None: no such name) that is valid as of log `index`, unless the name
     /// has changed since.  Only for OpenBSD, whose kernel has no name cache for FUSE.
-    pub(super) fn cache_lookup(
-        &mut self,
-        parent: InodeNo,
-        name: &[u8],
-        ino: Option<InodeNo>,
-        index: u64,
-    ) {
+    pub(super) fn cache_lookup(&mut self, at: Dentry, ino: Option<InodeNo>, index: u64) {
+        let Dentry { parent, name } = at;
         let stale = self.changes.name_changed_since(parent, name, index);
         if self.cache_mode == CacheMode::Fused && !stale && !self.strict && !is_dot(name) {
             self.name_cache.put(parent, name, ino);
@@ -142,37 +125,12 @@ impl State {
         if self.cache_mode == CacheMode::Kernel {
             return;
         }
-        self.prune_changes();
-        let next = self.inflight.next_id();
+        let next = self.prune_changes();
         self.changes.record_inode(ino, index, next);
         self.inodes.clear_cache(ino, true);
         if let Some(attr) = attr {
             self.attr_out(attr.clone(), index);
         }
-    }
-
-    /// Updates fused's caches after this mount has removed or replaced a name at `index`.
-    fn local_name_removed(&mut self, parent: InodeNo, name: &[u8], index: u64) {
-        self.local_inode_change(parent, None, index);
-        let next = self.inflight.next_id();
-        self.changes.record_name(parent, name, index, next);
-        match self.name_cache.take(parent, name) {
-            Some(Some(before)) => self.local_inode_change(before, None, index),
-            Some(None) => (),
-            // The name was not cached, so any inode may be the one that lost a link.
-            None => {
-                self.changes.record_all(index);
-                self.inodes.clear_all_caches(false);
-            }
-        }
-    }
-
-    /// Updates fused's caches after this mount has created a name at `index`.
-    fn local_name_added(&mut self, parent: InodeNo, name: &[u8], index: u64) {
-        self.local_inode_change(parent, None, index);
-        let next = self.inflight.next_id();
-        self.changes.record_name(parent, name, index, next);
-        self.name_cache.take(parent, name);
     }
 
     /// Updates fused's caches after this mount's `op` was applied at log `index`.  `dirs` has the
@@ -190,42 +148,41 @@ impl State {
 
     /// Drops the cached names and attributes that `op` has made stale.
     fn drop_cached(&mut self, op: &FsOp, index: u64) {
-        match op {
-            FsOp::Unlink { parent, name } | FsOp::Rmdir { parent, name } => {
-                self.local_name_removed(*parent, name, index);
+        let removes = matches!(
+            op,
+            FsOp::Unlink { .. } | FsOp::Rmdir { .. } | FsOp::Rename { .. }
+        );
+        for (parent, name) in changed_names(op) {
+            self.local_inode_change(parent, None, index);
+            let next = self.inflight.next_id();
+            self.changes.record_name(parent, name, index, next);
+            match self.name_cache.take(parent, name) {
+                Some(Some(before)) if removes => self.local_inode_change(before, None, index),
+                // The name was not cached, so any inode may be the one that lost a link.
+                None if removes => {
+                    self.changes.record_all(index);
+                    self.inodes.clear_all_caches(false);
+                }
+                _ => (),
             }
-            FsOp::Rename {
-                parent,
-                name,
-                new_parent,
-                new_name,
-                ..
-            } => {
-                self.local_name_removed(*parent, name, index);
-                self.local_name_removed(*new_parent, new_name, index);
-            }
-            FsOp::Link { ino, parent, name } => {
-                self.local_name_added(*parent, name, index);
-                self.local_inode_change(*ino, None, index);
-            }
-            FsOp::Create { parent, name, .. }
-            | FsOp::Mknod { parent, name, .. }
-            | FsOp::Mkdir { parent, name, .. }
-            | FsOp::Symlink { parent, name, .. } => self.local_name_added(*parent, name, index),
-            FsOp::Setattr { ino, .. }
-            | FsOp::Write { ino, .. }
-            | FsOp::Fallocate { ino, .. }
-            | FsOp::Setxattr { ino, .. }
-            | FsOp::Removexattr { ino, .. } => self.local_inode_change(*ino, None, index),
-            _ => (),
+        }
+        if let FsOp::Link { ino, .. }
+        | FsOp::Setattr { ino, .. }
+        | FsOp::Write { ino, .. }
+        | FsOp::Fallocate { ino, .. }
+        | FsOp::Setxattr { ino, .. }
+        | FsOp::Removexattr { ino, .. } = op
+        {
+            self.local_inode_change(*ino, None, index);
         }
     }
 
     /// Discards the records of changes that no request in flight can predate.  They exist only to
-    /// keep older responses out of the caches.
-    pub(super) fn prune_changes(&mut self) {
+    /// keep older responses out of the caches.  Returns the next request ID, for a new record.
+    pub(super) fn prune_changes(&mut self) -> ReqId {
         let oldest = self.inflight.oldest();
         self.changes.prune(oldest);
         self.stale_dentries.prune(oldest);
+        self.inflight.next_id()
     }
 }

@@ -14,9 +14,9 @@
 
 //! Receives raftd's messages: matches responses with requests, and routes everything else.
 
-use super::inflight::changed_inode;
+use super::inflight::{changed_inode, changed_names};
 use super::request::unexpected_response;
-use super::{AttrOut, Completion, Ops, Response, State, Wake};
+use super::{AttrOut, Completion, Ops, Response, Slot, State, Wake};
 use crate::raftd::{exit_lost_raftd, Reader};
 use crate::state::backing::Backing;
 use crate::state::CacheMode;
@@ -28,7 +28,6 @@ use common::{fatal, fatalx, log_debug};
 use nix::errno::Errno;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Starts the thread that reads one channel from raftd.
 pub fn start(ops: &Arc<Ops>, mut reader: Reader) {
@@ -63,7 +62,7 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
             lost,
             index,
         } => ops.inval_entry(parent, &name, lost, index),
-        RaftdToFused::LowSpace(low_space) => ops.on_low_space(low_space),
+        RaftdToFused::LowSpace(low_space) => lock(&ops.state).low_space = low_space,
         RaftdToFused::Orphan { ino } => ops.on_orphan(ino),
         RaftdToFused::InvalOwner { ino } => ops.inval_owner(ino),
         RaftdToFused::InvalAll { index } => ops.inval_all(index),
@@ -71,13 +70,15 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
         RaftdToFused::Backing { ino } => {
             // The descriptor is missing if fused is at its limit.  Reads then go through raftd.
             if let Some(fd) = fd {
-                ops.on_backing(ino, fd);
+                let backing = Backing::new(fd, None);
+                lock(&ops.state).inodes.set_backing(ino, backing);
             }
         }
         RaftdToFused::Revoke { .. } => fatalx!("raftd: unexpected IMSG_FS_REVOKE: exiting"),
         RaftdToFused::Quorum(quorum) => ops.on_quorum(quorum),
         RaftdToFused::LockLost { ino, owner } => ops.on_lock_lost(ino, owner),
-        RaftdToFused::Lost { ino } => ops.on_lost_write(ino),
+        // raftd has lost an acknowledged change.
+        RaftdToFused::Lost { ino } => lock(&ops.state).handles.fail(ino, None, FsError::Io),
     }
 }
 
@@ -123,8 +124,7 @@ impl Ops {
                 }
                 drop(state);
                 if let Some(reply) = reply {
-                    let ttl = Duration::ZERO;
-                    reply(Ok(AttrOut { attr, ttl }));
+                    reply(Ok(AttrOut::uncached(attr)));
                 }
             }
             _ => (),
@@ -158,9 +158,9 @@ impl Ops {
             return;
         };
         drop(state);
+        let deadline = request.deadline;
         let response = Response {
-            id,
-            deadline: request.deadline,
+            slot: Slot { id, deadline },
             index,
             result,
             dirs,
@@ -184,42 +184,19 @@ impl Ops {
     /// Handles the response to a request that has already failed with EIO.  The operation may have
     /// taken effect: releases what it acquired and invalidates what it changed.
     fn on_late_response(&self, op: FsOp, result: Result<FsRep, FsError>) {
-        let stale_entry = |parent: InodeNo, name: &[u8]| {
+        match (&op, &result) {
+            (FsOp::Open { ino, .. }, Ok(_)) => self.release_inode(*ino),
+            (FsOp::LookupPin { .. } | FsOp::Create { .. }, Ok(FsRep::Entry { attr, .. })) => {
+                self.release_inode(attr.ino);
+            }
+            _ => (),
+        }
+        for (parent, name) in changed_names(&op) {
             self.invalidate_name(parent, name, None);
             self.invalidate_inode(parent, Some(0));
-        };
+        }
         match op {
-            FsOp::Open { ino, .. } if result.is_ok() => self.release_inode(ino),
-            FsOp::LookupPin { .. } => {
-                if let Ok(FsRep::Entry { attr, .. }) = result {
-                    self.release_inode(attr.ino);
-                }
-            }
-            FsOp::Create { parent, name, .. } => {
-                if let Ok(FsRep::Entry { attr, .. }) = result {
-                    self.release_inode(attr.ino);
-                }
-                stale_entry(parent, &name);
-            }
-            FsOp::Mknod { parent, name, .. }
-            | FsOp::Mkdir { parent, name, .. }
-            | FsOp::Symlink { parent, name, .. }
-            | FsOp::Unlink { parent, name }
-            | FsOp::Rmdir { parent, name } => stale_entry(parent, &name),
-            FsOp::Link { ino, parent, name } => {
-                stale_entry(parent, &name);
-                self.invalidate_inode(ino, None);
-            }
-            FsOp::Rename {
-                parent,
-                name,
-                new_parent,
-                new_name,
-                ..
-            } => {
-                stale_entry(parent, &name);
-                stale_entry(new_parent, &new_name);
-            }
+            FsOp::Link { ino, .. } => self.invalidate_inode(ino, None),
             FsOp::Setattr { ino, .. } | FsOp::Write { ino, .. } | FsOp::Fallocate { ino, .. } => {
                 self.invalidate_inode(ino, Some(0));
             }
@@ -242,21 +219,6 @@ impl Ops {
         if !keeps {
             self.release_inode(ino);
         }
-    }
-
-    /// Stores `fd`, raftd's data file for `ino`, so that reads can bypass raftd.
-    pub fn on_backing(&self, ino: InodeNo, fd: OwnedFd) {
-        let backing = Backing::new(fd, None);
-        lock(&self.state).inodes.set_backing(ino, backing);
-    }
-
-    /// Fails the writable handles of `ino`, because raftd has lost an acknowledged change.
-    pub fn on_lost_write(&self, ino: InodeNo) {
-        lock(&self.state).handles.fail(ino, None, FsError::Io);
-    }
-
-    pub fn on_low_space(&self, low_space: bool) {
-        lock(&self.state).low_space = low_space;
     }
 
     pub fn on_quorum(&self, quorum: bool) {

@@ -15,6 +15,7 @@
 //! Keeps OpenBSD's ".." correct when a directory moves, and reads the acknowledgements of the
 //! lookup process.  state/dotdot.rs explains the mechanism.
 
+use super::inflight::changed_names;
 use super::request::attr_of;
 use super::Ops;
 use crate::state::CacheMode;
@@ -45,7 +46,7 @@ impl Ops {
                 _ => break,
             }
             let ready = lock(&self.state).parent_pins.done(Instant::now());
-            ready.into_iter().for_each(|id| self.resume_reply(id));
+            self.resume_replies(ready);
         }
         // The parent restarts both fused and the lookup process.
         linger();
@@ -77,26 +78,20 @@ impl Ops {
     /// After a local rename into another directory, makes OpenBSD look the moved directory up
     /// again.  Its kernel does not update ".." by itself.
     pub(super) fn update_renamed_parent(&self, op: &FsOp) {
-        let FsOp::Rename {
-            parent,
-            name,
-            new_parent,
-            new_name,
-            ..
-        } = op
-        else {
+        let mut names = changed_names(op);
+        let Some(((parent, name), (new_parent, new_name))) = names.next().zip(names.next()) else {
             return;
         };
         let mut state = lock(&self.state);
         if state.cache_mode == CacheMode::Kernel || parent == new_parent {
             return;
         }
-        let (parent, known) = (*new_parent, state.name_cache.get(*parent, name));
+        let (parent, known) = (new_parent, state.name_cache.get(parent, name));
         if let Some(ino) = known {
             return state.parent_pins.moved(ino, &[parent], Instant::now());
         }
         drop(state);
-        let name = new_name.clone();
+        let name = new_name.to_vec();
         let op = FsOp::Lookup { parent, name };
         self.request(Cred::default(), op, move |ops, response| {
             if let Ok(ino) = response.result.map(|rep| attr_of(rep).ino) {

@@ -14,8 +14,7 @@
 
 //! Maps raftd's `FsError` to an errno.
 
-use super::{Ops, Reply};
-use crate::state::estale::EstaleRetries;
+use super::Ops;
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::fs::{FsError, InodeNo};
@@ -67,21 +66,13 @@ pub(super) fn lookup_errno(cache_mode: CacheMode, e: FsError) -> Errno {
     }
 }
 
-/// Turns `reply` into a callback that can only report an error.
-pub(super) fn error_reply<T: 'static>(reply: Reply<T>) -> Box<dyn FnOnce(Errno) + Send> {
-    Box::new(|e| reply(Err(e)))
-}
-
 impl Ops {
     /// The errno for `e`.  If it is ESTALE, also records that the kernel will retry thread `pid`'s
     /// call, so that the lookups of that retry fetch current results.
     pub(super) fn errno_noting_retry(&self, pid: u32, e: FsError) -> Errno {
-        let retries = |begin: fn(&mut EstaleRetries, u32, Instant)| {
-            begin(&mut lock(&self.state).estale, pid, Instant::now());
-        };
         match e {
-            FsError::Stale => retries(EstaleRetries::begin),
-            FsError::Moved => retries(EstaleRetries::begin_moved),
+            FsError::Stale => lock(&self.state).estale.begin(pid, Instant::now()),
+            FsError::Moved => lock(&self.state).estale.begin_moved(pid, Instant::now()),
             _ => (),
         }
         errno(e)
@@ -92,14 +83,13 @@ impl Ops {
     /// that fails too gets ENOENT, as does OpenBSD (`CacheMode::Fused`) at once.
     pub(super) fn errno_for_dirs(&self, pid: u32, dirs: &[InodeNo], e: FsError) -> Errno {
         let mut state = lock(&self.state);
-        let e = match e {
-            FsError::Stale if state.cache_mode == CacheMode::Fused => FsError::NotFound,
+        match e {
+            FsError::Stale if state.cache_mode == CacheMode::Fused => Errno::ENOENT,
             FsError::Stale if !state.estale.begin_or_end(pid, dirs, Instant::now()) => {
-                FsError::NotFound
+                Errno::ENOENT
             }
-            e => e,
-        };
-        errno(e)
+            e => errno(e),
+        }
     }
 }
 

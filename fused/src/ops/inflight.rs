@@ -30,6 +30,28 @@ pub fn changed_inode(op: &FsOp) -> Option<InodeNo> {
     }
 }
 
+/// The names that `op` creates, removes or renames, each with its directory.
+pub fn changed_names(op: &FsOp) -> impl Iterator<Item = (InodeNo, &[u8])> {
+    let names = match op {
+        FsOp::Create { parent, name, .. }
+        | FsOp::Mknod { parent, name, .. }
+        | FsOp::Mkdir { parent, name, .. }
+        | FsOp::Symlink { parent, name, .. }
+        | FsOp::Link { parent, name, .. }
+        | FsOp::Unlink { parent, name }
+        | FsOp::Rmdir { parent, name } => [Some((*parent, &name[..])), None],
+        FsOp::Rename {
+            parent,
+            name,
+            new_parent,
+            new_name,
+            ..
+        } => [(*parent, &name[..]), (*new_parent, &new_name[..])].map(Some),
+        _ => [None, None],
+    };
+    names.into_iter().flatten()
+}
+
 pub struct InflightRequest {
     pub deadline: Instant,
     pub completion: Completion,

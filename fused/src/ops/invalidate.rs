@@ -15,13 +15,12 @@
 //! Applies invalidations to the kernel's cache or fused's own, and defers replies until the kernel
 //! has received them.  `data` is the offset from which file data is stale, if any is.
 
-use super::{Ops, State};
+use super::{OnResume, Ops, Slot, State};
 use crate::state::kernel_cache::SETTLE_TIME;
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{InodeNo, ReqId};
+use common::fs::InodeNo;
 use common::msg::FusedToRaftd;
-use nix::errno::Errno;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -31,12 +30,13 @@ impl Ops {
     /// created here is invalidated again later: the creating reply may overwrite the first.
     pub fn inval_inode(&self, ino: InodeNo, data: Option<u64>, index: u64) {
         let mut state = lock(&self.state);
-        state.prune_changes();
-        let next = state.inflight.next_id();
+        let next = state.prune_changes();
         state.changes.record_inode(ino, index, next);
         state.inodes.invalidate_checksums(ino, data);
-        state.forget_xattrs(ino);
-        state.reset_atime(ino);
+        if let Some(inode) = state.inodes.get(ino) {
+            inode.has_xattrs = None;
+            inode.reset_atime();
+        }
         state.dir_cache.forget(ino);
         if state.cache_mode == CacheMode::Fused {
             // fused's own cache may hold an inode that the kernel has forgotten.
@@ -50,7 +50,7 @@ impl Ops {
         let is_cached = cache.remote_change(data);
         if cache.take_new(Instant::now()) {
             let again = Instant::now() + SETTLE_TIME;
-            self.defer_reply(&mut state, ReqId(0), again, move |ops, _| {
+            self.defer_reply(&mut state, Slot::until(again), move |ops, _| {
                 ops.invalidate_pages(&mut lock(&ops.state), ino, 0);
             });
         }
@@ -67,14 +67,11 @@ impl Ops {
     pub fn inval_entry(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>, index: u64) {
         let mut state = lock(&self.state);
         let known = state.inodes.is_known(parent);
-        state.prune_changes();
-        let next = state.inflight.next_id();
+        let next = state.prune_changes();
         state.changes.record_name(parent, name, index, next);
-        [Some(parent), lost]
-            .into_iter()
-            .flatten()
-            .for_each(|ino| state.dir_cache.forget(ino));
-        if lost.is_some() {
+        state.dir_cache.forget(parent);
+        if let Some(ino) = lost {
+            state.dir_cache.forget(ino);
             state.lost_name_count += 1;
         }
         if state.cache_mode == CacheMode::Fused {
@@ -101,7 +98,7 @@ impl Ops {
         let mut state = lock(&self.state);
         state.dir_cache.forget(ino);
         if let Some(inode) = state.inodes.get(ino) {
-            inode.set_owner_changed();
+            inode.owner_changed = true;
         }
         if state.cache_mode == CacheMode::Kernel && state.inodes.is_known(ino) {
             drop(state);
@@ -129,12 +126,11 @@ impl Ops {
     /// Acknowledges raftd's fence `number` once all earlier invalidations have reached the kernel,
     /// so that raftd knows that nothing older is cached.  After a timeout it sends nothing.
     pub fn fence(&self, number: u64) {
-        let then = move |ops: &Ops, done: Result<(), Errno>| {
+        self.after_all_invalidated(Slot::until(self.deadline()), move |ops, done| {
             if done.is_ok() {
                 ops.control.send(&FusedToRaftd::Fenced { number });
             }
-        };
-        self.after_all_invalidated(ReqId(0), self.deadline(), Box::new(then));
+        });
     }
 
     /// Invalidates the attributes of `ino` and, from offset `data`, its data and checksums.
@@ -178,19 +174,11 @@ impl Ops {
 
     /// Calls `then` once the queued invalidations of `ino` have reached the kernel, or with EIO at
     /// `deadline`.
-    pub(super) fn after_inode_notified(
-        &self,
-        ino: InodeNo,
-        id: ReqId,
-        deadline: Instant,
-        then: impl FnOnce(&Ops, Result<(), Errno>) + Send + 'static,
-    ) {
+    pub(super) fn after_inode_notified(&self, ino: InodeNo, slot: Slot, then: impl OnResume) {
         if !self.invalidations.is_queued(ino) {
             return then(self, Ok(()));
         }
-        let mut state = lock(&self.state);
-        let id = self.defer_reply(&mut state, id, deadline, then);
-        drop(state);
+        let id = self.defer_reply(&mut lock(&self.state), slot, then);
         if !self.invalidations.defer_for_inode(ino, id) {
             self.resume_reply(id);
         }
@@ -198,15 +186,8 @@ impl Ops {
 
     /// Calls `then` once all dentry and inode invalidations queued so far have reached the kernel,
     /// or with EIO at `deadline`.
-    pub(super) fn after_queues_notified(
-        &self,
-        id: ReqId,
-        deadline: Instant,
-        then: impl FnOnce(&Ops, Result<(), Errno>) + Send + 'static,
-    ) {
-        let mut state = lock(&self.state);
-        let id = self.defer_reply(&mut state, id, deadline, then);
-        drop(state);
+    pub(super) fn after_queues_notified(&self, slot: Slot, then: impl OnResume) {
+        let id = self.defer_reply(&mut lock(&self.state), slot, then);
         if !self.invalidations.defer_for_all(id) {
             self.resume_reply(id);
         }
@@ -215,14 +196,6 @@ impl Ops {
     /// Whether the kernel can invalidate all dentries at once (FUSE_NOTIFY_INC_EPOCH).
     pub fn can_inc_epoch(&self) -> bool {
         self.can_inc_epoch.load(Ordering::Relaxed)
-    }
-
-    pub fn set_can_inc_epoch(&self, epochs: bool) {
-        self.can_inc_epoch.store(epochs, Ordering::Relaxed);
-    }
-
-    pub fn set_can_prune(&self, prunes: bool) {
-        self.can_prune.store(prunes, Ordering::Relaxed);
     }
 
     /// Asks the kernel to evict some inodes if it knows too many.
@@ -260,11 +233,9 @@ impl Ops {
     pub fn names_dropped(&self, lost: &[Option<InodeNo>]) {
         let mut state = lock(&self.state);
         let next = state.inflight.next_id();
-        let deferred: Vec<ReqId> = lost
-            .iter()
-            .flat_map(|ino| state.stale_dentries.notified(*ino, next))
-            .collect();
+        let notified = |ino: &Option<InodeNo>| state.stale_dentries.notified(*ino, next);
+        let deferred = lost.iter().flat_map(notified).collect();
         drop(state);
-        deferred.into_iter().for_each(|id| self.resume_reply(id));
+        self.resume_replies(deferred);
     }
 }

@@ -18,20 +18,26 @@
 //!
 //! The kernel does not unlock at close.  It names the owner of fcntl(2) locks in FLUSH; flock(2)
 //! and open file description locks end with RELEASE.
+//!
+//! A signal can interrupt the wait for a lock.  fuser rejects INTERRUPT, after which Linux ignores
+//! signals for requests that fused has read.  So a thread polls /proc for pending signals, cancels
+//! the wait in raftd and replies EINTR.  The kernel then fails or restarts the call, as usual.
 
 use super::errno::errno;
 use super::request::unexpected_response;
-use super::{Caller, Completion, Ops, Reply, Response, Wake};
-use crate::util::lock;
-use common::fs::{Cred, Fh, FsError, InodeNo};
+use super::{Caller, Completion, OnResponse, Ops, Reply, Response, Wake};
+use crate::util::{lock, spawn, wait};
+use common::fs::{Cred, Fh, InodeNo, ReqId};
 use common::lock::{LockInfo, LockKind, LockRange};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The timeout of a blocking lock request.
 const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86400);
+const SIGNAL_POLL: Duration = Duration::from_millis(100);
 
 const ALL: LockRange = LockRange {
     start: 0,
@@ -145,6 +151,23 @@ impl LockOwners {
     }
 }
 
+/// A thread that is blocked in SETLKW.
+pub struct LockWaiter {
+    thread: u32,
+    ino: InodeNo,
+    interrupted: bool,
+}
+
+pub type LockWaiters = HashMap<ReqId, LockWaiter>;
+
+/// Starts the thread that polls for signals, if /proc is available.
+pub fn start(ops: &Arc<Ops>) {
+    let ops = ops.clone();
+    if ops.processes.is_some() {
+        spawn("signals", move || ops.poll_signals());
+    }
+}
+
 impl Ops {
     /// Whether locks are cluster-wide, so that the kernel must send lock requests.
     pub fn shares_locks(&self) -> bool {
@@ -153,14 +176,7 @@ impl Ops {
 
     /// Handles SETLK, or SETLKW if `wait` is set.
     pub fn lock(&self, caller: Caller, lock_in: LockIn, wait: bool, reply: Reply<()>) {
-        let LockIn {
-            ino,
-            fh,
-            owner,
-            pid,
-            range,
-            kind,
-        } = lock_in;
+        let LockIn { ino, fh, owner, .. } = lock_in;
         let mut state = lock(&self.state);
         if state.handles.has_lost_lock(fh) {
             drop(state);
@@ -169,9 +185,9 @@ impl Ops {
         let op = FsOp::Lock {
             ino,
             owner,
-            pid,
-            range,
-            kind,
+            pid: lock_in.pid,
+            range: lock_in.range,
+            kind: lock_in.kind,
             wait,
         };
         let deadline = match wait {
@@ -185,7 +201,12 @@ impl Ops {
         }));
         let id = self.register(&mut state, deadline, &op, then);
         if wait {
-            state.lock_waiters.begin(id, caller.pid, ino);
+            let waiter = LockWaiter {
+                thread: caller.pid,
+                ino,
+                interrupted: false,
+            };
+            state.lock_waiters.insert(id, waiter);
             self.lock_wait_began.notify_one();
         }
         drop(state);
@@ -196,75 +217,53 @@ impl Ops {
     /// Handles raftd's response to a lock request.  Success is reported only once the kernel's
     /// caches show the previous holder's writes; if that fails, the lock is released again.
     fn finish_lock(&self, pid: u32, lock_in: LockIn, response: Response<'_>, reply: Reply<()>) {
-        let LockIn {
-            ino,
-            fh,
-            owner,
-            range,
-            ..
-        } = lock_in;
+        let LockIn { ino, fh, owner, .. } = lock_in;
         let held = response.result.is_ok();
         let mut state = lock(&self.state);
         state.lock_owners.end_request(ino, owner, fh, held);
-        let interrupted = state.lock_waiters.end(response.id);
+        let waiter = state.lock_waiters.remove(&response.slot.id);
         drop(state);
         match response.result {
             Ok(_) => {}
-            Err(_) if interrupted => return reply(Err(Errno::EINTR)),
+            Err(_) if waiter.is_some_and(|w| w.interrupted) => return reply(Err(Errno::EINTR)),
             Err(e) => return reply(Err(errno(e))),
         }
         let then = move |ops: &Ops, done: Result<(), Errno>| {
             if done.is_err() {
-                ops.send_unlock(ino, owner, range, |_, _| ());
+                ops.send_unlock(ino, owner, lock_in.range, |_, _| ());
             }
             reply(done);
         };
         // This node has applied all that the previous holder wrote, to any file.  The kernel must
         // drop what it cached before that, and learn the size of this file.
-        let (id, deadline) = (response.id, self.deadline());
-        let dropped = move |ops: &Ops, done: Result<(), Errno>| match done {
-            Ok(()) => ops.sync_size((pid, ino), id, deadline, Box::new(then)),
+        let mut slot = response.slot;
+        slot.deadline = self.deadline();
+        self.after_all_invalidated(slot, move |ops, done| match done {
+            Ok(()) => ops.sync_size(pid, ino, slot, then),
             Err(e) => then(ops, Err(e)),
-        };
-        self.after_all_invalidated(id, deadline, Box::new(dropped));
+        });
     }
 
-    /// Unlocks `range`, after the inode's pending writes have been applied.
+    /// Unlocks once the inode's pending writes are applied, so that the next holder sees them.
     pub fn unlock(&self, pid: u32, ino: InodeNo, owner: u64, range: LockRange, reply: Reply<()>) {
         self.end_size_check(pid, ino);
         if !lock(&self.state).lock_owners.has(ino, owner) {
             return reply(Ok(()));
         }
-        self.unlock_after_writes(ino, owner, range, move |ops, result| {
+        let then = move |ops: &Ops, response: Response<'_>| {
             let whole = range.start == 0 && range.end >= LockRange::WHOLE.end;
-            if whole && result.is_ok() {
-                let mut state = lock(&ops.state);
-                state.lock_owners.unlocked(ino, owner);
+            if whole && response.result.is_ok() {
+                lock(&ops.state).lock_owners.unlocked(ino, owner);
             }
-            reply(result.map_err(errno));
-        });
+            reply(response.result.map(drop).map_err(errno));
+        };
+        self.after_writes(ino, move |ops| ops.send_unlock(ino, owner, range, then));
     }
 
     /// Releases all of an owner's locks on `ino` when it closes the file, then calls `then`.
-    pub(super) fn unlock_owner(
-        &self,
-        ino: InodeNo,
-        owner: u64,
-        then: impl FnOnce(&Ops) + Send + 'static,
-    ) {
+    pub(super) fn unlock_owner(&self, ino: InodeNo, owner: u64, then: impl OnResponse) {
         lock(&self.state).lock_owners.take(ino, owner);
-        self.unlock_after_writes(ino, owner, ALL, |ops, _| then(ops));
-    }
-
-    /// Unlocks once the inode's pending writes are applied, so that the next holder sees them.
-    fn unlock_after_writes(
-        &self,
-        ino: InodeNo,
-        owner: u64,
-        range: LockRange,
-        then: impl FnOnce(&Ops, Result<(), FsError>) + Send + 'static,
-    ) {
-        self.after_writes(ino, move |ops| ops.send_unlock(ino, owner, range, then));
+        self.after_writes(ino, move |ops| ops.send_unlock(ino, owner, ALL, then));
     }
 
     /// Calls `then` once the inode's current mutations have completed, even those that time out.
@@ -285,17 +284,8 @@ impl Ops {
         then(self);
     }
 
-    fn send_unlock(
-        &self,
-        ino: InodeNo,
-        owner: u64,
-        range: LockRange,
-        then: impl FnOnce(&Ops, Result<(), FsError>) + Send + 'static,
-    ) {
-        let op = FsOp::Unlock { ino, owner, range };
-        self.request(Cred::default(), op, |ops, response| {
-            then(ops, response.result.map(drop));
-        });
+    fn send_unlock(&self, ino: InodeNo, owner: u64, range: LockRange, then: impl OnResponse) {
+        self.request(Cred::default(), FsOp::Unlock { ino, owner, range }, then);
     }
 
     pub fn test_lock(&self, cred: Cred, lock_in: LockIn, reply: Reply<Option<LockInfo>>) {
@@ -318,6 +308,49 @@ impl Ops {
         if !adopted {
             self.send_unlock(ino, owner, ALL, |_, _| ());
         }
+    }
+
+    /// The thread that interrupts the lock waits of threads with a pending signal.
+    fn poll_signals(&self) {
+        loop {
+            let mut state = lock(&self.state);
+            while state.lock_waiters.is_empty() {
+                state = wait(&self.lock_wait_began, state);
+            }
+            let all = state.lock_waiters.iter();
+            let all: Vec<_> = all.map(|(id, w)| (*id, w.thread)).collect();
+            drop(state);
+            let started = Instant::now();
+            for (id, thread) in all {
+                let processes = self.processes.as_ref();
+                if processes.is_some_and(|p| p.has_signal(thread)) {
+                    self.interrupt(id);
+                }
+            }
+            // However many threads wait, polling takes at most a tenth of the time.
+            std::thread::sleep(SIGNAL_POLL.max(10 * started.elapsed()));
+        }
+    }
+
+    /// Asks raftd to cancel lock request `id`.  Every poll repeats this, because the request may
+    /// not have reached the log yet.
+    fn interrupt(&self, id: ReqId) {
+        let mut state = lock(&self.state);
+        let Some(waiter) = state.lock_waiters.get_mut(&id) else {
+            return;
+        };
+        let (ino, first) = (waiter.ino, !waiter.interrupted);
+        waiter.interrupted = true;
+        if first {
+            // Give the request a deadline: without a quorum the cancellation cannot complete.
+            if let Some(mut request) = state.inflight.remove(id) {
+                request.deadline = self.deadline();
+                self.arm_timer(&mut state, request.deadline);
+                state.inflight.reinsert(id, request);
+            }
+        }
+        drop(state);
+        self.control.send(&FusedToRaftd::CancelLock { id, ino });
     }
 
     /// Handles the expiry of an owner's locks.  Its handles fail with EIO from now on, and raftd

@@ -16,7 +16,7 @@
 
 use super::errno::{errno, lookup_errno};
 use super::request::attr_of;
-use super::{Caller, Ops, Reply, State};
+use super::{Caller, Dentry, Ops, Reply, Slot, State};
 use crate::state::estale::RETRY_WINDOW;
 use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
@@ -34,16 +34,16 @@ pub struct EntryOut {
     pub entry_ttl: Duration,
 }
 
-pub(super) fn is_dot(name: &[u8]) -> bool {
+pub fn is_dot(name: &[u8]) -> bool {
     name == b"." || name == b".."
 }
 
+/// A starting directory and the components below it.
+type WalkPath = (InodeNo, Vec<Vec<u8>>);
+
 /// Builds the paths by which the kernel may have come: each former name in `lost`, given with its
 /// directory, followed by the components `below`.
-fn candidate_paths(
-    lost: Vec<(InodeNo, Vec<u8>)>,
-    below: &[Vec<u8>],
-) -> Vec<(InodeNo, Vec<Vec<u8>>)> {
+fn candidate_paths(lost: Vec<(InodeNo, Vec<u8>)>, below: &[Vec<u8>]) -> Vec<WalkPath> {
     let path = |(dir, name)| (dir, [&[name], below].concat());
     lost.into_iter().map(path).collect()
 }
@@ -53,8 +53,8 @@ struct StaleLookup {
     caller: Caller,
     parent: InodeNo,
     name: Vec<u8>,
-    /// The paths still to try, each as a starting directory and components.
-    candidates: Vec<(InodeNo, Vec<Vec<u8>>)>,
+    /// The paths still to try.
+    candidates: Vec<WalkPath>,
     /// The kernel is already retrying the system call.
     is_retry: bool,
     tries: u32,
@@ -66,7 +66,8 @@ impl Ops {
     /// Handles LOOKUP.  On OpenBSD, fused itself answers from its name cache, and resolves the
     /// inode numbers that dfsd's lookup process uses as names.  Everything else goes to raftd, with
     /// `pin` set if the kernel is retrying after ESTALE.
-    pub fn lookup(&self, caller: Caller, parent: InodeNo, name: &[u8], reply: Reply<EntryOut>) {
+    pub fn lookup(&self, caller: Caller, at: Dentry, reply: Reply<EntryOut>) {
+        let Dentry { parent, name } = at;
         let mut state = lock(&self.state);
         let cache_mode = state.cache_mode;
         let requested = match caller.cred.uid {
@@ -88,12 +89,10 @@ impl Ops {
         }
         let pin = !is_dot(name) && state.estale.begin_lookup(caller.pid, Instant::now());
         drop(state);
-        if let Err(e) = check_name(name) {
-            if !is_dot(name) {
-                return reply(Err(lookup_errno(cache_mode, e)));
-            }
+        match check_name(name) {
+            Err(e) if !is_dot(name) => reply(Err(lookup_errno(cache_mode, e))),
+            _ => self.request_lookup(caller, (parent, name.to_vec()), pin, LOOKUP_TRIES, reply),
         }
-        self.request_lookup(caller, (parent, name.to_vec()), pin, LOOKUP_TRIES, reply);
     }
 
     /// Looks `name` up in raftd, again up to `tries` times if the name changes before the response
@@ -126,13 +125,14 @@ impl Ops {
             // A thread that returns to a directory after ESTALE did not reach it by name: it is the
             // working directory or an open one.  For pid 0 this cannot be known, so assume it.
             let is_cwd = caller.pid == 0 || state.estale.has_failed_in(caller.pid, parent, now);
-            let (at, below) = match response.result {
-                Err(FsError::Stale | FsError::NotFound) if !is_cwd => state
-                    .stale_ancestor_path(parent)
-                    .unwrap_or((parent, Vec::new())),
-                _ => (parent, Vec::new()),
+            let path = match response.result {
+                Err(FsError::Stale | FsError::NotFound) if !is_cwd => {
+                    state.stale_ancestor_path(parent)
+                }
+                _ => None,
             };
-            let lost = state.stale_dentries.names_of(at, now);
+            let (ancestor, below) = path.unwrap_or((parent, Vec::new()));
+            let lost = state.stale_dentries.names_of(ancestor, now);
             drop(state);
             let attr = response.result.map(attr_of);
             if let (Ok(attr), true) = (&attr, pin) {
@@ -143,7 +143,7 @@ impl Ops {
                     ops.request_lookup(caller, (parent, name), pin, tries - 1, reply)
                 }
                 Ok(attr) => {
-                    let mut entry = ops.entry_out(parent, &name, attr, index);
+                    let mut entry = ops.entry_out(Dentry::new(parent, &name), attr, index);
                     lock(&ops.state).note_attr_reply(caller.pid, entry.attr.ino, index);
                     if pin {
                         // The pinned result is valid for this system call only.
@@ -163,19 +163,17 @@ impl Ops {
                         candidates: candidate_paths(lost, &below),
                         is_retry: pin,
                         tries: LOOKUP_TRIES,
-                        deadline: response.deadline,
+                        deadline: response.slot.deadline,
                         reply,
                     });
                 }
+                // `Stale`: this mount removed the directory, so no dentry of it is stale.
+                Err(FsError::Stale | FsError::NotFound) => {
+                    lock(&ops.state).cache_lookup(Dentry::new(parent, &name), None, index);
+                    reply(Err(errno(FsError::NotFound)));
+                    ops.drop_negative_dentry(parent, &name);
+                }
                 Err(e) => {
-                    let e = match e {
-                        // This mount removed the directory, so no dentry of it is stale.
-                        FsError::Stale => FsError::NotFound,
-                        e => e,
-                    };
-                    if e == FsError::NotFound {
-                        lock(&ops.state).cache_lookup(parent, &name, None, index);
-                    }
                     reply(Err(lookup_errno(cache_mode, e)));
                     ops.drop_negative_dentry(parent, &name);
                 }
@@ -202,19 +200,15 @@ impl Ops {
                 Ok(_) => ops.fail_stale_lookup(lost, FsError::Stale),
                 Err(FsError::Stale) if lost.tries > 0 => {
                     // The starting directory is gone too: try the names that it has lost.
-                    let former_names = lock(&ops.state)
-                        .stale_dentries
-                        .names_of(dir, Instant::now());
-                    match former_names.is_empty() && !lost.is_retry {
+                    let now = Instant::now();
+                    let former = lock(&ops.state).stale_dentries.names_of(dir, now);
+                    if former.is_empty() && !lost.is_retry {
                         // Its former names are forgotten, so let the kernel walk the path again.
-                        true => ops.fail_stale_lookup(lost, FsError::Stale),
-                        false => {
-                            lost.tries -= 1;
-                            lost.candidates
-                                .extend(candidate_paths(former_names, &names));
-                            ops.walk_lost_names(lost);
-                        }
+                        return ops.fail_stale_lookup(lost, FsError::Stale);
                     }
+                    lost.tries -= 1;
+                    lost.candidates.extend(candidate_paths(former, &names));
+                    ops.walk_lost_names(lost);
                 }
                 Err(FsError::Stale | FsError::NotFound | FsError::NotDir) => {
                     ops.walk_lost_names(lost);
@@ -239,10 +233,7 @@ impl Ops {
     /// Invalidates the negative dentry `name` if its directory has been removed.  Otherwise the
     /// dentry keeps that directory alive until the kernel runs short of memory.
     fn drop_negative_dentry(&self, parent: InodeNo, name: &[u8]) {
-        let state = lock(&self.state);
-        let orphan = state.inodes.is_orphan(parent);
-        drop(state);
-        if orphan {
+        if lock(&self.state).inodes.is_orphan(parent) {
             self.invalidate_name(parent, name, None);
         }
     }
@@ -259,7 +250,7 @@ impl Ops {
     /// Sets a timer to release raftd's reference `pin` to `ino` at `until`.  If thread `pid` is
     /// then still retrying its call after ESTALE, the timer is set again.
     fn unpin_at(&self, state: &mut State, (pid, ino): (u32, InodeNo), pin: ReqId, until: Instant) {
-        self.defer_reply(state, ReqId(0), until, move |ops, _| {
+        self.defer_reply(state, Slot::until(until), move |ops, _| {
             let mut state = lock(&ops.state);
             match state.estale.expire_pin(pid, pin, Instant::now()) {
                 Some(until) => ops.unpin_at(&mut state, (pid, ino), pin, until),
@@ -276,9 +267,9 @@ impl Ops {
     pub fn forget(&self, ino: InodeNo, nlookup: u64) {
         let mut state = lock(&self.state);
         let orphan = state.inodes.forget(ino, nlookup);
-        let out = state.inodes.is_known(ino);
-        state.parent_pins.note_forget(ino, out);
-        if !out {
+        let known = state.inodes.is_known(ino);
+        state.parent_pins.note_forget(ino, known);
+        if !known {
             state.stale_dentries.note_forget(ino);
             state.dir_streams.note_forget(ino);
         }
@@ -290,13 +281,8 @@ impl Ops {
 
     /// Builds the reply for a name that resolved to `attr` as of log `index`, and raises the lookup
     /// count.  Also records the inode's parent, unless the name is "." or "..".
-    pub(super) fn entry_out(
-        &self,
-        parent: InodeNo,
-        name: &[u8],
-        attr: Attr,
-        index: u64,
-    ) -> EntryOut {
+    pub(super) fn entry_out(&self, at: Dentry, attr: Attr, index: u64) -> EntryOut {
+        let Dentry { parent, name } = at;
         let mut state = lock(&self.state);
         let found = state.inodes.parent_of(attr.ino).map(|(parent, _)| parent);
         let found = found.filter(|_| is_dot(name)).unwrap_or(parent);
@@ -306,9 +292,9 @@ impl Ops {
             state.parent_pins.set_parent(attr.ino, parent);
         }
         state.stale_dentries.looked_up(attr.ino, index);
-        state.cache_lookup(parent, name, Some(attr.ino), index);
+        state.cache_lookup(at, Some(attr.ino), index);
         let out = state.attr_out(attr, index);
-        let entry_ttl = self.entry_ttl(&state, parent, name, index);
+        let entry_ttl = self.entry_ttl(&state, at, index);
         self.prune_if_needed(&mut state);
         drop(state);
         EntryOut {
@@ -320,14 +306,8 @@ impl Ops {
 
     /// How long the kernel may cache a name resolved as of log `index`: not at all if it has
     /// changed since, and only briefly if the kernel cannot invalidate all names at once.
-    pub(super) fn entry_ttl(
-        &self,
-        state: &State,
-        parent: InodeNo,
-        name: &[u8],
-        index: u64,
-    ) -> Duration {
-        let stale = state.changes.name_changed_since(parent, name, index);
+    pub(super) fn entry_ttl(&self, state: &State, at: Dentry, index: u64) -> Duration {
+        let stale = state.changes.name_changed_since(at.parent, at.name, index);
         if stale || state.strict || state.cache_mode == CacheMode::Fused {
             Duration::ZERO
         } else if self.can_inc_epoch() {

@@ -20,16 +20,13 @@
 //! reader of raftd or of backing files, a notifier, or the timer.  `State` is locked only for
 //! bookkeeping, never during a write to the kernel or to raftd.
 
-mod atime;
 mod attrs;
 mod coherence;
 mod dispatch;
 mod dotdot;
 mod errno;
 mod inflight;
-mod interrupt;
 mod invalidate;
-mod killpriv;
 pub mod locks;
 pub mod lookup;
 mod namespace;
@@ -45,8 +42,7 @@ mod xattr;
 
 use self::attrs::PendingSetattr;
 use self::inflight::Inflight;
-use self::interrupt::LockWaiters;
-use self::locks::LockOwners;
+use self::locks::{LockOwners, LockWaiters};
 use self::read::ReadQueue;
 use self::write::PendingWrite;
 use crate::raftd::{RaftdChannel, Reader};
@@ -71,7 +67,7 @@ use nix::errno::Errno;
 use std::collections::{BTreeMap, HashMap};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// A callback that sends the reply to the kernel.
@@ -92,10 +88,31 @@ pub struct AttrOut {
     pub ttl: Duration,
 }
 
-/// raftd's response to a request, or an error such as a timeout.  It is valid as of `index`.
-pub struct Response<'a> {
+impl AttrOut {
+    fn uncached(attr: Attr) -> AttrOut {
+        let ttl = Duration::ZERO;
+        AttrOut { attr, ttl }
+    }
+}
+
+/// The key and deadline of an in-flight entry.  A deferred reply reuses those of its request.
+#[derive(Clone, Copy)]
+struct Slot {
     id: ReqId,
     deadline: Instant,
+}
+
+impl Slot {
+    /// A slot without a request; `defer_reply` allocates its ID.
+    fn until(deadline: Instant) -> Slot {
+        let id = ReqId(0);
+        Slot { id, deadline }
+    }
+}
+
+/// raftd's response to a request, or an error such as a timeout.  It is valid as of `index`.
+pub struct Response<'a> {
+    slot: Slot,
     index: u64,
     result: Result<FsRep, FsError>,
     /// The new attributes of the directories that the operation changed.
@@ -105,25 +122,12 @@ pub struct Response<'a> {
 }
 
 impl Response<'_> {
-    /// A GETATTR response made from cached attributes.
-    pub(super) fn cached(deadline: Instant, index: u64, attr: Attr) -> Self {
+    /// A response that does not come from raftd: a cached result, a refusal or a timeout.
+    fn local(slot: Slot, index: u64, result: Result<FsRep, FsError>) -> Self {
         Response {
-            id: ReqId(0),
-            deadline,
+            slot,
             index,
-            result: Ok(FsRep::Attr(attr)),
-            dirs: Vec::new(),
-            fd: None,
-            data: &[],
-        }
-    }
-
-    pub(super) fn failed(id: ReqId, deadline: Instant, error: FsError) -> Self {
-        Response {
-            id,
-            deadline,
-            index: 0,
-            result: Err(error),
+            result,
             dirs: Vec::new(),
             fd: None,
             data: &[],
@@ -131,21 +135,36 @@ impl Response<'_> {
     }
 }
 
-pub type OnResponse = Box<dyn FnOnce(&Ops, Response<'_>) + Send>;
+pub trait OnResponse: FnOnce(&Ops, Response<'_>) + Send + 'static {}
+impl<F: FnOnce(&Ops, Response<'_>) + Send + 'static> OnResponse for F {}
 
 /// The continuation of a deferred reply.  It gets EIO if the deadline passes first.
-pub type OnResume = Box<dyn FnOnce(&Ops, Result<(), Errno>) + Send>;
+pub trait OnResume: FnOnce(&Ops, Result<(), Errno>) + Send + 'static {}
+impl<F: FnOnce(&Ops, Result<(), Errno>) + Send + 'static> OnResume for F {}
 
 /// What to do when an entry of the in-flight table completes.
 pub enum Completion {
-    Callback(OnResponse),
+    Callback(Box<dyn OnResponse>),
     Write(Box<PendingWrite>),
     Setattr(Box<PendingSetattr>),
     /// Not a request to raftd, but a reply that waits for `resume_reply` or its deadline.
-    Deferred(OnResume),
+    Deferred(Box<dyn OnResume>),
 }
 
-/// Where a READ or WRITE starts.
+/// A name in a directory.
+#[derive(Clone, Copy)]
+pub struct Dentry<'a> {
+    pub parent: InodeNo,
+    pub name: &'a [u8],
+}
+
+impl<'a> Dentry<'a> {
+    pub fn new(parent: InodeNo, name: &'a [u8]) -> Self {
+        Dentry { parent, name }
+    }
+}
+
+/// A position in an open file or directory.
 #[derive(Clone, Copy)]
 pub struct FilePos {
     pub ino: InodeNo,
@@ -156,6 +175,9 @@ pub struct FilePos {
 /// A callback that waits for pending mutations.
 pub type Wake = Box<dyn FnOnce(&Ops) + Send>;
 
+type Locked<'a> = MutexGuard<'a, State>;
+
+#[derive(Default)]
 struct State {
     cache_mode: CacheMode,
     /// The `strict` mount option: nothing is cached.
@@ -205,9 +227,9 @@ pub struct Ops {
     pub reads: ReadQueue,
     pub invalidations: Invalidations,
     /// The kernel supports FUSE_NOTIFY_INC_EPOCH, which invalidates all names at once.
-    can_inc_epoch: AtomicBool,
+    pub can_inc_epoch: AtomicBool,
     /// The kernel supports FUSE_NOTIFY_PRUNE, which evicts unused inodes.
-    can_prune: AtomicBool,
+    pub can_prune: AtomicBool,
     /// The number of device readers that are blocked in `throttle_write`.
     blocked_readers: AtomicUsize,
     /// The number of threads that read the device.
@@ -229,37 +251,17 @@ impl Ops {
             control,
             bulk,
             state: Mutex::new(State {
-                cache_mode: CacheMode::Fused,
                 strict: mount.strict,
                 inodes: Inodes::new(backing_max),
-                handles: Handles::default(),
-                dir_streams: DirStreams::default(),
-                dir_cache: DirCache::default(),
-                resized_index: 0,
-                inflight: Inflight::default(),
-                changes: RecentChanges::default(),
-                stale_dentries: StaleDentries::default(),
-                lost_name_count: 0,
-                late_waiters: HashMap::new(),
-                estale: EstaleRetries::default(),
-                threads: ThreadTable::default(),
-                stale_page_waiters: BTreeMap::new(),
-                name_cache: NameCache::default(),
                 quorum: true,
-                low_space: false,
-                statfs: None,
-                control_bytes: 0,
-                root_attr: None,
-                lock_owners: LockOwners::default(),
-                lock_waiters: LockWaiters::default(),
                 parent_pins,
-                preopened: HashMap::new(),
+                ..State::default()
             }),
             timer: Condvar::new(),
             lock_wait_began: Condvar::new(),
             processes,
             reads: ReadQueue::default(),
-            invalidations: Invalidations::new(),
+            invalidations: Invalidations::default(),
             can_inc_epoch: AtomicBool::new(false),
             can_prune: AtomicBool::new(false),
             blocked_readers: AtomicUsize::new(0),
@@ -291,5 +293,5 @@ pub fn start(ops: &Arc<Ops>, channels: [Reader; 2]) {
     }
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());
-    interrupt::start(ops);
+    locks::start(ops);
 }

@@ -15,14 +15,15 @@
 //! The operations that create, remove and rename directory entries.
 
 use super::errno::errno;
+use super::inflight::changed_names;
 use super::lookup::EntryOut;
 use super::open::OpenOut;
 use super::request::attr_of;
 use super::revalidate::Resolution;
-use super::{Caller, Ops, Reply, Response};
+use super::{Caller, Dentry, Ops, Reply, Response};
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{check_name, Attr, FsError, InodeNo, SYMLINK_MAX, S_IFMT, S_IFREG};
+use common::fs::{check_name, FsError, InodeNo, SYMLINK_MAX, S_IFMT, S_IFREG};
 use common::msg::FsOp;
 use nix::errno::Errno;
 use std::time::{Duration, Instant};
@@ -30,25 +31,19 @@ use std::time::{Duration, Instant};
 const RENAME_NOREPLACE: u32 = 1;
 const RENAME_EXCHANGE: u32 = 2;
 
+/// The mode of a new inode, with its file type, and the umask that raftd applies to it.
+type Mode = (u32, u32);
+
 impl Ops {
     /// Sends `op`, a MKNOD, MKDIR, SYMLINK or LINK that creates `name`, and replies with the entry.
-    fn make_entry(
-        &self,
-        caller: Caller,
-        parent: InodeNo,
-        name: &[u8],
-        op: FsOp,
-        reply: Reply<EntryOut>,
-    ) {
-        if let Err(e) = check_name(name) {
+    fn make_entry(&self, caller: Caller, at: Dentry, op: FsOp, reply: Reply<EntryOut>) {
+        if let Err(e) = check_name(at.name) {
             return reply(Err(errno(e)));
         }
-        let (name, done, pid) = (name.to_vec(), op.clone(), caller.pid);
+        let (parent, name, done, pid) = (at.parent, at.name.to_vec(), op.clone(), caller.pid);
         self.request_new_entry(caller, parent, op, move |ops, response| {
-            match response.result {
-                Ok(rep) => {
-                    let applied = (response.dirs, response.index);
-                    let entry = ops.finish_entry(&done, (parent, &name), attr_of(rep), applied);
+            match ops.finish_entry(&done, Dentry::new(parent, &name), response) {
+                Ok(entry) => {
                     lock(&ops.state).estale.end(pid);
                     reply(Ok(entry));
                 }
@@ -57,21 +52,15 @@ impl Ops {
         });
     }
 
-    /// Updates the caches after `op` has created a name, and builds the reply.  `dirs` has the new
-    /// attributes of the directory, as of log `index`.
-    fn finish_entry(
-        &self,
-        op: &FsOp,
-        (parent, name): (InodeNo, &[u8]),
-        attr: Attr,
-        (dirs, index): (Vec<Attr>, u64),
-    ) -> EntryOut {
+    /// Updates the caches if `op` has created the name `at`, and builds the reply.
+    fn finish_entry(&self, op: &FsOp, at: Dentry, response: Response) -> Result<EntryOut, FsError> {
+        let (attr, index) = (attr_of(response.result?), response.index);
         let mut state = lock(&self.state);
-        state.local_mutation(op, dirs, index);
+        state.local_mutation(op, response.dirs, index);
         let linked = matches!(op, FsOp::Link { .. });
         let counted = state.cache_mode == CacheMode::Kernel || !linked;
         drop(state);
-        let mut entry = self.entry_out(parent, name, attr, index);
+        let mut entry = self.entry_out(at, attr, index);
         if !counted {
             // OpenBSD ignores the reply to LINK, so it does not count as a lookup.
             self.forget(entry.attr.ino, 1);
@@ -86,19 +75,11 @@ impl Ops {
             // Linux accepts these attributes even if the inode was invalidated meanwhile.
             entry.attr_ttl = Duration::ZERO;
         }
-        entry
+        Ok(entry)
     }
 
-    /// Creates a node.  `mode` includes the file type; raftd applies the umask.
-    pub fn mknod(
-        &self,
-        caller: Caller,
-        parent: InodeNo,
-        name: &[u8],
-        (mode, umask): (u32, u32),
-        rdev: u32,
-        reply: Reply<EntryOut>,
-    ) {
+    pub fn mknod(&self, caller: Caller, at: Dentry, mode: Mode, rdev: u32, reply: Reply<EntryOut>) {
+        let (mode, umask) = mode;
         // OpenBSD creates regular files with MKNOD and then sends OPEN.  Do both in one request.
         if mode & S_IFMT == S_IFREG && lock(&self.state).cache_mode == CacheMode::Fused {
             let (pid, flags) = (caller.pid, libc::O_RDWR | libc::O_EXCL);
@@ -108,86 +89,59 @@ impl Ops {
                     entry
                 }));
             };
-            return self.create(caller, parent, name, (mode, umask), flags, then);
+            return self.create(caller, at, (mode, umask), flags, then);
         }
         let op = FsOp::Mknod {
-            parent,
-            name: name.to_vec(),
+            parent: at.parent,
+            name: at.name.to_vec(),
             mode,
             umask,
             rdev,
         };
-        self.make_entry(caller, parent, name, op, reply);
+        self.make_entry(caller, at, op, reply);
     }
 
-    pub fn mkdir(
-        &self,
-        caller: Caller,
-        parent: InodeNo,
-        name: &[u8],
-        (mode, umask): (u32, u32),
-        reply: Reply<EntryOut>,
-    ) {
+    pub fn mkdir(&self, caller: Caller, at: Dentry, (mode, umask): Mode, reply: Reply<EntryOut>) {
         let op = FsOp::Mkdir {
-            parent,
-            name: name.to_vec(),
+            parent: at.parent,
+            name: at.name.to_vec(),
             mode,
             umask,
         };
-        self.make_entry(caller, parent, name, op, reply);
+        self.make_entry(caller, at, op, reply);
     }
 
-    pub fn symlink(
-        &self,
-        caller: Caller,
-        parent: InodeNo,
-        name: &[u8],
-        target: &[u8],
-        reply: Reply<EntryOut>,
-    ) {
+    pub fn symlink(&self, caller: Caller, at: Dentry, target: &[u8], reply: Reply<EntryOut>) {
         if target.len() > SYMLINK_MAX {
             return reply(Err(Errno::ENAMETOOLONG));
         }
         let op = FsOp::Symlink {
-            parent,
-            name: name.to_vec(),
+            parent: at.parent,
+            name: at.name.to_vec(),
             target: target.to_vec(),
         };
-        self.make_entry(caller, parent, name, op, reply);
+        self.make_entry(caller, at, op, reply);
     }
 
-    pub fn link(
-        &self,
-        caller: Caller,
-        ino: InodeNo,
-        parent: InodeNo,
-        name: &[u8],
-        reply: Reply<EntryOut>,
-    ) {
-        let op = FsOp::Link {
-            ino,
-            parent,
-            name: name.to_vec(),
-        };
-        self.make_entry(caller, parent, name, op, reply);
+    pub fn link(&self, caller: Caller, ino: InodeNo, at: Dentry, reply: Reply<EntryOut>) {
+        let (parent, name) = (at.parent, at.name.to_vec());
+        self.make_entry(caller, at, FsOp::Link { ino, parent, name }, reply);
     }
 
     /// Creates and opens a regular file.  `then` gets its entry and handle once the inode's queued
     /// invalidations have reached the kernel.  If those time out, the handle is closed.
-    #[allow(clippy::too_many_arguments)]
     pub fn create(
         &self,
         caller: Caller,
-        parent: InodeNo,
-        name: &[u8],
-        (mode, umask): (u32, u32),
+        at: Dentry,
+        (mode, umask): Mode,
         flags: i32,
         then: impl FnOnce(&Ops, Result<(EntryOut, OpenOut), Errno>) + Send + 'static,
     ) {
-        if let Err(e) = check_name(name) {
+        if let Err(e) = check_name(at.name) {
             return then(self, Err(errno(e)));
         }
-        let name = name.to_vec();
+        let (parent, name) = (at.parent, at.name.to_vec());
         let op = FsOp::Create {
             parent,
             name: name.clone(),
@@ -197,86 +151,55 @@ impl Ops {
         };
         let (done, pid) = (op.clone(), caller.pid);
         self.request_new_entry(caller, parent, op, move |ops, response| {
-            match response.result {
-                Ok(rep) => {
-                    let applied = (response.dirs, response.index);
-                    let entry = ops.finish_entry(&done, (parent, &name), attr_of(rep), applied);
-                    let (ino, attr) = (entry.attr.ino, &entry.attr);
-                    let opened = {
-                        let mut state = lock(&ops.state);
-                        state.estale.end(pid);
-                        let keep_cache = state.may_keep_cache(attr);
-                        let opened = state.open_handle(ino, flags);
-                        // The creator's SETATTRs are acknowledged early, so its close waits.
-                        state.handles.set_creator(opened.fh, pid);
-                        state.inodes.get_or_new(ino).active().created_by = Some(opened.fh);
-                        OpenOut {
-                            keep_cache,
-                            no_flush: false,
-                            ..opened
-                        }
-                    };
-                    ops.after_inode_notified(
-                        ino,
-                        response.id,
-                        response.deadline,
-                        move |ops, done| {
-                            if done.is_err() {
-                                ops.release(opened.fh);
-                                ops.forget(ino, 1);
-                                // The file exists, although the kernel gets an error.
-                                ops.invalidate_name(parent, &name, None);
-                                ops.invalidate_inode(parent, Some(0));
-                            }
-                            then(ops, done.map(|()| (entry, opened)));
-                        },
-                    );
+            let slot = response.slot;
+            let entry = match ops.finish_entry(&done, Dentry::new(parent, &name), response) {
+                Ok(entry) => entry,
+                Err(e) => return then(ops, Err(ops.errno_for_dirs(pid, &[parent], e))),
+            };
+            let ino = entry.attr.ino;
+            let mut state = lock(&ops.state);
+            state.estale.end(pid);
+            let keep_cache = state.may_keep_cache(&entry.attr);
+            let mut opened = state.open_handle(ino, flags);
+            (opened.keep_cache, opened.no_flush) = (keep_cache, false);
+            // The creator's SETATTRs are acknowledged early, so its close waits.
+            state.handles.set_creator(opened.fh, pid);
+            state.inodes.activate(ino).created_by = Some(opened.fh);
+            drop(state);
+            ops.after_inode_notified(ino, slot, move |ops, done| {
+                if done.is_err() {
+                    ops.release(opened.fh);
+                    ops.forget(ino, 1);
+                    // The file exists, although the kernel gets an error.
+                    ops.invalidate_name(parent, &name, None);
+                    ops.invalidate_inode(parent, Some(0));
                 }
-                Err(e) => then(ops, Err(ops.errno_for_dirs(pid, &[parent], e))),
-            }
+                then(ops, done.map(|()| (entry, opened)));
+            });
         });
     }
 
-    pub fn unlink(&self, caller: Caller, parent: InodeNo, name: &[u8], reply: Reply<()>) {
-        if let Err(e) = check_name(name) {
-            return reply(Err(errno(e)));
-        }
-        let name = name.to_vec();
+    pub fn unlink(&self, caller: Caller, at: Dentry, reply: Reply<()>) {
+        let (parent, name) = (at.parent, at.name.to_vec());
         self.remove_entry(caller, FsOp::Unlink { parent, name }, reply);
     }
 
-    pub fn rmdir(&self, caller: Caller, parent: InodeNo, name: &[u8], reply: Reply<()>) {
-        if let Err(e) = check_name(name) {
-            return reply(Err(errno(e)));
-        }
-        let name = name.to_vec();
+    pub fn rmdir(&self, caller: Caller, at: Dentry, reply: Reply<()>) {
+        let (parent, name) = (at.parent, at.name.to_vec());
         self.remove_entry(caller, FsOp::Rmdir { parent, name }, reply);
     }
 
     /// Renames an entry.  `flags` are those of renameat2(2).
-    #[allow(clippy::too_many_arguments)]
-    pub fn rename(
-        &self,
-        caller: Caller,
-        parent: InodeNo,
-        name: &[u8],
-        new_parent: InodeNo,
-        new_name: &[u8],
-        flags: u32,
-        reply: Reply<()>,
-    ) {
+    pub fn rename(&self, caller: Caller, from: Dentry, to: Dentry, flags: u32, reply: Reply<()>) {
         let both = RENAME_NOREPLACE | RENAME_EXCHANGE;
         if flags & !both != 0 || flags == both {
             return reply(Err(Errno::EINVAL));
         }
-        if let Err(e) = check_name(name).and(check_name(new_name)) {
-            return reply(Err(errno(e)));
-        }
         let op = FsOp::Rename {
-            parent,
-            name: name.to_vec(),
-            new_parent,
-            new_name: new_name.to_vec(),
+            parent: from.parent,
+            name: from.name.to_vec(),
+            new_parent: to.parent,
+            new_name: to.name.to_vec(),
             no_replace: flags & RENAME_NOREPLACE != 0,
             exchange: flags & RENAME_EXCHANGE != 0,
         };
@@ -285,15 +208,12 @@ impl Ops {
 
     /// Sends `op`, an UNLINK, RMDIR or RENAME, and updates the caches if it succeeds.
     fn remove_entry(&self, caller: Caller, op: FsOp, reply: Reply<()>) {
+        if let Err(e) = changed_names(&op).try_for_each(|(_, name)| check_name(name)) {
+            return reply(Err(errno(e)));
+        }
         let (done, pid) = (op.clone(), caller.pid);
-        let dirs = match &op {
-            FsOp::Unlink { parent, .. } | FsOp::Rmdir { parent, .. } => vec![*parent],
-            FsOp::Rename {
-                parent, new_parent, ..
-            } => vec![*parent, *new_parent],
-            _ => Vec::new(),
-        };
-        let inodes = dirs.clone();
+        let dirs: Vec<_> = changed_names(&op).map(|(parent, _)| parent).collect();
+        let inodes = (dirs.clone(), Resolution::Cached);
         let then = move |ops: &Ops, response: Response<'_>| {
             if response.result.is_ok() {
                 ops.update_renamed_parent(&done);
@@ -310,7 +230,6 @@ impl Ops {
                 (e, _) => ops.errno_for_dirs(pid, &dirs, e),
             }));
         };
-        let inodes = (inodes, Resolution::Cached);
         self.request_by_path(self.deadline(), caller, inodes, op, Box::new(then));
     }
 }

@@ -15,16 +15,15 @@
 //! OPEN and RELEASE.
 
 use super::request::attr_of;
-use super::{Caller, Ops, Reply, Response, State};
+use super::{Caller, Locked, Ops, Reply, Response, Slot, State};
 use crate::state::backing::Backing;
 use crate::state::handle::Handle;
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{Attr, Fh, InodeNo, ReqId};
+use common::fs::{Attr, Fh, InodeNo};
 use common::msg::{FsOp, FsRep};
 use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
-use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
 /// How long a file that MKNOD has opened waits for OpenBSD's OPEN before it is closed again.
@@ -75,13 +74,8 @@ impl State {
 impl Ops {
     /// Handles OPEN.  `held` tells raftd that this is a retry after ESTALE for which the inode is
     /// valid, even if it has been unlinked since.
-    pub fn open(
-        &self,
-        Caller { cred, pid }: Caller,
-        ino: InodeNo,
-        flags: i32,
-        reply: Reply<OpenOut>,
-    ) {
+    pub fn open(&self, caller: Caller, ino: InodeNo, flags: i32, reply: Reply<OpenOut>) {
+        let Caller { cred, pid } = caller;
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         if write && self.mount.read_only {
             return reply(Err(Errno::EROFS));
@@ -101,7 +95,7 @@ impl Ops {
     pub(super) fn keep_preopened(&self, pid: u32, ino: InodeNo, fh: Fh) {
         let mut state = lock(&self.state);
         let until = Instant::now() + PREOPEN_TIMEOUT;
-        let id = self.defer_reply(&mut state, ReqId(0), until, move |ops, _| {
+        let id = self.defer_reply(&mut state, Slot::until(until), move |ops, _| {
             lock(&ops.state).preopened.remove(&ino);
             ops.release(fh);
         });
@@ -117,20 +111,18 @@ impl Ops {
             return None;
         }
         state.preopened.remove(&ino);
-        let opened = state.open_handle(ino, flags);
+        let mut opened = state.open_handle(ino, flags);
+        opened.no_flush = false;
         state.handles.close(preopened);
         // OpenBSD sends no FLUSH for a read-only handle, so its close could not wait for a SETATTR.
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
         if writes {
             state.handles.set_creator(opened.fh, pid);
         }
-        let active = state.inodes.get_or_new(ino).active();
+        let active = state.inodes.activate(ino);
         active.opens -= 1;
         active.created_by = writes.then_some(opened.fh);
-        Some(OpenOut {
-            no_flush: false,
-            ..opened
-        })
+        Some(opened)
     }
 
     /// Handles raftd's response to OPEN.  Fails with ESTALE if the kernel may have followed a stale
@@ -150,7 +142,7 @@ impl Ops {
             Ok(rep) => (attr_of(rep), Vec::new()),
             Err(e) => return reply(Err(self.errno_noting_retry(pid, e))),
         };
-        let (id, index, deadline) = (response.id, response.index, response.deadline);
+        let (slot, index) = (response.slot, response.index);
         let mut state = lock(&self.state);
         // OpenBSD does not implement FIFOs and devices on FUSE.  It would send their reads and
         // writes here, and the data would be lost.
@@ -159,35 +151,30 @@ impl Ops {
             self.release_inode(ino);
             return reply(Err(Errno::EOPNOTSUPP));
         }
-        let lost = match state.stale_dentries.is_stale(ino, id, index) {
+        let lost = match state.stale_dentries.is_stale(ino, slot.id, index) {
             true => Some(ino),
             false => state.stale_ancestor(ino),
         };
         if let Some(lost) = lost.filter(|_| !held) {
             state.estale.begin(pid, Instant::now());
-            return self.fail_stale_open(state, (ino, lost), id, deadline, reply);
+            self.fail_stale_open(state, lost, slot, reply);
+            return self.release_inode(ino);
         }
         state.estale.end(pid);
         let keep_cache = state.may_keep_cache(&attr) && state.cache_mode == CacheMode::Kernel;
-        let opened = state.open_handle(ino, flags);
-        let mut opened = OpenOut {
-            keep_cache,
-            // With cluster-wide locks, any close may have to unlock.
-            no_flush: opened.no_flush && self.mount.local_lock,
-            ..opened
-        };
+        let mut opened = state.open_handle(ino, flags);
+        // With cluster-wide locks, any close may have to unlock.
+        opened.no_flush &= self.mount.local_lock;
         if let Some(fd) = response.fd {
             let is_stale =
                 state.changes.inode_changed_since(ino, index) || index < state.resized_index;
             let first = (!is_stale).then_some((attr.size, sums));
-            let backing = Backing::new(fd, first);
-            state.inodes.set_backing(ino, backing);
+            state.inodes.set_backing(ino, Backing::new(fd, first));
         }
         let suid_cleared = state.inodes.get_or_new(ino).record_unsent(&attr, index);
-        opened.keep_cache &= !state.must_see_reads(&self.mount, ino, flags);
-        match state.cache_mode {
-            CacheMode::Kernel => (),
-            CacheMode::Fused => drop(state.attr_out(attr, index)),
+        opened.keep_cache = keep_cache && !state.must_see_reads(&self.mount, ino, flags);
+        if state.cache_mode == CacheMode::Fused {
+            state.attr_out(attr, index);
         }
         if suid_cleared {
             self.drop_cached_inode(&mut state, ino, None);
@@ -204,31 +191,21 @@ impl Ops {
         let is_shared = active.is_some_and(|active| active.opens > 1);
         drop(state);
         match is_shared {
-            true => self.sync_size((pid, ino), id, deadline, Box::new(then)),
-            false => self.begin_size_check((pid, ino), id, deadline, Box::new(then)),
+            true => self.sync_size(pid, ino, slot, then),
+            false => self.begin_size_check(pid, ino, slot, then),
         }
     }
 
     /// Fails an OPEN that may have followed a stale dentry of `lost`, which is `ino` or an
     /// ancestor.  ESTALE makes the kernel walk the path again, so the reply waits until that dentry
     /// is dropped.
-    fn fail_stale_open(
-        &self,
-        mut state: MutexGuard<'_, State>,
-        (ino, lost): (InodeNo, InodeNo),
-        id: ReqId,
-        deadline: Instant,
-        reply: Reply<OpenOut>,
-    ) {
-        let then = move |_: &Ops, _| reply(Err(Errno::ESTALE));
-        if state.stale_dentries.defer_reply(lost, id) {
-            self.defer_reply(&mut state, id, deadline, then);
-            drop(state);
+    fn fail_stale_open(&self, mut state: Locked, lost: InodeNo, slot: Slot, reply: Reply<OpenOut>) {
+        if state.stale_dentries.defer_reply(lost, slot.id) {
+            self.defer_reply(&mut state, slot, |_, _| reply(Err(Errno::ESTALE)));
         } else {
             drop(state);
-            then(self, Ok(()));
+            reply(Err(Errno::ESTALE));
         }
-        self.release_inode(ino);
     }
 
     /// Closes `fh`: releases its locks and raftd's reference to the inode.
@@ -241,7 +218,7 @@ impl Ops {
         if !owners.is_empty() {
             drop(state);
             for owner in owners {
-                self.unlock_owner(ino, owner, |_| ());
+                self.unlock_owner(ino, owner, |_, _| ());
             }
             state = lock(&self.state);
         }

@@ -14,6 +14,9 @@
 
 //! READ.  Data comes from the readahead buffer, from the backing file, or else from raftd.  A pool
 //! of threads reads backing files, so that the device readers never wait for a disk.
+//!
+//! Access times work as with `relatime`: a read is reported to raftd only if, by the last known
+//! attributes, it is the first since a change or for a day.
 
 use super::errno::errno;
 use super::request::unexpected_response;
@@ -23,7 +26,8 @@ use crate::state::readahead::{FillId, ReadPlan, READAHEAD_SIZE};
 use crate::state::CacheMode;
 use crate::util::{lock, spawn, wait};
 use common::checksum::decode;
-use common::fs::{Cred, FsError, InodeNo, BLOCK, IO_MAX};
+use common::conf::Mount;
+use common::fs::{Cred, InodeNo, BLOCK, IO_MAX};
 use common::msg::{FsOp, FsRep, CHECKSUM_WINDOW};
 use nix::errno::Errno;
 use std::collections::VecDeque;
@@ -104,6 +108,22 @@ fn prefix(data: &[u8], want: u32) -> &[u8] {
 }
 
 impl State {
+    fn tracks_atime(&self, mount: &Mount) -> bool {
+        !mount.noatime && !mount.read_only && self.quorum
+    }
+
+    /// Whether this read must be reported to raftd to update the access time.
+    pub(super) fn take_atime_due(&mut self, mount: &Mount, ino: InodeNo) -> bool {
+        self.tracks_atime(mount) && self.inodes.get(ino).is_some_and(|i| i.take_atime_due())
+    }
+
+    /// Whether an open with `flags` must drop the page cache, so that fused sees the next read and
+    /// can update the access time.
+    pub(super) fn must_see_reads(&mut self, mount: &Mount, ino: InodeNo, flags: i32) -> bool {
+        let reads = flags & libc::O_ACCMODE != libc::O_WRONLY;
+        reads && self.tracks_atime(mount) && self.inodes.get(ino).is_some_and(|i| i.is_atime_due())
+    }
+
     /// Decides how readahead serves a READ.  fused reads ahead only on OpenBSD
     /// (`CacheMode::Fused`), and never on a `strict` mount.
     fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> ReadPlan {
@@ -136,12 +156,9 @@ impl Ops {
         let resume = state.inodes.wait_pending(ino, Some(range), resume);
         drop(state);
         if accessed {
-            self.report_access(ino);
+            self.send_oneway(FsOp::Accessed { ino });
         }
-        match resume {
-            Err(resume) => resume(self),
-            Ok(()) => self.expedite(ino),
-        }
+        self.run_or_expedite(ino, resume);
     }
 
     /// Serves a READ from the readahead buffer if possible, else from raftd's data file (backing
@@ -191,9 +208,8 @@ impl Ops {
         let op = FsOp::Read { ino, offset, size };
         self.request(cred, op, move |ops, response| {
             if let Some(fill_id) = fill {
-                let data = response.result.as_ref().map(|_| response.data);
-                let data = data.map_err(|e| *e);
-                ops.finish_readahead(ino, fill_id, offset, data, response.index);
+                let data = response.result.is_ok().then_some(response.data);
+                ops.finish_readahead(ino, fill_id, offset, data.map(|d| (d, response.index)));
             }
             match response.result {
                 Ok(FsRep::Data { .. }) => reply(Ok(prefix(response.data, want))),
@@ -203,20 +219,13 @@ impl Ops {
         });
     }
 
-    /// Stores readahead data that is valid as of log `index`.  If the read failed or the inode has
+    /// Stores readahead data, given with its log index.  If the read failed or the inode has
     /// changed since, clears the inode's cache instead.
-    fn finish_readahead(
-        &self,
-        ino: InodeNo,
-        fill_id: FillId,
-        offset: u64,
-        data: Result<&[u8], FsError>,
-        index: u64,
-    ) {
+    fn finish_readahead(&self, ino: InodeNo, fill: FillId, at: u64, data: Option<(&[u8], u64)>) {
         let mut state = lock(&self.state);
         match data {
-            Ok(data) if !state.changes.inode_changed_since(ino, index) => {
-                state.inodes.fill_readahead(ino, fill_id, offset, data);
+            Some((data, index)) if !state.changes.inode_changed_since(ino, index) => {
+                state.inodes.fill_readahead(ino, fill, at, data);
             }
             _ => state.inodes.clear_cache(ino, true),
         }
@@ -225,7 +234,7 @@ impl Ops {
     /// Serves a READ from raftd's data file (backing file), in a pool thread.  Reads whole blocks
     /// into `buf` and verifies their checksums, which it fetches first if necessary.  Data that
     /// cannot be read or verified is requested from raftd instead.
-    pub fn read_backing(&self, read: BackingRead, buf: &mut [u8]) {
+    pub fn read_backing(&self, mut read: BackingRead, buf: &mut [u8]) {
         let lead = read.offset % BLOCK;
         let begin = read.offset - lead;
         if read.checksums.is_none() && !read.backing.has_checksums(begin, buf.len()) {
@@ -246,14 +255,13 @@ impl Ops {
                 return self.fall_back_to_raftd(read);
             }
         };
-        let data = buf.get(..n).unwrap_or(&[]);
-        // Checksums fetched for this read come with a size that is newer than the READ.
-        let data = read
-            .checksums
-            .as_ref()
-            .map_or(data, |block_checksums| block_checksums.clamp(begin, data));
+        let mut data = buf.get(..n).unwrap_or(&[]);
         let verdict = match &read.checksums {
-            Some(block_checksums) => block_checksums.verify(begin, data, buf.len()),
+            Some(checksums) => {
+                // Checksums fetched for this read come with a size that is newer than the READ.
+                data = checksums.clamp(begin, data);
+                checksums.verify(begin, data, buf.len())
+            }
             None => read.backing.verify(begin, data, buf.len()),
         };
         match verdict {
@@ -267,7 +275,7 @@ impl Ops {
         let data = prefix(data, limit);
         if let Some(fill_id) = read.fill {
             // There is no index.  If the inode has changed, its invalidation will discard the data.
-            self.finish_readahead(read.ino, fill_id, read.offset, Ok(data), u64::MAX);
+            self.finish_readahead(read.ino, fill_id, read.offset, Some((data, u64::MAX)));
         }
         let wanted = prefix(data, read.size);
         if wanted.len() == read.size as usize {
@@ -277,54 +285,32 @@ impl Ops {
         // extended the file, wait for it and retry once.  Otherwise the end is real: the backing
         // file is never shorter than a size that raftd has reported.
         let mut state = lock(&self.state);
-        let active = state.inodes.if_active(read.ino);
-        match active
-            .filter(|active| !read.is_retry && (read.had_pending || active.pending.has_any()))
-        {
-            None => {
-                drop(state);
-                (read.reply)(Ok(wanted));
-            }
-            Some(active) => {
-                let retry = BackingRead {
-                    is_retry: true,
-                    checksums: None,
-                    fill: None,
-                    ..read
-                };
-                let resume: Wake = Box::new(|ops| ops.reads.push(retry));
-                let (waits, ino) = (active.pending.wait(None, resume), read.ino);
-                drop(state);
-                match waits {
-                    Err(resume) => resume(self),
-                    Ok(()) => self.expedite(ino),
-                }
-            }
+        let ino = read.ino;
+        let active = state.inodes.if_active(ino);
+        if read.is_retry || !active.is_some_and(|a| read.had_pending || a.pending.has_any()) {
+            drop(state);
+            return (read.reply)(Ok(wanted));
         }
+        (read.is_retry, read.checksums, read.fill) = (true, None, None);
+        let resume: Wake = Box::new(|ops| ops.reads.push(read));
+        let waits = state.inodes.wait_pending(ino, None, resume);
+        drop(state);
+        self.run_or_expedite(ino, waits);
     }
 
     /// Passes a read that could not be verified to raftd, which can repair corrupt blocks.
     fn fall_back_to_raftd(&self, read: BackingRead) {
-        let cred = Cred::default();
-        self.read_via_raftd(
-            cred,
-            read.ino,
-            read.offset,
-            read.size,
-            read.fill,
-            read.reply,
-        );
+        let (cred, ino, offset) = (Cred::default(), read.ino, read.offset);
+        self.read_via_raftd(cred, ino, offset, read.size, read.fill, read.reply);
     }
 
     /// Fetches from raftd the checksums of the `CHECKSUM_WINDOW` blocks around `read`, caches them,
     /// and queues the read again.  If that fails, raftd serves the read.
     fn fetch_checksums(&self, mut read: BackingRead) {
         let window = read.offset / BLOCK / CHECKSUM_WINDOW;
+        let block = window * CHECKSUM_WINDOW;
         // A read may extend into the next window.
-        let (block, count) = (
-            window * CHECKSUM_WINDOW,
-            CHECKSUM_WINDOW + IO_MAX as u64 / BLOCK + 1,
-        );
+        let count = CHECKSUM_WINDOW + IO_MAX as u64 / BLOCK + 1;
         let changes = read.backing.changes();
         let op = FsOp::Checksums {
             ino: read.ino,
@@ -332,16 +318,13 @@ impl Ops {
             count: count as u32,
         };
         self.request(Cred::default(), op, move |ops, response| {
-            match response.result {
-                Ok(_) => {
-                    let block_checksums = Checksums::new(block, count, decode(response.data));
-                    read.backing
-                        .cache_checksums(window, block_checksums.clone(), changes);
-                    read.checksums = Some(block_checksums);
-                    ops.reads.push(read);
-                }
-                Err(_) => ops.fall_back_to_raftd(read),
+            if response.result.is_err() {
+                return ops.fall_back_to_raftd(read);
             }
+            let sums = Checksums::new(block, count, decode(response.data));
+            read.backing.cache_checksums(window, sums.clone(), changes);
+            read.checksums = Some(sums);
+            ops.reads.push(read);
         });
     }
 }

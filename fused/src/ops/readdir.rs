@@ -17,10 +17,10 @@
 use super::errno::errno;
 use super::lookup::is_dot;
 use super::request::unexpected_response;
-use super::{Ops, Reply};
+use super::{Dentry, FilePos, Ops, Reply, Slot};
 use crate::state::CacheMode;
 use crate::util::lock;
-use common::fs::{Cookie, Cred, Dirent, Fh, InodeNo, ReqId};
+use common::fs::{Cookie, Cred, Dirent, Fh, InodeNo};
 use common::msg::{FsOp, FsRep};
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ impl Ops {
     /// changes invalidate it, and the kernel sees local ones itself.
     pub fn opendir(&self, ino: InodeNo, reply: Reply<(Fh, bool)>) {
         let cacheable = lock(&self.state).kernel_caches_dirs();
-        self.after_inode_notified(ino, ReqId(0), self.deadline(), move |ops, done| {
+        self.after_inode_notified(ino, Slot::until(self.deadline()), move |ops, done| {
             reply(done.map(|()| (lock(&ops.state).dir_streams.open(ino), cacheable)));
         });
     }
@@ -61,18 +61,18 @@ impl Ops {
         lock(&self.state).dir_streams.close(ino, fh);
     }
 
-    /// Lists up to `size` bytes of entries that follow `after`, with attributes if `plus` is set.
+    /// Lists up to `size` bytes of entries that follow `at`, with attributes if `plus` is set.
     /// Names created after the stream began are left out.  `partial_end` ends the stream without
     /// letting Linux cache the listing as complete, which would mislead other streams.
     pub fn readdir(
         &self,
         cred: Cred,
-        (ino, fh): (InodeNo, Fh),
-        after: Cookie,
+        at: FilePos,
         size: u32,
         plus: bool,
         reply: Reply<ReaddirOut>,
     ) {
+        let (ino, fh, after) = (at.ino, at.fh, Cookie(at.offset));
         let mut state = lock(&self.state);
         let size = match state.cache_mode {
             CacheMode::Kernel => {
@@ -84,7 +84,7 @@ impl Ops {
         let accessed = state.take_atime_due(&self.mount, ino);
         drop(state);
         if accessed {
-            self.report_access(ino);
+            self.send_oneway(FsOp::Accessed { ino });
         }
         let op = FsOp::Readdir {
             ino,
@@ -124,10 +124,7 @@ impl Ops {
         let header_size = if plus { DIRENTPLUS_SIZE } else { DIRENT_SIZE };
         let mut left = size;
         let mut state = lock(&self.state);
-        let header_size = match state.cache_mode {
-            CacheMode::Kernel => header_size,
-            CacheMode::Fused => header_size + 1,
-        };
+        let header_size = header_size + usize::from(state.cache_mode == CacheMode::Fused);
         let mut listed = Vec::with_capacity(entries.len());
         for mut dirent in entries {
             let cost = (header_size + dirent.name.len()).next_multiple_of(8);
@@ -148,7 +145,7 @@ impl Ops {
                 dirent.attr = Some(Box::new(out.attr));
             }
             let entry_ttl = match plus {
-                true => self.entry_ttl(&state, dir, &dirent.name, index),
+                true => self.entry_ttl(&state, Dentry::new(dir, &dirent.name), index),
                 false => Duration::ZERO,
             };
             listed.push(DirentOut {

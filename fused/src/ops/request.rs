@@ -14,15 +14,13 @@
 
 //! Sends requests to raftd, defers replies, and enforces the deadlines of both.
 
-use super::errno::errno;
 use super::inflight::InflightRequest;
-use super::{Completion, Ops, Reply, Response, State};
+use super::{Completion, OnResponse, OnResume, Ops, Response, Slot, State};
 use crate::util::{lock, wait, wait_timeout};
 use common::conf::Mount;
 use common::fatalx;
 use common::fs::{Attr, Cred, FsError, InodeNo, ReqId};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
-use nix::errno::Errno;
 use std::time::{Duration, Instant};
 
 /// After this long, STATFS and the root's GETATTR are answered from memory, so that df(1) and path
@@ -75,48 +73,33 @@ impl Ops {
 
     /// The deadline of a request, shortened if a `cached` result can stand in for the response.
     pub(super) fn fallback_deadline(&self, cached: bool) -> Instant {
-        let timeout = self.mount.timeout;
-        Instant::now()
-            + if cached {
-                FALLBACK_TIMEOUT.min(timeout)
-            } else {
-                timeout
-            }
+        match cached {
+            true => Instant::now() + FALLBACK_TIMEOUT.min(self.mount.timeout),
+            false => self.deadline(),
+        }
     }
 
     /// Sends `op` to raftd.  `then` is called once, with the response, a refusal or a timeout.
-    pub(super) fn request(
-        &self,
-        cred: Cred,
-        op: FsOp,
-        then: impl FnOnce(&Ops, Response<'_>) + Send + 'static,
-    ) {
+    pub(super) fn request(&self, cred: Cred, op: FsOp, then: impl OnResponse) {
         self.request_until(self.deadline(), cred, op, then);
     }
 
-    pub(super) fn request_until(
-        &self,
-        deadline: Instant,
-        cred: Cred,
-        op: FsOp,
-        then: impl FnOnce(&Ops, Response<'_>) + Send + 'static,
-    ) {
+    pub(super) fn request_until(&self, end: Instant, cred: Cred, op: FsOp, then: impl OnResponse) {
         let mut state = lock(&self.state);
         if let Some(e) = state.local_refusal(&self.mount, &op) {
             drop(state);
-            return then(self, Response::failed(ReqId(0), deadline, e));
+            return then(self, Response::local(Slot::until(end), 0, Err(e)));
         }
         let then = Completion::Callback(Box::new(then));
-        let id = self.register(&mut state, deadline, &op, then);
+        let id = self.register(&mut state, end, &op, then);
         drop(state);
         self.control.send(&FusedToRaftd::Req { id, cred, op });
     }
 
-    /// Sends `op` to raftd, and replies with success or the errno.
-    pub(super) fn request_status(&self, cred: Cred, op: FsOp, reply: Reply<()>) {
-        self.request(cred, op, |_, response| {
-            reply(response.result.map(drop).map_err(errno));
-        });
+    /// Sends `op`, to which raftd does not respond.
+    pub(super) fn send_oneway(&self, op: FsOp) {
+        let (id, cred) = (ReqId(0), Cred::default());
+        self.control.send(&FusedToRaftd::Req { id, cred, op });
     }
 
     /// Enters `op` in the in-flight table; the caller then sends it with the returned ID.  An `op`
@@ -154,24 +137,14 @@ impl Ops {
 
     /// Drops one of this mount's references to `ino` in raftd, which sends no response.
     pub(super) fn release_inode(&self, ino: InodeNo) {
-        let req = FusedToRaftd::Req {
-            id: ReqId(0),
-            cred: Cred::default(),
-            op: FsOp::Release { ino },
-        };
-        self.control.send(&req);
+        self.send_oneway(FsOp::Release { ino });
     }
 
     /// Stores `then` until `resume_reply` is called with the returned ID, or until `deadline`, when
     /// it gets EIO; so this also serves as a timer.  `id` is that of a completed request to reuse,
     /// or 0 to allocate a new one.
-    pub(super) fn defer_reply(
-        &self,
-        state: &mut State,
-        id: ReqId,
-        deadline: Instant,
-        then: impl FnOnce(&Ops, Result<(), Errno>) + Send + 'static,
-    ) -> ReqId {
+    pub(super) fn defer_reply(&self, state: &mut State, slot: Slot, then: impl OnResume) -> ReqId {
+        let Slot { id, deadline } = slot;
         let request = InflightRequest {
             deadline,
             completion: Completion::Deferred(Box::new(then)),
@@ -191,13 +164,13 @@ impl Ops {
     /// Runs the deferred reply `id`, unless it has timed out.
     pub fn resume_reply(&self, id: ReqId) {
         let request = lock(&self.state).inflight.remove(id);
-        if let Some(InflightRequest {
-            completion: Completion::Deferred(then),
-            ..
-        }) = request
-        {
+        if let Some(Completion::Deferred(then)) = request.map(|request| request.completion) {
             then(self, Ok(()));
         }
+    }
+
+    pub fn resume_replies(&self, ids: Vec<ReqId>) {
+        ids.into_iter().for_each(|id| self.resume_reply(id));
     }
 
     /// The timer thread: fails each request whose deadline has passed.
@@ -207,7 +180,8 @@ impl Ops {
             let now = Instant::now();
             if let Some((id, request)) = state.inflight.expire(now) {
                 drop(state);
-                let response = Response::failed(id, request.deadline, FsError::TimedOut);
+                let deadline = request.deadline;
+                let response = Response::local(Slot { id, deadline }, 0, Err(FsError::TimedOut));
                 self.complete(request.completion, response);
                 state = lock(&self.state);
                 continue;
@@ -225,11 +199,8 @@ impl Ops {
     /// pages: writes that are still queued in fused would be lost at exit.
     pub fn drain(&self, limit: Duration) {
         let until = Instant::now() + limit;
-        let mut state = lock(&self.state);
-        while !state.inflight.is_empty() && Instant::now() < until {
-            drop(state);
+        while !lock(&self.state).inflight.is_empty() && Instant::now() < until {
             std::thread::sleep(DRAIN_POLL);
-            state = lock(&self.state);
         }
     }
 }

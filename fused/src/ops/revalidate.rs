@@ -22,7 +22,7 @@
 //! If the retry arrives at the same inode, the program has named it through its working directory
 //! or a descriptor, and the mutation proceeds.
 
-use super::{AttrOut, Caller, Completion, OnResponse, Ops, Response, State};
+use super::{AttrOut, Caller, Completion, OnResponse, Ops, Response, Slot, State};
 use crate::state::CacheMode;
 use crate::util::lock;
 use common::conf::Mount;
@@ -149,22 +149,19 @@ impl Ops {
         caller: Caller,
         parent: InodeNo,
         op: FsOp,
-        then: impl FnOnce(&Ops, Response<'_>) + Send + 'static,
+        then: impl OnResponse,
     ) {
         if let FsOp::Link { ino, .. } = op {
             let inodes = (vec![parent, ino], Resolution::Cached);
             return self.request_by_path(self.deadline(), caller, inodes, op, Box::new(then));
         }
         if lock(&self.state).must_rewalk(caller.pid, &[parent]) {
-            return then(
-                self,
-                Response::failed(ReqId(0), self.deadline(), FsError::Moved),
-            );
+            let slot = Slot::until(self.deadline());
+            return then(self, Response::local(slot, 0, Err(FsError::Moved)));
         }
         self.request(caller.cred, op, move |ops, response| {
-            lock(&ops.state)
-                .dir_cache
-                .record_writer(caller.pid, &response.dirs);
+            let (pid, dirs) = (caller.pid, &response.dirs);
+            lock(&ops.state).dir_cache.record_writer(pid, dirs);
             then(ops, response);
         });
     }
@@ -178,7 +175,7 @@ impl Ops {
         caller: Caller,
         (inodes, resolution): (Vec<InodeNo>, Resolution),
         op: FsOp,
-        then: OnResponse,
+        then: Box<dyn OnResponse>,
     ) {
         let mut state = lock(&self.state);
         let refused = match state.local_refusal(&self.mount, &op) {
@@ -187,34 +184,24 @@ impl Ops {
         };
         if let Some(e) = refused {
             drop(state);
-            return then(self, Response::failed(ReqId(0), deadline, e));
+            return then(self, Response::local(Slot::until(deadline), 0, Err(e)));
         }
         let again = op.clone();
         let then = move |ops: &Ops, response: Response<'_>| match response.result {
             // Some name was removed remotely, perhaps on another path.  All invalidations from
             // before the call have arrived by now, so check again and send without a barrier.
             Err(FsError::Moved) => {
-                ops.request_by_path(
-                    deadline,
-                    caller,
-                    (inodes, Resolution::Verified),
-                    again,
-                    then,
-                );
+                let inodes = (inodes, Resolution::Verified);
+                ops.request_by_path(deadline, caller, inodes, again, then);
             }
             _ => {
-                lock(&ops.state)
-                    .dir_cache
-                    .record_writer(caller.pid, &response.dirs);
+                let (pid, dirs) = (caller.pid, &response.dirs);
+                lock(&ops.state).dir_cache.record_writer(pid, dirs);
                 then(ops, response);
             }
         };
-        let id = self.register(
-            &mut state,
-            deadline,
-            &op,
-            Completion::Callback(Box::new(then)),
-        );
+        let then = Completion::Callback(Box::new(then));
+        let id = self.register(&mut state, deadline, &op, then);
         let req = state.request_message(resolution, id, caller.cred, op);
         drop(state);
         self.control.send(&req);

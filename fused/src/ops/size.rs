@@ -18,14 +18,22 @@
 
 use super::errno::errno;
 use super::request::unexpected_response;
-use super::{OnResume, Ops, State};
+use super::{Locked, OnResume, Ops, Response, Slot, State};
 use crate::state::invalidate::{InodeInval, NO_NAME};
 use crate::util::lock;
-use common::fs::{Cred, InodeNo, ReqId};
+use common::fs::{Cred, InodeNo};
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
-use std::sync::MutexGuard;
 use std::time::Instant;
+
+/// The size and the last byte of a file, from the response to `LastByte`.
+fn eof_of(response: &Response) -> Result<(u64, u8), Errno> {
+    match response.result {
+        Ok(FsRep::LastByte { size, last }) => Ok((size, last)),
+        Ok(_) => unexpected_response(),
+        Err(e) => Err(errno(e)),
+    }
+}
 
 impl State {
     /// Records that thread `pid` is sent the attributes of `ino` as of log `index`.  This matters
@@ -33,19 +41,12 @@ impl State {
     /// kernel has accepted attributes that miss no known or pending change (`last`).
     pub(super) fn note_attr_reply(&mut self, pid: u32, ino: InodeNo, index: u64) {
         let stale = self.changes.inode_changed_since(ino, index);
-        let Some(inode) = self
-            .inodes
-            .get(ino)
-            .filter(|i| i.kernel_cache.is_uncacheable())
-        else {
-            return;
-        };
-        let changing = inode
-            .if_active()
-            .is_some_and(|active| active.pending.has_any());
-        let last = !stale && !changing && inode.is_newest(index);
-        self.threads
-            .note_attr_reply(pid, ino, &inode.kernel_cache, last, Instant::now());
+        let inode = self.inodes.get(ino);
+        if let Some(inode) = inode.filter(|inode| inode.kernel_cache.is_uncacheable()) {
+            let last = !stale && !inode.has_pending() && inode.is_newest(index);
+            let (cache, now) = (&inode.kernel_cache, Instant::now());
+            self.threads.note_attr_reply(pid, ino, cache, last, now);
+        }
     }
 }
 
@@ -76,7 +77,7 @@ impl Ops {
 
     /// Records that one thread no longer delays page invalidations of `ino` in order to fetch the
     /// file size.  After the last such thread, sends the delayed invalidation.
-    fn size_checked(&self, mut state: MutexGuard<'_, State>, ino: InodeNo) {
+    fn size_checked(&self, mut state: Locked, ino: InodeNo) {
         let inode = state.inodes.get(ino);
         if inode.is_some_and(|inode| inode.kernel_cache.end_size_check()) {
             drop(state);
@@ -104,7 +105,7 @@ impl Ops {
         match inode.and_then(|inode| inode.kernel_cache.postpone_drop(from, now)) {
             Some(Some(until)) => {
                 state.stale_page_waiters.entry(ino).or_default();
-                self.defer_reply(state, ReqId(0), until, move |ops, _| {
+                self.defer_reply(state, Slot::until(until), move |ops, _| {
                     ops.drop_stale_pages(ino);
                 });
             }
@@ -118,37 +119,28 @@ impl Ops {
     fn drop_stale_pages(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         // If the kernel has forgotten the inode, it has no pages to drop.
-        if let Some(inode) = state
-            .inodes
-            .get(ino)
-            .filter(|inode| inode.kernel_cache.has_stale_pages())
-        {
-            let Some(from) = inode.kernel_cache.take_stale_pages(Instant::now()) else {
+        let cache = state.inodes.kernel_cache(ino);
+        if let Some(cache) = cache.filter(|cache| cache.has_stale_pages()) {
+            let Some(from) = cache.take_stale_pages(Instant::now()) else {
                 return;
             };
             self.drop_cached_inode(&mut state, ino, Some(from));
         }
         let deferred = state.stale_page_waiters.remove(&ino).unwrap_or_default();
         drop(state);
-        deferred.into_iter().for_each(|id| self.resume_reply(id));
+        self.resume_replies(deferred);
     }
 
     /// Calls `then` once all invalidations of `ino` have reached the kernel.  If one is being
     /// delayed while a thread fetches the file size, first waits until that is queued.
-    pub(super) fn after_stale_pages(
-        &self,
-        ino: InodeNo,
-        id: ReqId,
-        deadline: Instant,
-        then: OnResume,
-    ) {
+    fn after_stale_pages(&self, ino: InodeNo, slot: Slot, then: impl OnResume) {
         let mut state = lock(&self.state);
         if !state.stale_page_waiters.contains_key(&ino) {
             drop(state);
-            return self.after_inode_notified(ino, id, deadline, then);
+            return self.after_inode_notified(ino, slot, then);
         }
-        let id = self.defer_reply(&mut state, id, deadline, move |ops, done| match done {
-            Ok(()) => ops.after_inode_notified(ino, id, deadline, then),
+        let id = self.defer_reply(&mut state, slot, move |ops, done| match done {
+            Ok(()) => ops.after_inode_notified(ino, slot, then),
             Err(e) => then(ops, Err(e)),
         });
         state.stale_page_waiters.entry(ino).or_default().push(id);
@@ -156,68 +148,52 @@ impl Ops {
 
     /// Calls `then` once the kernel has dropped all inodes, pages and names that are stale now.
     /// `stale_page_waiters` has the inodes whose page invalidation is delayed and not yet queued.
-    pub(super) fn after_all_invalidated(&self, id: ReqId, deadline: Instant, then: OnResume) {
-        let stale = lock(&self.state)
-            .stale_page_waiters
-            .keys()
-            .copied()
-            .collect();
-        self.after_stale_pages_of(stale, id, deadline, then);
+    pub(super) fn after_all_invalidated(&self, slot: Slot, then: impl OnResume) {
+        let stale = Vec::from_iter(lock(&self.state).stale_page_waiters.keys().copied());
+        self.after_stale_pages_of(stale, slot, Box::new(then));
     }
 
     /// Waits, one inode at a time, for the delayed page invalidations of the `stale` inodes, then
     /// for all queued dentry and inode invalidations, and calls `then`.
-    fn after_stale_pages_of(
-        &self,
-        mut stale: Vec<InodeNo>,
-        id: ReqId,
-        deadline: Instant,
-        then: OnResume,
-    ) {
+    fn after_stale_pages_of(&self, mut stale: Vec<InodeNo>, slot: Slot, then: Box<dyn OnResume>) {
         let Some(ino) = stale.pop() else {
-            return self.after_queues_notified(id, deadline, then);
+            return self.after_queues_notified(slot, then);
         };
-        let next = move |ops: &Ops, done: Result<(), Errno>| match done {
-            Ok(()) => ops.after_stale_pages_of(stale, id, deadline, then),
+        self.after_stale_pages(ino, slot, move |ops, done| match done {
+            Ok(()) => ops.after_stale_pages_of(stale, slot, then),
             Err(e) => then(ops, Err(e)),
-        };
-        self.after_stale_pages(ino, id, deadline, Box::new(next));
+        });
     }
 
     /// Calls `then` once the kernel's size of `ino`, which thread `pid` has opened or locked, is at
     /// least the real size, because buffered reads stop there.  The kernel refreshes the size
     /// itself, but discards the reply if another program writes meanwhile.  So if a remote change
     /// (`uncacheable`) has grown the file, the new size is pushed to the kernel.
-    pub(super) fn sync_size(
-        &self,
-        (pid, ino): (u32, InodeNo),
-        id: ReqId,
-        deadline: Instant,
-        then: OnResume,
-    ) {
+    pub(super) fn sync_size(&self, pid: u32, ino: InodeNo, slot: Slot, then: impl OnResume) {
         let mut state = lock(&self.state);
         let inode = state.inodes.get(ino);
         let uncacheable = inode.is_some_and(|inode| inode.kernel_cache.is_uncacheable());
         drop(state);
         if !uncacheable {
-            return self.begin_size_check((pid, ino), id, deadline, then);
+            return self.begin_size_check(pid, ino, slot, then);
         }
-        self.request_eof(ino, deadline, move |ops, end| {
-            let (index, size, _) = match end {
-                Ok(end) => end,
+        let (cred, op) = (Cred::default(), FsOp::LastByte { ino });
+        self.request_until(slot.deadline, cred, op, move |ops, response| {
+            let size = match eof_of(&response) {
+                Ok((size, _)) => size,
                 Err(e) => return then(ops, Err(e)),
             };
             let mut state = lock(&ops.state);
             let inode = state.inodes.get(ino);
             let (min_size, settled) = inode.map_or((u64::MAX, true), |inode| {
-                inode.kernel_cache.record_eof(index, size);
+                inode.kernel_cache.record_eof(response.index, size);
                 let settled = inode.kernel_cache.is_settled(Instant::now());
                 (inode.kernel_cache.min_size(), settled)
             });
             let grown = size > min_size;
             if !grown && settled {
                 drop(state);
-                return ops.begin_size_check((pid, ino), id, deadline, then);
+                return ops.begin_size_check(pid, ino, slot, then);
             }
             if grown {
                 // Write back a dirty mapping of the last page before the end of the file moves.
@@ -227,38 +203,22 @@ impl Ops {
             // A running SETATTR holds the inode lock until the kernel has applied its reply, which
             // may have an outdated size.  Invalidating a name below the inode waits for that lock.
             ops.invalidations.push_entry(ino, NO_NAME, None);
-            ops.after_queues_notified(id, deadline, move |ops, done| match done {
-                Ok(()) if grown => ops.push_eof((pid, ino), id, deadline, then),
-                Ok(()) => ops.begin_size_check((pid, ino), id, deadline, then),
+            ops.after_queues_notified(slot, move |ops, done| match done {
+                Ok(()) if grown => ops.push_eof(pid, ino, slot, then),
+                Ok(()) => ops.begin_size_check(pid, ino, slot, then),
                 Err(e) => then(ops, Err(e)),
             });
-        });
-    }
-
-    /// Asks raftd for the end of the file.  `then` gets the log index, the size and the last byte.
-    fn request_eof(
-        &self,
-        ino: InodeNo,
-        deadline: Instant,
-        then: impl FnOnce(&Ops, Result<(u64, u64, u8), Errno>) + Send + 'static,
-    ) {
-        let op = FsOp::LastByte { ino };
-        self.request_until(deadline, Cred::default(), op, move |ops, response| {
-            match response.result {
-                Ok(FsRep::LastByte { size, last }) => then(ops, Ok((response.index, size, last))),
-                Ok(_) => unexpected_response(),
-                Err(e) => then(ops, Err(errno(e))),
-            };
         });
     }
 
     /// Raises the kernel's file size to the current one, by fetching the last byte from raftd and
     /// queuing a FUSE_NOTIFY_STORE of it, which follows an invalidation of the attributes.
     /// `begin_size_check` calls `then` once the kernel has processed both.
-    fn push_eof(&self, (pid, ino): (u32, InodeNo), id: ReqId, deadline: Instant, then: OnResume) {
-        self.request_eof(ino, deadline, move |ops, end| {
-            let (size, last) = match end {
-                Ok((_, size, last)) => (size, last),
+    fn push_eof(&self, pid: u32, ino: InodeNo, slot: Slot, then: impl OnResume) {
+        let (cred, op) = (Cred::default(), FsOp::LastByte { ino });
+        self.request_until(slot.deadline, cred, op, move |ops, response| {
+            let (size, last) = match eof_of(&response) {
+                Ok(eof) => eof,
                 Err(e) => return then(ops, Err(e)),
             };
             let mut state = lock(&ops.state);
@@ -266,16 +226,10 @@ impl Ops {
                 inode.kernel_cache.begin_notify(None);
                 inode.kernel_cache.raise_min_size(size);
             }
-            let end = Some((size, last));
-            ops.invalidations.push_inval(
-                ino,
-                InodeInval {
-                    data: None,
-                    eof: end,
-                },
-            );
+            let (data, eof) = (None, Some((size, last)));
+            ops.invalidations.push_inval(ino, InodeInval { data, eof });
             drop(state);
-            ops.begin_size_check((pid, ino), id, deadline, then);
+            ops.begin_size_check(pid, ino, slot, then);
         });
     }
 
@@ -290,26 +244,17 @@ impl Ops {
     /// was changed remotely (uncacheable), also begins a size check: later page invalidations wait
     /// until thread `pid`, which has opened or locked the file, has fetched its size.  Linux would
     /// otherwise discard that reply.  The thread's previous check ends.
-    pub(super) fn begin_size_check(
-        &self,
-        (pid, ino): (u32, InodeNo),
-        id: ReqId,
-        deadline: Instant,
-        then: OnResume,
-    ) {
+    pub(super) fn begin_size_check(&self, pid: u32, ino: InodeNo, slot: Slot, then: impl OnResume) {
         let mut state = lock(&self.state);
         let State {
             threads, inodes, ..
         } = &mut *state;
-        let inode = inodes
-            .get(ino)
-            .filter(|inode| inode.kernel_cache.is_uncacheable());
-        let before = inode
-            .and_then(|i| threads.begin_size_check(pid, ino, &mut i.kernel_cache, Instant::now()));
+        let cache = inodes.kernel_cache(ino).filter(|c| c.is_uncacheable());
+        let before = cache.and_then(|c| threads.begin_size_check(pid, ino, c, Instant::now()));
         match before {
             Some(before) => self.size_checked(state, before),
             None => drop(state),
         }
-        self.after_inode_notified(ino, id, deadline, then);
+        self.after_inode_notified(ino, slot, then);
     }
 }

@@ -17,14 +17,15 @@
 //! A FALLOCATE is a pending mutation, so reads of its range wait for it.  The kernel drops its own
 //! pages of a zeroed range when it gets the reply.
 
-use super::errno::{errno, error_reply};
+use super::errno::errno;
 use super::request::{attr_of, unexpected_response};
-use super::{Caller, Completion, Ops, Reply, Response, Wake};
+use super::{Caller, Completion, FilePos, Ops, Reply, Response, Wake};
 use crate::util::lock;
-use common::fs::{Cred, Fallocate, FallocateMode, Fh, InodeNo, KillPriv, FILE_MAX, RESERVE_MAX};
+use common::fs::{
+    Cred, Fallocate, FallocateMode, Fh, FsError, InodeNo, KillPriv, FILE_MAX, RESERVE_MAX,
+};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;
-use std::time::Instant;
 
 /// The values of the FUSE protocol, which are the same on every system.
 const FALLOC_KEEP_SIZE: i32 = 0x01;
@@ -32,6 +33,8 @@ const FALLOC_PUNCH_HOLE: i32 = 0x02;
 const FALLOC_ZERO_RANGE: i32 = 0x10;
 const SEEK_DATA: i32 = 3;
 const SEEK_HOLE: i32 = 4;
+
+type OpenFile = (InodeNo, Fh);
 
 /// Parses the mode of fallocate(2) into the action and the KEEP_SIZE flag, which punching requires.
 fn parse_mode(mode: i32) -> Option<(FallocateMode, bool)> {
@@ -67,38 +70,22 @@ fn validate(mode: i32, offset: u64, len: u64, kill_priv: KillPriv) -> Result<Fal
 impl Ops {
     /// Handles FALLOCATE.  A reservation above `RESERVE_MAX`, the limit for one log entry, is not
     /// atomic, so the free space is checked first.
-    #[allow(clippy::too_many_arguments)]
-    pub fn fallocate(
-        &self,
-        caller: Caller,
-        ino: InodeNo,
-        fh: Fh,
-        offset: u64,
-        len: u64,
-        mode: i32,
-        reply: Reply<()>,
-    ) {
-        let cred = caller.cred;
-        let kill_priv = self.kill_priv(caller, ino, cred.uid != 0);
-        match validate(mode, offset, len, kill_priv) {
+    pub fn fallocate(&self, caller: Caller, at: FilePos, len: u64, mode: i32, reply: Reply<()>) {
+        let (cred, file) = (caller.cred, (at.ino, at.fh));
+        let kill_priv = self.kill_priv(caller, at.ino, cred.uid != 0);
+        match validate(mode, at.offset, len, kill_priv) {
             Ok(what) if what.how != FallocateMode::Punch && what.len > RESERVE_MAX => {
-                self.allocate_if_fits(cred, ino, fh, what, reply);
+                self.allocate_if_fits(cred, file, what, reply);
             }
-            Ok(what) => self.allocate(cred, ino, fh, what, reply),
+            Ok(what) => self.allocate(cred, file, what, reply),
             Err(e) => reply(Err(e)),
         }
     }
 
     /// Starts an allocation that takes several log entries, or fails with ENOSPC if it exceeds the
     /// free space plus what the file already has.  This avoids filling the disk only to fail.
-    fn allocate_if_fits(
-        &self,
-        cred: Cred,
-        ino: InodeNo,
-        fh: Fh,
-        what: Fallocate,
-        reply: Reply<()>,
-    ) {
+    fn allocate_if_fits(&self, cred: Cred, file: OpenFile, what: Fallocate, reply: Reply<()>) {
+        let (ino, _) = file;
         self.request(cred, FsOp::Getattr { ino }, move |ops, response| {
             let allocated = match response.result {
                 Ok(rep) => attr_of(rep).blocks.saturating_mul(512),
@@ -109,7 +96,7 @@ impl Ops {
                     Ok(FsRep::Statfs(st)) if what.len.saturating_sub(allocated) > st.bytes_free => {
                         reply(Err(Errno::ENOSPC));
                     }
-                    Ok(FsRep::Statfs(_)) => ops.allocate(cred, ino, fh, what, reply),
+                    Ok(FsRep::Statfs(_)) => ops.allocate(cred, file, what, reply),
                     Ok(_) => unexpected_response(),
                     Err(e) => reply(Err(errno(e))),
                 }
@@ -119,7 +106,8 @@ impl Ops {
 
     /// Sends a FALLOCATE to raftd.  A reservation above `RESERVE_MAX`, the limit for one log entry,
     /// goes in pieces, each after the previous one's response.  If one fails, earlier ones remain.
-    fn allocate(&self, cred: Cred, ino: InodeNo, fh: Fh, mut what: Fallocate, reply: Reply<()>) {
+    fn allocate(&self, cred: Cred, file: OpenFile, mut what: Fallocate, reply: Reply<()>) {
+        let (ino, fh) = file;
         let (offset, mut rest) = (what.offset, None);
         if what.how != FallocateMode::Punch && what.len > RESERVE_MAX {
             rest = Some(Fallocate {
@@ -131,35 +119,25 @@ impl Ops {
         }
         let op = FsOp::Fallocate { ino, what };
         let mut state = lock(&self.state);
-        if state.handles.has_lost_lock(fh) {
-            drop(state);
-            return reply(Err(Errno::EIO));
-        }
-        if let Some(e) = state.local_refusal(&self.mount, &op) {
+        let lost_lock = state.handles.has_lost_lock(fh).then_some(FsError::Io);
+        if let Some(e) = lost_lock.or_else(|| state.local_refusal(&self.mount, &op)) {
             drop(state);
             return reply(Err(errno(e)));
         }
         // The kernel extends its file size to this when it gets the reply.
-        let end = match what.keep_size {
-            true => 0,
-            false => what.offset + what.len,
-        };
+        let end = if what.keep_size { 0 } else { offset + what.len };
         let then = Completion::Callback(Box::new(move |ops, response| match rest {
-            None => ops.finish_fallocate(ino, fh, end, response, reply),
-            Some(_) if response.result.is_err() => {
-                ops.finish_fallocate(ino, fh, 0, response, reply)
-            }
+            None => ops.finish_fallocate(file, end, response, reply),
+            Some(_) if response.result.is_err() => ops.finish_fallocate(file, 0, response, reply),
             Some(rest) => {
-                ops.finish_fallocate(ino, fh, 0, response, Box::new(|_| ()));
-                ops.allocate(cred, ino, fh, rest, reply);
+                ops.finish_fallocate(file, 0, response, Box::new(|_| ()));
+                ops.allocate(cred, file, rest, reply);
             }
         }));
         let id = self.register(&mut state, self.deadline(), &op, then);
-        let inode = state.inodes.get_or_new(ino);
-        inode.clear_cache(true);
-        inode.kernel_cache.local_change(Instant::now());
         // The range is open-ended, because the end of the file may move.
-        inode.active().pending.begin(id, offset..u64::MAX);
+        let inode = state.inodes.get_or_new(ino);
+        inode.begin_mutation(id, offset..u64::MAX, true);
         let channel = self.channel_for(&state, ino);
         drop(state);
         channel.send(&FusedToRaftd::Req { id, cred, op });
@@ -170,27 +148,20 @@ impl Ops {
     /// the call cleared a set-ID bit, the kernel's cached attributes are invalidated.
     fn finish_fallocate(
         &self,
-        ino: InodeNo,
-        fh: Fh,
+        (ino, fh): OpenFile,
         end: u64,
-        response: Response<'_>,
+        response: Response,
         reply: Reply<()>,
     ) {
         let mut state = lock(&self.state);
-        let ready = state.inodes.end_pending(ino, response.id);
+        let ready = state.inodes.end_pending(ino, response.slot.id);
         let attr = match response.result {
             Ok(FsRep::Attr(attr)) => attr,
             Ok(_) => unexpected_response(),
-            Err(e) => {
-                let reply = Some(error_reply(reply));
-                return self.fail_mutation(state, ino, Some(fh), e, reply, ready);
-            }
+            Err(e) => return self.fail_mutation(state, ino, Some(fh), e, Some(reply), ready),
         };
         let inode = state.inodes.get_or_new(ino);
-        inode.version = Some(attr.data_version);
-        inode.kernel_cache.local_change(Instant::now());
-        let suid_cleared = inode.record_unsent(&attr, response.index);
-        inode.grow(end);
+        let suid_cleared = inode.record_write(&attr, response.index, end);
         state.inodes.drop_if_unused(ino);
         state.local_inode_change(ino, Some(&attr), response.index);
         drop(state);

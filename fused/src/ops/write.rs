@@ -25,9 +25,9 @@
 //! that could depend on it, and raftd keeps the order within a channel.  For that reason a large
 //! write also uses the control channel while its inode has pending writes there.
 
-use super::errno::{errno, error_reply};
+use super::errno::errno;
 use super::request::unexpected_response;
-use super::{Caller, Completion, FilePos, Ops, Reply, Response, State, Wake};
+use super::{Caller, Completion, FilePos, Locked, Ops, Reply, Response, State, Wake};
 use crate::raftd::{RaftdChannel, SMALL_PAYLOAD_MAX};
 use crate::state::handle::Rollback;
 use crate::state::CacheMode;
@@ -38,7 +38,6 @@ use common::sys::file::O_DIRECT;
 use nix::errno::Errno;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
-use std::sync::MutexGuard;
 use std::time::Instant;
 
 /// Small writes are acknowledged at once while the pending ones cost at most this many bytes.
@@ -94,10 +93,6 @@ impl State {
         }
     }
 
-    fn fsync_error(&mut self, fh: Fh) -> Option<FsError> {
-        self.handles.take_error(fh)
-    }
-
     /// The write error to report at FLUSH.  On Linux it is not cleared: every close of a duplicated
     /// descriptor sends FLUSH, also in a child process that would ignore the error.
     fn close_error(&mut self, fh: Fh) -> Option<FsError> {
@@ -134,14 +129,11 @@ impl Ops {
             kill_priv: write.kill_priv,
             sync: state.is_sync(&write),
         };
+        let (len, is_o_direct) = (write.data.len(), write.flags & O_DIRECT != 0);
         let failed = match write.mapped {
             // Writeback uses an arbitrary writable handle, whose errors are not its own.
             true => None,
-            false => {
-                let is_o_direct = write.flags & O_DIRECT != 0;
-                let handles = &mut state.handles;
-                handles.write_error(fh, offset, write.data.len(), is_o_direct)
-            }
+            false => state.handles.write_error(fh, offset, len, is_o_direct),
         };
         if let Some(e) = failed.or_else(|| state.local_refusal(&self.mount, &op)) {
             drop(state);
@@ -170,7 +162,7 @@ impl Ops {
     /// full.
     fn send_write(
         &self,
-        mut state: MutexGuard<'_, State>,
+        mut state: Locked,
         cred: Cred,
         (op, write): (FsOp, WriteIn<'_>),
         deadline: Instant,
@@ -185,7 +177,7 @@ impl Ops {
         };
         let direct = !write.mapped && state.handles.get(fh).is_some_and(|h| h.direct);
         let late = state.inflight.has_late(ino);
-        let active = state.inodes.get_or_new(ino).active();
+        let active = state.inodes.activate(ino);
         let on_control =
             active.control_writes > 0 || (write.data.len() <= SMALL_PAYLOAD_MAX && !late);
         active.control_writes += u32::from(on_control);
@@ -215,23 +207,19 @@ impl Ops {
         let id = self.register(&mut state, deadline, &op, then);
         let range = offset..if append { u64::MAX } else { end };
         let inode = state.inodes.get_or_new(ino);
-        inode.clear_cache(true);
-        inode.kernel_cache.local_change(Instant::now());
+        inode.begin_mutation(id, range, true);
         if !direct {
             inode.kernel_cache.add_pages(end);
         }
         if ack_early {
             inode.grow(end);
         }
-        inode.active().pending.begin(id, range);
         drop(state);
-        let req = FusedToRaftd::Req { id, cred, op };
-        let channel = if on_control {
-            &self.control
-        } else {
-            &self.bulk
+        let channel = match on_control {
+            true => &self.control,
+            false => &self.bulk,
         };
-        channel.send_with(&req, write.data);
+        channel.send_with(&FusedToRaftd::Req { id, cred, op }, write.data);
         if let Some(reply) = now {
             reply(Ok(len));
         }
@@ -285,12 +273,12 @@ impl Ops {
     /// that a direct write bypassed, or if an append landed at another offset than the kernel's.
     pub(super) fn finish_write(&self, write: PendingWrite, response: Response<'_>) {
         debug_assert!(!write.sync || write.reply.is_some(), "acked early");
-        let ino = write.ino;
+        let (ino, end) = write.inode_and_end();
         let mut state = lock(&self.state);
         let mut ready = Vec::new();
         if let Some(active) = state.inodes.if_active(ino) {
             active.control_writes -= u32::from(write.on_control);
-            ready = active.pending.end(response.id);
+            ready = active.pending.end(response.slot.id);
         }
         if write.on_control {
             state.control_bytes -= control_cost(write.len);
@@ -298,16 +286,10 @@ impl Ops {
         let (offset, attr) = match response.result {
             Ok(FsRep::Written { offset, attr }) => (offset, attr),
             Ok(_) => unexpected_response(),
-            Err(e) => {
-                let reply = write.reply.map(error_reply);
-                return self.fail_mutation(state, ino, write.fh, e, reply, ready);
-            }
+            Err(e) => return self.fail_mutation(state, ino, write.fh, e, write.reply, ready),
         };
         let inode = state.inodes.get_or_new(ino);
-        inode.version = Some(attr.data_version);
-        let suid_cleared = inode.record_unsent(&attr, response.index);
-        inode.grow(write.offset.saturating_add(u64::from(write.len)));
-        inode.kernel_cache.local_change(Instant::now());
+        let suid_cleared = inode.record_write(&attr, response.index, end);
         // A direct write bypasses the pages that other handles have cached, which are now stale.
         let from = offset.min(write.offset);
         let has_pages = write.direct && inode.kernel_cache.has_pages(from);
@@ -329,21 +311,19 @@ impl Ops {
         match stale_pages && write.direct {
             // A buffered write locks its pages until the reply, so it cannot await invalidation.
             false => reply(Ok(len)),
-            true => self.after_inode_notified(ino, response.id, response.deadline, move |_, _| {
-                reply(Ok(len));
-            }),
+            true => self.after_inode_notified(ino, response.slot, move |_, _| reply(Ok(len))),
         }
     }
 
     /// Handles a failed mutation of `ino`: invalidates the inode, runs the `ready` waiters, and
     /// sends the error to `reply`.  If the kernel was answered early, the handle stores it.
-    pub(super) fn fail_mutation(
+    pub(super) fn fail_mutation<T>(
         &self,
-        mut state: MutexGuard<'_, State>,
+        mut state: Locked,
         ino: InodeNo,
         fh: Option<Fh>,
         error: FsError,
-        reply: Option<Box<dyn FnOnce(Errno) + Send>>,
+        reply: Option<Reply<T>>,
         ready: Vec<Wake>,
     ) {
         if reply.is_none() {
@@ -357,49 +337,39 @@ impl Ops {
         self.invalidate_inode(ino, Some(0));
         ready.into_iter().for_each(|wake| wake(self));
         if let Some(reply) = reply {
-            reply(errno(error));
+            reply(Err(errno(error)));
         }
     }
 
     /// Calls `wake` once the inode's pending mutations that overlap `range` (None: all) are done.
     pub(super) fn after_pending(&self, ino: InodeNo, range: Option<Range<u64>>, wake: Wake) {
         let waits = lock(&self.state).inodes.wait_pending(ino, range, wake);
-        match waits {
-            Err(wake) => wake(self),
-            Ok(()) => self.expedite(ino),
-        }
+        self.run_or_expedite(ino, waits);
     }
 
-    /// Tells raftd that a request now waits for the inode's pending mutations, so that it commits
-    /// them without further delay.
-    pub(super) fn expedite(&self, ino: InodeNo) {
-        self.request(Cred::default(), FsOp::WaitPending { ino }, |_, _| ());
+    /// Takes the result of `wait_pending`.  Runs the callback if it need not wait, and otherwise
+    /// asks raftd to commit the inode's pending mutations without further delay.
+    pub(super) fn run_or_expedite(&self, ino: InodeNo, waits: Result<(), Wake>) {
+        match waits {
+            Err(wake) => wake(self),
+            Ok(()) => self.request(Cred::default(), FsOp::WaitPending { ino }, |_, _| ()),
+        }
     }
 
     /// Handles FLUSH, which every close(2) sends: releases the locks of `owner` and reports write
     /// errors.  It waits until the inode's pending mutations are applied, unless the handle cannot
     /// have made any, `async close` is set, or raftd answers `Speculative`: it holds a write
     /// delegation, so other nodes will wait for those mutations before they read.
-    pub fn flush(
-        &self,
-        Caller { cred, pid }: Caller,
-        ino: InodeNo,
-        fh: Fh,
-        owner: u64,
-        reply: Reply<()>,
-    ) {
-        self.end_size_check(pid, ino);
+    pub fn flush(&self, caller: Caller, ino: InodeNo, fh: Fh, owner: u64, reply: Reply<()>) {
+        self.end_size_check(caller.pid, ino);
         let mut state = lock(&self.state);
         let pending = state.inodes.has_pending(ino);
         let locked = state.lock_owners.has(ino, owner);
-        let waits_at_close = state
-            .handles
-            .get(fh)
-            .is_none_or(|handle| handle.waits_at_close);
+        let waits_at_close = state.handles.get(fh).is_none_or(|h| h.waits_at_close);
         state.handles.clear_creator(fh);
         drop(state);
         if locked {
-            return self.unlock_owner(ino, owner, move |ops| {
+            return self.unlock_owner(ino, owner, move |ops, _| {
                 ops.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
             });
         }
@@ -411,7 +381,7 @@ impl Ops {
             return self.reply_after_pending(ino, fh, State::close_error, Ok(()), reply);
         }
         // Without this request raftd may delay the pending writes.
-        self.request(cred, FsOp::Close { ino }, move |ops, response| {
+        self.request(caller.cred, FsOp::Close { ino }, move |ops, response| {
             if matches!(response.result, Ok(FsRep::Speculative)) {
                 let failed = lock(&ops.state).close_error(fh);
                 return reply(failed.map_or(Ok(()), |e| Err(errno(e))));
@@ -446,19 +416,16 @@ impl Ops {
     /// any write that failed after it was acknowledged.
     pub fn fsync(&self, cred: Cred, ino: InodeNo, fh: Fh, reply: Reply<()>) {
         self.request(cred, FsOp::Fsync { ino }, move |ops, response| {
-            ops.reply_after_pending(
-                ino,
-                fh,
-                State::fsync_error,
-                response.result.map(drop),
-                reply,
-            );
+            let take_error = |state: &mut State, fh| state.handles.take_error(fh);
+            ops.reply_after_pending(ino, fh, take_error, response.result.map(drop), reply);
         });
     }
 
     /// Handles FSYNCDIR.  It matters only with the mount option `ahead yes`, which acknowledges
     /// changes before they are committed.
     pub fn fsyncdir(&self, cred: Cred, ino: InodeNo, reply: Reply<()>) {
-        self.request_status(cred, FsOp::Fsync { ino }, reply);
+        self.request(cred, FsOp::Fsync { ino }, |_, response| {
+            reply(response.result.map(drop).map_err(errno));
+        });
     }
 }

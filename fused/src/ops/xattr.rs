@@ -20,7 +20,7 @@
 
 use super::errno::errno;
 use super::request::unexpected_response;
-use super::{Caller, Completion, DataReply, Ops, Reply, State};
+use super::{Caller, Completion, DataReply, Ops, Reply, Response, State};
 use crate::util::lock;
 use common::fs::{Attr, Cred, FsError, InodeNo, SetAttr, S_IFMT, S_ISGID};
 use common::msg::{FsOp, FsRep};
@@ -55,11 +55,8 @@ fn visible_names(list: &[u8], cred: Cred) -> Vec<u8> {
         let name = name.strip_suffix(b"\0").unwrap_or(name);
         cred.uid != 0 && namespace(name) == Ok(Namespace::Trusted)
     };
-    names
-        .filter(|name| !hidden(name))
-        .flatten()
-        .copied()
-        .collect()
+    let visible = names.filter(|name| !hidden(name));
+    visible.flatten().copied().collect()
 }
 
 impl State {
@@ -91,51 +88,32 @@ impl Ops {
         inode.is_some_and(|inode| inode.has_xattrs == Some(false)) && !self.mount.strict
     }
 
-    pub fn getxattr(
-        &self,
-        Caller { cred, pid }: Caller,
-        ino: InodeNo,
-        name: &[u8],
-        size: u32,
-        reply: DataReply,
-    ) {
+    pub fn getxattr(&self, caller: Caller, ino: InodeNo, name: &[u8], size: u32, reply: DataReply) {
         if let Err(e) = namespace(name) {
             return reply(Err(errno(e)));
         }
         if self.has_no_xattrs(ino) {
             return reply(Err(errno(FsError::NoAttr)));
         }
-        let name = name.to_vec();
-        self.request(
-            cred,
-            FsOp::Getxattr { ino, name },
-            move |ops, response| match response.result {
-                Ok(FsRep::Data { .. }) => reply(fit(response.data, size)),
-                Ok(_) => unexpected_response(),
-                Err(e) => reply(Err(ops.errno_noting_retry(pid, e))),
-            },
-        );
+        let (Caller { cred, pid }, name) = (caller, name.to_vec());
+        let op = FsOp::Getxattr { ino, name };
+        self.request(cred, op, move |ops, response| match response.result {
+            Ok(FsRep::Data { .. }) => reply(fit(response.data, size)),
+            Ok(_) => unexpected_response(),
+            Err(e) => reply(Err(ops.errno_noting_retry(pid, e))),
+        });
     }
 
-    pub fn listxattr(
-        &self,
-        Caller { cred, pid }: Caller,
-        ino: InodeNo,
-        size: u32,
-        reply: DataReply,
-    ) {
+    pub fn listxattr(&self, caller: Caller, ino: InodeNo, size: u32, reply: DataReply) {
         if self.has_no_xattrs(ino) {
             return reply(Ok(&[]));
         }
-        self.request(
-            cred,
-            FsOp::Listxattr { ino },
-            move |ops, response| match response.result {
-                Ok(FsRep::Data { .. }) => reply(fit(&visible_names(response.data, cred), size)),
-                Ok(_) => unexpected_response(),
-                Err(e) => reply(Err(ops.errno_noting_retry(pid, e))),
-            },
-        );
+        let (Caller { cred, pid }, op) = (caller, FsOp::Listxattr { ino });
+        self.request(cred, op, move |ops, response| match response.result {
+            Ok(FsRep::Data { .. }) => reply(fit(&visible_names(response.data, cred), size)),
+            Ok(_) => unexpected_response(),
+            Err(e) => reply(Err(ops.errno_noting_retry(pid, e))),
+        });
     }
 
     /// Handles SETXATTR.  `flags` are those of setxattr(2).  `position` is for macOS and must be 0.
@@ -158,7 +136,8 @@ impl Ops {
             return reply(Err(errno(FsError::TooLong)));
         }
         let mut state = lock(&self.state);
-        let (owner, group) = (state.kernel_uid(ino), state.kernel_gid(ino));
+        let owner = state.kernel_uid(ino);
+        let group = state.inodes.get(ino).and_then(|inode| inode.group);
         drop(state);
         let op = FsOp::Setxattr {
             ino,
@@ -239,22 +218,22 @@ impl Ops {
             }
         };
         state.forget_xattrs(ino);
-        let completion =
-            Completion::Callback(Box::new(move |ops: &Ops, response| match response.result {
-                Ok(FsRep::Attr(attr)) => {
-                    let mut state = lock(&ops.state);
-                    let suid_cleared = state.xattr_changed(&attr, response.index);
-                    state.estale.end(pid);
-                    drop(state);
-                    if suid_cleared {
-                        ops.invalidate_inode(attr.ino, None);
-                    }
-                    then(ops, Ok(attr));
-                }
+        let then = Completion::Callback(Box::new(move |ops: &Ops, response: Response| {
+            let attr = match response.result {
+                Ok(FsRep::Attr(attr)) => attr,
                 Ok(_) => unexpected_response(),
-                Err(e) => then(ops, Err(ops.errno_noting_retry(pid, e))),
-            }));
-        let id = self.register(&mut state, self.deadline(), &op, completion);
+                Err(e) => return then(ops, Err(ops.errno_noting_retry(pid, e))),
+            };
+            let mut state = lock(&ops.state);
+            let suid_cleared = state.xattr_changed(&attr, response.index);
+            state.estale.end(pid);
+            drop(state);
+            if suid_cleared {
+                ops.invalidate_inode(attr.ino, None);
+            }
+            then(ops, Ok(attr));
+        }));
+        let id = self.register(&mut state, self.deadline(), &op, then);
         let req = state.request_message(resolution, id, cred, op);
         drop(state);
         self.control.send_with(&req, value);

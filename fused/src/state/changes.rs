@@ -94,32 +94,26 @@ impl RecentChanges {
     /// Forgets the changes reported before request `oldest`, the oldest in flight, was sent: no
     /// response can predate them.  A record with a different `next` is of a later change and stays.
     pub fn prune(&mut self, oldest: ReqId) {
-        while self.order.front().is_some_and(|(next, _)| *next <= oldest) {
-            let Some((next, key)) = self.order.pop_front() else {
-                return;
-            };
+        let due = self.order.iter().take_while(|(next, _)| *next <= oldest);
+        for (next, key) in self.order.drain(..due.count()) {
             match key {
                 Key::Inode(ino) => {
                     if self.inodes.get(&ino).is_some_and(|c| c.next == next) {
                         self.inodes.remove(&ino);
                     }
                 }
-                Key::Name(parent, name) => self.prune_name(parent, &name, next),
+                Key::Name(parent, name) => {
+                    let Some(names) = self.names.get_mut(&parent) else {
+                        continue;
+                    };
+                    if names.get(&name).is_some_and(|c| c.next == next) {
+                        names.remove(&name);
+                    }
+                    if names.is_empty() {
+                        self.names.remove(&parent);
+                    }
+                }
             }
-        }
-    }
-
-    /// Forgets the change of `name` that was recorded with request ID `next`.  A record with
-    /// another ID is of a later change, and stays.
-    fn prune_name(&mut self, parent: InodeNo, name: &[u8], next: ReqId) {
-        let Some(names) = self.names.get_mut(&parent) else {
-            return;
-        };
-        if names.get(name).is_some_and(|c| c.next == next) {
-            names.remove(name);
-        }
-        if names.is_empty() {
-            self.names.remove(&parent);
         }
     }
 

@@ -91,9 +91,7 @@ impl DirCache {
         };
         let is_other_process = writer.pid != pid;
         writer.is_shared |= is_other_process;
-        let first = writer
-            .version
-            .take_if(|version| attr.data_version >= *version);
+        let first = writer.version.take_if(|v| attr.data_version >= *v);
         first.is_some() && std::mem::replace(&mut writer.is_shared, is_other_process)
     }
 
@@ -137,18 +135,14 @@ mod tests {
         assert!(dirs.writers.len() <= DIRS_MAX);
     }
 
-    fn mkdir(parent: InodeNo, name: &[u8]) -> FsOp {
-        FsOp::Mkdir {
-            parent,
-            name: name.to_vec(),
-            mode: 0,
-            umask: 0,
-        }
-    }
-
     #[test]
     fn caches_attrs_of_the_last_change() {
-        let mkdir = mkdir(DIR, b"x");
+        let mkdir = FsOp::Mkdir {
+            parent: DIR,
+            name: b"x".to_vec(),
+            mode: 0,
+            umask: 0,
+        };
         let mut dirs = DirCache::default();
         dirs.update(&mkdir, vec![attr(DIR, 3)], 5);
         assert_eq!(dirs.get(DIR), Some((attr(DIR, 3), 5)));

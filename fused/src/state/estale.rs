@@ -203,10 +203,7 @@ mod tests {
         retries.add_pin(1, ReqId(1), b);
         assert!(!retries.begin_or_end(1, &[b, a], now), "found by the call");
         assert!(retries.begin_or_end(1, &[a], now));
-        assert!(
-            retries.begin_or_end(1, &[b], now),
-            "found by an old name again"
-        );
+        assert!(retries.begin_or_end(1, &[b], now), "by an old name again");
         assert!(retries.begin_or_end(1, &[b], now + RETRY_WINDOW));
         assert!(retries.begin_or_end(0, &[a], now) && retries.begin_or_end(0, &[a], now));
     }
@@ -225,28 +222,17 @@ mod tests {
         assert!(retries.begin_lookup(1, now) && !retries.begin_lookup(2, now));
         assert!(!retries.may_open(1, ino, now), "a name that is not there");
         retries.add_pin(1, first, ino);
-        assert_eq!(
-            retries.expire_pin(1, second, now),
-            None,
-            "an earlier call's pin"
-        );
+        assert_eq!(retries.expire_pin(1, second, now), None, "an old pin");
         assert!(retries.may_open(1, ino, now) && !retries.may_open(1, InodeNo(8), now));
         // A slow lookup extends the retry.
         let found = now + 2 * RETRY_WINDOW;
         retries.end_lookup(1, found);
         assert!(retries.may_open(1, ino, found));
         let over = found + RETRY_WINDOW;
-        assert_eq!(
-            retries.expire_pin(1, first, found),
-            Some(over),
-            "still retrying"
-        );
+        assert_eq!(retries.expire_pin(1, first, found), Some(over), "in use");
         assert!(!retries.may_open(1, ino, over) && !retries.begin_lookup(1, over));
         retries.begin(1, over);
-        assert!(
-            retries.may_open(1, InodeNo(8), over),
-            "a new call, no lookup"
-        );
+        assert!(retries.may_open(1, InodeNo(8), over), "new call, no lookup");
         assert_eq!(retries.expire_pin(1, first, over + RETRY_WINDOW), None);
         assert!(retries.0.is_empty());
         retries.begin_from_lookup(1, InodeNo(9), now);

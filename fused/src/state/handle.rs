@@ -29,6 +29,7 @@ pub struct Rollback {
 }
 
 /// An open file.
+#[derive(Default)]
 pub struct Handle {
     pub ino: InodeNo,
     pub write: bool,
@@ -59,12 +60,7 @@ impl Handle {
             sync,
             direct,
             waits_at_close: write,
-            creator: None,
-            error: None,
-            write_end: None,
-            direct_failed: false,
-            rollback: None,
-            lost_lock: false,
+            ..Handle::default()
         }
     }
 }
@@ -95,17 +91,12 @@ impl Handles {
     /// close on `fh`.  If that handle is unknown or closed, all writable handles of `ino` get it.
     pub fn fail(&mut self, ino: InodeNo, fh: Option<Fh>, error: FsError) {
         let own = fh.and_then(|fh| self.table.get_mut(&fh));
-        match own.filter(|handle| handle.ino == ino) {
-            Some(handle) => {
-                handle.error.get_or_insert(error);
-            }
-            None => self
-                .table
-                .values_mut()
-                .filter(|handle| handle.ino == ino && handle.write)
-                .for_each(|handle| {
-                    handle.error.get_or_insert(error);
-                }),
+        if let Some(handle) = own.filter(|handle| handle.ino == ino) {
+            handle.error.get_or_insert(error);
+            return;
+        }
+        for handle in self.table.values_mut().filter(|h| h.ino == ino && h.write) {
+            handle.error.get_or_insert(error);
         }
     }
 
@@ -118,10 +109,7 @@ impl Handles {
     /// The unreported error of an earlier write on `fh`, or EIO if its file lock has expired.
     pub fn error(&self, fh: Fh) -> Option<FsError> {
         let handle = self.table.get(&fh)?;
-        match handle.lost_lock {
-            true => Some(FsError::Io),
-            false => handle.error,
-        }
+        handle.lost_lock.then_some(FsError::Io).or(handle.error)
     }
 
     /// Returns and clears the unreported error of an earlier write on `fh`.  The EIO of a handle
@@ -139,25 +127,19 @@ impl Handles {
     /// at 1 MiB, at a partial page and at a page fault.  If a later part fails, the program sees
     /// only a short count.  So the error is kept and may be reported twice, or three times with
     /// O_DIRECT, where Linux retries the part through the page cache.
-    pub fn write_error(
-        &mut self,
-        fh: Fh,
-        offset: u64,
-        len: usize,
-        is_o_direct: bool,
-    ) -> Option<FsError> {
-        let is_contiguous = self.table.get(&fh)?.write_end == Some(offset);
+    pub fn write_error(&mut self, fh: Fh, at: u64, len: usize, o_direct: bool) -> Option<FsError> {
+        let is_contiguous = self.table.get(&fh)?.write_end == Some(at);
         let error = match is_contiguous {
             true => self.error(fh),
             false => self.take_error(fh),
         };
-        let end = offset.saturating_add(len as u64);
+        let end = at.saturating_add(len as u64);
         let handle = self.table.get_mut(&fh)?;
-        let again = is_o_direct && is_contiguous && !handle.direct_failed;
+        let again = o_direct && is_contiguous && !handle.direct_failed;
         handle.direct_failed = error.is_some() && again;
         handle.write_end = match error {
             None => Some(end),
-            Some(_) => again.then_some(offset),
+            Some(_) => again.then_some(at),
         };
         if error.is_none() {
             handle.rollback = None;
@@ -174,17 +156,11 @@ impl Handles {
     }
 
     /// Returns the error of a failed WRITE if this truncation to `size` may be Linux's attempt to
-    /// undo it: same thread and size, and the kernel's file size has not changed since.  A
+    /// undo it: same thread and size, and the kernel's `current` file size is unchanged.  A
     /// program's own ftruncate(2) can look the same.
-    pub fn take_rollback(
-        &mut self,
-        fh: Fh,
-        pid: u32,
-        size: u64,
-        kernel_size: u64,
-    ) -> Option<Errno> {
+    pub fn take_rollback(&mut self, fh: Fh, pid: u32, size: u64, current: u64) -> Option<Errno> {
         let rollback = self.table.get_mut(&fh)?.rollback.take()?;
-        let same = (rollback.pid, rollback.size, rollback.kernel_size) == (pid, size, kernel_size);
+        let same = (rollback.pid, rollback.size, rollback.kernel_size) == (pid, size, current);
         same.then_some(rollback.error)
     }
 
@@ -243,15 +219,9 @@ mod tests {
         // The kernel hides the error if both WRITEs belong to one write(2).
         assert_eq!(handles.write_error(writer, 0, 10, false), None);
         handles.fail(a, Some(writer), FsError::Quota);
-        assert_eq!(
-            handles.write_error(writer, 10, 5, false),
-            Some(FsError::Quota)
-        );
-        assert_eq!(
-            handles.write_error(writer, 10, 5, false),
-            Some(FsError::Quota)
-        );
-        assert_eq!(handles.write_error(writer, 10, 5, false), None);
+        for want in [Some(FsError::Quota), Some(FsError::Quota), None] {
+            assert_eq!(handles.write_error(writer, 10, 5, false), want);
+        }
         handles.fail(a, Some(writer), FsError::Io);
         assert_eq!(handles.write_error(writer, 10, 5, false), Some(FsError::Io));
         assert_eq!(handles.write_error(writer, 15, 5, false), None);

@@ -23,7 +23,7 @@ use common::fs::{atime_due, Attr, Fh, InodeNo, ReqId, Time, S_ISGID, S_ISUID};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const S_IXGRP: u32 = 0o010;
 
@@ -79,12 +79,12 @@ pub struct Inode<W> {
     /// The mode last sent to the kernel; 0 unless it is a regular file.
     mode: u32,
     /// The size, owner and group last sent to the kernel.
-    size: u64,
+    pub size: u64,
     owner: Option<u32>,
-    group: Option<u32>,
+    pub group: Option<u32>,
     /// The owner was changed remotely.  The kernel may discard newer attributes, so the owner that
     /// it checks against is unknown until it forgets the inode.
-    owner_changed: bool,
+    pub owner_changed: bool,
     /// The kernel may have cached a listing of this directory.
     pub listed: bool,
     pub kernel_cache: KernelCache,
@@ -163,27 +163,15 @@ impl<W> Inode<W> {
         }
     }
 
-    pub fn group(&self) -> Option<u32> {
-        self.group
-    }
-
     /// Whether this is a set-group-ID file without group execute permission.
     pub fn is_sgid_without_exec(&self) -> bool {
         self.mode & (S_ISGID | S_IXGRP) == S_ISGID
-    }
-
-    pub fn set_owner_changed(&mut self) {
-        self.owner_changed = true;
     }
 
     /// Records the owner and group sent to the kernel for a SETATTR that is not applied yet.
     pub fn record_accepted(&mut self, attr: &Attr) {
         self.owner = Some(attr.uid);
         self.group = Some(attr.gid);
-    }
-
-    pub fn size(&self) -> u64 {
-        self.size
     }
 
     /// Records that the kernel has been told of a successful write up to offset `end`.
@@ -202,6 +190,21 @@ impl<W> Inode<W> {
         self.update_atime_due(attr);
         self.index = self.index.max(index);
         self.mode & !attr.mode & (S_ISUID | S_ISGID) != 0
+    }
+
+    /// Records the response to a WRITE or FALLOCATE up to offset `end`, like `record_unsent`.
+    pub fn record_write(&mut self, attr: &Attr, index: u64, end: u64) -> bool {
+        self.version = Some(attr.data_version);
+        self.grow(end);
+        self.kernel_cache.local_change(Instant::now());
+        self.record_unsent(attr, index)
+    }
+
+    /// Records the pending mutation `id` of the bytes in `range`, and drops fused's cached copies.
+    pub fn begin_mutation(&mut self, id: ReqId, range: Range<u64>, changes_data: bool) {
+        self.clear_cache(changes_data);
+        self.kernel_cache.local_change(Instant::now());
+        self.active().pending.begin(id, range);
     }
 
     /// Computes from `attr` when a read must next update the access time, as with relatime.
@@ -243,24 +246,14 @@ impl<W> Inode<W> {
         self.atime_due = i64::MIN;
     }
 
-    /// Stores attributes sent to OpenBSD, which caches none itself.  If `valid`, they answer
-    /// GETATTR until invalidated.  Others are only a fallback, and do not replace valid ones.
-    pub fn cache_attr(&mut self, attr: &Attr, valid: bool) {
-        if valid || !self.attr_valid {
-            self.last_attr = Some(Box::new(attr.clone()));
-            self.attr_valid = valid;
-        }
-    }
-
     /// The cached attributes, if they are valid and no mutation is pending.
     pub fn cached_attr(&self) -> Option<&Attr> {
-        let changing = self
-            .active
-            .as_ref()
-            .is_some_and(|active| active.pending.has_any());
-        self.last_attr
-            .as_deref()
-            .filter(|_| self.attr_valid && !changing)
+        let is_valid = self.attr_valid && !self.has_pending();
+        self.last_attr().filter(|_| is_valid)
+    }
+
+    pub fn has_pending(&self) -> bool {
+        self.active.as_ref().is_some_and(|a| a.pending.has_any())
     }
 
     pub fn last_attr(&self) -> Option<&Attr> {
@@ -306,6 +299,12 @@ pub struct Inodes<W> {
     readahead_order: VecDeque<InodeNo>,
 }
 
+impl<W> Default for Inodes<W> {
+    fn default() -> Self {
+        Inodes::new(0)
+    }
+}
+
 impl<W> Inodes<W> {
     pub fn new(backing_max: usize) -> Self {
         let root = Box::new(Inode {
@@ -336,9 +335,16 @@ impl<W> Inodes<W> {
         self.table.get_mut(&ino)?.if_active()
     }
 
+    pub fn activate(&mut self, ino: InodeNo) -> &mut Active<W> {
+        self.get_or_new(ino).active()
+    }
+
+    pub fn kernel_cache(&mut self, ino: InodeNo) -> Option<&mut KernelCache> {
+        self.get(ino).map(|inode| &mut inode.kernel_cache)
+    }
+
     pub fn has_pending(&mut self, ino: InodeNo) -> bool {
-        self.if_active(ino)
-            .is_some_and(|active| active.pending.has_any())
+        self.get(ino).is_some_and(|inode| inode.has_pending())
     }
 
     /// Queues the callback `wake` until the inode's unapplied mutations that overlap `range` (None:
@@ -364,7 +370,7 @@ impl<W> Inodes<W> {
     /// Raises the FUSE lookup count of `ino`, found in `parent`; call it before the reply is sent.
     /// An inode that is new to the kernel gets a fresh cache state and, if there are more than
     /// `KNOWN_MAX`, adds to the number of inodes to examine for eviction.
-    pub fn looked_up(&mut self, ino: InodeNo, parent: InodeNo) -> &mut Inode<W> {
+    pub fn looked_up(&mut self, ino: InodeNo, parent: InodeNo) {
         if !self.is_known(ino) {
             self.instantiations += 1;
             let count = self.instantiations;
@@ -376,7 +382,6 @@ impl<W> Inodes<W> {
         let inode = self.get_or_new(ino);
         inode.nlookup += 1;
         inode.parent = parent;
-        inode
     }
 
     /// Subtracts `nlookup` lookups.  Returns true if the kernel has now forgotten a removed
@@ -464,12 +469,13 @@ impl<W> Inodes<W> {
         (known, listed)
     }
 
-    /// Stores attributes in fused's own cache (OpenBSD), if the kernel knows the inode.  Unless
-    /// `valid`, they serve only as a fallback when raftd does not respond.
+    /// Stores attributes in fused's own cache (OpenBSD), if the kernel knows the inode.  `valid` ones
+    /// answer GETATTR until invalidated.  Others are only a fallback, and replace no valid ones.
     pub fn cache_attr(&mut self, attr: &Attr, valid: bool) {
-        let known = self.is_known(attr.ino);
-        if known {
-            self.get_or_new(attr.ino).cache_attr(attr, valid);
+        let inode = self.is_known(attr.ino).then(|| self.get_or_new(attr.ino));
+        if let Some(inode) = inode.filter(|inode| valid || !inode.attr_valid) {
+            inode.last_attr = Some(Box::new(attr.clone()));
+            inode.attr_valid = valid;
         }
     }
 
@@ -482,9 +488,9 @@ impl<W> Inodes<W> {
 
     /// Invalidates all of fused's cached attributes and, if `bytes` is set, all readahead data.
     pub fn clear_all_caches(&mut self, bytes: bool) {
-        self.table
-            .values_mut()
-            .for_each(|inode| inode.clear_cache(bytes));
+        for inode in self.table.values_mut() {
+            inode.clear_cache(bytes);
+        }
     }
 
     /// Decides how readahead serves a READ.  Only open files without pending mutations use it.
@@ -586,26 +592,22 @@ impl<W> Inodes<W> {
 
     /// Marks the cached checksums of `ino` as stale, if its data has changed from offset `from` on.
     pub fn invalidate_checksums(&mut self, ino: InodeNo, from: Option<u64>) {
-        let backing = self
-            .if_active(ino)
-            .and_then(|active| active.backing.as_ref());
+        let backing = self.if_active(ino).and_then(|a| a.backing.as_ref());
         if let Some((backing, from)) = backing.zip(from) {
             backing.invalidate(from);
         }
     }
 
     pub fn invalidate_all_checksums(&mut self) {
-        let backed: Vec<InodeNo> = self.clock.values().copied().collect();
-        backed
-            .into_iter()
-            .for_each(|ino| self.invalidate_checksums(ino, Some(0)));
+        for ino in Vec::from_iter(self.clock.values().copied()) {
+            self.invalidate_checksums(ino, Some(0));
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use common::fs::ReqId;
 
     #[test]
     fn inodes_stay_while_known_or_active() {
@@ -616,19 +618,15 @@ mod tests {
         inodes.looked_up(ino, InodeNo::ROOT);
         inodes.forget(ino, 1);
         assert!(inodes.is_known(ino));
-        inodes.get_or_new(ino).active().opens = 1;
+        inodes.activate(ino).opens = 1;
         inodes.forget(ino, 5);
         assert!(!inodes.is_known(ino));
         assert!(inodes.if_active(ino).is_some());
-        inodes
-            .get_or_new(ino)
-            .active()
-            .pending
-            .begin(ReqId(1), 0..1);
-        inodes.get_or_new(ino).active().opens = 0;
+        inodes.activate(ino).pending.begin(ReqId(1), 0..1);
+        inodes.activate(ino).opens = 0;
         inodes.drop_if_unused(ino);
         assert!(inodes.if_active(ino).is_some(), "a write is pending");
-        inodes.get_or_new(ino).active().pending.end(ReqId(1));
+        inodes.activate(ino).pending.end(ReqId(1));
         inodes.drop_if_unused(ino);
         assert!(inodes.get(ino).is_none());
     }
@@ -639,18 +637,10 @@ mod tests {
         for ino in 2..=6 {
             inodes.looked_up(InodeNo(ino), InodeNo::ROOT);
         }
-        inodes.get_or_new(InodeNo(3)).active().opens = 1;
-        let mut next = || {
-            inodes
-                .prune_candidates(3)
-                .iter()
-                .map(|ino| ino.0)
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(
-            [next(), next(), next()],
-            [vec![2, 4], vec![5, 6], vec![2, 4]]
-        );
+        inodes.activate(InodeNo(3)).opens = 1;
+        for want in [[2, 4], [5, 6], [2, 4]] {
+            assert_eq!(inodes.prune_candidates(3), want.map(InodeNo));
+        }
     }
 
     #[test]
@@ -667,16 +657,9 @@ mod tests {
         inodes.cache_attr(&attr(ino), true);
         inodes.cache_attr(&attr(InodeNo::ROOT), true);
         assert!(inodes.get(ino).unwrap().cached_attr().is_some());
-        inodes
-            .get_or_new(ino)
-            .active()
-            .pending
-            .begin(ReqId(1), 0..1);
-        assert!(
-            inodes.get(ino).unwrap().cached_attr().is_none(),
-            "a write is pending"
-        );
-        inodes.get_or_new(ino).active().pending.end(ReqId(1));
+        inodes.activate(ino).pending.begin(ReqId(1), 0..1);
+        assert!(inodes.get(ino).unwrap().cached_attr().is_none(), "pending");
+        inodes.activate(ino).pending.end(ReqId(1));
         assert!(inodes.get(ino).unwrap().cached_attr().is_some());
         inodes.clear_cache(ino, false);
         assert!(inodes.get(ino).unwrap().cached_attr().is_none());
@@ -696,22 +679,20 @@ mod tests {
             uid,
             ..Attr::default()
         };
-        inodes
-            .looked_up(ino, InodeNo::ROOT)
-            .record_sent(&attr(1000), 1);
+        inodes.looked_up(ino, InodeNo::ROOT);
+        inodes.get_or_new(ino).record_sent(&attr(1000), 1);
         assert_eq!(inodes.get_or_new(ino).owner(), Some(1000));
         for uid in [0, 1000, 0] {
             inodes.get_or_new(ino).record_sent(&attr(uid), 2);
-            inodes.get_or_new(ino).set_owner_changed();
+            inodes.get_or_new(ino).owner_changed = true;
             assert_eq!(inodes.get_or_new(ino).owner(), Some(INVALID_UID));
             inodes.get_or_new(ino).record_sent(&attr(uid), 3);
             assert_eq!(inodes.get_or_new(ino).owner(), Some(INVALID_UID));
         }
-        inodes.get_or_new(ino).active().opens = 1;
+        inodes.activate(ino).opens = 1;
         inodes.forget(ino, 1);
-        inodes
-            .looked_up(ino, InodeNo::ROOT)
-            .record_sent(&attr(7), 4);
+        inodes.looked_up(ino, InodeNo::ROOT);
+        inodes.get_or_new(ino).record_sent(&attr(7), 4);
         assert_eq!(inodes.get_or_new(ino).owner(), Some(7));
     }
 
@@ -747,13 +728,10 @@ mod tests {
     fn readahead_buffers_are_limited() {
         let mut inodes: Inodes<()> = Inodes::new(8);
         let all: Vec<_> = (2..READAHEAD_INODES_MAX as u64 + 3).map(InodeNo).collect();
-        assert_eq!(
-            inodes.plan_read(all[0], 0, 100),
-            ReadPlan::Bypass,
-            "not open"
-        );
+        let unopened = inodes.plan_read(all[0], 0, 100);
+        assert_eq!(unopened, ReadPlan::Bypass);
         for ino in &all {
-            inodes.get_or_new(*ino).active().opens = 1;
+            inodes.activate(*ino).opens = 1;
             let ReadPlan::Fill(fill_id) = inodes.plan_read(*ino, 0, 100) else {
                 panic!("inode {ino}");
             };
@@ -762,11 +740,7 @@ mod tests {
         let mut has = |ino| matches!(inodes.plan_read(ino, 0, 100), ReadPlan::Hit(..));
         assert!(!has(all[0]));
         assert!(all[1..].iter().all(|ino| has(*ino)));
-        inodes
-            .get_or_new(all[1])
-            .active()
-            .pending
-            .begin(ReqId(1), 0..1);
+        inodes.activate(all[1]).pending.begin(ReqId(1), 0..1);
         assert_eq!(inodes.plan_read(all[1], 0, 100), ReadPlan::Bypass);
     }
 

@@ -32,6 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(1);
 const PRUNE_BATCH_MAX: usize = 1024;
 
 /// A FIFO queue that merges entries with the same key.
+#[derive(Default)]
 struct Coalescing<K, V> {
     map: HashMap<K, V>,
     order: VecDeque<K>,
@@ -40,14 +41,6 @@ struct Coalescing<K, V> {
 }
 
 impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
-    fn new() -> Self {
-        Coalescing {
-            map: HashMap::new(),
-            order: VecDeque::new(),
-            taken: 0,
-        }
-    }
-
     fn push(&mut self, key: K, value: V, merge: impl FnOnce(&mut V, V)) {
         match self.map.get_mut(&key) {
             Some(old) => merge(old, value),
@@ -89,6 +82,7 @@ pub struct InodeInval {
     pub eof: Option<(u64, u8)>,
 }
 
+#[derive(Default)]
 struct InodeQueue {
     queue: Coalescing<InodeNo, InodeInval>,
     /// The inode that the notifier is sending now.
@@ -116,10 +110,7 @@ impl InodeQueue {
     /// stale data and the newer end of file win.
     fn push(&mut self, ino: InodeNo, inval: InodeInval) {
         self.queue.push(ino, inval, |old, new| {
-            old.data = match (old.data, new.data) {
-                (Some(a), Some(b)) => Some(a.min(b)),
-                (a, b) => a.or(b),
-            };
+            old.data = old.data.into_iter().chain(new.data).min();
             old.eof = new.eof.or(old.eof);
         });
     }
@@ -129,6 +120,7 @@ impl InodeQueue {
     }
 }
 
+#[derive(Default)]
 struct EntryQueue {
     /// Names to invalidate, each with the inodes that it used to refer to.
     queue: Coalescing<(InodeNo, Vec<u8>), Vec<InodeNo>>,
@@ -158,6 +150,7 @@ pub enum EntryWork {
 /// A name that is never cached.  Invalidating it only waits for the lock of the parent inode.
 pub const NO_NAME: &[u8] = b".";
 
+#[derive(Default)]
 pub struct Invalidations {
     inodes: Mutex<InodeQueue>,
     inode_ready: Condvar,
@@ -166,27 +159,6 @@ pub struct Invalidations {
 }
 
 impl Invalidations {
-    pub fn new() -> Self {
-        Invalidations {
-            inodes: Mutex::new(InodeQueue {
-                queue: Coalescing::new(),
-                active: None,
-                retries: 0,
-                deferred: HashMap::new(),
-                fences: Fences::new(),
-            }),
-            inode_ready: Condvar::new(),
-            entries: Mutex::new(EntryQueue {
-                queue: Coalescing::new(),
-                epoch: None,
-                prune: 0,
-                active: false,
-                fences: Fences::new(),
-            }),
-            entry_ready: Condvar::new(),
-        }
-    }
-
     /// Queues an invalidation of the attributes of `ino`, and of its pages from offset `data`.
     pub fn push_inode(&self, ino: InodeNo, data: Option<u64>) {
         self.push_inval(ino, InodeInval { data, eof: None });
@@ -353,7 +325,7 @@ mod tests {
 
     #[test]
     fn merged_entries_keep_their_position() {
-        let mut queue = Coalescing::new();
+        let mut queue = Coalescing::default();
         let sum = |old: &mut i32, new| *old += new;
         queue.push("a", 1, sum);
         queue.push("b", 2, sum);
@@ -369,7 +341,7 @@ mod tests {
 
     #[test]
     fn invalidation_is_retried_until_instantiated() {
-        let queue = Invalidations::new();
+        let queue = Invalidations::default();
         let inval = |data| InodeInval { data, eof: None };
         queue.push_inode(A, None);
         queue.push_inode(A, Some(500));
@@ -390,7 +362,7 @@ mod tests {
 
     #[test]
     fn epoch_precedes_single_names() {
-        let queue = Invalidations::new();
+        let queue = Invalidations::default();
         queue.push_entry(A, b"x", Some(B));
         queue.push_entry(A, b"x", None);
         queue.push_entry(A, b"x", Some(A));

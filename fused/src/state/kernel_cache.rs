@@ -246,9 +246,8 @@ impl KernelCache {
 
     /// Whether a page invalidation is being delayed, so that the kernel still has stale pages.
     pub fn has_stale_pages(&self) -> bool {
-        self.size_checks
-            .as_ref()
-            .is_some_and(|checks| checks.stale.is_some())
+        let checks = self.size_checks.as_ref();
+        checks.is_some_and(|checks| checks.stale.is_some())
     }
 
     /// Takes the start offset of a page invalidation that was delayed while threads fetched the
@@ -388,10 +387,7 @@ mod tests {
         assert!(!cache.remote_change(None));
         cache.add_pages(5000);
         assert!(!cache.remote_change(None) && !cache.remote_change(Some(8192)));
-        assert!(
-            cache.remote_change(Some(8191)),
-            "a page of which the end changes"
-        );
+        assert!(cache.remote_change(Some(8191)), "the end of a cached page");
         cache.begin_notify(Some(5000));
         assert!(cache.has_pages(4095) && !cache.has_pages(4096));
 
@@ -439,11 +435,7 @@ mod tests {
             threads.note_attr_reply(1, A, &cache, true, at);
             threads.note_attr_reply(1, A, &cache, true, at);
             ask(&mut threads, &mut cache, 1);
-            assert_eq!(
-                cache.is_uncacheable(),
-                uncacheable,
-                "a write may not be counted yet"
-            );
+            assert_eq!(cache.is_uncacheable(), uncacheable, "a recent write");
         }
         cache.remote_change(None);
         threads.note_attr_reply(1, A, &cache, false, now + 2 * SETTLE_TIME);

@@ -33,11 +33,12 @@ pub mod stale_dentries;
 use std::time::Duration;
 
 /// Where names, attributes and data are cached.  INIT decides this.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CacheMode {
     /// In the kernel, until fused invalidates them (Linux).
     Kernel,
     /// In fused, because the kernel asks every time (OpenBSD).
+    #[default]
     Fused,
 }
 

@@ -130,11 +130,7 @@ mod tests {
         let mut readahead = Readahead::default();
         let bytes: Vec<u8> = (0..READAHEAD_SIZE).map(|i| (i >> 8) as u8).collect();
         let fill_id = fill(readahead.plan(0, 2048));
-        assert_eq!(
-            readahead.plan(2048, 2048),
-            ReadPlan::Bypass,
-            "one fill at a time"
-        );
+        assert_eq!(readahead.plan(2048, 2048), ReadPlan::Bypass, "filling");
         assert!(readahead.filled(fill_id, 0, &bytes));
         for at in (0..u64::from(READAHEAD_SIZE)).step_by(2048) {
             let from = at as usize;

@@ -147,11 +147,8 @@ mod tests {
         assert!(l.may_cache(DIR, Cookie(9)));
         l.note_forget(DIR);
         let d = l.open(DIR);
-        assert_eq!(
-            l.end(DIR, d, Cookie(4), Cookie(12)),
-            Cookie(12),
-            "no longer cached"
-        );
+        // The listing is no longer cached.
+        assert_eq!(l.end(DIR, d, Cookie(4), Cookie(12)), Cookie(12));
         l.close(DIR, d);
         l.close(DIR, a);
         assert!(l.table.is_empty());

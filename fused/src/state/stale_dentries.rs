@@ -108,11 +108,8 @@ impl StaleDentries {
 
     /// Removes the entry of an inode that the kernel has forgotten, unless replies wait for it.
     pub fn note_forget(&mut self, ino: InodeNo) {
-        if self
-            .0
-            .get(&Some(ino))
-            .is_some_and(|l| l.deferred.is_empty())
-        {
+        let lost = self.0.get(&Some(ino));
+        if lost.is_some_and(|l| l.deferred.is_empty()) {
             self.0.remove(&Some(ino));
         }
     }
@@ -182,10 +179,7 @@ mod tests {
         assert!(!lost.is_stale(B, ReqId(5), 10));
         assert!(lost.defer_reply(A, ReqId(5)));
         assert_eq!(lost.notified(Some(A), ReqId(7)), [ReqId(5)]);
-        assert!(
-            lost.is_stale(A, ReqId(6), 10),
-            "sent before the invalidation"
-        );
+        assert!(lost.is_stale(A, ReqId(6), 10), "sent before that");
         assert!(lost.is_stale(A, ReqId(7), 10), "resolved before it");
         assert!(!lost.defer_reply(A, ReqId(6)));
         assert_eq!(lost.names_of(A, Instant::now()).len(), 1);
