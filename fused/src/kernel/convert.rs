@@ -133,7 +133,7 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
     }
 }
 
-/// Returns a callback that writes `reply`, through a `Serial`, by calling `fail` or `succeed`.
+/// Returns a callback that writes `reply`, through a `Serial`, with `fail` or `succeed`.
 pub(super) fn callback<R: Send + 'static, T: 'static>(
     reply: R,
     fail: impl FnOnce(R, Errno) + Send + 'static,

@@ -55,9 +55,8 @@ pub fn reader_count(device: &OwnedFd) -> usize {
     }
 }
 
-/// Answers the kernel's INIT.  Returns a function that serves requests until the unmount.  Linux
-/// (`CacheMode::Kernel`) gets threads that send invalidations; on OpenBSD the device stays open
-/// until the unmount has finished.
+/// Answers the kernel's INIT, and starts the notifier threads on Linux.  Returns a function that
+/// serves requests until the unmount.
 pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::Result<()>> {
     let raw = Arc::new(File::from(device.try_clone()?));
     let fs = Device {

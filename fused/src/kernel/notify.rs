@@ -63,9 +63,7 @@ fn notify_inode(ops: &Ops, raw: &File) {
     ops.resume_replies(deferred);
 }
 
-/// Waits for the next dentry task and sends it to the kernel: invalidate all names (`Epoch`), evict
-/// unused inodes (`Prune`), or invalidate one name and its directory's cached listing.  Then
-/// resumes the replies that waited for it.
+/// Sends the next `EntryWork` to the kernel, and resumes the replies that waited for it.
 fn notify_entry(ops: &Ops, raw: &File) {
     match ops.invalidations.next_entry() {
         EntryWork::Epoch(times) => {

@@ -347,7 +347,6 @@ impl Filesystem for Device {
         Serial::new(reply).send(ReplyEmpty::ok);
     }
 
-    /// `partial_end` ends the stream without letting Linux cache the listing as complete.
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, at: u64, reply: ReplyDirectory) {
         let (unique, raw) = (req.request_id().0, self.raw.clone());
         let send = move |mut reply: ReplyDirectory, listing: ReaddirOut| {
@@ -367,8 +366,7 @@ impl Filesystem for Device {
         self.ops.readdir(cred(req), at, size, false, reply);
     }
 
-    /// `partial_end` ends the stream without letting Linux cache the listing as complete.  `Ops`
-    /// has counted a lookup for each entry with attributes; that is undone for unsent ones.
+    /// `Ops` has counted a lookup for each entry with attributes; that is undone for unsent ones.
     fn readdirplus(
         &self,
         req: &Request,

@@ -12,12 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Serializes replies for OpenBSD.  Its kernel finds a request in a list, remembers
-//! the preceding entry, and may sleep before it unlinks the request; a concurrent
-//! reply can free that entry meanwhile.
+//! Serializes replies for OpenBSD.  Its kernel finds a request in a list, remembers the preceding
+//! entry, and may sleep before it unlinks the request; a concurrent reply can free that entry.
 //!
-//! The FUSE library has no such lock.  The only reply that it sends by itself to that
-//! kernel after INIT is the one to DESTROY, and `close` makes that the last one.
+//! fuser has no such lock.  The only reply that it sends by itself to that kernel after INIT is the
+//! one to DESTROY, and `close` makes that the last one.
 
 use crate::util::lock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,13 +26,12 @@ static ENABLED: AtomicBool = AtomicBool::new(false);
 /// Held while a reply is written.  True after `close`.
 static CLOSED: Mutex<bool> = Mutex::new(false);
 
-/// Makes replies be written one at a time, as OpenBSD needs.  Call it before the first request.
+/// Serializes all later replies.  Call it before the first request.
 pub fn enable() {
     ENABLED.store(true, Ordering::Relaxed);
 }
 
-/// Waits for the reply in progress and discards later ones.  The kernel fails their
-/// requests when it ends the session.
+/// Waits for the reply in progress and discards later ones, whose requests the kernel will fail.
 pub fn close() {
     *lock(&CLOSED) = true;
 }

@@ -254,9 +254,8 @@ impl Ops {
     }
 
     /// Answers, without truncating, a SETATTR that may be Linux's rollback of a WRITE that failed
-    /// with `e`.  The kernel ignores the reply, but a program's own ftruncate(2) looks the
-    /// same.  So it succeeds only if the file already has `size` and the write can no longer be
-    /// applied.
+    /// with `e`.  The kernel ignores the reply, but a program's own ftruncate(2) looks the same.
+    /// So it succeeds only if the file already has `size` and the write can no longer be applied.
     fn skip_rollback(&self, cred: Cred, ino: InodeNo, size: u64, e: Errno, reply: Reply<AttrOut>) {
         let refused = [Errno::EDQUOT, Errno::ENOSPC, Errno::EFBIG, Errno::EROFS];
         let is_final = refused.contains(&e);

@@ -57,7 +57,7 @@ impl State {
 
     /// Prepares `attr`, valid as of log `index`, for the kernel, and records that it was sent.  The
     /// TTL is zero if a newer change is known, if a remote change has suspended caching, on a
-    /// `strict` mount, and on OpenBSD (`CacheMode::Fused`), where fused caches it instead.
+    /// `strict` mount, and on OpenBSD, where fused caches the attributes instead.
     pub(super) fn attr_out(&mut self, mut attr: Attr, index: u64) -> AttrOut {
         let newest = self.inodes.get(attr.ino).is_none_or(|inode| {
             attr.size = inode.kernel_cache.newest_size(index, attr.size);
@@ -134,8 +134,7 @@ impl State {
     }
 
     /// Updates fused's caches after this mount's `op` was applied at log `index`.  `dirs` has the
-    /// new attributes of the directories that it changed.  On OpenBSD (`CacheMode::Fused`),
-    /// `attr_out` stores them in fused's attribute cache.
+    /// new attributes of the directories that it changed; on OpenBSD, `attr_out` caches them.
     pub(super) fn local_mutation(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
         if self.cache_mode == CacheMode::Fused {
             self.drop_cached(op, index);

@@ -83,8 +83,8 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
 }
 
 impl State {
-    /// Called when raftd responds to `op` after its timeout.  If its inode has no other timed-out
-    /// mutation outstanding, returns the callbacks, such as unlocks, that waited for that.
+    /// Takes the callbacks, such as unlocks, that waited for the late response to `op`, unless its
+    /// inode has other timed-out mutations outstanding.
     fn take_late_waiters(&mut self, op: Option<&FsOp>) -> Vec<Wake> {
         let ino = op.and_then(changed_inode);
         match ino.filter(|ino| !self.inflight.has_late(*ino)) {
@@ -131,8 +131,7 @@ impl Ops {
         }
     }
 
-    /// Handles raftd's final response to request `id`, valid as of log `index`.  `dirs` has the new
-    /// attributes of changed directories.  If the request has timed out, the kernel already has its
+    /// Handles raftd's final response to request `id`.  After a timeout the kernel already has its
     /// error, so this only updates the caches and releases what the operation acquired.
     pub fn on_response(
         &self,
@@ -209,9 +208,8 @@ impl Ops {
         }
     }
 
-    /// Handles the removal of a directory that programs may still be in.  raftd holds a reference
-    /// to it, which is kept until Linux forgets the inode.  On OpenBSD, or if the kernel does not
-    /// know the directory, it is released at once.
+    /// Handles the removal of a directory that programs may still be in.  raftd's reference to it
+    /// is kept until Linux forgets the inode.  On OpenBSD it is released at once.
     pub fn on_orphan(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         let keeps = state.cache_mode == CacheMode::Kernel && state.inodes.keep_orphan(ino);

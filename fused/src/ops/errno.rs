@@ -80,7 +80,7 @@ impl Ops {
 
     /// The errno for a failed create, remove or rename in `dirs`.  If a directory is gone
     /// (`Stale`), Linux first gets ESTALE, since a new path walk may find its replacement.  A retry
-    /// that fails too gets ENOENT, as does OpenBSD (`CacheMode::Fused`) at once.
+    /// that fails too gets ENOENT, as does OpenBSD at once.
     pub(super) fn errno_for_dirs(&self, pid: u32, dirs: &[InodeNo], e: FsError) -> Errno {
         let mut state = lock(&self.state);
         match e {

@@ -172,8 +172,7 @@ impl Ops {
         }
     }
 
-    /// Calls `then` once the queued invalidations of `ino` have reached the kernel, or with EIO at
-    /// `deadline`.
+    /// Calls `then` once the queued invalidations of `ino` have reached the kernel.
     pub(super) fn after_inode_notified(&self, ino: InodeNo, slot: Slot, then: impl OnResume) {
         if !self.invalidations.is_queued(ino) {
             return then(self, Ok(()));
@@ -184,8 +183,7 @@ impl Ops {
         }
     }
 
-    /// Calls `then` once all dentry and inode invalidations queued so far have reached the kernel,
-    /// or with EIO at `deadline`.
+    /// Calls `then` once all dentry and inode invalidations queued so far have reached the kernel.
     pub(super) fn after_queues_notified(&self, slot: Slot, then: impl OnResume) {
         let id = self.defer_reply(&mut lock(&self.state), slot, then);
         if !self.invalidations.defer_for_all(id) {
@@ -216,8 +214,7 @@ impl Ops {
         lock(&self.state).inodes.is_known(ino)
     }
 
-    /// Returns whether the kernel may have cached a listing of `dir`, and records that it is gone:
-    /// the caller must then invalidate it.
+    /// Whether the kernel may have cached a listing of `dir`, which the caller must now invalidate.
     pub fn take_listed(&self, dir: InodeNo) -> bool {
         let mut state = lock(&self.state);
         let listed = state.inodes.get(dir).map(|inode| &mut inode.listed);

@@ -82,8 +82,7 @@ impl LockOwners {
         self.handles.entry(fh).or_default().insert(owner);
     }
 
-    /// Records the result of a lock request: `held` if it was granted.  An owner with no lock and
-    /// no request is removed.
+    /// Records whether a request was granted.  An owner with no lock and no request is removed.
     fn end_request(&mut self, ino: InodeNo, owner: u64, fh: Fh, held: bool) {
         if held {
             // Register again, since a close of another handle may have removed the owner meanwhile.
@@ -133,8 +132,7 @@ impl LockOwners {
         }
     }
 
-    /// Records that `fh` is closed.  Returns the lock owners that have no other handle left, whose
-    /// locks the caller must release.
+    /// Records that `fh` is closed.  Returns the owners with no handle left, to be unlocked.
     pub(super) fn closed(&mut self, ino: InodeNo, fh: Fh) -> Vec<u64> {
         let owners = self.handles.remove(&fh).unwrap_or_default();
         let mut released = Vec::new();

@@ -41,8 +41,7 @@ pub fn is_dot(name: &[u8]) -> bool {
 /// A starting directory and the components below it.
 type WalkPath = (InodeNo, Vec<Vec<u8>>);
 
-/// Builds the paths by which the kernel may have come: each former name in `lost`, given with its
-/// directory, followed by the components `below`.
+/// The paths by which the kernel may have come: each former name in `lost`, followed by `below`.
 fn candidate_paths(lost: Vec<(InodeNo, Vec<u8>)>, below: &[Vec<u8>]) -> Vec<WalkPath> {
     let path = |(dir, name)| (dir, [&[name], below].concat());
     lost.into_iter().map(path).collect()
@@ -64,8 +63,7 @@ struct StaleLookup {
 
 impl Ops {
     /// Handles LOOKUP.  On OpenBSD, fused itself answers from its name cache, and resolves the
-    /// inode numbers that dfsd's lookup process uses as names.  Everything else goes to raftd, with
-    /// `pin` set if the kernel is retrying after ESTALE.
+    /// inode numbers that dfsd's lookup process uses as names.  Everything else goes to raftd.
     pub fn lookup(&self, caller: Caller, at: Dentry, reply: Reply<EntryOut>) {
         let Dentry { parent, name } = at;
         let mut state = lock(&self.state);
@@ -218,8 +216,7 @@ impl Ops {
         });
     }
 
-    /// Fails a LOOKUP whose directory may have been reached through a stale dentry.  If `e` is
-    /// ESTALE, records that the kernel will retry the call.
+    /// Fails the LOOKUP.  If `e` is ESTALE, records that the kernel will retry the call.
     fn fail_stale_lookup(&self, lost: StaleLookup, e: FsError) {
         if e == FsError::Stale {
             let mut state = lock(&self.state);

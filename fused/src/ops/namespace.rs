@@ -35,7 +35,7 @@ const RENAME_EXCHANGE: u32 = 2;
 type Mode = (u32, u32);
 
 impl Ops {
-    /// Sends `op`, a MKNOD, MKDIR, SYMLINK or LINK that creates `name`, and replies with the entry.
+    /// Sends `op`, a MKNOD, MKDIR, SYMLINK or LINK that creates `at`, and replies with the entry.
     fn make_entry(&self, caller: Caller, at: Dentry, op: FsOp, reply: Reply<EntryOut>) {
         if let Err(e) = check_name(at.name) {
             return reply(Err(errno(e)));

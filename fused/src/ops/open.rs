@@ -126,9 +126,8 @@ impl Ops {
     }
 
     /// Handles raftd's response to OPEN.  Fails with ESTALE if the kernel may have followed a stale
-    /// dentry, unless `held` says that a retry has confirmed the inode.  Otherwise creates the
-    /// handle, keeps the descriptor of raftd's data file for direct reads, and replies once the
-    /// kernel's cached attributes, pages and size can be trusted.
+    /// dentry, unless a retry has confirmed the inode (`held`).  Otherwise creates the handle, and
+    /// replies once the kernel's cached attributes, pages and size can be trusted.
     fn finish_open(
         &self,
         (pid, held): (u32, bool),
@@ -196,9 +195,8 @@ impl Ops {
         }
     }
 
-    /// Fails an OPEN that may have followed a stale dentry of `lost`, which is `ino` or an
-    /// ancestor.  ESTALE makes the kernel walk the path again, so the reply waits until that dentry
-    /// is dropped.
+    /// Fails an OPEN that may have followed a stale dentry of `lost`, the file or an ancestor.
+    /// ESTALE makes the kernel walk the path again, so the reply waits until the dentry is gone.
     fn fail_stale_open(&self, mut state: Locked, lost: InodeNo, slot: Slot, reply: Reply<OpenOut>) {
         if state.stale_dentries.defer_reply(lost, slot.id) {
             self.defer_reply(&mut state, slot, |_, _| reply(Err(Errno::ESTALE)));

@@ -78,7 +78,7 @@ impl ReadQueue {
     }
 }
 
-/// Starts the threads that read raftd's data files.  Each reuses one buffer.
+/// Starts the threads that read backing files.  Each reuses one buffer.
 pub fn start(ops: &Arc<Ops>) {
     for _ in 0..THREADS {
         let ops = ops.clone();
@@ -124,8 +124,7 @@ impl State {
         reads && self.tracks_atime(mount) && self.inodes.get(ino).is_some_and(|i| i.is_atime_due())
     }
 
-    /// Decides how readahead serves a READ.  fused reads ahead only on OpenBSD
-    /// (`CacheMode::Fused`), and never on a `strict` mount.
+    /// Decides how readahead serves a READ.  Only OpenBSD has it, and not on a `strict` mount.
     fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> ReadPlan {
         match self.cache_mode {
             CacheMode::Kernel => ReadPlan::Bypass,
@@ -136,8 +135,7 @@ impl State {
 }
 
 impl Ops {
-    /// Handles READ, once raftd has applied the earlier writes that overlap it; `expedite` asks it
-    /// to hurry.  `buffered` is false for direct I/O.
+    /// Handles READ, after the earlier writes that overlap it.  `buffered` is false for direct I/O.
     pub fn read(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
         let FilePos { ino, fh, offset } = at;
         let size = size.min(IO_MAX as u32);
@@ -161,8 +159,7 @@ impl Ops {
         self.run_or_expedite(ino, resume);
     }
 
-    /// Serves a READ from the readahead buffer if possible, else from raftd's data file (backing
-    /// file) in the thread pool, and else by a request to raftd.
+    /// Serves a READ from the first source that has it: readahead buffer, backing file, raftd.
     fn read_now(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
         let FilePos { ino, offset, .. } = at;
         let mut state = lock(&self.state);
@@ -231,9 +228,8 @@ impl Ops {
         }
     }
 
-    /// Serves a READ from raftd's data file (backing file), in a pool thread.  Reads whole blocks
-    /// into `buf` and verifies their checksums, which it fetches first if necessary.  Data that
-    /// cannot be read or verified is requested from raftd instead.
+    /// Serves a READ from the backing file, in a pool thread: reads whole blocks into `buf` and
+    /// verifies their checksums.  Data that cannot be read or verified is requested from raftd.
     pub fn read_backing(&self, mut read: BackingRead, buf: &mut [u8]) {
         let lead = read.offset % BLOCK;
         let begin = read.offset - lead;

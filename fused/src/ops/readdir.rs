@@ -62,8 +62,7 @@ impl Ops {
     }
 
     /// Lists up to `size` bytes of entries that follow `at`, with attributes if `plus` is set.
-    /// Names created after the stream began are left out.  `partial_end` ends the stream without
-    /// letting Linux cache the listing as complete, which would mislead other streams.
+    /// Names created after the stream began are left out (state/readdir.rs).
     pub fn readdir(
         &self,
         cred: Cred,

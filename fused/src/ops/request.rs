@@ -140,9 +140,8 @@ impl Ops {
         self.send_oneway(FsOp::Release { ino });
     }
 
-    /// Stores `then` until `resume_reply` is called with the returned ID, or until `deadline`, when
-    /// it gets EIO; so this also serves as a timer.  `id` is that of a completed request to reuse,
-    /// or 0 to allocate a new one.
+    /// Stores `then` until `resume_reply` is called with the returned ID, or until the deadline of
+    /// `slot`, when it gets EIO; so this also serves as a timer.
     pub(super) fn defer_reply(&self, state: &mut State, slot: Slot, then: impl OnResume) -> ReqId {
         let Slot { id, deadline } = slot;
         let request = InflightRequest {

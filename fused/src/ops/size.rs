@@ -13,8 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Makes sure that Linux has the current file size after an open or a lock, and postpones page
-//! invalidations that would interfere.  state/kernel_cache.rs explains why, and defines size
-//! checks.
+//! invalidations that would interfere.  state/kernel_cache.rs explains these *size checks*.
 
 use super::errno::errno;
 use super::request::unexpected_response;
@@ -52,8 +51,7 @@ impl State {
 
 impl Ops {
     /// Records a synchronous request of thread `pid`, which proves that the kernel has processed
-    /// its last reply.  If that had current attributes, they may be cached again, and page
-    /// invalidations that waited for the thread to get the file size can proceed.
+    /// its last reply.  If that had current attributes, caching resumes and its size check ends.
     pub fn note_request(&self, pid: u32) {
         let mut state = lock(&self.state);
         if let Some((ino, round)) = state.threads.take_confirmed(pid) {
@@ -66,8 +64,7 @@ impl Ops {
         }
     }
 
-    /// Stops delaying page invalidations of `ino` for thread `pid`.  They waited for it to fetch
-    /// the file size, but it now writes, unlocks or closes the file.
+    /// Ends thread `pid`'s size check of `ino`, because it now writes, unlocks or closes the file.
     pub fn end_size_check(&self, pid: u32, ino: InodeNo) {
         let mut state = lock(&self.state);
         if state.threads.end_size_check(pid, ino) {
@@ -75,8 +72,7 @@ impl Ops {
         }
     }
 
-    /// Records that one thread no longer delays page invalidations of `ino` in order to fetch the
-    /// file size.  After the last such thread, sends the delayed invalidation.
+    /// Counts a size check of `ino` as ended.  After the last, sends the postponed invalidation.
     fn size_checked(&self, mut state: Locked, ino: InodeNo) {
         let inode = state.inodes.get(ino);
         if inode.is_some_and(|inode| inode.kernel_cache.end_size_check()) {
@@ -131,8 +127,7 @@ impl Ops {
         self.resume_replies(deferred);
     }
 
-    /// Calls `then` once all invalidations of `ino` have reached the kernel.  If one is being
-    /// delayed while a thread fetches the file size, first waits until that is queued.
+    /// Calls `then` once all invalidations of `ino`, even a postponed one, have reached the kernel.
     fn after_stale_pages(&self, ino: InodeNo, slot: Slot, then: impl OnResume) {
         let mut state = lock(&self.state);
         if !state.stale_page_waiters.contains_key(&ino) {
@@ -147,7 +142,6 @@ impl Ops {
     }
 
     /// Calls `then` once the kernel has dropped all inodes, pages and names that are stale now.
-    /// `stale_page_waiters` has the inodes whose page invalidation is delayed and not yet queued.
     pub(super) fn after_all_invalidated(&self, slot: Slot, then: impl OnResume) {
         let stale = Vec::from_iter(lock(&self.state).stale_page_waiters.keys().copied());
         self.after_stale_pages_of(stale, slot, Box::new(then));
@@ -241,9 +235,8 @@ impl Ops {
     }
 
     /// Calls `then` once the queued invalidations of `ino` have reached the kernel.  If the inode
-    /// was changed remotely (uncacheable), also begins a size check: later page invalidations wait
-    /// until thread `pid`, which has opened or locked the file, has fetched its size.  Linux would
-    /// otherwise discard that reply.  The thread's previous check ends.
+    /// is uncacheable, also begins a size check for thread `pid`, which has opened or locked the
+    /// file.  The thread's previous check ends.
     pub(super) fn begin_size_check(&self, pid: u32, ino: InodeNo, slot: Slot, then: impl OnResume) {
         let mut state = lock(&self.state);
         let State {

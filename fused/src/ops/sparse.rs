@@ -68,8 +68,7 @@ fn validate(mode: i32, offset: u64, len: u64, kill_priv: KillPriv) -> Result<Fal
 }
 
 impl Ops {
-    /// Handles FALLOCATE.  A reservation above `RESERVE_MAX`, the limit for one log entry, is not
-    /// atomic, so the free space is checked first.
+    /// Handles FALLOCATE.  Above `RESERVE_MAX` it is not atomic, so free space is checked first.
     pub fn fallocate(&self, caller: Caller, at: FilePos, len: u64, mode: i32, reply: Reply<()>) {
         let (cred, file) = (caller.cred, (at.ino, at.fh));
         let kill_priv = self.kill_priv(caller, at.ino, cred.uid != 0);
@@ -144,8 +143,7 @@ impl Ops {
     }
 
     /// Handles the response to one FALLOCATE request, or its timeout: updates the caches, wakes the
-    /// requests that waited, and replies.  The reply extends the kernel's file size to `end`.  If
-    /// the call cleared a set-ID bit, the kernel's cached attributes are invalidated.
+    /// requests that waited, and replies.  The reply extends the kernel's file size to `end`.
     fn finish_fallocate(
         &self,
         (ino, fh): OpenFile,
@@ -172,8 +170,7 @@ impl Ops {
         reply(Ok(()));
     }
 
-    /// Handles SEEK_DATA and SEEK_HOLE, once earlier writes past `offset` are applied.  The kernel
-    /// does other seeks itself.
+    /// Handles SEEK_DATA and SEEK_HOLE, once earlier writes past `offset` are applied.
     pub fn lseek(&self, cred: Cred, ino: InodeNo, offset: i64, whence: i32, reply: Reply<i64>) {
         let hole = match whence {
             SEEK_DATA => false,

@@ -74,8 +74,7 @@ impl PendingWrite {
     }
 }
 
-/// The bytes that a write of `len` counts toward `UNAPPLIED_MAX`, the limit on writes that are
-/// acknowledged at once: its length, and raftd's overhead for each write.
+/// What a write counts toward `UNAPPLIED_MAX`: its length, and raftd's overhead for each write.
 fn control_cost(len: u32) -> u64 {
     u64::from(len) + 1024
 }
@@ -155,11 +154,10 @@ impl Ops {
         reply(Err(errno(e)));
     }
 
-    /// Sends a write to raftd, and records it as pending so that reads wait for it.  It uses the
-    /// control socket if the inode has writes pending there, or if it is small and would not
-    /// overtake a timed-out (`late`) write on the bulk socket.  On the control socket it is
-    /// acknowledged at once, unless it is synchronous, appends, or space is low or the backlog
-    /// full.
+    /// Sends a write to raftd, and records it as pending.  It uses the control channel if the inode
+    /// has writes pending there, or if it is small and would not overtake a timed-out (`late`)
+    /// write on the bulk channel.  There it is acknowledged at once, unless it is synchronous,
+    /// appends, or space is low or the backlog full.
     fn send_write(
         &self,
         mut state: Locked,
@@ -421,8 +419,7 @@ impl Ops {
         });
     }
 
-    /// Handles FSYNCDIR.  It matters only with the mount option `ahead yes`, which acknowledges
-    /// changes before they are committed.
+    /// Handles FSYNCDIR.  It matters only with `ahead yes`, which acknowledges uncommitted changes.
     pub fn fsyncdir(&self, cred: Cred, ino: InodeNo, reply: Reply<()>) {
         self.request(cred, FsOp::Fsync { ino }, |_, response| {
             reply(response.result.map(drop).map_err(errno));

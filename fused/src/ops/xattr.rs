@@ -154,8 +154,7 @@ impl Ops {
 
     /// Sets an access ACL, which clears the set-group-ID bit unless the caller is in the file's
     /// `group`.  A log entry carries one group ID, so the file's is sent if the caller has it.
-    /// raftd does not clear the bit of a directory; a SETATTR follows for that, and the gap is
-    /// harmless.
+    /// raftd does not clear a directory's bit; a SETATTR follows for that, and the gap is harmless.
     fn set_access_acl(
         &self,
         mut caller: Caller,

@@ -58,8 +58,7 @@ impl Checksums {
         }
     }
 
-    /// Cuts `bytes`, read at `offset`, off at the size that the file had when the checksums were
-    /// fetched.  Beyond that, raftd's data file may hold uncommitted data.
+    /// Cuts `bytes`, read at `offset`, off at the file size of the snapshot.
     pub fn clamp<'a>(&self, offset: u64, bytes: &'a [u8]) -> &'a [u8] {
         let len = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
         bytes.get(..len).unwrap_or(bytes)
@@ -111,8 +110,7 @@ pub struct Backing {
 }
 
 impl Backing {
-    /// Wraps a read-only descriptor of raftd's data file for one inode.  `first` is the file size
-    /// and the checksums of the first blocks, if raftd has sent them.
+    /// `first` is the file size and the checksums of the first blocks, if raftd has sent them.
     pub fn new(fd: OwnedFd, first: Option<(u64, Vec<u32>)>) -> Arc<Self> {
         let backing = Backing {
             file: File::from(fd),

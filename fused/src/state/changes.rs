@@ -53,16 +53,14 @@ pub struct RecentChanges {
 }
 
 impl RecentChanges {
-    /// Records that `ino` changed at log `index`, so that older responses are not cached.  The
-    /// record is kept while requests with IDs below `next` are in flight.
+    /// Records that `ino` changed at log `index`.  Requests with IDs below `next` may miss that.
     pub fn record_inode(&mut self, ino: InodeNo, index: u64, next: ReqId) {
         let change = Change::or_later(self.inodes.get(&ino), index, next);
         self.inodes.insert(ino, change);
         self.push(index, next, Key::Inode(ino));
     }
 
-    /// Records that `name` changed at log `index`, so that older responses are not cached.  The
-    /// record is kept while requests with IDs below `next` are in flight.
+    /// Records that `name` changed at log `index`.  Requests with IDs below `next` may miss that.
     pub fn record_name(&mut self, parent: InodeNo, name: &[u8], index: u64, next: ReqId) {
         let names = self.names.entry(parent).or_default();
         let change = Change::or_later(names.get(name), index, next);
@@ -81,8 +79,7 @@ impl RecentChanges {
         };
     }
 
-    /// Queues `key` for pruning once all requests below `next` are done.  If the queue overflows,
-    /// everything is treated as changed instead.
+    /// Queues `key` for pruning once all requests below `next` are done.
     fn push(&mut self, index: u64, next: ReqId, key: Key) {
         self.highest = self.highest.max(index);
         self.order.push_back((next, key));

@@ -89,8 +89,7 @@ impl ParentPins {
         self.lookups.as_ref()?.try_clone().ok()
     }
 
-    /// Records that a lookup found directory `ino` in `parent`, and updates the child counts.  Only
-    /// for OpenBSD, where parents must be kept open for ".." to work.
+    /// Records that a lookup found directory `ino` in `parent`.  Does nothing on Linux.
     pub fn set_parent(&mut self, ino: InodeNo, parent: InodeNo) {
         if self.lookups.is_some() && ino != InodeNo::ROOT {
             let dir = self.dirs.entry(ino).or_default();
@@ -144,9 +143,7 @@ impl ParentPins {
         }
     }
 
-    /// Returns the parent of directory `ino` if the lookup process must open (pin) it before
-    /// `thread` gets its GETATTR reply.  OpenBSD may follow ".." next, and hangs if the parent's
-    /// vnode is gone.  A new vnode's first GETATTR is exempt: the parent is locked then.
+    /// The parent of directory `ino`, if it must be pinned before `thread` gets its GETATTR reply.
     pub fn unpinned_parent(&mut self, ino: InodeNo, thread: u32, now: Instant) -> Option<InodeNo> {
         let dir = self.dirs.get_mut(&ino)?;
         if std::mem::take(&mut dir.new) {
@@ -164,15 +161,13 @@ impl ParentPins {
         open.any(|(dir, at)| *dir == ino && now.duration_since(*at) < since)
     }
 
-    /// Asks the lookup process to open directory `ino` and its ancestors, which keeps their vnodes
-    /// alive.  The deferred reply `id` waits for that; if the process fails, the reply times out.
+    /// Pins `ino` and its ancestors.  Reply `id` waits for that, or times out.
     pub fn pin(&mut self, ino: InodeNo, id: ReqId, now: Instant) {
         self.waiters.entry(ino).or_default().push(id);
         self.keep_open(&self.path(ino), now);
     }
 
-    /// Asks the lookup process to open the root and each directory on `path`, top down, to keep
-    /// their vnodes alive.  Skips those that are already requested or were opened recently.
+    /// Pins the root and each directory on `path`, top down, unless requested or opened recently.
     fn keep_open(&mut self, path: &[InodeNo], now: Instant) {
         for len in 0..=path.len() {
             let path = path.get(..len).unwrap_or(path);
@@ -183,8 +178,7 @@ impl ParentPins {
         }
     }
 
-    /// Records that the lookup process has opened the oldest requested path.  Returns the deferred
-    /// replies that waited for that directory.
+    /// Records the acknowledgement of the oldest path.  Returns the replies that waited for it.
     pub fn done(&mut self, now: Instant) -> Vec<ReqId> {
         let Some(path) = self.sent.pop_front() else {
             return Vec::new();
@@ -197,8 +191,7 @@ impl ParentPins {
         self.waiters.remove(&ino).unwrap_or_default()
     }
 
-    /// Asks the lookup process to open `path`, sent as one line in which each component is the byte
-    /// `MARK` and an inode number.  Does nothing if the line is too long or the socket is full.
+    /// Sends `path` to the lookup process, unless the line is too long or the socket is full.
     fn send(&mut self, path: Vec<InodeNo>) {
         let name = |ino: &InodeNo| format!("{}{}", char::from(MARK), ino.0);
         let names: Vec<_> = path.iter().map(name).collect();
@@ -219,9 +212,8 @@ impl ParentPins {
         self.waiters.remove(&ino);
     }
 
-    /// Resolves a name of the form `MARK` + inode number, which dfsd's lookup process uses to open
-    /// a directory.  Only inodes on a path that fused has asked for resolve.  Remembers `thread` as
-    /// that process, so that its own requests are never made to wait for it.
+    /// Resolves a name of the form `MARK` + inode number, if the inode is on an outstanding path.
+    /// Remembers `thread` as the lookup process, which must never be made to wait for itself.
     pub fn resolve_numeric(&mut self, name: &[u8], thread: u32) -> Option<InodeNo> {
         let (&MARK, digits) = name.split_first()? else {
             return None;

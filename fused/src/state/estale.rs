@@ -16,8 +16,7 @@
 //!
 //! The kernel retries only once, and a name that is replaced again and again could be stale on
 //! every attempt.  So during a retry the thread's lookups use a read barrier and pin the inodes
-//! that they find.  Using such an inode is correct, because the name referred to it during the
-//! call.
+//! that they find.  Using such an inode is correct: the name referred to it during the call.
 
 use common::fs::{InodeNo, ReqId};
 use std::collections::HashMap;
@@ -45,8 +44,7 @@ struct Retry {
 pub struct EstaleRetries(HashMap<u32, Retry>);
 
 impl EstaleRetries {
-    /// Records that thread `pid` gets ESTALE, after which the kernel retries its system call once.
-    /// Thread 0 cannot be identified and is not tracked.
+    /// Records that thread `pid` gets ESTALE.  Thread 0 cannot be identified and is not tracked.
     pub fn begin(&mut self, pid: u32, now: Instant) {
         if self.0.len() >= RETRIES_MAX {
             self.0.retain(|_, retry| retry.until > now);
@@ -64,8 +62,7 @@ impl EstaleRetries {
         }
     }
 
-    /// Records that thread `pid` gets ESTALE from a LOOKUP in `dir`, so that the retry can be
-    /// recognized if it returns to `dir`.
+    /// Records that thread `pid` gets ESTALE from a LOOKUP in `dir`, for `has_failed_in`.
     pub fn begin_from_lookup(&mut self, pid: u32, dir: InodeNo, now: Instant) {
         self.begin(pid, now);
         self.begin_lookup(pid, now);
@@ -107,9 +104,8 @@ impl EstaleRetries {
         })
     }
 
-    /// Decides whether thread `pid`, which may have reached one of `dirs` through a stale dentry,
-    /// must get ESTALE, and if so records the retry.  Returns false if the thread is already
-    /// retrying and a fresh path walk has led it to one of `dirs`.
+    /// Records that thread `pid` gets ESTALE because it may have reached one of `dirs` through a
+    /// stale dentry.  Returns false instead if it is retrying and a fresh walk has led it there.
     pub fn begin_if_unverified(&mut self, pid: u32, dirs: &[InodeNo], now: Instant) -> bool {
         if self.is_intended(pid, dirs, now) {
             return false;
@@ -151,8 +147,7 @@ impl EstaleRetries {
         }
     }
 
-    /// Records that a lookup in the thread's ESTALE retry has pinned `ino`: raftd keeps the inode
-    /// even if it is unlinked.  `pin` identifies that reference.
+    /// Records raftd's reference `pin` to `ino`, which a lookup in the thread's retry has taken.
     pub fn add_pin(&mut self, pid: u32, pin: ReqId, ino: InodeNo) {
         if let Some(retry) = self.0.get_mut(&pid) {
             retry.pins.push((pin, ino));
@@ -172,9 +167,8 @@ impl EstaleRetries {
         self.0.remove(&pid);
     }
 
-    /// Called when the timer of `pin`, an inode reference taken for an ESTALE retry, fires.
-    /// Returns a new deadline if thread `pid` is still retrying, and None if the caller must
-    /// release the pin.
+    /// Called when the timer of `pin` fires.  Returns a new deadline if thread `pid` is still
+    /// retrying, and None if the caller must release the pin.
     pub fn expire_pin(&mut self, pid: u32, pin: ReqId, now: Instant) -> Option<Instant> {
         let retry = self.0.get_mut(&pid)?;
         let at = retry.pins.iter().position(|(pinned, _)| *pinned == pin)?;

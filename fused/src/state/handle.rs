@@ -112,8 +112,7 @@ impl Handles {
         handle.lost_lock.then_some(FsError::Io).or(handle.error)
     }
 
-    /// Returns and clears the unreported error of an earlier write on `fh`.  The EIO of a handle
-    /// whose file lock has expired is never cleared.
+    /// Returns and clears the unreported error of `fh`.  The EIO of a lost lock is never cleared.
     pub fn take_error(&mut self, fh: Fh) -> Option<FsError> {
         let error = self.error(fh);
         self.table.get_mut(&fh)?.error = None;

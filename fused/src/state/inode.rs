@@ -154,8 +154,7 @@ impl<W> Inode<W> {
         newest
     }
 
-    /// The owner against which the kernel checks permissions.  After a remote chown that is
-    /// unknown, and the result is `INVALID_UID`, which matches no user.
+    /// The owner against which the kernel checks permissions; `INVALID_UID` if that is unknown.
     pub fn owner(&self) -> Option<u32> {
         match self.owner_changed {
             true => Some(INVALID_UID),
@@ -230,8 +229,7 @@ impl<W> Inode<W> {
         }
     }
 
-    /// Whether a read must be reported to raftd to update the access time.  If so, later reads are
-    /// not reported until the inode changes.
+    /// Whether a read must be reported to raftd.  Later ones are not, until the inode changes.
     pub fn take_atime_due(&mut self) -> bool {
         let due = self.is_atime_due();
         if due {
@@ -368,8 +366,7 @@ impl<W> Inodes<W> {
     }
 
     /// Raises the FUSE lookup count of `ino`, found in `parent`; call it before the reply is sent.
-    /// An inode that is new to the kernel gets a fresh cache state and, if there are more than
-    /// `KNOWN_MAX`, adds to the number of inodes to examine for eviction.
+    /// An inode that is new to the kernel gets a fresh cache state, and counts toward pruning.
     pub fn looked_up(&mut self, ino: InodeNo, parent: InodeNo) {
         if !self.is_known(ino) {
             self.instantiations += 1;
@@ -429,8 +426,7 @@ impl<W> Inodes<W> {
         ino == InodeNo::ROOT || self.table.get(&ino).is_some_and(|i| i.nlookup > 0)
     }
 
-    /// Takes the number of inodes to examine for eviction from the kernel's cache, once there are
-    /// enough for a batch.
+    /// Takes the number of inodes to examine for eviction, once there are enough for a batch.
     pub fn prune_due(&mut self) -> Option<usize> {
         let is_due = self.prune_due >= PRUNE_BATCH_MIN;
         is_due.then(|| std::mem::take(&mut self.prune_due))
@@ -469,7 +465,7 @@ impl<W> Inodes<W> {
         (known, listed)
     }
 
-    /// Stores attributes in fused's own cache (OpenBSD), if the kernel knows the inode.  `valid` ones
+    /// Stores attributes in fused's own cache (OpenBSD), if the kernel knows the inode.  Valid ones
     /// answer GETATTR until invalidated.  Others are only a fallback, and replace no valid ones.
     pub fn cache_attr(&mut self, attr: &Attr, valid: bool) {
         let inode = self.is_known(attr.ino).then(|| self.get_or_new(attr.ino));

@@ -98,8 +98,7 @@ struct InodeQueue {
 /// Deferred replies, each with the value of `Coalescing::taken` that it waits for.
 type Fences = VecDeque<(u64, ReqId)>;
 
-/// Removes and returns the deferred replies that may resume now that `taken` entries have left the
-/// invalidation queue.  Each fence is the count that a reply waits for, and the reply's ID.
+/// Removes and returns the replies that may resume now that `taken` entries have left the queue.
 fn passed(fences: &mut Fences, taken: u64) -> Vec<ReqId> {
     let ready = fences.iter().take_while(|(last, _)| *last <= taken).count();
     fences.drain(..ready).map(|(_, id)| id).collect()
@@ -293,8 +292,7 @@ impl Invalidations {
         ready
     }
 
-    /// Blocks until the thread that invalidates dentries has a task.  Invalidating all of them
-    /// (`Epoch`) comes first, then single names, then evicting unused inodes (`Prune`).
+    /// Blocks until the notifier of names has a task: `Epoch` first, then `Entry`, then `Prune`.
     pub fn next_entry(&self) -> EntryWork {
         let mut entries = lock(&self.entries);
         loop {

@@ -198,16 +198,14 @@ impl KernelCache {
         later.map_or(size, |end| end.1)
     }
 
-    /// Counts a thread that is about to fetch the file size.  Page invalidations wait for it, up to
-    /// `SIZE_CHECK_MAX`, because they would make Linux discard its GETATTR reply.
+    /// Counts a size check.  Page invalidations wait for it, up to `SIZE_CHECK_MAX`.
     fn begin_size_check(&mut self, now: Instant) {
         let checks = self.size_checks.get_or_insert_default();
         checks.threads += 1;
         checks.until = Some(now + SIZE_CHECK_MAX);
     }
 
-    /// Records that one thread no longer delays page invalidations in order to fetch the file size.
-    /// Returns true if it was the last, and a delayed invalidation must be sent now.
+    /// Ends a size check.  Returns true if it was the last and a postponed invalidation is due.
     pub fn end_size_check(&mut self) -> bool {
         let Some(checks) = &mut self.size_checks else {
             return false;
@@ -221,10 +219,9 @@ impl KernelCache {
         over
     }
 
-    /// Delays the invalidation of the pages from offset `from` while a thread fetches the file
-    /// size, since Linux would discard its GETATTR reply.  Returns None if the caller must
-    /// invalidate now, `Some(Some(deadline))` if it must set a timer, and `Some(None)` if one is
-    /// already set.
+    /// Postpones the invalidation of the pages from offset `from` during a size check.  Returns
+    /// None if the caller must invalidate now, `Some(Some(deadline))` if it must set a timer, and
+    /// `Some(None)` if one is already set.
     pub fn postpone_drop(&mut self, from: u64, now: Instant) -> Option<Option<Instant>> {
         let checks = self.size_checks.as_mut()?;
         let checking = checks.threads > 0 && checks.until.is_some_and(|until| until > now);
@@ -250,8 +247,7 @@ impl KernelCache {
         checks.is_some_and(|checks| checks.stale.is_some())
     }
 
-    /// Takes the start offset of a page invalidation that was delayed while threads fetched the
-    /// file size, once they have all finished or its deadline has passed.
+    /// Takes the offset of the postponed page invalidation, once all checks end or time out.
     pub fn take_stale_pages(&mut self, now: Instant) -> Option<u64> {
         let checks = self.size_checks.as_mut()?;
         let over = |old: &mut (u64, Instant)| checks.threads == 0 || old.1 <= now;
@@ -301,24 +297,21 @@ impl ThreadTable {
         self.table.get_mut(&pid)?.unconfirmed.take()
     }
 
-    /// If thread `pid` was delaying page invalidations of an inode until it got the file size, and
-    /// has now been sent it, ends that state and returns the inode.
+    /// Ends the size check of thread `pid` if it has been sent the size, and returns the inode.
     pub fn take_finished_check(&mut self, pid: u32) -> Option<InodeNo> {
         let thread = self.table.get_mut(&pid).filter(|thread| thread.got_size)?;
         thread.size_check.take()
     }
 
-    /// Stops thread `pid` from delaying page invalidations of `ino` until it gets the file size.
-    /// Returns whether it was doing so.
+    /// Ends thread `pid`'s size check of `ino`.  Returns whether it had one.
     pub fn end_size_check(&mut self, pid: u32, ino: InodeNo) -> bool {
         let thread = self.table.get_mut(&pid);
         let thread = thread.filter(|thread| thread.size_check == Some(ino));
         thread.and_then(|thread| thread.size_check.take()).is_some()
     }
 
-    /// Begins a size check: page invalidations of `ino` are delayed until thread `pid` has fetched
-    /// the file size, or Linux would discard that reply.  A thread has one check at a time; returns
-    /// the inode of its previous one, which the caller must end.  Pid 0 is an unknown thread.
+    /// Begins a size check of `ino` for thread `pid`, unless that is unknown (0).  A thread has one
+    /// check at a time; returns the inode of its previous one, which the caller must end.
     pub fn begin_size_check(
         &mut self,
         pid: u32,
@@ -347,9 +340,8 @@ impl ThreadTable {
         self.table.insert(pid, thread)
     }
 
-    /// Records that thread `pid` is sent attributes of an inode whose caching a remote change has
-    /// suspended.  If they are current (`last`) and Linux is sure to accept them, the thread's next
-    /// request re-enables caching.  Also notes if the thread was waiting for this file's size.
+    /// Records that thread `pid` is sent attributes of an uncacheable inode.  If they are current
+    /// (`last`) and Linux is sure to accept them, the thread's next request re-enables caching.
     pub fn note_attr_reply(
         &mut self,
         pid: u32,

@@ -13,8 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Readahead for OpenBSD, whose kernel neither reads ahead nor caches FUSE data.  A small
-//! sequential READ fills a buffer of 128 KiB, which serves the following ones until the inode
-//! changes.
+//! sequential READ fills a buffer of 128 KiB, which serves later ones until the inode changes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -55,8 +54,7 @@ pub struct Readahead {
 }
 
 impl Readahead {
-    /// Decides how to serve a READ: from the buffer (`Hit`), by reading ahead into it (`Fill`), or
-    /// directly (`Bypass`).  Only a small sequential READ starts a fill, and only one at a time.
+    /// Decides how to serve a READ.  Only a small sequential one starts a fill, one at a time.
     pub fn plan(&mut self, offset: u64, size: u32) -> ReadPlan {
         let sequential = offset == self.next;
         self.next = offset.saturating_add(u64::from(size));

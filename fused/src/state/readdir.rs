@@ -72,9 +72,8 @@ impl DirStreams {
         }
     }
 
-    /// The last position that stream `fh` may list, so that names created after it began cannot
-    /// keep it going forever.  The stream continues at `after`, and the directory now ends at
-    /// `last`.  Starting or rewinding fixes the limit at `last`; an unknown handle has none.
+    /// The last position that stream `fh` may list; it continues at `after`.  Starting or rewinding
+    /// fixes the limit at `last`, the directory's current end.  An unknown handle has none.
     pub fn end(&mut self, dir: InodeNo, fh: Fh, after: Cookie, last: Cookie) -> Cookie {
         let readers = self.table.get_mut(&dir).map(|l| l.readers.iter_mut());
         match readers.and_then(|mut all| all.find(|(reader, _)| *reader == fh)) {
