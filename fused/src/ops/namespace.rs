@@ -41,7 +41,7 @@ impl Ops {
             return reply(Err(errno(e)));
         }
         let (parent, name, done, pid) = (at.parent, at.name.to_vec(), op.clone(), caller.pid);
-        self.request_new_entry(caller, parent, op, move |ops, response| {
+        self.send_create(caller, parent, op, move |ops, response| {
             match ops.finish_entry(&done, Dentry::new(parent, &name), response) {
                 Ok(entry) => {
                     lock(&ops.state).estale.end(pid);
@@ -150,7 +150,7 @@ impl Ops {
             excl: flags & libc::O_EXCL != 0,
         };
         let (done, pid) = (op.clone(), caller.pid);
-        self.request_new_entry(caller, parent, op, move |ops, response| {
+        self.send_create(caller, parent, op, move |ops, response| {
             let slot = response.slot;
             let entry = match ops.finish_entry(&done, Dentry::new(parent, &name), response) {
                 Ok(entry) => entry,

@@ -152,7 +152,7 @@ impl Ops {
         }
         let lost = match state.stale_dentries.is_stale(ino, slot.id, index) {
             true => Some(ino),
-            false => state.stale_ancestor(ino),
+            false => state.stale_ancestor_path(ino).map(|(ancestor, _)| ancestor),
         };
         if let Some(lost) = lost.filter(|_| !held) {
             state.estale.begin(pid, Instant::now());

@@ -127,9 +127,8 @@ impl State {
     /// Decides how readahead serves a READ.  Only OpenBSD has it, and not on a `strict` mount.
     fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> ReadPlan {
         match self.cache_mode {
-            CacheMode::Kernel => ReadPlan::Bypass,
-            CacheMode::Fused if self.strict => ReadPlan::Bypass,
-            CacheMode::Fused => self.inodes.plan_read(ino, offset, size),
+            CacheMode::Fused if !self.strict => self.inodes.plan_read(ino, offset, size),
+            _ => ReadPlan::Bypass,
         }
     }
 }

@@ -127,10 +127,10 @@ impl Ops {
         let mut listed = Vec::with_capacity(entries.len());
         for mut dirent in entries {
             let cost = (header_size + dirent.name.len()).next_multiple_of(8);
-            match left.checked_sub(cost) {
-                Some(rest) => left = rest,
-                None => break,
+            if cost > left {
+                break;
             }
+            left -= cost;
             let mut attr_ttl = Duration::ZERO;
             // The kernel counts no lookup for "." and "..".
             let attr = dirent.attr.take().filter(|_| plus && !is_dot(&dirent.name));

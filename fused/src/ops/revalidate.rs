@@ -42,11 +42,6 @@ pub(super) enum Resolution {
 }
 
 impl State {
-    /// The nearest of `ino` and its ancestors that has a stale dentry.
-    pub(super) fn stale_ancestor(&self, ino: InodeNo) -> Option<InodeNo> {
-        self.stale_ancestor_path(ino).map(|(at, _)| at)
-    }
-
     /// Finds the nearest of `ino` and its ancestors that has lost a name through a remote change.
     /// Returns it and the names that lead down from it to directory `ino`.
     pub(super) fn stale_ancestor_path(&self, ino: InodeNo) -> Option<(InodeNo, Vec<Vec<u8>>)> {
@@ -69,7 +64,7 @@ impl State {
     /// Whether thread `pid` must get ESTALE, because it may have reached one of `inodes` through a
     /// stale dentry and has not retried yet.
     fn must_rewalk(&mut self, pid: u32, inodes: &[InodeNo]) -> bool {
-        let lost = |ino: &InodeNo| self.stale_ancestor(*ino).is_some();
+        let lost = |ino: &InodeNo| self.stale_ancestor_path(*ino).is_some();
         // The retry of a thread with pid 0 could not be recognized.
         let can_retry = self.cache_mode == CacheMode::Kernel && pid != 0;
         can_retry
@@ -141,21 +136,21 @@ impl State {
 }
 
 impl Ops {
-    /// Sends `op`, which creates a name in `parent`, or fails with `Moved` (ESTALE) if the path may
-    /// have had a stale dentry.  The preceding LOOKUP has brought fused up to date on `parent`;
+    /// Sends `op`, which creates a name in `dir`, or fails with `Moved` (ESTALE) if the path may
+    /// have had a stale dentry.  The preceding LOOKUP has brought fused up to date on `dir`;
     /// only LINK needs raftd's check too, for its source inode.
-    pub(super) fn request_new_entry(
+    pub(super) fn send_create(
         &self,
         caller: Caller,
-        parent: InodeNo,
+        dir: InodeNo,
         op: FsOp,
         then: impl OnResponse,
     ) {
         if let FsOp::Link { ino, .. } = op {
-            let inodes = (vec![parent, ino], Resolution::Cached);
+            let inodes = (vec![dir, ino], Resolution::Cached);
             return self.request_by_path(self.deadline(), caller, inodes, op, Box::new(then));
         }
-        if lock(&self.state).must_rewalk(caller.pid, &[parent]) {
+        if lock(&self.state).must_rewalk(caller.pid, &[dir]) {
             let slot = Slot::until(self.deadline());
             return then(self, Response::local(slot, 0, Err(FsError::Moved)));
         }

@@ -182,7 +182,7 @@ impl Ops {
             let (min_size, settled) = inode.map_or((u64::MAX, true), |inode| {
                 inode.kernel_cache.record_eof(response.index, size);
                 let settled = inode.kernel_cache.is_settled(Instant::now());
-                (inode.kernel_cache.min_size(), settled)
+                (inode.kernel_cache.min_size, settled)
             });
             let grown = size > min_size;
             if !grown && settled {

@@ -196,13 +196,9 @@ impl ParentPins {
         let name = |ino: &InodeNo| format!("{}{}", char::from(MARK), ino.0);
         let names: Vec<_> = path.iter().map(name).collect();
         let line = names.join("/") + "\n";
-        let sent = match self.lookups.as_ref() {
-            Some(mut lookups) if line.len() <= PATH_LEN_MAX && self.sent.len() < SENT_MAX => {
-                lookups.write(line.as_bytes())
-            }
-            _ => return,
-        };
-        if sent.is_ok() {
+        let fits = line.len() <= PATH_LEN_MAX && self.sent.len() < SENT_MAX;
+        let lookups = self.lookups.as_ref().filter(|_| fits);
+        if lookups.is_some_and(|mut lookups| lookups.write(line.as_bytes()).is_ok()) {
             self.sent.push_back(path);
         }
     }
@@ -215,9 +211,7 @@ impl ParentPins {
     /// Resolves a name of the form `MARK` + inode number, if the inode is on an outstanding path.
     /// Remembers `thread` as the lookup process, which must never be made to wait for itself.
     pub fn resolve_numeric(&mut self, name: &[u8], thread: u32) -> Option<InodeNo> {
-        let (&MARK, digits) = name.split_first()? else {
-            return None;
-        };
+        let digits = name.strip_prefix(&[MARK])?;
         let ino = InodeNo(std::str::from_utf8(digits).ok()?.parse().ok()?);
         if !self.sent.iter().flatten().any(|at| *at == ino) {
             return None;

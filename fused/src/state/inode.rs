@@ -220,12 +220,11 @@ impl<W> Inode<W> {
     /// Whether a read now would update the access time, by the last known attributes.
     pub fn is_atime_due(&self) -> bool {
         // The two special values need no clock.
+        let at = |due: i64| UNIX_EPOCH + Duration::from_secs(due.try_into().unwrap_or(0));
         match self.atime_due {
             i64::MIN => true,
             i64::MAX => false,
-            due => {
-                SystemTime::now() >= UNIX_EPOCH + Duration::from_secs(due.try_into().unwrap_or(0))
-            }
+            due => SystemTime::now() >= at(due),
         }
     }
 

@@ -64,7 +64,7 @@ pub struct KernelCache {
     is_new: bool,
     size_checks: Option<Box<SizeChecks>>,
     /// A lower bound on the kernel's file size.
-    min_size: u64,
+    pub min_size: u64,
     /// The index and the size of raftd's last report of the end of the file.
     last_eof: Option<Box<(u64, u64)>>,
 }
@@ -175,10 +175,6 @@ impl KernelCache {
     /// Lowers the known minimum of the kernel's file size, because the kernel may adopt `size`.
     pub fn lower_min_size(&mut self, size: u64) {
         self.min_size = self.min_size.min(size);
-    }
-
-    pub fn min_size(&self) -> u64 {
-        self.min_size
     }
 
     /// Raises the known minimum of the kernel's file size, because `size` is pushed to it.

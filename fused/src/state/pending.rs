@@ -106,10 +106,7 @@ mod tests {
     #[test]
     fn waiters_wait_for_earlier_overlaps() {
         let mut pending = Pending::default();
-        assert_eq!(
-            pending.wait(Some(0..10), "nothing pending"),
-            Err("nothing pending")
-        );
+        assert_eq!(pending.wait(Some(0..10), "idle"), Err("idle"));
         pending.begin(ReqId(1), 0..100);
         pending.begin(ReqId(2), 100..200);
         // A change of attributes only.
