@@ -28,7 +28,7 @@ RUST =	. ./lib.sh && find_cargo && cd ..
 
 .PHONY: all setup setup-test build demo test regress full thorough ahead bench
 .PHONY: fmt lint man semantics walls openbsd install packages clippy unit before
-.PHONY: cluster cluster-quick cluster-rest openbsd-kit clean
+.PHONY: packages-source packages-install cluster cluster-quick cluster-rest openbsd-kit clean
 .NOTPARALLEL:
 
 all: test
@@ -49,8 +49,10 @@ setup-test:
 
 test: setup-test $(REGRESS_TARGETS) $(REGRESS_ROOT_TARGETS)
 
-# Everything that "make test" leaves out.
-full: setup openbsd packages cluster-rest
+# Everything that "make test" leaves out.  The checks that only compile, in directories
+# of their own, run beside the cluster scripts, which mostly wait.
+full: setup packages-install
+	@BESIDE="$(MAKE) openbsd packages-source" $(MAKE) cluster-rest
 
 # What the scripts do at length; some hours with two processors.  For the other
 # mode: OPTIONS="ahead yes" make thorough.
@@ -125,8 +127,13 @@ install:
 unit:
 	@$(RUST) && echo "==> unit" && $$CARGO test --locked
 
-packages:
-	@echo "==> packages" && { sh ./packages || [ $$? -eq 77 ]; }
+packages: packages-source packages-install
+
+packages-source:
+	@echo "==> packages-source" && { sh ./packages source || [ $$? -eq 77 ]; }
+
+packages-install:
+	@echo "==> packages-install" && { sh ./packages install || [ $$? -eq 77 ]; }
 
 # The programs of the last release, for cluster/upgrade.sh.
 before:
