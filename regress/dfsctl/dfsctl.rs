@@ -859,6 +859,13 @@ fn mounts_are_found_by_path() {
     );
     assert_eq!(out.status.code(), Some(1));
 
+    let error: &[CtlRep] = &[CtlRep::Error("not now".into())];
+    for replies in [&[error][..], &[&shown, error]] {
+        let (_, out) = socket.serve(&mut mount_dfs(&socket.0, &["-u", name]), replies);
+        assert_eq!(text(&out.stderr), "mount_dfs: not now\n");
+        assert_eq!(out.status.code(), Some(1));
+    }
+
     let (asked, out) = socket.serve(&mut mount_dfs(&socket.0, &["/mnt/x"]), &[&shown]);
     assert_eq!(asked, [CtlReq::ShowMounts]);
     assert_eq!(

@@ -264,7 +264,10 @@ fn send(connection: &mut Connection, req: &CtlReq) -> Result<(), ImsgError> {
 
 fn recv(connection: &mut Connection) -> Result<CtlRep, ImsgError> {
     let imsg = connection.recv_blocking()?;
-    imsg.map(|imsg| imsg.msg).ok_or(ImsgError::Truncated)
+    match imsg.ok_or(ImsgError::Truncated)?.msg {
+        CtlRep::Error(text) => fatalx!("{text}"),
+        rep => Ok(rep),
+    }
 }
 
 /// Fetches the mounts, and `with_summary` also the summary for its cluster name, which is slower.
