@@ -80,7 +80,6 @@ async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -
 /// has removed it.  Fails if any member can still reach it, or the rest would have no majority.
 pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     sync(consensus).await?;
-    // Ping it now: a node that has only missed one ping is not down.
     if node == consensus.id() || consensus.peers.is_alive(node).await {
         return Err("the node is up: run dfsctl leave there".into());
     }

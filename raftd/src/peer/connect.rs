@@ -186,10 +186,14 @@ impl Peers {
         peers.any(|peer| peer.addr.ip() == addr || peer.caller_ip == Some(addr))
     }
 
-    /// Whether the peer answered its last ping, or else accepts a connection now.
+    /// Whether the peer answers a ping or accepts a connection now.  The last periodic ping is no
+    /// evidence: the peer may have stopped or started since.
     pub async fn is_alive(&self, id: NodeId) -> bool {
-        let is_up = self.view(id).is_some_and(|view| view.up);
-        is_up || self.is_reachable(id).await
+        let answers = match self.control(id) {
+            Ok(link) => link.call(PeerMsg::Ping, PING_INTERVAL).await.is_ok(),
+            Err(_) => false,
+        };
+        answers || self.is_reachable(id).await
     }
 
     /// Whether the peer accepts a connection now; it may have died since its last pong.
