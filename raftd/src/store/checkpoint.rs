@@ -234,7 +234,6 @@ impl Checkpoint {
     }
 }
 
-/// The checkpoint thread's main loop.
 fn run(store: &Store) {
     loop {
         let (waiting, stop) = store.trigger.wait();
@@ -249,9 +248,8 @@ fn run(store: &Store) {
     }
 }
 
-/// Makes all applied entries durable, so that the log can be purged: freezes the in-memory metadata
-/// changes, syncs the backing files, commits the metadata, and unlinks the files of removed
-/// ("dead") inodes.  False if apply is stalled within an entry, or raftd stops on a full disk.
+/// Takes steps 1 to 6, which make all applied entries durable.  False if apply is stalled within an
+/// entry, or raftd stops on a full disk.
 fn checkpoint(store: &Store) -> bool {
     let started = Instant::now();
     let at = store.cursor.blocking_lock();

@@ -80,7 +80,7 @@ impl Store {
         ChecksumTable { meta, data }
     }
 
-    /// The checksums of `count` blocks, starting at block `from`.  Unknown ones at the end may be
+    /// The checksums of `count` blocks from block `from` on.  Unknown ones at the end may be
     /// omitted.
     pub fn checksums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
         self.checksum_table().checksums(ino, from, count)
@@ -327,8 +327,7 @@ pub(super) struct ChecksumTable<'a> {
 }
 
 impl ChecksumTable<'_> {
-    /// The checksums of `count` blocks from block `from` on: those below IN_RECORD from the
-    /// metadata, the others from the checksum file.  Unknown ones at the end may be omitted.
+    /// Like `Store::checksums`, with the records of this table's database.
     pub fn checksums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
         let mut found = Vec::new();
         if from < IN_RECORD {
@@ -356,8 +355,7 @@ impl ChecksumTable<'_> {
         self.data.exists(checksum_file(ino))
     }
 
-    /// Stores checksums from block `from` on: those below IN_RECORD in the metadata, the others in
-    /// the checksum file.  Unreadable blocks of that file are zeroed to make them writable.
+    /// Stores checksums from block `from` on.
     pub fn put_checksums(&self, ino: InodeNo, from: u64, checksums: &[u32]) -> io::Result<()> {
         let in_record = IN_RECORD.saturating_sub(from).min(checksums.len() as u64) as usize;
         let (first, rest) = checksums.split_at(in_record);
@@ -403,9 +401,8 @@ impl ChecksumTable<'_> {
         Ok(())
     }
 
-    /// Drops the checksums of blocks `from..to`, by zeroing them in the metadata record (blocks
-    /// below IN_RECORD) and the checksum file.  If `to` is u64::MAX, the caller truncates that
-    /// file.
+    /// Zeroes the checksums of blocks `from..to`.  If `to` is u64::MAX, the caller must truncate
+    /// the checksum file.
     pub fn clear_checksums(&self, ino: InodeNo, from: u64, to: u64) -> io::Result<()> {
         if from >= to {
             return Ok(());

@@ -42,7 +42,6 @@ pub(super) fn disable(dir: &Path) {
     }
 }
 
-/// On btrfs, disables copy-on-write for new files in the data directory and its subdirectories.
 fn try_disable(dir: &Path) -> io::Result<()> {
     if FsKind::of(File::open(dir)?.as_fd()) != FsKind::Btrfs {
         return Ok(());

@@ -110,8 +110,7 @@ impl DamageMap {
         }
     }
 
-    /// Delays the next attempt after a failed repair.  The delay grows with the time since the
-    /// extent was last reported.
+    /// Delays the next attempt after a failed repair, the longer the older the last report is.
     pub fn postpone(&self, at: ExtentId) {
         if let Some(extent) = self.extents.lock().get_mut(&at) {
             let pause = (extent.reported.elapsed() / 16).clamp(RETRY_MIN, RETRY_MAX);

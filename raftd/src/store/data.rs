@@ -101,8 +101,7 @@ struct FileTable {
 
 pub struct Data {
     dir: PathBuf,
-    /// The data/ directory.  It stays open, so that syncfs(2) reports all write errors since the
-    /// start.
+    /// The data/ directory, kept open so that syncfs(2) reports all write errors since the start.
     root: File,
     kind: FsKind,
     /// Bytes written since the start.
@@ -165,8 +164,8 @@ impl Data {
         Ok(buf)
     }
 
-    /// Reads exactly `len` bytes, bypassing the page cache where possible.  Pads with zeros beyond
-    /// the end of the file.
+    /// Reads `len` bytes, with zeros beyond the end of the file.  Bypasses the page cache if it
+    /// can.
     pub fn read_direct(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = file::read_direct(&self.path(ino), offset, len)?;
         bytes.resize(len, 0);
@@ -499,8 +498,7 @@ impl Data {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// Like `free_space`, but exact on a nearly full copy-on-write file system too.  May block on
-    /// the disk.
+    /// Like `free_space`, but exact on a nearly full copy-on-write file system too.  May block.
     pub fn exact_free_space(&self) -> io::Result<FreeSpace> {
         let written = self.written();
         if self.is_cow() && cow::commit_if_low(&self.dir) {
@@ -552,8 +550,7 @@ impl Data {
     }
 
     /// Fails if writing `len` bytes would use the space reserved for the log and checkpoints.
-    /// Checks only once per SPACE_CHECK_BYTES.  On a nearly full XFS also turns on exact
-    /// preallocation, because XFS otherwise allocates far beyond the end of growing files.
+    /// Checks only once per SPACE_CHECK_BYTES, and then also updates `allocates`.
     fn check_reserve(&self, len: u64) -> io::Result<()> {
         if !self.keep_reserve.load(Ordering::Relaxed) {
             return Ok(());
@@ -578,9 +575,8 @@ impl Data {
         Ok(())
     }
 
-    /// Runs `change`, which writes `range` of the file or, if that is empty, sets the size.  On FFS
-    /// a power cut can leave garbage in newly allocated blocks, so the file is synced if a replay
-    /// would not overwrite them.  A replay completely rewrites a new (`spilled`) file.
+    /// Runs `change`, which writes `range` of the file or, if that is empty, sets the size.  On
+    /// FFS, syncs the file if a replay would not overwrite all of its new blocks (ffs.rs).
     fn change<T>(
         &self,
         ino: InodeNo,

@@ -72,8 +72,8 @@ impl Disk {
         }
     }
 
-    /// Checks that the disk is large enough for the configured log limit and reserve.  An
-    /// unconfigured value is 0.
+    /// Checks that the disk is large enough for the log limit and reserve, each 0 if not
+    /// configured.
     pub fn check_conf(&self, log_limit: u64, reserve: u64) -> Result<(), TooSmall> {
         let need = log_limit.saturating_add(reserve);
         match self.all < need {

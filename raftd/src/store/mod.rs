@@ -388,8 +388,7 @@ impl Store {
         }
     }
 
-    /// Durably records the node ID under which this node has rejoined.  Takes effect at the next
-    /// start.
+    /// Durably records the node ID under which this node has rejoined, for the next start.
     pub fn set_node_id(&self, node: NodeId) -> io::Result<()> {
         let store = self.rejoin_id.unwrap_or(self.identity.store);
         let identity = StoreIdentity {
@@ -459,15 +458,13 @@ impl Store {
         (!cursor.unfinished).then_some(cursor)
     }
 
-    /// Blocking form of `between_entries`: pauses apply between two entries.  None if an entry is
-    /// partly applied.
+    /// Blocking form of `between_entries`.
     pub fn between_entries_blocking(&self) -> Option<impl Drop + '_> {
         let cursor = self.cursor.blocking_lock();
         (!cursor.unfinished).then_some(cursor)
     }
 
-    /// Whether this run of raftd copies the state of a peer.  It then neither applies the log nor
-    /// serves reads.
+    /// Whether this run copies the state of a peer.  It then neither applies the log nor reads.
     pub fn is_resyncing(&self) -> bool {
         *self.resync.lock() == Some(Resync::Begun)
     }
@@ -593,7 +590,7 @@ impl Store {
         &self.digests
     }
 
-    /// An index up to which all entries are committed and durable on this node, in its log or in a
+    /// An index up to which all entries are committed, and durable in the local log or a
     /// checkpoint.
     pub fn committed(&self) -> u64 {
         self.visible_index()
@@ -607,8 +604,7 @@ impl Store {
         self.committed().max(recovered.map_or(0, |id| id.index))
     }
 
-    /// Why this node's disk has stalled apply or a checkpoint, if it has.  `Meta::alarm` reports
-    /// damaged records.
+    /// Why the disk has stalled apply or a checkpoint.  `Meta::alarm` reports damaged records.
     pub fn alarm(&self) -> Option<String> {
         let alarm = self.alarm.lock();
         alarm.clone()

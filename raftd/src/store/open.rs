@@ -61,8 +61,7 @@ pub(super) struct OpenedStore {
 }
 
 impl Markers {
-    /// Reads the marker files in `dir`, and completes what an interrupted salvage, resync (copy of
-    /// a peer's state) or quarantine of a damaged log has left to do.
+    /// Reads the marker files in `dir`, and completes an interrupted salvage, resync or quarantine.
     pub fn of(dir: &Path, identity: StoreIdentity) -> Result<Markers, StoreError> {
         salvage::finish(dir).map_err(at(dir))?;
         Data::create(&dir.join("data")).map_err(at(dir))?;
@@ -103,8 +102,7 @@ impl Markers {
         node != NodeId(0) && self.lost_peers.is_none() && has_source
     }
 
-    /// Opens the log and the database.  If one is damaged and a peer can supply the state, sets it
-    /// aside and opens an empty one.
+    /// Opens the log and the database.  Quarantines a damaged one, if a peer can supply the state.
     pub fn open(&mut self, opts: &StoreOptions) -> Result<OpenedStore, StoreError> {
         match self.try_open(opts) {
             Err(e) if self.may_rejoin() && !damaged_parts(&e).is_empty() => {
@@ -171,9 +169,7 @@ impl Markers {
     }
 
     /// Opens the log for a database at `position`.  Tries to rebuild a damaged log that no peer can
-    /// replace, performs a pending forced recovery, and aligns the log with a newly copied
-    /// snapshot.  An empty log is an error if the node may have voted, unless its loss is on
-    /// record.
+    /// replace, performs a pending forced recovery, and aligns the log with a new snapshot.
     fn open_log(&self, opts: &StoreOptions, position: &Position) -> Result<LogStore, StoreError> {
         let wal = self.dir.join("wal");
         let mut opts = opts.log.clone();

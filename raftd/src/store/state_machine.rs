@@ -145,9 +145,8 @@ struct Applier {
     tail: Option<u64>,
     sink: Sink,
     slow: bool,
-    /// This node holds a delegation, so entries are applied in `block_in_place`.  Otherwise the
-    /// first write to a stalled disk would silence this node, and the leader would revoke the
-    /// delegation.
+    /// This node holds a delegation, so entries are applied in `block_in_place`.  Otherwise a
+    /// stalled disk would block the runtime's heartbeats, and the leader would revoke it.
     has_delegation: bool,
 }
 
@@ -168,9 +167,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies an entry once it is durable locally, and passes its outcome to the sink.  While this
-    /// node holds a write delegation, uses `block_in_place`: a stalled disk would otherwise block
-    /// the runtime and its heartbeats, and the leader would revoke the delegation.
+    /// Applies an entry once it is durable locally, and passes its outcome to the sink.
     async fn apply_next(&mut self, entry: Entry) -> io::Result<()> {
         self.wait_flushed(entry.log_id.index).await?;
         let applied = match self.has_delegation {
@@ -200,8 +197,7 @@ impl Applier {
         }
     }
 
-    /// Applies the next entry and returns its outcome.  The cursor lock keeps checkpoints from
-    /// seeing half of it.  `self.tail` is the last index that was in the log at startup.
+    /// Applies the next entry.  The cursor lock keeps checkpoints from seeing half of it.
     async fn apply_entry(&mut self, entry: Entry) -> io::Result<Applied> {
         let store = self.store.clone();
         let mut cursor = store.cursor.lock().await;
@@ -304,9 +300,7 @@ impl Applier {
         }
     }
 
-    /// Applies one operation to the metadata; restarts or exits on an error.  `ends` is the entry's
-    /// log ID if this is its last operation.  Also returns the inode record to publish after the
-    /// data is written, if any.
+    /// Calls `try_apply_metadata`, and restarts or exits on an error.
     fn apply_metadata(
         &self,
         index: u64,
@@ -428,8 +422,7 @@ impl Applier {
         cursor
     }
 
-    /// The entry's payload, which may have to be read from the log; empty if no operation writes
-    /// it.
+    /// The entry's payload, which may have to be read from the log; empty if no `ops` write it.
     fn payload_bytes(&self, index: u64, ops: &[DataOp], payload: &Payload) -> Bytes {
         if !ops.iter().any(|op| matches!(op, DataOp::Write { .. })) {
             return Bytes::new();
@@ -491,7 +484,6 @@ impl Applier {
     }
 }
 
-/// Runs `f`, in `block_in_place` if it may block for long (`may_block`).
 fn blocking<T>(may_block: bool, f: impl FnOnce() -> T) -> T {
     if may_block {
         block_in_place(f)

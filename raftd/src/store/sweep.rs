@@ -23,8 +23,7 @@ use common::{fatal, log_debug, log_warn};
 use std::io;
 
 impl Store {
-    /// Cleans up after the log's direct writes into backing files, where it no longer needs them:
-    /// removes unused copies, and data beyond each inode's size.  Blocks on the disk and on apply.
+    /// Removes the leftovers that the log no longer needs.  Blocks on the disk and on apply.
     pub fn sweep(&self) {
         let indirect = self.log.indirect();
         if let Err(e) = indirect.remove_copies() {
@@ -42,8 +41,7 @@ impl Store {
     }
 
     /// Durably truncates a backing file to its inode's size, or unlinks it if no inode uses it,
-    /// then removes the marker which says that it may be longer.  Does nothing while the log needs
-    /// payloads stored in the file, or apply is stalled.
+    /// then removes its marker.  Does nothing while the log needs data in it, or apply is stalled.
     fn sweep_file(&self, ino: InodeNo) -> io::Result<()> {
         let Some(between) = self.between_entries_blocking() else {
             return Ok(());

@@ -35,10 +35,9 @@ use std::ops::Range;
 /// Only a file of up to this many blocks can end in a fragment: NDADDR.
 const DIRECT_BLOCKS: u64 = 12;
 
-/// Runs `change`, which writes `bytes` of the file; an empty range sets the size.  Returns its
-/// result, and whether the caller must sync: after a power cut a newly allocated FFS block can hold
-/// garbage, which replay overwrites only for an append that moves no fragment (partial last block).
-/// Before a gap, zeroes the rest of the last block for the same reason.
+/// Runs `change`, which writes `bytes` of the file; an empty range sets the size.  Before a gap,
+/// zeroes the rest of the last block.  Also returns whether the caller must sync: replay overwrites
+/// a new block only for an append that moves no fragment (partial last block).
 pub fn guard<T>(
     file: &File,
     bytes: Range<u64>,

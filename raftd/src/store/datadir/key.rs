@@ -74,7 +74,6 @@ pub fn sign(pkcs8: &[u8], text: &[u8]) -> io::Result<Vec<u8>> {
     Ok(pair(pkcs8)?.sign(text).as_ref().to_vec())
 }
 
-/// The public key of a key pair.
 pub fn public(pkcs8: &[u8]) -> io::Result<PublicKey> {
     let pair = pair(pkcs8)?;
     let key = pair.public_key().as_ref().try_into();

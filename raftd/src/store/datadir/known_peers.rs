@@ -234,9 +234,8 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// Checks a peer's store ID (that of its data directory) and key against those recorded at
-    /// first contact.  On first contact records them durably, which blocks on the disk.  The same
-    /// key with a new store ID means that the peer has lost its log and waits to rejoin.
+    /// Checks a peer's store ID and key against the pinned ones.  On first contact pins them
+    /// durably, which blocks on the disk.
     pub fn verify_or_pin(
         &self,
         node: NodeId,

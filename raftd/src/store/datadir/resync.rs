@@ -65,8 +65,7 @@ impl Resync {
         }
     }
 
-    /// Reads the marker of a resync (a copy of a peer's state); None if there is none.  If the copy
-    /// is complete (`Complete`), also installs the new metadata.
+    /// Reads the marker, if there is one.  If the copy is complete, also installs the new metadata.
     pub fn of(dir: &Path) -> io::Result<Option<Resync>> {
         let Some(text) = file::read_optional(&dir.join(MARK))? else {
             return Ok(None);

@@ -66,8 +66,7 @@ pub const WRITE_MIN: usize = 60 << 10;
 /// The least bytes for one file in one group that justify an extra sync: a megabyte, less the ends
 /// that the kernel may send separately.
 const GROUP_MIN: u64 = 960 << 10;
-/// The limit of all ranges together.  Apply may have to copy this much before it can truncate a
-/// file.
+/// The limit of all ranges together.  Apply may have to copy this much before a truncation.
 const BYTES_MAX: u64 = 256 << 20;
 /// With less free space there might be none for those copies.
 const FREE_MIN: u64 = 4 * BYTES_MAX;
@@ -138,8 +137,7 @@ impl MarkedFile {
 }
 
 impl IndirectWrites {
-    /// Takes the directories of the log and of the backing files.  Indirect writes are off until
-    /// `allow` is called.
+    /// Takes the wal/ and data/ directories.  Indirect writes are off until `allow` is called.
     pub(super) fn new(wal: &Path, data: &Path) -> Arc<IndirectWrites> {
         Arc::new(IndirectWrites {
             wal: wal.to_owned(),
@@ -297,8 +295,7 @@ impl IndirectWrites {
         Ok(range)
     }
 
-    /// Tracks a log payload stored in a backing file.  Until it is dropped, any change of those
-    /// bytes copies them out first.
+    /// Tracks a new range.  Until it is dropped, any change of its bytes copies them out first.
     fn register(&self, range: IndirectRange) -> Arc<IndirectRange> {
         self.bytes.fetch_add(range.size() as u64, Ordering::Relaxed);
         let (range, mut state) = (Arc::new(range), self.state.lock());
@@ -337,8 +334,7 @@ impl IndirectWrites {
         state.marked.is_empty() && state.copies.is_empty()
     }
 
-    /// Removes the saved copies that no range uses.  The next start finds any that a crash or an
-    /// error leaves.
+    /// Removes the saved copies that no range uses.  The next start finds any that are left.
     pub(super) fn remove_copies(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         let (kept, dead): (_, Vec<_>) = std::mem::take(&mut state.copies)

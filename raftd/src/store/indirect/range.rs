@@ -83,8 +83,7 @@ impl IndirectRange {
         }))
     }
 
-    /// The body of the WAL record that replaces `payload`: a reference to this range of the backing
-    /// file, then the payload bytes before and after the range.
+    /// The body of the WAL record that replaces `payload`; the format is at the top of this file.
     pub fn encode(&self, payload: &[u8]) -> Vec<u8> {
         let (head, _, tail) = self.split(payload);
         let words = [self.id, self.ino.0, self.at.start].map(u64::to_le_bytes);

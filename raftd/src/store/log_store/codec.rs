@@ -38,8 +38,7 @@ pub(super) fn payload(entry: &Entry) -> Option<&Payload> {
     }
 }
 
-/// The WAL record of an entry.  For a large write it names the target file and offset, so that the
-/// WAL can put the payload straight there.
+/// The WAL record of an entry.  That of a large write names the target of an indirect write.
 pub(super) fn record(entry: &Entry) -> io::Result<Record> {
     let mut record = Record::new(Kind::Entry, entry.log_id.index, encode(entry)?);
     if let Some(payload) = payload(entry) {

@@ -27,8 +27,7 @@ use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The index keeps one offset for this many bytes of log.  Other entries are found by scanning from
-/// there.
+/// The index keeps one offset for this many bytes of log, and scans from there for other entries.
 pub(super) const SPARSE: u64 = 64 << 10;
 
 /// The state of the log at startup.
@@ -129,8 +128,7 @@ pub(super) struct LogIndex {
     /// The locations of the durable entries.
     pub ranges: VecDeque<EntryRange>,
     pub indirect_ranges: IndirectRanges,
-    /// A truncation or a dropped entry precedes the next written entry, which so starts a new
-    /// range.
+    /// A truncation or dropped entry precedes the next written one, which so starts a new range.
     starts_range: bool,
     /// The cache: the newest entries, including all that are not yet durable.
     pub recent: VecDeque<CachedEntry>,
@@ -232,8 +230,8 @@ impl LogIndex {
         }
     }
 
-    /// Records where the durable entry `index` is on disk, by extending the last contiguous range
-    /// of entries or starting a new one.
+    /// Records where the durable entry `index` is, by extending the last range or starting a new
+    /// one.
     fn record_position(
         &mut self,
         index: u64,
@@ -257,8 +255,7 @@ impl LogIndex {
         self.flushed = Some(index);
     }
 
-    /// Shrinks the cache to `cache_bytes`, oldest entry first.  Keeps entries that are not yet
-    /// durable.
+    /// Shrinks the cache to `cache_bytes`, oldest entry first, but evicts only durable entries.
     pub fn evict(&mut self, cache_bytes: usize) {
         while self.recent_cost > cache_bytes && self.flushed >= Some(self.recent_first()) {
             self.evict_first();
@@ -314,9 +311,8 @@ impl LogIndex {
         self.flushed = self.flushed.max(Some(id.index));
     }
 
-    /// Splits a read of `range` into disk reads and the cached entries that follow them.  The
-    /// cached entries are limited to `budget` bytes, but include at least one; usize::MAX is no
-    /// limit.
+    /// Splits a read of `range` into disk reads and the cached entries that follow them.  Those are
+    /// limited to `budget` bytes, but include at least one; usize::MAX is no limit.
     pub fn take(&self, range: Range<u64>, budget: usize) -> (Vec<DiskRead>, Vec<Entry>) {
         let range = range.start.max(self.first)..range.end.min(self.next);
         let recent = self.recent_first();
@@ -377,8 +373,7 @@ impl LogIndex {
         Ok(())
     }
 
-    /// Returns the state after recovery.  Clamps the commit index, which may have been saved ahead
-    /// of the entries.
+    /// The state after recovery.  Clamps the commit index, which may be saved ahead of the entries.
     pub fn recovered(&mut self) -> Recovered {
         let last = self.last();
         self.committed = match self.committed {

@@ -223,7 +223,6 @@ impl LogStore {
         Some((segment, u64::from(*last)))
     }
 
-    /// The ID of the last purged entry.
     pub fn purged(&self) -> Option<LogId> {
         self.shared.lock().purged
     }

@@ -31,8 +31,7 @@ pub struct LoggedPayload {
 }
 
 impl Stored for LoggedPayload {
-    /// Reads and verifies the payload.  With an `indirect_range` most of it is in a backing file,
-    /// and the segment has only the bytes before and after that range.
+    /// Reads and verifies the payload.  The segment has only the bytes outside `indirect_range`.
     fn read(&self, len: u32, crc: u32) -> io::Result<Bytes> {
         let segment = &self.segment;
         let indirect = self

@@ -62,8 +62,8 @@ pub struct DamagedLog {
 }
 
 impl DamagedLog {
-    /// Reads the log in `dir`, which may be missing, from the entry `from` on.  `data` has
-    /// the backing files.
+    /// Reads the log in `dir`, which may be missing, from entry `from` on.  `data` is the data/
+    /// path.
     pub fn read(dir: &Path, data: &Path, from: u64) -> io::Result<DamagedLog> {
         let mut log = DamagedLog {
             dir: dir.to_owned(),
@@ -270,8 +270,7 @@ impl DamagedLog {
         flush()
     }
 
-    /// Copies to the log in `dir` the marker files of backing files that may be longer than their
-    /// inodes.
+    /// Copies the marker files of indirect writes to the log in `dir`.
     pub fn copy_marks(&self, dir: &Path) -> io::Result<()> {
         for entry in read_dir(&self.dir)? {
             let name = entry?.file_name();

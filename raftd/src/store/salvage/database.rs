@@ -96,10 +96,8 @@ impl Database {
         (last_replayable, self.is_complete, next(self.position))
     }
 
-    /// Examines the LMDB commit at page `root` as a salvage candidate: its last applied entry,
-    /// whether its records add up to their saved digest (`is_complete`), and how far `log` can be
-    /// replayed on it (`last_replayable`).  None if it has no replicated record, with a key from
-    /// SHARED on.
+    /// Examines the LMDB commit at page `root` as a candidate.  It is complete if its records add
+    /// up to their saved digest.  None if it has no replicated record.
     fn examine_commit(
         name: &'static str,
         pages: Rc<Pages>,

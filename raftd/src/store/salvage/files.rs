@@ -34,9 +34,7 @@ use std::io;
 const DIFFERS: &str = "data is newer or corrupt, kept as found";
 
 impl Salvage<'_> {
-    /// Corrects the salvaged metadata wherever it disagrees with the backing files on disk.  First
-    /// `adopt` gives each backing file an inode that uses it; then `check` sets each inode's size
-    /// and checksums from its file, or deletes the inode if the file is missing.  Returns the
+    /// Corrects the salvaged metadata wherever it disagrees with the backing files.  Returns the
     /// highest inode number that has a backing file or is known to be removed.
     pub(super) fn match_files(&mut self) -> Result<InodeNo, MetaError> {
         let mut highest = self.dead.last().copied().unwrap_or(InodeNo::ROOT);
@@ -63,18 +61,16 @@ impl Salvage<'_> {
         Ok((file, len))
     }
 
-    /// Whether bytes in the backing file beyond the inode's size can be discarded.  They can if the
-    /// salvage has lost nothing and the log stored write payloads directly in this file before
-    /// applying them: any excess then belongs to writes that were never applied.
+    /// Whether the bytes of a backing file beyond its inode's size can be discarded: if the salvage
+    /// has lost nothing, they belong to indirect writes that were never applied.
     fn has_surplus(&self, ino: InodeNo) -> bool {
         self.is_complete && self.log.indirect.is_marked(ino)
     }
 
-    /// Handles a backing file that the metadata does not refer to, because inode `ino` is lost or
-    /// says that its data is inline.  The file wins: the inode is created, or drops its inline
-    /// data, takes the file's length, and is listed in the report.  If the file is empty or holds
-    /// only unapplied writes, it is instead queued in `dead` for unlinking.  Does nothing for any
-    /// other inode, or for one known to be removed.
+    /// Handles a backing file whose inode is lost, but not known to be removed, or has inline data.
+    /// The file wins: the inode is created or drops its inline data, takes the file's length, and
+    /// is reported.  A file that is empty or holds only unapplied writes is queued in `dead`
+    /// instead.
     fn adopt(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         let inode = inode::get(&self.meta.read(), ino)?;
         let what = match inode.map(|inode| inode.contents) {

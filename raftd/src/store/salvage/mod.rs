@@ -54,8 +54,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-/// Indexes that are skipped when later entries may have existed: fencing numbers are
-/// indexes, and must not repeat.
+/// Indexes skipped if later entries may have existed: they are fencing tokens, and must not repeat.
 const SKIP: u64 = 1 << 32;
 
 /// The index after `id`, or 0 for None.
@@ -126,8 +125,7 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<Str
 }
 
 /// Builds a consistent database and an empty log in `stage` from what is readable in `dir`, and
-/// returns the report of losses.  Without `may_write` it is a dry run.  If entries may be lost, the
-/// new log skips SKIP indexes, because indexes serve as fencing tokens and must not repeat.
+/// returns the report of losses.  Without `may_write` it is a dry run.
 fn build(
     dir: &Path,
     identity: &StoreIdentity,

@@ -25,9 +25,8 @@ use common::fs::BLOCK;
 use std::io;
 use std::ops::Range;
 
-/// Applies an entry to the metadata; its operations may have been acknowledged early, under a write
-/// delegation.  Calls `each` for every change of a backing file, with the file's previous size and
-/// the payload.
+/// Applies an entry to the metadata.  Calls `each` for every change of a backing file, with the
+/// file's previous size and the payload.
 fn apply(
     meta: &Meta,
     log: &DamagedLog,
@@ -72,8 +71,7 @@ pub fn trial(
 }
 
 impl Salvage<'_> {
-    /// Applies these log entries to the salvaged metadata and, unless in a dry run, the backing
-    /// files.
+    /// Applies these entries to the salvaged metadata and, unless in a dry run, the backing files.
     pub(super) fn replay(&mut self, indexes: Range<u64>) -> Result<(), MetaError> {
         let (meta, log) = (self.meta, self.log);
         for index in indexes {
@@ -87,8 +85,8 @@ impl Salvage<'_> {
     }
 
     /// Redoes `op` on a backing file of `size` bytes, and drops the checksums of the changed
-    /// blocks, which are recomputed later.  A dry run only notes files that are created (`Spill`)
-    /// or removed.
+    /// blocks, which are recomputed later.  A dry run only notes created (`Spill`) and removed
+    /// files.
     fn change(&mut self, op: &DataOp, size: u64, bytes: &[u8]) -> io::Result<()> {
         let ino = op.ino();
         let (offset, len) = match op {

@@ -151,8 +151,7 @@ impl Flusher {
         Ok(flusher)
     }
 
-    /// The flush thread's main loop: writes groups of records, and a durability marker (mark) after
-    /// the last group when the log is idle or closed.
+    /// The main loop: writes groups, and a durability marker when the log is idle or closed.
     pub fn run(mut self) {
         let mut done = self.mark_tail();
         loop {
@@ -301,8 +300,7 @@ impl Flusher {
         Ok(())
     }
 
-    /// Whether `size` more bytes fit before the end of the segment that is reserved for a full
-    /// disk.
+    /// Whether `size` more bytes fit before the segment's RESERVE.
     fn fits(&self, size: usize) -> bool {
         self.offset + size as u64 <= self.segment.size() - RESERVE
     }
@@ -324,8 +322,7 @@ impl Flusher {
             seen = self.pending.len();
             let no_space = counters.no_space.load(Ordering::Relaxed);
             let mut queue = shared.queue.lock();
-            // On close, take even the spare kept for recovery: a final mark follows, so it is not
-            // needed.
+            // On close, take even the spare kept for recovery: the final mark makes it unnecessary.
             let left = if queue.closed && !no_space { 0 } else { KEPT };
             if let Some(spare) = self.pool.take(left) {
                 counters.stalled.store(false, Ordering::Relaxed);
@@ -410,8 +407,8 @@ impl Flusher {
         }
     }
 
-    /// Switches to the next segment, and starts it with a base record: where the old, already
-    /// synced segment ends, and the log's state there.  Leaves KEPT spares for recovery.
+    /// Switches to the next segment and starts it with a base record.  The old one is synced
+    /// already.
     fn roll(&mut self) -> io::Result<()> {
         let next = match self.pool.take(KEPT) {
             Some(spare) => spare,
@@ -456,7 +453,6 @@ impl Flusher {
         self.put(Kind::Mark, 0, &mark.encode());
     }
 
-    /// Adds a record to the group's buffer.
     fn put(&mut self, kind: Kind, index: u64, body: &[u8]) {
         let salt = self.segment.salt();
         put(&mut self.copied, salt, &mut self.chain, kind, index, body);
@@ -505,8 +501,7 @@ impl Flusher {
         self.callbacks.extend(record.done);
     }
 
-    /// Adds a payload record to the group.  `crc` is the payload's checksum.  A large payload is
-    /// not copied into the buffer, but gets its own iovec.
+    /// Adds a payload record with checksum `crc` to the group.  A large one is not copied.
     fn append_payload(&mut self, kind: Kind, index: u64, payload: Bytes, crc: u32) {
         let len = payload.len();
         let salt = self.segment.salt();

@@ -143,7 +143,6 @@ pub enum WalError {
 }
 
 impl WalError {
-    /// Whether the log is corrupt or unreadable.
     pub fn is_damage(&self) -> bool {
         match self {
             WalError::Io(e) => e.kind() == io::ErrorKind::InvalidData,

@@ -52,9 +52,8 @@ impl Default for ScrubPos {
 }
 
 impl Segment {
-    /// Verifies about CHECK bytes of records on the disk, bypassing the page cache: each body's
-    /// checksum, and the `chain` checksum that links each header to the previous one.  Returns
-    /// where to continue, or None when the record at offset `last` has been verified.
+    /// Verifies the bodies and the chain of about CHECK bytes of records, bypassing the page cache.
+    /// Returns where to continue, or None when the record at offset `last` has been verified.
     pub fn check(&self, from: ScrubPos, last: u64) -> io::Result<Option<ScrubPos>> {
         let mut cursor = SegmentCursor::direct(self);
         let ScrubPos { mut at, mut chain } = from;
@@ -74,8 +73,7 @@ impl Segment {
     }
 
     /// Passes the verified body of each entry in `range` to `each`, until that returns false.  The
-    /// search starts at `from`, which must not be after the first one; the entries must be
-    /// contiguous.
+    /// entries must be contiguous from `from`, where the search starts, to the end of `range`.
     pub fn entries(
         &self,
         from: EntryPos,
@@ -181,15 +179,14 @@ impl<'a> SegmentCursor<'a> {
         Ok(body.filter(|b| crc32c::crc32c(b) == head.crc))
     }
 
-    /// The record header at offset `at`, if it is valid and its checksum continues `chain`, that of
-    /// the previous header, where that is given.
+    /// The valid header at offset `at`, if it follows the header whose checksum is `chain`, if
+    /// known.
     pub fn next(&mut self, at: u64, chain: Option<u32>) -> io::Result<Option<RecordHeader>> {
         let follows = |head: &RecordHeader| chain.is_none_or(|chain| head.follows(chain));
         Ok(self.head(at)?.filter(follows))
     }
 
-    /// The header of the record at offset `at`, if its body is intact and its checksum continues
-    /// `chain`, that of the previous header.
+    /// The intact record at offset `at`, if it follows the header whose checksum is `chain`.
     pub fn record(&mut self, at: u64, chain: u32) -> io::Result<Option<RecordHeader>> {
         match self.next(at, Some(chain))? {
             Some(head) => Ok(self.body(at, &head)?.is_some().then_some(head)),

@@ -19,7 +19,6 @@ use std::fmt;
 
 /// The first page of a segment is its own header; records follow.
 pub(super) const SEGMENT_HEADER: u64 = 4096;
-/// Length of a record header.
 pub(super) const HEADER_LEN: usize = 40;
 /// The most bytes that an entry and its payload can take in a segment.
 pub const ENTRY_MAX: usize = (1 << 20) + (64 << 10);
@@ -105,7 +104,6 @@ pub(super) fn pad(out: &mut Vec<u8>, body: usize) {
     out.resize(out.len() + align(body) - body, 0);
 }
 
-/// A decoded record header.
 #[derive(Clone, Copy)]
 pub(super) struct RecordHeader {
     pub kind: Kind,
@@ -141,8 +139,7 @@ impl RecordHeader {
         (head.len as usize <= ENTRY_MAX).then_some(head)
     }
 
-    /// Whether this record directly follows the one whose header checksum is `chain`.  Each
-    /// header's checksum is seeded with that of the previous one.
+    /// Whether this record directly follows the one whose header checksum is `chain`.
     pub fn follows(&self, chain: u32) -> bool {
         crc32c::crc32c_append(chain, &self.raw) == self.chain
     }
@@ -176,8 +173,7 @@ pub(super) fn put_header(
     out.extend_from_slice(&[0; 4]);
 }
 
-/// Appends a record with header, body and padding to `out`.  `chain` is the running checksum that
-/// links each header to the previous one.
+/// Appends a record with header, body and padding to `out`, and advances `chain` (`put_header`).
 pub(super) fn put(
     out: &mut Vec<u8>,
     salt: u64,
@@ -258,8 +254,7 @@ impl WalState {
     }
 }
 
-/// Removes entries from an inclusive range: from `index` on for a truncate record, up to `index`
-/// for a purge record.
+/// Removes entries from an inclusive range: from `index` on (truncate), or up to `index` (purge).
 pub(super) fn cut(range: &mut Option<(u64, u64)>, kind: Kind, index: u64) {
     let Some((first, last)) = *range else { return };
     *range = match kind {
@@ -279,7 +274,7 @@ pub(super) struct Base {
 }
 
 impl Base {
-    /// Encodes the first record of a segment.  An empty log has the range 1 to 0 of live entries.
+    /// An empty log is encoded with the range 1 to 0 of live entries.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(256);
         let (first, last) = self.state.live.unwrap_or((1, 0));

@@ -174,9 +174,8 @@ pub fn remove_spares(dir: &Path) -> io::Result<()> {
 }
 
 impl Recovery<'_> {
-    /// Sorts the files into active ones, which have a valid first (base) record, and unused ones
-    /// before (`old`) and after (`free`) the newest of those.  Fails if a damaged segment might be
-    /// the newest part of the log rather than a spare.
+    /// Sorts the files into `active`, and unused ones before (`old`) and after (`free`) the newest
+    /// active one.  Fails if a damaged segment might be the newest part of the log, not a spare.
     fn classify(&mut self) -> Result<(), WalError> {
         let mut blank = Vec::new();
         let mut bad = Vec::new();
@@ -273,10 +272,8 @@ impl Recovery<'_> {
         })
     }
 
-    /// Replays an existing log up to its last durability marker.  Valid records after that (the
-    /// tail) may be only in the page cache, so they are copied to a fresh segment and synced.  An
-    /// invalid record ends the log as a torn write, unless a later marker proves that it was
-    /// durable.
+    /// Replays an existing log up to its last durability marker, then rewrites and replays the
+    /// tail.  An invalid record ends the log, unless a later marker proves that it was durable.
     fn reopen(mut self, newest: SegmentId) -> Result<RecoveredWal, WalError> {
         let Some(newest) = self.active.remove(&newest) else {
             return Err(bit_rot(newest, SEGMENT_HEADER));

@@ -117,7 +117,6 @@ impl Segment {
         read
     }
 
-    /// Marks the log as damaged.
     pub fn note_damage(&self) {
         if let Some(pool) = self.pool.upgrade() {
             pool.damaged.store(true, Ordering::Relaxed);
@@ -295,7 +294,6 @@ impl SegmentPool {
         })
     }
 
-    /// Opens a segment's file for writing.
     pub fn open_write(&self, id: SegmentId) -> io::Result<File> {
         let mut options = OpenOptions::new();
         open_retrying(options.read(true).write(true), &self.files.path(id))
@@ -410,8 +408,7 @@ impl SegmentPool {
         has_free || self.has_space_for_new()
     }
 
-    /// Whether a new segment would leave a margin above the free space at which apply stalls: with
-    /// apply stalled, no checkpoint could free the log.  Copy-on-write needs a larger margin.
+    /// Whether a new segment would leave the margin that MARGIN_SHARE describes.
     fn has_space_for_new(&self) -> bool {
         let Ok(disk) = cow::exact_space(&self.files.dir) else {
             return true;
@@ -429,7 +426,6 @@ impl SegmentPool {
         spares.ready.len() < self.wanted.min(SPARES_MIN) || !spares.free.is_empty()
     }
 
-    /// The number of spare segments that are ready for use.
     pub fn ready(&self) -> usize {
         self.spares.lock().ready.len()
     }
@@ -528,8 +524,7 @@ impl SegmentPool {
         made
     }
 
-    /// Builds a zero-filled segment under the temporary name `new`, syncs it, and renames it to
-    /// `id`.
+    /// Builds the segment under the temporary name `new`, syncs it, and renames it to `id`.
     fn create_as(self: &Arc<SegmentPool>, new: &Path, id: SegmentId) -> io::Result<Spare> {
         let file = OpenOptions::new()
             .read(true)
