@@ -164,11 +164,6 @@ impl Trigger {
         state.due = false;
     }
 
-    /// Cancels the due checkpoint.  The next applied entry makes it due again.
-    fn postpone(&self) {
-        self.state.lock().due = false;
-    }
-
     /// Waits before a retry on a full disk.  Returns true if the thread must stop.
     fn pause(&self) -> bool {
         let state = self.state.lock();
@@ -189,8 +184,7 @@ impl Trigger {
                 }
                 end += INTERVAL;
             }
-            let woken = self.wake.wait_timeout(state, left);
-            state = woken.0;
+            state = self.wake.wait_timeout(state, left).0;
         }
         (std::mem::take(&mut state.waiting), state.stop)
     }
@@ -204,15 +198,11 @@ pub struct Checkpoint {
 
 impl Checkpoint {
     pub fn start(store: Arc<Store>) -> io::Result<Checkpoint> {
-        {
-            let mut state = store.trigger.state.lock();
-            state.running = true;
-            state.stop = false;
-        }
-        let thread = spawn_thread("checkpoint", {
-            let store = store.clone();
-            move || run(&store)
-        })?;
+        let mut state = store.trigger.state.lock();
+        (state.running, state.stop) = (true, false);
+        drop(state);
+        let shared = store.clone();
+        let thread = spawn_thread("checkpoint", move || run(&shared))?;
         Ok(Checkpoint { store, thread })
     }
 
@@ -220,10 +210,7 @@ impl Checkpoint {
     /// in the middle of an entry, or the thread has stopped.
     pub async fn request(&self) -> bool {
         let (done, wait) = oneshot::channel();
-        if !self.store.trigger.add_waiter(done) {
-            return false;
-        }
-        wait.await.unwrap_or(false)
+        self.store.trigger.add_waiter(done) && wait.await.unwrap_or(false)
     }
 
     /// Makes a final checkpoint and joins the thread.  Call it after openraft has stopped.
@@ -254,7 +241,8 @@ fn checkpoint(store: &Store) -> bool {
     let started = Instant::now();
     let at = store.cursor.blocking_lock();
     if at.unfinished {
-        store.trigger.postpone();
+        // The next applied entry makes the checkpoint due again.
+        store.trigger.state.lock().due = false;
         return false;
     }
     let position = at.position.clone();
@@ -289,11 +277,8 @@ fn checkpoint(store: &Store) -> bool {
     let is_needed = |ino: &InodeNo| store.log.indirect().has_ranges(*ino);
     let (needed, dead): (Vec<_>, Vec<_>) = dirty.dead.into_iter().partition(is_needed);
     let mut left = store.data.unlink(&dead);
-    log_debug!(
-        "checkpoint {:?} in {} ms",
-        position.index(),
-        started.elapsed().as_millis()
-    );
+    let millis = started.elapsed().as_millis();
+    log_debug!("checkpoint {:?} in {millis} ms", position.index());
     store.publish(position);
     let end = Instant::now() + PURGE_MAX;
     while needed.iter().any(is_needed) && Instant::now() < end && !store.trigger.state.lock().stop {
@@ -312,12 +297,7 @@ fn checkpoint(store: &Store) -> bool {
 fn commit(store: &Store, dead: &[InodeNo]) -> bool {
     let mut is_logged = false;
     loop {
-        let full = || {
-            store
-                .data
-                .exact_free_space()
-                .is_ok_and(|free| free.bytes == 0)
-        };
+        let full = || matches!(store.data.exact_free_space(), Ok(free) if free.bytes == 0);
         match store.meta.commit_frozen() {
             Ok(()) => break,
             Err(e) if e.is_full_disk(full()) => {
@@ -350,10 +330,8 @@ fn commit(store: &Store, dead: &[InodeNo]) -> bool {
 /// Stores the list of removed inodes whose files await unlinking, or deletes it if it is empty.
 fn put_dead(meta: &Meta, dead: &[InodeNo]) -> Result<(), MetaError> {
     let mut tx = meta.write();
-    if dead.is_empty() && tx.get(DEAD)?.is_none() {
-        return Ok(());
-    }
     match dead {
+        [] if tx.get(DEAD)?.is_none() => Ok(()),
         [] => tx.delete(DEAD),
         dead => tx.save(DEAD, &dead, "dead files"),
     }

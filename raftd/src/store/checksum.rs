@@ -139,10 +139,7 @@ impl Store {
         let extents = extent::extents(&self.meta.read(), ino, 0, usize::MAX);
         for (extent, bitmap) in extents.map_err(io::Error::other)? {
             let first = extent * EXTENT_BLOCKS;
-            let count = size
-                .div_ceil(BLOCK)
-                .saturating_sub(first)
-                .min(EXTENT_BLOCKS);
+            let count = EXTENT_BLOCKS.min(size.div_ceil(BLOCK).saturating_sub(first));
             let mut checksums = self.checksums(ino, first, count)?;
             checksums.resize(count as usize, UNKNOWN);
             // Mark allocated blocks that have no real checksum as corrupt, or the hole would pass
@@ -193,10 +190,7 @@ impl Store {
         let last = last.filter(|_| is_unaligned(to)).and_then(marker);
         let markers = [first.and_then(marker), last.filter(|_| has_rest())];
         let is_new = |(block, marker): (u64, u32)| {
-            marker == BAD
-                && self
-                    .checksums(ino, block, 1)
-                    .is_ok_and(|checksums| checksums != [BAD])
+            marker == BAD && matches!(self.checksums(ino, block, 1), Ok(known) if known != [BAD])
         };
         let is_new_damage = markers.into_iter().flatten().any(is_new);
         Some(Edges {
@@ -239,48 +233,35 @@ impl Store {
         edges: Edges,
         bytes: &[u8],
     ) -> io::Result<()> {
-        let Edges {
-            from,
-            to,
-            markers,
-            is_new_damage,
-        } = edges;
-        let ino = match op {
-            DataOp::Write { ino, offset } => {
-                self.checksum_write(*ino, *offset, bytes)?;
-                *ino
+        let Edges { from, to, .. } = edges;
+        let (ino, table) = (op.ino(), self.checksum_table());
+        match op {
+            DataOp::Write { offset, .. } => self.checksum_write(ino, *offset, bytes)?,
+            DataOp::Spill { contents, .. } => {
+                table.truncate_checksums(ino, contents.len() as u64)?;
+                self.checksum_write(ino, 0, contents)?;
             }
-            DataOp::Spill { ino, contents } => {
-                self.checksum_table()
-                    .truncate_checksums(*ino, contents.len() as u64)?;
-                self.checksum_write(*ino, 0, contents)?;
-                *ino
+            DataOp::Truncate { size, .. } => {
+                table.truncate_checksums(ino, *size)?;
+                self.checksum_edge(ino, *size)?;
             }
-            DataOp::Truncate { ino, size } => {
-                self.checksum_table().truncate_checksums(*ino, *size)?;
-                self.checksum_edge(*ino, *size)?;
-                *ino
+            DataOp::Zero { .. } => {
+                table.clear_checksums(ino, from.div_ceil(BLOCK), to / BLOCK)?;
+                self.checksum_edge(ino, from)?;
+                self.checksum_edge(ino, to)?;
             }
-            DataOp::Zero { ino, .. } => {
-                self.checksum_table()
-                    .clear_checksums(*ino, from.div_ceil(BLOCK), to / BLOCK)?;
-                self.checksum_edge(*ino, from)?;
-                self.checksum_edge(*ino, to)?;
-                *ino
-            }
-            DataOp::Remove { ino } => {
-                let deleted = self.meta.write().delete(&key(*ino));
+            DataOp::Remove { .. } => {
+                let deleted = self.meta.write().delete(&key(ino));
                 deleted.map_err(io::Error::other)?;
-                *ino
             }
             DataOp::Reserve { .. } => return Ok(()),
-        };
+        }
         self.damage.touch(ino, from, to);
-        for (block, marker) in markers.into_iter().flatten() {
+        for (block, marker) in edges.markers.into_iter().flatten() {
             self.set_checksums(ino, block, &[marker])?;
             self.damage.report((ino, block * BLOCK / EXTENT_BYTES));
         }
-        if is_new_damage {
+        if edges.is_new_damage {
             // Persist the marker: replay could not tell this corruption from a later write.
             self.trigger_checkpoint();
         }
@@ -294,10 +275,8 @@ impl Store {
         let mut checksums = Vec::with_capacity((blocks.end - blocks.start) as usize);
         for block in blocks.clone() {
             let at = block * BLOCK;
-            let whole = at.checked_sub(offset).and_then(|at| {
-                let at = at as usize;
-                bytes.get(at..at + BLOCK as usize)
-            });
+            let start = at.checked_sub(offset).map(|start| start as usize);
+            let whole = start.and_then(|start| bytes.get(start..start + BLOCK as usize));
             checksums.push(match whole {
                 Some(whole) => block_checksum(whole),
                 None => block_checksum(&self.data.read(ino, at, BLOCK as usize)?),
@@ -310,9 +289,7 @@ impl Store {
     /// zeroed.  A block that has no checksum gets none.
     fn checksum_edge(&self, ino: InodeNo, at: u64) -> io::Result<()> {
         let block = at / BLOCK;
-        let is_known =
-            || Ok::<_, io::Error>(self.checksums(ino, block, 1)?.first() > Some(&UNKNOWN));
-        if at.is_multiple_of(BLOCK) || !is_known()? {
+        if at.is_multiple_of(BLOCK) || self.checksums(ino, block, 1)?.first() <= Some(&UNKNOWN) {
             return Ok(());
         }
         let bytes = self.data.read(ino, block * BLOCK, BLOCK as usize)?;
@@ -374,16 +351,8 @@ impl ChecksumTable<'_> {
         if !rest.is_empty() {
             let at = (from.max(IN_RECORD) - IN_RECORD) * SUM_LEN as u64;
             let bytes: Vec<u8> = rest.iter().flat_map(|sum| sum.to_be_bytes()).collect();
-            let into = checksum_file(ino);
-            match self.data.write(into, at, &bytes) {
-                Err(e) if is_unreadable(&e) => {
-                    for block in at / BLOCK..(at + bytes.len() as u64).div_ceil(BLOCK) {
-                        self.data.zero_block(into, block * BLOCK)?;
-                    }
-                    self.data.write(into, at, &bytes)?;
-                }
-                written => written?,
-            }
+            let blocks = at / BLOCK..(at + bytes.len() as u64).div_ceil(BLOCK);
+            self.retry_unreadable(ino, blocks, |file| self.data.write(file, at, &bytes))?;
         }
         Ok(())
     }
@@ -394,9 +363,7 @@ impl ChecksumTable<'_> {
         self.clear_checksums(ino, blocks, u64::MAX)?;
         if self.has_checksum_file(ino) {
             let len = blocks.saturating_sub(IN_RECORD) * SUM_LEN as u64;
-            self.retry_unreadable(ino, [len, len], || {
-                self.data.truncate(checksum_file(ino), len)
-            })?;
+            self.retry_unreadable(ino, [len / BLOCK], |file| self.data.truncate(file, len))?;
         }
         Ok(())
     }
@@ -419,32 +386,28 @@ impl ChecksumTable<'_> {
         }
         if to > IN_RECORD && to < u64::MAX && self.has_checksum_file(ino) {
             let from = from.max(IN_RECORD) - IN_RECORD;
-            let (at, len) = (
-                from * SUM_LEN as u64,
-                (to - IN_RECORD - from) * SUM_LEN as u64,
-            );
-            self.retry_unreadable(ino, [at, at + len], || {
-                self.data.zero(checksum_file(ino), at, len)
-            })?;
+            let (at, end) = (from * SUM_LEN as u64, (to - IN_RECORD) * SUM_LEN as u64);
+            let edges = [at / BLOCK, end / BLOCK];
+            self.retry_unreadable(ino, edges, |file| self.data.zero(file, at, end - at))?;
         }
         Ok(())
     }
 
-    /// Runs `change` on a checksum file.  If the disk cannot read the blocks at the offsets
-    /// `edges`, zeroes them, which makes their checksums unknown, and tries again.
+    /// Runs `change` on the checksum file of `ino`.  If the disk cannot read it, zeroes `blocks` of
+    /// it, which makes them writable and their checksums unknown, and tries again.
     fn retry_unreadable(
         &self,
         ino: InodeNo,
-        edges: [u64; 2],
-        change: impl Fn() -> io::Result<()>,
+        blocks: impl IntoIterator<Item = u64>,
+        change: impl Fn(InodeNo) -> io::Result<()>,
     ) -> io::Result<()> {
-        match change() {
+        let file = checksum_file(ino);
+        match change(file) {
             Err(e) if is_unreadable(&e) => {
-                for at in edges {
-                    self.data
-                        .zero_block(checksum_file(ino), at / BLOCK * BLOCK)?;
+                for block in blocks {
+                    self.data.zero_block(file, block * BLOCK)?;
                 }
-                change()
+                change(file)
             }
             changed => changed,
         }

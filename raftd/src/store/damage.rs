@@ -36,9 +36,8 @@ pub struct WrittenBlocks([u64; 4]);
 
 impl WrittenBlocks {
     pub fn has(&self, block: usize) -> bool {
-        self.0
-            .get(block / 64)
-            .is_some_and(|word| word >> (block % 64) & 1 == 1)
+        let word = self.0.get(block / 64);
+        word.is_some_and(|word| word >> (block % 64) & 1 == 1)
     }
 
     fn add(&mut self, blocks: RangeInclusive<u64>) {
@@ -101,9 +100,7 @@ impl DamageMap {
     pub fn next(&self, after: Option<ExtentId>) -> Result<ExtentId, Option<Instant>> {
         let (extents, now) = (self.extents.lock(), Instant::now());
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut all = extents
-            .range((from, Bound::Unbounded))
-            .chain(extents.iter());
+        let mut all = extents.range((from, Bound::Unbounded)).chain(&*extents);
         match all.find(|(_, extent)| extent.due <= now) {
             Some((at, _)) => Ok(*at),
             None => Err(extents.values().map(|extent| extent.due).min()),
@@ -173,13 +170,8 @@ impl DamageMap {
     /// repair of those extents does not rely on what it read earlier.
     pub(super) fn touch(&self, ino: InodeNo, from: u64, to: u64) {
         let touched = (ino, from / EXTENT_BYTES)..=(ino, to / EXTENT_BYTES);
-        if let Some((_, is)) = self
-            .scrubbed
-            .lock()
-            .as_mut()
-            .filter(|(at, _)| touched.contains(at))
-        {
-            *is = true;
+        if let Some((at, is_written)) = &mut *self.scrubbed.lock() {
+            *is_written |= touched.contains(at);
         }
         let mut extents = self.extents.lock();
         for ((_, extent), found) in extents.range_mut(touched) {

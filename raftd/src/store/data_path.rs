@@ -35,11 +35,8 @@ pub(super) fn checksum_file(ino: InodeNo) -> InodeNo {
 
 /// The path of a backing file or checksum file.  `dir` is the data/ directory.
 pub(super) fn backing_path(dir: &Path, ino: InodeNo) -> PathBuf {
-    let kind = if ino.0 & CHECKSUM_BIT == 0 {
-        ""
-    } else {
-        ".sums"
-    };
+    let is_data = ino.0 & CHECKSUM_BIT == 0;
+    let kind = if is_data { "" } else { ".sums" };
     let (sub, ino) = (dir_of(ino), ino.0 & !CHECKSUM_BIT);
     dir.join(format!("{sub:02x}/{ino:x}{kind}"))
 }

@@ -55,41 +55,34 @@ impl fmt::Display for TooSmall {
     }
 }
 
-fn share(of: u64, share: u64, (least, most): (u64, u64)) -> u64 {
-    (of / share).clamp(least, most)
-}
-
 impl Disk {
     /// Checks that enough space is free for a new node.
     pub fn check_new(&self, reserve: u64) -> Result<(), TooSmall> {
         let need = LOG.saturating_add(reserve);
-        match self.free < need {
-            true => Err(TooSmall::Free {
-                free: self.free / MIB,
-                need: need.div_ceil(MIB),
-            }),
-            false => Ok(()),
+        if self.free >= need {
+            return Ok(());
         }
+        let (free, need) = (self.free / MIB, need.div_ceil(MIB));
+        Err(TooSmall::Free { free, need })
     }
 
     /// Checks that the disk is large enough for the log limit and reserve, each 0 if not
     /// configured.
     pub fn check_conf(&self, log_limit: u64, reserve: u64) -> Result<(), TooSmall> {
         let need = log_limit.saturating_add(reserve);
-        match self.all < need {
-            true => Err(TooSmall::Conf {
-                all: self.all / MIB,
-                need: need.div_ceil(MIB),
-            }),
-            false => Ok(()),
+        if self.all >= need {
+            return Ok(());
         }
+        let (all, need) = (self.all / MIB, need.div_ceil(MIB));
+        Err(TooSmall::Conf { all, need })
     }
 }
 
 /// The reserve in bytes: `conf`, or if that is 0 the default for a disk of `all` bytes.
 pub fn reserve(conf: u64, all: u64) -> u64 {
+    let (least, most) = RESERVE;
     match conf {
-        0 => share(all, RESERVE_SHARE, RESERVE),
+        0 => (all / RESERVE_SHARE).clamp(least, most),
         conf => conf,
     }
 }
@@ -100,11 +93,9 @@ pub fn reserve(conf: u64, all: u64) -> u64 {
 pub fn log_limit(conf: u64, capacity: u64, used: u64) -> u64 {
     let share = capacity / LOG_LIMIT_SHARE;
     let (least, most) = LOG_LIMIT;
+    let unused = (capacity - share).saturating_sub(used);
     match conf {
-        0 => (capacity - share)
-            .saturating_sub(used)
-            .max(share)
-            .clamp(least, most),
+        0 => unused.max(share).clamp(least, most),
         conf => conf,
     }
 }

@@ -83,10 +83,7 @@ mod tests {
         assert!(!write(100, 100), "within the fragment");
         assert!(write(200, block), "the fragment grows");
         assert!(!write(0, block), "overwrite");
-        assert!(
-            write(block + 200, 20 * block),
-            "from a fragment to a large file"
-        );
+        assert!(write(block + 200, 20 * block), "fragment to large file");
         assert!(!write(21 * block + 200, block), "append to a large file");
         assert!(write(40 * block + 1, 10), "behind a gap");
         assert!(write(30 * block + 1, 10), "into a hole");

@@ -46,7 +46,7 @@ pub(super) use self::range::IndirectRanges;
 
 use self::range::SavedCopy;
 use super::data_path::backing_path;
-use crate::env::file::fs::{self, File, OpenOptions};
+use crate::env::file::fs::{self, File};
 use crate::env::file::{inodes, sync_dir, Disk, FileExt};
 use crate::util::{Condvar, Mutex};
 use common::fs::{InodeNo, BLOCK};
@@ -216,9 +216,8 @@ impl IndirectWrites {
         dirs.iter().try_for_each(File::sync_all)?;
         self.state.lock().marked.entry(ino).or_default().is_durable = true;
         // Check again, now that the file is locked.
-        let eligible_appends = appends.iter().zip(self.eligible_appends(ino, appends));
-        let ranges =
-            eligible_appends.map(|(append, fits)| fits.then(|| self.write(ino, &file, append)));
+        let eligible = appends.iter().zip(self.eligible_appends(ino, appends));
+        let ranges = eligible.map(|(append, fits)| fits.then(|| self.write(ino, &file, append)));
         let ranges: io::Result<_> = ranges.map(Option::transpose).collect();
         drop(guard);
         file.sync_data()?;
@@ -272,10 +271,7 @@ impl IndirectWrites {
             dirs.push(File::open(&self.wal)?);
             dirs.push(File::open(path.parent().unwrap_or(&path))?);
         }
-        let file = OpenOptions::new()
-            .write(true)
-            .create(!is_durable)
-            .open(path)?;
+        let file = File::options().write(true).create(!is_durable).open(path)?;
         if !is_durable {
             inodes::register_within(LOCK_TIMEOUT)?;
         }
@@ -314,11 +310,8 @@ impl IndirectWrites {
 
     /// Whether the log needs data that is only in the backing file of `ino`.
     pub(super) fn has_ranges(&self, ino: InodeNo) -> bool {
-        self.state
-            .lock()
-            .marked
-            .get(&ino)
-            .is_some_and(|m| !m.is_idle())
+        let state = self.state.lock();
+        state.marked.get(&ino).is_some_and(|file| !file.is_idle())
     }
 
     /// The files that may be longer than their inodes, but hold no payload that the log needs.
@@ -337,10 +330,8 @@ impl IndirectWrites {
     /// Removes the saved copies that no range uses.  The next start finds any that are left.
     pub(super) fn remove_copies(&self) -> io::Result<()> {
         let mut state = self.state.lock();
-        let (kept, dead): (_, Vec<_>) = std::mem::take(&mut state.copies)
-            .into_iter()
-            .partition(|(_, copy)| copy.strong_count() > 0);
-        state.copies = kept;
+        let is_dead = |(_, copy): &mut (_, Weak<_>)| copy.strong_count() == 0;
+        let dead: Vec<_> = state.copies.extract_if(.., is_dead).collect();
         drop(state);
         dead.iter().try_for_each(|(path, _)| fs::remove_file(path))
     }

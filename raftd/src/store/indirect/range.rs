@@ -184,11 +184,8 @@ impl IndirectRanges {
     /// The ranges that belong to these log entries.
     pub fn of(&self, entries: &Range<u64>) -> IndirectRanges {
         let from = self.0.range(self.before(entries.start)..);
-        IndirectRanges(
-            from.take_while(|range| range.index < entries.end)
-                .cloned()
-                .collect(),
-        )
+        let within = from.take_while(|range| range.index < entries.end);
+        IndirectRanges(within.cloned().collect())
     }
 
     /// Removes and returns the ranges of the entries from `first` on.
@@ -198,9 +195,8 @@ impl IndirectRanges {
 
     /// Removes and returns the ranges of the entries up to and including `last`.
     pub fn purge(&mut self, last: u64) -> Vec<Arc<IndirectRange>> {
-        self.0
-            .drain(..self.before(last.saturating_add(1)))
-            .collect()
+        let count = self.before(last.saturating_add(1));
+        self.0.drain(..count).collect()
     }
 }
 
@@ -242,8 +238,8 @@ impl SavedCopy {
         ranges: &[Arc<IndirectRange>],
     ) -> io::Result<()> {
         let name = format!("{COPY}{:016x}", random_u64()?);
-        let (new, path) = (format!("{name}.{NEW}"), indirect.wal.join(name));
-        let new = indirect.wal.join(new);
+        let new = indirect.wal.join(format!("{name}.{NEW}"));
+        let path = indirect.wal.join(name);
         let mut table = (ranges.len() as u64).to_le_bytes().to_vec();
         let (mut at, mut offsets) = (8 + 16 * ranges.len() as u64, Vec::new());
         for range in ranges {
@@ -266,11 +262,8 @@ impl SavedCopy {
             path: path.clone(),
             of: ranges.first().map(|range| range.ino),
         });
-        indirect
-            .state
-            .lock()
-            .copies
-            .push((path, Arc::downgrade(&copy)));
+        let weak = Arc::downgrade(&copy);
+        indirect.state.lock().copies.push((path, weak));
         sync_dir(&indirect.wal)?;
         for (range, at) in ranges.iter().zip(offsets) {
             range.copy.get_or_init(|| (copy.clone(), at));
