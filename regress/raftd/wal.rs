@@ -23,8 +23,7 @@ use openraft::storage::{IOFlushed, LeaderBoundedStreamError, RaftLogReader, Raft
 use openraft::type_config::TypeConfigExt;
 use raftd::fs::op::{Command, Op};
 use raftd::fs::payload::{Location, Payload};
-use raftd::store::log_store::payload::LoggedPayload;
-use raftd::store::log_store::{LogOptions, LogStore};
+use raftd::store::log_store::{LogOptions, LogStore, LoggedPayload};
 use raftd::store::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 use raftd::store::wal::{
     self, Kind, Record, ReplayError, ReplayedRecord, SegmentId, Wal, WalError, WalIndex,

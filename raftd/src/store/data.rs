@@ -28,10 +28,10 @@
 
 mod ffs;
 
-use super::cow;
 use super::data_path::{backing_path, checksum_file, dir_of};
 use super::indirect::{FileGuard, IndirectWrites};
 use super::limits::apply_reserve;
+use super::{cow, with_context};
 use crate::env::file::fs::{self, File, OpenOptions};
 use crate::env::file::{
     self, fstatvfs, open_retrying, read_full, sync_dir, write_zeros, FileExt, MetadataExt,
@@ -153,10 +153,7 @@ impl Data {
         let cached = self.cached(&mut self.files.lock(), ino);
         let file = match cached {
             Some(file) => file,
-            None => Arc::new(open_retrying(
-                OpenOptions::new().read(true),
-                &self.path(ino),
-            )?),
+            None => open_retrying(File::options().read(true), &self.path(ino))?.into(),
         };
         let mut buf = vec![0; len];
         let got = read_full(&file, &mut buf, offset, 1)?;
@@ -178,15 +175,15 @@ impl Data {
     pub fn apply(&self, op: &DataOp, old_size: u64, bytes: &[u8]) -> io::Result<u64> {
         match *op {
             DataOp::Write { ino, offset } => {
-                self.account_write(bytes.len() as u64)?;
-                let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
-                guard.grow(&file, old_size, offset..offset + bytes.len() as u64)?;
                 let len = bytes.len() as u64;
-                if offset + len > old_size && self.allocates.load(Ordering::Relaxed) {
+                let range = offset..offset + len;
+                self.account_write(len)?;
+                let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
+                guard.grow(&file, old_size, range.clone())?;
+                if range.end > old_size && self.allocates.load(Ordering::Relaxed) {
                     // Keep a nearly full XFS from allocating more.  The write reports any error.
                     let _ = preallocate(&*file, offset, len);
                 }
-                let range = offset..offset + len;
                 return self.change(ino, &file, range, || guard.write(&file, offset, bytes));
             }
             DataOp::Truncate { ino, size } => {
@@ -220,9 +217,8 @@ impl Data {
         self.account_write(bytes.len() as u64)?;
         let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
         let range = offset..offset + bytes.len() as u64;
-        self.change(ino, &file, range, || {
-            guard.write(&file, offset, bytes).map(drop)
-        })
+        let write = || guard.write(&file, offset, bytes);
+        self.change(ino, &file, range, write).map(drop)
     }
 
     /// Overwrites corrupt data with the correct bytes.
@@ -264,10 +260,7 @@ impl Data {
     pub fn zero(&self, ino: InodeNo, offset: u64, len: u64) -> io::Result<()> {
         let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
         guard.save_ranges(&file, offset..offset.saturating_add(len))?;
-        match punch(&*file, offset, len) {
-            Some(result) => result,
-            None => write_zeros(&file, offset, len),
-        }
+        punch(&*file, offset, len).unwrap_or_else(|| write_zeros(&file, offset, len))
     }
 
     /// Preallocates a range, after which the file should have `blocks` blocks.  Does nothing if the
@@ -295,13 +288,10 @@ impl Data {
     /// FFS, notes that a replay rewrites the file completely, which spares later writes a sync.
     pub fn spill(&self, ino: InodeNo, contents: &[u8]) -> io::Result<()> {
         self.account_write(contents.len() as u64)?;
-        let (guard, file) = (self.indirect.lock_file(ino), self.writable_new(ino)?);
+        let (guard, file) = (self.indirect.lock_file(ino), self.open_dirty(ino, true)?);
         if !ORDERS_ALLOCATION {
-            self.files
-                .lock()
-                .dirty
-                .spilled
-                .extend([ino, checksum_file(ino)]);
+            let both = [ino, checksum_file(ino)];
+            self.files.lock().dirty.spilled.extend(both);
         }
         guard.write(&file, 0, contents)?;
         // Truncate only if needed: ext4 flushes a file on close after it was truncated to zero.
@@ -361,10 +351,8 @@ impl Data {
         if self.files.lock().dirty.dead.contains(&ino) {
             return Ok(None);
         }
-        match guard.unlink() {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
-            _ => File::open(self.dir.join(format!("{:02x}", dir_of(ino)))).map(Some),
-        }
+        ignore_missing(guard.unlink())?;
+        File::open(self.subdir(dir_of(ino))).map(Some)
     }
 
     /// Takes the set of files and directories changed since the last call, for a checkpoint to
@@ -395,7 +383,7 @@ impl Data {
             // This also flushes unrelated files, but those must reach the disk anyway, whereas one
             // flush for each file would delay the log.
             if let Some(result) = syncfs(&self.root) {
-                result.map_err(|e| with_path(e, &self.dir))?;
+                result.map_err(|e| with_context(self.dir.display(), &e))?;
                 self.counted.fetch_max(written, Ordering::Relaxed);
                 if self.kind.syncfs_reports_errors() {
                     return Ok(());
@@ -414,11 +402,11 @@ impl Data {
                 None => self.open_write(*ino, false).and_then(|f| f.sync_data()),
             };
             // A file that has disappeared is repaired when it is next used.
-            ignore_missing(synced).map_err(|e| with_path(e, &self.path(*ino)))?;
+            ignore_missing(synced).map_err(|e| with_context(self.path(*ino).display(), &e))?;
         }
-        for dir in &dirty.dirs {
-            let dir = self.dir.join(format!("{dir:02x}"));
-            ignore_missing(sync_dir(&dir)).map_err(|e| with_path(e, &dir))?;
+        for &dir in &dirty.dirs {
+            let dir = self.subdir(dir);
+            ignore_missing(sync_dir(&dir)).map_err(|e| with_context(dir.display(), &e))?;
         }
         Ok(())
     }
@@ -444,7 +432,7 @@ impl Data {
                 }
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 Err(e) => {
-                    common::log_warn!(e, "{}", self.path(*ino).display());
+                    log_warn!(e, "{}", self.path(*ino).display());
                     left.push(*ino);
                 }
             }
@@ -478,7 +466,7 @@ impl Data {
 
     /// The inodes that have a backing file in one of the 256 subdirectories.
     pub fn inodes(&self, dir: u8) -> io::Result<impl Iterator<Item = io::Result<InodeNo>>> {
-        let files = fs::read_dir(self.dir.join(format!("{dir:02x}")))?;
+        let files = fs::read_dir(self.subdir(dir))?;
         Ok(files.filter_map(|file| match file {
             Ok(file) => {
                 let ino = u64::from_str_radix(file.file_name().to_str()?, 16).ok()?;
@@ -513,15 +501,10 @@ impl Data {
         let st = fstatvfs(&self.root)?;
         // The widths of these fields differ between systems.
         #[allow(clippy::unnecessary_cast)]
-        let (unit, blocks, free) = (
-            st.fragment_size() as u64,
-            st.blocks() as u64,
-            st.blocks_available() as u64,
-        );
-        #[allow(clippy::unnecessary_cast)]
         let (files, files_free) = (st.files() as u64, st.files_available() as u64);
-        let all = blocks.saturating_mul(unit);
-        let mut free = free.saturating_mul(unit);
+        #[allow(clippy::unnecessary_cast)]
+        let bytes = |n: libc::fsblkcnt_t| (n as u64).saturating_mul(st.fragment_size() as u64);
+        let (all, mut free) = (bytes(st.blocks()), bytes(st.blocks_available()));
         if self.is_cow() {
             let counted = self.counted.load(Ordering::Relaxed);
             free = free.saturating_sub(self.written().saturating_sub(counted));
@@ -569,7 +552,8 @@ impl Data {
             self.files.lock().open.clear();
         }
         if free < len && self.exact_free_space()?.bytes < len {
-            return Err(reserve_reached());
+            let text = "disk full: only the reserve is left";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }
         self.files.lock().unchecked = 0;
         Ok(())
@@ -599,13 +583,8 @@ impl Data {
         self.open_dirty(ino, false)
     }
 
-    /// Like `writable`, for a file that probably does not exist yet.
-    fn writable_new(&self, ino: InodeNo) -> io::Result<Arc<File>> {
-        self.open_dirty(ino, true)
-    }
-
     /// Marks a backing file dirty and returns it from the LRU cache, opening or creating it if
-    /// necessary.  `is_new` skips the attempt to open an existing file.
+    /// necessary.  `is_new` is for a file that probably does not exist, and saves an open(2).
     fn open_dirty(&self, ino: InodeNo, is_new: bool) -> io::Result<Arc<File>> {
         let mut files = self.files.lock();
         files.dirty.files.insert(ino);
@@ -643,9 +622,8 @@ impl Data {
     /// The cached open file of `ino`, if any, which becomes the most recently used.
     fn cached(&self, files: &mut FileTable, ino: InodeNo) -> Option<Arc<File>> {
         files.uses += 1;
-        let used = files.uses;
         let open = files.open.get_mut(&ino)?;
-        open.used = used;
+        open.used = files.uses;
         Some(open.file.clone())
     }
 
@@ -665,17 +643,10 @@ impl Data {
     fn path(&self, ino: InodeNo) -> PathBuf {
         backing_path(&self.dir, ino)
     }
-}
 
-fn reserve_reached() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::StorageFull,
-        "disk full: only the reserve is left",
-    )
-}
-
-fn with_path(e: io::Error, path: &Path) -> io::Error {
-    io::Error::new(e.kind(), format!("{}: {e}", path.display()))
+    fn subdir(&self, n: u8) -> PathBuf {
+        self.dir.join(format!("{n:02x}"))
+    }
 }
 
 #[cfg(test)]
@@ -685,19 +656,11 @@ mod tests {
 
     const OPEN_MAX: usize = 64;
 
-    fn temp() -> (PathBuf, Data) {
-        let name = format!("dfsd-data-{}", std::process::id());
-        let dir = std::env::temp_dir().join(name);
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir(&dir).unwrap();
-        Data::create(&dir).unwrap();
-        let data = Data::open(&dir, OPEN_MAX, IndirectWrites::new(&dir, &dir)).unwrap();
-        (dir, data)
-    }
-
     #[test]
     fn life_of_backing_files() {
-        let (dir, data) = temp();
+        let dir = crate::store::test_dir("data");
+        Data::create(&dir).unwrap();
+        let data = Data::open(&dir, OPEN_MAX, IndirectWrites::new(&dir, &dir)).unwrap();
         let ino = InodeNo(0x1ab);
         data.write(ino, 5, b"hello").unwrap();
         assert_eq!(data.read(ino, 0, 100).unwrap(), b"\0\0\0\0\0hello");

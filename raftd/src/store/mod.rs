@@ -63,7 +63,6 @@ pub mod indirect;
 pub mod limits;
 pub mod log_store;
 mod open;
-pub mod position;
 pub mod read_error;
 pub mod salvage;
 pub mod state_machine;
@@ -90,12 +89,12 @@ use datadir::resync::{self, Resync};
 use datadir::{key, quarantine, recover};
 use limits::TooSmall;
 use log_store::LogStore;
-use open::{Markers, OpenedStore};
-use position::{ApplyCursor, Position};
+use open::Markers;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::{fmt, io};
 use tokio::sync::watch;
+use types::{ApplyCursor, Position};
 use wal::WalError;
 
 const INCARNATION_FILE: &str = "runs";
@@ -124,33 +123,22 @@ pub enum StoreError {
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut about = |path: &Path, what: &str| write!(f, "{}: {what}", path.display());
         match self {
-            StoreError::Io(path, e) => write!(f, "{}: {e}", path.display()),
-            StoreError::InUse(dir) => write!(f, "{}: in use by another raftd", dir.display()),
-            StoreError::Foreign(dir) => {
-                write!(
-                    f,
-                    "{}: not empty and not a dfsd data directory",
-                    dir.display()
-                )
-            }
+            StoreError::Io(path, e) => about(path, &e.to_string()),
+            StoreError::InUse(dir) => about(dir, "in use by another raftd"),
+            StoreError::Foreign(dir) => about(dir, "not empty and not a dfsd data directory"),
             StoreError::Cloned(dir) => {
-                write!(
-                    f,
-                    "{}: clone of a running node: empty it and join again",
-                    dir.display()
-                )
+                about(dir, "clone of a running node: empty it and join again")
             }
-            StoreError::Damaged(path) => write!(f, "{}: damaged", path.display()),
+            StoreError::Damaged(path) => about(path, "damaged"),
             StoreError::Format(dir, found) => {
                 let need = identity::FORMAT;
-                write!(f, "{}: format {found}, need format {need}", dir.display())
+                about(dir, &format!("format {found}, need format {need}"))
             }
-            StoreError::Cluster(dir, found) => {
-                write!(f, "{}: belongs to cluster \"{found}\"", dir.display())
-            }
-            StoreError::Node(dir, found) => write!(f, "{}: belongs to node {found}", dir.display()),
-            StoreError::LogGone(path) => write!(f, "{}: Raft log is missing", path.display()),
+            StoreError::Cluster(dir, name) => about(dir, &format!("belongs to cluster \"{name}\"")),
+            StoreError::Node(dir, found) => about(dir, &format!("belongs to node {found}")),
+            StoreError::LogGone(path) => about(path, "Raft log is missing"),
             StoreError::Meta(e) => e.fmt(f),
             StoreError::Log(e) => write!(f, "log: {e}"),
             StoreError::TooSmall(e) => e.fmt(f),
@@ -218,6 +206,20 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> StoreError + '_ {
     move |e| StoreError::Io(path.to_owned(), e)
 }
 
+/// An error of the same kind as `e`, with `what` in front of its message.
+fn with_context(what: impl fmt::Display, e: &io::Error) -> io::Error {
+    io::Error::new(e.kind(), format!("{what}: {e}"))
+}
+
+/// Creates an empty directory for one test.
+#[cfg(test)]
+fn test_dir(name: &str) -> PathBuf {
+    let dir = std::env::temp_dir().join(format!("dfsd-{name}-{}", std::process::id()));
+    let _ = file::fs::remove_dir_all(&dir);
+    file::fs::create_dir(&dir).unwrap();
+    dir
+}
+
 pub struct Store {
     dir: PathBuf,
     identity: StoreIdentity,
@@ -266,13 +268,8 @@ impl Store {
         }
         cow::disable(dir);
         let mut found = Markers::of(dir, identity)?;
-        let OpenedStore {
-            log,
-            meta,
-            compaction_index,
-            cluster_version,
-            position,
-        } = found.open(opts)?;
+        let (log, meta, cached) = found.open(opts)?;
+        let position = cached.position;
         found.finish(!cluster.is_empty())?;
         let data = dir.join("data");
         let data = Data::open(&data, opts.open_files, log.indirect().clone()).map_err(at(&data))?;
@@ -285,22 +282,14 @@ impl Store {
             // The next resync reclaims their space.
             Err(e) => log_warn!(e, "metadata: cannot read the list of removed files"),
         }
-        let Markers {
-            identity,
-            known_peers,
-            resync,
-            lost_peers,
-            rejoin_id,
-            ..
-        } = found;
         Ok(Store {
             dir: dir.to_owned(),
-            identity,
-            cluster_version: AtomicU16::new(cluster_version),
-            known_peers,
+            identity: found.identity,
+            cluster_version: AtomicU16::new(cached.cluster_version),
+            known_peers: found.known_peers,
             meta,
             visible_index: AtomicU64::new(0),
-            compaction_index: AtomicU64::new(compaction_index),
+            compaction_index: AtomicU64::new(cached.compaction_index),
             digests: DigestHistory::default(),
             data,
             log,
@@ -312,10 +301,10 @@ impl Store {
             trigger: Trigger::default(),
             checkpoints: AtomicU64::new(0),
             syncing: AtomicBool::new(false),
-            resync: Mutex::new(resync),
+            resync: Mutex::new(found.resync),
             damage: DamageMap::default(),
-            rejoin_id,
-            lost_peers: Mutex::new(lost_peers),
+            rejoin_id: found.rejoin_id,
+            lost_peers: Mutex::new(found.lost_peers),
             is_expelled: recover::is_expelled(dir).map_err(at(dir))?,
             map_size: opts.map_size,
             alarm: Mutex::default(),
@@ -390,23 +379,18 @@ impl Store {
 
     /// Durably records the node ID under which this node has rejoined, for the next start.
     pub fn set_node_id(&self, node: NodeId) -> io::Result<()> {
-        let store = self.rejoin_id.unwrap_or(self.identity.store);
-        let identity = StoreIdentity {
-            node,
-            store,
-            ..self.identity.clone()
-        };
+        let mut identity = self.identity.clone();
+        identity.node = node;
+        identity.store = self.rejoin_id.unwrap_or(identity.store);
         identity.save(&self.dir)
     }
 
     /// Durably records the cluster and the node's ID and role.  Takes effect at the next start.
     pub fn set_cluster(&self, cluster: &str, node: NodeId, is_witness: bool) -> io::Result<()> {
-        let identity = StoreIdentity {
-            node,
-            cluster: cluster.to_owned(),
-            is_witness,
-            ..self.identity.clone()
-        };
+        let mut identity = self.identity.clone();
+        identity.node = node;
+        identity.cluster = cluster.to_owned();
+        identity.is_witness = is_witness;
         identity.save(&self.dir)
     }
 
@@ -464,7 +448,7 @@ impl Store {
         (!cursor.unfinished).then_some(cursor)
     }
 
-    /// Whether this run copies the state of a peer.  It then neither applies the log nor reads.
+    /// Whether this run copies the state of a peer.  It then applies nothing and serves no reads.
     pub fn is_resyncing(&self) -> bool {
         *self.resync.lock() == Some(Resync::Begun)
     }
@@ -493,8 +477,7 @@ impl Store {
 
     /// Creates the empty database that receives a peer's metadata during a resync.
     pub fn new_meta(&self) -> Result<Meta, MetaError> {
-        let dir = resync::new_meta(&self.dir)?;
-        Meta::open(&dir, self.map_size)
+        Meta::open(&resync::new_meta(&self.dir)?, self.map_size)
     }
 
     /// Durably marks the copy of a peer's state as complete, with file data as of at most entry
@@ -510,8 +493,7 @@ impl Store {
 
     /// The peers that a pending forced recovery excludes.  None if there is no such recovery.
     pub fn lost_peers(&self) -> Option<Vec<(NodeId, StoreId)>> {
-        let lost_peers = self.lost_peers.lock();
-        lost_peers.clone()
+        self.lost_peers.lock().clone()
     }
 
     /// Ends a forced recovery, once the removal of the lost peers is committed.
@@ -545,10 +527,6 @@ impl Store {
     pub fn log_and_meta_bytes(&self) -> io::Result<u64> {
         let parts = ["wal", "meta"].map(|part| file::allocated_bytes(&self.dir.join(part)));
         parts.into_iter().sum()
-    }
-
-    fn is_syncing(&self) -> bool {
-        self.syncing.load(Ordering::Relaxed)
     }
 
     /// After a copy of a peer's state, file data may be ahead of the metadata.  Removes the marker
@@ -606,16 +584,10 @@ impl Store {
 
     /// Why the disk has stalled apply or a checkpoint.  `Meta::alarm` reports damaged records.
     pub fn alarm(&self) -> Option<String> {
-        let alarm = self.alarm.lock();
-        alarm.clone()
+        self.alarm.lock().clone()
     }
 
     fn set_alarm(&self, text: Option<String>) {
         *self.alarm.lock() = text;
-    }
-
-    /// Counts an applied entry of `bytes` bytes toward the next checkpoint.
-    fn count_applied(&self, bytes: u64) {
-        self.trigger.count(bytes, self.meta.overlay_bytes());
     }
 }

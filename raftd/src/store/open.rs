@@ -28,7 +28,7 @@ use super::datadir::known_peers::{KnownPeers, StoreId};
 use super::datadir::resync::{self, Resync};
 use super::datadir::{quarantine, recover};
 use super::log_store::LogStore;
-use super::position::Position;
+use super::types::Position;
 use super::{at, salvage, StoreError, StoreOptions};
 use crate::fs;
 use crate::meta::{Meta, MetaError};
@@ -51,10 +51,8 @@ pub(super) struct Markers {
     database: DatabaseHealth,
 }
 
-/// The open log and database, and the values that the store caches from the database.
-pub(super) struct OpenedStore {
-    pub log: LogStore,
-    pub meta: Meta,
+/// The values that the store caches from the database.
+pub(super) struct Cached {
     pub compaction_index: u64,
     pub cluster_version: u16,
     pub position: Position,
@@ -103,9 +101,9 @@ impl Markers {
     }
 
     /// Opens the log and the database.  Quarantines a damaged one, if a peer can supply the state.
-    pub fn open(&mut self, opts: &StoreOptions) -> Result<OpenedStore, StoreError> {
+    pub fn open(&mut self, opts: &StoreOptions) -> Result<(LogStore, Meta, Cached), StoreError> {
         match self.try_open(opts) {
-            Err(e) if self.may_rejoin() && !damaged_parts(&e).is_empty() => {
+            Err(e) if self.may_rejoin() && e.is_damage() => {
                 self.quarantine(&e)?;
                 self.try_open(opts)
             }
@@ -132,26 +130,23 @@ impl Markers {
         Ok(())
     }
 
-    fn try_open(&self, opts: &StoreOptions) -> Result<OpenedStore, StoreError> {
+    fn try_open(&self, opts: &StoreOptions) -> Result<(LogStore, Meta, Cached), StoreError> {
         let meta = self.open_meta(opts.map_size)?;
         // Does nothing if the database is already initialized.
         fs::apply::init(&mut meta.write())?;
         let compaction_index = fs::superblock::compaction_index(&meta.read())?;
         let cluster_version = fs::member::cluster_version(&meta.read())?;
-        let position = Position::load(&meta)?;
-        let log = self.open_log(opts, &position)?;
-        let purged = log.purged().map(|id| id.index);
-        if purged > position.index() {
+        let cached = Cached {
+            compaction_index,
+            cluster_version,
+            position: Position::load(&meta)?,
+        };
+        let log = self.open_log(opts, &cached.position)?;
+        if log.purged().map(|id| id.index) > cached.position.index() {
             // The log is never purged beyond a checkpoint, so the database was rolled back.
             return Err(MetaError::Corrupt("database: older than the log").into());
         }
-        Ok(OpenedStore {
-            log,
-            meta,
-            compaction_index,
-            cluster_version,
-            position,
-        })
+        Ok((log, meta, cached))
     }
 
     /// Opens the database.  If raftd died by a signal, verifies it first; if that verification
@@ -171,14 +166,13 @@ impl Markers {
     /// Opens the log for a database at `position`.  Tries to rebuild a damaged log that no peer can
     /// replace, performs a pending forced recovery, and aligns the log with a new snapshot.
     fn open_log(&self, opts: &StoreOptions, position: &Position) -> Result<LogStore, StoreError> {
-        let wal = self.dir.join("wal");
+        let (wal, node) = (self.dir.join("wal"), self.identity.node);
         let mut opts = opts.log.clone();
         opts.wal.data = self.dir.join("data");
         let open = || LogStore::open_with(&wal, &opts).map_err(StoreError::Log);
         let mut log = match open() {
             Err(e) if e.is_damage() && !self.may_rejoin() && self.resync != Some(Resync::Begun) => {
                 log_warnx!("{e}");
-                let node = self.identity.node;
                 match salvage::rebuild_log(&self.dir, node, position, &opts).map_err(at(&wal))? {
                     true => open()?,
                     false => return Err(e),
@@ -187,8 +181,7 @@ impl Markers {
             opened => opened?,
         };
         if self.lost_peers.is_some() {
-            log.force_single_node(self.identity.node)
-                .map_err(at(&wal))?;
+            log.force_single_node(node).map_err(at(&wal))?;
             drop(log);
             log = open()?;
         }
@@ -198,7 +191,7 @@ impl Markers {
             _ => None,
         };
         let has_state = position.last_applied.is_some() && snapshot.is_none();
-        let has_voted = has_state || self.known_peers.has_other_voter(self.identity.node);
+        let has_voted = has_state || self.known_peers.has_other_voter(node);
         if is_empty && has_voted && !self.lost_state {
             return Err(StoreError::LogGone(wal));
         }

@@ -35,8 +35,9 @@
 //! On a full disk replay may stall for days, and the peers need this node's vote.
 
 use super::checksum::Edges;
-use super::position::{ApplyCursor, Position};
-use super::types::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
+use super::types::{
+    ApplyCursor, Entry, EntryPayload, LogId, Position, StoredMembership, TypeConfig,
+};
 use super::Store;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
@@ -74,7 +75,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const ENTRY_COST: u64 = 128;
 
 /// The outcome of one entry.  Delivered in log order, after its changes are readable.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Applied {
     pub index: u64,
     /// The node and nonce of the session that the entry opened, if any.
@@ -191,10 +192,9 @@ impl Applier {
         if *self.flushed.borrow() >= index {
             return Ok(());
         }
-        match self.flushed.wait_for(|upto| *upto >= index).await {
-            Ok(_) => Ok(()),
-            Err(_) => Err(io::Error::other("apply: the log is closed")),
-        }
+        let flushed = self.flushed.wait_for(|upto| *upto >= index).await;
+        flushed.map_err(|_| io::Error::other("apply: the log is closed"))?;
+        Ok(())
     }
 
     /// Applies the next entry.  The cursor lock keeps checkpoints from seeing half of it.
@@ -211,11 +211,7 @@ impl Applier {
         debug_assert!(!cursor.unfinished, "the previous entry is fully applied");
         let mut applied = Applied {
             index,
-            opened: None,
-            origin: None,
-            time: Time::default(),
-            verdicts: Vec::new(),
-            changes: Vec::new(),
+            ..Applied::default()
         };
         let mut bytes = ENTRY_COST;
         match entry.payload {
@@ -235,7 +231,7 @@ impl Applier {
         store.log.indirect().set_applied(index);
         store.digests.record(index, store.meta.read().digest());
         drop(cursor);
-        store.count_applied(bytes);
+        store.trigger.count(bytes, store.meta.overlay_bytes());
         Ok(applied)
     }
 
@@ -253,10 +249,8 @@ impl Applier {
         let index = log_id.index;
         (applied.time, applied.origin) = (cmd.time, cmd.origin);
         let is_only_voter = cursor.position.membership.voter_ids().count() < 2;
-        let steps = match blocking(self.slow, || cmd.steps()) {
-            Ok(steps) => steps,
-            Err(e) => self.lost_payload(index, e),
-        };
+        let steps = blocking(self.slow, || cmd.steps());
+        let steps = steps.unwrap_or_else(|e| self.lost_payload(index, e));
         if steps.is_empty() {
             self.save_position(log_id, None);
         }
@@ -266,9 +260,7 @@ impl Applier {
             let (verdict, effects, deferred) =
                 self.apply_metadata(index, &step, ends, is_only_voter);
             // A file can grow only if its inode record is deferred.
-            let old_size = deferred
-                .as_ref()
-                .map_or(u64::MAX, |deferred| deferred.old_size);
+            let old_size = deferred.as_ref().map_or(u64::MAX, |inode| inode.old_size);
             let (cmd, _) = step;
             if !effects.data.is_empty() && !store.is_witness() {
                 cursor = self
@@ -291,10 +283,7 @@ impl Applier {
     /// Records the log ID, and the membership if given, of an entry that has no operation.
     fn save_position(&self, log_id: LogId, membership: Option<&StoredMembership>) {
         let mut tx = self.store.meta.write();
-        let kept = match membership {
-            Some(membership) => tx.save(meta::MEMBERSHIP, membership, "membership"),
-            None => Ok(()),
-        };
+        let kept = membership.map_or(Ok(()), |m| tx.save(meta::MEMBERSHIP, m, "membership"));
         if let Err(e) = kept.and_then(|()| tx.save(meta::LAST_APPLIED, &log_id, "last applied")) {
             fatal!(e, "apply {}", log_id.index);
         }
@@ -339,7 +328,8 @@ impl Applier {
         (cmd, delegation): &Step,
         ends: Option<LogId>,
     ) -> Result<(Verdict, Effects, Option<DeferredInode>), MetaError> {
-        let mut tx = self.store.meta.write();
+        let store = &self.store;
+        let mut tx = store.meta.write();
         let ino = match &cmd.op {
             Op::Write { ino, .. } | Op::Setattr { ino, .. } | Op::Fallocate { ino, .. } => {
                 Some(*ino)
@@ -347,14 +337,12 @@ impl Applier {
             _ => None,
         };
         let before = ino.map(|ino| InodeRecord::get(&tx, ino)).transpose()?;
-        let size = match ino {
+        let old_size = match ino {
             Some(ino) => fs::inode::get(&tx, ino)?.map_or(0, |i| i.size()),
             None => 0,
         };
         let (verdict, effects) = match delegation {
-            Some(delegation_id) => {
-                fs::apply::apply_acknowledged(&mut tx, index, cmd, *delegation_id)?
-            }
+            Some(id) => fs::apply::apply_acknowledged(&mut tx, index, cmd, *id)?,
             None => fs::apply::apply(&mut tx, index, cmd)?,
         };
         if let Some(log_id) = ends {
@@ -362,28 +350,23 @@ impl Applier {
         }
         if matches!(cmd.op, Op::SetCompactionIndex { .. }) {
             let compacted = fs::superblock::compaction_index(&tx)?;
-            self.store
-                .compaction_index
-                .store(compacted, Ordering::SeqCst);
+            store.compaction_index.store(compacted, Ordering::SeqCst);
         }
         let first = |op: &DataOp| match op {
             DataOp::Write { .. } | DataOp::Spill { .. } | DataOp::Zero { .. } => true,
-            DataOp::Truncate { size: to, .. } => *to > size,
+            DataOp::Truncate { size, .. } => *size > old_size,
             DataOp::Remove { .. } | DataOp::Reserve { .. } => false,
         };
         let deferred = match before {
             Some(before) if effects.data.iter().any(first) => {
                 let record = InodeRecord::get(&tx, before.ino)?;
                 before.put(&mut tx)?;
-                Some(DeferredInode {
-                    record,
-                    old_size: size,
-                })
+                Some(DeferredInode { record, old_size })
             }
             _ => None,
         };
         if deferred.is_none() {
-            self.store.visible_index.store(index, Ordering::SeqCst);
+            store.visible_index.store(index, Ordering::SeqCst);
         }
         Ok((verdict, effects, deferred))
     }
@@ -404,8 +387,8 @@ impl Applier {
         for op in ops {
             // Verify the blocks that `op` partly overwrites now: a failed attempt may change them.
             let edges = blocking(self.slow, || store.edges(op, bytes.len() as u64, is_replay));
-            while let Err((ino, e)) = self.data_op(op, old_size, &bytes, edges) {
-                self.report_stall(index, ino, e);
+            while let Err(e) = self.data_op(op, old_size, &bytes, edges) {
+                self.report_stall(index, op.ino(), e);
                 cursor.unfinished = true;
                 drop(cursor);
                 sleep(RETRY).await;
@@ -428,10 +411,7 @@ impl Applier {
             return Bytes::new();
         }
         let may_block = self.slow || payload.len as usize > BLOCKING_LEN;
-        match blocking(may_block, || payload.bytes()) {
-            Ok(bytes) => bytes,
-            Err(e) => self.lost_payload(index, e),
-        }
+        blocking(may_block, || payload.bytes()).unwrap_or_else(|e| self.lost_payload(index, e))
     }
 
     /// Restarts or exits, because the payload of a committed entry cannot be read from the log.
@@ -448,27 +428,25 @@ impl Applier {
         old_size: u64,
         bytes: &Bytes,
         edges: Option<Edges>,
-    ) -> Result<(), (InodeNo, io::Error)> {
+    ) -> io::Result<()> {
         let store = &self.store;
         let started = Instant::now();
         // Freeing, allocating or copying many blocks takes a while.
-        let is_long = matches!(
-            op,
-            DataOp::Zero { .. } | DataOp::Reserve { .. } | DataOp::Truncate { .. }
-        ) || store.log.indirect().is_marked(op.ino());
-        let may_block = self.slow || is_long || bytes.len() > BLOCKING_LEN || store.is_syncing();
+        let is_long = match op {
+            DataOp::Zero { .. } | DataOp::Reserve { .. } | DataOp::Truncate { .. } => true,
+            _ => store.log.indirect().is_marked(op.ino()),
+        };
+        let is_syncing = store.syncing.load(Ordering::Relaxed);
+        let may_block = self.slow || is_long || bytes.len() > BLOCKING_LEN || is_syncing;
         let result = blocking(may_block, || {
             match store.data.apply(op, old_size, bytes)? {
                 0 => {}
                 found => store.trigger.count_indirect(found),
             }
-            match edges {
-                Some(edges) => store.update_checksums(op, edges, bytes),
-                None => Ok(()),
-            }
+            edges.map_or(Ok(()), |edges| store.update_checksums(op, edges, bytes))
         });
         self.slow = started.elapsed() > SLOW;
-        result.map_err(|e| (op.ino(), e))
+        result
     }
 
     /// Raises the alarm for a committed operation that failed on this node's disk, and tries to
@@ -597,10 +575,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, _: &CheckpointMeta, _: CheckpointMark) -> io::Result<()> {
-        Err(io::Error::new(
-            io::ErrorKind::Unsupported,
-            "install snapshot: not supported: resync transfers snapshots",
-        ))
+        let text = "install snapshot: not supported: resync transfers snapshots";
+        Err(io::Error::new(io::ErrorKind::Unsupported, text))
     }
 
     /// Reports the snapshot at the last purged entry, so that any peer that has that entry catches

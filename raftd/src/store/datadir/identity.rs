@@ -25,7 +25,7 @@
 //! ```
 //!
 //! Formats 5 and 12 were released; regress/formats has a sample of each.  Every format from 5 on
-//! can be opened (identity/migrate.rs).  Format 11 adds batches to the log (fs/batch.rs), 12 adds
+//! can be opened (`migrate`).  Format 11 adds batches to the log (fs/batch.rs), 12 adds
 //! indirect writes, and 13 has a log that replays by the delegation rules of cluster version 16.
 //!
 //! A directory is raised to FORMAT only when the cluster version shows that all members support it.
@@ -34,18 +34,18 @@
 //! While the directory is being created, the file is named `identity.new`.  A directory without
 //! `identity` has therefore never been used, and the next start initializes it again.
 
-mod migrate;
-
-use self::migrate::OLDEST_FORMAT;
 use super::key;
 use super::known_peers::StoreId;
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::file::fs::{create_dir, read_dir, remove_dir_all, rename, File, OpenOptions};
 use crate::env::file::{self, Flock, FlockArg};
 use crate::env::random::random_u64;
+use crate::meta;
 use crate::store::data::Data;
 use crate::store::{at, StoreError};
+use crate::util::ignore_missing;
 use common::fs::NodeId;
+use common::log_info;
 use nix::errno::Errno;
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -58,6 +58,10 @@ pub const FORMAT: u32 = 13;
 pub const FORMAT_SINCE: u16 = 16;
 /// The format below that version: that of the previous release.
 const LAST_FORMAT: u32 = 12;
+/// The format of the first release.
+const OLDEST_FORMAT: u32 = 5;
+/// From this format on, only the number in `identity` changes.
+const FIRST_COMPLETE_FORMAT: u32 = 10;
 const TITLE: &str = "dfsd data directory";
 pub(crate) const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";
@@ -83,16 +87,9 @@ pub struct StoreIdentity {
 
 impl fmt::Display for StoreIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let StoreIdentity {
-            format,
-            node,
-            store,
-            cluster,
-            is_witness,
-        } = self;
-        writeln!(f, "{TITLE}\nformat {format}\nnode {node}\nstore {store}")?;
-        writeln!(f, "cluster {cluster}")?;
-        match is_witness {
+        writeln!(f, "{TITLE}\nformat {}\nnode {}", self.format, self.node)?;
+        writeln!(f, "store {}\ncluster {}", self.store, self.cluster)?;
+        match self.is_witness {
             true => writeln!(f, "witness"),
             false => Ok(()),
         }
@@ -106,21 +103,16 @@ impl StoreIdentity {
             return None;
         }
         let mut field = |name: &str| lines.next()?.strip_prefix(name)?.strip_prefix(' ');
-        let format = field("format")?.parse().ok()?;
-        let node = NodeId(field("node")?.parse().ok()?);
-        let store = StoreId::parse(field("store")?)?;
-        let cluster = field("cluster")?.to_owned();
-        let is_witness = match lines.next() {
-            None => false,
-            Some("witness") => true,
-            Some(_) => return None,
-        };
         Some(StoreIdentity {
-            format,
-            node,
-            store,
-            cluster,
-            is_witness,
+            format: field("format")?.parse().ok()?,
+            node: NodeId(field("node")?.parse().ok()?),
+            store: StoreId::parse(field("store")?)?,
+            cluster: field("cluster")?.to_owned(),
+            is_witness: match lines.next() {
+                None => false,
+                Some("witness") => true,
+                Some(_) => return None,
+            },
         })
     }
 
@@ -140,8 +132,7 @@ pub(crate) fn claim(
     // Check first: not even the lock file is created in a foreign directory.
     names(dir)?;
     let lock = lock(dir)?;
-    let names = names(dir)?;
-    if !names.iter().any(|n| n == IDENTITY) {
+    if !names(dir)?.iter().any(|n| n == IDENTITY) {
         make(dir, cluster, node)?;
     }
     let identity = check(dir, cluster, node)?;
@@ -155,9 +146,7 @@ fn names(dir: &Path) -> Result<Vec<String>, StoreError> {
         let entry = entry.map_err(at(dir))?;
         names.push(entry.file_name().to_string_lossy().into_owned());
     }
-    let ours = [IDENTITY, IDENTITY_NEW]
-        .iter()
-        .any(|i| names.iter().any(|n| n == i));
+    let ours = names.iter().any(|n| n == IDENTITY || n == IDENTITY_NEW);
     // Some file systems create lost+found in their root.
     let empty = names.iter().all(|n| n == LOCK || n == "lost+found");
     match ours || empty {
@@ -202,10 +191,8 @@ fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     file::sync_dir(dir).map_err(at(dir))?;
     for part in PARTS {
         let path = dir.join(part);
-        match remove_dir_all(&path) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(StoreError::Io(path, e)),
-            _ => create_dir(&path).map_err(at(&path))?,
-        }
+        ignore_missing(remove_dir_all(&path)).map_err(at(&path))?;
+        create_dir(&path).map_err(at(&path))?;
     }
     let data = dir.join("data");
     Data::create(&data).map_err(at(&data))?;
@@ -230,10 +217,8 @@ fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, Store
     if !(OLDEST_FORMAT..=FORMAT).contains(&found.format) {
         return Err(StoreError::Format(dir.to_owned(), found.format));
     }
-    let mut identity = StoreIdentity {
-        format: found.format.max(LAST_FORMAT),
-        ..found.clone()
-    };
+    let mut identity = found.clone();
+    identity.format = found.format.max(LAST_FORMAT);
     if found.node == NodeId(0) {
         // The directory is unused, so it takes the configured identity.
         (identity.cluster, identity.node) = (cluster.to_owned(), node);
@@ -244,11 +229,33 @@ fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, Store
     if !cluster.is_empty() && identity.node != node {
         return Err(StoreError::Node(dir.to_owned(), identity.node));
     }
-    migrate::run(dir, found.format)?;
+    migrate(dir, found.format)?;
     if identity != found {
         identity.save(dir).map_err(at(path))?;
     }
     Ok(identity)
+}
+
+/// Durably adds what a directory of the given format lacks.
+///
+/// ```text
+/// format 5 lacks            which is added
+/// the key pair              here
+/// checksums of records      by meta/migrate.rs
+/// the peers' public keys    at the next handshake with each      (peer/handshake.rs)
+/// checksums of file data    when a block is written or scrubbed  (repair/scrub.rs)
+/// the member table          by the next leader                   (cluster/reconcile.rs)
+/// ```
+///
+/// The log needs no conversion.  Each step is atomic and is skipped when already done, and the
+/// caller replaces `identity` last, so an interrupted migration is simply repeated.
+fn migrate(dir: &Path, format: u32) -> Result<(), StoreError> {
+    if format >= FIRST_COMPLETE_FORMAT {
+        return Ok(());
+    }
+    log_info!("data directory: format {format}: migrating");
+    key::make(dir).map_err(at(dir))?;
+    Ok(meta::migrate::add_checksums(&dir.join("meta"))?)
 }
 
 #[cfg(test)]
@@ -268,17 +275,11 @@ mod tests {
         let want = "dfsd data directory\nformat 10\nnode 4\nstore 00000000000000ab\ncluster prod\n";
         assert_eq!(text, want);
         assert_eq!(StoreIdentity::parse(&text), Some(identity.clone()));
-        let nobody = StoreIdentity {
-            node: NodeId(0),
-            cluster: String::new(),
-            ..identity.clone()
-        };
-        assert_eq!(StoreIdentity::parse(&nobody.to_string()), Some(nobody));
-        let is_witness = true;
-        let witness = StoreIdentity {
-            is_witness,
-            ..identity
-        };
+        let mut unused = identity.clone();
+        (unused.node, unused.cluster) = (NodeId(0), String::new());
+        assert_eq!(StoreIdentity::parse(&unused.to_string()), Some(unused));
+        let mut witness = identity;
+        witness.is_witness = true;
         assert_eq!(StoreIdentity::parse(&witness.to_string()), Some(witness));
         for bad in [text.replace("node", "Node"), text + "more\n", String::new()] {
             assert_eq!(StoreIdentity::parse(&bad), None, "{bad}");

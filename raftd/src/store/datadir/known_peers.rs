@@ -118,10 +118,7 @@ impl KnownPeers {
     /// All known peers, with their store IDs.
     pub fn all(&self) -> Vec<(NodeId, StoreId)> {
         let peers = self.peers.lock();
-        peers
-            .iter()
-            .map(|(node, peer)| (*node, peer.store))
-            .collect()
+        peers.iter().map(|(node, p)| (*node, p.store)).collect()
     }
 
     pub fn key_of(&self, node: NodeId) -> Option<PublicKey> {
@@ -162,18 +159,12 @@ impl KnownPeers {
 
     /// Whether the cluster has declared this data directory lost, so that it must be refused.
     pub fn is_retired(&self, store: StoreId) -> bool {
-        self.retired
-            .lock()
-            .iter()
-            .any(|(_, retired)| *retired == store)
+        self.retired.lock().iter().any(|(_, id)| *id == store)
     }
 
     /// Whether the cluster has retired a data directory of `node`.
     pub fn is_replaced(&self, node: NodeId) -> bool {
-        self.retired
-            .lock()
-            .iter()
-            .any(|(retired, _)| *retired == node)
+        self.retired.lock().iter().any(|(id, _)| *id == node)
     }
 
     /// The peers' addresses, as recorded from the member table.
@@ -247,8 +238,6 @@ impl KnownPeers {
             return Ok(PinResult::Retired);
         }
         let known = peers.get(&node);
-        let addr = known.and_then(|peer| peer.addr);
-        let is_voter = known.is_some_and(|peer| peer.is_voter);
         if known.is_none_or(|peer| peer.store == store) {
             self.awaiting_rejoin.lock().remove(&node);
         }
@@ -266,8 +255,8 @@ impl KnownPeers {
         let peer = KnownPeer {
             store,
             key: Some(key),
-            addr,
-            is_voter,
+            addr: known.and_then(|peer| peer.addr),
+            is_voter: known.is_some_and(|peer| peer.is_voter),
         };
         all.insert(node, peer);
         self.save(&all)?;
@@ -278,19 +267,13 @@ impl KnownPeers {
     fn save(&self, peers: &BTreeMap<NodeId, KnownPeer>) -> io::Result<()> {
         let mut text = String::new();
         for (node, peer) in peers {
-            let KnownPeer {
-                store,
-                key,
-                addr,
-                is_voter,
-            } = peer;
-            text += &format!("{node} {store}");
-            if let Some(key) = key {
+            text += &format!("{node} {}", peer.store);
+            if let Some(key) = peer.key {
                 text += &format!(" {key}");
             }
-            if let Some(addr) = addr {
+            if let Some(addr) = peer.addr {
                 text += &format!(" {addr}");
-                if *is_voter {
+                if peer.is_voter {
                     text += " voter";
                 }
             }
@@ -323,67 +306,41 @@ fn parse(line: &str) -> Option<(NodeId, KnownPeer)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::test_dir;
     use std::fs;
+
+    fn verify(pins: &KnownPeers, node: u64, store: StoreId, key: PublicKey) -> PinResult {
+        pins.verify_or_pin(NodeId(node), store, key).unwrap()
+    }
 
     #[test]
     fn a_peer_is_pinned_once() {
-        let dir = std::env::temp_dir().join(format!("dfsd-met-{}", std::process::id()));
-        fs::create_dir(&dir).unwrap();
+        let dir = test_dir("pinned");
         let pins = KnownPeers::open(&dir).unwrap();
         let (a, b) = (StoreId(0xab), StoreId(0xcd));
         let (k, l) = (PublicKey([1; 32]), PublicKey([0xfe; 32]));
         assert_eq!(pins.store_of(NodeId(2)), None);
-        assert_eq!(
-            pins.verify_or_pin(NodeId(2), a, k).unwrap(),
-            PinResult::Pinned
-        );
-        assert_eq!(
-            pins.verify_or_pin(NodeId(3), b, l).unwrap(),
-            PinResult::Pinned
-        );
+        assert_eq!(verify(&pins, 2, a, k), PinResult::Pinned);
+        assert_eq!(verify(&pins, 3, b, l), PinResult::Pinned);
         let pins = KnownPeers::open(&dir).unwrap();
-        assert_eq!(
-            pins.verify_or_pin(NodeId(2), a, k).unwrap(),
-            PinResult::Matches
-        );
-        assert_eq!(
-            pins.verify_or_pin(NodeId(2), b, l).unwrap(),
-            PinResult::StoreMismatch
-        );
+        assert_eq!(verify(&pins, 2, a, k), PinResult::Matches);
+        assert_eq!(verify(&pins, 2, b, l), PinResult::StoreMismatch);
         assert_eq!(pins.awaiting_rejoin(), []);
-        assert_eq!(
-            pins.verify_or_pin(NodeId(2), b, k).unwrap(),
-            PinResult::LostState
-        );
+        assert_eq!(verify(&pins, 2, b, k), PinResult::LostState);
         assert_eq!(pins.awaiting_rejoin(), [NodeId(2)]);
-        assert_eq!(
-            pins.verify_or_pin(NodeId(2), a, l).unwrap(),
-            PinResult::KeyMismatch
-        );
-        assert_eq!(
-            pins.verify_or_pin(NodeId(2), a, k).unwrap(),
-            PinResult::Matches
-        );
+        assert_eq!(verify(&pins, 2, a, l), PinResult::KeyMismatch);
+        assert_eq!(verify(&pins, 2, a, k), PinResult::Matches);
         assert_eq!(pins.awaiting_rejoin(), []);
         assert_eq!(pins.store_of(NodeId(2)), Some(a));
         assert_eq!(pins.key_of(NodeId(3)), Some(l));
         for _ in 0..2 {
             pins.retire_store(NodeId(2), a).unwrap();
-            assert_eq!(
-                pins.verify_or_pin(NodeId(2), a, k).unwrap(),
-                PinResult::Retired
-            );
+            assert_eq!(verify(&pins, 2, a, k), PinResult::Retired);
         }
-        assert_eq!(
-            pins.verify_or_pin(NodeId(2), b, l).unwrap(),
-            PinResult::Pinned
-        );
+        assert_eq!(verify(&pins, 2, b, l), PinResult::Pinned);
         pins.retire_store(NodeId(2), a).unwrap();
         let pins = KnownPeers::open(&dir).unwrap();
-        assert_eq!(
-            pins.verify_or_pin(NodeId(2), b, l).unwrap(),
-            PinResult::Matches
-        );
+        assert_eq!(verify(&pins, 2, b, l), PinResult::Matches);
         let identity = Identity {
             store: 7,
             key: [9; 32],
@@ -402,10 +359,7 @@ mod tests {
         assert_eq!(pins.addresses(), [(NodeId(4), identity.addr)]);
         assert!(pins.has_other_voter(NodeId(3)) && !pins.has_other_voter(NodeId(4)));
         let key = PublicKey(identity.key);
-        assert_eq!(
-            pins.verify_or_pin(NodeId(4), StoreId(7), key).unwrap(),
-            PinResult::Matches
-        );
+        assert_eq!(verify(&pins, 4, StoreId(7), key), PinResult::Matches);
         for bad in [
             "2",
             "2 ab",
@@ -422,22 +376,15 @@ mod tests {
 
     #[test]
     fn a_key_is_added_to_a_pinned_store() {
-        let dir = std::env::temp_dir().join(format!("dfsd-keys-{}", std::process::id()));
-        fs::create_dir(&dir).unwrap();
+        let dir = test_dir("keys");
         fs::write(dir.join("peers"), "2 00000000000000ab\n").unwrap();
         let pins = KnownPeers::open(&dir).unwrap();
         let (k, l) = (PublicKey([1; 32]), PublicKey([2; 32]));
         assert_eq!(pins.key_of(NodeId(2)), None);
-        let other = pins.verify_or_pin(NodeId(2), StoreId(0xcd), k).unwrap();
+        let other = verify(&pins, 2, StoreId(0xcd), k);
         assert_eq!(other, PinResult::StoreMismatch);
-        assert_eq!(
-            pins.verify_or_pin(NodeId(2), StoreId(0xab), k).unwrap(),
-            PinResult::Pinned
-        );
-        assert_eq!(
-            pins.verify_or_pin(NodeId(2), StoreId(0xab), l).unwrap(),
-            PinResult::KeyMismatch
-        );
+        assert_eq!(verify(&pins, 2, StoreId(0xab), k), PinResult::Pinned);
+        assert_eq!(verify(&pins, 2, StoreId(0xab), l), PinResult::KeyMismatch);
         fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -122,8 +122,7 @@ mod tests {
 
     #[test]
     fn concurrent_marks_do_not_collide() {
-        let dir = std::env::temp_dir().join(format!("dfsd-begun-{}", std::process::id()));
-        fs::create_dir(&dir).unwrap();
+        let dir = crate::store::test_dir("begun");
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| (0..10).for_each(|_| Resync::Begun.mark(&dir).unwrap()));
@@ -135,8 +134,7 @@ mod tests {
 
     #[test]
     fn an_interrupted_install_is_completed() {
-        let dir = std::env::temp_dir().join(format!("dfsd-resync-{}", std::process::id()));
-        fs::create_dir(&dir).unwrap();
+        let dir = crate::store::test_dir("resync");
         assert_eq!(Resync::of(&dir).unwrap(), None);
         Resync::Begun.mark(&dir).unwrap();
         assert_eq!(Resync::of(&dir).unwrap(), Some(Resync::Begun));

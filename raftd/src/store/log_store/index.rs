@@ -14,16 +14,14 @@
 
 //! The in-memory index of the log: where entries are on disk, and a cache of the newest.
 
-use super::codec::{decode, payload};
+use super::{decode, payload};
 use crate::store::indirect::{IndirectRange, IndirectRanges};
-use crate::store::types::{Entry, LogId, TypeConfig, Vote};
+use crate::store::types::{Entry, LeaderId, LogId, Vote};
 use crate::store::wal::{
     EntryPos, Kind, ReplayError, ReplayedPayload, ReplayedRecord, Segment, WrittenEntry,
 };
-use openraft::alias::LeaderIdOf;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
-use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -53,15 +51,6 @@ pub(super) struct EntryRange {
 }
 
 impl EntryRange {
-    fn new(segment: &Arc<Segment>, first: u64) -> EntryRange {
-        EntryRange {
-            segment: segment.clone(),
-            first,
-            end: first,
-            samples: Vec::new(),
-        }
-    }
-
     /// Adds the next entry, whose record is at `offset`.  Only one offset per SPARSE bytes is kept.
     pub fn push(&mut self, offset: u64) {
         let last = self.samples.last().map(|(_, at)| u64::from(*at));
@@ -124,7 +113,7 @@ pub(super) struct LogIndex {
     /// One beyond the last index.
     pub next: u64,
     /// The leader IDs in the log, each with the index of its first entry.
-    pub leaders: VecDeque<(u64, LeaderIdOf<TypeConfig>)>,
+    pub leaders: VecDeque<(u64, LeaderId)>,
     /// The locations of the durable entries.
     pub ranges: VecDeque<EntryRange>,
     pub indirect_ranges: IndirectRanges,
@@ -156,10 +145,8 @@ impl LogIndex {
     pub fn log_id(&self, index: u64) -> Option<LogId> {
         let later = self.leaders.partition_point(|(first, _)| *first <= index);
         let (_, leader) = self.leaders.get(later.checked_sub(1)?)?;
-        (self.first..self.next).contains(&index).then_some(LogId {
-            leader_id: *leader,
-            index,
-        })
+        let is_live = (self.first..self.next).contains(&index);
+        is_live.then(|| LogId::new(*leader, index))
     }
 
     /// The ranges that end after `index`, in order.
@@ -219,13 +206,9 @@ impl LogIndex {
     pub fn written(&mut self, written: &WrittenEntry) {
         let at = written.index.checked_sub(self.recent_first());
         let recent = at.and_then(|at| self.recent.get(at as usize));
+        let range = written.indirect_range.as_ref();
         match recent.is_some_and(|recent| recent.tag == written.tag) {
-            true => self.record_position(
-                written.index,
-                &written.segment,
-                written.offset,
-                written.indirect_range.as_ref(),
-            ),
+            true => self.record_position(written.index, &written.segment, written.offset, range),
             false => self.starts_range = true,
         }
     }
@@ -244,11 +227,12 @@ impl LogIndex {
             |span: &&mut EntryRange| span.end == index && span.segment.id() == segment.id();
         match self.ranges.back_mut().filter(follows) {
             Some(span) if !self.starts_range => span.push(offset),
-            _ => {
-                let mut span = EntryRange::new(segment, index);
-                span.push(offset);
-                self.ranges.push_back(span);
-            }
+            _ => self.ranges.push_back(EntryRange {
+                segment: segment.clone(),
+                first: index,
+                end: index + 1,
+                samples: vec![(0, offset as u32)],
+            }),
         }
         self.starts_range = false;
         debug_assert!(index < self.next, "only appended entries are flushed");
@@ -360,10 +344,7 @@ impl LogIndex {
         let (is_match, indirect_range) = match &record.payload {
             None => (payload == (0, 0), None),
             Some(ReplayedPayload::Bytes { len, crc }) => (payload == (*len, *crc), None),
-            Some(ReplayedPayload::Indirect {
-                len,
-                indirect_range,
-            }) => (payload.0 == *len, Some(indirect_range)),
+            Some(ReplayedPayload::Indirect(range, len)) => (payload.0 == *len, Some(range)),
         };
         if entry.log_id.index != record.index || !is_match {
             return Err(ReplayError::Misplaced);

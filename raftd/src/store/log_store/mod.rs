@@ -14,10 +14,9 @@
 
 //! openraft's log storage, on top of the write-ahead log.
 //!
-//! `index` locates entries on disk and caches the newest ones, `reader` serves them, and `codec`
-//! converts them to and from WAL records.  An entry is never evicted before it is durable, and its
-//! payload is never held twice.  Of openraft's calls, only `save_vote` and reads of uncached
-//! entries wait for the disk.
+//! `index` locates entries on disk and caches the newest ones, and `reader` serves them.  An entry
+//! is never evicted before it is durable, and its payload is never held twice.  Of openraft's
+//! calls, only `save_vote` and reads of uncached entries wait for the disk.
 //!
 //! ```text
 //!  purged | first ................................ flushed ..... next
@@ -25,32 +24,33 @@
 //!         |                   recent: decoded, payload in memory ....
 //! ```
 
-mod codec;
 mod index;
-pub mod payload;
 mod reader;
 pub(super) mod remains;
 
 pub use index::Recovered;
-pub use reader::LogReader;
+pub use reader::{LogReader, LoggedPayload};
 
-use super::indirect::IndirectWrites;
+use super::indirect::{self, IndirectWrites};
 use super::types::{self, Entry, EntryPayload, LogId, TypeConfig, Vote};
 use super::wal::{
     self, Kind, Record, ReplayError, ReplayedRecord, Segment, SegmentId, Wal, WalError, WalIndex,
     WalStats, WrittenEntry,
 };
+use crate::fs::payload::Payload;
 use crate::util::{invalid, Mutex, MutexGuard};
-use codec::{cost, encode, record};
 use common::fs::NodeId;
 use index::{CachedEntry, LogIndex};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{Membership, OptionalSend};
-use std::fmt::Debug;
+use serde::{de::DeserializeOwned, Serialize};
+use std::io;
 use std::path::Path;
 use std::sync::{mpsc, Arc};
-use std::{io, vec};
 use tokio::sync::{oneshot, watch};
+
+/// Approximate memory of an entry without its body and payload, in bytes.
+const ENTRY_COST: usize = 256;
 
 #[derive(Clone, Debug)]
 pub struct LogOptions {
@@ -124,27 +124,19 @@ impl LogStore {
             let log_index = self.shared.lock();
             (log_index.last(), log_index.vote)
         };
-        let terms = [
-            last.map(|id| id.leader_id.term),
-            vote.map(|v| v.leader_id.term),
-        ];
-        let term = terms.into_iter().flatten().max().unwrap_or(0) + 1;
-        let vote = Vote::new(term, node);
+        let last_term = last.map_or(0, |id| id.leader_id.term);
+        let vote_term = vote.map_or(0, |vote| vote.leader_id.term);
+        let vote = Vote::new(last_term.max(vote_term) + 1, node);
         let members = Membership::new(vec![[node].into()], types::members([node]));
         let entry = Entry {
-            log_id: LogId {
-                leader_id: vote.leader_id,
-                index: last.map_or(0, |id| id.index + 1),
-            },
+            log_id: LogId::new(vote.leader_id, last.map_or(0, |id| id.index + 1)),
             payload: EntryPayload::Membership(members.map_err(io::Error::other)?),
         };
         let (sender, receiver) = mpsc::channel();
         let record = Record::new(Kind::Vote, 0, encode(&vote)?);
         self.wal.push(vec![record])?;
         self.wal.set_committed(encode(&Some(entry.log_id))?);
-        let done = Box::new(move |result| {
-            let _ = sender.send(result);
-        });
+        let done = Box::new(move |result| drop(sender.send(result)));
         self.shared.append(&self.wal, vec![entry], done)?;
         receiver.recv().map_err(io::Error::other)?
     }
@@ -195,10 +187,7 @@ impl LogStore {
     /// nothing unless that frees a segment, because there is space for only a few purge records.
     pub fn release(&self, upto: u64) -> io::Result<()> {
         let id = self.shared.lock().worth_freeing(upto);
-        match id {
-            Some(id) => self.shared.purge(&self.wal, id),
-            None => Ok(()),
-        }
+        id.map_or(Ok(()), |id| self.shared.purge(&self.wal, id))
     }
 
     /// The ID of the last entry, or of the last purged one if the log is empty.
@@ -210,17 +199,12 @@ impl LogStore {
     /// one of its last entries.  The segment is not recycled while the caller holds it.
     pub fn next_segment(&self, after: SegmentId) -> Option<(Arc<Segment>, u64)> {
         let log_index = self.shared.lock();
-        let mut ranges = log_index
-            .ranges
-            .iter()
-            .filter(|span| !span.samples.is_empty());
-        let segment = ranges.clone().find(|span| span.segment.id() > after)?;
-        let segment = segment.segment.clone();
-        let (_, last) = ranges
-            .rfind(|span| span.segment.id() == segment.id())?
-            .samples
-            .last()?;
-        Some((segment, u64::from(*last)))
+        let ranges = log_index.ranges.iter();
+        let mut ranges = ranges.filter(|span| !span.samples.is_empty());
+        let first = ranges.clone().find(|span| span.segment.id() > after)?;
+        let last = ranges.rfind(|span| span.segment.id() == first.segment.id())?;
+        let (_, offset) = last.samples.last()?;
+        Some((first.segment.clone(), u64::from(*offset)))
     }
 
     pub fn purged(&self) -> Option<LogId> {
@@ -262,10 +246,8 @@ impl LogShared {
         let tag = log_index.tag;
         for (entry, record) in entries.into_iter().zip(&mut records) {
             if !log_index.continues(record.index) {
-                return Err(invalid(format!(
-                    "append: hole before entry {}",
-                    record.index
-                )));
+                let text = format!("append: hole before entry {}", record.index);
+                return Err(invalid(text));
             }
             record.tag = tag;
             let cost = cost(record.body.len(), record.payload.len());
@@ -333,9 +315,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         let mut record = Record::new(Kind::Vote, 0, encode(vote)?);
-        record.done = Some(Box::new(move |result| {
-            let _ = sender.send(result);
-        }));
+        record.done = Some(Box::new(move |result| drop(sender.send(result))));
         self.wal.push(vec![record])?;
         receiver.await.map_err(io::Error::other)??;
         self.shared.lock().vote = Some(*vote);
@@ -372,6 +352,45 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
+/// Approximate memory of an entry, in bytes, given the lengths of its body and payload.
+fn cost(body: usize, payload: usize) -> usize {
+    body + payload + ENTRY_COST
+}
+
+fn payload(entry: &Entry) -> Option<&Payload> {
+    match &entry.payload {
+        EntryPayload::Normal(command) => Some(&command.payload),
+        _ => None,
+    }
+}
+
+/// The WAL record of an entry.  That of a large write names the target of an indirect write.
+fn record(entry: &Entry) -> io::Result<Record> {
+    let mut record = Record::new(Kind::Entry, entry.log_id.index, encode(entry)?);
+    if let EntryPayload::Normal(cmd) = &entry.payload {
+        if cmd.payload.len > 0 {
+            record.payload = cmd.payload.bytes()?;
+        }
+        record.payload_crc = cmd.payload.crc;
+        if record.payload.len() >= indirect::WRITE_MIN {
+            record.target = cmd.target();
+        }
+    }
+    Ok(record)
+}
+
+fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
+    postcard::to_stdvec(value).map_err(io::Error::other)
+}
+
+/// Decodes one value.  None if that fails, or bytes are left over.
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    match postcard::take_from_bytes(bytes) {
+        Ok((value, [])) => Some(value),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::index::SPARSE;
@@ -394,22 +413,12 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_long_log_is_small_in_memory() {
-        let dir = std::env::temp_dir().join(format!("dfsd-sparse-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir(&dir).unwrap();
-        let opts = LogOptions {
-            wal: wal::WalOptions {
-                segment_size: 1 << 20,
-                ..wal::WalOptions::default()
-            },
-            cache_bytes: 0,
-        };
+        let dir = crate::store::test_dir("sparse");
+        let mut opts = LogOptions::default();
+        (opts.wal.segment_size, opts.cache_bytes) = (1 << 20, 0);
         let mut log = LogStore::open_with(&dir, &opts).unwrap();
         let entry = |index| Entry {
-            log_id: LogId {
-                leader_id: Vote::new(1, NodeId(1)).leader_id,
-                index,
-            },
+            log_id: LogId::new(Vote::new(1, NodeId(1)).leader_id, index),
             payload: EntryPayload::Blank,
         };
         for from in (0..ENTRIES).step_by(1000) {

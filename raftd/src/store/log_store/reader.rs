@@ -14,19 +14,17 @@
 
 //! openraft's log reader: serves entries from the cache, and older ones from the WAL.
 
-use super::codec::{cost, decode, payload};
 use super::index::DiskRead;
-use super::payload::LoggedPayload;
-use super::LogShared;
+use super::{cost, decode, payload, LogShared};
 use crate::env::task::spawn_blocking;
-use crate::fs::payload::Location;
-use crate::store::types::{Entry, EntryPayload, TypeConfig, Vote};
-use crate::store::wal::{payload_offset, EntryPos};
+use crate::fs::payload::{Location, Stored};
+use crate::store::indirect::IndirectRange;
+use crate::store::types::{Entry, EntryPayload, LeaderId, TypeConfig, Vote};
+use crate::store::wal::{payload_offset, EntryPos, Segment};
 use crate::util::invalid;
-use futures_util::{stream, Stream};
-use openraft::alias::LeaderIdOf;
+use bytes::Bytes;
+use futures_util::{stream, Stream, TryStreamExt};
 use openraft::errors::LeaderChanged;
-use openraft::storage::LeaderBoundedStreamError;
 use openraft::{OptionalSend, RaftLogReader};
 use std::fmt::Debug;
 use std::ops::{Bound, Range, RangeBounds};
@@ -35,6 +33,8 @@ use std::{io, vec};
 
 /// The memory budget of one batch of entries, in bytes.
 const BATCH: usize = 1 << 20;
+
+type StreamError = openraft::storage::LeaderBoundedStreamError<TypeConfig>;
 
 #[derive(Clone)]
 pub struct LogReader {
@@ -90,9 +90,7 @@ fn entry(disk_read: &DiskRead, pos: EntryPos, body: &[u8]) -> io::Result<Entry> 
         let payload = &mut command.payload;
         if payload.len > 0 {
             let indirect_range = disk_read.indirect_ranges.get(pos.index);
-            let indirect = indirect_range
-                .as_ref()
-                .map_or(0, |indirect_range| indirect_range.size() as u32);
+            let indirect = indirect_range.as_ref().map_or(0, |r| r.size() as u32);
             payload.at = Location::Log(Arc::new(LoggedPayload {
                 segment: segment.clone(),
                 offset: payload_offset(pos.offset, payload.len.saturating_sub(indirect)),
@@ -124,21 +122,28 @@ struct EntryStream {
     begun: bool,
     batch: vec::IntoIter<Entry>,
     /// If set, the stream fails once the saved vote is no longer this leader's committed vote.
-    leader: Option<LeaderIdOf<TypeConfig>>,
+    leader: Option<LeaderId>,
 }
 
 impl EntryStream {
-    fn new(shared: &Arc<LogShared>, range: Range<u64>) -> EntryStream {
-        EntryStream {
-            shared: shared.clone(),
+    fn start(
+        shared: Arc<LogShared>,
+        range: Range<u64>,
+        leader: Option<LeaderId>,
+    ) -> impl Stream<Item = Result<Entry, StreamError>> {
+        let state = EntryStream {
+            shared,
             range,
             begun: false,
-            batch: Vec::new().into_iter(),
-            leader: None,
-        }
+            batch: vec::IntoIter::default(),
+            leader,
+        };
+        stream::try_unfold(state, |mut state| async move {
+            Ok(state.next().await?.map(|entry| (entry, state)))
+        })
     }
 
-    fn check_leader(&self) -> Result<(), LeaderBoundedStreamError<TypeConfig>> {
+    fn check_leader(&self) -> Result<(), StreamError> {
         let Some(leader) = self.leader else {
             return Ok(());
         };
@@ -148,7 +153,7 @@ impl EntryStream {
         }
     }
 
-    async fn next(&mut self) -> Result<Option<Entry>, LeaderBoundedStreamError<TypeConfig>> {
+    async fn next(&mut self) -> Result<Option<Entry>, StreamError> {
         if self.batch.len() == 0 && !self.range.is_empty() {
             self.check_leader()?;
             let batch = self.shared.read(self.range.clone(), BATCH).await?;
@@ -167,13 +172,6 @@ impl EntryStream {
         self.begun = true;
         self.range.start = index + 1;
         Ok(Some(entry))
-    }
-}
-
-fn io_error(err: LeaderBoundedStreamError<TypeConfig>) -> io::Error {
-    match err {
-        LeaderBoundedStreamError::IoError(err) => err,
-        other => io::Error::other(other),
     }
 }
 
@@ -202,30 +200,51 @@ impl RaftLogReader<TypeConfig> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let walk = EntryStream::new(&self.shared, bounds(&range));
-        stream::try_unfold(walk, |mut walk| async move {
-            let entry = walk.next().await.map_err(io_error)?;
-            Ok(entry.map(|entry| (entry, walk)))
+        EntryStream::start(self.shared.clone(), bounds(&range), None).map_err(|err| match err {
+            StreamError::IoError(err) => err,
+            other => io::Error::other(other),
         })
     }
 
     async fn leader_bounded_stream<RB>(
         &mut self,
-        leader: LeaderIdOf<TypeConfig>,
+        leader: LeaderId,
         range: RB,
-    ) -> impl Stream<Item = Result<Entry, LeaderBoundedStreamError<TypeConfig>>> + OptionalSend
+    ) -> impl Stream<Item = Result<Entry, StreamError>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let mut walk = EntryStream::new(&self.shared, bounds(&range));
-        walk.leader = Some(leader);
-        stream::try_unfold(walk, |mut walk| async move {
-            let entry = walk.next().await?;
-            Ok(entry.map(|entry| (entry, walk)))
-        })
+        EntryStream::start(self.shared.clone(), bounds(&range), Some(leader))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
         Ok(self.shared.lock().vote)
+    }
+}
+
+/// The place of a payload in a WAL segment.
+pub struct LoggedPayload {
+    /// This reference keeps the segment from being recycled.
+    pub segment: Arc<Segment>,
+    pub offset: u64,
+    /// The part that an indirect write has put into the backing file instead.
+    pub indirect_range: Option<Arc<IndirectRange>>,
+}
+
+impl Stored for LoggedPayload {
+    /// Reads and verifies the payload.  The segment has only the bytes outside `indirect_range`.
+    fn read(&self, len: u32, crc: u32) -> io::Result<Bytes> {
+        let segment = &self.segment;
+        let indirect = self.indirect_range.as_ref().map_or(0, |range| range.size());
+        let mut buf = vec![0; (len as usize).saturating_sub(indirect)];
+        segment.read_exact_at(&mut buf, self.offset)?;
+        if let Some(indirect_range) = &self.indirect_range {
+            buf = segment.read_retrying(|| indirect_range.join(&buf))?;
+        }
+        if crc32c::crc32c(&buf) != crc {
+            segment.note_damage();
+            return Err(invalid(format!("payload: checksum mismatch in {segment}")));
+        }
+        Ok(Bytes::from(buf))
     }
 }

@@ -16,8 +16,7 @@
 //! Purged entries are included while their segment exists: a database that is older than the log
 //! may need them.
 
-use super::codec::{decode, encode, payload};
-use super::{LogOptions, LogStore};
+use super::{decode, encode, payload, LogOptions, LogStore};
 use crate::env::file::fs::{read_dir, remove_file, File};
 use crate::env::file::{sync_dir, FileExt};
 use crate::store::indirect::{IndirectRange, IndirectWrites, MARK};
@@ -101,23 +100,19 @@ impl DamagedLog {
             self.damage.push((segment, at));
             match item {
                 ScanItem::Gap => self.is_open_ended = true,
-                ScanItem::Damaged {
-                    kind: Kind::Entry,
-                    index,
-                } => self.push(index, None, None),
-                ScanItem::Damaged {
-                    kind: Kind::Purge,
-                    index,
-                } => self.committed = self.committed.max(index.saturating_add(1)),
-                _ => {}
+                ScanItem::Damaged { kind, index } => match kind {
+                    Kind::Entry => self.push(index, None, None),
+                    Kind::Purge => self.committed = self.committed.max(index.saturating_add(1)),
+                    _ => {}
+                },
+                ScanItem::Record { .. } => {}
             }
             return None;
         };
-        let (offset, len) = (body_offset(at), body.len());
         let mut here = PayloadPos {
             segment,
-            offset,
-            len,
+            offset: body_offset(at),
+            len: body.len(),
             indirect_range: None,
         };
         let mut commit = |id: Option<LogId>| {

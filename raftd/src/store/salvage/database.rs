@@ -64,20 +64,12 @@ impl Database {
             let Some(pages) = Pages::open(&dir.join(name))?.map(Rc::new) else {
                 continue;
             };
-            let examine_commit = |root| Database::examine_commit(name, pages.clone(), root, log);
-            let mut found: Vec<_> = pages
-                .roots()
-                .into_iter()
-                .filter_map(examine_commit)
-                .collect();
+            let examine = |root| Database::examine_commit(name, pages.clone(), root, log);
+            let mut found: Vec<_> = pages.roots().into_iter().filter_map(examine).collect();
             if found.iter().filter(|found| found.is_complete).count() < 2 {
                 let others = pages.other_roots().into_iter().map(Some);
                 let others = others.filter(|root| !pages.roots().contains(root));
-                found.extend(
-                    others
-                        .filter_map(examine_commit)
-                        .filter(|found| found.is_complete),
-                );
+                found.extend(others.filter_map(examine).filter(|found| found.is_complete));
             }
             for found in found {
                 if found.rank() > best.rank() {
@@ -111,18 +103,15 @@ impl Database {
             has_records |= key >= SHARED;
             match key {
                 DIGEST => {
-                    digest = value
-                        .split_first_chunk()
-                        .map(|(sum, of)| (*sum, of.to_vec()))
+                    let parts = value.split_first_chunk();
+                    digest = parts.map(|(sum, of)| (u64::from_be_bytes(*sum), of.to_vec()));
                 }
                 LAST_APPLIED => applied = Some(value.to_vec()),
                 _ => {}
             }
         });
         let digest = digest.filter(|(_, of)| applied.as_ref().is_none_or(|applied| applied == of));
-        let digest_matches = digest
-            .as_ref()
-            .map(|(noted, _)| u64::from_be_bytes(*noted) == sum.0);
+        let digest_matches = digest.as_ref().map(|(saved, _)| *saved == sum.0);
         let applied = applied.or(digest.map(|(_, of)| of));
         let id = |value: &[u8]| decode::<LogId>(value, "last applied").ok();
         let mut position = applied.as_deref().and_then(id);
@@ -139,10 +128,9 @@ impl Database {
             });
         }
         has_records.then(|| Database {
-            last_replayable: if can_replay {
-                log.last_replayable(position)
-            } else {
-                position
+            last_replayable: match can_replay {
+                true => log.last_replayable(position),
+                false => position,
             },
             source: Some((name, pages, root)),
             walked,
@@ -166,11 +154,8 @@ impl Database {
         };
         let (mut batch, mut bytes, mut done) = (Vec::new(), 0, Ok(()));
         let load = |batch: Vec<(Vec<u8>, Vec<u8>)>| {
-            let records: Vec<_> = batch
-                .iter()
-                .map(|(key, value)| (&key[..], &value[..]))
-                .collect();
-            meta.import(&records)
+            let records = batch.iter().map(|(key, value)| (&key[..], &value[..]));
+            meta.import(&records.collect::<Vec<_>>())
         };
         pages.walk(*root, &mut |key, value| {
             if key == DIGEST || done.is_err() {
@@ -192,12 +177,9 @@ impl Database {
             return Ok(());
         };
         let mut done = Ok(());
-        pages.strays(&self.walked, &mut |key, value| match import_stray(
-            &mut meta.write(),
-            self.lost(),
-            key,
-            value,
-        ) {
+        let import =
+            |key: &[u8], value: &[u8]| import_stray(&mut meta.write(), self.lost(), key, value);
+        pages.strays(&self.walked, &mut |key, value| match import(key, value) {
             Ok(Some(ino)) => {
                 let what = "restored from a copy that may be outdated";
                 notes.insert((Subject::Inode(ino), what));

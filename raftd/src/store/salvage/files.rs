@@ -96,7 +96,7 @@ impl Salvage<'_> {
         if !self.may_write && self.spilled.contains(&ino) {
             return Ok(());
         }
-        let (file, len) = match self.open(ino) {
+        let (file, mut len) = match self.open(ino) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 self.dead.insert(ino);
                 return fsck::remove(&mut self.meta.write(), ino);
@@ -107,26 +107,22 @@ impl Salvage<'_> {
         if !self.may_write {
             return Ok(());
         }
-        let len = if self.has_surplus(ino) {
-            len.min(size)
-        } else {
-            len
-        };
+        if self.has_surplus(ino) {
+            len = len.min(size);
+        }
         self.data.shorten(ino, len)?;
         let mut differs = len != size;
         if differs {
             fsck::set_size(&mut self.meta.write(), ino, len, self.time)?;
         }
-        self.checksum_table().truncate_checksums(ino, len)?;
+        self.checksums.truncate_checksums(ino, len)?;
         // Visit each extent that has a record in the metadata or data in the file; skip holes.
         let mut from = 0;
         loop {
             let known = extent::extents(&self.meta.read(), ino, from, 1)?.pop();
             let written = next_data(&file, from * EXTENT_BYTES).map(|at| at / EXTENT_BYTES);
-            let extent = written
-                .into_iter()
-                .chain(known.map(|(extent, _)| extent))
-                .min();
+            let recorded = known.map(|(extent, _)| extent);
+            let extent = written.into_iter().chain(recorded).min();
             let Some(extent) = extent.filter(|extent| *extent < len.div_ceil(EXTENT_BYTES)) else {
                 break;
             };
@@ -152,7 +148,7 @@ impl Salvage<'_> {
     ) -> Result<bool, MetaError> {
         let (first, offset) = (extent * EXTENT_BLOCKS, extent * EXTENT_BYTES);
         let count = (size - offset).div_ceil(BLOCK).min(EXTENT_BLOCKS);
-        let mut known = self.checksum_table().checksums(ino, first, count)?;
+        let mut known = self.checksums.checksums(ino, first, count)?;
         known.resize(count as usize, UNKNOWN);
         let (mut checksums, mut differs) = (Vec::new(), false);
         for (n, known) in (0..).zip(&known) {
@@ -168,16 +164,13 @@ impl Salvage<'_> {
             if has_data && !bitmap.has(n) {
                 fsck::allocate(&mut self.meta.write(), ino, at..at + 1)?;
             }
-            differs |= ![UNKNOWN, UNVERIFIED, block_checksum(&block)].contains(known);
-            checksums.push(if has_data || bitmap.has(n) {
-                block_checksum(&block)
-            } else {
-                UNKNOWN
-            });
+            let sum = block_checksum(&block);
+            differs |= ![UNKNOWN, UNVERIFIED, sum].contains(known);
+            let is_allocated = has_data || bitmap.has(n);
+            checksums.push(if is_allocated { sum } else { UNKNOWN });
         }
         if checksums != known {
-            self.checksum_table()
-                .put_checksums(ino, first, &checksums)?;
+            self.checksums.put_checksums(ino, first, &checksums)?;
         }
         Ok(differs)
     }
@@ -185,12 +178,8 @@ impl Salvage<'_> {
     /// Unlinks the files of removed inodes, and makes all changes of backing files durable.
     pub(super) fn remove_dead(&self) -> io::Result<()> {
         self.data.sync(&self.data.take_dirty())?;
-        let dead: Vec<_> = self
-            .dead
-            .iter()
-            .flat_map(|ino| [*ino, checksum_file(*ino)])
-            .collect();
-        self.data.unlink(&dead);
+        let dead = self.dead.iter().flat_map(|ino| [*ino, checksum_file(*ino)]);
+        self.data.unlink(&dead.collect::<Vec<_>>());
         self.data.sync(&self.data.take_dirty())
     }
 }

@@ -30,8 +30,7 @@ use super::next;
 use crate::env::file::fs::{create_dir, read_to_string, remove_dir_all, remove_file, rename};
 use crate::env::file::{self, sync_dir};
 use crate::store::log_store::{remains::DamagedLog, LogOptions};
-use crate::store::position::Position;
-use crate::store::types::{EntryPayload, Vote};
+use crate::store::types::{EntryPayload, Position, Vote};
 use crate::util::ignore_missing;
 use common::fs::NodeId;
 use common::log_warnx;
@@ -65,9 +64,9 @@ impl Stage<'_> {
     pub fn new(dir: &Path) -> io::Result<Stage<'_>> {
         let stage = Stage(dir);
         stage.discard()?;
-        PARTS
-            .iter()
-            .try_for_each(|part| create_dir(staged(dir, part)))?;
+        for part in PARTS {
+            create_dir(staged(dir, part))?;
+        }
         Ok(stage)
     }
 
@@ -123,25 +122,19 @@ fn mark(dir: &Path) -> io::Result<Option<String>> {
 
 /// Completes an installation that was interrupted.  Returns its report if it has one.
 pub fn resume(dir: &Path) -> io::Result<Option<String>> {
-    match mark(dir)?.filter(|text| text != BEGUN) {
-        None => Ok(None),
-        Some(text) => {
-            let (is_all, number) = parse(&text)?;
-            finish(dir)?;
-            is_all
-                .then(|| read_to_string(dir.join(report_name(number))))
-                .transpose()
-        }
-    }
+    let Some(text) = mark(dir)?.filter(|text| text != BEGUN) else {
+        return Ok(None);
+    };
+    let (is_all, number) = parse(&text)?;
+    finish(dir)?;
+    let report = dir.join(report_name(number));
+    is_all.then(|| read_to_string(report)).transpose()
 }
 
 /// Parses the marker into whether the database is replaced too, and the salvage number.
 fn parse(text: &str) -> io::Result<(bool, u32)> {
-    match text
-        .trim_end()
-        .split_once(' ')
-        .map(|(what, number)| (what, number.parse()))
-    {
+    let words = text.trim_end().split_once(' ');
+    match words.map(|(what, number)| (what, number.parse())) {
         Some((what @ ("log" | "all"), Ok(number))) => Ok((what == "all", number)),
         _ => Err(io::Error::other(
             "a salvage was interrupted: run dfsd -S again",
@@ -194,12 +187,8 @@ pub fn rebuild_log(dir: &Path, node: NodeId, at: &Position, opts: &LogOptions) -
     let stage = Stage::new(dir)?;
     log.remove_unused()?;
     let term = log.term.max(last.map_or(0, |id| id.leader_id.term));
-    log.write(
-        &stage.wal(),
-        opts,
-        Vote::new(term + 1, node),
-        (at.last_applied, last),
-    )?;
+    let vote = Vote::new(term + 1, node);
+    log.write(&stage.wal(), opts, vote, (at.last_applied, last))?;
     log.copy_marks(&stage.wal())?;
     let number = stage.number();
     stage.install("log", number)?;

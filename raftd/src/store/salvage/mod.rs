@@ -70,6 +70,7 @@ fn refused(dir: &Path, cause: &str) -> StoreError {
 struct Salvage<'a> {
     meta: &'a Meta,
     data: &'a Data,
+    checksums: ChecksumTable<'a>,
     log: &'a DamagedLog,
     /// Backing files may be changed.
     may_write: bool,
@@ -82,15 +83,6 @@ struct Salvage<'a> {
     spilled: BTreeSet<InodeNo>,
 }
 
-impl Salvage<'_> {
-    fn checksum_table(&self) -> ChecksumTable<'_> {
-        ChecksumTable {
-            meta: self.meta,
-            data: self.data,
-        }
-    }
-}
-
 /// Salvages the data directory and returns the report.  `cluster` confirms the cluster's name;
 /// without it, this is a dry run.
 pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<String, StoreError> {
@@ -99,10 +91,8 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<Str
     }
     let (_lock, identity) = identity::claim(dir, "", NodeId(0))?;
     if identity.is_witness {
-        return Err(refused(
-            dir,
-            "a witness has no file data: salvage another node",
-        ));
+        let cause = "a witness has no file data: salvage another node";
+        return Err(refused(dir, cause));
     }
     if identity.node == NodeId(0) {
         return Err(refused(dir, "in no cluster"));
@@ -165,25 +155,23 @@ fn build(
     let meta = open()?;
     let data = Data::open(&files, opts.open_files, log.indirect.clone()).map_err(at(&files))?;
     data.keep_reserve(false);
-    let now = unix_time();
+    let (meta, data, sec) = (&meta, &data, unix_time().as_secs() as i64);
     let mut salvage = Salvage {
-        meta: &meta,
-        data: &data,
+        meta,
+        data,
+        checksums: ChecksumTable { meta, data },
         log: &log,
         may_write,
         is_complete: database.is_complete && !log.is_open_ended && next(last) == log.end(),
-        time: Time {
-            sec: now.as_secs() as i64,
-            nsec: 0,
-        },
+        time: Time { sec, nsec: 0 },
         notes: Notes::new(),
-        dead: checkpoint::load_dead(&meta).into_iter().flatten().collect(),
+        dead: checkpoint::load_dead(meta).into_iter().flatten().collect(),
         spilled: BTreeSet::new(),
     };
     salvage.replay(next(database.position)..next(last))?;
-    database.add_strays(&meta, &mut salvage.notes)?;
+    database.add_strays(meta, &mut salvage.notes)?;
     let highest = salvage.match_files()?;
-    let unlinked = fsck::run(&meta, &mut salvage.notes, salvage.time, highest)?;
+    let unlinked = fsck::run(meta, &mut salvage.notes, salvage.time, highest)?;
     salvage.dead.extend(unlinked);
     salvage.note_lost_entries(next(last));
 
@@ -202,17 +190,15 @@ fn build(
     if may_write {
         salvage.remove_dead().map_err(at(&files))?;
         let vote = Vote::new(log.term.max(term) + 1, identity.node);
-        let id = LogId {
-            leader_id: vote.leader_id,
-            index: match salvage.is_complete {
-                true => index,
-                false => index.max(log.end()) + SKIP,
-            },
+        let index = match salvage.is_complete {
+            true => index,
+            false => index.max(log.end()) + SKIP,
         };
-        seal(&meta, identity.node, id)?;
+        let id = LogId::new(vote.leader_id, index);
+        seal(meta, identity.node, id)?;
         let written = log.write(&stage.wal(), &opts.log, vote, (Some(id), Some(id)));
         written.map_err(at(&stage.wal()))?;
-        recover::save(dir, &other_nodes(dir, &meta, identity.node)?).map_err(at(dir))?;
+        recover::save(dir, &other_nodes(dir, meta, identity.node)?).map_err(at(dir))?;
     }
     Ok(report)
 }

@@ -118,21 +118,19 @@ impl Salvage<'_> {
         match len {
             Some(len) => {
                 let end = offset.saturating_add(len).div_ceil(BLOCK);
-                self.checksum_table().clear_checksums(ino, first, end)
+                self.checksums.clear_checksums(ino, first, end)
             }
-            None => self.checksum_table().truncate_checksums(ino, first * BLOCK),
+            None => self.checksums.truncate_checksums(ino, first * BLOCK),
         }
     }
 
     /// Adds to the report what the readable entries from index `from` on would have changed.
     pub(super) fn note_lost_entries(&mut self, from: u64) {
-        let commands = self
-            .log
-            .from(from)
-            .filter_map(|entry| match &entry.payload {
-                EntryPayload::Normal(cmd) => Some(&cmd.op),
-                _ => None,
-            });
+        let entries = self.log.from(from);
+        let commands = entries.filter_map(|entry| match &entry.payload {
+            EntryPayload::Normal(cmd) => Some(&cmd.op),
+            _ => None,
+        });
         let meta = self.meta.read();
         for op in commands.flat_map(batch::ops) {
             let note = match op {

@@ -22,14 +22,14 @@ use super::record::{
 use super::recovery::{LiveSegment, RecoveredWal};
 use super::segment::{Segment, SegmentPool, Spare, KEPT};
 use super::{
-    add, Failure, FlushCallback, Kind, Record, WalIndex, WalOptions, WalShared, WrittenEntry,
-    GROUP_MAX,
+    add, FlushCallback, Kind, Record, WalIndex, WalOptions, WalShared, WrittenEntry, GROUP_MAX,
 };
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::file::fs::File;
 use crate::env::file::pwritev;
 use crate::env::random::random_u64;
 use crate::store::indirect::{IndirectAppend, IndirectRange, IndirectRanges};
+use crate::store::with_context;
 use bytes::Bytes;
 use common::{log_info, log_warn, log_warnx};
 use nix::errno::Errno;
@@ -156,7 +156,7 @@ impl Flusher {
         let mut done = self.mark_tail();
         loop {
             if let Err(err) = done {
-                return self.fail(&err);
+                return self.fail(err);
             }
             done = match self.take_queue() {
                 Next::Work => self.write_group(),
@@ -184,9 +184,8 @@ impl Flusher {
             if queue.closed {
                 return Next::Closed;
             }
-            let rest = self
-                .unmarked
-                .map(|since| self.idle.saturating_sub(since.elapsed()));
+            let owed_for = self.unmarked.map(|since| since.elapsed());
+            let rest = owed_for.map(|time| self.idle.saturating_sub(time));
             if rest == Some(Duration::ZERO) {
                 return Next::Idle;
             }
@@ -237,31 +236,24 @@ impl Flusher {
                 files.entry(ino).or_default().push((offset, record));
             }
         }
-        let WalShared {
-            indirect, counters, ..
-        } = &*self.shared;
+        let (indirect, counters) = (&self.shared.indirect, &self.shared.counters);
         for (ino, records) in files {
             let appends = records.iter().map(|(offset, record)| IndirectAppend {
                 index: record.index,
                 offset: *offset,
                 bytes: &record.payload,
             });
-            let context = |e: io::Error| io::Error::new(e.kind(), format!("inode {ino}: {e}"));
-            let indirect_ranges = indirect
-                .write_appends(ino, &appends.collect::<Vec<_>>())
-                .map_err(context)?;
-            for ((_, record), indirect_range) in records.into_iter().zip(indirect_ranges) {
-                let Some(indirect_range) = indirect_range else {
-                    continue;
-                };
+            let ranges = indirect.write_appends(ino, &appends.collect::<Vec<_>>());
+            let ranges = ranges.map_err(|e| with_context(format_args!("inode {ino}"), &e))?;
+            for ((_, record), range) in records.into_iter().zip(ranges) {
+                let Some(range) = range else { continue };
                 let size = record.size();
-                record.payload = indirect_range.encode(&record.payload).into();
+                record.payload = range.encode(&record.payload).into();
                 record.payload_crc = crc32c::crc32c(&record.payload);
-                add(&counters.indirect, indirect_range.size() as u64);
-                record.indirect_range = Some(indirect_range);
-                counters
-                    .queued
-                    .fetch_sub(size - record.size(), Ordering::Relaxed);
+                add(&counters.indirect, range.size() as u64);
+                record.indirect_range = Some(range);
+                let saved = size - record.size();
+                counters.queued.fetch_sub(saved, Ordering::Relaxed);
             }
         }
         Ok(())
@@ -383,10 +375,7 @@ impl Flusher {
     /// Writes durability markers until they cover all records, and all purged segments are released
     /// for recycling.  A purge frees its segments only when a marker follows it.
     fn mark_and_retire(&mut self) -> io::Result<()> {
-        let dead =
-            |oldest, live: Option<&LiveSegment>| live.is_some_and(|l| l.segment.id() < oldest);
-        while self.mark_fits() && (self.unmarked.is_some() || dead(self.oldest, self.ring.front()))
-        {
+        while self.mark_fits() && (self.unmarked.is_some() || self.can_retire()) {
             self.mark()?;
         }
         Ok(())
@@ -414,17 +403,11 @@ impl Flusher {
             Some(spare) => spare,
             None => self.wait_for_segment()?,
         };
-        let prev = WalPos {
-            segment: self.segment.id(),
-            offset: self.offset,
-        };
+        let prev = WalPos::new(self.segment.id(), self.offset);
         debug_assert_eq!(prev, self.durable, "a base refers only to durable records");
         self.segment = next.segment;
         self.file = next.file;
-        self.ring.push_back(LiveSegment {
-            segment: self.segment.clone(),
-            last_index: None,
-        });
+        self.ring.push_back(LiveSegment::new(&self.segment));
         let base = Base {
             prev,
             prev_chain: self.chain,
@@ -464,10 +447,8 @@ impl Flusher {
     fn append(&mut self, record: Record) {
         let payload = record.payload;
         if !payload.is_empty() {
-            let kind = record
-                .indirect_range
-                .as_ref()
-                .map_or(Kind::Payload, |_| Kind::Indirect);
+            let range = record.indirect_range.as_ref();
+            let kind = range.map_or(Kind::Payload, |_| Kind::Indirect);
             self.append_payload(kind, record.index, payload, record.payload_crc);
         }
         if record.kind == Kind::Entry {
@@ -486,11 +467,11 @@ impl Flusher {
             }
         }
         if record.kind == Kind::Truncate {
-            self.ring
-                .iter_mut()
-                .for_each(|live| live.truncate(record.index));
-            self.dropped_ranges
-                .extend(self.indirect_ranges.truncate(record.index));
+            for live in &mut self.ring {
+                live.truncate(record.index);
+            }
+            let dropped = self.indirect_ranges.truncate(record.index);
+            self.dropped_ranges.extend(dropped);
         }
         if record.kind == Kind::Purge {
             self.dropped_ranges
@@ -552,24 +533,19 @@ impl Flusher {
         self.payloads.clear();
         self.dropped_ranges.clear();
         self.start = self.offset;
-        self.durable = WalPos {
-            segment: self.segment.id(),
-            offset: self.offset,
-        };
+        self.durable = WalPos::new(self.segment.id(), self.offset);
         self.retire();
         Ok(())
     }
 
     fn context(&self, what: &str, err: io::Error) -> io::Error {
-        io::Error::new(err.kind(), format!("{}: {what}: {err}", self.segment))
+        with_context(format_args!("{}: {what}", self.segment), &err)
     }
 
     fn sync(&mut self) -> io::Result<()> {
         if let Some(left) = &mut self.syncs_left {
-            match left.checked_sub(1) {
-                Some(n) => *left = n,
-                None => return Err(io::Error::other("injected failure")),
-            }
+            let failure = || io::Error::other("injected failure");
+            *left = left.checked_sub(1).ok_or_else(failure)?;
         }
         add(&self.shared.counters.flushes, 1);
         self.file.sync_data()
@@ -578,12 +554,10 @@ impl Flusher {
     /// Releases for recycling the segments that had no live entries after the previous group, now
     /// that a durability marker covers it.  Then finds the segments to release next time.
     fn retire(&mut self) {
-        while let Some(live) = self.ring.pop_front() {
-            if live.segment.id() >= self.oldest {
-                self.ring.push_front(live);
-                break;
+        while self.can_retire() {
+            if let Some(live) = self.ring.pop_front() {
+                live.segment.retire();
             }
-            live.segment.retire();
         }
         self.find_oldest();
         let count = self.ring.len() as u64;
@@ -591,23 +565,23 @@ impl Flusher {
         segments.store(count, Ordering::Relaxed);
     }
 
+    /// Whether the first segment waits only for the next durability marker to be retired.
+    fn can_retire(&self) -> bool {
+        matches!(self.ring.front(), Some(live) if live.segment.id() < self.oldest)
+    }
+
     /// Sets `oldest` to the first segment with an entry that is neither purged nor truncated.
     fn find_oldest(&mut self) {
         let first = self.state.live.map(|(first, _)| first);
-        let counts = |live: &LiveSegment| match (live.last_index, first) {
-            (Some(last_index), Some(first)) => last_index >= first,
-            _ => false,
-        };
-        let oldest = self.ring.iter().find(|live| counts(live));
+        let has_live = |live: &&LiveSegment| first.is_some() && live.last_index >= first;
+        let oldest = self.ring.iter().find(has_live);
         self.oldest = oldest.map_or(self.segment.id(), |live| live.segment.id());
     }
 
     /// Reports the durable group to the index, then runs its callbacks.
     fn acknowledge(&mut self) {
-        debug_assert_eq!(
-            self.durable.offset, self.offset,
-            "acknowledged before the sync"
-        );
+        let durable = self.durable.offset;
+        debug_assert_eq!(durable, self.offset, "acknowledged before the sync");
         self.index.flushed(&self.written);
         self.written.clear();
         for done in self.callbacks.drain(..) {
@@ -619,22 +593,19 @@ impl Flusher {
     }
 
     /// After an I/O error, fails all queued and future records: the disk's contents are unknown.
-    fn fail(mut self, err: &io::Error) {
+    fn fail(mut self, err: io::Error) {
         log_warn!(err, "wal");
         // Leak these, so that payloads stored in backing files are not overwritten: the next start
         // may need any of them, and apply can still run for a moment.
         std::mem::forget((self.indirect_ranges, self.dropped_ranges));
-        let failure = Failure {
-            kind: err.kind(),
-            text: format!("wal: {err}"),
-        };
+        let failure = Arc::new(err);
         let mut queue = self.shared.queue.lock();
         queue.failed = Some(failure.clone());
         self.pending.append(&mut queue.records);
         drop(queue);
         let pending = self.pending.drain(..).filter_map(|record| record.done);
         for done in self.callbacks.drain(..).chain(pending) {
-            done(Err(failure.error()));
+            done(Err(with_context("wal", &failure)));
         }
     }
 }

@@ -86,8 +86,9 @@ pub use recovery::remove_spares;
 pub use segment::Segment;
 
 use super::indirect::{IndirectRange, IndirectWrites};
+use super::with_context;
 use crate::env::task::spawn_thread;
-use crate::util::{invalid, Condvar, Mutex};
+use crate::util::{invalid, Condvar, Mutex, MutexGuard};
 use bytes::Bytes;
 use common::fs::InodeNo;
 use flush::Flusher;
@@ -129,17 +130,12 @@ impl Default for WalOptions {
 
 #[derive(Debug)]
 pub enum WalError {
+    /// A system call failed, or the disk cannot read a segment (InvalidData).
     Io(io::Error),
     /// A record that was durable is corrupt.
-    BitRot {
-        segment: SegmentId,
-        offset: u64,
-    },
+    BitRot { segment: SegmentId, offset: u64 },
     /// A record is intact, but this version cannot decode it.
-    Unknown {
-        segment: SegmentId,
-        offset: u64,
-    },
+    Unknown { segment: SegmentId, offset: u64 },
 }
 
 impl WalError {
@@ -252,14 +248,10 @@ pub struct ReplayedRecord<'a> {
 
 /// The payload record that precedes a replayed entry.
 pub enum ReplayedPayload {
-    Bytes {
-        len: u32,
-        crc: u32,
-    },
-    Indirect {
-        len: u32,
-        indirect_range: Arc<IndirectRange>,
-    },
+    /// The whole payload is in the segment.
+    Bytes { len: u32, crc: u32 },
+    /// The part that is in a backing file, and the length of the whole payload.
+    Indirect(Arc<IndirectRange>, u32),
 }
 
 /// The offset of a payload of `len` bytes, given the offset of its entry's record.
@@ -339,9 +331,10 @@ struct WalShared {
 }
 
 impl WalShared {
-    /// Wakes the flush thread, which may be waiting for a segment.
-    fn wake_up(&self) {
-        let sleeping = std::mem::take(&mut self.queue.lock().sleeping);
+    /// Releases the lock of `queue`, and wakes the flush thread if it sleeps.
+    fn wake_up(&self, mut queue: MutexGuard<'_, Queue>) {
+        let sleeping = std::mem::take(&mut queue.sleeping);
+        drop(queue);
         if sleeping {
             self.wake.notify_one();
         }
@@ -357,20 +350,8 @@ struct Queue {
     /// The flush thread sleeps without a timeout, because no mark is owed.
     idle: bool,
     closed: bool,
-    failed: Option<Failure>,
-}
-
-/// The I/O error that has stopped the log.
-#[derive(Clone)]
-struct Failure {
-    kind: io::ErrorKind,
-    text: String,
-}
-
-impl Failure {
-    fn error(&self) -> io::Error {
-        io::Error::new(self.kind, self.text.clone())
-    }
+    /// The I/O error that has stopped the log.
+    failed: Option<Arc<io::Error>>,
 }
 
 impl Wal {
@@ -421,18 +402,12 @@ impl Wal {
         }
         let mut queue = self.shared.queue.lock();
         if let Some(failure) = &queue.failed {
-            return Err(failure.error());
+            return Err(with_context("wal", failure));
         }
-        self.shared
-            .counters
-            .queued
-            .fetch_add(size, Ordering::Relaxed);
+        let queued = &self.shared.counters.queued;
+        queued.fetch_add(size, Ordering::Relaxed);
         queue.records.extend(records);
-        let sleeping = std::mem::take(&mut queue.sleeping);
-        drop(queue);
-        if sleeping {
-            self.shared.wake.notify_one();
-        }
+        self.shared.wake_up(queue);
         Ok(())
     }
 

@@ -55,17 +55,13 @@ impl Segment {
     /// Verifies the bodies and the chain of about CHECK bytes of records, bypassing the page cache.
     /// Returns where to continue, or None when the record at offset `last` has been verified.
     pub fn check(&self, from: ScrubPos, last: u64) -> io::Result<Option<ScrubPos>> {
-        let mut cursor = SegmentCursor::direct(self);
+        let mut cursor = SegmentCursor::new(self);
+        cursor.direct = true;
         let ScrubPos { mut at, mut chain } = from;
         while at <= last && at - from.at < CHECK {
-            let head = cursor.next(at, chain)?;
-            let head = match head {
-                Some(head) if cursor.body(at, &head)?.is_some() => head,
-                _ => {
-                    self.note_damage();
-                    let text = format!("{self}: checksum mismatch at offset {at}");
-                    return Err(invalid(text));
-                }
+            let Some((head, _)) = cursor.record(at, |head| follows(head, chain))? else {
+                self.note_damage();
+                return Err(invalid(format!("{self}: checksum mismatch at offset {at}")));
             };
             (at, chain) = (head.next(at), Some(head.chain));
         }
@@ -80,12 +76,14 @@ impl Segment {
         range: Range<u64>,
         mut each: impl FnMut(EntryPos, &[u8]) -> io::Result<bool>,
     ) -> io::Result<()> {
-        let mut cursor = SegmentCursor::with_window(self, READ_AHEAD);
+        let mut cursor = SegmentCursor::new(self);
+        cursor.window = READ_AHEAD;
         let (mut pos, mut chain) = (from, None);
         while pos.index < range.end {
             let (at, index) = (pos.offset, pos.index);
             let damaged = || self.damaged(pos);
-            let head = cursor.next(at, chain)?.ok_or_else(damaged)?;
+            let head = cursor.head(at)?.filter(|head| follows(head, chain));
+            let head = head.ok_or_else(damaged)?;
             if head.kind == Kind::Entry {
                 if head.index != index {
                     return Err(damaged());
@@ -113,10 +111,16 @@ impl Segment {
     }
 }
 
+/// Whether `head` follows the header whose checksum is `chain`, where that is known.
+fn follows(head: &RecordHeader, chain: Option<u32>) -> bool {
+    chain.is_none_or(|chain| head.follows(chain))
+}
+
 /// A buffered reader of one segment's records.
 pub(super) struct SegmentCursor<'a> {
     segment: &'a Segment,
     window: u64,
+    /// Reads bypass the page cache.
     direct: bool,
     buf: Vec<u8>,
     start: u64,
@@ -124,29 +128,17 @@ pub(super) struct SegmentCursor<'a> {
 
 impl<'a> SegmentCursor<'a> {
     pub fn new(segment: &'a Segment) -> SegmentCursor<'a> {
-        SegmentCursor::with_window(segment, WINDOW)
-    }
-
-    pub fn with_window(segment: &'a Segment, window: u64) -> SegmentCursor<'a> {
         SegmentCursor {
             segment,
-            window,
+            window: WINDOW,
             direct: false,
             buf: Vec::new(),
             start: 0,
         }
     }
 
-    /// A cursor that bypasses the page cache.
-    pub fn direct(segment: &'a Segment) -> SegmentCursor<'a> {
-        SegmentCursor {
-            direct: true,
-            ..SegmentCursor::new(segment)
-        }
-    }
-
     /// `len` bytes at offset `at`, or None if they are not within the segment.
-    pub fn get(&mut self, at: u64, len: usize) -> io::Result<Option<&[u8]>> {
+    fn get(&mut self, at: u64, len: usize) -> io::Result<Option<&[u8]>> {
         let size = self.segment.size();
         let end = match at.checked_add(len as u64) {
             Some(end) if end <= size => end,
@@ -168,43 +160,33 @@ impl<'a> SegmentCursor<'a> {
 
     fn head(&mut self, at: u64) -> io::Result<Option<RecordHeader>> {
         let salt = self.segment.salt();
-        Ok(self
-            .get(at, HEADER_LEN)?
-            .and_then(|b| RecordHeader::decode(b, salt)))
+        let bytes = self.get(at, HEADER_LEN)?;
+        Ok(bytes.and_then(|bytes| RecordHeader::decode(bytes, salt)))
     }
 
     /// The body of the record at offset `at`, if its checksum matches.
-    pub fn body(&mut self, at: u64, head: &RecordHeader) -> io::Result<Option<&[u8]>> {
+    fn body(&mut self, at: u64, head: &RecordHeader) -> io::Result<Option<&[u8]>> {
         let body = self.get(at + HEADER_LEN as u64, head.len as usize)?;
         Ok(body.filter(|b| crc32c::crc32c(b) == head.crc))
     }
 
-    /// The valid header at offset `at`, if it follows the header whose checksum is `chain`, if
-    /// known.
-    pub fn next(&mut self, at: u64, chain: Option<u32>) -> io::Result<Option<RecordHeader>> {
-        let follows = |head: &RecordHeader| chain.is_none_or(|chain| head.follows(chain));
-        Ok(self.head(at)?.filter(follows))
-    }
-
-    /// The intact record at offset `at`, if it follows the header whose checksum is `chain`.
-    pub fn record(&mut self, at: u64, chain: u32) -> io::Result<Option<RecordHeader>> {
-        match self.next(at, Some(chain))? {
-            Some(head) => Ok(self.body(at, &head)?.is_some().then_some(head)),
+    /// The header and body of the record at offset `at`, if `is_wanted` and intact.
+    pub fn record(
+        &mut self,
+        at: u64,
+        is_wanted: impl FnOnce(&RecordHeader) -> bool,
+    ) -> io::Result<Option<(RecordHeader, &[u8])>> {
+        match self.head(at)?.filter(is_wanted) {
+            Some(head) => Ok(self.body(at, &head)?.map(|body| (head, body))),
             None => Ok(None),
         }
     }
 
     /// The segment's first record (base), which links it to the previous segment; None if invalid.
     pub fn base(&mut self) -> io::Result<Option<(RecordHeader, Base)>> {
-        let at = SEGMENT_HEADER;
-        let head = match self.head(at)? {
-            Some(head) if head.kind == Kind::Base => head,
-            _ => return Ok(None),
-        };
-        let base = self.body(at, &head)?.and_then(Base::decode);
-        Ok(base
-            .filter(|base| head.follows(base.prev_chain))
-            .map(|base| (head, base)))
+        let record = self.record(SEGMENT_HEADER, |head| head.kind == Kind::Base)?;
+        let base = record.and_then(|(head, body)| Some((head, Base::decode(body)?)));
+        Ok(base.filter(|(head, base)| head.follows(base.prev_chain)))
     }
 
     /// The durability marker at offset `at`, if there is one.  Its link to the previous record is
@@ -214,11 +196,8 @@ impl<'a> SegmentCursor<'a> {
         if self.get(at, magic.len())? != Some(&magic[..]) {
             return Ok(None);
         }
-        let head = match self.head(at)? {
-            Some(head) if head.kind == Kind::Mark => head,
-            _ => return Ok(None),
-        };
-        let mark = self.body(at, &head)?.and_then(Mark::decode);
+        let record = self.record(at, |head| head.kind == Kind::Mark)?;
+        let mark = record.and_then(|(_, body)| Mark::decode(body));
         Ok(mark.filter(|mark| mark.offset == at))
     }
 }

@@ -76,11 +76,12 @@ pub(super) struct WalPos {
 }
 
 impl WalPos {
+    pub fn new(segment: SegmentId, offset: u64) -> WalPos {
+        WalPos { segment, offset }
+    }
+
     fn decode(take: &mut ByteReader<'_>) -> Option<WalPos> {
-        Some(WalPos {
-            segment: SegmentId(take.u64()?),
-            offset: take.u64()?,
-        })
+        Some(WalPos::new(SegmentId(take.u64()?), take.u64()?))
     }
 }
 
@@ -200,16 +201,10 @@ pub(super) struct Mark {
 
 impl Mark {
     pub fn encode(&self) -> [u8; MARK_BODY] {
+        let WalPos { segment, offset } = self.durable;
+        let words = [segment.0, offset, self.offset, self.nonce];
         let mut out = [0; MARK_BODY];
-        let words = [
-            self.durable.segment.0,
-            self.durable.offset,
-            self.offset,
-            self.nonce,
-        ];
-        for (to, word) in out.chunks_exact_mut(8).zip(words) {
-            to.copy_from_slice(&word.to_le_bytes());
-        }
+        out.copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
         out
     }
 
@@ -235,6 +230,15 @@ pub(super) struct WalState {
 }
 
 impl WalState {
+    /// The kind, index and body of the records that the summary stands for, in replay order.
+    pub fn records(&self) -> [(Kind, u64, &[u8]); 3] {
+        [
+            (Kind::Purge, self.purge.0, &self.purge.1),
+            (Kind::Vote, 0, &self.vote),
+            (Kind::Committed, 0, &self.committed),
+        ]
+    }
+
     /// Updates the summary with the next record.
     pub fn note(&mut self, kind: Kind, index: u64, body: &[u8]) {
         match kind {
@@ -276,18 +280,11 @@ pub(super) struct Base {
 impl Base {
     /// An empty log is encoded with the range 1 to 0 of live entries.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(256);
+        let WalPos { segment, offset } = self.prev;
         let (first, last) = self.state.live.unwrap_or((1, 0));
-        for word in [
-            self.prev.segment.0,
-            self.prev.offset,
-            u64::from(self.prev_chain),
-            first,
-            last,
-            self.state.purge.0,
-        ] {
-            out.extend_from_slice(&word.to_le_bytes());
-        }
+        let (chain, purged) = (u64::from(self.prev_chain), self.state.purge.0);
+        let words = [segment.0, offset, chain, first, last, purged];
+        let mut out = words.map(u64::to_le_bytes).concat();
         for body in [&self.state.vote, &self.state.committed, &self.state.purge.1] {
             out.push(body.len() as u8);
             out.extend_from_slice(body);
@@ -321,10 +318,7 @@ mod tests {
     #[test]
     fn base_round_trip() {
         let base = Base {
-            prev: WalPos {
-                segment: SegmentId(7),
-                offset: 4711,
-            },
+            prev: WalPos::new(SegmentId(7), 4711),
             prev_chain: 0xdead_beef,
             state: WalState {
                 live: Some((3, 9)),

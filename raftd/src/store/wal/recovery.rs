@@ -31,7 +31,7 @@
 
 use super::reader::SegmentCursor;
 use super::record::{
-    cut, put, Base, Kind, Mark, RecordHeader, SegmentId, WalPos, WalState, ENTRY_MAX, HEADER_LEN,
+    cut, put, Base, Kind, Mark, RecordHeader, SegmentId, WalPos, WalState, ENTRY_MAX,
     SEGMENT_HEADER,
 };
 use super::segment::{Segment, SegmentFile, SegmentPool, Spare};
@@ -51,6 +51,13 @@ pub(super) struct LiveSegment {
 }
 
 impl LiveSegment {
+    pub fn new(segment: &Arc<Segment>) -> LiveSegment {
+        LiveSegment {
+            segment: segment.clone(),
+            last_index: None,
+        }
+    }
+
     /// Lowers `last_index`, because the entries from index `first` on are truncated.
     pub fn truncate(&mut self, first: u64) {
         self.last_index = match (self.last_index, first.checked_sub(1)) {
@@ -93,16 +100,13 @@ impl ActiveSegment {
     }
 }
 
-/// A segment to replay, and the offset at which its part of the log ends.
-struct Span {
-    id: SegmentId,
-    end: u64,
-}
-
-/// The result of scanning the newest segment.
-struct TailScan {
-    /// The offset of M, if it is in this segment, and the chain checksum there.
-    mark: Option<(u64, u32)>,
+/// The records of the newest segment that no mark covers.
+struct WalTail {
+    /// The offset of the first one, and the chain checksum before it.
+    from: u64,
+    chain: u32,
+    /// M, the highest position that a mark covers, is in this segment, at `from`.
+    has_mark: bool,
     /// The offset of p, the first invalid record.
     end: u64,
     /// The tail has records that must be kept.
@@ -216,18 +220,12 @@ impl Recovery<'_> {
     fn create(mut self) -> Result<RecoveredWal, WalError> {
         self.pool.start(SegmentId(1), self.free.drain(..));
         let Spare { segment, file } = self.pool.take_any()?;
-        let prev = WalPos {
-            segment: segment.id(),
-            offset: SEGMENT_HEADER,
-        };
+        let prev = WalPos::new(segment.id(), SEGMENT_HEADER);
         let (image, chain) = self.image(&segment, prev, 0);
         file.write_all_at(&image, SEGMENT_HEADER)?;
         file.sync_data()?;
         let offset = SEGMENT_HEADER + image.len() as u64;
-        self.ring.push_back(LiveSegment {
-            segment,
-            last_index: None,
-        });
+        self.ring.push_back(LiveSegment::new(&segment));
         self.finish(offset, chain)
     }
 
@@ -258,10 +256,7 @@ impl Recovery<'_> {
         }
         let segment = self.ring.back().map(|live| live.segment.id());
         Ok(RecoveredWal {
-            durable: WalPos {
-                segment: segment.unwrap_or_default(),
-                offset,
-            },
+            durable: WalPos::new(segment.unwrap_or_default(), offset),
             ring: self.ring,
             indirect_ranges: self.indirect_ranges,
             offset,
@@ -279,19 +274,13 @@ impl Recovery<'_> {
             return Err(bit_rot(newest, SEGMENT_HEADER));
         };
         let newest_id = newest.segment.id();
-        let found = scan_tail(&newest)?;
-        if marked_beyond(&newest.segment, found.end)? {
-            return Err(bit_rot(newest_id, found.end));
+        let tail = scan_tail(&newest)?;
+        if marked_beyond(&newest.segment, tail.end)? {
+            return Err(bit_rot(newest_id, tail.end));
         }
-        // How far the log is known to be durable, and the offset and running header checksum at
-        // which the tail begins.
-        let (durable, tail, tail_chain) = match found.mark {
-            Some((offset, chain)) => (pos(newest_id, offset), offset, chain),
-            None if newest.genesis() => {
-                let first = newest.first();
-                (pos(newest_id, first), first, newest.head.chain)
-            }
-            None => (newest.base.prev, newest.first(), newest.head.chain),
+        let durable = match tail.has_mark || newest.genesis() {
+            true => WalPos::new(newest_id, tail.from),
+            false => newest.base.prev,
         };
         let segment = newest.segment.clone();
         self.active.insert(newest_id, newest);
@@ -300,7 +289,7 @@ impl Recovery<'_> {
         let dropped = durable.segment != newest_id;
         self.old
             .extend(self.active.keys().filter(|id| **id != newest_id));
-        if !found.content {
+        if !tail.content {
             // The next record goes to `durable`.  A newest segment that begins after that would
             // hide the record, so it is recycled first, which invalidates its base.
             self.check_prior()?;
@@ -308,21 +297,17 @@ impl Recovery<'_> {
             let newest = dropped.then_some(newest_id).into_iter();
             self.pool
                 .start(SegmentId(next), newest.chain(self.free.drain(..)));
-            if let Some(body) = &found.committed {
-                self.note_committed(&segment, tail, body)?;
+            if let Some(body) = &tail.committed {
+                // It need not have been durable: a commit index stays true, and no entries follow.
+                self.report_state(&segment, tail.from, (Kind::Committed, 0, body))?;
             }
             let mut opened = self.finish(durable.offset, chain)?;
-            opened.committed = found.committed;
+            opened.committed = tail.committed;
             return Ok(opened);
         }
         self.pool
             .start(SegmentId(newest_id.0 + 1), self.free.drain(..));
-        let tail = WalTail {
-            from: tail,
-            chain: tail_chain,
-            end: found.end,
-        };
-        let (offset, chain) = self.rewrite(&segment, tail, durable, chain)?;
+        let (offset, chain) = self.rewrite(&segment, &tail, durable, chain)?;
         self.check_prior()?;
         if dropped {
             self.old.push(newest_id);
@@ -332,33 +317,37 @@ impl Recovery<'_> {
         Ok(opened)
     }
 
-    /// Replays a commit index found after the last durability marker.  That record need not have
-    /// been durable: a commit index stays true, and no entries follow the marker.
-    fn note_committed(
-        &mut self,
+    /// Passes a record to the index.
+    fn report(&self, record: &ReplayedRecord<'_>) -> Result<(), WalError> {
+        let (segment, offset) = (record.segment.id(), record.offset);
+        self.index.recovered(record).map_err(|e| match e {
+            ReplayError::Misplaced => bit_rot(segment, offset),
+            ReplayError::Unknown => WalError::Unknown { segment, offset },
+        })
+    }
+
+    /// Passes to the index a purge, vote or commit index that was found at `offset`.
+    fn report_state(
+        &self,
         segment: &Arc<Segment>,
-        at: u64,
-        body: &[u8],
+        offset: u64,
+        (kind, index, body): (Kind, u64, &[u8]),
     ) -> Result<(), WalError> {
-        let record = ReplayedRecord {
-            kind: Kind::Committed,
-            index: 0,
+        self.report(&ReplayedRecord {
+            kind,
+            index,
             body,
             segment,
-            offset: at,
+            offset,
             payload: None,
-        };
-        let taken = self.index.recovered(&record);
-        taken.map_err(|e| replay_error(e, segment.id(), at))
+        })
     }
 
     /// Replays the log up to `durable`.  Finds its segments by following the link in each one's
     /// base record back to the oldest.  Returns the running header checksum (chain) at the end.
     fn replay_to(&mut self, durable: WalPos) -> Result<u32, WalError> {
-        let mut spans = vec![Span {
-            id: durable.segment,
-            end: durable.offset,
-        }];
+        // Where each segment's part of the log ends, newest first.
+        let mut ends = vec![durable];
         let mut id = durable.segment;
         while let Some(active) = self.active.get(&id) {
             let prev = active.base.prev;
@@ -366,24 +355,21 @@ impl Recovery<'_> {
                 break;
             }
             id = prev.segment;
-            spans.push(Span {
-                id,
-                end: prev.offset,
-            });
+            ends.push(prev);
         }
         let mut chain = None;
-        for span in spans.iter().rev() {
-            let Some(active) = self.active.remove(&span.id) else {
-                return Err(bit_rot(span.id, 0));
+        for end in ends.iter().rev() {
+            let Some(active) = self.active.remove(&end.segment) else {
+                return Err(bit_rot(end.segment, 0));
             };
             if chain.is_some_and(|chain| chain != active.base.prev_chain) {
-                return Err(bit_rot(span.id, SEGMENT_HEADER));
+                return Err(bit_rot(end.segment, SEGMENT_HEADER));
             }
             if chain.is_none() {
                 self.begin(&active)?;
             }
             let from = active.first();
-            chain = Some(self.replay(&active.segment, from, active.head.chain, span.end)?);
+            chain = Some(self.replay(&active.segment, from, active.head.chain, end.offset)?);
         }
         chain.ok_or(bit_rot(durable.segment, 0))
     }
@@ -392,26 +378,11 @@ impl Recovery<'_> {
     /// summarizes the segments before it, and replays its purge, vote and commit index.
     fn begin(&mut self, oldest: &ActiveSegment) -> Result<(), WalError> {
         self.state = oldest.base.state.clone();
-        self.prior = self.state.live;
         // `live` tracks the replayed entries, and `prior` the earlier ones.
-        self.state.live = None;
-        let (purged, purge) = &self.state.purge;
-        for (kind, index, body) in [
-            (Kind::Purge, *purged, purge),
-            (Kind::Vote, 0, &self.state.vote),
-            (Kind::Committed, 0, &self.state.committed),
-        ] {
-            let record = ReplayedRecord {
-                kind,
-                index,
-                body,
-                segment: &oldest.segment,
-                offset: SEGMENT_HEADER,
-                payload: None,
-            };
+        self.prior = self.state.live.take();
+        for record @ (_, _, body) in self.state.records() {
             if !body.is_empty() {
-                let taken = self.index.recovered(&record);
-                taken.map_err(|e| replay_error(e, oldest.segment.id(), SEGMENT_HEADER))?;
+                self.report_state(&oldest.segment, SEGMENT_HEADER, record)?;
             }
         }
         Ok(())
@@ -426,29 +397,22 @@ impl Recovery<'_> {
         mut chain: u32,
         end: u64,
     ) -> Result<u32, WalError> {
-        self.ring.push_back(LiveSegment {
-            segment: segment.clone(),
-            last_index: None,
-        });
+        self.ring.push_back(LiveSegment::new(segment));
         let mut cursor = SegmentCursor::new(segment);
         let (mut at, mut payload) = (from, None);
         while at < end {
             let rot = bit_rot(segment.id(), at);
-            let Some(head) = cursor.record(at, chain)? else {
+            let Some((head, body)) = cursor.record(at, |head| head.follows(chain))? else {
                 return Err(rot);
             };
-            let body = cursor.get(at + HEADER_LEN as u64, head.len as usize)?;
-            let (body, RecordHeader { len, crc, .. }) = (body.unwrap_or(&[]), head);
+            let RecordHeader { len, crc, .. } = head;
             if head.kind == Kind::Payload {
                 payload = Some(ReplayedPayload::Bytes { len, crc });
             } else if head.kind == Kind::Indirect {
                 // The data was durable before this record was written.
-                let (indirect_range, len) =
-                    IndirectRange::decode(self.indirect, head.index, body).ok_or(rot)?;
-                payload = Some(ReplayedPayload::Indirect {
-                    len,
-                    indirect_range,
-                });
+                let decoded = IndirectRange::decode(self.indirect, head.index, body);
+                let (range, len) = decoded.ok_or(rot)?;
+                payload = Some(ReplayedPayload::Indirect(range, len));
             } else {
                 let record = ReplayedRecord {
                     kind: head.kind,
@@ -462,8 +426,7 @@ impl Recovery<'_> {
                     return Err(rot);
                 }
                 if head.kind != Kind::Mark {
-                    let taken = self.index.recovered(&record);
-                    taken.map_err(|e| replay_error(e, segment.id(), at))?;
+                    self.report(&record)?;
                 }
             }
             (at, chain) = (head.next(at), head.chain);
@@ -489,7 +452,7 @@ impl Recovery<'_> {
                 if let Some(live) = self.ring.back_mut() {
                     live.last_index = Some(index);
                 }
-                if let Some(ReplayedPayload::Indirect { indirect_range, .. }) = &record.payload {
+                if let Some(ReplayedPayload::Indirect(indirect_range, _)) = &record.payload {
                     self.indirect_ranges.push(Some(indirect_range));
                 }
             }
@@ -514,23 +477,20 @@ impl Recovery<'_> {
     fn rewrite(
         &mut self,
         newest: &Segment,
-        tail: WalTail,
+        tail: &WalTail,
         prev: WalPos,
         prev_chain: u32,
     ) -> Result<(u64, u32), WalError> {
-        let Spare {
-            segment: fresh,
-            file,
-        } = self.pool.take_any()?;
+        let spare = self.pool.take_any()?;
+        let (fresh, file) = (spare.segment, spare.file);
         let (mut image, base_chain) = self.image(&fresh, prev, prev_chain);
         let base = image.len();
-        copy_tail(newest, &tail, &mut image, fresh.salt(), base_chain)?;
+        copy_tail(newest, tail, &mut image, fresh.salt(), base_chain)?;
         let end = SEGMENT_HEADER + image.len() as u64;
         if end > fresh.size() {
-            return Err(WalError::Io(io::Error::other(format!(
-                "{newest}: tail does not fit in a segment of {} bytes",
-                fresh.size()
-            ))));
+            let size = fresh.size();
+            let text = format!("{newest}: tail does not fit in a segment of {size} bytes");
+            return Err(io::Error::other(text).into());
         }
         let (base_image, records) = image.split_at(base);
         let first = SEGMENT_HEADER + base as u64;
@@ -552,13 +512,6 @@ impl Recovery<'_> {
     }
 }
 
-/// The records of a segment that no mark covers.
-struct WalTail {
-    from: u64,
-    chain: u32,
-    end: u64,
-}
-
 /// Appends the records of `tail` to `image`, re-encoded with the `salt` and running header checksum
 /// of a new segment.  Omits durability markers, which refer to the old segment.
 fn copy_tail(
@@ -572,12 +525,9 @@ fn copy_tail(
     let (mut at, mut chain) = (tail.from, tail.chain);
     let mut valid_len = image.len();
     while at < tail.end {
-        let Some(head) = cursor.record(at, chain)? else {
-            return Err(bit_rot(segment.id(), at));
-        };
+        let record = cursor.record(at, |head| head.follows(chain))?;
+        let (head, body) = record.ok_or(bit_rot(segment.id(), at))?;
         if !matches!(head.kind, Kind::Mark | Kind::Base) {
-            let body = cursor.get(at + HEADER_LEN as u64, head.len as usize)?;
-            let body = body.unwrap_or(&[]);
             put(image, salt, &mut new_chain, head.kind, head.index, body);
         }
         // Drop a trailing payload whose entry was torn off.
@@ -592,28 +542,29 @@ fn copy_tail(
 
 /// Scans the newest segment up to its first invalid record.  Finds the last durability marker that
 /// covers everything before it, and what follows: records to keep, or only a commit index.
-fn scan_tail(newest: &ActiveSegment) -> Result<TailScan, WalError> {
-    let mut found = TailScan {
-        mark: None,
+fn scan_tail(newest: &ActiveSegment) -> Result<WalTail, WalError> {
+    let mut found = WalTail {
+        from: newest.first(),
+        chain: newest.head.chain,
+        has_mark: false,
         end: newest.first(),
         content: false,
         committed: None,
     };
     let mut chain = newest.head.chain;
     let mut cursor = SegmentCursor::new(&newest.segment);
-    while let Some(head) = cursor.record(found.end, chain)? {
+    while let Some((head, body)) = cursor.record(found.end, |head| head.follows(chain))? {
         let at = found.end;
-        let body = cursor.get(at + HEADER_LEN as u64, head.len as usize)?;
         match head.kind {
             Kind::Mark => {
-                let mark = body.and_then(Mark::decode);
-                if mark.is_some_and(|m| m.durable == pos(newest.segment.id(), at)) {
-                    found.mark = Some((at, chain));
+                let here = WalPos::new(newest.segment.id(), at);
+                if Mark::decode(body).is_some_and(|mark| mark.durable == here) {
+                    (found.from, found.chain, found.has_mark) = (at, chain, true);
                     found.content = false;
                     found.committed = None;
                 }
             }
-            Kind::Committed => found.committed = body.map(<[u8]>::to_vec),
+            Kind::Committed => found.committed = Some(body.to_vec()),
             // A payload matters only together with its entry.
             Kind::Payload | Kind::Indirect => {}
             _ => found.content = true,
@@ -627,28 +578,15 @@ fn scan_tail(newest: &ActiveSegment) -> Result<TailScan, WalError> {
 /// and so is corrupt rather than torn.  Searches the length of one group of records, since the next
 /// group begins with a marker.
 fn marked_beyond(segment: &Segment, from: u64) -> io::Result<bool> {
-    let beyond = pos(segment.id(), from);
-    let end = segment
-        .size()
-        .min(from + (GROUP_MAX + 2 * ENTRY_MAX) as u64);
+    let beyond = WalPos::new(segment.id(), from);
+    let end = from + (GROUP_MAX + 2 * ENTRY_MAX) as u64;
     let mut cursor = SegmentCursor::new(segment);
-    for at in (from..end).step_by(8) {
+    for at in (from..end.min(segment.size())).step_by(8) {
         if cursor.mark(at)?.is_some_and(|mark| mark.durable > beyond) {
             return Ok(true);
         }
     }
     Ok(false)
-}
-
-fn pos(segment: SegmentId, offset: u64) -> WalPos {
-    WalPos { segment, offset }
-}
-
-fn replay_error(error: ReplayError, segment: SegmentId, offset: u64) -> WalError {
-    match error {
-        ReplayError::Misplaced => bit_rot(segment, offset),
-        ReplayError::Unknown => WalError::Unknown { segment, offset },
-    }
 }
 
 fn bit_rot(segment: SegmentId, offset: u64) -> WalError {

@@ -89,20 +89,14 @@ pub fn scan(
         let is_short = header(&bytes).is_some_and(|(_, _, size)| (bytes.len() as u64) < size);
         let missing = is_short.then_some(bytes.len()).or(unreadable);
         let last = items.last().map_or(0, |(at, _)| *at);
-        items.extend(
-            missing
-                .filter(|at| *at > last)
-                .map(|at| (at, ScanItem::Gap)),
-        );
+        if let Some(at) = missing.filter(|at| *at > last) {
+            items.push((at, ScanItem::Gap));
+        }
         if items.is_empty() {
             unused.push(id);
         }
         if let Some(Base { state, .. }) = base(&bytes, salt) {
-            for (kind, index, body) in [
-                (Kind::Purge, state.purge.0, &state.purge.1),
-                (Kind::Vote, 0, &state.vote),
-                (Kind::Committed, 0, &state.committed),
-            ] {
+            for (kind, index, body) in state.records() {
                 each(id, SEGMENT_HEADER, ScanItem::Record { kind, index, body });
             }
         }

@@ -95,10 +95,7 @@ impl Segment {
     }
 
     pub fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        self.read_retrying(|| {
-            let file = self.files.get(self.id)?;
-            file.read_exact_at(buf, offset)
-        })
+        self.read_retrying(|| self.files.get(self.id)?.read_exact_at(buf, offset))
     }
 
     pub(super) fn read_direct(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
@@ -108,10 +105,7 @@ impl Segment {
     /// Runs `read` with retries, and marks the log as damaged if the data is unreadable or missing.
     pub fn read_retrying<T>(&self, read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let read = file::read_retrying(self, read);
-        if read
-            .as_ref()
-            .is_err_and(|e| e.kind() == io::ErrorKind::InvalidData)
-        {
+        if matches!(&read, Err(e) if e.kind() == io::ErrorKind::InvalidData) {
             self.note_damage();
         }
         read
@@ -127,12 +121,6 @@ impl Segment {
 impl fmt::Display for Segment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "segment {}", self.id)
-    }
-}
-
-impl fmt::Debug for Segment {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 
@@ -164,18 +152,14 @@ impl ReadFiles {
     }
 
     fn get(&self, id: SegmentId) -> io::Result<Arc<File>> {
-        let take = |open: &mut VecDeque<(SegmentId, Arc<File>)>| {
-            let at = open.iter().position(|(of, _)| *of == id)?;
-            open.remove(at)
-        };
-        let found = take(&mut self.open.lock());
+        let mut open = self.open.lock();
+        let at = open.iter().position(|(of, _)| *of == id);
+        let found = at.and_then(|at| open.remove(at));
+        // Open without holding the lock, so that other readers are not delayed.
+        drop(open);
         let file = match found {
             Some((_, file)) => file,
-            // Open without holding the lock, so that other readers are not delayed.
-            None => Arc::new(open_retrying(
-                OpenOptions::new().read(true),
-                &self.path(id),
-            )?),
+            None => open_retrying(File::options().read(true), &self.path(id))?.into(),
         };
         let mut open = self.open.lock();
         if open.len() >= READ_OPEN {
@@ -251,11 +235,9 @@ impl SegmentPool {
         let mut found = Vec::new();
         for dirent in fs::read_dir(&self.files.dir)? {
             let name = dirent?.file_name();
-            let id = match name.to_str().map(str::parse::<u64>) {
-                Some(Ok(id)) => SegmentId(id),
-                _ => continue,
-            };
-            found.push((id, self.open(id)?));
+            if let Some(Ok(id)) = name.to_str().map(str::parse) {
+                found.push((SegmentId(id), self.open(SegmentId(id))?));
+            }
         }
         found.sort_by_key(|(id, _)| *id);
         Ok(found)
@@ -271,16 +253,13 @@ impl SegmentPool {
         file::read_retrying(format_args!("segment {id}"), || {
             file.read_exact_at(&mut head, 0)
         })?;
-        let Some((named, salt, size)) = decode_header(&head) else {
-            return Ok(SegmentFile::Bad);
-        };
-        if named != id {
-            return Ok(SegmentFile::Free);
-        }
-        if len < size {
-            return Ok(SegmentFile::Bad);
-        }
-        Ok(SegmentFile::Segment(self.segment(id, salt, size)))
+        Ok(match decode_header(&head) {
+            Some((named, ..)) if named != id => SegmentFile::Free,
+            Some((_, salt, size)) if len >= size => {
+                SegmentFile::Segment(self.segment(id, salt, size))
+            }
+            _ => SegmentFile::Bad,
+        })
     }
 
     fn segment(self: &Arc<SegmentPool>, id: SegmentId, salt: u64, size: u64) -> Arc<Segment> {
@@ -347,11 +326,9 @@ impl SegmentPool {
 
     /// The spare thread: prepares spares, and wakes the flush thread after each attempt.
     pub fn run(self: Arc<SegmentPool>, shared: &WalShared) {
-        loop {
-            if !self.wait_for_work() {
-                return;
-            }
-            let made = match self.can_prepare() {
+        while self.wait_for_work() {
+            let can_recycle = !self.spares.lock().free.is_empty();
+            let made = match can_recycle || self.has_space_for_new() {
                 true => self.prepare(),
                 false => Err(Errno::ENOSPC.into()),
             };
@@ -360,7 +337,7 @@ impl SegmentPool {
             }
             let no_space = &shared.counters.no_space;
             no_space.store(made.is_err(), Ordering::Relaxed);
-            shared.wake_up();
+            shared.wake_up(shared.queue.lock());
             if let Err(err) = made {
                 self.wait_for_space(&err);
             }
@@ -383,14 +360,8 @@ impl SegmentPool {
                 continue;
             }
             spares = match more {
-                true => {
-                    let woken = self.changed.wait_timeout(spares, left);
-                    woken.0
-                }
-                false => {
-                    let woken = self.changed.wait(spares);
-                    woken
-                }
+                true => self.changed.wait_timeout(spares, left).0,
+                false => self.changed.wait(spares),
             };
         }
         !spares.closed
@@ -402,22 +373,13 @@ impl SegmentPool {
         free >= REFILL_FREE_MIN.saturating_add(self.size)
     }
 
-    /// Whether there is a file to recycle, or enough space for a new segment.
-    fn can_prepare(&self) -> bool {
-        let has_free = !self.spares.lock().free.is_empty();
-        has_free || self.has_space_for_new()
-    }
-
     /// Whether a new segment would leave the margin that MARGIN_SHARE describes.
     fn has_space_for_new(&self) -> bool {
         let Ok(disk) = cow::exact_space(&self.files.dir) else {
             return true;
         };
-        let share = if cow::is_cow(&self.files.dir) {
-            1
-        } else {
-            MARGIN_SHARE
-        };
+        let is_cow = cow::is_cow(&self.files.dir);
+        let share = if is_cow { 1 } else { MARGIN_SHARE };
         let least = apply_reserve(disk.all) + self.size / share;
         disk.free >= least.saturating_add(self.size)
     }
@@ -518,21 +480,14 @@ impl SegmentPool {
     fn create(self: &Arc<SegmentPool>, id: SegmentId) -> io::Result<Spare> {
         let new = self.files.dir.join(NEW);
         let made = self.create_as(&new, id);
-        if made.is_err() {
-            let _ = fs::remove_file(&new);
-        }
-        made
+        made.inspect_err(|_| drop(fs::remove_file(&new)))
     }
 
     /// Builds the segment under the temporary name `new`, syncs it, and renames it to `id`.
     fn create_as(self: &Arc<SegmentPool>, new: &Path, id: SegmentId) -> io::Result<Spare> {
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(new)?;
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(true);
+        let file = options.mode(0o600).open(new)?;
         // Otherwise XFS speculatively reserves up to the same size again beyond the growing file.
         preallocate(&file, 0, self.size).unwrap_or(Ok(()))?;
         let zeros = vec![0; self.size.min(1 << 20) as usize];
@@ -563,11 +518,8 @@ fn wanted(dir: &Path, size: u64) -> io::Result<usize> {
 }
 
 fn encode_header(id: SegmentId, salt: u64, size: u64) -> Vec<u8> {
-    let mut out = Vec::with_capacity(36);
-    out.extend_from_slice(SEGMENT_MAGIC);
-    for word in [id.0, salt, size] {
-        out.extend_from_slice(&word.to_le_bytes());
-    }
+    let words = [id.0, salt, size].map(u64::to_le_bytes);
+    let mut out = [SEGMENT_MAGIC, words.as_flattened()].concat();
     let crc = crc32c::crc32c(&out);
     out.extend_from_slice(&crc.to_le_bytes());
     out
@@ -599,8 +551,7 @@ mod tests {
         if !unreadable.exists() {
             return;
         }
-        let dir = std::env::temp_dir().join(format!("dfsd-unread-{}", std::process::id()));
-        fs::create_dir(&dir).unwrap();
+        let dir = crate::store::test_dir("unread");
         let pool = SegmentPool::new(&dir, 1 << 20).unwrap();
         let Spare { segment, .. } = pool.take_any().unwrap();
         segment.read_exact_at(&mut [0; 8], 0).unwrap();
@@ -617,7 +568,7 @@ mod tests {
 
     #[test]
     fn the_old_name_of_an_interrupted_rename_is_not_recycled() {
-        let dir = std::env::temp_dir().join(format!("dfsd-linked-{}", std::process::id()));
+        let dir = crate::store::test_dir("linked");
         let pool = SegmentPool::new(&dir, 1 << 20).unwrap();
         let (old, new) = (SegmentId(1), SegmentId(5));
         pool.start(new, []);
@@ -633,7 +584,7 @@ mod tests {
 
     #[test]
     fn a_disk_with_free_space_keeps_the_segments_of_a_burst() {
-        let dir = std::env::temp_dir().join(format!("dfsd-burst-{}", std::process::id()));
+        let dir = crate::store::test_dir("burst");
         let mut pool = SegmentPool::new(&dir, 1 << 16).unwrap();
         Arc::get_mut(&mut pool).unwrap().wanted = SPARES_MIN;
         pool.start(SegmentId(1), []);
