@@ -73,10 +73,8 @@ impl Acl {
             let many = matches!(e.tag, USER | GROUP);
             let after = match e.tag {
                 USER_OBJ => last == 0,
-                USER => matches!(last, USER_OBJ | USER),
-                GROUP_OBJ => matches!(last, USER_OBJ | USER),
-                GROUP => matches!(last, GROUP_OBJ | GROUP),
-                MASK => matches!(last, GROUP_OBJ | GROUP),
+                USER | GROUP_OBJ => matches!(last, USER_OBJ | USER),
+                GROUP | MASK => matches!(last, GROUP_OBJ | GROUP),
                 OTHER => matches!(last, MASK) || last == GROUP_OBJ && !named,
                 _ => false,
             };
@@ -109,46 +107,33 @@ impl Acl {
         (mode, all)
     }
 
-    /// The tag of the entry that corresponds to the group bits of the mode.
-    fn group_class(&self) -> u16 {
-        match self.0.iter().any(|e| e.tag == MASK) {
-            true => MASK,
-            false => GROUP_OBJ,
+    /// Sets the permissions of the three entries that correspond to the owner, group and other bits
+    /// of `mode` to `combine(permissions, bits)`.  The mask, if any, stands for the group.
+    fn apply_mode(&mut self, mode: u32, combine: fn(u16, u16) -> u16) {
+        let has_mask = self.0.iter().any(|e| e.tag == MASK);
+        for e in &mut self.0 {
+            let shift = match e.tag {
+                USER_OBJ => 6,
+                MASK => 3,
+                GROUP_OBJ if !has_mask => 3,
+                OTHER => 0,
+                _ => continue,
+            };
+            e.perm = combine(e.perm, (mode >> shift) as u16 & RWX);
         }
     }
 
     /// Updates the ACL as chmod(2) does.
     pub fn chmod(&mut self, mode: u32) {
-        let class = self.group_class();
-        for e in &mut self.0 {
-            match e.tag {
-                USER_OBJ => e.perm = bits(mode, 6),
-                OTHER => e.perm = bits(mode, 0),
-                tag if tag == class => e.perm = bits(mode, 3),
-                _ => {}
-            }
-        }
+        self.apply_mode(mode, |_, bits| bits);
     }
 
     /// Turns a directory's default ACL into the ACL of a file created with `mode`.  Returns the
     /// file's permission bits.
     pub fn create(&mut self, mode: u32) -> u32 {
-        let class = self.group_class();
-        for e in &mut self.0 {
-            match e.tag {
-                USER_OBJ => e.perm &= bits(mode, 6),
-                OTHER => e.perm &= bits(mode, 0),
-                tag if tag == class => e.perm &= bits(mode, 3),
-                _ => {}
-            }
-        }
+        self.apply_mode(mode, |perm, bits| perm & bits);
         self.mode().0
     }
-}
-
-/// The three rwx bits of `mode` at `shift`: 6 for the owner, 3 for the group, 0 for others.
-fn bits(mode: u32, shift: u32) -> u16 {
-    (mode >> shift) as u16 & RWX
 }
 
 impl AclEntry {

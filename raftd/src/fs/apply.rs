@@ -15,48 +15,29 @@
 //! The entry points of the state machine, and the checks that decide whether an entry is executed
 //! at all: its session, its sequence number, delegations and lock fencing.
 
-use super::effects::{Delegation, Effects, Outcome, Verdict};
-use super::error::OpError;
+use super::effects::{Delegation, Effects, OpError, Outcome, Verdict};
 use super::inode::{self, Inode};
 use super::inode_set::InodeSet;
 use super::namespace::directory;
 use super::op::{Command, Op};
-use super::superblock::{self, QuotaLimit, Superblock};
+use super::superblock::{self, Superblock};
 use super::txn::{Txn, TxnOptions};
-use super::{delegation, evict, lock, revoked, session, trim};
+use super::{delegation, lock, revoked, session, trim};
 use crate::meta::{MetaResult, WriteView};
-use common::fs::{FsError, InodeNo, SessionId, Time, TreeNo, S_IFDIR};
+use common::fs::{Cred, FsError, InodeNo, SessionId, Time, S_IFDIR};
 
 /// Creates the root directory and the superblock, unless the store has them.
 pub fn init(tx: &mut WriteView<'_>) -> MetaResult<()> {
     if superblock::find(tx)?.is_some() {
         return Ok(());
     }
-    let root = Inode {
-        mode: S_IFDIR | 0o755,
-        nlink: 2,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        atime: Time::default(),
-        mtime: Time::default(),
-        ctime: Time::default(),
-        data_version: 0,
-        contents: directory(InodeNo::ROOT),
-        xattrs: 0,
-        tree: TreeNo::NONE,
-    };
+    let (mode, contents) = (S_IFDIR | 0o755, directory(InodeNo::ROOT));
+    let root = Inode::new(mode, contents, Cred::default(), Time::default());
     inode::put(tx, InodeNo::ROOT, &root)?;
     let sup = Superblock {
         next_ino: InodeNo(InodeNo::ROOT.0 + 1),
-        used_blocks: 0,
         used_inodes: 1,
-        inline_blocks: 0,
-        extra_records: 0,
-        limit: QuotaLimit::default(),
-        capacity: None,
-        compaction_index: 0,
-        extents: 0,
+        ..Superblock::default()
     };
     superblock::save(tx, &sup)
 }
@@ -112,16 +93,14 @@ fn admit_and_execute(
         return Ok((Verdict::Done(outcome), effects));
     };
     let mut session = match session::admit(tx, origin)? {
-        session::Admission::Accept(session) => session,
-        session::Admission::Reject(verdict) => return Ok((verdict, Effects::default())),
+        Ok(session) => session,
+        Err(verdict) => return Ok((verdict, Effects::default())),
     };
     let (mut others, revoked) = match cmd.op.is_mutation() {
         true => (delegation::all(tx)?, revoked::all(tx)?),
         false => Default::default(),
     };
-    let own = others
-        .extract_if(.., |d| d.session == origin.session)
-        .next();
+    let own = delegation::take(&mut others, origin.session);
     let changed = match revoked.is_empty() {
         true => InodeSet::default(),
         false => InodeSet::modified(tx, &cmd.op)?,
@@ -148,7 +127,7 @@ fn admit_and_execute(
     }
     // An evicted session is reinstated; one that has lost locks may not write those files.
     if session.fenced {
-        evict::reinstate(tx, origin.session)?;
+        session::reinstate(tx, origin.session)?;
         if is_fenced(tx, origin.session, &cmd.op)? {
             let outcome = Err(FsError::Io);
             session::record(tx, origin, session, &outcome)?;

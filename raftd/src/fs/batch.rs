@@ -71,11 +71,8 @@ impl Command {
                 Ok(vec![(Command { time, op, ..self }, Some(delegation))])
             }
             Op::Batch { delegation, items } => {
-                let steps = split(items, self.origin, &self.payload)?;
-                Ok(steps
-                    .into_iter()
-                    .map(|cmd| (cmd, Some(*delegation)))
-                    .collect())
+                let commands = split(items, self.origin, &self.payload)?.into_iter();
+                Ok(commands.map(|cmd| (cmd, Some(*delegation))).collect())
             }
             _ => Ok(vec![(self, None)]),
         }
@@ -128,13 +125,10 @@ fn split(batch: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<
                 Payload::new(left.split_to(left.len().min(len as usize)))
             }
         };
-        let origin = origin.map(|origin| {
-            let seq = origin.seq.saturating_add(i);
-            Origin {
-                seq,
-                acked: seq,
-                ..origin
-            }
+        let origin = origin.map(|mut origin| {
+            origin.seq = origin.seq.saturating_add(i);
+            origin.acked = origin.seq;
+            origin
         });
         Ok(Command {
             origin,

@@ -15,31 +15,10 @@
 //! The disk capacity that each node has reported through the log.  The capacity of the file system
 //! is the minimum over the nodes that count.
 
-use super::session;
 use super::superblock::Capacity;
-use crate::meta::schema::{key, CAPACITY, DISK_PRESSURE};
-use crate::meta::{decode, number, MetaResult, View, WriteView};
+use crate::meta::schema::{key, CAPACITY, DISK_PRESSURE, EVICTED};
+use crate::meta::{decode, MetaResult, View, WriteView};
 use common::fs::NodeId;
-
-impl Capacity {
-    fn minimum(self, other: Option<Capacity>) -> Capacity {
-        other.map_or(self, |other| Capacity {
-            bytes: self.bytes.min(other.bytes),
-            inodes: self.inodes.min(other.inodes),
-        })
-    }
-}
-
-/// The last report of each node that has made one.
-fn capacities<'v>(
-    v: &'v View<'_>,
-) -> MetaResult<impl Iterator<Item = MetaResult<(NodeId, Capacity)>> + 'v> {
-    Ok(v.range(&[], &[CAPACITY])?.map(|item| {
-        let (key, value) = item?;
-        let capacity = decode(value, "capacity")?;
-        Ok((NodeId(number(key, 1)?), capacity))
-    }))
-}
 
 /// The last capacity that `node` has reported.
 pub fn reported(v: &View<'_>, node: NodeId) -> MetaResult<Option<Capacity>> {
@@ -52,8 +31,9 @@ pub fn has_disk_pressure(v: &View<'_>, node: NodeId) -> MetaResult<bool> {
 }
 
 /// The reported capacity of each node, in bytes.  Unreadable records are skipped.
-pub fn bytes<'v>(v: &'v View<'_>) -> impl Iterator<Item = (NodeId, u64)> + 'v {
-    let reports = capacities(v).into_iter().flatten().filter_map(Result::ok);
+pub fn bytes<'v, 'm>(v: &'v View<'m>) -> impl Iterator<Item = (NodeId, u64)> + use<'v, 'm> {
+    let reports = v.load_range::<_, Capacity>(&[], &[CAPACITY], NodeId, "capacity");
+    let reports = reports.into_iter().flatten().filter_map(Result::ok);
     reports.map(|(node, capacity)| (node, capacity.bytes))
 }
 
@@ -70,12 +50,10 @@ pub(super) fn set_disk_pressure(
 ) -> MetaResult<()> {
     let key = key(DISK_PRESSURE, node.0);
     match active {
-        true => {
-            tx.put(&key, vec![1]);
-            Ok(())
-        }
-        false => tx.delete(&key),
+        true => tx.put(&key, vec![1]),
+        false => tx.delete(&key)?,
     }
+    Ok(())
 }
 
 /// Deletes the reports of a removed member.
@@ -87,16 +65,22 @@ pub(super) fn forget(tx: &mut WriteView<'_>, node: NodeId) -> MetaResult<()> {
 /// The capacity of the file system: the minimum over the reports that `counted` selects, since
 /// every node stores a full copy.  None if no node has reported.
 pub(super) fn minimum(v: &View<'_>) -> MetaResult<Option<Capacity>> {
-    let capacities = counted(v)?.into_iter();
-    Ok(capacities.fold(None, |minimum, (_, c)| Some(c.minimum(minimum))))
+    let capacities = counted(v)?.into_iter().map(|(_, capacity)| capacity);
+    Ok(capacities.reduce(|a, b| Capacity {
+        bytes: a.bytes.min(b.bytes),
+        inodes: a.inodes.min(b.inodes),
+    }))
 }
 
 /// The nodes whose disk capacity limits the file system.  Nodes presumed dead (evicted) and nodes
 /// whose disk other programs have filled (pressure) are left out, if a majority remains.  Otherwise
 /// only the evicted ones are left out, if any node remains.
 pub(super) fn counted(v: &View<'_>) -> MetaResult<Vec<(NodeId, Capacity)>> {
-    let evicted = session::evicted_nodes(v)?;
-    let all: Vec<_> = capacities(v)?.collect::<Result<_, _>>()?;
+    let evicted = v.range(&[], &[EVICTED])?;
+    let evicted = evicted.map(|item| decode(item?.1, "eviction"));
+    let evicted: Vec<NodeId> = evicted.collect::<MetaResult<_>>()?;
+    let all = v.load_range(&[], &[CAPACITY], NodeId, "capacity")?;
+    let all: Vec<(NodeId, Capacity)> = all.collect::<MetaResult<_>>()?;
     let (mut present, mut without_pressure) = (Vec::new(), Vec::new());
     for &(node, capacity) in all.iter().filter(|(node, _)| !evicted.contains(node)) {
         present.push((node, capacity));
@@ -104,11 +88,8 @@ pub(super) fn counted(v: &View<'_>) -> MetaResult<Vec<(NodeId, Capacity)>> {
             without_pressure.push((node, capacity));
         }
     }
-    Ok(
-        match (2 * without_pressure.len() > all.len(), present.is_empty()) {
-            (true, _) => without_pressure,
-            (false, false) => present,
-            (false, true) => all,
-        },
-    )
+    if 2 * without_pressure.len() > all.len() {
+        return Ok(without_pressure);
+    }
+    Ok(if present.is_empty() { all } else { present })
 }

@@ -16,25 +16,25 @@
 //! outgrows that, it spills to a backing file and stays there.  Changes to backing files are only
 //! described here, as `DataOp`.
 
-use super::effects::{Change, DataOp, Reply};
-use super::error::OpResult;
+use super::effects::{Change, DataOp, OpResult, Reply};
 use super::extent::{self, Allocation, Freed};
-use super::inode::{self, is_regular, Contents, Inode};
+use super::inode::{self, Contents, Inode};
 use super::op::WriteAt;
 use super::payload::Payload;
 use super::txn::Txn;
 use crate::meta::{MetaError, MetaResult};
-use common::fs::{FsError, InodeNo, KillPriv, TreeNo, BLOCK, FILE_MAX, INLINE_MAX};
+use common::fs::{
+    FsError, InodeNo, KillPriv, TreeNo, BLOCK, FILE_MAX, INLINE_MAX, S_IFDIR, S_IFREG,
+};
+use std::ops::Range;
 
 /// Fails unless the inode is a regular file.
 pub(super) fn check_file(inode: &Inode) -> Result<(), FsError> {
-    if inode.is_dir() {
-        return Err(FsError::IsDir);
+    match inode.kind() {
+        S_IFREG => Ok(()),
+        S_IFDIR => Err(FsError::IsDir),
+        _ => Err(FsError::Invalid),
     }
-    if !is_regular(inode.mode) {
-        return Err(FsError::Invalid);
-    }
-    Ok(())
 }
 
 impl Txn<'_, '_> {
@@ -60,7 +60,10 @@ impl Txn<'_, '_> {
                 Contents::Inline(bytes) if end <= INLINE_MAX as u64 => {
                     let size = bytes.len().max(end as usize);
                     let bytes = self.resize_inline(&mut inode, size)?;
-                    write_inline(bytes, offset as usize, payload)?;
+                    let (at, new) = (offset as usize, payload.bytes().map_err(MetaError::Io)?);
+                    let target = bytes.get_mut(at..at + new.len());
+                    let target = target.ok_or(MetaError::Corrupt("payload"))?;
+                    target.copy_from_slice(&new);
                 }
                 _ => self.write_backing(ino, &mut inode, offset, end)?,
             }
@@ -86,11 +89,7 @@ impl Txn<'_, '_> {
         offset: u64,
         end: u64,
     ) -> OpResult<()> {
-        let mut plan = Allocation::new(ino);
-        if let Contents::Inline(bytes) = &inode.contents {
-            plan.add(self.tx, 0..bytes.len() as u64)?;
-        }
-        plan.add(self.tx, offset..end)?;
+        let plan = self.plan(ino, inode, offset..end)?;
         let blocks = end.div_ceil(BLOCK) - offset / BLOCK;
         let limits = self.admit_write(blocks, offset < inode.size() && plan.blocks < blocks)?;
         self.allocate(ino, inode, &plan)?;
@@ -152,10 +151,7 @@ impl Txn<'_, '_> {
     /// Truncates or extends a file that has, or now needs, a backing file.  Data that was stored in
     /// the inode record is moved out first; growth only adds a hole.
     fn resize_backing(&mut self, ino: InodeNo, inode: &mut Inode, new: u64) -> OpResult<()> {
-        let mut plan = Allocation::new(ino);
-        if let Contents::Inline(bytes) = &inode.contents {
-            plan.add(self.tx, 0..bytes.len() as u64)?;
-        }
+        let plan = self.plan(ino, inode, 0..0)?;
         self.allocate(ino, inode, &plan)?;
         if let Contents::Backing { size, blocks } = &mut inode.contents {
             if new < *size {
@@ -167,6 +163,21 @@ impl Txn<'_, '_> {
         }
         self.effects.data.push(DataOp::Truncate { ino, size: new });
         Ok(())
+    }
+
+    /// Plans to allocate the blocks of this byte range, and those for the file's inline data.
+    pub(super) fn plan(
+        &self,
+        ino: InodeNo,
+        inode: &Inode,
+        bytes: Range<u64>,
+    ) -> MetaResult<Allocation> {
+        let mut plan = Allocation::new(ino);
+        if let Contents::Inline(inline) = &inode.contents {
+            plan.add(self.tx, 0..inline.len() as u64)?;
+        }
+        plan.add(self.tx, bytes)?;
+        Ok(plan)
     }
 
     /// Allocates the blocks of `plan`.  If the file's data is still in its inode record (inline),
@@ -181,10 +192,7 @@ impl Txn<'_, '_> {
         // The plan includes the block of an inline file, which the quota has already been charged
         // for.
         let spills = matches!(inode.contents, Contents::Inline(_));
-        let inline = match spills {
-            true => inode.contents_blocks(),
-            false => 0,
-        };
+        let inline = if spills { inode.contents_blocks() } else { 0 };
         let more = plan.blocks.saturating_sub(inline);
         self.check_quota(inode.tree, more, 0)?;
         self.sup.check_blocks(plan.blocks)?;
@@ -204,7 +212,7 @@ impl Txn<'_, '_> {
                     blocks: plan.blocks,
                 };
                 self.effects.data.push(DataOp::Spill { ino, contents });
-                self.effects.changes.push(Change::Spilled { ino });
+                self.notify(Change::Spilled { ino });
             }
             Contents::Backing { blocks, .. } => *blocks += plan.blocks,
             _ => return Err(MetaError::Corrupt("inode").into()),
@@ -239,13 +247,4 @@ impl Txn<'_, '_> {
     pub(super) fn free_inline(&mut self, blocks: u64) {
         self.sup.inline_blocks = self.decrement(self.sup.inline_blocks, blocks);
     }
-}
-
-fn write_inline(bytes: &mut [u8], offset: usize, payload: &Payload) -> MetaResult<()> {
-    let new = payload.bytes()?;
-    match bytes.get_mut(offset..offset + new.len()) {
-        Some(target) => target.copy_from_slice(&new),
-        None => return Err(MetaError::Corrupt("payload")),
-    }
-    Ok(())
 }

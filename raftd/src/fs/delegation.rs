@@ -34,8 +34,7 @@
 //! delegates the entire file system, every inode that a holder creates is from its range, and a
 //! revoked delegation leaves no record.
 
-use super::effects::{Change, Delegation, Effects, Verdict};
-use super::error::OpResult;
+use super::effects::{Change, Delegation, Effects, OpResult, Verdict};
 use super::inode_set::InodeSet;
 use super::txn::Txn;
 use super::{member, revoked, session, superblock};
@@ -62,12 +61,16 @@ pub const RESERVE_INODES: u64 = (DELEGATIONS_MAX * SPECULATIVE_MAX) as u64;
 /// All write delegations in force; they are disjoint, and each session has at most one.  Older logs
 /// may instead have a single one of the entire file system.
 pub fn all(v: &View<'_>) -> MetaResult<Vec<Delegation>> {
-    match v.load(GLOBAL_DELEGATION, "delegation")? {
-        Some(global) => Ok(vec![Delegation::global(global)]),
-        None => Ok(v
-            .load(PARTIAL_DELEGATIONS, "delegation")?
-            .unwrap_or_default()),
+    if let Some(global) = v.load(GLOBAL_DELEGATION, "delegation")? {
+        return Ok(vec![Delegation::global(global)]);
     }
+    let partial = v.load(PARTIAL_DELEGATIONS, "delegation")?;
+    Ok(partial.unwrap_or_default())
+}
+
+/// Removes the delegation of `session` from the list, and returns it.
+pub(super) fn take(delegations: &mut Vec<Delegation>, session: SessionId) -> Option<Delegation> {
+    delegations.extract_if(.., |d| d.session == session).next()
 }
 
 /// All delegations in force, each with the node of its holder.
@@ -95,18 +98,19 @@ fn ino_range(v: &View<'_>, session: SessionId) -> MetaResult<Range<u64>> {
     Ok(numbers.unwrap_or_default())
 }
 
-/// Deletes the session's write delegation, if any, and returns the notification for that.
-fn end_delegation(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<Option<Change>> {
+/// Deletes the session's write delegation, if any, and reports that in `effects`.
+fn end(tx: &mut WriteView<'_>, session: SessionId, effects: &mut Effects) -> MetaResult<()> {
     let mut delegations = all(tx)?;
-    let Some(delegation) = delegations.extract_if(.., |d| d.session == session).next() else {
-        return Ok(None);
+    let Some(delegation) = take(&mut delegations, session) else {
+        return Ok(());
     };
     match delegations.is_empty() {
         true if delegation.is_global() => tx.delete(GLOBAL_DELEGATION)?,
         true => tx.delete(PARTIAL_DELEGATIONS)?,
         false => tx.save(PARTIAL_DELEGATIONS, &delegations, "delegation")?,
     }
-    Ok(Some(Change::DelegationEnded(session)))
+    effects.changes.push(Change::DelegationEnded(session));
+    Ok(())
 }
 
 /// Whether revoked delegations stay on record and inode numbers are reserved in advance.  Entries
@@ -121,7 +125,7 @@ pub fn uses_current_rules(v: &View<'_>) -> MetaResult<bool> {
 pub(super) fn abort(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<(Verdict, Effects)> {
     let mut effects = Effects::default();
     if uses_current_rules(tx)? {
-        effects.changes.extend(end_delegation(tx, session)?);
+        end(tx, session, &mut effects)?;
         revoked::remove(tx, session)?;
         tx.delete(&key(INO_RANGE, session.0))?;
     }
@@ -136,7 +140,7 @@ pub(super) fn block(
     blockers: &[Delegation],
 ) -> MetaResult<(Verdict, Effects)> {
     let mut effects = Effects::default();
-    effects.changes.extend(end_delegation(tx, session)?);
+    end(tx, session, &mut effects)?;
     let by = blockers.iter().map(|d| d.session).collect();
     Ok((Verdict::Blocked { by }, effects))
 }
@@ -147,9 +151,7 @@ impl Txn<'_, '_> {
         if all(self.tx)?.is_empty() {
             let global = (session, self.index);
             self.tx.save(GLOBAL_DELEGATION, &global, "delegation")?;
-            self.effects
-                .changes
-                .push(Change::Delegated(Delegation::global(global)));
+            self.notify(Change::Delegated(Delegation::global(global)));
         }
         Ok(())
     }
@@ -172,7 +174,7 @@ impl Txn<'_, '_> {
         if is_full || asked.ranges() > RANGES_MAX || delegations.iter().any(Delegation::is_global) {
             return Ok(());
         }
-        if revoked::of(self.tx, session)?.is_some() {
+        if revoked::all(self.tx)?.iter().any(|d| d.session == session) {
             return Ok(());
         }
         if uses_current_rules(self.tx)? && ino_range(self.tx, session)?.is_empty() {
@@ -182,9 +184,7 @@ impl Txn<'_, '_> {
         }
         let mut free = asked.clone();
         free.subtract(&unallocated(self.tx)?);
-        delegations
-            .iter()
-            .for_each(|delegation| free.subtract(&delegation.scope));
+        delegations.iter().for_each(|d| free.subtract(&d.scope));
         free.insert(ino_range(self.tx, session)?);
         self.extend(session, &free)
     }
@@ -192,20 +192,17 @@ impl Txn<'_, '_> {
     /// Adds the inodes in `free` to the delegation of `session`, creating it if necessary.
     fn extend(&mut self, session: SessionId, free: &InodeSet) -> MetaResult<()> {
         let mut delegations = all(self.tx)?;
-        let own = delegations.extract_if(.., |d| d.session == session).next();
-        let mut own = own.unwrap_or(Delegation {
+        let mut own = take(&mut delegations, session).unwrap_or(Delegation {
             session,
             since: self.index,
             scope: InodeSet::default(),
         });
         own.scope.add(free);
         debug_assert!(
-            delegations
-                .iter()
-                .all(|other| !other.scope.intersects(&own.scope)),
+            !delegations.iter().any(|d| d.scope.intersects(&own.scope)),
             "two delegations share an inode"
         );
-        self.effects.changes.push(Change::Delegated(own.clone()));
+        self.notify(Change::Delegated(own.clone()));
         delegations.push(own);
         self.tx
             .save(PARTIAL_DELEGATIONS, &delegations, "delegation")
@@ -213,28 +210,19 @@ impl Txn<'_, '_> {
 
     /// Ends the session's write delegation, whether it is in force or on record as revoked.
     pub(super) fn end_delegation(&mut self, session: SessionId) -> MetaResult<()> {
-        self.effects
-            .changes
-            .extend(end_delegation(self.tx, session)?);
+        end(self.tx, session, &mut self.effects)?;
         revoked::remove(self.tx, session)
     }
 
     /// Ends the write delegation of an unresponsive node.  It stays on record, so that operations
     /// acknowledged under it can still be applied if no other session changes their inodes.
     pub(super) fn revoke(&mut self, session: SessionId) -> MetaResult<()> {
-        let delegation = all(self.tx)?.into_iter().find(|h| h.session == session);
-        self.effects
-            .changes
-            .extend(end_delegation(self.tx, session)?);
+        let delegation = take(&mut all(self.tx)?, session);
+        end(self.tx, session, &mut self.effects)?;
         match delegation {
             Some(delegation) if uses_current_rules(self.tx)? => revoked::add(self.tx, delegation),
             _ => Ok(()),
         }
-    }
-
-    /// Drops the reserved inode numbers of a session that has ended.  They are never used.
-    pub(super) fn drop_ino_range(&mut self, session: SessionId) -> MetaResult<()> {
-        self.tx.delete(&key(INO_RANGE, session.0))
     }
 
     /// Assigns the number of a new inode.  Under a write delegation it comes from the holder's

@@ -16,7 +16,7 @@
 //! Cookies only increase, so a readdir resumes at the right place whatever is added or removed
 //! meanwhile.
 
-use super::error::OpResult;
+use super::effects::OpResult;
 use super::inode::{self, kind_bits, kind_byte, Contents, Inode};
 use crate::meta::schema::{key, key2, BY_COOKIE, BY_NAME};
 use crate::meta::{number, MetaError, MetaResult, View, WriteView};
@@ -54,11 +54,7 @@ pub(super) struct CookieRecord<'a> {
 }
 
 pub(super) fn name_key(parent: InodeNo, name: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(9 + name.len());
-    key.push(BY_NAME);
-    key.extend_from_slice(&parent.0.to_be_bytes());
-    key.extend_from_slice(name);
-    key
+    [&key(BY_NAME, parent.0)[..], name].concat()
 }
 
 pub(super) fn find(v: &View<'_>, parent: InodeNo, name: &[u8]) -> MetaResult<Option<NameRecord>> {
@@ -123,22 +119,17 @@ pub(super) fn remove(
     tx.delete(&key2(BY_COOKIE, parent.0, entry.cookie.0))
 }
 
-/// Returns up to `max` entries whose cookies are greater than `after`.
-pub(super) fn entries_after(
-    v: &View<'_>,
+/// Iterates over the entries whose cookies are greater than `after`.
+pub(super) fn entries_after<'v>(
+    v: &'v View<'_>,
     dir: InodeNo,
     after: Cookie,
-    max: usize,
-) -> MetaResult<Vec<(Cookie, InodeNo)>> {
+) -> MetaResult<impl Iterator<Item = MetaResult<(Cookie, CookieRecord<'v>)>>> {
     let from = key2(BY_COOKIE, dir.0, after.0.saturating_add(1));
-    v.range(&from, &key(BY_COOKIE, dir.0))?
-        .take(max)
-        .map(|item| {
-            let (key, value) = item?;
-            let listed = decode_listed(value)?;
-            Ok((Cookie(number(key, 9)?), listed.ino))
-        })
-        .collect()
+    Ok(v.range(&from, &key(BY_COOKIE, dir.0))?.map(|item| {
+        let (key, value) = item?;
+        Ok((Cookie(number(key, 9)?), decode_listed(value)?))
+    }))
 }
 
 /// Decodes the record of a directory entry that is keyed by its readdir cookie.
@@ -197,12 +188,8 @@ pub fn is_named(v: &View<'_>, parent: InodeNo, name: &[u8], ino: InodeNo) -> Met
 
 /// Resolves `path` from the directory `from`, without following symbolic links.
 pub fn walk(v: &View<'_>, from: InodeNo, path: &[u8]) -> OpResult<InodeNo> {
-    let names = path.split(|&b| b == b'/').filter(|name| !name.is_empty());
-    let mut at = from;
-    for name in names {
-        at = lookup(v, at, name)?.ino;
-    }
-    Ok(at)
+    let mut names = path.split(|&b| b == b'/').filter(|name| !name.is_empty());
+    names.try_fold(from, |at, name| Ok(lookup(v, at, name)?.ino))
 }
 
 /// The highest readdir cookie that `dir` has assigned so far.
@@ -237,17 +224,15 @@ pub fn readdir(
             });
         }
     }
-    let from = key2(BY_COOKIE, dir.0, after.0.saturating_add(1));
-    for item in v.range(&from, &key(BY_COOKIE, dir.0))? {
-        let (key, value) = item?;
-        let listed = decode_listed(value)?;
+    for item in entries_after(v, dir, after)? {
+        let (next, listed) = item?;
         bytes += DIRENT_COST + listed.name.len() + if plus { ATTR_COST } else { 0 };
         if bytes > max_bytes && !entries.is_empty() {
             return Ok((entries, false));
         }
         entries.push(Dirent {
             ino: listed.ino,
-            next: Cookie(number(key, 9)?),
+            next,
             kind: kind_bits(listed.kind),
             name: listed.name.to_vec(),
             attr: match plus.then(|| inode::linked(v, listed.ino)) {

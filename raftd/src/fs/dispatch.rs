@@ -14,8 +14,7 @@
 
 //! Maps each `Op` to the function that executes it.
 
-use super::effects::Reply;
-use super::error::{OpError, OpResult};
+use super::effects::{OpError, OpResult, Reply};
 use super::lock::LockOwner;
 use super::op::Op;
 use super::payload::Payload;
@@ -38,13 +37,20 @@ impl Txn<'_, '_> {
         session: Option<SessionId>,
         payload: &Payload,
     ) -> OpResult<Reply> {
+        let proposer = session.ok_or(FsError::Invalid);
+        let owner = |mount, id| proposer.map(|session| LockOwner { session, mount, id });
         match op {
+            // Only the leader creates these.  A session could end itself with them.
+            Op::OpenSession { .. }
+            | Op::StartSession { .. }
+            | Op::EvictSession { .. }
+            | Op::ExpireLocks { .. }
+                if session.is_some() =>
+            {
+                Err(FsError::Invalid.into())
+            }
             Op::Nop => Ok(Reply::Done),
             Op::OpenSession { node, nonce, lease } | Op::StartSession { node, nonce, lease } => {
-                // This could end the very session that is proposing it.
-                if session.is_some() {
-                    return Err(FsError::Invalid.into());
-                }
                 let release_now = matches!(op, Op::OpenSession { .. });
                 self.start_session(*node, *nonce, *lease, release_now)?;
                 Ok(Reply::SessionStarted)
@@ -68,16 +74,30 @@ impl Txn<'_, '_> {
             Op::ReplaceStore { node, store, step } => {
                 done(self.replace_store(*node, *store, *step))
             }
-            Op::SetClusterVersion(_)
-            | Op::AddToken { .. }
-            | Op::Join { .. }
-            | Op::UpdateMember { .. }
-            | Op::SetRole { .. }
-            | Op::Recover { .. }
-            | Op::Rejoin { .. } => self.member_op(op),
-            Op::AcquireGlobal | Op::AcquirePartial { .. } | Op::ReleaseDelegation { .. } => {
-                self.delegation_op(op, session)
-            }
+            Op::SetClusterVersion(version) => done(self.raise_cluster_version(*version)),
+            Op::AddToken { token, until } => done(self.add_token(token, *until)),
+            Op::Join {
+                token,
+                identity,
+                role,
+                min_id,
+            } => done(self.join(token, *identity, *role, *min_id)),
+            Op::UpdateMember { node, identity } => done(self.update_member(*node, *identity)),
+            Op::SetRole { node, role } => done(self.set_role(*node, *role)),
+            Op::Recover { node, last, lost } => done(self.recover(*node, *last, lost)),
+            Op::Rejoin {
+                node,
+                store,
+                min_id,
+            } => done(self.rejoin(*node, *store, *min_id)),
+            Op::AcquireGlobal => done(self.acquire_global(proposer?)),
+            Op::AcquirePartial { scope } => done(self.acquire_partial(proposer?, scope)),
+            // A session can return only its own delegation; the leader can revoke any.
+            Op::ReleaseDelegation { session: holder } => match session {
+                None => done(self.revoke(*holder)),
+                Some(session) if session == *holder => done(self.end_delegation(session)),
+                Some(_) => Err(FsError::Invalid.into()),
+            },
             Op::Speculative { .. } | Op::Batch { .. } => Err(FsError::Invalid.into()),
             Op::SetCompactionIndex { index } => {
                 // The index can neither go back nor pass this entry.
@@ -85,7 +105,7 @@ impl Txn<'_, '_> {
                 Ok(Reply::Done)
             }
             Op::ReleaseOrphans { inodes } => {
-                let session = session.ok_or(FsError::Invalid)?;
+                let session = proposer?;
                 for ino in inodes {
                     self.release(*ino, session)?;
                 }
@@ -127,12 +147,12 @@ impl Txn<'_, '_> {
                 parent,
                 name,
                 check,
-            } => self.unlink(*parent, name, check),
-            Op::Rmdir {
+            }
+            | Op::Rmdir {
                 parent,
                 name,
                 check,
-            } => self.rmdir(*parent, name, check),
+            } => self.remove(*parent, name, matches!(op, Op::Rmdir { .. }), check),
             Op::Rename {
                 parent,
                 name,
@@ -140,11 +160,7 @@ impl Txn<'_, '_> {
                 new_name,
                 how,
                 check,
-            } => {
-                let from = (*parent, name.as_slice());
-                let to = (*new_parent, new_name.as_slice());
-                self.rename(from, to, *how, check)
-            }
+            } => self.rename((*parent, name), (*new_parent, new_name), *how, check),
             Op::Setattr { ino, set, check } => self.setattr(*ino, set, check),
             Op::Write { ino, at, kill_priv } => self.write(*ino, *at, *kill_priv, payload),
             Op::SetXattr {
@@ -159,91 +175,35 @@ impl Txn<'_, '_> {
             Op::DropQuota { ino } => self.drop_quota(*ino),
             Op::ScanQuota { tree, max } => done(self.scan_quota(*tree, *max)),
             Op::Trim => done(self.trim()),
-            Op::EvictSession { session: of } if session.is_none() => done(self.evict(*of)),
-            Op::EvictSession { .. } => Err(FsError::Invalid.into()),
+            Op::EvictSession { session: dead } => done(self.evict(*dead)),
             Op::ReapOrphans { max } => done(self.reap(*max)),
             Op::Recount => done(self.recount()),
             Op::Fallocate { ino, what } => self.fallocate(*ino, what),
             Op::UpdateAtime { inodes } => self.update_atime(inodes),
-            Op::Lock { .. }
-            | Op::Unlock { .. }
-            | Op::UnlockMount { .. }
-            | Op::CancelLock { .. }
-            | Op::ExpireLocks { .. }
-            | Op::ResetLocks => self.lock_op(op, session),
-        }
-    }
-
-    /// Grants or ends a write delegation.  A session can release only its own; a release without a
-    /// `session` comes from the leader, and revokes the delegation.
-    fn delegation_op(&mut self, op: &Op, session: Option<SessionId>) -> OpResult<Reply> {
-        match (op, session) {
-            (Op::AcquireGlobal, Some(session)) => self.acquire_global(session)?,
-            (Op::AcquirePartial { scope }, Some(session)) => {
-                self.acquire_partial(session, scope)?
-            }
-            (Op::ReleaseDelegation { session: of }, Some(session)) if session == *of => {
-                self.end_delegation(session)?
-            }
-            (Op::ReleaseDelegation { session: of }, None) => self.revoke(*of)?,
-            _ => return Err(FsError::Invalid.into()),
-        }
-        Ok(Reply::Done)
-    }
-
-    fn member_op(&mut self, op: &Op) -> OpResult<Reply> {
-        match op {
-            Op::SetClusterVersion(version) => self.raise_cluster_version(*version)?,
-            Op::AddToken { token, until } => self.add_token(token, *until)?,
-            Op::Join {
-                token,
-                identity,
-                role,
-                min_id,
-            } => self.join(token, *identity, *role, *min_id)?,
-            Op::UpdateMember { node, identity } => self.update_member(*node, *identity)?,
-            Op::SetRole { node, role } => self.set_role(*node, *role)?,
-            Op::Recover { node, last, lost } => self.recover(*node, *last, lost)?,
-            Op::Rejoin {
-                node,
-                store,
-                min_id,
-            } => self.rejoin(*node, *store, *min_id)?,
-            _ => return Err(FsError::Invalid.into()),
-        }
-        Ok(Reply::Done)
-    }
-
-    /// Executes a file lock operation of `session`.  `ExpireLocks` alone comes from the leader,
-    /// without a session, when a node's lease has run out.
-    fn lock_op(&mut self, op: &Op, session: Option<SessionId>) -> OpResult<Reply> {
-        if let (Op::ExpireLocks { session }, None) = (op, session) {
-            // Forget its revoked write delegation too: uncommitted writes made under the lost locks
-            // must not be applied after those of the next lock holder.
-            revoked::remove(self.tx, *session)?;
-            self.expire_locks(*session)?;
-            return Ok(Reply::Done);
-        }
-        let session = session.ok_or(FsError::Invalid)?;
-        let owner = |mount, id| LockOwner { session, mount, id };
-        match op {
             Op::Lock {
                 ino,
                 mount,
                 request,
                 wait,
-            } => return self.lock(*ino, owner(*mount, request.owner), request, *wait),
+            } => self.lock(*ino, owner(*mount, request.owner)?, request, *wait),
             Op::Unlock {
                 ino,
                 mount,
                 owner: id,
                 range,
-            } => self.unlock(*ino, owner(*mount, *id), range)?,
-            Op::UnlockMount { mount } => self.drop_locks(session, Some(*mount))?,
-            Op::CancelLock { ino, ticket } => return self.cancel_lock(*ino, *ticket),
-            Op::ResetLocks => self.reset_locks(session)?,
-            _ => return Err(FsError::Invalid.into()),
+            } => done(self.unlock(*ino, owner(*mount, *id)?, range)),
+            Op::UnlockMount { mount } => done(self.drop_locks(proposer?, Some(*mount))),
+            Op::CancelLock { ino, ticket } => {
+                proposer?;
+                self.cancel_lock(*ino, *ticket)
+            }
+            Op::ResetLocks => done(self.reset_locks(proposer?)),
+            Op::ExpireLocks { session: expired } => {
+                // Forget its revoked write delegation too: uncommitted writes made under the lost
+                // locks must not be applied after those of the next lock holder.
+                revoked::remove(self.tx, *expired)?;
+                done(self.expire_locks(*expired))
+            }
         }
-        Ok(Reply::Done)
     }
 }

@@ -32,14 +32,10 @@ pub struct Bitmap([u64; 4]);
 
 impl Bitmap {
     fn decode(value: &[u8]) -> MetaResult<Bitmap> {
-        if value.len() != 32 {
+        let (&[a, b, c, d], []) = value.as_chunks() else {
             return Err(MetaError::Corrupt("extent"));
-        }
-        let mut words = [0; 4];
-        for (word, at) in words.iter_mut().zip([0, 8, 16, 24]) {
-            *word = number(value, at)?;
-        }
-        Ok(Bitmap(words))
+        };
+        Ok(Bitmap([a, b, c, d].map(u64::from_be_bytes)))
     }
 
     fn encode(self) -> Vec<u8> {
@@ -57,22 +53,19 @@ impl Bitmap {
 
     /// The lowest allocated block.
     fn first(self) -> Option<u64> {
-        let words = self.0.iter().zip([0, 64, 128, 192]);
-        let mut set = words.filter(|(word, _)| **word != 0);
-        set.next()
-            .map(|(word, base)| base + u64::from(word.trailing_zeros()))
+        let mut words = self.0.into_iter().zip([0, 64, 128, 192]);
+        let (word, base) = words.find(|(word, _)| *word != 0)?;
+        Some(base + u64::from(word.trailing_zeros()))
     }
 
     /// A bitmap with exactly this range of blocks set.
     fn from_range(blocks: Range<u64>) -> Bitmap {
-        let mut words = [0; 4];
-        for (word, first) in words.iter_mut().zip([0, 64, 128, 192]) {
+        Bitmap([0, 64, 128, 192].map(|first| {
             let from = blocks.start.clamp(first, first + 64) - first;
             let to = blocks.end.clamp(first, first + 64) - first;
             let below = |n: u64| if n == 64 { u64::MAX } else { (1 << n) - 1 };
-            *word = below(to) & !below(from);
-        }
-        Bitmap(words)
+            below(to) & !below(from)
+        }))
     }
 
     fn or(self, other: Bitmap) -> Bitmap {
@@ -149,10 +142,21 @@ impl Allocation {
 
 /// The allocation bitmap of one extent (1 MiB) of a file; empty if it has no record.
 fn bitmap(v: &View<'_>, ino: InodeNo, extent: u64) -> MetaResult<Bitmap> {
-    match v.get(&key2(EXTENT, ino.0, extent))? {
-        Some(value) => Bitmap::decode(value),
-        None => Ok(Bitmap::default()),
-    }
+    let value = v.get(&key2(EXTENT, ino.0, extent))?;
+    value.map_or(Ok(Bitmap::default()), Bitmap::decode)
+}
+
+/// Iterates over the extent records of a file, starting at extent number `from`.
+fn bitmaps<'v>(
+    v: &'v View<'_>,
+    ino: InodeNo,
+    from: u64,
+) -> MetaResult<impl Iterator<Item = MetaResult<(u64, Bitmap)>> + 'v> {
+    let records = v.range(&key2(EXTENT, ino.0, from), &key(EXTENT, ino.0))?;
+    Ok(records.map(|item| {
+        let (key, value) = item?;
+        Ok((number(key, 9)?, Bitmap::decode(value)?))
+    }))
 }
 
 /// The result of `free`.
@@ -175,10 +179,8 @@ pub(super) fn free(
 ) -> MetaResult<Freed> {
     let mut all = true;
     let mut touched = Vec::new();
-    let from = key2(EXTENT, ino.0, blocks.start / EXTENT_BLOCKS);
-    for item in tx.range(&from, &key(EXTENT, ino.0))? {
-        let (key, value) = item?;
-        let extent = number(key, 9)?;
+    for item in bitmaps(tx, ino, blocks.start / EXTENT_BLOCKS)? {
+        let (extent, bitmap) = item?;
         if extent >= blocks.end.div_ceil(EXTENT_BLOCKS) {
             break;
         }
@@ -186,7 +188,7 @@ pub(super) fn free(
             all = false;
             break;
         }
-        touched.push((extent, Bitmap::decode(value)?));
+        touched.push((extent, bitmap));
     }
     let mut freed = Freed {
         blocks: 0,
@@ -218,12 +220,7 @@ pub fn extents(
     from: u64,
     limit: usize,
 ) -> MetaResult<Vec<(u64, Bitmap)>> {
-    let extents = v.range(&key2(EXTENT, ino.0, from), &key(EXTENT, ino.0))?;
-    let extent = |item: MetaResult<(&[u8], &[u8])>| {
-        let (key, value) = item?;
-        Ok((number(key, 9)?, Bitmap::decode(value)?))
-    };
-    extents.take(limit).map(extent).collect()
+    bitmaps(v, ino, from)?.take(limit).collect()
 }
 
 /// Decodes the key of an extent record into inode and extent number.
@@ -240,59 +237,46 @@ pub enum SearchResult {
     NotFound,
 }
 
-/// Finds the first allocated block at or after block `from`.  After `extents` bitmap records it
-/// returns `Paused` with the block at which to resume.
-pub fn find_data(
-    v: &View<'_>,
-    ino: InodeNo,
-    from: u64,
-    extents: usize,
-) -> MetaResult<SearchResult> {
-    let start = key2(EXTENT, ino.0, from / EXTENT_BLOCKS);
-    let mut next = from;
-    for (n, item) in v.range(&start, &key(EXTENT, ino.0))?.enumerate() {
-        if n == extents {
-            return Ok(SearchResult::Paused(next));
-        }
-        let (key, value) = item?;
-        let base = number(key, 9)?.saturating_mul(EXTENT_BLOCKS);
-        let after = from.saturating_sub(base).min(EXTENT_BLOCKS);
-        let rest = Bitmap::decode(value)?.without(Bitmap::from_range(0..after));
-        if let Some(bit) = rest.first() {
-            return Ok(SearchResult::Found(base.saturating_add(bit)));
-        }
-        next = base.saturating_add(EXTENT_BLOCKS);
-    }
-    Ok(SearchResult::NotFound)
+/// Finds the first allocated block at or after block `from`, in at most `max` extent records.
+pub fn find_data(v: &View<'_>, ino: InodeNo, from: u64, max: usize) -> MetaResult<SearchResult> {
+    search(v, ino, from, max, false)
 }
 
-/// Finds the first unallocated block at or after block `from`; an extent without a bitmap record is
-/// a hole.  After `extents` records it returns `Paused` with the block at which to resume.
-pub fn find_hole(
+/// Finds the first unallocated block at or after block `from`, in at most `max` extent records.
+pub fn find_hole(v: &View<'_>, ino: InodeNo, from: u64, max: usize) -> MetaResult<SearchResult> {
+    search(v, ino, from, max, true)
+}
+
+/// Does `find_hole` if `wants_hole`, or else `find_data`.  An extent without a record is a hole.
+fn search(
     v: &View<'_>,
     ino: InodeNo,
     from: u64,
-    extents: usize,
+    max: usize,
+    wants_hole: bool,
 ) -> MetaResult<SearchResult> {
-    let start = key2(EXTENT, ino.0, from / EXTENT_BLOCKS);
     let mut next = from;
-    for (n, item) in v.range(&start, &key(EXTENT, ino.0))?.enumerate() {
-        if n == extents {
+    for (n, item) in bitmaps(v, ino, from / EXTENT_BLOCKS)?.enumerate() {
+        if n == max {
             return Ok(SearchResult::Paused(next));
         }
-        let (key, value) = item?;
-        let base = number(key, 9)?.saturating_mul(EXTENT_BLOCKS);
-        if base > next {
-            break;
-        }
-        let missing =
-            Bitmap::from_range(next - base..EXTENT_BLOCKS).without(Bitmap::decode(value)?);
-        if let Some(bit) = missing.first() {
+        let (extent, allocated) = item?;
+        let base = extent.saturating_mul(EXTENT_BLOCKS);
+        let skipped = from.saturating_sub(base).min(EXTENT_BLOCKS);
+        let wanted = match wants_hole {
+            true if base > next => break,
+            true => Bitmap::from_range(skipped..EXTENT_BLOCKS).without(allocated),
+            false => allocated.without(Bitmap::from_range(0..skipped)),
+        };
+        if let Some(bit) = wanted.first() {
             return Ok(SearchResult::Found(base.saturating_add(bit)));
         }
         next = base.saturating_add(EXTENT_BLOCKS);
     }
-    Ok(SearchResult::Found(next))
+    match wants_hole {
+        true => Ok(SearchResult::Found(next)),
+        false => Ok(SearchResult::NotFound),
+    }
 }
 
 /// Counts the allocated blocks of a file.
@@ -313,15 +297,8 @@ mod tests {
         for (from, to) in [(0, 0), (0, 1), (63, 65), (0, 256), (255, 256), (10, 200)] {
             let from_range = Bitmap::from_range(from..to);
             assert_eq!(from_range.count(), to - from);
-            let bits = from_range.0.iter().enumerate();
-            let set: Vec<u64> = bits
-                .flat_map(|(i, w)| {
-                    (0..64)
-                        .filter(move |b| w >> b & 1 == 1)
-                        .map(move |b| i as u64 * 64 + b)
-                })
-                .collect();
-            assert_eq!(set, (from..to).collect::<Vec<_>>());
+            let is_set = |bit: &u64| from_range.0[*bit as usize / 64] >> (bit % 64) & 1 == 1;
+            assert!((0..256).filter(is_set).eq(from..to));
             assert!((0..300).all(|block| from_range.has(block) == (from..to).contains(&block)));
             assert!(Bitmap::decode(&from_range.encode()).is_ok_and(|b| b == from_range));
         }

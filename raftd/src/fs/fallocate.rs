@@ -18,9 +18,8 @@
 //! space for the entire range.  The proposer then submits the `rest`.
 
 use super::contents::check_file;
-use super::effects::{DataOp, Reply};
-use super::error::OpResult;
-use super::extent::{self, Allocation, EXTENT_BLOCKS};
+use super::effects::{DataOp, OpResult, Reply};
+use super::extent::{self, EXTENT_BYTES};
 use super::inode::{self, Contents, Inode};
 use super::trim;
 use super::txn::Txn;
@@ -31,7 +30,7 @@ use std::ops::Range;
 /// The offset up to which one log entry executes the request: its end, or the next multiple of
 /// `trim::STEP` extents (1 GiB), so that no entry takes long to apply.
 fn stop(what: &Fallocate) -> u64 {
-    let step = trim::STEP as u64 * EXTENT_BLOCKS * BLOCK;
+    let step = trim::STEP as u64 * EXTENT_BYTES;
     let end = what.offset.saturating_add(what.len);
     end.min((what.offset / step + 1).saturating_mul(step))
 }
@@ -78,7 +77,9 @@ impl Txn<'_, '_> {
         if stays_inline {
             let contents = self.resize_inline(&mut inode, size as usize)?;
             if what.how != FallocateMode::Reserve {
-                zero_inline(contents, &bytes);
+                let len = contents.len() as u64;
+                let within = bytes.start.min(len) as usize..bytes.end.min(len) as usize;
+                contents.get_mut(within).unwrap_or_default().fill(0);
             }
         } else if punch {
             self.punch(ino, &mut inode, &bytes)?;
@@ -127,11 +128,7 @@ impl Txn<'_, '_> {
         bytes: &Range<u64>,
         new: u64,
     ) -> OpResult<()> {
-        let mut plan = Allocation::new(ino);
-        if let Contents::Inline(contents) = &inode.contents {
-            plan.add(self.tx, 0..contents.len() as u64)?;
-        }
-        plan.add(self.tx, bytes.clone())?;
+        let plan = self.plan(ino, inode, bytes.clone())?;
         self.allocate(ino, inode, &plan)?;
         if bytes.end > new {
             self.cancel_trim(ino)?;
@@ -155,18 +152,7 @@ impl Txn<'_, '_> {
     }
 
     fn zero(&mut self, ino: InodeNo, bytes: Range<u64>) {
-        self.effects.data.push(DataOp::Zero {
-            ino,
-            offset: bytes.start,
-            len: bytes.end - bytes.start,
-        });
-    }
-}
-
-fn zero_inline(contents: &mut [u8], bytes: &Range<u64>) {
-    let len = contents.len() as u64;
-    let place = bytes.start.min(len) as usize..bytes.end.min(len) as usize;
-    if let Some(place) = contents.get_mut(place) {
-        place.fill(0);
+        let (offset, len) = (bytes.start, bytes.end - bytes.start);
+        self.effects.data.push(DataOp::Zero { ino, offset, len });
     }
 }

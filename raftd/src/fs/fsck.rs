@@ -32,7 +32,7 @@ use crate::meta::schema::{
     key, key2, BY_COOKIE, BY_NAME, EXTENT, INODE, QUOTA, QUOTA_SCAN, SUPERBLOCK, XATTR,
 };
 use crate::meta::{decode, number, Meta, MetaResult, WriteView};
-use common::fs::{Cookie, InodeNo, Time, TreeNo, BLOCK, S_IFDIR, S_IFREG, S_ISGID, S_ISUID};
+use common::fs::{Cookie, Cred, InodeNo, Time, TreeNo, BLOCK, S_IFDIR, S_IFREG, S_ISGID, S_ISUID};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -93,20 +93,9 @@ fn placeholder(kind: u32, time: Time) -> Inode {
         S_IFDIR => (S_IFDIR | 0o700, DirTally::default().contents()),
         _ => (S_IFREG | 0o600, Contents::Backing { size: 0, blocks: 0 }),
     };
-    Inode {
-        mode,
-        nlink: 1,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        atime: time,
-        mtime: time,
-        ctime: time,
-        data_version: 0,
-        contents,
-        xattrs: 0,
-        tree: TreeNo::NONE,
-    }
+    let mut inode = Inode::new(mode, contents, Cred::default(), time);
+    inode.nlink = 1;
+    inode
 }
 
 /// Records that a file has a backing file of `size` bytes, creating its inode if that is lost.
@@ -275,6 +264,10 @@ pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaRes
 }
 
 impl Fsck<'_> {
+    fn note(&mut self, ino: InodeNo, loss: &'static str) {
+        self.notes.insert((Subject::Inode(ino), loss));
+    }
+
     /// A directory entry is stored twice, by name and by readdir cookie.  Given the latter record,
     /// restores a missing name record, or deletes it if the name record contradicts it.
     fn check_cookie_record(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
@@ -303,10 +296,8 @@ impl Fsck<'_> {
             return tx.delete(key);
         }
         let is_listed = other.is_some();
-        let is_named = self
-            .dirs
-            .get(&entry.ino)
-            .is_some_and(|dir| dir.name.is_some());
+        let tally = self.dirs.get(&entry.ino);
+        let is_named = tally.is_some_and(|dir| dir.name.is_some());
         if entry.is_dir() && !is_named {
             self.ensure_dir(&mut tx, entry.ino)?;
         }
@@ -342,8 +333,7 @@ impl Fsck<'_> {
         if inode::get(tx, ino)?.is_some_and(|inode| inode.is_dir()) {
             return Ok(());
         }
-        self.notes
-            .insert((Subject::Inode(ino), "owner, mode and times lost"));
+        self.note(ino, "owner, mode and times lost");
         inode::put(tx, ino, &placeholder(S_IFDIR, self.time))
     }
 
@@ -381,9 +371,9 @@ impl Fsck<'_> {
             Ok(())
         })?;
         let mut tx = meta.write();
-        unlinked
-            .iter()
-            .try_for_each(|ino| inode::delete(&mut tx, *ino))?;
+        for ino in &unlinked {
+            inode::delete(&mut tx, *ino)?;
+        }
         if unnamed.is_empty() {
             return Ok(unlinked);
         }
@@ -398,7 +388,7 @@ impl Fsck<'_> {
         inode::put(&mut tx, lost_found, &placeholder(S_IFDIR, self.time))?;
         self.add(&mut tx, InodeNo::ROOT, &name, (lost_found, S_IFDIR, true))?;
         for file in unnamed {
-            self.notes.insert((Subject::Inode(file.0), "name lost"));
+            self.note(file.0, "name lost");
             self.add(&mut tx, lost_found, file.0.to_string().as_bytes(), file)?;
         }
         Ok(unlinked)
@@ -427,8 +417,7 @@ impl Fsck<'_> {
             Contents::Directory { entries, .. } => {
                 let dir = self.dirs.remove(&ino).unwrap_or_default();
                 if dir.entries + dir.removed < *entries {
-                    self.notes
-                        .insert((Subject::Inode(ino), "some entries lost"));
+                    self.note(ino, "some entries lost");
                 }
                 (new.nlink, new.contents) = (2 + dir.subdirs, dir.contents());
             }
@@ -441,8 +430,7 @@ impl Fsck<'_> {
             new.xattrs += (key.len() - prefix.len() + value.len()) as u32;
         }
         if new.xattrs < old.xattrs {
-            self.notes
-                .insert((Subject::Inode(ino), "extended attributes or ACL lost"));
+            self.note(ino, "extended attributes or ACL lost");
         }
         match new == old {
             true => Ok(()),
@@ -458,8 +446,7 @@ impl Fsck<'_> {
         if inode::get(&tx, quota.root)?.is_some_and(|root| root.tree == tree) {
             return Ok(());
         }
-        self.notes
-            .insert((Subject::Inode(quota.root), "quota lost"));
+        self.note(quota.root, "quota lost");
         tx.delete(key)
     }
 }

@@ -14,12 +14,12 @@
 
 //! Inode records.
 
-use super::error::OpResult;
+use super::effects::OpResult;
 use crate::meta::schema::{key, INODE};
-use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
+use crate::meta::{MetaError, MetaResult, View, WriteView};
 use common::fs::{
-    as_bytes, Attr, Cookie, FsError, InodeNo, KillPriv, Time, TreeNo, BLOCK, INLINE_MAX, S_IFDIR,
-    S_IFLNK, S_IFMT, S_IFREG, S_ISGID, S_ISUID,
+    as_bytes, Attr, Cookie, Cred, FsError, InodeNo, KillPriv, Time, TreeNo, BLOCK, INLINE_MAX,
+    S_IFDIR, S_IFLNK, S_IFMT, S_ISGID, S_ISUID,
 };
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +67,24 @@ pub enum Contents {
 }
 
 impl Inode {
+    /// An inode with one name, owned by `cred` and created at `time`.
+    pub(super) fn new(mode: u32, contents: Contents, cred: Cred, time: Time) -> Inode {
+        Inode {
+            mode,
+            nlink: if mode & S_IFMT == S_IFDIR { 2 } else { 1 },
+            uid: cred.uid,
+            gid: cred.gid,
+            rdev: 0,
+            atime: time,
+            mtime: time,
+            ctime: time,
+            data_version: 0,
+            contents,
+            xattrs: 0,
+            tree: TreeNo::NONE,
+        }
+    }
+
     pub fn kind(&self) -> u32 {
         self.mode & S_IFMT
     }
@@ -102,16 +120,13 @@ impl Inode {
     /// The metadata space that the inode takes beyond its own record, in units of about one block:
     /// for additional hard links, a long symbolic link target and large extended attributes.
     pub fn extra_records(&self) -> u64 {
+        let extra_links = u64::from(self.nlink.saturating_sub(1));
         let names = match &self.contents {
             Contents::Directory { .. } => 0,
-            Contents::Symlink(target) if target.len() > INLINE_MAX => self.extra_links() + 2,
-            _ => self.extra_links(),
+            Contents::Symlink(target) if target.len() > INLINE_MAX => extra_links + 2,
+            _ => extra_links,
         };
         names + self.xattr_blocks()
-    }
-
-    fn extra_links(&self) -> u64 {
-        u64::from(self.nlink.saturating_sub(1))
     }
 
     pub fn attr(&self, ino: InodeNo) -> Attr {
@@ -150,6 +165,13 @@ impl Inode {
             self.mode &= !S_ISGID;
         }
     }
+
+    /// Clears set-group-ID on a file if `cred` is neither root nor in the file's group.
+    pub(super) fn drop_foreign_sgid(&mut self, cred: Cred) {
+        if cred.uid != 0 && cred.gid != self.gid && !self.is_dir() {
+            self.mode &= !S_ISGID;
+        }
+    }
 }
 
 /// The record, or None if there is no such inode.
@@ -159,12 +181,8 @@ pub fn get(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<Inode>> {
 
 /// Returns up to `limit` inodes in order of their numbers, starting at `from`.
 pub fn list(v: &View<'_>, from: InodeNo, limit: usize) -> MetaResult<Vec<(InodeNo, Inode)>> {
-    let inodes = v.range(&inode_key(from), &[INODE])?.take(limit);
-    let inode = |item: MetaResult<(&[u8], &[u8])>| {
-        let (key, value) = item?;
-        Ok((InodeNo(number(key, 1)?), decode(value, "inode")?))
-    };
-    inodes.map(inode).collect()
+    let inodes = v.load_range(&inode_key(from), &[INODE], InodeNo, "inode")?;
+    inodes.take(limit).collect()
 }
 
 /// Loads an inode that a client refers to by number; `Stale` if it no longer exists.
@@ -208,10 +226,6 @@ pub(super) fn kind_byte(mode: u32) -> u8 {
 /// Converts the file type of a directory entry back to the S_IFMT bits of a mode.
 pub(super) fn kind_bits(byte: u8) -> u32 {
     u32::from(byte) << 12
-}
-
-pub(super) fn is_regular(mode: u32) -> bool {
-    mode & S_IFMT == S_IFREG
 }
 
 /// The permission bits of a mode, with set-user-ID, set-group-ID and sticky.

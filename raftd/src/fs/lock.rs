@@ -25,13 +25,12 @@
 //! Until it confirms the loss with `Op::ResetLocks`, it is fenced: its writes to those inodes fail,
 //! because they were meant to happen under the lock.
 
-use super::effects::{Change, Reply};
-use super::error::OpResult;
+use super::effects::{Change, OpResult, Reply};
 use super::op::LockRequest;
 use super::txn::Txn;
 use super::{inode, session};
 use crate::meta::schema::{key, FENCED, LOCKS, LOCK_COUNT, LOCK_MOUNT, LOCK_WAITER};
-use crate::meta::{decode, number, MetaResult, View};
+use crate::meta::{number, MetaResult, View};
 use common::fs::{FsError, InodeNo, SessionId};
 use common::lock::{LockKind, LockRange};
 use serde::{Deserialize, Serialize};
@@ -122,10 +121,8 @@ impl InodeLocks {
 
     /// Removes and returns the first waiter that conflicts with no held lock.
     fn pop_grantable(&mut self) -> Option<Lock> {
-        let at = self
-            .waiting
-            .iter()
-            .position(|w| self.conflict(w).is_none())?;
+        let is_grantable = |waiter| self.conflict(waiter).is_none();
+        let at = self.waiting.iter().position(is_grantable)?;
         Some(self.waiting.remove(at))
     }
 
@@ -152,11 +149,6 @@ fn mount_key(session: SessionId, mount: u64, ino: InodeNo) -> Vec<u8> {
     keys(LOCK_MOUNT, &[session.0, mount, ino.0])
 }
 
-/// The key prefix of the index records of all lock requests for which this owner waits.
-fn owner_key(o: LockOwner) -> Vec<u8> {
-    keys(LOCK_WAITER, &[o.session.0, o.mount, o.id])
-}
-
 /// The key of a waiting request in the index by owner, which deadlock detection uses.
 fn waiting_key(w: &Lock) -> Vec<u8> {
     let o = w.owner;
@@ -169,12 +161,7 @@ pub fn get(v: &View<'_>, ino: InodeNo) -> MetaResult<InodeLocks> {
 
 /// All locks of all inodes.
 pub fn list(v: &View<'_>) -> MetaResult<Vec<(InodeNo, InodeLocks)>> {
-    v.range(&[], &[LOCKS])?
-        .map(|item| {
-            let (key, value) = item?;
-            Ok((InodeNo(number(key, 1)?), decode(value, "locks")?))
-        })
-        .collect()
+    v.load_range(&[], &[LOCKS], InodeNo, "locks")?.collect()
 }
 
 /// Returns a held lock that would block the request, as F_GETLK does.
@@ -189,8 +176,7 @@ pub fn test(
 
 /// Whether the session holds or waits for any lock.
 pub fn has_any(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
-    let first = v.range(&[], &key(LOCK_MOUNT, session.0))?.next();
-    Ok(first.transpose()?.is_some())
+    Ok(v.first_number(&[], &key(LOCK_MOUNT, session.0))?.is_some())
 }
 
 /// The inodes on which the session, or only one of its mounts, holds or awaits locks.
@@ -217,8 +203,7 @@ pub fn held_by(v: &View<'_>, session: SessionId) -> MetaResult<Vec<(InodeNo, Loc
 
 /// Whether the session has lost locks and not yet confirmed it.
 pub(super) fn has_lost(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
-    let first = v.range(&[], &key(FENCED, session.0))?.next();
-    Ok(first.transpose()?.is_some())
+    Ok(v.first_number(&[], &key(FENCED, session.0))?.is_some())
 }
 
 /// Whether the session has lost a lock on `ino` without confirming that, and so must not write.
@@ -242,7 +227,8 @@ fn is_deadlock(v: &View<'_>, locks: &InodeLocks, request: &Lock) -> MetaResult<b
         if !seen.insert(owner) {
             continue;
         }
-        for item in v.range(&[], &owner_key(owner))? {
+        let prefix = keys(LOCK_WAITER, &[owner.session.0, owner.mount, owner.id]);
+        for item in v.range(&[], &prefix)? {
             let (key, value) = item?;
             let (ticket, ino) = (number(key, 25)?, InodeNo(number(value, 0)?));
             let locks = get(v, ino)?;
@@ -295,8 +281,7 @@ impl Txn<'_, '_> {
             }
             locks.waiting.push(lock);
             self.put_locks(ino, &before, &locks)?;
-            let ticket = self.index;
-            return Ok(Reply::Waiting { ticket });
+            return Ok(Reply::Waiting { ticket: self.index });
         }
         locks.insert(lock);
         // Downgrading an exclusive lock may unblock waiters.
@@ -340,10 +325,12 @@ impl Txn<'_, '_> {
             lock.owner.session != session || mount.is_some_and(|m| m != lock.owner.mount)
         };
         for ino in inodes(self.tx, session, mount)? {
-            self.change_locks(ino, |locks| {
-                locks.held.retain(other);
-                locks.waiting.retain(other);
-            })?;
+            let before = get(self.tx, ino)?;
+            let mut locks = before.clone();
+            locks.held.retain(other);
+            locks.waiting.retain(other);
+            self.grant(&mut locks);
+            self.put_locks(ino, &before, &locks)?;
         }
         Ok(())
     }
@@ -372,23 +359,14 @@ impl Txn<'_, '_> {
         session::put(self.tx, session, &record)?;
         let lost = held.into_iter().map(|(ino, o)| (ino, o.mount, o.id));
         let locks = lost.collect();
-        self.effects
-            .changes
-            .push(Change::LocksLost { session, locks });
+        self.notify(Change::LocksLost { session, locks });
         Ok(())
     }
 
     /// Drops all locks of the session, and lets it write again to files on which it had lost locks.
     pub(super) fn reset_locks(&mut self, session: SessionId) -> MetaResult<()> {
         self.drop_locks(session, None)?;
-        let mut fenced = Vec::new();
-        for item in self.tx.range(&[], &key(FENCED, session.0))? {
-            fenced.push(item?.0.to_vec());
-        }
-        for key in fenced {
-            self.tx.delete(&key)?;
-        }
-        Ok(())
+        self.tx.delete_prefix(&key(FENCED, session.0))
     }
 
     /// Drops the locks of a deleted inode and fails its waiting requests.
@@ -398,19 +376,6 @@ impl Txn<'_, '_> {
             self.wake(waiter, Err(FsError::Stale));
         }
         self.put_locks(ino, &before, &InodeLocks::default())
-    }
-
-    /// Applies `change` to the locks of `ino`, grants the waiters that this unblocks, and saves.
-    fn change_locks(
-        &mut self,
-        ino: InodeNo,
-        change: impl FnOnce(&mut InodeLocks),
-    ) -> MetaResult<()> {
-        let before = get(self.tx, ino)?;
-        let mut locks = before.clone();
-        change(&mut locks);
-        self.grant(&mut locks);
-        self.put_locks(ino, &before, &locks)
     }
 
     /// Grants every waiting request that no longer conflicts, with this entry's log index as its
@@ -425,7 +390,7 @@ impl Txn<'_, '_> {
 
     /// Reports the result of a waiting request: its fencing number, or an error.
     fn wake(&mut self, waiter: &Lock, result: Result<u64, FsError>) {
-        self.effects.changes.push(Change::LockWaitEnded {
+        self.notify(Change::LockWaitEnded {
             session: waiter.owner.session,
             ticket: waiter.index,
             result,

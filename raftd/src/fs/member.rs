@@ -26,15 +26,14 @@
 //! The cluster version is the protocol version that all members support.  No entry uses a feature
 //! before the cluster version has reached the version that introduced it.
 
-use super::effects::{Change, Member};
-use super::error::OpResult;
+use super::effects::{Change, Member, OpResult};
 use super::op::{Identity, ReplaceStep, TokenHash};
 use super::txn::Txn;
 use super::{capacity, overwrite, replace, session};
 use crate::meta::schema::{key, CLUSTER_VERSION, MEMBER, RECOVERY, TOKEN};
-use crate::meta::{decode, number, MetaResult, View};
+use crate::meta::{decode, MetaResult, View};
 use common::conf::NODE_RANGE;
-use common::ctl::MemberRole;
+use common::ctl::MemberRole::{self, Leaving, Removed, Voter, Witness};
 use common::fs::{FsError, NodeId, Time};
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -68,11 +67,7 @@ pub fn cluster_version(v: &View<'_>) -> MetaResult<u16> {
 
 /// All current and former members, sorted by node ID.
 pub fn list(v: &View<'_>) -> MetaResult<Vec<(NodeId, Member)>> {
-    let member = |item: MetaResult<(&[u8], &[u8])>| {
-        let (key, value) = item?;
-        Ok((NodeId(number(key, 1)?), decode(value, "member")?))
-    };
-    v.range(&[], &[MEMBER])?.map(member).collect()
+    v.load_range(&[], &[MEMBER], NodeId, "member")?.collect()
 }
 
 pub fn get(v: &View<'_>, node: NodeId) -> MetaResult<Option<Member>> {
@@ -95,7 +90,7 @@ pub fn check_token(
     match v.load::<TokenRecord>(&token_key(token), "token")? {
         None => Err(FsError::NotFound.into()),
         Some(token) if token.used => Err(FsError::Exists.into()),
-        Some(token) if is_before(token.until, now) => Err(FsError::Stale.into()),
+        Some(token) if token.until < now => Err(FsError::Stale.into()),
         Some(_) => Ok(()),
     }
 }
@@ -120,16 +115,12 @@ fn token_key(token: &TokenHash) -> Vec<u8> {
     [&[TOKEN], &token[..]].concat()
 }
 
-fn is_before(a: Time, b: Time) -> bool {
-    (a.sec, a.nsec) < (b.sec, b.nsec)
-}
-
 impl Txn<'_, '_> {
     /// Raises the cluster version; a lower `to` is ignored.
     pub(super) fn raise_cluster_version(&mut self, to: u16) -> MetaResult<()> {
         if to > cluster_version(self.tx)? {
             self.tx.save(CLUSTER_VERSION, &to, "cluster version")?;
-            self.effects.changes.push(Change::ClusterVersion(to));
+            self.notify(Change::ClusterVersion(to));
         }
         Ok(())
     }
@@ -143,16 +134,15 @@ impl Txn<'_, '_> {
         };
         for item in self.tx.range(&[], &[TOKEN])? {
             let (key, value) = item?;
-            if is_before(decode::<TokenRecord>(value, "token")?.until, cutoff) {
+            if decode::<TokenRecord>(value, "token")?.until < cutoff {
                 expired.push(key.to_vec());
             }
         }
         for key in expired {
             self.tx.delete(&key)?;
         }
-        let used = false;
-        self.tx
-            .save(&token_key(token), &TokenRecord { until, used }, "token")
+        let record = TokenRecord { until, used: false };
+        self.tx.save(&token_key(token), &record, "token")
     }
 
     /// Adds a member and uses up its token.  A node may repeat the request until it learns its ID,
@@ -176,16 +166,14 @@ impl Txn<'_, '_> {
             };
         }
         let key = token_key(token);
-        let found: TokenRecord = self.tx.load(&key, "token")?.ok_or(FsError::NotFound)?;
+        let mut found: TokenRecord = self.tx.load(&key, "token")?.ok_or(FsError::NotFound)?;
         if found.used {
             return Err(FsError::Exists.into());
         }
         let node = next_id(&members, min_id)?;
-        let used = true;
-        self.tx
-            .save(&key, &TokenRecord { used, ..found }, "token")?;
-        self.save_member(node, Member { identity, role })?;
-        Ok(())
+        found.used = true;
+        self.tx.save(&key, &found, "token")?;
+        Ok(self.save_member(node, identity, role)?)
     }
 
     /// Readmits a member that has lost its Raft log and vote.  It gets a new node ID, at least
@@ -197,27 +185,23 @@ impl Txn<'_, '_> {
             return Ok(());
         }
         let old = get(self.tx, node)?.ok_or(FsError::NotFound)?;
-        if matches!(old.role, MemberRole::Leaving | MemberRole::Removed) {
+        if matches!(old.role, Leaving | Removed) {
             return Err(FsError::NotOwner.into());
         }
         let next = next_id(&members, min_id)?;
-        let identity = Identity {
-            store,
-            ..old.identity
-        };
-        self.save_member(next, Member { identity, ..old })?;
-        self.set_role(node, MemberRole::Leaving)
+        let mut identity = old.identity;
+        identity.store = store;
+        self.save_member(next, identity, old.role)?;
+        self.set_role(node, Leaving)
     }
 
     /// Records a member's identity as the leader has verified it.  This adds a node that is listed
     /// in dfsd.conf, or notes a new data directory or address.
     pub(super) fn update_member(&mut self, node: NodeId, identity: Identity) -> OpResult<()> {
-        let role = match get(self.tx, node)?.map(|m| m.role) {
-            Some(MemberRole::Leaving | MemberRole::Removed) => return Err(FsError::NotOwner.into()),
-            Some(role) => role,
-            None => MemberRole::Voter,
-        };
-        Ok(self.save_member(node, Member { identity, role })?)
+        match get(self.tx, node)?.map_or(Voter, |m| m.role) {
+            Leaving | Removed => Err(FsError::NotOwner.into()),
+            role => Ok(self.save_member(node, identity, role)?),
+        }
     }
 
     /// Changes the role of a member.  Fails with `NotOwner` if that transition is not allowed.
@@ -225,11 +209,9 @@ impl Txn<'_, '_> {
         let member = get(self.tx, node)?.ok_or(FsError::NotFound)?;
         match (member.role, role) {
             (was, role) if was == role => return Ok(()),
-            (MemberRole::Leaving, MemberRole::Removed) => {
-                self.retire_member(node, member.identity.store)?;
-            }
+            (Leaving, Removed) => self.retire_member(node, member.identity.store)?,
             // Cancel any replacement of its data directory that is in progress.
-            (_, MemberRole::Leaving) if member.role != MemberRole::Removed => {
+            (_, Leaving) if member.role != Removed => {
                 for (store, lost) in replace::list(self.tx)? {
                     if lost.node == node {
                         replace::put(self.tx, node, store, ReplaceStep::Member)?;
@@ -237,17 +219,12 @@ impl Txn<'_, '_> {
                 }
             }
             // A node that is leaving or has no data cannot take another role.
-            (MemberRole::Leaving | MemberRole::Removed | MemberRole::Witness, role)
-                if role != MemberRole::Leaving =>
-            {
-                return Err(FsError::NotOwner.into())
-            }
-            (MemberRole::Removed, _) | (_, MemberRole::Removed | MemberRole::Witness) => {
+            (Leaving | Removed | Witness, _) | (_, Removed | Witness) => {
                 return Err(FsError::NotOwner.into())
             }
             _ => {}
         }
-        Ok(self.save_member(node, Member { role, ..member })?)
+        Ok(self.save_member(node, member.identity, role)?)
     }
 
     /// Ends the sessions of a removed member and drops its space limits.  Its data directory, with
@@ -258,9 +235,7 @@ impl Txn<'_, '_> {
         capacity::forget(self.tx, node)?;
         self.sup.capacity = capacity::minimum(self.tx)?;
         replace::put(self.tx, node, store, ReplaceStep::Member)?;
-        self.effects
-            .changes
-            .push(Change::StoreRetired { node, store });
+        self.notify(Change::StoreRetired { node, store });
         Ok(())
     }
 
@@ -282,13 +257,11 @@ impl Txn<'_, '_> {
             };
             let known = get(self.tx, *lost)?;
             let identity = known.map_or(unknown, |member| member.identity);
-            let role = MemberRole::Removed;
-            self.save_member(*lost, Member { identity, role })?;
+            self.save_member(*lost, identity, Removed)?;
         }
         // The survivor may have been a learner, or leaving.
         if let Some(member) = get(self.tx, node)? {
-            let role = MemberRole::Voter;
-            self.save_member(node, Member { role, ..member })?;
+            self.save_member(node, member.identity, Voter)?;
         }
         let recovery = ForcedRecovery {
             time: self.time,
@@ -299,9 +272,10 @@ impl Txn<'_, '_> {
         self.tx.save(&key(RECOVERY, last), &recovery, "recovery")
     }
 
-    fn save_member(&mut self, node: NodeId, member: Member) -> MetaResult<()> {
+    fn save_member(&mut self, node: NodeId, id: Identity, role: MemberRole) -> MetaResult<()> {
+        let member = Member { identity: id, role };
         self.tx.save(&key(MEMBER, node.0), &member, "member")?;
-        self.effects.changes.push(Change::Member { node, member });
+        self.notify(Change::Member { node, member });
         Ok(())
     }
 }

@@ -33,12 +33,12 @@
 //! | Subject | Modules |
 //! | --- | --- |
 //! | log format | `op`, `batch`, `payload` |
-//! | execution | `apply`, `dispatch`, `txn`, `effects`, `error` |
+//! | execution | `apply`, `dispatch`, `txn`, `effects` |
 //! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path` |
-//! | attributes | `inode`, `setattr`, `atime`, `xattr`, `acl` |
+//! | attributes | `inode`, `setattr`, `xattr`, `acl` |
 //! | file data | `contents`, `fallocate`, `extent`, `trim` |
 //! | space accounting | `superblock`, `capacity`, `quota`, `overwrite`, `recount` |
-//! | sessions and locks | `session`, `evict`, `lock` |
+//! | sessions and locks | `session`, `lock` |
 //! | delegations | `delegation`, `revoked`, `inode_set`, `footprint` |
 //! | cluster membership | `member`, `replace` |
 //! | offline repair | `fsck` |
@@ -47,7 +47,6 @@
 
 mod acl;
 pub mod apply;
-mod atime;
 pub mod batch;
 pub mod capacity;
 mod contents;
@@ -55,8 +54,6 @@ pub mod delegation;
 pub mod dirent;
 mod dispatch;
 mod effects;
-mod error;
-mod evict;
 pub mod extent;
 pub mod fallocate;
 pub mod footprint;
@@ -83,5 +80,6 @@ pub mod trim;
 mod txn;
 pub mod xattr;
 
-pub use effects::{Change, DataOp, Delegation, Effects, Member, Outcome, Reply, Verdict};
-pub use error::{OpError, OpResult};
+pub use effects::{
+    Change, DataOp, Delegation, Effects, Member, OpError, OpResult, Outcome, Reply, Verdict,
+};

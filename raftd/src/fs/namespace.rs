@@ -15,8 +15,7 @@
 //! Operations that add or remove a directory entry.
 
 use super::dirent;
-use super::effects::Reply;
-use super::error::OpResult;
+use super::effects::{OpResult, Reply};
 use super::inode::{self, Contents, Inode, PERM, SYMLINK_MODE};
 use super::op::PermCheck;
 use super::txn::Txn;
@@ -32,15 +31,6 @@ const S_IFCHR: u32 = 0o020000;
 const S_IFBLK: u32 = 0o060000;
 const S_IFSOCK: u32 = 0o140000;
 
-/// The initial attributes and contents of an inode.
-struct NewInode {
-    mode: u32,
-    umask: u32,
-    rdev: u32,
-    contents: Contents,
-    cred: Cred,
-}
-
 impl Txn<'_, '_> {
     pub(super) fn create(
         &mut self,
@@ -52,23 +42,16 @@ impl Txn<'_, '_> {
     ) -> OpResult<Reply> {
         check_name(name)?;
         let dir = self.dir(parent)?;
-        let new = NewInode {
-            mode: S_IFREG | mode & PERM,
-            umask,
-            rdev: 0,
-            contents: Contents::Inline(Vec::new()),
-            cred,
+        let ino = match dirent::find(self.tx, parent, name)? {
+            Some(_) if excl => return Err(FsError::Exists.into()),
+            Some(entry) => entry.ino,
+            None => {
+                let empty = Contents::Inline(Vec::new());
+                let inode = Inode::new(S_IFREG | mode & PERM, empty, cred, self.time);
+                return self.make_inode(parent, dir, name, inode, umask);
+            }
         };
-        match dirent::find(self.tx, parent, name)? {
-            None => self.make_inode(parent, dir, name, new),
-            Some(_) if excl => Err(FsError::Exists.into()),
-            Some(entry) => self.create_found(entry.ino),
-        }
-    }
-
-    /// Answers a create without O_EXCL that has found an existing file.  The file is not changed,
-    /// because the caller's permission to open it has not been checked yet.
-    fn create_found(&mut self, ino: InodeNo) -> OpResult<Reply> {
+        // An existing file is not changed: the caller's permission to open it is not checked yet.
         let inode = inode::linked(self.tx, ino)?;
         if inode.is_dir() {
             return Err(FsError::IsDir.into());
@@ -94,14 +77,9 @@ impl Txn<'_, '_> {
             _ => return Err(FsError::Invalid.into()),
         };
         let dir = self.check_vacant(parent, name)?;
-        let new = NewInode {
-            mode: kind | mode & PERM,
-            umask,
-            rdev,
-            contents,
-            cred,
-        };
-        self.make_inode(parent, dir, name, new)
+        let mut inode = Inode::new(kind | mode & PERM, contents, cred, self.time);
+        inode.rdev = rdev;
+        self.make_inode(parent, dir, name, inode, umask)
     }
 
     pub(super) fn mkdir(
@@ -115,14 +93,8 @@ impl Txn<'_, '_> {
         if dir.nlink >= LINK_MAX {
             return Err(FsError::TooManyLinks.into());
         }
-        let new = NewInode {
-            mode: S_IFDIR | mode & PERM,
-            umask,
-            rdev: 0,
-            contents: directory(parent),
-            cred,
-        };
-        self.make_inode(parent, dir, name, new)
+        let inode = Inode::new(S_IFDIR | mode & PERM, directory(parent), cred, self.time);
+        self.make_inode(parent, dir, name, inode, umask)
     }
 
     pub(super) fn symlink(
@@ -139,14 +111,9 @@ impl Txn<'_, '_> {
             return Err(FsError::Invalid.into());
         }
         let dir = self.check_vacant(parent, name)?;
-        let new = NewInode {
-            mode: SYMLINK_MODE,
-            umask: 0,
-            rdev: 0,
-            contents: Contents::Symlink(target.to_vec()),
-            cred,
-        };
-        self.make_inode(parent, dir, name, new)
+        let contents = Contents::Symlink(target.to_vec());
+        let inode = Inode::new(SYMLINK_MODE, contents, cred, self.time);
+        self.make_inode(parent, dir, name, inode, 0)
     }
 
     /// Checks that `name` is valid and unused in `parent`, and returns that directory.
@@ -159,34 +126,24 @@ impl Txn<'_, '_> {
         Ok(dir)
     }
 
-    /// Creates an inode, and links it into `dir` under a name that the caller has found unused.  It
+    /// Numbers a new inode, and links it into `dir` under a name that the caller has found unused.  It
     /// inherits the directory's default ACL, quota (`tree`) and, with set-group-ID, group.
     fn make_inode(
         &mut self,
         parent: InodeNo,
         mut dir: Inode,
         name: &[u8],
-        mut new: NewInode,
+        mut inode: Inode,
+        umask: u32,
     ) -> OpResult<Reply> {
-        let acls = self.inherit(parent, &dir, &mut new.mode, new.umask)?;
-        let tree = self.tree_of(&dir)?;
-        self.check_quota(tree, acls.blocks(), 1)?;
-        let is_dir = new.mode & S_IFMT == S_IFDIR;
-        let inherits = dir.mode & S_ISGID != 0;
-        let inode = Inode {
-            mode: new.mode | if is_dir && inherits { S_ISGID } else { 0 },
-            nlink: if is_dir { 2 } else { 1 },
-            uid: new.cred.uid,
-            gid: if inherits { dir.gid } else { new.cred.gid },
-            rdev: new.rdev,
-            atime: self.time,
-            mtime: self.time,
-            ctime: self.time,
-            data_version: 0,
-            contents: new.contents,
-            xattrs: acls.bytes(),
-            tree,
-        };
+        let acls = self.inherit(parent, &dir, &mut inode, umask)?;
+        inode.tree = self.tree_of(&dir)?;
+        if dir.mode & S_ISGID != 0 {
+            inode.gid = dir.gid;
+            inode.mode |= if inode.is_dir() { S_ISGID } else { 0 };
+        }
+        let blocks = inode.xattr_blocks();
+        self.check_quota(inode.tree, blocks, 1)?;
         self.sup.check_records(1 + inode.extra_records())?;
         let ino = self.allocate_ino()?;
         debug_assert!(
@@ -195,14 +152,12 @@ impl Txn<'_, '_> {
         );
         self.sup.used_inodes += 1;
         self.sup.extra_records += inode.extra_records();
-        self.sup.inline_blocks += acls.blocks();
-        self.charge(tree, acls.blocks() as i64, 1)?;
-        self.put_inherited(ino, &acls);
+        self.sup.inline_blocks += blocks;
+        self.charge(inode.tree, blocks as i64, 1)?;
+        self.put_inherited(ino, acls);
         inode::put(self.tx, ino, &inode)?;
         dirent::insert(self.tx, parent, &mut dir, name, ino, inode.mode)?;
-        if is_dir {
-            dir.nlink += 1;
-        }
+        dir.nlink += u32::from(inode.is_dir());
         self.put_dir(parent, &mut dir, name, None)?;
         Ok(created(inode.attr(ino)))
     }
@@ -251,51 +206,27 @@ impl Txn<'_, '_> {
         Ok(created(inode.attr(ino)))
     }
 
-    pub(super) fn unlink(
+    /// Applies rmdir(2) if `is_rmdir` is set, and otherwise unlink(2).
+    pub(super) fn remove(
         &mut self,
         parent: InodeNo,
         name: &[u8],
+        is_rmdir: bool,
         check: &PermCheck,
     ) -> OpResult<Reply> {
-        let (mut dir, entry, inode) = self.find_removable(parent, name, check)?;
-        if inode.is_dir() {
-            return Err(FsError::IsDir.into());
-        }
-        dirent::remove(self.tx, parent, &mut dir, name, &entry)?;
-        self.put_dir(parent, &mut dir, name, Some(entry.ino))?;
-        self.drop_link(entry.ino, inode)?;
-        Ok(Reply::Done)
-    }
-
-    pub(super) fn rmdir(
-        &mut self,
-        parent: InodeNo,
-        name: &[u8],
-        check: &PermCheck,
-    ) -> OpResult<Reply> {
-        let (mut dir, entry, inode) = self.find_removable(parent, name, check)?;
-        check_empty(&inode)?;
-        dirent::remove(self.tx, parent, &mut dir, name, &entry)?;
-        drop_subdir_link(&mut dir);
-        self.put_dir(parent, &mut dir, name, Some(entry.ino))?;
-        self.drop_link(entry.ino, inode)?;
-        Ok(Reply::Done)
-    }
-
-    /// Looks up a name that is to be removed, and checks the sticky bit.  Returns the directory,
-    /// the entry and its inode.
-    fn find_removable(
-        &self,
-        parent: InodeNo,
-        name: &[u8],
-        check: &PermCheck,
-    ) -> OpResult<(Inode, dirent::NameRecord, Inode)> {
         check_name(name)?;
-        let dir = self.dir(parent)?;
+        let mut dir = self.dir(parent)?;
         let entry = dirent::find(self.tx, parent, name)?.ok_or(FsError::NotFound)?;
         let inode = inode::linked(self.tx, entry.ino)?;
         check_sticky(check, &dir, &inode)?;
-        Ok((dir, entry, inode))
+        check_removable(&inode, is_rmdir)?;
+        dirent::remove(self.tx, parent, &mut dir, name, &entry)?;
+        if is_rmdir {
+            drop_subdir_link(&mut dir);
+        }
+        self.put_dir(parent, &mut dir, name, Some(entry.ino))?;
+        self.drop_link(entry.ino, inode)?;
+        Ok(Reply::Done)
     }
 
     /// Decrements the link count after a name was removed, and releases the metadata space of that
@@ -337,25 +268,21 @@ fn created(attr: Attr) -> Reply {
     }
 }
 
-pub(super) fn check_empty(inode: &Inode) -> Result<(), FsError> {
-    match inode.contents {
-        Contents::Directory { entries: 0, .. } => Ok(()),
-        Contents::Directory { .. } => Err(FsError::NotEmpty),
-        _ => Err(FsError::NotDir),
+/// Fails unless the inode is an empty directory if `wants_dir` is set, and otherwise no directory.
+pub(super) fn check_removable(inode: &Inode, wants_dir: bool) -> Result<(), FsError> {
+    match (wants_dir, &inode.contents) {
+        (false, _) if inode.is_dir() => Err(FsError::IsDir),
+        (false, _) | (true, Contents::Directory { entries: 0, .. }) => Ok(()),
+        (true, Contents::Directory { .. }) => Err(FsError::NotEmpty),
+        (true, _) => Err(FsError::NotDir),
     }
 }
 
 /// In a sticky directory, only root and the owners of the file or the directory may remove a name.
 pub(super) fn check_sticky(check: &PermCheck, dir: &Inode, inode: &Inode) -> Result<(), FsError> {
+    let may_remove = |uid| dir.mode & S_ISVTX == 0 || [0, inode.uid, dir.uid].contains(&uid);
     match check {
-        PermCheck::Apply(cred)
-            if dir.mode & S_ISVTX != 0
-                && cred.uid != 0
-                && cred.uid != inode.uid
-                && cred.uid != dir.uid =>
-        {
-            Err(FsError::NotOwner)
-        }
+        PermCheck::Apply(cred) if !may_remove(cred.uid) => Err(FsError::NotOwner),
         _ => Ok(()),
     }
 }

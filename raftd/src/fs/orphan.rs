@@ -24,7 +24,7 @@ use super::inode::{self, Contents, Inode};
 use super::session;
 use super::txn::Txn;
 use crate::meta::schema::{key, ORPHAN, REAP};
-use crate::meta::{decode, number, MetaError, MetaResult, View};
+use crate::meta::{MetaError, MetaResult, View};
 use common::fs::{InodeNo, SessionId};
 
 /// Most orphans that one entry examines, which takes a few milliseconds.
@@ -33,19 +33,9 @@ const BATCH_MAX: usize = 500;
 /// An orphan and the sessions that may have it open.
 type Orphan = (InodeNo, Vec<SessionId>);
 
-/// The sessions that may still have the unlinked inode `ino` open; None if it is not unlinked.
-fn holders(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<Vec<SessionId>>> {
-    v.load(&key(ORPHAN, ino.0), "orphan")
-}
-
 /// All orphans, with their holders.
 pub fn list(v: &View<'_>) -> MetaResult<Vec<Orphan>> {
-    v.range(&[], &[ORPHAN])?.map(orphan).collect()
-}
-
-fn orphan(item: MetaResult<(&[u8], &[u8])>) -> MetaResult<Orphan> {
-    let (key, value) = item?;
-    Ok((InodeNo(number(key, 1)?), decode(value, "orphan")?))
+    v.load_range(&[], &[ORPHAN], InodeNo, "orphan")?.collect()
 }
 
 /// Whether a pass over the unlinked inodes is unfinished, to drop the holds of dead sessions.
@@ -64,14 +54,14 @@ impl Txn<'_, '_> {
         }
         inode::put(self.tx, ino, inode)?;
         self.tx.save(&key(ORPHAN, ino.0), &sessions, "orphan")?;
-        self.effects.changes.push(Change::Orphan { ino });
+        self.notify(Change::Orphan { ino });
         Ok(())
     }
 
     /// Records that `session` does not have the unlinked inode `ino` open; the last release frees
     /// it.
     pub(super) fn release(&mut self, ino: InodeNo, session: SessionId) -> MetaResult<()> {
-        match holders(self.tx, ino)? {
+        match self.tx.load(&key(ORPHAN, ino.0), "orphan")? {
             Some(sessions) => self.retain(ino, sessions, |s| *s != session),
             None => Ok(()),
         }
@@ -109,9 +99,9 @@ impl Txn<'_, '_> {
             return Ok(());
         };
         let max = (max as usize).min(BATCH_MAX);
-        let orphans = self.tx.range(&key(ORPHAN, first.0), &[ORPHAN])?;
-        let some: MetaResult<Vec<Orphan>> = orphans.take(max).map(orphan).collect();
-        let some = some?;
+        let from = key(ORPHAN, first.0);
+        let orphans = self.tx.load_range(&from, &[ORPHAN], InodeNo, "orphan")?;
+        let some: Vec<Orphan> = orphans.take(max).collect::<MetaResult<_>>()?;
         let next = some.last().map(|(last, _)| InodeNo(last.0 + 1));
         let all = some.len() < max;
         let live = session::holders(self.tx)?;
@@ -160,7 +150,7 @@ impl Txn<'_, '_> {
         self.free_locks(ino)?;
         self.tx.delete(&key(ORPHAN, ino.0))?;
         self.sup.used_inodes = self.decrement(self.sup.used_inodes, 1);
-        self.effects.changes.push(Change::Deleted { ino });
+        self.notify(Change::Deleted { ino });
         Ok(())
     }
 }

@@ -27,13 +27,12 @@
 
 use super::delegation::{RESERVE_BLOCKS, RESERVE_INODES};
 use super::dirent;
-use super::effects::Reply;
-use super::error::OpResult;
+use super::effects::{OpResult, Reply};
 use super::inode::{self, Contents, Inode};
 use super::superblock::{self, QuotaLimit};
 use super::txn::Txn;
 use crate::meta::schema::{key, key2, QUOTA, QUOTA_SCAN};
-use crate::meta::{decode, number, MetaError, MetaResult, View, WriteView};
+use crate::meta::{decode, MetaError, MetaResult, View, WriteView};
 use common::fs::{Cookie, FsError, InodeNo, Statfs, TreeNo, BLOCK};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
@@ -48,7 +47,7 @@ const UNKNOWN_BYTES: u64 = 1 << 50;
 const UNKNOWN_INODES: u64 = 1 << 32;
 
 /// The quota of one directory tree.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
     pub root: InodeNo,
     pub limit: QuotaLimit,
@@ -81,11 +80,10 @@ pub fn list(v: &View<'_>) -> MetaResult<Vec<Quota>> {
 /// The trees that are close to their byte limit.
 pub fn low_on_space(v: &View<'_>) -> MetaResult<HashSet<TreeNo>> {
     let mut low = HashSet::new();
-    for item in v.range(&[], &[QUOTA])? {
-        let (key, value) = item?;
-        let quota: Quota = decode(value, "quota")?;
+    for item in v.load_range(&[], &[QUOTA], TreeNo, "quota")? {
+        let (tree, quota): (_, Quota) = item?;
         if quota.limit.is_low_on_space(quota.used_blocks) {
-            low.insert(TreeNo(number(key, 1)?));
+            low.insert(tree);
         }
     }
     Ok(low)
@@ -95,15 +93,7 @@ pub fn low_on_space(v: &View<'_>) -> MetaResult<HashSet<TreeNo>> {
 /// quota of the directory's tree.
 pub fn statfs(v: &View<'_>, dir: InodeNo) -> MetaResult<Statfs> {
     let sup = superblock::load(v)?;
-    let (bytes_free, inodes_free) = match sup.capacity {
-        Some(capacity) => (
-            capacity
-                .bytes
-                .saturating_sub(sup.disk_blocks().saturating_mul(BLOCK)),
-            capacity.inodes.saturating_sub(sup.records()),
-        ),
-        None => (UNKNOWN_BYTES, UNKNOWN_INODES),
-    };
+    let (bytes_free, inodes_free) = sup.free().unwrap_or((UNKNOWN_BYTES, UNKNOWN_INODES));
     let used = sup.charged_blocks().saturating_mul(BLOCK);
     let mut statfs = Statfs {
         bytes: used.saturating_add(bytes_free),
@@ -113,11 +103,10 @@ pub fn statfs(v: &View<'_>, dir: InodeNo) -> MetaResult<Statfs> {
     };
     let limit = sup.limit;
     limit.clamp_statfs(&mut statfs, sup.charged_blocks(), sup.used_inodes);
-    if let Some(inode) = inode::get(v, dir)? {
-        if let Some(quota) = of(v, &inode)? {
-            let limit = quota.limit;
-            limit.clamp_statfs(&mut statfs, quota.used_blocks, quota.used_inodes);
-        }
+    let tree = inode::get(v, dir)?.map_or(TreeNo::NONE, |inode| inode.tree);
+    if let Some(quota) = get(v, tree)? {
+        let limit = quota.limit;
+        limit.clamp_statfs(&mut statfs, quota.used_blocks, quota.used_inodes);
     }
     Ok(statfs)
 }
@@ -125,10 +114,7 @@ pub fn statfs(v: &View<'_>, dir: InodeNo) -> MetaResult<Statfs> {
 /// A quota tree whose existing files are still being counted, if any.  Its quota may have been
 /// dropped meanwhile.
 pub fn unfinished(v: &View<'_>) -> MetaResult<Option<TreeNo>> {
-    match v.range(&[], &[QUOTA_SCAN])?.next() {
-        Some(item) => Ok(Some(TreeNo(number(item?.0, 1)?))),
-        None => Ok(None),
-    }
+    Ok(v.first_number(&[], &[QUOTA_SCAN])?.map(TreeNo))
 }
 
 fn put(tx: &mut WriteView<'_>, tree: TreeNo, quota: &Quota) -> MetaResult<()> {
@@ -138,13 +124,8 @@ fn put(tx: &mut WriteView<'_>, tree: TreeNo, quota: &Quota) -> MetaResult<()> {
 /// Up to `max` directories whose files are yet to be charged to the new quota `tree`, each with the
 /// readdir cookie to continue after.
 fn pending_dirs(v: &View<'_>, tree: TreeNo, max: usize) -> MetaResult<Vec<(InodeNo, Cookie)>> {
-    v.range(&[], &key(QUOTA_SCAN, tree.0))?
-        .take(max)
-        .map(|item| {
-            let (key, value) = item?;
-            Ok((InodeNo(number(key, 9)?), decode(value, "quota scan")?))
-        })
-        .collect()
+    let dirs = v.load_range(&[], &key(QUOTA_SCAN, tree.0), InodeNo, "quota scan")?;
+    dirs.take(max).collect()
 }
 
 impl Txn<'_, '_> {
@@ -201,17 +182,12 @@ impl Txn<'_, '_> {
         &mut self,
         trees: &BTreeMap<TreeNo, (u64, u64)>,
     ) -> MetaResult<()> {
-        for quota in list(self.tx)? {
-            let Some(root) = inode::get(self.tx, quota.root)? else {
-                continue;
-            };
-            let (used_blocks, used_inodes) = trees.get(&root.tree).copied().unwrap_or_default();
-            let quota = Quota {
-                used_blocks,
-                used_inodes,
-                ..quota
-            };
-            put(self.tx, root.tree, &quota)?;
+        for mut quota in list(self.tx)? {
+            if let Some(root) = inode::get(self.tx, quota.root)? {
+                let used = trees.get(&root.tree).copied().unwrap_or_default();
+                (quota.used_blocks, quota.used_inodes) = used;
+                put(self.tx, root.tree, &quota)?;
+            }
         }
         Ok(())
     }
@@ -244,16 +220,9 @@ impl Txn<'_, '_> {
         if list(self.tx)?.len() >= QUOTAS_MAX {
             return Err(FsError::NoSpace.into());
         }
-        let mut limit = QuotaLimit::default();
-        limit.set(bytes, inodes);
-        let tree = TreeNo(self.index);
-        let quota = Quota {
-            root: ino,
-            limit,
-            used_blocks: 0,
-            used_inodes: 0,
-            counting: false,
-        };
+        let (tree, mut quota) = (TreeNo(self.index), Quota::default());
+        quota.root = ino;
+        quota.limit.set(bytes, inodes);
         put(self.tx, tree, &quota)?;
         self.adopt(tree, ino, &mut inode)?;
         inode::put(self.tx, ino, &inode)?;
@@ -283,7 +252,7 @@ impl Txn<'_, '_> {
     }
 
     /// Whether this directory or one above it has a quota.
-    fn is_under_quota(&self, dir: InodeNo) -> OpResult<bool> {
+    pub(super) fn is_under_quota(&self, dir: InodeNo) -> OpResult<bool> {
         let mut at = dir;
         for _ in 0..=self.sup.used_inodes {
             let inode = inode::load(self.tx, at)?;
@@ -300,7 +269,7 @@ impl Txn<'_, '_> {
     }
 
     /// Whether this directory or one beneath it has a quota.
-    fn contains_quota(&self, dir: InodeNo) -> OpResult<bool> {
+    pub(super) fn contains_quota(&self, dir: InodeNo) -> OpResult<bool> {
         for quota in list(self.tx)? {
             // A removed directory that is still open is not beneath anything.
             let root = inode::get(self.tx, quota.root)?;
@@ -313,46 +282,14 @@ impl Txn<'_, '_> {
         Ok(false)
     }
 
-    /// Fails with `CrossTree` (EXDEV) if a rename from `dir` to `new_dir` would move the inode from
-    /// one directory quota (tree) to another, or nest two quotas.
-    pub(super) fn check_trees(
-        &self,
-        (ino, inode): (InodeNo, &Inode),
-        (parent, dir): (InodeNo, &Inode),
-        (new_parent, new_dir): (InodeNo, &Inode),
-    ) -> OpResult<()> {
-        if parent == new_parent {
-            return Ok(());
-        }
-        let tree = self.tree_of(dir)?;
-        if tree != self.tree_of(new_dir)? {
-            return Err(FsError::CrossTree.into());
-        }
-        // A new quota's background scan may not have reached these directories yet.
-        let is_unscanned = tree == TreeNo::NONE && inode.is_dir() && unfinished(self.tx)?.is_some();
-        if is_unscanned && self.is_under_quota(new_parent)? && self.contains_quota(ino)? {
-            return Err(FsError::CrossTree.into());
-        }
-        Ok(())
-    }
-
-    /// Charges a renamed inode to the quota `into` if that is still counting its existing files,
-    /// since the scan may already have passed the new directory.
-    pub(super) fn adopt_moved(
-        &mut self,
-        ino: InodeNo,
-        inode: &mut Inode,
-        into: TreeNo,
-    ) -> MetaResult<()> {
-        if get(self.tx, into)?.is_some_and(|quota| quota.counting) {
-            self.adopt(into, ino, inode)?;
-        }
-        Ok(())
-    }
-
     /// Charges an inode to the directory quota `tree`, unless it already has one.  A directory is
     /// queued, so that the background scan charges its entries too.  The caller saves the inode.
-    fn adopt(&mut self, tree: TreeNo, ino: InodeNo, inode: &mut Inode) -> MetaResult<()> {
+    pub(super) fn adopt(
+        &mut self,
+        tree: TreeNo,
+        ino: InodeNo,
+        inode: &mut Inode,
+    ) -> MetaResult<()> {
         if of(self.tx, inode)?.is_some() {
             return Ok(());
         }
@@ -397,7 +334,9 @@ impl Txn<'_, '_> {
             let Some((dir, after)) = pending_dirs(self.tx, tree, 1)?.pop() else {
                 break;
             };
-            let found = dirent::entries_after(self.tx, dir, after, left)?;
+            let found = dirent::entries_after(self.tx, dir, after)?.take(left);
+            let found = found.map(|item| item.map(|(cookie, entry)| (cookie, entry.ino)));
+            let found: Vec<_> = found.collect::<MetaResult<_>>()?;
             for (_, ino) in &found {
                 let mut inode = inode::linked(self.tx, *ino)?;
                 if inode.tree != tree {

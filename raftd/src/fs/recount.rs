@@ -35,7 +35,7 @@ impl Txn<'_, '_> {
     /// Sets the flag that makes the leader propose a recount.
     pub(super) fn note_miscount(&mut self) {
         self.tx.put(MISCOUNTED, vec![1]);
-        self.effects.changes.push(Change::Miscounted);
+        self.notify(Change::Miscounted);
     }
 
     /// Recomputes all usage counters from the inodes.  It must be a single entry to get a
@@ -67,7 +67,7 @@ impl Txn<'_, '_> {
         self.sup = sup;
         self.correct_quotas(&trees)?;
         self.tx.delete(MISCOUNTED)?;
-        self.effects.changes.push(Change::Recounted);
+        self.notify(Change::Recounted);
         Ok(())
     }
 }

@@ -15,14 +15,14 @@
 //! rename(2), with RENAME_NOREPLACE and RENAME_EXCHANGE.
 
 use super::dirent;
-use super::effects::Reply;
-use super::error::OpResult;
+use super::effects::{OpResult, Reply};
 use super::inode::{self, Contents, Inode};
-use super::namespace::{check_empty, check_sticky, drop_subdir_link};
+use super::namespace::{check_removable, check_sticky, drop_subdir_link};
 use super::op::{PermCheck, RenameHow};
+use super::quota::{self, unfinished};
 use super::txn::Txn;
 use crate::meta::{MetaError, MetaResult};
-use common::fs::{check_name, FsError, InodeNo, LINK_MAX, S_IFDIR, S_IFMT};
+use common::fs::{check_name, FsError, InodeNo, TreeNo, LINK_MAX, S_IFDIR, S_IFMT};
 use std::collections::BTreeMap;
 
 impl Txn<'_, '_> {
@@ -49,23 +49,17 @@ impl Txn<'_, '_> {
         }
         let src = inode::linked(self.tx, from.ino)?;
         check_sticky(check, &dir, &src)?;
-        self.check_loop(&src, from.ino, parent, new_parent)?;
-        self.check_trees((from.ino, &src), (parent, &dir), (new_parent, &new_dir))?;
-        let mut moved = BTreeMap::from([(parent, dir), (new_parent, new_dir), (from.ino, src)]);
+        self.check_move((from.ino, &src), (parent, &dir), (new_parent, &new_dir))?;
+        let mut inodes = BTreeMap::new();
         if let Some(to) = &to {
             let dst = inode::linked(self.tx, to.ino)?;
-            if let Some(new_dir) = moved.get(&new_parent) {
-                check_sticky(check, new_dir, &dst)?;
-            }
+            check_sticky(check, &new_dir, &dst)?;
             if how == RenameHow::Exchange {
-                self.check_loop(&dst, to.ino, new_parent, parent)?;
-                if let (Some(dir), Some(new_dir)) = (moved.get(&parent), moved.get(&new_parent)) {
-                    self.check_trees((to.ino, &dst), (new_parent, new_dir), (parent, dir))?;
-                }
+                self.check_move((to.ino, &dst), (new_parent, &new_dir), (parent, &dir))?;
             }
-            // The target may be the source's parent, which is already in the map.
-            moved.entry(to.ino).or_insert(dst);
+            inodes.insert(to.ino, dst);
         }
+        inodes.extend([(parent, dir), (new_parent, new_dir), (from.ino, src)]);
         let rename = Rename {
             parent,
             name,
@@ -73,7 +67,7 @@ impl Txn<'_, '_> {
             new_name,
             from,
             to,
-            inodes: moved,
+            inodes,
         };
         match how {
             RenameHow::Exchange => self.exchange(rename),
@@ -81,17 +75,28 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Fails if a directory would move into itself or its own subtree.
-    fn check_loop(
+    /// Fails if moving the inode from `dir` to `new_dir` would put a directory beneath itself
+    /// (`Invalid`), or would cross the boundary of a quota tree or nest two quotas (`CrossTree`).
+    fn check_move(
         &self,
-        inode: &Inode,
-        ino: InodeNo,
-        parent: InodeNo,
-        new_parent: InodeNo,
+        (ino, inode): (InodeNo, &Inode),
+        (parent, dir): (InodeNo, &Inode),
+        (new_parent, new_dir): (InodeNo, &Inode),
     ) -> OpResult<()> {
-        let moves = inode.is_dir() && parent != new_parent;
-        if moves && dirent::is_within(self.tx, new_parent, ino, self.sup.used_inodes)? {
+        if parent == new_parent {
+            return Ok(());
+        }
+        if inode.is_dir() && dirent::is_within(self.tx, new_parent, ino, self.sup.used_inodes)? {
             return Err(FsError::Invalid.into());
+        }
+        let tree = self.tree_of(dir)?;
+        if tree != self.tree_of(new_dir)? {
+            return Err(FsError::CrossTree.into());
+        }
+        // A new quota's background scan may not have reached these directories yet.
+        let is_unscanned = tree == TreeNo::NONE && inode.is_dir() && unfinished(self.tx)?.is_some();
+        if is_unscanned && self.is_under_quota(new_parent)? && self.contains_quota(ino)? {
+            return Err(FsError::CrossTree.into());
         }
         Ok(())
     }
@@ -101,13 +106,7 @@ impl Txn<'_, '_> {
         let mode = r.get(r.from.ino)?.mode;
         let is_dir = mode & S_IFMT == S_IFDIR;
         if let Some(to) = &r.to {
-            let dst = r.get(to.ino)?;
-            match (is_dir, dst.is_dir()) {
-                (true, false) => return Err(FsError::NotDir.into()),
-                (false, true) => return Err(FsError::IsDir.into()),
-                (true, true) => check_empty(dst)?,
-                (false, false) => {}
-            }
+            check_removable(r.get(to.ino)?, is_dir)?;
         } else if is_dir && r.parent != r.new_parent && r.get(r.new_parent)?.nlink >= LINK_MAX {
             return Err(FsError::TooManyLinks.into());
         }
@@ -126,11 +125,8 @@ impl Txn<'_, '_> {
         if is_dir {
             r.move_dir(from.ino, parent, new_parent)?;
         }
-        r.adopt_moved(self, from.ino, new_parent)?;
-        let victim = match r.to {
-            Some(to) => r.inodes.remove(&to.ino).map(|inode| (to.ino, inode)),
-            None => None,
-        };
+        self.adopt_moved(&mut r, from.ino, new_parent)?;
+        let victim = r.to.and_then(|to| r.inodes.remove_entry(&to.ino));
         if is_dir && victim.is_some() {
             drop_subdir_link(r.get_mut(new_parent)?);
         }
@@ -163,10 +159,20 @@ impl Txn<'_, '_> {
         if new_is_dir {
             r.move_dir(to.ino, new_parent, parent)?;
         }
-        r.adopt_moved(self, from.ino, new_parent)?;
-        r.adopt_moved(self, to.ino, parent)?;
+        self.adopt_moved(&mut r, from.ino, new_parent)?;
+        self.adopt_moved(&mut r, to.ino, parent)?;
         self.put_renamed(r)?;
         Ok(Reply::Done)
+    }
+
+    /// Charges `ino` to the quota of its new directory `into` if that quota is still counting its
+    /// existing files, since the scan may already have passed the directory.
+    fn adopt_moved(&mut self, r: &mut Rename<'_>, ino: InodeNo, into: InodeNo) -> MetaResult<()> {
+        let tree = r.get(into)?.tree;
+        if quota::get(self.tx, tree)?.is_some_and(|quota| quota.counting) {
+            self.adopt(tree, ino, r.get_mut(ino)?)?;
+        }
+        Ok(())
     }
 
     /// Saves every inode that the rename has changed, and reports both entries.
@@ -205,18 +211,6 @@ impl Rename<'_> {
 
     fn get_mut(&mut self, ino: InodeNo) -> MetaResult<&mut Inode> {
         self.inodes.get_mut(&ino).ok_or(MetaError::Corrupt("inode"))
-    }
-
-    /// Charges `ino` to the quota of its new directory `into`, if the background scan that counts
-    /// that quota's existing files is unfinished and might miss it.
-    fn adopt_moved(
-        &mut self,
-        txn: &mut Txn<'_, '_>,
-        ino: InodeNo,
-        into: InodeNo,
-    ) -> MetaResult<()> {
-        let tree = self.get(into)?.tree;
-        txn.adopt_moved(ino, self.get_mut(ino)?, tree)
     }
 
     /// Points the `..` of a moved directory at its new parent, and updates both link counts.

@@ -23,12 +23,11 @@
 //!
 //! The record is kept forever, so that the old directory is never mistaken for its successor.
 
-use super::effects::Change;
-use super::error::OpResult;
+use super::effects::{Change, OpResult};
 use super::op::ReplaceStep;
 use super::txn::Txn;
 use crate::meta::schema::{key, REPLACEMENT};
-use crate::meta::{decode, number, MetaResult, View, WriteView};
+use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{FsError, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -41,11 +40,8 @@ pub struct Replacement {
 
 /// All past and current replacements, each with the store ID of the lost directory.
 pub fn list(v: &View<'_>) -> MetaResult<Vec<(u64, Replacement)>> {
-    let lost = |item: MetaResult<(&[u8], &[u8])>| {
-        let (key, value) = item?;
-        Ok((number(key, 1)?, decode(value, "replacement")?))
-    };
-    v.range(&[], &[REPLACEMENT])?.map(lost).collect()
+    let all = v.load_range(&[], &[REPLACEMENT], |store| store, "replacement")?;
+    all.collect()
 }
 
 /// Saves the `step` reached in replacing the lost data directory of `node`, whose ID is `store`.
@@ -55,11 +51,8 @@ pub(super) fn put(
     store: u64,
     step: ReplaceStep,
 ) -> MetaResult<()> {
-    tx.save(
-        &key(REPLACEMENT, store),
-        &Replacement { node, step },
-        "replacement",
-    )
+    let replacement = Replacement { node, step };
+    tx.save(&key(REPLACEMENT, store), &replacement, "replacement")
 }
 
 impl Txn<'_, '_> {
@@ -89,9 +82,7 @@ impl Txn<'_, '_> {
             for (store, lost) in list(self.tx)? {
                 if lost.node == node && lost.step != ReplaceStep::Member {
                     put(self.tx, node, store, ReplaceStep::Member)?;
-                    self.effects
-                        .changes
-                        .push(Change::StoreRetired { node, store });
+                    self.notify(Change::StoreRetired { node, store });
                 }
             }
         }
@@ -100,9 +91,7 @@ impl Txn<'_, '_> {
             // The new data directory starts counting incarnations afresh, so its sessions could not
             // supersede the old ones.
             self.end_sessions(node, false)?;
-            self.effects
-                .changes
-                .push(Change::StoreRetired { node, store });
+            self.notify(Change::StoreRetired { node, store });
         }
         Ok(())
     }

@@ -35,10 +35,6 @@ pub fn all(v: &View<'_>) -> MetaResult<Vec<Delegation>> {
     Ok(v.load(REVOKED, "revoked delegations")?.unwrap_or_default())
 }
 
-pub fn of(v: &View<'_>, session: SessionId) -> MetaResult<Option<Delegation>> {
-    Ok(all(v)?.into_iter().find(|d| d.session == session))
-}
-
 pub fn add(tx: &mut WriteView<'_>, delegation: Delegation) -> MetaResult<()> {
     update(tx, |all| all.push(delegation))
 }

@@ -17,12 +17,18 @@
 //! A session is one incarnation of one node's raftd.  It numbers its proposals, and may send one
 //! several times.  Only the proposal with the next number is executed; its outcome is stored until
 //! the session confirms receiving it, so that a duplicate gets the same reply.
+//!
+//! The leader proposes `Op::EvictSession` for a node that has long been unresponsive or can no
+//! longer follow the log.  An evicted session keeps no orphan alive, loses its delegation, and its
+//! node's capacity no longer counts.  It keeps its replies and its locks.  Its next proposal
+//! reinstates it, but files that it had open and that were unlinked meanwhile are gone.
 
-use super::effects::{Outcome, Verdict};
+use super::effects::{Change, Outcome, Verdict};
 use super::op::Origin;
 use super::txn::Txn;
-use crate::meta::schema::{key, key2, EVICTED, REPLY, SESSION};
-use crate::meta::{decode, number, MetaResult, View, WriteView};
+use super::{capacity, superblock};
+use crate::meta::schema::{key, key2, EVICTED, INO_RANGE, REPLY, SESSION};
+use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -55,23 +61,12 @@ pub(super) fn put(
 
 /// All live sessions, oldest first.
 pub fn sessions(v: &View<'_>) -> MetaResult<Vec<(SessionId, SessionRecord)>> {
-    v.range(&[], &[SESSION])?
-        .map(|item| {
-            let (key, value) = item?;
-            Ok((SessionId(number(key, 1)?), decode(value, "session")?))
-        })
-        .collect()
+    let all = v.load_range(&[], &[SESSION], SessionId, "session")?;
+    all.collect()
 }
 
 pub fn is_evicted(v: &View<'_>, session: SessionId) -> MetaResult<bool> {
     Ok(v.get(&key(EVICTED, session.0))?.is_some())
-}
-
-/// The nodes whose sessions are evicted.
-pub(super) fn evicted_nodes(v: &View<'_>) -> MetaResult<Vec<NodeId>> {
-    v.range(&[], &[EVICTED])?
-        .map(|item| decode(item?.1, "eviction"))
-        .collect()
 }
 
 /// The sessions that may have an unlinked file open: all but those evicted as presumed dead.  Only
@@ -89,34 +84,24 @@ pub(super) fn holders(v: &View<'_>) -> MetaResult<Vec<SessionId>> {
 /// The live session of the incarnation `nonce` of `node`.
 pub fn find(v: &View<'_>, node: NodeId, nonce: u64) -> MetaResult<Option<SessionId>> {
     let mut sessions = sessions(v)?.into_iter();
-    Ok(sessions
-        .find(|(_, s)| s.node == node && s.nonce == nonce)
-        .map(|(id, _)| id))
+    let found = sessions.find(|(_, s)| s.node == node && s.nonce == nonce);
+    Ok(found.map(|(id, _)| id))
 }
 
-/// Whether a proposal is to be executed.
-pub(super) enum Admission {
-    /// The proposal is the next one of this session.
-    Accept(SessionRecord),
-    /// The proposal is a duplicate, out of order, or from an ended session.
-    Reject(Verdict),
-}
-
-/// Compares a proposal's sequence number with the one that its session expects.
-pub(super) fn admit(v: &View<'_>, origin: &Origin) -> MetaResult<Admission> {
+/// Returns the session if the proposal is its next one, and otherwise the reason to reject it.
+pub(super) fn admit(v: &View<'_>, origin: &Origin) -> MetaResult<Result<SessionRecord, Verdict>> {
     let Some(session) = session(v, origin.session)? else {
-        return Ok(Admission::Reject(Verdict::SessionEnded));
+        return Ok(Err(Verdict::SessionEnded));
     };
-    if origin.seq > session.next {
-        return Ok(Admission::Reject(Verdict::Gap {
-            expected: session.next,
-        }));
+    let expected = session.next;
+    if origin.seq > expected {
+        return Ok(Err(Verdict::Gap { expected }));
     }
-    if origin.seq < session.next {
+    if origin.seq < expected {
         let stored = v.load(&key2(REPLY, origin.session.0, origin.seq), "reply")?;
-        return Ok(Admission::Reject(Verdict::Duplicate(stored)));
+        return Ok(Err(Verdict::Duplicate(stored)));
     }
-    Ok(Admission::Accept(session))
+    Ok(Ok(session))
 }
 
 /// Stores the outcome of an executed proposal, to answer retransmissions, and advances the session.
@@ -142,6 +127,18 @@ pub(super) fn record(
         session.acked = origin.seq;
     }
     put(tx, origin.session, &session)
+}
+
+/// Cancels the eviction, if any, of a session that was presumed dead but has made a proposal.  Its
+/// node's disk limits the capacity again.
+pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
+    if is_evicted(tx, session)? {
+        tx.delete(&key(EVICTED, session.0))?;
+        let mut sup = superblock::load(tx)?;
+        sup.capacity = capacity::minimum(tx)?;
+        superblock::save(tx, &sup)?;
+    }
+    Ok(())
 }
 
 impl Txn<'_, '_> {
@@ -187,19 +184,37 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
+    /// Marks the session of a node that is presumed dead: revokes its write delegation, ignores its
+    /// disk capacity, and schedules the release of the unlinked files that it may have had open.
+    /// `fenced` makes apply check the session's next proposal, which reinstates it.
+    pub(super) fn evict(&mut self, id: SessionId) -> MetaResult<()> {
+        let Some(mut record) = session(self.tx, id)? else {
+            return Ok(());
+        };
+        self.notify(Change::SessionEvicted { session: id });
+        if is_evicted(self.tx, id)? {
+            return Ok(());
+        }
+        record.fenced = true;
+        put(self.tx, id, &record)?;
+        self.revoke(id)?;
+        self.tx
+            .save(&key(EVICTED, id.0), &record.node, "eviction")?;
+        self.sup.capacity = capacity::minimum(self.tx)?;
+        self.restart_reaping()
+    }
+
     /// Deletes a session with its replies, delegation and locks.
     fn retire(&mut self, id: SessionId) -> MetaResult<()> {
-        let mut replies = Vec::new();
-        for item in self.tx.range(&[], &key(REPLY, id.0))? {
-            replies.push(item?.0.to_vec());
-        }
-        for key in replies {
-            self.tx.delete(&key)?;
-        }
+        self.tx.delete_prefix(&key(REPLY, id.0))?;
         self.tx.delete(&key(SESSION, id.0))?;
-        self.clear_eviction(id)?;
+        if is_evicted(self.tx, id)? {
+            self.tx.delete(&key(EVICTED, id.0))?;
+            self.sup.capacity = capacity::minimum(self.tx)?;
+        }
         self.end_delegation(id)?;
-        self.drop_ino_range(id)?;
+        // Its reserved inode numbers are never used.
+        self.tx.delete(&key(INO_RANGE, id.0))?;
         self.reset_locks(id)
     }
 }

@@ -14,12 +14,11 @@
 
 //! Changes of mode, owner, size and times, and the ownership checks for them.
 
-use super::effects::{Change, Reply};
-use super::error::OpResult;
+use super::effects::{Change, OpResult, Reply};
 use super::inode::{self, Inode, PERM};
 use super::op::PermCheck;
 use super::txn::Txn;
-use common::fs::{Cred, FsError, InodeNo, KillPriv, SetAttr, SetTime, Time, S_ISGID};
+use common::fs::{atime_due, Cred, FsError, InodeNo, KillPriv, SetAttr, SetTime, Time};
 
 const W_OK: u32 = 0o2;
 
@@ -57,7 +56,9 @@ impl Txn<'_, '_> {
         inode.gid = set.gid.unwrap_or(inode.gid);
         if let Some(mode) = set.mode {
             inode.mode = inode.kind() | mode & PERM;
-            drop_foreign_sgid(&mut inode, check);
+            if let PermCheck::Apply(cred) = check {
+                inode.drop_foreign_sgid(*cred);
+            }
             self.chmod_acl(ino, &inode)?;
         }
         self.kill_priv(ino, &mut inode, kill_priv)?;
@@ -71,9 +72,27 @@ impl Txn<'_, '_> {
         inode::put(self.tx, ino, &inode)?;
         self.inode_changed(ino, data);
         if inode.uid != owner {
-            self.effects.changes.push(Change::Owner { ino });
+            self.notify(Change::Owner { ino });
         }
         Ok(Reply::Attr(inode.attr(ino)))
+    }
+
+    /// Updates the atime of inodes that were read, as Linux's `relatime` does: repeated reads cost at
+    /// most one log entry a day.  Skips an inode whose ctime differs from the one at the read,
+    /// because a user may have set its atime since.  Changes no ctime.
+    pub(super) fn update_atime(&mut self, inodes: &[(InodeNo, Time)]) -> OpResult<Reply> {
+        for (ino, ctime) in inodes {
+            let Some(mut inode) = inode::get(self.tx, *ino)? else {
+                continue;
+            };
+            let attr = inode.attr(*ino);
+            if inode.ctime == *ctime && self.time.sec >= atime_due(&attr) {
+                inode.atime = self.time;
+                inode::put(self.tx, *ino, &inode)?;
+                self.inode_changed(*ino, None);
+            }
+        }
+        Ok(Reply::Done)
     }
 
     fn at(&self, time: SetTime) -> Time {
@@ -90,28 +109,21 @@ fn check_owner(inode: &Inode, set: &SetAttr, cred: Cred) -> Result<(), FsError> 
     if cred.uid == 0 {
         return Ok(());
     }
-    let owner = cred.uid == inode.uid;
-    if !owner && (set.mode.is_some() || set.uid.is_some() || set.gid.is_some()) {
+    let is_owner = cred.uid == inode.uid;
+    let needs_owner = set.mode.is_some() || set.uid.is_some() || set.gid.is_some();
+    let gives_away = set.uid.is_some_and(|uid| uid != inode.uid);
+    let is_foreign = |gid| gid != inode.gid && gid != cred.gid;
+    if (needs_owner && !is_owner) || gives_away || set.gid.is_some_and(is_foreign) {
         return Err(FsError::NotOwner);
     }
-    if set.uid.is_some_and(|uid| uid != inode.uid) {
-        return Err(FsError::NotOwner);
-    }
-    if set
-        .gid
-        .is_some_and(|gid| gid != inode.gid && gid != cred.gid)
-    {
-        return Err(FsError::NotOwner);
-    }
+    // Write permission, by the mode bits alone, suffices to set both times to the current time.
+    let shift = if cred.gid == inode.gid { 3 } else { 0 };
     match (set.atime, set.mtime) {
+        _ if is_owner => Ok(()),
         (None, None) => Ok(()),
-        // Write permission suffices to set both times to the current time.
-        (Some(SetTime::Now), Some(SetTime::Now)) if !owner => match may_write(inode, cred) {
-            true => Ok(()),
-            false => Err(FsError::NoPermission),
-        },
-        _ if !owner => Err(FsError::NotOwner),
-        _ => Ok(()),
+        (Some(SetTime::Now), Some(SetTime::Now)) if (inode.mode >> shift) & W_OK != 0 => Ok(()),
+        (Some(SetTime::Now), Some(SetTime::Now)) => Err(FsError::NoPermission),
+        _ => Err(FsError::NotOwner),
     }
 }
 
@@ -130,27 +142,5 @@ fn check_new_owner(inode: &Inode, set: &SetAttr, uid: u32) -> Result<(), FsError
     match needs || at(set.atime) || at(set.mtime) {
         true => must_own(inode, uid),
         false => Ok(()),
-    }
-}
-
-/// Whether the mode bits let `cred` write.  ACLs and supplementary groups are ignored.
-fn may_write(inode: &Inode, cred: Cred) -> bool {
-    let bits = if cred.uid == inode.uid {
-        inode.mode >> 6
-    } else if cred.gid == inode.gid {
-        inode.mode >> 3
-    } else {
-        inode.mode
-    };
-    cred.uid == 0 || bits & W_OK != 0
-}
-
-/// Clears set-group-ID on a file if the caller is neither root nor in the file's group.
-fn drop_foreign_sgid(inode: &mut Inode, check: &PermCheck) {
-    match check {
-        PermCheck::Apply(cred) if cred.uid != 0 && cred.gid != inode.gid && !inode.is_dir() => {
-            inode.mode &= !S_ISGID;
-        }
-        _ => {}
     }
 }

@@ -37,7 +37,7 @@ pub const LOW_SPACE: u64 = 64 << 20;
 const LOW_RECORDS: u64 = 4096;
 
 /// The global counters and limits of the file system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Superblock {
     pub next_ino: InodeNo,
     /// Blocks of all backing files.
@@ -82,6 +82,13 @@ impl Superblock {
     /// Upper estimate of the disk blocks that data and metadata occupy.
     pub fn disk_blocks(&self) -> u64 {
         self.used_blocks.saturating_add(self.records())
+    }
+
+    /// The bytes and the records that are left of the capacity; None until a node has reported.
+    pub(super) fn free(&self) -> Option<(u64, u64)> {
+        let Capacity { bytes, inodes } = self.capacity?;
+        let bytes = bytes.saturating_sub(self.disk_blocks().saturating_mul(BLOCK));
+        Some((bytes, inodes.saturating_sub(self.records())))
     }
 
     /// Fails with `NoSpace` if this many more data blocks would exceed the capacity.  For
@@ -155,9 +162,8 @@ impl QuotaLimit {
     /// Reduces the totals and free counts in `statfs` to this limit.
     pub(super) fn clamp_statfs(&self, statfs: &mut Statfs, used_blocks: u64, used_inodes: u64) {
         if self.bytes != 0 {
-            let used = used_blocks.saturating_mul(BLOCK);
             statfs.bytes = statfs.bytes.min(self.bytes);
-            let free = self.bytes.saturating_sub(used);
+            let free = self.left(used_blocks);
             statfs.bytes_free = statfs.bytes_free.min(free).min(statfs.bytes);
         }
         if self.inodes != 0 {
@@ -186,14 +192,8 @@ pub fn is_low_on_space(v: &View<'_>) -> MetaResult<bool> {
     let Some(sup) = find(v)? else {
         return Ok(false);
     };
-    let capacity = sup.capacity.is_some_and(|capacity| {
-        let bytes = capacity
-            .bytes
-            .saturating_sub(sup.disk_blocks().saturating_mul(BLOCK));
-        let records = capacity.inodes.saturating_sub(sup.records());
-        bytes < LOW_SPACE || records < LOW_RECORDS
-    });
-    Ok(capacity || sup.limit.is_low_on_space(sup.charged_blocks()))
+    let is_low = |(bytes, records)| bytes < LOW_SPACE || records < LOW_RECORDS;
+    Ok(sup.free().is_some_and(is_low) || sup.limit.is_low_on_space(sup.charged_blocks()))
 }
 
 /// No live peer needs the log up to and including this index.

@@ -26,7 +26,7 @@ use super::extent::{self, Freed};
 use super::inode::{self, Contents};
 use super::txn::Txn;
 use crate::meta::schema::{key, TRIM};
-use crate::meta::{number, MetaResult, View};
+use crate::meta::{MetaResult, View};
 use common::fs::{InodeNo, TreeNo, BLOCK};
 
 /// Most extents that one entry examines, which takes a few milliseconds.
@@ -51,10 +51,7 @@ pub(super) fn is_enabled(v: &View<'_>) -> MetaResult<bool> {
 
 /// The lowest inode that has extents left to free.  The bare key `TRIM` is a flag, and is skipped.
 fn first(v: &View<'_>) -> MetaResult<Option<InodeNo>> {
-    match v.range(&[TRIM, 0], &[TRIM])?.next() {
-        Some(item) => Ok(Some(InodeNo(number(item?.0, 1)?))),
-        None => Ok(None),
-    }
+    Ok(v.first_number(&[TRIM, 0], &[TRIM])?.map(InodeNo))
 }
 
 impl Txn<'_, '_> {

@@ -15,8 +15,7 @@
 //! The context in which one operation executes.  The modules of `fs` add their operations to it as
 //! methods.
 
-use super::effects::{Change, Effects};
-use super::error::OpResult;
+use super::effects::{Change, Effects, OpResult};
 use super::inode::{self, Inode};
 use super::superblock::Superblock;
 use crate::meta::WriteView;
@@ -66,17 +65,19 @@ impl Txn<'_, '_> {
         Ok(dir)
     }
 
+    pub(super) fn notify(&mut self, change: Change) {
+        self.effects.changes.push(change);
+    }
+
     /// Reports that an inode's attributes have changed, and its data from offset `data` on.
     pub(super) fn inode_changed(&mut self, ino: InodeNo, data: Option<u64>) {
-        self.effects.changes.push(Change::Inode { ino, data });
+        self.notify(Change::Inode { ino, data });
     }
 
     /// Reports that a directory entry has changed.  `lost` is the inode that it referred to before.
     pub(super) fn entry_changed(&mut self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>) {
         let name = name.to_vec();
-        self.effects
-            .changes
-            .push(Change::Entry { parent, name, lost });
+        self.notify(Change::Entry { parent, name, lost });
     }
 
     /// Releases metadata space that was counted for hard links, long symlinks or extended

@@ -18,18 +18,15 @@
 //! of charge, like inline file data; beyond that they are charged as blocks of metadata.
 
 use super::acl::Acl;
-use super::effects::Reply;
-use super::error::{OpError, OpResult};
-use super::inode::{self, is_regular, Inode};
+use super::effects::{OpError, OpResult, Reply};
+use super::inode::{self, Inode};
 use super::op::PermCheck;
 use super::payload::Payload;
 use super::setattr::must_own;
 use super::txn::Txn;
 use crate::meta::schema::{key, XATTR};
 use crate::meta::{MetaError, MetaResult, View};
-use common::fs::{
-    Cred, FsError, InodeNo, KillPriv, TreeNo, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFMT, S_ISGID,
-};
+use common::fs::{Cred, FsError, InodeNo, KillPriv, BLOCK, INLINE_MAX, S_IFDIR, S_IFLNK, S_IFREG};
 use common::xattr::{
     namespace, Namespace, XattrMode, ACL_ACCESS, ACL_DEFAULT, ACL_SIZE_MAX, CAPABILITY, XATTRS_MAX,
     XATTR_LIST_MAX, XATTR_SIZE_MAX,
@@ -45,10 +42,8 @@ fn xattr_key(ino: InodeNo, name: &[u8]) -> Vec<u8> {
 pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> OpResult<Vec<u8>> {
     inode::load(v, ino)?;
     namespace(name)?;
-    match v.get(&xattr_key(ino, name))? {
-        Some(value) => Ok(value.to_vec()),
-        None => Err(FsError::NoAttr.into()),
-    }
+    let value = v.get(&xattr_key(ino, name))?;
+    Ok(value.ok_or(FsError::NoAttr)?.to_vec())
 }
 
 /// All attribute names, each terminated by a NUL, as listxattr(2) returns them.
@@ -84,28 +79,8 @@ fn blocks(bytes: u32) -> u64 {
     }
 }
 
-/// The encoded ACLs that a new inode inherits from its directory.
-#[derive(Default)]
-pub(super) struct InheritedAcls {
-    access: Option<Vec<u8>>,
-    default: Option<Vec<u8>>,
-}
-
-impl InheritedAcls {
-    fn each(&self) -> impl Iterator<Item = (&'static [u8], &Vec<u8>)> {
-        let access = self.access.iter().map(|acl| (ACL_ACCESS, acl));
-        access.chain(self.default.iter().map(|acl| (ACL_DEFAULT, acl)))
-    }
-
-    /// Their size, as counted in `Inode::xattrs`.
-    pub fn bytes(&self) -> u32 {
-        self.each().map(|(name, acl)| cost(name, acl)).sum()
-    }
-
-    pub fn blocks(&self) -> u64 {
-        blocks(self.bytes())
-    }
-}
+/// The access and the default ACL that a new inode inherits, each as attribute name and value.
+type InheritedAcls = [Option<(&'static [u8], Vec<u8>)>; 2];
 
 impl Inode {
     pub fn xattr_blocks(&self) -> u64 {
@@ -204,8 +179,12 @@ impl Txn<'_, '_> {
         let more = after.saturating_sub(before);
         self.check_quota(inode.tree, more, 0)?;
         self.sup.check_records(more)?;
-        self.charge_records(inode.tree, after)?;
-        self.release_records(inode.tree, before)?;
+        self.sup.inline_blocks += after;
+        self.sup.extra_records += after;
+        self.charge(inode.tree, after as i64, 0)?;
+        self.free_inline(before);
+        self.free_records(before);
+        self.charge(inode.tree, -(before as i64), 0)?;
         inode.xattrs = total;
         match value {
             Some(value) => self.tx.put(&key, value),
@@ -271,40 +250,40 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Derives the ACLs and the `mode` of a new inode from the default ACL of its directory.
+    /// Derives the ACLs, `mode` and `xattrs` of a new inode from the default ACL of its directory.
     /// Without a default ACL, applies the umask.
     pub(super) fn inherit(
         &self,
         parent: InodeNo,
         dir: &Inode,
-        mode: &mut u32,
+        inode: &mut Inode,
         umask: u32,
     ) -> MetaResult<InheritedAcls> {
-        let kind = *mode & S_IFMT;
-        if kind == S_IFLNK {
-            return Ok(InheritedAcls::default());
+        if inode.kind() == S_IFLNK {
+            return Ok([None, None]);
         }
         let default = match dir.xattrs {
             0 => None,
             _ => self.tx.get(&xattr_key(parent, ACL_DEFAULT))?,
         };
         let Some(default) = default else {
-            *mode &= !(umask & RWX);
-            return Ok(InheritedAcls::default());
+            inode.mode &= !(umask & RWX);
+            return Ok([None, None]);
         };
         let mut acl = stored(default)?;
-        *mode = *mode & !RWX | acl.create(*mode);
+        inode.mode = inode.mode & !RWX | acl.create(inode.mode);
         let (_, all) = acl.mode();
-        Ok(InheritedAcls {
-            access: (!all).then(|| acl.encode()),
-            default: (kind == S_IFDIR).then(|| default.to_vec()),
-        })
+        let access = (!all).then(|| (ACL_ACCESS, acl.encode()));
+        let default = inode.is_dir().then(|| (ACL_DEFAULT, default.to_vec()));
+        let acls = [access, default];
+        inode.xattrs = acls.iter().flatten().map(|(n, acl)| cost(n, acl)).sum();
+        Ok(acls)
     }
 
     /// Stores the inherited ACLs of a new inode, which has already been charged for them.
-    pub(super) fn put_inherited(&mut self, ino: InodeNo, acls: &InheritedAcls) {
-        for (name, acl) in acls.each() {
-            self.tx.put(&xattr_key(ino, name), acl.clone());
+    pub(super) fn put_inherited(&mut self, ino: InodeNo, acls: InheritedAcls) {
+        for (name, acl) in acls.into_iter().flatten() {
+            self.tx.put(&xattr_key(ino, name), acl);
         }
     }
 
@@ -313,32 +292,16 @@ impl Txn<'_, '_> {
         if inode.xattrs == 0 {
             return Ok(());
         }
-        for name in names(self.tx, ino)? {
-            self.tx.delete(&xattr_key(ino, &name))?;
-        }
+        self.tx.delete_prefix(&key(XATTR, ino.0))?;
         self.free_inline(inode.xattr_blocks());
         self.charge(inode.tree, -(inode.xattr_blocks() as i64), 0)
-    }
-
-    /// Charges blocks of attributes to the superblock and to the quota.
-    fn charge_records(&mut self, tree: TreeNo, blocks: u64) -> MetaResult<()> {
-        self.sup.inline_blocks += blocks;
-        self.sup.extra_records += blocks;
-        self.charge(tree, blocks as i64, 0)
-    }
-
-    /// Credits blocks of extended attributes back to the superblock and to the quota.
-    fn release_records(&mut self, tree: TreeNo, blocks: u64) -> MetaResult<()> {
-        self.free_inline(blocks);
-        self.free_records(blocks);
-        self.charge(tree, -(blocks as i64), 0)
     }
 }
 
 /// Repeats the kernel's check that this type of file may have attributes in this namespace.
 fn check_kind(namespace: Namespace, inode: &Inode) -> Result<(), FsError> {
     match namespace {
-        Namespace::User if !is_regular(inode.mode) && !inode.is_dir() => Err(FsError::NotOwner),
+        Namespace::User if !matches!(inode.kind(), S_IFREG | S_IFDIR) => Err(FsError::NotOwner),
         Namespace::AclAccess | Namespace::AclDefault if inode.kind() == S_IFLNK => {
             Err(FsError::Unsupported)
         }
@@ -377,8 +340,6 @@ fn access_acl(inode: &mut Inode, value: &[u8], cred: Cred) -> Result<Option<Vec<
     let acl = acl(value)?;
     let (mode, all) = acl.mode();
     inode.mode = inode.mode & !RWX | mode;
-    if cred.uid != 0 && cred.gid != inode.gid && !inode.is_dir() {
-        inode.mode &= !S_ISGID;
-    }
+    inode.drop_foreign_sgid(cred);
     Ok((!all).then(|| acl.encode()))
 }

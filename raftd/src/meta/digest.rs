@@ -94,10 +94,8 @@ mod tests {
     #[test]
     fn history_keeps_recent_digests() {
         let digests = DigestHistory::default();
-        let digest = |index| Digest {
-            index,
-            sum: DigestSum(index * 7),
-        };
+        let with_sum = |index, sum| Digest { index, sum };
+        let digest = |index| with_sum(index, DigestSum(index * 7));
         assert_eq!(digests.matches(digest(1)), None);
         for index in 5..=20_000 {
             digests.record(index, Some(DigestSum(index * 7)));
@@ -108,10 +106,7 @@ mod tests {
         assert_eq!(digests.matches(digest(first)), Some(true));
         assert_eq!(digests.matches(digest(20_000)), Some(true));
         assert_eq!(digests.matches(digest(20_001)), None);
-        let other = Digest {
-            index: 20_000,
-            sum: DigestSum(1),
-        };
+        let other = with_sum(20_000, DigestSum(1));
         assert_eq!(digests.matches(other), Some(false));
         digests.record(20_001, None);
         assert_eq!(digests.last(), None);

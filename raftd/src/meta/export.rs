@@ -107,8 +107,7 @@ impl Exporter {
         let is_exported = |key: &[u8]| !is_local(key) || EXPORTED_LOCAL.contains(&key);
         // Skip the block checksums, which sort before `DIGEST` and are not exported.
         let bounds = (Bound::Included(from.max(DIGEST)), Bound::Unbounded);
-        let records = lmdb.db.range(&export.txn, &bounds)?;
-        for record in records {
+        for record in lmdb.db.range(&export.txn, &bounds)? {
             let (key, stored) = record.map_err(|e| lmdb.damaged(from, Some(e)))?;
             let value = verified_value(key, stored).ok_or_else(|| lmdb.damaged(key, None))?;
             if is_exported(key) && !take(key, value) {

@@ -185,17 +185,17 @@ impl Lmdb {
         }
     }
 
-    /// Whether LMDB has the key, even with a corrupt value.
-    pub fn has(&self, txn: &RoTxn<'_>, key: &[u8]) -> MetaResult<bool> {
+    /// Returns the record with its checksums, even if its value is corrupt.  The key is verified.
+    pub fn find_unverified<'t>(&self, txn: &'t RoTxn, key: &[u8]) -> MetaResult<Option<&'t [u8]>> {
         match self.stored(txn, key)? {
             Some(stored) if !is_key_intact(key, stored) => Err(self.damaged(key, None)),
-            stored => Ok(stored.is_some()),
+            stored => Ok(stored),
         }
     }
 
     /// Returns the record with its checksums, unverified.  Reports a key as absent only if its
     /// neighbors are intact and in order, since a corrupt key can mislead LMDB's search.
-    pub fn stored<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> MetaResult<Option<&'t [u8]>> {
+    fn stored<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> MetaResult<Option<&'t [u8]>> {
         if self.lost.has(key) {
             return Err(MetaError::Corrupt("record"));
         }
@@ -274,9 +274,8 @@ pub(super) fn open_env(
 
 pub(super) fn decode_format(value: Option<&[u8]>) -> MetaResult<u32> {
     let bytes = value.and_then(|v| v.try_into().ok());
-    bytes
-        .map(u32::from_be_bytes)
-        .ok_or(MetaError::Corrupt("format"))
+    let bytes = bytes.ok_or(MetaError::Corrupt("format"))?;
+    Ok(u32::from_be_bytes(bytes))
 }
 
 /// Writes a record, with its checksums before the value.
@@ -308,16 +307,14 @@ pub(super) fn preallocate(dir: &Path, map_size: usize) -> MetaResult<usize> {
     let flush = flush::fsync(env.try_clone_inner_file()?);
     durably(&flush, || env.force_sync())?;
     env.prepare_for_closing().wait();
-    let file = File::options()
-        .read(true)
-        .write(true)
-        .open(new.join("data.mdb"))?;
+    let new_path = new.join("data.mdb");
+    let file = File::options().read(true).write(true).open(&new_path)?;
     let mut head = Vec::new();
     io::Read::read_to_end(&mut &file, &mut head)?;
     file.write_all_at(&head, 0)?;
     file::inodes::register()?;
     fill(&file, head.len() as u64, map_size as u64)?;
-    fs::rename(new.join("data.mdb"), &path)?;
+    fs::rename(new_path, &path)?;
     fs::remove_dir_all(&new)?;
     file::sync_dir(dir)?;
     Ok(map_size)

@@ -32,7 +32,7 @@
 //! | --- | --- |
 //! | `schema` | every key, and the type of its value |
 //! | `view` | reads, range scans and writes across the layers |
-//! | `overlay`, `key`, `lock` | the in-memory layers, their key type and their lock |
+//! | `overlay`, `lock` | the in-memory layers, their key type and their lock |
 //! | `lmdb`, `flush` | the database file, verified reads, durable commits |
 //! | `record`, `digest` | checksums of one record; the digest of all records |
 //! | `export` | reading a whole checkpoint, for snapshots and the scrub |
@@ -44,7 +44,6 @@ pub mod digest;
 mod error;
 mod export;
 mod flush;
-mod key;
 mod lmdb;
 mod lock;
 pub mod migrate;
@@ -61,21 +60,21 @@ pub use export::SCRUB_EXPORT;
 pub use lmdb::{MAP_PATH, MAP_SIZE};
 pub use record::digest_of;
 pub use schema::{BLOCK_CHECKSUMS, DIGEST, LAST_APPLIED, MEMBERSHIP};
-pub use view::{ReadView, View, WriteView};
+pub use view::{View, WriteView};
 
 use common::fatal;
 use digest::DigestSum;
 use export::Exporter;
 use flush::durably;
 use heed::{MdbError, RwTxn};
-use key::Key;
 use lmdb::{decode_format, preallocate_to, put, Lmdb, GROWTH_STEP, WRITE_MAP};
 use lock::{off_runtime, FairLock};
-use overlay::Layers;
+use overlay::{Key, Layers};
 use schema::{FORMAT, FORMAT_KEY};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use view::Guard;
 
 /// Most bytes of free pages that a checkpoint needs before it frees the pages it has copied.
 const COPY_ON_WRITE_MAX: u64 = 64 << 20;
@@ -122,10 +121,8 @@ impl Meta {
             FORMAT => {}
             found => return Err(MetaError::Format { found }),
         }
-        let sum = match meta.saved_digest() {
-            Some(sum) => Some(sum),
-            None => meta.lmdb.compute_digest().ok(),
-        };
+        let saved = meta.saved_digest();
+        let sum = saved.or_else(|| meta.lmdb.compute_digest().ok());
         meta.layers.exclusive().sum = sum;
         Ok(meta)
     }
@@ -167,10 +164,8 @@ impl Meta {
             true => size.max(GROWTH_STEP),
             false => GROWTH_STEP,
         };
-        let larger = preallocate_to(
-            &self.lmdb.path,
-            size.saturating_add(step).min(self.lmdb.map_size),
-        )?;
+        let wanted = size.saturating_add(step).min(self.lmdb.map_size);
+        let larger = preallocate_to(&self.lmdb.path, wanted)?;
         let _exclusive = self.layers.exclusive();
         self.lmdb.idle.lock().clear();
         // The peer that was reading the export starts again.
@@ -189,8 +184,8 @@ impl Meta {
     /// Returns a consistent view of the applied state.  Apply waits while it exists, so keep it
     /// short-lived.  A thread must not take a second view: a writer that arrives between the two
     /// would deadlock with it.
-    pub fn read(&self) -> ReadView<'_> {
-        ReadView::new(&self.lmdb, self.layers.shared(), false)
+    pub fn read(&self) -> View<'_> {
+        View::new(&self.lmdb, Guard::Shared(self.layers.shared()), None)
     }
 
     /// Returns the exclusive view through which apply changes the state.
@@ -200,19 +195,15 @@ impl Meta {
 
     /// Like `read`, but the view also shows the predicted results of this node's operations that
     /// are acknowledged but not yet applied.
-    pub fn read_speculative(&self) -> ReadView<'_> {
-        ReadView::new(&self.lmdb, self.layers.shared(), true)
+    pub fn read_speculative(&self) -> View<'_> {
+        View::new(&self.lmdb, Guard::Shared(self.layers.shared()), Some(0))
     }
 
     /// Returns an exclusive view for the predicted changes of an operation that is acknowledged
     /// before its commit.  They stay in memory.  `number` orders this node's such operations.
     pub fn speculate(&self, number: u64) -> WriteView<'_> {
-        WriteView::new(
-            &self.lmdb,
-            &self.bytes,
-            self.layers.exclusive(),
-            Some(number),
-        )
+        let layers = self.layers.exclusive();
+        WriteView::new(&self.lmdb, &self.bytes, layers, Some(number))
     }
 
     /// Drops the predicted changes of the early-acknowledged operations up to and including
@@ -279,14 +270,9 @@ impl Meta {
         if layers.frozen.is_some() {
             return false;
         }
-        let applied = layers
-            .active
-            .map
-            .get(&Key::new(LAST_APPLIED))
-            .cloned()
-            .flatten();
-        if let (Some(sum), Some(applied)) = (layers.sum, applied) {
-            let saved = [&sum.0.to_be_bytes()[..], &applied].concat();
+        let applied = layers.active.map.get(&Key::new(LAST_APPLIED));
+        if let (Some(sum), Some(Some(applied))) = (layers.sum, applied) {
+            let saved = [&sum.0.to_be_bytes()[..], applied].concat();
             layers.active.set(DIGEST, Some(saved));
         }
         layers.frozen = Some(Arc::new(std::mem::take(&mut layers.active)));
@@ -306,7 +292,7 @@ impl Meta {
             for (key, value) in &frozen.map {
                 // Check the neighbors first: next to a corrupt key, LMDB could insert the record at
                 // the wrong place and leave the old one.
-                let is_there = self.lmdb.has(txn, key)?;
+                let is_there = self.lmdb.find_unverified(txn, key)?.is_some();
                 match value {
                     Some(value) => put(&self.lmdb.db, txn, key, value)?,
                     None if is_there => drop(self.lmdb.db.delete(txn, key)?),
@@ -315,10 +301,7 @@ impl Meta {
             }
             Ok(())
         });
-        if let Err(e) = committed {
-            self.export.end();
-            return Err(e);
-        }
+        committed.inspect_err(|_| self.export.end())?;
         let mut layers = self.layers.exclusive();
         // `frozen` is the last reference, so the overlay is freed after the lock is released.
         layers.frozen = None;

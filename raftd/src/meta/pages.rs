@@ -148,11 +148,8 @@ impl PageNode<'_> {
 
     /// Bytes that the node occupies in a leaf page.
     fn footprint(&self) -> usize {
-        let value = if self.flags & OVERFLOW == 0 {
-            self.size
-        } else {
-            W
-        };
+        let is_inline = self.flags & OVERFLOW == 0;
+        let value = if is_inline { self.size } else { W };
         value.saturating_add(NODE + self.key.len() + 1) & !1
     }
 }
@@ -178,11 +175,8 @@ impl Pages {
         let word = |at| int(&pages.read(at, 4)?, 0, 4);
         let matches = |size: &usize| word(size + HEAD) == Some(MAGIC);
         let recorded = word(TREES).filter(|size| PAGE_SIZES.contains(size));
-        pages.size = PAGE_SIZES
-            .into_iter()
-            .find(matches)
-            .or(recorded)
-            .unwrap_or(size);
+        let found = PAGE_SIZES.into_iter().find(matches);
+        pages.size = found.or(recorded).unwrap_or(size);
         pages.count = len / pages.size;
         Ok(Some(pages))
     }
@@ -273,9 +267,8 @@ impl Pages {
             let node = node.as_ref().filter(|node| keys.contains(&node.key));
             let node = node.filter(|node| node.key >= w.next.as_slice());
             let stored = node.and_then(|node| Some((node, self.stored(node)?)));
-            let Some((node, stored)) =
-                stored.filter(|(node, stored)| is_key_intact(node.key, stored))
-            else {
+            let stored = stored.filter(|(node, stored)| is_key_intact(node.key, stored));
+            let Some((node, stored)) = stored else {
                 (w.is_in_gap, is_intact) = (true, false);
                 continue;
             };

@@ -22,7 +22,7 @@ use crate::util::Mutex;
 use crc32c::crc32c_append;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 
 const MIB: usize = 1 << 20;
@@ -45,6 +45,13 @@ impl Drop for Dir {
     }
 }
 
+/// A new store in a temporary directory.
+fn create(name: &str, map_size: usize) -> (Dir, Meta) {
+    let dir = Dir::new(name);
+    let meta = Meta::open(&dir.0, map_size).unwrap();
+    (dir, meta)
+}
+
 fn all(v: &View<'_>, from: &str, prefix: &str) -> String {
     let items = v.range(from.as_bytes(), prefix.as_bytes()).unwrap();
     let pairs = items.map(|item| {
@@ -52,15 +59,14 @@ fn all(v: &View<'_>, from: &str, prefix: &str) -> String {
         let text = |b: &[u8]| String::from_utf8_lossy(b).into_owned();
         format!("{}={}", text(k), text(v))
     });
-    pairs
-        .filter(|p| !p.starts_with('!'))
-        .collect::<Vec<_>>()
-        .join(" ")
+    let replicated: Vec<_> = pairs.filter(|p| !p.starts_with('!')).collect();
+    replicated.join(" ")
 }
 
-fn put(meta: &Meta, pairs: &[(&str, &str)]) {
+/// Stores records that are written as `all` returns them: "a=1 b=2".
+fn put(meta: &Meta, pairs: &str) {
     let mut tx = meta.write();
-    for (k, v) in pairs {
+    for (k, v) in pairs.split(' ').map(|pair| pair.split_once('=').unwrap()) {
         tx.put(k.as_bytes(), v.as_bytes().to_vec());
     }
 }
@@ -73,11 +79,10 @@ fn checkpoint(meta: &Meta) {
 /// Speculative changes hide all other layers until they are dropped, and reach no checkpoint.
 #[test]
 fn speculative_overlay() {
-    let dir = Dir::new("speculative");
-    let meta = Meta::open(&dir.0, MIB).unwrap();
-    put(&meta, &[("a", "1"), ("b", "1"), ("c", "1")]);
+    let (_dir, meta) = create("speculative", MIB);
+    put(&meta, "a=1 b=1 c=1");
     checkpoint(&meta);
-    put(&meta, &[("b", "2")]);
+    put(&meta, "b=2");
     {
         let mut tx = meta.speculate(1);
         tx.put(b"b", b"3".to_vec());
@@ -90,11 +95,11 @@ fn speculative_overlay() {
     assert_eq!(all(&meta.read_speculative(), "", ""), "b=3 c=1 d=4");
     checkpoint(&meta);
     assert_eq!(all(&meta.read(), "", ""), "a=1 b=2 c=1");
-    put(&meta, &[("b", "3"), ("d", "3")]);
+    put(&meta, "b=3 d=3");
     meta.write().delete(b"a").unwrap();
     meta.drop_speculative(1);
     assert_eq!(all(&meta.read_speculative(), "", ""), "b=3 c=1 d=4");
-    put(&meta, &[("d", "4")]);
+    put(&meta, "d=4");
     meta.drop_speculative(2);
     assert!(meta.layers.exclusive().speculative.map.is_empty());
     assert_eq!(all(&meta.read_speculative(), "", ""), "b=3 c=1 d=4");
@@ -124,23 +129,17 @@ fn waiting_does_not_block_the_runtime() {
 
 #[test]
 fn layers() {
-    let dir = Dir::new("layers");
-    let meta = Meta::open(&dir.0, MIB).unwrap();
-    put(
-        &meta,
-        &[("a1", "lmdb"), ("a2", "lmdb"), ("a3", "lmdb"), ("b", "x")],
-    );
+    let (_dir, meta) = create("layers", MIB);
+    put(&meta, "a1=lmdb a2=lmdb a3=lmdb b=x");
     checkpoint(&meta);
-    put(&meta, &[("a2", "frozen"), ("a4", "frozen")]);
+    put(&meta, "a2=frozen a4=frozen");
     meta.write().delete(b"a1").unwrap();
     assert!(meta.freeze());
     assert!(!meta.freeze());
-    put(
-        &meta,
-        &[("a0", "active"), ("a4", "active"), ("a1", "again")],
-    );
+    put(&meta, "a0=active a4=active a1=again");
     meta.write().delete(b"a3").unwrap();
 
+    let in_lmdb = |key: &[u8]| meta.get_checkpointed(key).unwrap();
     let want = "a0=active a1=again a2=frozen a4=active";
     assert_eq!(all(&meta.read(), "", "a"), want);
     assert_eq!(all(&meta.read(), "a2", "a"), "a2=frozen a4=active");
@@ -148,42 +147,32 @@ fn layers() {
     assert_eq!(all(&meta.read(), "", ""), format!("{want} b=x"));
     assert_eq!(meta.read().get(b"a3").unwrap(), None);
     assert_eq!(meta.read().get(b"a2").unwrap(), Some(&b"frozen"[..]));
-    assert_eq!(
-        meta.get_checkpointed(b"a2").unwrap(),
-        Some(b"lmdb".to_vec())
-    );
+    assert_eq!(in_lmdb(b"a2"), Some(b"lmdb".to_vec()));
 
     meta.commit_frozen().unwrap();
     assert_eq!(all(&meta.read(), "", "a"), want);
-    assert_eq!(
-        meta.get_checkpointed(b"a2").unwrap(),
-        Some(b"frozen".to_vec())
-    );
-    assert_eq!(meta.get_checkpointed(b"a1").unwrap(), None);
-    assert_eq!(
-        meta.get_checkpointed(b"a3").unwrap(),
-        Some(b"lmdb".to_vec())
-    );
+    assert_eq!(in_lmdb(b"a2"), Some(b"frozen".to_vec()));
+    assert_eq!(in_lmdb(b"a1"), None);
+    assert_eq!(in_lmdb(b"a3"), Some(b"lmdb".to_vec()));
     checkpoint(&meta);
     assert_eq!(all(&meta.read(), "", "a"), want);
-    assert_eq!(meta.get_checkpointed(b"a3").unwrap(), None);
+    assert_eq!(in_lmdb(b"a3"), None);
 }
 
 /// An export shows one checkpoint, regardless of later ones.
 #[test]
 fn export_and_import() {
-    let (dir, other) = (Dir::new("export"), Dir::new("import"));
-    let meta = Meta::open(&dir.0, MIB).unwrap();
+    let (_dir, meta) = create("export", MIB);
     let key = |n: u32| format!("{n:04}").into_bytes();
     for n in 0..1000 {
         meta.write().put(&key(n), vec![n as u8; 50]);
     }
-    put(&meta, &[("!last_applied", "7"), ("!dead", "x")]);
+    put(&meta, "!last_applied=7 !dead=x");
     checkpoint(&meta);
     let want = sum(&meta);
     assert!(meta.begin_export(1).unwrap());
     assert!(!meta.begin_export(2).unwrap() && !meta.read_export(2, b"", |_, _| true).unwrap());
-    let new = Meta::open(&other.0, MIB).unwrap();
+    let (_other, new) = create("import", MIB);
     let (mut from, mut parts) = (Vec::new(), 0);
     loop {
         let (mut records, mut next) = (Vec::new(), None);
@@ -210,7 +199,7 @@ fn export_and_import() {
     }
     assert!(parts > 10 && new.matches_digest().unwrap());
     assert!(!meta.read_export(1, b"", |_, _| true).unwrap() && meta.begin_export(2).unwrap());
-    put(&meta, &[("!dead", "")]);
+    put(&meta, "!dead=");
     let has = |meta: &Meta, key: &[u8]| meta.get_checkpointed(key).unwrap().is_some();
     assert!(has(&meta, b"!dead") && !has(&new, b"!dead"));
     assert!(has(&new, LAST_APPLIED) && sum(&new).0 == want.0 - 1);
@@ -237,7 +226,7 @@ fn digest_matches_the_records() {
         let key = format!("{}", random >> 25);
         match random % 3 {
             0 => meta.write().delete(key.as_bytes()).unwrap(),
-            _ => put(&meta, &[(&key, &round.to_string()), ("!own", &key)]),
+            _ => put(&meta, &format!("{key}={round} !own={key}")),
         }
         match round % 100 {
             50 => assert!(meta.freeze()),
@@ -255,7 +244,7 @@ fn digest_matches_the_records() {
     // Opening takes the saved digest and does not recompute it.
     let meta = open();
     assert_eq!(meta.read().digest(), sum);
-    put(&meta, &[("new", "x")]);
+    put(&meta, "new=x");
     let with_new = meta.read().digest();
     assert_ne!(with_new, sum);
     meta.layers.exclusive().sum = Some(DigestSum(1));
@@ -278,11 +267,10 @@ fn digest_matches_the_records() {
 
 #[test]
 fn overlay_is_lost_without_commit() {
-    let dir = Dir::new("reopen");
-    let meta = Meta::open(&dir.0, MIB).unwrap();
-    put(&meta, &[("a", "1")]);
+    let (dir, meta) = create("reopen", MIB);
+    put(&meta, "a=1");
     checkpoint(&meta);
-    put(&meta, &[("a", "2"), ("b", "2")]);
+    put(&meta, "a=2 b=2");
     assert!(meta.freeze());
     drop(meta);
     let meta = Meta::open(&dir.0, MIB).unwrap();
@@ -291,16 +279,15 @@ fn overlay_is_lost_without_commit() {
 
 #[test]
 fn overlay_size_accounting() {
-    let dir = Dir::new("bytes");
-    let meta = Meta::open(&dir.0, MIB).unwrap();
+    let (_dir, meta) = create("bytes", MIB);
     assert_eq!(meta.overlay_bytes(), 0);
-    put(&meta, &[("key", "value")]);
+    put(&meta, "key=value");
     assert_eq!(meta.overlay_bytes(), 8 + ENTRY_COST);
-    put(&meta, &[("key", "v")]);
+    put(&meta, "key=v");
     assert_eq!(meta.overlay_bytes(), 4 + ENTRY_COST);
     meta.write().delete(b"key").unwrap();
-    assert_eq!(meta.overlay_bytes(), 0, "nothing below knows it");
-    put(&meta, &[("key", "value")]);
+    assert_eq!(meta.overlay_bytes(), 0, "no lower layer has the key");
+    put(&meta, "key=value");
     assert!(meta.freeze());
     assert_eq!(meta.overlay_bytes(), 0);
     meta.write().delete(b"key").unwrap();
@@ -311,51 +298,40 @@ fn overlay_size_accounting() {
 
 #[test]
 fn map_full_is_an_error() {
-    let dir = Dir::new("full");
-    let meta = Meta::open(&dir.0, 128 << 10).unwrap();
-    let mut tx = meta.write();
+    let (_dir, meta) = create("full", 128 << 10);
     for n in 0..200u32 {
-        tx.put(&n.to_be_bytes(), vec![7; 1000]);
+        meta.write().put(&n.to_be_bytes(), vec![7; 1000]);
     }
-    drop(tx);
     assert!(meta.freeze());
     match meta.commit_frozen() {
         Err(MetaError::Full { map_size }) => assert_eq!(map_size, 128 << 10),
         other => panic!("{other:?}"),
     }
     // The frozen overlay is still readable.
-    let value = meta
-        .read()
-        .get(&7u32.to_be_bytes())
-        .unwrap()
-        .map(<[u8]>::len);
-    assert_eq!(value, Some(1000));
+    let view = meta.read();
+    let value = view.get(&7u32.to_be_bytes()).unwrap();
+    assert_eq!(value.map(<[u8]>::len), Some(1000));
 }
 
 #[test]
 fn space_usage_tracks_stored_data() {
-    let dir = Dir::new("space");
-    let meta = Meta::open(&dir.0, 64 * MIB).unwrap();
+    let (_dir, meta) = create("space", 64 * MIB);
     let left = |meta: &Meta| {
         let space = meta.space().unwrap();
         (space.free + space.growth).saturating_sub(space.needed)
     };
     let empty = left(&meta);
-    let mut tx = meta.write();
     for n in 0..4000u32 {
-        tx.put(&n.to_be_bytes(), vec![7; 1000]);
+        meta.write().put(&n.to_be_bytes(), vec![7; 1000]);
     }
-    drop(tx);
     let waiting = left(&meta);
     assert!(waiting + 4_000_000 <= empty, "{waiting} {empty}");
     checkpoint(&meta);
     let stored = left(&meta);
     assert!(stored + 4_000_000 <= empty, "{stored} {empty}");
-    let mut tx = meta.write();
     for n in 0..4000u32 {
-        tx.delete(&n.to_be_bytes()).unwrap();
+        meta.write().delete(&n.to_be_bytes()).unwrap();
     }
-    drop(tx);
     checkpoint(&meta);
     let again = left(&meta);
     assert!(again > stored + 4_000_000, "{again} {stored}");
@@ -363,17 +339,13 @@ fn space_usage_tracks_stored_data() {
 
 #[test]
 fn other_formats_are_refused() {
-    let dir = Dir::new("format");
-    let meta = Meta::open(&dir.0, MIB).unwrap();
+    let (dir, meta) = create("format", MIB);
     meta.write().put(FORMAT_KEY, 7u32.to_be_bytes().to_vec());
     checkpoint(&meta);
     drop(meta);
-    match Meta::open(&dir.0, MIB).map(|_| ()) {
-        Err(e @ MetaError::Format { found: 7 }) => {
-            assert_eq!(e.to_string(), "metadata: format 7, need format 2")
-        }
-        other => panic!("{other:?}"),
-    }
+    let e = Meta::open(&dir.0, MIB).err().unwrap();
+    assert!(matches!(e, MetaError::Format { found: 7 }), "{e:?}");
+    assert_eq!(e.to_string(), "metadata: format 7, need format 2");
     fs::write(dir.0.join("data.mdb"), [0x5a; 8192]).unwrap();
     assert!(Meta::open(&dir.0, MIB).is_err());
 }
@@ -394,10 +366,9 @@ fn flip_bit(good: &[u8], record: &[u8], at: usize, bit: u32) -> Vec<u8> {
 /// not spread the damage.
 #[test]
 fn corrupt_records_are_detected() {
-    let dir = Dir::new("damaged");
+    let (dir, meta) = create("damaged", MIB);
     let key = |n: u32| format!("{:08x}", n.wrapping_mul(0x9e37_79b9)).into_bytes();
     let text = |n: u32| vec![b'a' + (n % 26) as u8; (n % 61) as usize];
-    let meta = Meta::open(&dir.0, MIB).unwrap();
     for n in 0..1000 {
         meta.write().put(&key(n), text(n));
     }
@@ -414,7 +385,7 @@ fn corrupt_records_are_detected() {
         fs::write(&path, flip_bit(&good, &record, at, round % 8)).unwrap();
 
         let meta = Meta::open(&dir.0, MIB).unwrap();
-        let look = |upto: u32| {
+        let count_errors = |upto: u32| {
             let mut errors = 0;
             for n in 0..2000 {
                 match meta.read().get(&key(n)) {
@@ -434,7 +405,7 @@ fn corrupt_records_are_detected() {
             assert_eq!(errors_of_all, 1, "{round}");
             errors
         };
-        let errors = look(1000);
+        let errors = count_errors(1000);
         let in_value = at >= key_of.len() + 4;
         assert!(errors == 1 || errors > 0 && !in_value, "{round}: {errors}");
         assert!(meta.alarm().unwrap().contains("wrong checksum"));
@@ -443,7 +414,7 @@ fn corrupt_records_are_detected() {
         }
         assert!(meta.freeze());
         match meta.commit_frozen() {
-            Ok(()) => assert!(look(1100) > 0),
+            Ok(()) => assert!(count_errors(1100) > 0),
             Err(e) => assert!(!in_value, "{e}"),
         }
     }
@@ -451,9 +422,8 @@ fn corrupt_records_are_detected() {
 
 #[test]
 fn a_corrupt_value_can_be_replaced() {
-    let dir = Dir::new("replaced");
-    let meta = Meta::open(&dir.0, MIB).unwrap();
-    put(&meta, &[("a", "one"), ("b", "rotten"), ("c", "three")]);
+    let (dir, meta) = create("replaced", MIB);
+    put(&meta, "a=one b=rotten c=three");
     checkpoint(&meta);
     drop(meta);
     let path = dir.0.join("data.mdb");
@@ -464,7 +434,7 @@ fn a_corrupt_value_can_be_replaced() {
     assert_eq!(meta.read().get(b"bb").unwrap(), None);
     assert_eq!(all(&meta.read(), "", "a"), "a=one");
     assert_eq!(all(&meta.read(), "c", "c"), "c=three");
-    put(&meta, &[("b", "new")]);
+    put(&meta, "b=new");
     assert_eq!(all(&meta.read(), "", ""), "a=one b=new c=three");
     checkpoint(&meta);
     assert_eq!(all(&meta.read(), "", ""), "a=one b=new c=three");
@@ -489,7 +459,6 @@ fn sum(meta: &Meta) -> (usize, u32) {
 
 #[test]
 fn preallocated_map() {
-    use std::os::unix::fs::MetadataExt;
     let dir = Dir::new("prealloc");
     fs::create_dir(dir.0.join("new")).unwrap();
     fs::write(dir.0.join("new/data.mdb"), b"interrupted").unwrap();
@@ -503,7 +472,7 @@ fn preallocated_map() {
     let open = |size| Meta::open_as(&dir.0, size, true).unwrap();
     let meta = open(MIB);
     assert_eq!(meta.lmdb.map_size, 3 * MIB);
-    put(&meta, &[("a", "3"), ("b", "2")]);
+    put(&meta, "a=3 b=2");
     checkpoint(&meta);
     drop(meta);
     // A power cut while the file was growing.
@@ -543,7 +512,7 @@ fn a_writable_map_is_flushed_data_first() {
         assert_eq!(recovered(&images[1]), after);
         assert!(images[0][meta_pages..] == images[1][meta_pages..]);
     };
-    put(&meta, &[("a", "1")]);
+    put(&meta, "a=1");
     checkpoint(&meta);
     check("", "a=1");
     meta.import(&[(b"b", b"2")]).unwrap();
@@ -562,7 +531,6 @@ fn a_writable_map_is_flushed_data_first() {
 /// The map grows up to its limit under concurrent readers, and fails cleanly on a full disk.
 #[test]
 fn a_map_grows_with_use() {
-    use std::os::unix::fs::MetadataExt;
     const BOUND: usize = 3 * GROWTH_STEP;
     let dir = Dir::new("grows");
     let path = dir.0.join("data.mdb");
@@ -605,8 +573,7 @@ fn a_map_grows_with_use() {
 #[test]
 fn readers_are_consistent() {
     const LAST: u64 = 3000;
-    let dir = Dir::new("readers");
-    let meta = Meta::open(&dir.0, 64 * MIB).unwrap();
+    let (_dir, meta) = create("readers", 64 * MIB);
     let done = |v: &View<'_>| match v.get(b"x").unwrap() {
         Some(x) => {
             assert_eq!(Some(x), v.get(b"y").unwrap());

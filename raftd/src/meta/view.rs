@@ -15,10 +15,9 @@
 //! Consistent views that merge the overlays with LMDB: point reads, range scans and writes.
 
 use super::digest::DigestSum;
-use super::error::{decode, encode, MetaError, MetaResult};
-use super::key::Key;
+use super::error::{decode, encode, number, MetaError, MetaResult};
 use super::lmdb::{Lmdb, ReadTxn};
-use super::overlay::{Layers, Overlay, SpeculativeOverlay};
+use super::overlay::{Key, Layers, Overlay, SpeculativeOverlay};
 use super::record::{digest_of, is_key_intact, stored_digest, verified_value};
 use super::schema::is_local;
 use crate::util::{RwLockReadGuard, RwLockWriteGuard};
@@ -31,13 +30,12 @@ use std::iter::Peekable;
 use std::ops::{Bound, Deref};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-enum Guard<'m> {
+pub(super) enum Guard<'m> {
     Shared(RwLockReadGuard<'m, Layers>),
     Exclusive(RwLockWriteGuard<'m, Layers>),
 }
 
-/// The read operations of `ReadView` and `WriteView`.  A view holds the store's lock, and returns
-/// values by reference, without copying.
+/// A consistent view of the store.  It holds the store's lock, and returns values without copying.
 pub struct View<'m> {
     lmdb: &'m Lmdb,
     txn: OnceCell<ReadTxn>,
@@ -48,7 +46,7 @@ pub struct View<'m> {
 }
 
 impl<'m> View<'m> {
-    fn new(lmdb: &'m Lmdb, guard: Guard<'m>, speculative_op: Option<u64>) -> View<'m> {
+    pub(super) fn new(lmdb: &'m Lmdb, guard: Guard<'m>, speculative_op: Option<u64>) -> View<'m> {
         View {
             lmdb,
             txn: OnceCell::new(),
@@ -61,18 +59,15 @@ impl<'m> View<'m> {
     /// view shows them, changes since the last checkpoint, a checkpoint in progress, then LMDB.
     pub fn get(&self, key: &[u8]) -> MetaResult<Option<&[u8]>> {
         let (layers, key) = (self.layers(), &Key::new(key));
-        if self.speculative_op.is_some() {
-            if let Some((value, _)) = layers.speculative.map.get(key) {
-                return Ok(value.as_deref());
-            }
+        let speculative = self.speculative_op.map(|_| &layers.speculative.map);
+        let in_memory = speculative
+            .and_then(|map| Some(&map.get(key)?.0))
+            .or_else(|| layers.active.map.get(key))
+            .or_else(|| layers.frozen.as_ref()?.map.get(key));
+        match in_memory {
+            Some(value) => Ok(value.as_deref()),
+            None => self.lmdb.find(self.txn()?, key),
         }
-        if let Some(value) = layers.active.map.get(key) {
-            return Ok(value.as_deref());
-        }
-        if let Some(value) = layers.frozen.as_ref().and_then(|f| f.map.get(key)) {
-            return Ok(value.as_deref());
-        }
-        self.lmdb.find(self.txn()?, key)
     }
 
     /// Reads and decodes a value.  `what` names it in the error if it is corrupt.
@@ -99,6 +94,28 @@ impl<'m> View<'m> {
         self.scan(from, prefix)
     }
 
+    /// Like `range`, for keys that consist of `prefix` and a number.  Yields that number as an `id`,
+    /// and the decoded value.
+    pub fn load_range<K, T: DeserializeOwned>(
+        &self,
+        from: &[u8],
+        prefix: &[u8],
+        id: fn(u64) -> K,
+        what: &'static str,
+    ) -> MetaResult<impl Iterator<Item = MetaResult<(K, T)>> + use<'_, 'm, K, T>> {
+        let at = prefix.len();
+        Ok(self.range(from, prefix)?.map(move |item| {
+            let (key, value) = item?;
+            Ok((id(number(key, at)?), decode(value, what)?))
+        }))
+    }
+
+    /// The number that follows `prefix` in the first key of the `range`, if it has any.
+    pub fn first_number(&self, from: &[u8], prefix: &[u8]) -> MetaResult<Option<u64>> {
+        let first = self.range(from, prefix)?.next().transpose()?;
+        first.map(|(key, _)| number(key, prefix.len())).transpose()
+    }
+
     /// Iterates over the records with this prefix from key `from` on, merging the in-memory layers
     /// with LMDB.  Unlike in `range`, a corrupt key may hide the first records without an error.
     pub fn scan(&self, from: &[u8], prefix: &[u8]) -> MetaResult<Scan<'_>> {
@@ -119,14 +136,12 @@ impl<'m> View<'m> {
         };
         let from = &Key::new(from);
         let speculative = self.speculative_op.map(|_| &layers.speculative.map);
+        let frozen = layers.frozen.as_ref();
         Ok(Scan {
             lmdb: self.lmdb,
             speculative: speculative.map(|map| map.range(from..).peekable()),
             active: layers.active.map.range(from..).peekable(),
-            frozen: layers
-                .frozen
-                .as_ref()
-                .map(|f| f.map.range(from..).peekable()),
+            frozen: frozen.map(|f| f.map.range(from..).peekable()),
             records: lmdb.peekable(),
             prefix: prefix.to_vec(),
         })
@@ -139,10 +154,8 @@ impl<'m> View<'m> {
         if let Some(value) = frozen.and_then(|f| f.map.get(&Key::new(key))) {
             return Ok(value.as_deref().map(|value| digest_of(key, Some(value))));
         }
-        match self.lmdb.stored(self.txn()?, key)? {
-            Some(stored) if !is_key_intact(key, stored) => Err(self.lmdb.damaged(key, None)),
-            stored => Ok(stored.map(|stored| stored_digest(key, stored))),
-        }
+        let stored = self.lmdb.find_unverified(self.txn()?, key)?;
+        Ok(stored.map(|stored| stored_digest(key, stored)))
     }
 
     /// The state digest, if it is known.
@@ -172,30 +185,6 @@ impl Drop for View<'_> {
         if let Some(txn) = self.txn.take() {
             self.lmdb.return_read(txn);
         }
-    }
-}
-
-pub struct ReadView<'m>(View<'m>);
-
-impl<'m> ReadView<'m> {
-    pub(super) fn new(
-        lmdb: &'m Lmdb,
-        layers: RwLockReadGuard<'m, Layers>,
-        is_speculative: bool,
-    ) -> ReadView<'m> {
-        ReadView(View::new(
-            lmdb,
-            Guard::Shared(layers),
-            is_speculative.then_some(0),
-        ))
-    }
-}
-
-impl<'m> Deref for ReadView<'m> {
-    type Target = View<'m>;
-
-    fn deref(&self) -> &View<'m> {
-        &self.0
     }
 }
 
@@ -241,10 +230,8 @@ impl<'m> WriteView<'m> {
             None if is_local(key) => Some(DigestSum::default()),
             None => self.digest_below(key).map(Option::unwrap_or_default).ok(),
         };
-        let new = digest_of(key, Some(&value));
-        self.change(old.map(|old| (old, new)), |active| {
-            active.set(key, Some(value));
-        });
+        let sums = old.map(|old| (old, digest_of(key, Some(&value))));
+        self.change(sums, |active| active.set(key, Some(value)));
     }
 
     /// Like `put`, for a caller that has just read the `old` value.  It saves looking that value up
@@ -254,9 +241,7 @@ impl<'m> WriteView<'m> {
             return speculative.set(key, Some(value), number);
         }
         let sums = (digest_of(key, old), digest_of(key, Some(&value)));
-        self.change(Some(sums), |active| {
-            active.set(key, Some(value));
-        });
+        self.change(Some(sums), |active| active.set(key, Some(value)));
     }
 
     /// Deletes a record.  One that exists only in the active overlay leaves no tombstone, so
@@ -276,6 +261,13 @@ impl<'m> WriteView<'m> {
             None => active.forget(key),
         });
         Ok(())
+    }
+
+    /// Deletes all records with this key prefix.
+    pub fn delete_prefix(&mut self, prefix: &[u8]) -> MetaResult<()> {
+        let keys = self.range(&[], prefix)?.map(|item| Ok(item?.0.to_vec()));
+        let keys: Vec<Vec<u8>> = keys.collect::<MetaResult<_>>()?;
+        keys.iter().try_for_each(|key| self.delete(key))
     }
 
     /// If this view writes predictions of an uncommitted operation: their overlay, and its number.
@@ -305,8 +297,7 @@ impl<'m> WriteView<'m> {
             let all = layers.sum.zip(sums);
             layers.sum = all.map(|(all, (old, new))| all.without(old).with(new));
             change(&mut layers.active);
-            let bytes = layers.active.bytes;
-            self.bytes.store(bytes, Ordering::Relaxed);
+            self.bytes.store(layers.active.bytes, Ordering::Relaxed);
         }
     }
 }

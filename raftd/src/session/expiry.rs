@@ -20,7 +20,7 @@
 //! locks       no renewal for the session's lease + SLACK    ExpireLocks
 //! delegation  no renewal for WANTED_MAX if another node     ReleaseDelegation
 //!             waits for it, or else for UNWANTED_MAX
-//! open files  the node is presumed dead                     EvictSession (fs/evict.rs)
+//! open files  the node is presumed dead                     EvictSession (fs/session.rs)
 //! ```
 //!
 //! Renewals are not logged, so a new leader, or one that was stalled, first gives every node a full
