@@ -59,9 +59,8 @@ pub fn apply_acknowledged(
     admit_and_execute(tx, index, cmd, Some(delegation))
 }
 
-/// Predicts the result of an uncommitted operation whose inodes are all delegated to `session`, by
-/// executing it on the in-memory overlay `tx`.  `NoSpace` and `Quota` are not final: only the log
-/// can decide them.
+/// Predicts the result of an uncommitted operation whose inodes are all delegated to `session`, in
+/// the overlay `tx`.  `NoSpace` and `Quota` are not final: only the log can decide them.
 pub fn speculate(
     tx: &mut WriteView<'_>,
     cmd: &Command,
@@ -78,10 +77,7 @@ pub fn speculate(
 
 /// Executes a log entry exactly once, and stores its outcome for retransmissions.  It is refused if
 /// it is out of sequence, touches inodes delegated to another session, or writes under a lost lock.
-///
-/// `acknowledged_under` is set if the proposer reported success before the commit.  It identifies,
-/// by the log index of its grant, the write delegation that allowed this, which must still be
-/// valid.
+/// `acknowledged_under` is the `delegation` of `apply_acknowledged`, which must still be valid.
 fn admit_and_execute(
     tx: &mut WriteView<'_>,
     index: u64,
@@ -169,9 +165,8 @@ fn is_fenced(tx: &WriteView<'_>, session: SessionId, op: &Op) -> MetaResult<bool
     }
 }
 
-/// Executes the operation, and saves the superblock's counters if it succeeds and is not just a
-/// prediction.  A file system error is part of the `Outcome`; `Err` means that the store has
-/// failed.
+/// Executes the operation, and saves the superblock if it succeeds and is not speculative.  A file
+/// system error is part of the `Outcome`; `Err` means that the store has failed.
 fn execute(
     tx: &mut WriteView<'_>,
     index: u64,

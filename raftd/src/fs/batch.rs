@@ -57,9 +57,7 @@ fn decode_op(op: &[u8]) -> Op {
 }
 
 impl Command {
-    /// Splits a log entry into its operations.  One that was acknowledged before its commit comes
-    /// with the log index at which its write delegation was granted.  Fails if the payload is
-    /// unreadable.
+    /// Splits a log entry into its operations.  Fails if the payload is unreadable.
     pub fn steps(self) -> io::Result<Vec<Step>> {
         match &self.op {
             Op::Speculative {
@@ -79,8 +77,7 @@ impl Command {
     }
 
     /// The file and offset to which the entire payload will probably go, so that it can be stored
-    /// there directly instead of in the log.  None unless it belongs to a single write with a known
-    /// offset.
+    /// there instead of in the log.  None unless it belongs to a single write with a known offset.
     pub fn target(&self) -> Option<(InodeNo, u64)> {
         let op = match &self.op {
             Op::Batch { items: batch, .. } => {
@@ -108,8 +105,7 @@ pub fn ops(op: &Op) -> Vec<Op> {
 }
 
 /// Turns the items of a batch into commands, each with its sequence number and part of the payload.
-/// `acked` is set to `seq` because the proposer has predicted the results and needs no stored
-/// reply.
+/// `acked` equals `seq` because the proposer has predicted the results.
 fn split(batch: &[u8], origin: Option<Origin>, payload: &Payload) -> io::Result<Vec<Command>> {
     let mut bytes: Option<Bytes> = None;
     let step = |(i, (time, len, op)): (u64, BatchItem)| {

@@ -62,8 +62,7 @@ pub(super) fn forget(tx: &mut WriteView<'_>, node: NodeId) -> MetaResult<()> {
     tx.delete(&key(DISK_PRESSURE, node.0))
 }
 
-/// The capacity of the file system: the minimum over the reports that `counted` selects, since
-/// every node stores a full copy.  None if no node has reported.
+/// The smallest `counted` capacity, since every node stores a full copy.  None without reports.
 pub(super) fn minimum(v: &View<'_>) -> MetaResult<Option<Capacity>> {
     let capacities = counted(v)?.into_iter().map(|(_, capacity)| capacity);
     Ok(capacities.reduce(|a, b| Capacity {

@@ -38,8 +38,7 @@ pub(super) fn check_file(inode: &Inode) -> Result<(), FsError> {
 }
 
 impl Txn<'_, '_> {
-    /// Applies a write.  A small file's data is stored in its inode record; for a larger one this
-    /// allocates blocks and queues the write to its backing file.  `kill_priv` clears set-ID bits.
+    /// Applies a write, inline or to the backing file.  `kill_priv` clears set-ID bits.
     pub(super) fn write(
         &mut self,
         ino: InodeNo,
@@ -127,8 +126,7 @@ impl Txn<'_, '_> {
         Ok(Some(size.min(old)))
     }
 
-    /// Resizes a file whose data is stored in its inode record, and returns that data.  Such a file
-    /// is charged one block unless it is empty.
+    /// Resizes inline data, and returns it.  It is charged one block unless it is empty.
     pub(super) fn resize_inline<'i>(
         &mut self,
         inode: &'i mut Inode,
@@ -148,8 +146,7 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Truncates or extends a file that has, or now needs, a backing file.  Data that was stored in
-    /// the inode record is moved out first; growth only adds a hole.
+    /// Truncates or extends a file that has, or now needs, a backing file.  Growth adds a hole.
     fn resize_backing(&mut self, ino: InodeNo, inode: &mut Inode, new: u64) -> OpResult<()> {
         let plan = self.plan(ino, inode, 0..0)?;
         self.allocate(ino, inode, &plan)?;
@@ -180,17 +177,15 @@ impl Txn<'_, '_> {
         Ok(plan)
     }
 
-    /// Allocates the blocks of `plan`.  If the file's data is still in its inode record (inline),
-    /// moves it to a backing file ("spills").  Fails before any change if space or quota is
-    /// lacking.
+    /// Allocates the blocks of `plan`, and moves inline data to a backing file.  Fails before any
+    /// change if space or quota is lacking.
     pub(super) fn allocate(
         &mut self,
         ino: InodeNo,
         inode: &mut Inode,
         plan: &Allocation,
     ) -> OpResult<()> {
-        // The plan includes the block of an inline file, which the quota has already been charged
-        // for.
+        // The plan includes the block of an inline file, which is already charged to the quota.
         let spills = matches!(inode.contents, Contents::Inline(_));
         let inline = if spills { inode.contents_blocks() } else { 0 };
         let more = plan.blocks.saturating_sub(inline);
@@ -227,9 +222,8 @@ impl Txn<'_, '_> {
         self.charge(tree, -(freed.blocks as i64), 0)
     }
 
-    /// The block count of a file that had `blocks` before `freed`.  An underflow means that the
-    /// count was wrong: it is then taken from the file's bitmaps, and a global recount is
-    /// requested.
+    /// The block count of a file that had `blocks` before `freed`.  On underflow the count was
+    /// wrong: it is then taken from the file's bitmaps, and a global recount is requested.
     pub(super) fn blocks_left(
         &mut self,
         ino: InodeNo,

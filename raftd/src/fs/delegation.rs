@@ -113,8 +113,7 @@ fn end(tx: &mut WriteView<'_>, session: SessionId, effects: &mut Effects) -> Met
     Ok(())
 }
 
-/// Whether revoked delegations stay on record and inode numbers are reserved in advance.  Entries
-/// from before cluster version `SINCE` must replay without that.
+/// Whether the cluster version has reached `SINCE`.  Earlier entries replay by the older rules.
 pub fn uses_current_rules(v: &View<'_>) -> MetaResult<bool> {
     Ok(member::cluster_version(v)? >= SINCE)
 }
@@ -156,10 +155,9 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Grants `session` a write delegation of the existing inodes in `asked` that no session holds,
-    /// and of a range of numbers for the inodes that it will create.  Does nothing if a size limit
-    /// is reached, the entire file system is delegated, or the session has not returned a revoked
-    /// one.
+    /// Delegates to `session` the existing inodes in `asked` that no session holds, and a range of
+    /// numbers for the inodes that it will create.  Does nothing if a size limit is reached, the
+    /// entire file system is delegated, or the session has not returned a revoked delegation.
     pub(super) fn acquire_partial(
         &mut self,
         session: SessionId,

@@ -65,8 +65,7 @@ pub(super) fn find(v: &View<'_>, parent: InodeNo, name: &[u8]) -> MetaResult<Opt
     v.load(&name_key(parent, name), "dirent")
 }
 
-/// Writes both records of an entry: one keyed by name, for lookup, and one by cookie (its readdir
-/// position).  Replaces any with the same name and cookie.
+/// Writes both records of an entry, replacing any with the same name and cookie.
 pub(super) fn set(
     tx: &mut WriteView<'_>,
     parent: InodeNo,

@@ -169,8 +169,7 @@ pub(super) struct Freed {
     pub all: bool,
 }
 
-/// Clears a range of blocks in a file's allocation bitmaps, one record per extent of 1 MiB.  Stops
-/// after `extents` records; `all` in the result tells whether it finished.
+/// Clears a range of blocks in a file's allocation bitmaps.  Stops after `extents` records.
 pub(super) fn free(
     tx: &mut WriteView<'_>,
     ino: InodeNo,

@@ -146,8 +146,7 @@ pub fn import_stray(
         BY_NAME => {
             let new: NameRecord = decode(value, "dirent")?;
             let old: Option<NameRecord> = old.map(|old| decode(&old, "dirent")).transpose()?;
-            // If the entry's cookie record has survived, that record decides whether the entry
-            // exists.
+            // If the entry's cookie record has survived, it decides whether the entry exists.
             let is_unknown = lost.has(&key2(BY_COOKIE, number(key, 1)?, new.cookie.0));
             let is_newer = old.is_none_or(|old| (old.cookie, old.ino) < (new.cookie, new.ino));
             if !is_unknown || !is_newer {
@@ -202,10 +201,8 @@ struct Fsck<'a> {
     last: u64,
 }
 
-/// Makes the metadata consistent after a loss of records: drops sessions and locks, repairs
-/// directories, links nameless inodes into lost+found and recomputes all counters.  Adds each loss
-/// to `notes`.  `last` is the highest inode number of any backing file, which must not be reused.
-/// Returns the unlinked inodes that it has deleted.
+/// Makes the metadata consistent, and adds each loss to `notes`.  `last` is the highest inode
+/// number of any backing file, which must not be reused.  Returns the orphans that it has deleted.
 pub fn run(meta: &Meta, notes: &mut Notes, time: Time, last: InodeNo) -> MetaResult<Vec<InodeNo>> {
     for tag in (0..=u8::MAX).filter(|tag| !DURABLE_TAGS.contains(tag)) {
         for_each(meta, &[tag], |key, _| meta.write().delete(key))?;
@@ -268,8 +265,8 @@ impl Fsck<'_> {
         self.notes.insert((Subject::Inode(ino), loss));
     }
 
-    /// A directory entry is stored twice, by name and by readdir cookie.  Given the latter record,
-    /// restores a missing name record, or deletes it if the name record contradicts it.
+    /// Given the by-cookie record of a directory entry, restores a missing by-name record, or
+    /// deletes the given record if the by-name record contradicts it.
     fn check_cookie_record(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
         let (parent, cookie) = (InodeNo(number(key, 1)?), Cookie(number(key, 9)?));
         let (entry, mut tx) = (decode_listed(value)?, self.meta.write());
@@ -438,8 +435,7 @@ impl Fsck<'_> {
         }
     }
 
-    /// Deletes a quota record, and reports that, if its root directory is lost or not charged to
-    /// it.
+    /// Deletes and reports a quota whose root directory is lost or not charged to it.
     fn quota(&mut self, key: &[u8], value: &[u8]) -> MetaResult<()> {
         let (quota, mut tx): (Quota, _) = (decode(value, "quota")?, self.meta.write());
         let tree = TreeNo(number(key, 1)?);

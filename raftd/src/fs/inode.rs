@@ -154,8 +154,7 @@ impl Inode {
         self.data_version += 1;
     }
 
-    /// Clears set-user-ID and set-group-ID as the kernel does when an unprivileged user changes a
-    /// file.
+    /// Clears the set-ID bits as the kernel does when an unprivileged user changes a file.
     pub(super) fn kill_priv(&mut self, how: KillPriv) {
         if self.is_dir() || how == KillPriv::No {
             return;

@@ -56,8 +56,7 @@ pub struct Lock {
     pub pid: u32,
     pub range: LockRange,
     pub kind: LockKind,
-    /// The fencing number of a held lock, or the ticket of a waiting request.  Both are log
-    /// indexes.
+    /// A log index: the fencing number of a held lock, or the ticket of a waiting request.
     pub index: u64,
 }
 
@@ -211,8 +210,7 @@ pub(super) fn is_fenced(v: &View<'_>, session: SessionId, ino: InodeNo) -> MetaR
     Ok(v.get(&keys(FENCED, &[session.0, ino.0]))?.is_some())
 }
 
-/// Whether waiting for `request` would deadlock, that is, whether the wait-for graph leads from its
-/// blockers back to its owner.
+/// Whether the wait-for graph leads from the blockers of `request` back to its owner.
 fn is_deadlock(v: &View<'_>, locks: &InodeLocks, request: &Lock) -> MetaResult<bool> {
     let blockers = |locks: &InodeLocks, request: &Lock| -> Vec<LockOwner> {
         let held = locks.held.iter().filter(|held| held.conflicts(request));
@@ -378,8 +376,7 @@ impl Txn<'_, '_> {
         self.put_locks(ino, &before, &InodeLocks::default())
     }
 
-    /// Grants every waiting request that no longer conflicts, with this entry's log index as its
-    /// fencing number.
+    /// Grants every waiter that no longer conflicts.  This entry's log index is its fencing number.
     fn grant(&mut self, locks: &mut InodeLocks) {
         while let Some(waiter) = locks.pop_grantable() {
             self.wake(&waiter, Ok(self.index));
@@ -397,8 +394,7 @@ impl Txn<'_, '_> {
         });
     }
 
-    /// Saves the locks of an inode, and updates the indexes by mount and by waiter and the lock
-    /// count.
+    /// Saves the locks of an inode, and updates the lock count and the indexes by mount and waiter.
     fn put_locks(&mut self, ino: InodeNo, before: &InodeLocks, now: &InodeLocks) -> MetaResult<()> {
         if before == now {
             return Ok(());

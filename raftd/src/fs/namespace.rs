@@ -162,8 +162,7 @@ impl Txn<'_, '_> {
         Ok(created(inode.attr(ino)))
     }
 
-    /// Saves a directory whose entry `name` has changed.  `lost` is the inode that the entry
-    /// referred to before.
+    /// Saves a directory whose entry `name` has changed.  `lost` is the entry's former inode.
     fn put_dir(
         &mut self,
         ino: InodeNo,
@@ -178,8 +177,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Creates a hard link.  Fails for a directory (EPERM), an unlinked file, or across quota
-    /// trees.
+    /// Creates a hard link.  Fails for a directory (EPERM), an orphan, or across quota trees.
     pub(super) fn link(&mut self, ino: InodeNo, parent: InodeNo, name: &[u8]) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         if inode.is_dir() {

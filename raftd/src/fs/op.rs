@@ -176,8 +176,7 @@ pub enum Op {
     UpdateAtime {
         inodes: Vec<(InodeNo, Time)>,
     },
-    /// Locks a byte range for an owner on one of the session's mounts.  With `wait`, a conflicting
-    /// request is queued.
+    /// Locks a byte range for an owner on a mount.  With `wait`, a conflicting request is queued.
     Lock {
         ino: InodeNo,
         mount: u64,
@@ -280,9 +279,8 @@ pub enum Op {
     ReleaseDelegation {
         session: SessionId,
     },
-    /// An operation that was acknowledged at `time`, under the delegation granted at log index
-    /// `delegation`.  It is kept encoded, so that decoding cannot recurse.  Only in logs of version
-    /// 13.
+    /// Only in logs of version 13: an operation that was acknowledged at `time`, under the
+    /// delegation granted at log index `delegation`.  It stays encoded, so decoding cannot recurse.
     Speculative {
         delegation: u64,
         time: Time,
@@ -293,8 +291,7 @@ pub enum Op {
         delegation: u64,
         items: Vec<u8>,
     },
-    /// Requests a delegation of these inodes, as far as they are free, and of the inodes that the
-    /// session will create.
+    /// Requests a delegation of these inodes, as far as they are free, and of newly created ones.
     AcquirePartial {
         scope: InodeSet,
     },

@@ -58,8 +58,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Records that `session` does not have the unlinked inode `ino` open; the last release frees
-    /// it.
+    /// Records that `session` does not have the orphan `ino` open; the last release frees it.
     pub(super) fn release(&mut self, ino: InodeNo, session: SessionId) -> MetaResult<()> {
         match self.tx.load(&key(ORPHAN, ino.0), "orphan")? {
             Some(sessions) => self.retain(ino, sessions, |s| *s != session),
@@ -67,8 +66,7 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Of the `sessions` that may have the unlinked inode `ino` open, keeps those for which `keep`
-    /// is true.  Frees the inode if none is left.
+    /// Keeps those holders of the orphan `ino` that satisfy `keep`.  Frees it if none is left.
     fn retain(
         &mut self,
         ino: InodeNo,

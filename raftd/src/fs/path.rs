@@ -30,8 +30,7 @@ const DEPTH_MAX: usize = 2048;
 /// The directory and the name of each inode.
 type Names = BTreeMap<InodeNo, (InodeNo, Vec<u8>)>;
 
-/// One path for each of these inodes, from the root.  An inode whose names are removed or
-/// damaged has none.
+/// One absolute path for each of these inodes, unless its names are removed or damaged.
 pub fn of(meta: &Meta, inodes: &BTreeSet<InodeNo>) -> BTreeMap<InodeNo, Vec<u8>> {
     let mut names = Names::new();
     if !inodes.is_empty() {

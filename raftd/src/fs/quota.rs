@@ -89,8 +89,7 @@ pub fn low_on_space(v: &View<'_>) -> MetaResult<HashSet<TreeNo>> {
     Ok(low)
 }
 
-/// Total and free space as seen from `dir`: the capacity, reduced by the global quota and by the
-/// quota of the directory's tree.
+/// Total and free space as seen from `dir`: the capacity, reduced by the quotas that apply there.
 pub fn statfs(v: &View<'_>, dir: InodeNo) -> MetaResult<Statfs> {
     let sup = superblock::load(v)?;
     let (bytes_free, inodes_free) = sup.free().unwrap_or((UNKNOWN_BYTES, UNKNOWN_INODES));
@@ -111,8 +110,7 @@ pub fn statfs(v: &View<'_>, dir: InodeNo) -> MetaResult<Statfs> {
     Ok(statfs)
 }
 
-/// A quota tree whose existing files are still being counted, if any.  Its quota may have been
-/// dropped meanwhile.
+/// A quota tree whose scan is unfinished, if any.  Its quota may have been dropped meanwhile.
 pub fn unfinished(v: &View<'_>) -> MetaResult<Option<TreeNo>> {
     Ok(v.first_number(&[], &[QUOTA_SCAN])?.map(TreeNo))
 }
@@ -121,8 +119,7 @@ fn put(tx: &mut WriteView<'_>, tree: TreeNo, quota: &Quota) -> MetaResult<()> {
     tx.save(&key(QUOTA, tree.0), quota, "quota")
 }
 
-/// Up to `max` directories whose files are yet to be charged to the new quota `tree`, each with the
-/// readdir cookie to continue after.
+/// Up to `max` directories queued for the scan of `tree`, each with the cookie to continue after.
 fn pending_dirs(v: &View<'_>, tree: TreeNo, max: usize) -> MetaResult<Vec<(InodeNo, Cookie)>> {
     let dirs = v.load_range(&[], &key(QUOTA_SCAN, tree.0), InodeNo, "quota scan")?;
     dirs.take(max).collect()
@@ -241,8 +238,7 @@ impl Txn<'_, '_> {
         }
     }
 
-    /// Deletes the quota rooted at `ino`, and returns whether there was one.  Inodes keep its ID,
-    /// which is never reused.
+    /// Deletes the quota rooted at `ino`, and returns whether there was one.  Inodes keep its ID.
     pub(super) fn forget_quota(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<bool> {
         if of(self.tx, inode)?.is_none_or(|quota| quota.root != ino) {
             return Ok(false);

@@ -56,9 +56,8 @@ pub(super) fn put(
 }
 
 impl Txn<'_, '_> {
-    /// Advances the replacement of the lost data directory `store` of `node`: `Leaving` the Raft
-    /// membership, `Joining` with an empty directory, `Member` again.  `Alive` cancels it during
-    /// the first step.  Repeating a step does nothing; skipping one is an error.
+    /// Advances the replacement of the lost data directory `store` of `node`.  `Alive` cancels it
+    /// during the first step.  Repeating a step does nothing; skipping one is an error.
     pub(super) fn replace_store(
         &mut self,
         node: NodeId,
@@ -77,8 +76,7 @@ impl Txn<'_, '_> {
             _ => return Err(FsError::Invalid.into()),
         }
         if step == ReplaceStep::Leaving {
-            // The successor in an unfinished replacement is now lost too, so finish that
-            // replacement.
+            // The successor in an unfinished replacement is now lost too, so finish that one.
             for (store, lost) in list(self.tx)? {
                 if lost.node == node && lost.step != ReplaceStep::Member {
                     put(self.tx, node, store, ReplaceStep::Member)?;

@@ -44,8 +44,7 @@ pub fn remove(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
 }
 
 /// Removes the inodes that session `by` has changed from other sessions' revoked delegations, so
-/// that their late operations cannot overwrite the change.  Drops a record that gets too
-/// fragmented.
+/// that their late operations cannot overwrite the change.  Drops records that are too fragmented.
 pub fn conflict(tx: &mut WriteView<'_>, by: SessionId, inodes: &InodeSet) -> MetaResult<()> {
     update(tx, |all| {
         for delegation in all.iter_mut().filter(|d| d.session != by) {

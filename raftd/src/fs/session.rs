@@ -42,8 +42,7 @@ pub struct SessionRecord {
     pub next: u64,
     /// The replies up to and including this sequence number are deleted.
     pub acked: u64,
-    /// The session may be evicted, or fenced after a loss of locks.  If false, apply skips both
-    /// checks.
+    /// The session may be evicted, or fenced after a loss of locks.  False skips both checks.
     pub fenced: bool,
 }
 
@@ -142,9 +141,8 @@ pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> MetaResul
 }
 
 impl Txn<'_, '_> {
-    /// Starts a session for a newly started raftd on `node`, and ends the node's earlier ones.
-    /// `nonce` increases with each start.  The unlinked files that they held open are released in
-    /// this entry if `release_now` is set, and otherwise in the background.
+    /// Starts a session for a newly started raftd on `node`, and ends the node's earlier ones with
+    /// `end_sessions`.  `nonce` increases with each start.
     pub(super) fn start_session(
         &mut self,
         node: NodeId,
@@ -184,9 +182,8 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Marks the session of a node that is presumed dead: revokes its write delegation, ignores its
-    /// disk capacity, and schedules the release of the unlinked files that it may have had open.
-    /// `fenced` makes apply check the session's next proposal, which reinstates it.
+    /// Evicts the session of a node that is presumed dead, and schedules the release of its
+    /// orphans.  `fenced` makes apply check the session's next proposal, which reinstates it.
     pub(super) fn evict(&mut self, id: SessionId) -> MetaResult<()> {
         let Some(mut record) = session(self.tx, id)? else {
             return Ok(());

@@ -91,8 +91,7 @@ impl Superblock {
         Some((bytes, inodes.saturating_sub(self.records())))
     }
 
-    /// Fails with `NoSpace` if this many more data blocks would exceed the capacity.  For
-    /// overwrites, see `overwrite`.
+    /// Fails with `NoSpace` if this many more data blocks would exceed the capacity.
     pub(super) fn check_blocks(&self, blocks: u64) -> Result<(), FsError> {
         let capacity = self.capacity.map_or(u64::MAX, |r| r.bytes / BLOCK);
         if blocks > 0 && self.disk_blocks().saturating_add(blocks) > capacity {
@@ -110,8 +109,7 @@ impl Superblock {
         Ok(())
     }
 
-    /// Fails with `NoSpace` if this many more block bitmaps (one per extent) would exceed the
-    /// capacity for metadata.
+    /// Fails with `NoSpace` if this many more extent records would exceed the metadata capacity.
     pub(super) fn check_extents(&self, more: u64) -> Result<(), FsError> {
         let records = |extents: u64| extents.div_ceil(EXTENTS_PER_RECORD);
         let after = records(self.extents.saturating_add(more));
@@ -153,8 +151,7 @@ impl QuotaLimit {
         }
     }
 
-    /// Whether less than an eighth of the limit is left, with that threshold kept between 1 and 64
-    /// MiB.
+    /// Whether less than an eighth of the limit is left.  That threshold is between 1 and 64 MiB.
     pub(super) fn is_low_on_space(&self, used_blocks: u64) -> bool {
         self.left(used_blocks) < LOW_SPACE.min((self.bytes / 8).max(LOW_SPACE / 64))
     }

@@ -32,8 +32,7 @@ use common::fs::{InodeNo, TreeNo, BLOCK};
 /// Most extents that one entry examines, which takes a few milliseconds.
 pub const STEP: usize = 1024;
 
-/// Whether the leader should propose `Op::Trim`: to enable the incremental freeing of truncated
-/// blocks, or because a file has some left.
+/// Whether the leader should propose `Op::Trim`: to enable trimming, or to free leftover extents.
 pub fn is_due(v: &View<'_>) -> MetaResult<bool> {
     Ok(!is_enabled(v)? || first(v)?.is_some())
 }

@@ -80,8 +80,7 @@ impl Txn<'_, '_> {
         self.notify(Change::Entry { parent, name, lost });
     }
 
-    /// Releases metadata space that was counted for hard links, long symlinks or extended
-    /// attributes.
+    /// Releases the metadata space counted for hard links, long symlinks or extended attributes.
     pub(super) fn free_records(&mut self, extra: u64) {
         self.sup.extra_records = self.decrement(self.sup.extra_records, extra);
     }

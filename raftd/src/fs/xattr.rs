@@ -89,8 +89,7 @@ impl Inode {
 }
 
 impl Txn<'_, '_> {
-    /// Applies setxattr(2) with the value in `payload`.  An ACL is validated, and an access ACL
-    /// also sets the mode.
+    /// Applies setxattr(2).  An ACL is validated, and an access ACL also sets the mode.
     pub(super) fn set_xattr(
         &mut self,
         ino: InodeNo,
@@ -194,8 +193,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Recounts the bytes of all attributes except `but`, after `Inode::xattrs` was found to be
-    /// wrong.
+    /// Recounts the bytes of all attributes except `but`, after `Inode::xattrs` proved wrong.
     fn count_others(&mut self, ino: InodeNo, but: &[u8]) -> MetaResult<u32> {
         self.miscounted = true;
         let mut bytes = 0;

@@ -77,8 +77,7 @@ impl DigestHistory {
         self.0.lock().back().copied()
     }
 
-    /// Whether this node had the same digest at `other.index`; None if that entry is not in the
-    /// history.
+    /// Whether this node had the same digest at `other.index`; None if that is not in the history.
     pub fn matches(&self, other: Digest) -> Option<bool> {
         let digests = self.0.lock();
         let first = digests.front()?.index;

@@ -90,8 +90,7 @@ impl Exporter {
         Ok(true)
     }
 
-    /// Passes the records of export `id` from key `from` on to `take`, until that returns false.
-    /// Omits node-local records.  The export ends after its last record; false if it already has.
+    /// Implements `Meta::read_export`.  Omits node-local records, except for `EXPORTED_LOCAL`.
     pub fn read(
         &self,
         lmdb: &Lmdb,

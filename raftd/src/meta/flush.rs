@@ -50,8 +50,7 @@ pub fn durably<T>(flush: &Flush, commit: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Replaces LMDB's msync(2).  It fails outside `durably`, so that no commit can silently skip its
-/// flush.
+/// Replaces LMDB's msync(2).  It fails outside `durably`, so that no commit can skip its flush.
 #[allow(unsafe_code)]
 #[no_mangle]
 unsafe extern "C" fn __wrap_msync(addr: *mut c_void, len: usize, flags: c_int) -> c_int {

@@ -120,8 +120,7 @@ impl Lmdb {
         })
     }
 
-    /// Adds up the stored checksums of all replicated records, giving the digest that nodes
-    /// compare.
+    /// Computes the state digest from the stored checksums of all replicated records.
     pub fn compute_digest(&self) -> MetaResult<DigestSum> {
         let txn = self.env.read_txn()?;
         let mut sum = DigestSum::default();
@@ -153,8 +152,7 @@ impl Lmdb {
         })
     }
 
-    /// Builds the error for a corrupt record and notes it for the alarm.  Each record is logged
-    /// only once, however often it is read.
+    /// Builds the error for a corrupt record, notes it for the alarm, and logs it the first time.
     pub fn damaged(&self, key: &[u8], cause: Option<heed::Error>) -> MetaError {
         if cause.is_some() {
             self.broken.store(true, Ordering::Relaxed);
@@ -174,8 +172,7 @@ impl Lmdb {
             return Ok(None);
         };
         match verified_value(key, stored) {
-            // Block checksums with an intact key are recomputed and overwritten, so they raise no
-            // alarm.
+            // Block checksums with an intact key are recomputed, so they raise no alarm.
             None if key.starts_with(BLOCK_CHECKSUMS) && is_key_intact(key, stored) => {
                 let (key, cause) = (key.to_vec(), None);
                 Err(MetaError::Damaged { key, cause })
@@ -240,8 +237,7 @@ impl Lmdb {
         Ok(self.env.clone().static_read_txn()?)
     }
 
-    /// Keeps a read transaction for reuse.  The caller still holds the lock, so the
-    /// transaction cannot be stale.
+    /// Keeps a read transaction for reuse.  The caller still holds the lock, so it cannot be stale.
     pub fn return_read(&self, txn: ReadTxn) {
         let mut idle = self.idle.lock();
         if idle.len() < MAX_IDLE && !self.broken.load(Ordering::Relaxed) {

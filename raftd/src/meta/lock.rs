@@ -23,8 +23,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// Attempts to take the lock before the thread blocks.
 const SPINS: usize = 100;
 
-/// A reader-writer lock whose readers cannot starve a writer, and whose waiters do not
-/// block the async runtime.
+/// A reader-writer lock whose readers cannot starve a writer, nor its waiters block the runtime.
 #[derive(Default)]
 pub(super) struct FairLock<T> {
     inner: RwLock<T>,

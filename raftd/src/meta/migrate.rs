@@ -38,8 +38,7 @@ const COPY: &str = "migrating";
 /// Bytes of records copied in one transaction.
 const BATCH: usize = 4 << 20;
 
-/// Durably converts the database in `dir` from format 1.  Does nothing if it is already converted
-/// or does not exist.
+/// Durably converts the database in `dir` from format 1, if it exists and is not converted yet.
 pub fn add_checksums(dir: &Path) -> MetaResult<()> {
     let copy = dir.join(COPY);
     ignore_missing(fs::remove_dir_all(&copy))?;
@@ -54,8 +53,7 @@ pub fn add_checksums(dir: &Path) -> MetaResult<()> {
     Ok(sync_dir(dir)?)
 }
 
-/// Copies a database of format 1, which has no checksums, to a new one in `copy`.  Returns whether
-/// there was anything to convert.
+/// Copies a database of format 1 to a new one in `copy`.  False if there was nothing to convert.
 fn convert(dir: &Path, copy: &Path) -> MetaResult<bool> {
     let len = match fs::metadata(dir.join(FILE)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),

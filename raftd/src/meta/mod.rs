@@ -102,8 +102,7 @@ pub struct Meta {
 }
 
 impl Meta {
-    /// Opens or creates the store in `dir`.  The map may grow to `map_size` bytes; a larger
-    /// existing map keeps its size.
+    /// Opens or creates the store in `dir`.  The map grows up to `map_size`, and never shrinks.
     pub fn open(dir: &Path, map_size: usize) -> MetaResult<Meta> {
         Meta::open_as(dir, map_size, WRITE_MAP)
     }
@@ -150,8 +149,7 @@ impl Meta {
         }
     }
 
-    /// Enlarges the map, after allocating the new part on disk.  The caller must have no LMDB
-    /// transaction open.
+    /// Enlarges the map, after allocating the new part on disk.  No LMDB transaction may be open.
     #[allow(unsafe_code)]
     fn grow(&self) -> MetaResult<()> {
         let size = self.lmdb.env.info().map_size;
@@ -193,8 +191,7 @@ impl Meta {
         WriteView::new(&self.lmdb, &self.bytes, self.layers.exclusive(), None)
     }
 
-    /// Like `read`, but the view also shows the predicted results of this node's operations that
-    /// are acknowledged but not yet applied.
+    /// Like `read`, but also shows this node's operations that are acknowledged but not applied.
     pub fn read_speculative(&self) -> View<'_> {
         View::new(&self.lmdb, Guard::Shared(self.layers.shared()), Some(0))
     }
@@ -206,8 +203,7 @@ impl Meta {
         WriteView::new(&self.lmdb, &self.bytes, layers, Some(number))
     }
 
-    /// Drops the predicted changes of the early-acknowledged operations up to and including
-    /// `number`, because they have been applied or lost.
+    /// Drops the predicted changes of the operations up to and including `number`: applied or lost.
     pub fn drop_speculative(&self, number: u64) {
         self.layers.exclusive().speculative.forget(number);
     }

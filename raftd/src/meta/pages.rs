@@ -97,8 +97,7 @@ pub struct WalkResult {
 }
 
 impl WalkResult {
-    /// If the walk has passed damage since the last intact key, records the keys up to `key` as
-    /// lost.
+    /// Records the keys up to `key` as lost, if damage was found since the last intact key.
     fn end_gap(&mut self, key: &[u8]) {
         if std::mem::take(&mut self.is_in_gap) {
             self.lost.0.push(self.next.clone()..key.to_vec());

@@ -40,8 +40,7 @@ pub struct View<'m> {
     lmdb: &'m Lmdb,
     txn: OnceCell<ReadTxn>,
     guard: Guard<'m>,
-    /// If set, the view includes the speculative overlay, and writes go there under this operation
-    /// number.
+    /// If set, reads include the speculative overlay, and writes go there under this number.
     speculative_op: Option<u64>,
 }
 
@@ -55,8 +54,7 @@ impl<'m> View<'m> {
         }
     }
 
-    /// Returns the value from the newest layer that has the key: uncommitted predictions if this
-    /// view shows them, changes since the last checkpoint, a checkpoint in progress, then LMDB.
+    /// Returns the value from the newest layer that has the key.
     pub fn get(&self, key: &[u8]) -> MetaResult<Option<&[u8]>> {
         let (layers, key) = (self.layers(), &Key::new(key));
         let speculative = self.speculative_op.map(|_| &layers.speculative.map);
@@ -147,8 +145,7 @@ impl<'m> View<'m> {
         })
     }
 
-    /// What `key` adds to the state digest in the layers below the active overlay: a checkpoint in
-    /// progress (frozen), or LMDB.  None if it is absent there.
+    /// The digest of `key` in the layers below the active overlay; None if it is absent there.
     fn digest_below(&self, key: &[u8]) -> MetaResult<Option<DigestSum>> {
         let frozen = self.layers().frozen.as_ref();
         if let Some(value) = frozen.and_then(|f| f.map.get(&Key::new(key))) {
