@@ -34,7 +34,7 @@ const DIRENT_COST: usize = 24;
 const ATTR_COST: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct NameRecord {
+pub struct NameRecord {
     pub ino: InodeNo,
     pub kind: u8,
     pub cookie: Cookie,

@@ -14,10 +14,10 @@
 
 //! The inodes that an operation depends on or changes.
 
-use super::dirent;
+use super::dirent::{self, NameRecord};
 use super::inode_set::InodeSet;
 use super::op::{Op, RenameHow};
-use crate::meta::{MetaError, MetaResult, View};
+use crate::meta::{MetaResult, View};
 use common::fs::InodeNo;
 
 impl InodeSet {
@@ -30,7 +30,7 @@ impl InodeSet {
             Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } => true,
             Op::Rename { how, .. } => {
                 let moved = [source, target.filter(|_| *how == RenameHow::Exchange)];
-                moved.iter().flatten().any(|entry| entry.is_dir)
+                moved.iter().flatten().any(NameRecord::is_dir)
             }
             _ => false,
         };
@@ -46,28 +46,15 @@ impl InodeSet {
     }
 
     /// The inodes that `op` gives by number, and those in `named`, which it finds by name.
-    fn with_named(op: &Op, named: [Option<Named>; 2]) -> InodeSet {
+    fn with_named(op: &Op, named: [Option<NameRecord>; 2]) -> InodeSet {
         let named = named.into_iter().flatten().map(|entry| entry.ino);
         InodeSet::of(op.inodes().into_iter().chain(named))
     }
 }
 
-/// An inode that an operation finds by name.
-#[derive(Clone, Copy)]
-pub struct Named {
-    pub ino: InodeNo,
-    is_dir: bool,
-}
-
-/// The inode that the operation removes or moves, and the one at the target of a rename.
-pub fn named(v: &View<'_>, op: &Op) -> MetaResult<[Option<Named>; 2]> {
-    let find = |parent: &InodeNo, name: &[u8]| {
-        let entry = dirent::find(v, *parent, name)?;
-        Ok::<_, MetaError>(entry.map(|entry| Named {
-            ino: entry.ino,
-            is_dir: entry.is_dir(),
-        }))
-    };
+/// The entry that the operation removes or moves, and the one at the target of a rename.
+pub fn named(v: &View<'_>, op: &Op) -> MetaResult<[Option<NameRecord>; 2]> {
+    let find = |parent: &InodeNo, name: &[u8]| dirent::find(v, *parent, name);
     Ok(match op {
         Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name, .. } => {
             [find(parent, name)?, None]

@@ -272,8 +272,13 @@ impl Txn<'_, '_> {
         self.tx.save(&key(RECOVERY, last), &recovery, "recovery")
     }
 
-    fn save_member(&mut self, node: NodeId, id: Identity, role: MemberRole) -> MetaResult<()> {
-        let member = Member { identity: id, role };
+    fn save_member(
+        &mut self,
+        node: NodeId,
+        identity: Identity,
+        role: MemberRole,
+    ) -> MetaResult<()> {
+        let member = Member { identity, role };
         self.tx.save(&key(MEMBER, node.0), &member, "member")?;
         self.notify(Change::Member { node, member });
         Ok(())
