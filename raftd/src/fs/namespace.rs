@@ -126,7 +126,7 @@ impl Txn<'_, '_> {
         Ok(dir)
     }
 
-    /// Numbers a new inode, and links it into `dir` under a name that the caller has found unused.  It
+    /// Allocates a number for a new inode, and links it into `dir` under an unused name.  The inode
     /// inherits the directory's default ACL, quota (`tree`) and, with set-group-ID, group.
     fn make_inode(
         &mut self,

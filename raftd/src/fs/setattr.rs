@@ -77,8 +77,8 @@ impl Txn<'_, '_> {
         Ok(Reply::Attr(inode.attr(ino)))
     }
 
-    /// Updates the atime of inodes that were read, as Linux's `relatime` does: repeated reads cost at
-    /// most one log entry a day.  Skips an inode whose ctime differs from the one at the read,
+    /// Updates the atime of inodes that were read, as Linux's `relatime` does: repeated reads cost
+    /// at most one log entry a day.  Skips an inode whose ctime differs from the one at the read,
     /// because a user may have set its atime since.  Changes no ctime.
     pub(super) fn update_atime(&mut self, inodes: &[(InodeNo, Time)]) -> OpResult<Reply> {
         for (ino, ctime) in inodes {

@@ -92,8 +92,7 @@ impl<'m> View<'m> {
         self.scan(from, prefix)
     }
 
-    /// Like `range`, for keys that consist of `prefix` and a number.  Yields that number as an `id`,
-    /// and the decoded value.
+    /// Like `range`, for keys of `prefix` and a number.  Yields `id(number)` and the decoded value.
     pub fn load_range<K, T: DeserializeOwned>(
         &self,
         from: &[u8],
