@@ -35,7 +35,6 @@ pub struct Setup {
     pub lookups: Option<OwnedFd>,
 }
 
-/// Receives the mount's configuration and descriptors from dfsd, until `Startup` ends them.
 pub fn receive(parent: &mut Parent) -> Setup {
     let (mut mount, mut control, mut bulk, mut device) = (None, None, None, None);
     let mut lookups = None;

@@ -65,7 +65,6 @@ impl Drop for Payload {
     }
 }
 
-/// Exits because raftd has closed its socket.  `linger` first delays that on OpenBSD.
 pub fn exit_lost_raftd() -> ! {
     linger();
     // Not logged as fatal: raftd also restarts after init, join and resync.  The dead mount then
@@ -103,8 +102,7 @@ impl RaftdChannel {
         self.send_with(msg, &[]);
     }
 
-    /// Queues `msg` followed by `payload`, and never blocks.  If the queue was empty, tries to send
-    /// at once; otherwise the writer thread is already at work.
+    /// Queues `msg` and `payload`, and sends them at once unless the writer thread is at work.
     pub fn send_with(&self, msg: &FusedToRaftd, payload: &[u8]) {
         let mut writer = lock(&self.writer);
         let idle = writer.queued_bytes() == 0;
@@ -135,7 +133,6 @@ impl RaftdChannel {
         Payload { bytes, spare }
     }
 
-    /// Whether the send queue is short enough for another WRITE.
     pub fn has_capacity(&self) -> bool {
         lock(&self.writer).queued_bytes() < QUEUED_MAX
     }

@@ -20,7 +20,6 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-/// How long `linger` delays the exit.
 const LINGER: Duration = Duration::from_millis(500);
 /// Set if the kernel is OpenBSD's.
 pub static MUST_LINGER: AtomicBool = AtomicBool::new(false);

@@ -81,8 +81,7 @@ pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::
     })
 }
 
-/// Handles INIT: requests features, and chooses whether the kernel (Linux) or fused (OpenBSD)
-/// caches names and attributes.  Returns whether the kernel has FUSE_HANDLE_KILLPRIV_V2.
+/// Handles INIT, and chooses the cache mode.  Returns whether FUSE_HANDLE_KILLPRIV_V2 is on.
 fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
     // Ask for each feature separately, since the kernel may lack some.  FUSE_ATOMIC_O_TRUNC is left
     // out: it would truncate a file before the kernel checks whether it is being executed.

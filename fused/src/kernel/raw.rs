@@ -121,8 +121,7 @@ fn put_entry(out: &mut Vec<u8>, listed: &DirentOut) {
     out.resize(out.len().next_multiple_of(8), 0);
 }
 
-/// Whether the current thread is one of the two that send invalidations.  No other may, because the
-/// kernel can block an invalidation until a request is answered.
+/// Whether this thread is one of the two that may send invalidations (invariant 6 in main.rs).
 fn is_notifier() -> bool {
     matches!(std::thread::current().name(), Some("inodes" | "entries"))
 }

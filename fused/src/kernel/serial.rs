@@ -49,8 +49,7 @@ impl<R> Serial<R> {
         self.finish(write);
     }
 
-    /// Passes the reply to `write`, at most once; on OpenBSD (`ENABLED`), under a global lock.
-    /// After the session has closed, the reply is leaked, since dropping it would write an error.
+    /// Writes the reply once.  After `close` it is leaked, since dropping it would write an error.
     fn finish(&mut self, write: impl FnOnce(R)) {
         let Some(reply) = self.0.take() else {
             return;

@@ -28,7 +28,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How long the first GETATTR of an OpenBSD vnode waits for raftd, if older attributes exist.
 const FIRST_GETATTR_TIMEOUT: Duration = Duration::from_millis(50);
-/// How long a GETATTR waits for its parent directory to be pinned (state/dotdot.rs).
 const PIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age, in seconds, up to which a timestamp can mean "now".  A SETATTR may have been queued.
 const TOUCH_AGE_MAX: i64 = 10;
@@ -93,8 +92,7 @@ fn detect_touch(set: &mut SetAttr) {
 }
 
 impl Ops {
-    /// Handles GETATTR.  On OpenBSD it may precede a step to "..", which hangs if the parent's
-    /// vnode is gone.  So it first waits briefly until a helper has opened (pinned) the parent.
+    /// Handles GETATTR.  On OpenBSD it first waits for the parent to be pinned (state/dotdot.rs).
     pub fn getattr(&self, caller: Caller, ino: InodeNo, reply: Reply<AttrOut>) {
         let now = Instant::now();
         let mut state = lock(&self.state);
@@ -273,8 +271,7 @@ impl Ops {
         });
     }
 
-    /// Handles raftd's final response to a SETATTR, or its timeout: updates the caches, wakes the
-    /// requests that waited for it, and replies unless the kernel was answered early.
+    /// Completes a SETATTR: updates the caches, wakes its waiters, and replies unless that is done.
     pub(super) fn finish_setattr(&self, setattr: PendingSetattr, response: Response<'_>) {
         let ino = setattr.ino;
         let mut state = lock(&self.state);

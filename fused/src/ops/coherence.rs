@@ -108,8 +108,7 @@ impl State {
         self.cached_attr(ino)
     }
 
-    /// Caches a lookup result (None: no such name) that is valid as of log `index`, unless the name
-    /// has changed since.  Only for OpenBSD, whose kernel has no name cache for FUSE.
+    /// Caches a lookup result (None: no such name) for OpenBSD, unless it changed since `index`.
     pub(super) fn cache_lookup(&mut self, at: Dentry, ino: Option<InodeNo>, index: u64) {
         let Dentry { parent, name } = at;
         let stale = self.changes.name_changed_since(parent, name, index);
@@ -176,8 +175,8 @@ impl State {
         }
     }
 
-    /// Discards the records of changes that no request in flight can predate.  They exist only to
-    /// keep older responses out of the caches.  Returns the next request ID, for a new record.
+    /// Discards the records of changes that no request in flight can predate.  Returns the next
+    /// request ID, for a new record.
     pub(super) fn prune_changes(&mut self) -> ReqId {
         let oldest = self.inflight.oldest();
         self.changes.prune(oldest);

@@ -41,7 +41,6 @@ pub fn start(ops: &Arc<Ops>, mut reader: Reader) {
     });
 }
 
-/// Routes one message from raftd: a response, a cache invalidation or a change of state.
 fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
     let fd = imsg.fd.take();
     match imsg.msg {
@@ -169,8 +168,7 @@ impl Ops {
         self.complete(request.completion, response);
     }
 
-    /// Runs the completion of a request that has got its response or has timed out.  A `Deferred`
-    /// reply expects no response, so it gets here only by timing out.
+    /// Runs the completion of a request.  A `Deferred` reply gets here only by timing out.
     pub(super) fn complete(&self, then: Completion, response: Response<'_>) {
         match then {
             Completion::Callback(then) => then(self, response),
@@ -180,8 +178,7 @@ impl Ops {
         }
     }
 
-    /// Handles the response to a request that has already failed with EIO.  The operation may have
-    /// taken effect: releases what it acquired and invalidates what it changed.
+    /// Releases what the timed-out `op` has acquired, and invalidates what it may have changed.
     fn on_late_response(&self, op: FsOp, result: Result<FsRep, FsError>) {
         match (&op, &result) {
             (FsOp::Open { ino, .. }, Ok(_)) => self.release_inode(*ino),

@@ -33,8 +33,7 @@ use std::time::Instant;
 const ANCESTORS_MAX: usize = 500;
 
 impl Ops {
-    /// The thread that reads one byte for each directory that dfsd's lookup process has opened to
-    /// keep its vnode alive (OpenBSD), and resumes the GETATTR replies that waited for it.
+    /// The thread that reads the lookup process's acknowledgements and resumes GETATTR replies.
     pub(super) fn read_lookup_acks(&self, mut lookups: File) {
         let mut done = [0];
         while poll::wait(lookups.as_fd(), PollFlags::POLLIN, None).is_ok() {
@@ -75,8 +74,7 @@ impl Ops {
         });
     }
 
-    /// After a local rename into another directory, makes OpenBSD look the moved directory up
-    /// again.  Its kernel does not update ".." by itself.
+    /// After a local rename, makes OpenBSD look a moved directory up again, to update its "..".
     pub(super) fn update_renamed_parent(&self, op: &FsOp) {
         let mut names = changed_names(op);
         let Some(((parent, name), (new_parent, new_name))) = names.next().zip(names.next()) else {

@@ -71,7 +71,6 @@ pub struct Inflight {
 }
 
 impl Inflight {
-    /// The ID that the next request will get.
     pub fn next_id(&self) -> ReqId {
         ReqId(self.last + 1)
     }
@@ -119,8 +118,7 @@ impl Inflight {
         self.late.remove(&id)
     }
 
-    /// Removes and returns one request whose deadline has passed.  If it may still take effect in
-    /// raftd, its operation is kept in `late`, to clean up when the response arrives.
+    /// Takes one request whose deadline has passed.  Its operation, if stored, moves to `late`.
     pub fn expire(&mut self, now: Instant) -> Option<(ReqId, InflightRequest)> {
         let (_, id) = *self.deadlines.first().filter(|(at, _)| *at <= now)?;
         let mut request = self.remove(id)?;

@@ -140,8 +140,7 @@ impl Ops {
         self.drop_cached_inode(&mut state, ino, data);
     }
 
-    /// Drops the attributes of `ino`, and its data from offset `data`: from fused's own cache on
-    /// OpenBSD, or by queuing an invalidation for Linux.
+    /// Drops the attributes of `ino`, and its data from `data`, from fused's or the kernel's cache.
     pub(super) fn drop_cached_inode(&self, state: &mut State, ino: InodeNo, data: Option<u64>) {
         match state.cache_mode {
             CacheMode::Fused => state.inodes.clear_cache(ino, data.is_some()),
@@ -154,8 +153,7 @@ impl Ops {
         }
     }
 
-    /// Invalidates a name: in fused's own cache on OpenBSD, along with the attributes of the inodes
-    /// involved, or by queuing it for Linux.  `lost` is the inode that the name used to refer to.
+    /// Drops a name, which used to refer to `lost`, from fused's or the kernel's cache.
     pub(super) fn invalidate_name(&self, parent: InodeNo, name: &[u8], lost: Option<InodeNo>) {
         let mut state = lock(&self.state);
         match state.cache_mode {
@@ -191,7 +189,6 @@ impl Ops {
         }
     }
 
-    /// Whether the kernel can invalidate all dentries at once (FUSE_NOTIFY_INC_EPOCH).
     pub fn can_inc_epoch(&self) -> bool {
         self.can_inc_epoch.load(Ordering::Relaxed)
     }
@@ -205,7 +202,6 @@ impl Ops {
         }
     }
 
-    /// Examines the next `count` inodes, and returns those that the kernel may be asked to evict.
     pub fn prune_candidates(&self, count: usize) -> Vec<InodeNo> {
         lock(&self.state).inodes.prune_candidates(count)
     }
@@ -225,8 +221,7 @@ impl Ops {
         listed
     }
 
-    /// Records that the kernel has dropped stale dentries of the `lost` inodes (None: all
-    /// dentries), and resumes the replies that waited for that.
+    /// Resumes the replies that waited for the stale dentries of `lost` (None: all) to be dropped.
     pub fn names_dropped(&self, lost: &[Option<InodeNo>]) {
         let mut state = lock(&self.state);
         let next = state.inflight.next_id();

@@ -98,8 +98,7 @@ impl LockOwners {
         }
     }
 
-    /// Records a lock that was granted after its request timed out, so that close releases it.
-    /// Returns false if the owner has no entry, in which case no close would.
+    /// Makes close release a lock granted after its timeout.  False if the owner has no entry.
     fn adopt(&mut self, ino: InodeNo, owner: u64) -> bool {
         let owned = self.table.get_mut(&(ino, owner));
         owned.map(|owned| owned.may_hold = true).is_some()

@@ -235,8 +235,7 @@ impl Ops {
         }
     }
 
-    /// Records the reference (pin) to `ino` that raftd took for a lookup in thread `pid`'s ESTALE
-    /// retry, and schedules its release for when the retry is over.
+    /// Records the pin that raftd took in thread `pid`'s ESTALE retry, and schedules its release.
     fn pin_inode(&self, pid: u32, ino: InodeNo) {
         let mut state = lock(&self.state);
         let pin = state.inflight.next_id();
@@ -244,8 +243,7 @@ impl Ops {
         self.unpin_at(&mut state, (pid, ino), pin, Instant::now() + RETRY_WINDOW);
     }
 
-    /// Sets a timer to release raftd's reference `pin` to `ino` at `until`.  If thread `pid` is
-    /// then still retrying its call after ESTALE, the timer is set again.
+    /// Sets a timer that releases `pin` at `until`, or later if thread `pid` is still retrying.
     fn unpin_at(&self, state: &mut State, (pid, ino): (u32, InodeNo), pin: ReqId, until: Instant) {
         self.defer_reply(state, Slot::until(until), move |ops, _| {
             let mut state = lock(&ops.state);
@@ -259,8 +257,7 @@ impl Ops {
         });
     }
 
-    /// Handles FORGET.  When the lookup count reaches zero, drops the inode's state and, for a
-    /// removed directory, raftd's reference to it.
+    /// Handles FORGET.  The last one drops the inode's state, and releases a removed directory.
     pub fn forget(&self, ino: InodeNo, nlookup: u64) {
         let mut state = lock(&self.state);
         let orphan = state.inodes.forget(ino, nlookup);
@@ -276,8 +273,7 @@ impl Ops {
         }
     }
 
-    /// Builds the reply for a name that resolved to `attr` as of log `index`, and raises the lookup
-    /// count.  Also records the inode's parent, unless the name is "." or "..".
+    /// Builds the reply for a name that resolved to `attr` as of log `index`, and counts a lookup.
     pub(super) fn entry_out(&self, at: Dentry, attr: Attr, index: u64) -> EntryOut {
         let Dentry { parent, name } = at;
         let mut state = lock(&self.state);

@@ -232,7 +232,6 @@ pub struct Ops {
     pub can_prune: AtomicBool,
     /// The number of device readers that are blocked in `throttle_write`.
     blocked_readers: AtomicUsize,
-    /// The number of threads that read the device.
     pub device_readers: usize,
 }
 

@@ -42,7 +42,6 @@ pub struct OpenOut {
 }
 
 impl State {
-    /// Creates a handle for `ino` with the open(2) `flags`.
     pub(super) fn open_handle(&mut self, ino: InodeNo, flags: i32) -> OpenOut {
         let write = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let sync = flags & (libc::O_SYNC | libc::O_DSYNC) != 0 || self.strict;
@@ -90,8 +89,7 @@ impl Ops {
         });
     }
 
-    /// Keeps `fh`, with which thread `pid` has just created `ino`, for the OPEN that OpenBSD sends
-    /// after MKNOD.  A timer closes it if none comes.
+    /// Keeps `fh` for the OPEN that OpenBSD sends after MKNOD.  A timer closes it if none comes.
     pub(super) fn keep_preopened(&self, pid: u32, ino: InodeNo, fh: Fh) {
         let mut state = lock(&self.state);
         let until = Instant::now() + PREOPEN_TIMEOUT;

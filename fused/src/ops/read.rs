@@ -102,7 +102,6 @@ pub fn start(ops: &Arc<Ops>) {
     }
 }
 
-/// The first `want` bytes of `data`, or all of it.
 fn prefix(data: &[u8], want: u32) -> &[u8] {
     data.get(..want as usize).unwrap_or(data)
 }
@@ -215,8 +214,7 @@ impl Ops {
         });
     }
 
-    /// Stores readahead data, given with its log index.  If the read failed or the inode has
-    /// changed since, clears the inode's cache instead.
+    /// Stores readahead data, given with its log index.  Clears the cache if it is None or stale.
     fn finish_readahead(&self, ino: InodeNo, fill: FillId, at: u64, data: Option<(&[u8], u64)>) {
         let mut state = lock(&self.state);
         match data {
@@ -299,8 +297,7 @@ impl Ops {
         self.read_via_raftd(cred, ino, offset, read.size, read.fill, read.reply);
     }
 
-    /// Fetches from raftd the checksums of the `CHECKSUM_WINDOW` blocks around `read`, caches them,
-    /// and queues the read again.  If that fails, raftd serves the read.
+    /// Fetches and caches the checksums around `read`, and queues it again; or else asks raftd.
     fn fetch_checksums(&self, mut read: BackingRead) {
         let window = read.offset / BLOCK / CHECKSUM_WINDOW;
         let block = window * CHECKSUM_WINDOW;

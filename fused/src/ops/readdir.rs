@@ -110,8 +110,8 @@ impl Ops {
         });
     }
 
-    /// Prepares as many `entries` as fit in `size` bytes, and raises the lookup count of those with
-    /// attributes.  OpenBSD (`CacheMode::Fused`) needs one more byte for each name, for a NUL.
+    /// Prepares as many `entries` as fit in `size` bytes, and counts those with attributes as
+    /// lookups.  OpenBSD needs one more byte for each name, for a NUL.
     fn dirents_out(
         &self,
         dir: InodeNo,

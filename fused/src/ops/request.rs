@@ -26,7 +26,6 @@ use std::time::{Duration, Instant};
 /// After this long, STATFS and the root's GETATTR are answered from memory, so that df(1) and path
 /// lookups do not hang when raftd does.
 pub(super) const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often `drain` checks for requests in flight.
 const DRAIN_POLL: Duration = Duration::from_millis(5);
 
 /// Whether `op` changes the file system, and so needs a writable mount and a quorum.  Locks, syncs,

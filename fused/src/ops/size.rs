@@ -93,8 +93,7 @@ impl Ops {
         }
     }
 
-    /// Invalidates the pages of `ino` from offset `from`.  If a thread is fetching the file size,
-    /// Linux would discard that reply, so this is delayed until it is done or a timer fires.
+    /// Invalidates the pages of `ino` from offset `from`, or postpones that during a size check.
     pub(super) fn invalidate_pages(&self, state: &mut State, ino: InodeNo, from: u64) {
         let now = Instant::now();
         let inode = state.inodes.get(ino);
@@ -110,8 +109,7 @@ impl Ops {
         }
     }
 
-    /// Queues the page invalidation of `ino` that was delayed while threads fetched the file size,
-    /// and resumes the replies that waited for it.  Does nothing if it is not due yet.
+    /// Queues the postponed page invalidation of `ino` if it is due, and resumes its waiters.
     fn drop_stale_pages(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         // If the kernel has forgotten the inode, it has no pages to drop.
@@ -147,8 +145,7 @@ impl Ops {
         self.after_stale_pages_of(stale, slot, Box::new(then));
     }
 
-    /// Waits, one inode at a time, for the delayed page invalidations of the `stale` inodes, then
-    /// for all queued dentry and inode invalidations, and calls `then`.
+    /// Waits for the postponed page invalidation of each `stale` inode, then for both queues.
     fn after_stale_pages_of(&self, mut stale: Vec<InodeNo>, slot: Slot, then: Box<dyn OnResume>) {
         let Some(ino) = stale.pop() else {
             return self.after_queues_notified(slot, then);

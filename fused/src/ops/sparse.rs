@@ -48,7 +48,6 @@ fn parse_mode(mode: i32) -> Option<(FallocateMode, bool)> {
     Some((how, keep_size))
 }
 
-/// Checks the mode and the range of a FALLOCATE.
 fn validate(mode: i32, offset: u64, len: u64, kill_priv: KillPriv) -> Result<Fallocate, Errno> {
     let (how, keep_size) = parse_mode(mode).ok_or(Errno::EOPNOTSUPP)?;
     if len == 0 {

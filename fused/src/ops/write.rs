@@ -156,8 +156,8 @@ impl Ops {
 
     /// Sends a write to raftd, and records it as pending.  It uses the control channel if the inode
     /// has writes pending there, or if it is small and would not overtake a timed-out (`late`)
-    /// write on the bulk channel.  There it is acknowledged at once, unless it is synchronous,
-    /// appends, or space is low or the backlog full.
+    /// write on the bulk channel.  On the control channel it is acknowledged at once, unless it is
+    /// synchronous, appends, or space is low or the backlog full.
     fn send_write(
         &self,
         mut state: Locked,

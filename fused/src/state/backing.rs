@@ -46,8 +46,7 @@ pub struct Checksums {
 }
 
 impl Checksums {
-    /// The checksums of `count` blocks from block `first`, for a file of `size` bytes.  The list is
-    /// padded with `UNKNOWN`, the value for a hole or a block without a checksum.
+    /// The checksums of `count` blocks from block `first`, padded with `UNKNOWN` as for a hole.
     pub fn new(first: u64, count: u64, (size, mut checksums): (u64, Vec<u32>)) -> Checksums {
         checksums.resize(count as usize, UNKNOWN);
         Checksums {
@@ -91,7 +90,6 @@ impl Checksums {
     }
 }
 
-/// The result of verifying data against checksums.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Valid,
@@ -138,8 +136,7 @@ impl Backing {
         self.changes.load(Ordering::Relaxed)
     }
 
-    /// Caches the checksums of block range number `window`.  `changes` is the invalidation count
-    /// from before they were fetched; if it has moved, they may be stale and are dropped.
+    /// Caches `window`, unless the file was invalidated since `changes` was read, before the fetch.
     pub fn cache_checksums(&self, window: u64, checksums: Checksums, changes: u64) {
         let mut known = lock(&self.checksums);
         if changes != self.changes() {
@@ -151,8 +148,7 @@ impl Backing {
         known.insert(window, checksums);
     }
 
-    /// Verifies `bytes`, a read of `wanted` bytes at `offset`, against the cached checksums.
-    /// Unless they are valid, evicts that range of checksums so that it is fetched again.
+    /// Verifies a read against the cached checksums.  Unless it is valid, they are evicted.
     pub fn verify(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
         let window = offset / BLOCK / CHECKSUM_WINDOW;
         let mut known = lock(&self.checksums);

@@ -45,7 +45,6 @@ impl Change {
 pub struct RecentChanges {
     /// Every inode and name counts as changed at this index.
     all_index: u64,
-    /// The highest index recorded.
     highest: u64,
     inodes: HashMap<InodeNo, Change>,
     names: HashMap<InodeNo, HashMap<Vec<u8>, Change>>,
@@ -68,8 +67,7 @@ impl RecentChanges {
         self.push(index, next, Key::Name(parent, name.to_vec()));
     }
 
-    /// Treats every inode and name as changed at log `index`, or at the highest index recorded if
-    /// that is later.  This replaces the individual records.
+    /// Replaces all records with one: everything changed at `index`, or at `highest` if later.
     pub fn record_all(&mut self, index: u64) {
         let highest = self.highest.max(index);
         *self = RecentChanges {

@@ -45,8 +45,7 @@ struct LastWriter {
 }
 
 impl DirCache {
-    /// Updates the cache after this mount's `op` was applied at log `index`: drops the entries that
-    /// it may have changed, and stores `dirs`, the new attributes from raftd's response.
+    /// Drops the entries that this mount's `op` may have changed, and stores `dirs`, as of `index`.
     pub fn update(&mut self, op: &FsOp, dirs: Vec<Attr>, index: u64) {
         match op {
             FsOp::Create { parent, .. }
@@ -65,8 +64,7 @@ impl DirCache {
         self.attrs.extend(known);
     }
 
-    /// Records thread `pid` as the last to change `dirs`, just before it gets its reply.  This lets
-    /// `overtakes_writer` detect a GETATTR that races with that reply.
+    /// Records thread `pid` as the last to change `dirs`, just before it gets its reply.
     pub fn record_writer(&mut self, pid: u32, dirs: &[Attr]) {
         if self.writers.len() >= DIRS_MAX {
             // Keep the most recent writers.  One change adds at most two entries.

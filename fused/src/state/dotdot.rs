@@ -84,7 +84,6 @@ impl ParentPins {
         }
     }
 
-    /// A duplicate of the socket to the lookup process.
     pub fn lookups(&self) -> Option<File> {
         self.lookups.as_ref()?.try_clone().ok()
     }
@@ -134,8 +133,7 @@ impl ParentPins {
         self.send(path);
     }
 
-    /// Records a FORGET of directory `ino`, whose next vnode will be a new one.  `known` is true if
-    /// the kernel has looked the directory up again meanwhile.
+    /// Records a FORGET, after which the vnode is new.  `known`: it was looked up again meanwhile.
     pub fn note_forget(&mut self, ino: InodeNo, known: bool) {
         if let Some(dir) = self.dirs.get_mut(&ino) {
             (dir.known, dir.new) = (known, true);
@@ -239,8 +237,7 @@ impl ParentPins {
         }
     }
 
-    /// Removes directory `ino` if the kernel has forgotten it and it is no other entry's parent,
-    /// and likewise its ancestors.
+    /// Removes `ino` if the kernel has forgotten it and it has no children; likewise its ancestors.
     fn drop_if_unused(&mut self, mut ino: InodeNo) {
         while let Some(dir) = self.dirs.get(&ino) {
             if dir.known || dir.children > 0 {

@@ -24,7 +24,6 @@ use std::time::{Duration, Instant};
 
 /// How long a thread counts as retrying, excluding the time that its lookups wait for raftd.
 pub const RETRY_WINDOW: Duration = Duration::from_secs(5);
-/// The limit on the number of threads tracked.
 const RETRIES_MAX: usize = 4096;
 
 struct Retry {
@@ -138,8 +137,7 @@ impl EstaleRetries {
         }
     }
 
-    /// Records the response to a LOOKUP of a thread that is retrying after ESTALE.  The retry's
-    /// expiry is extended by the time that raftd took, so that a slow lookup does not use it up.
+    /// Records the response to a retry's LOOKUP, and extends the retry by the time that it took.
     pub fn end_lookup(&mut self, pid: u32, now: Instant) {
         if let Some(retry) = self.0.get_mut(&pid) {
             let asked = retry.last_lookup.replace(now);

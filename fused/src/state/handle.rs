@@ -100,7 +100,6 @@ impl Handles {
         }
     }
 
-    /// Whether `ino` is open for writing.
     pub fn has_writer(&self, ino: InodeNo) -> bool {
         let mut handles = self.table.values();
         handles.any(|handle| handle.ino == ino && handle.write)
@@ -163,7 +162,6 @@ impl Handles {
         same.then_some(rollback.error)
     }
 
-    /// Records that a file lock taken through `fh` has expired, so that its I/O fails with EIO.
     pub fn set_lost_lock(&mut self, fh: Fh) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.lost_lock = true;
@@ -174,8 +172,7 @@ impl Handles {
         self.table.get(&fh).is_some_and(|handle| handle.lost_lock)
     }
 
-    /// Records that thread `creator` has created the file with `fh`.  Its SETATTRs may then be
-    /// acknowledged before they are applied, so the close must wait for them.
+    /// Records the thread that has created the file.  The close must wait for its early SETATTRs.
     pub fn set_creator(&mut self, fh: Fh, creator: u32) {
         if let Some(handle) = self.table.get_mut(&fh) {
             handle.waits_at_close = true;

@@ -140,8 +140,7 @@ impl<W> Default for Inode<W> {
 }
 
 impl<W> Inode<W> {
-    /// Records attributes, valid as of log `index`, that are sent to the kernel.  Returns false if
-    /// newer ones have been seen.
+    /// Records attributes as of log `index` that are sent to the kernel.  False if they are old.
     pub fn record_sent(&mut self, attr: &Attr, index: u64) -> bool {
         self.mode = if attr.is_file() { attr.mode } else { 0 };
         self.update_atime_due(attr);
@@ -290,7 +289,6 @@ pub struct Inodes<W> {
     /// The inodes with an open backing file, in the order of second-chance (clock) eviction.
     clock: BTreeMap<u64, InodeNo>,
     last_slot: u64,
-    /// The limit on open backing files.
     backing_max: usize,
     /// The inodes with readahead data, oldest first.
     readahead_order: VecDeque<InodeNo>,
@@ -344,8 +342,8 @@ impl<W> Inodes<W> {
         self.get(ino).is_some_and(|inode| inode.has_pending())
     }
 
-    /// Queues the callback `wake` until the inode's unapplied mutations that overlap `range` (None:
-    /// all) complete.  If there are none, returns it as `Err` for the caller to run.
+    /// `Pending::wait` for `ino`.  If `wake` need not wait, returns it as `Err` for the caller to
+    /// run.
     pub fn wait_pending(
         &mut self,
         ino: InodeNo,
@@ -380,8 +378,7 @@ impl<W> Inodes<W> {
         inode.parent = parent;
     }
 
-    /// Subtracts `nlookup` lookups.  Returns true if the kernel has now forgotten a removed
-    /// directory, which the caller must release in raftd.
+    /// Returns true if the kernel has now forgotten a removed directory, which must be released.
     pub fn forget(&mut self, ino: InodeNo, nlookup: u64) -> bool {
         let Some(inode) = self.table.get_mut(&ino) else {
             return false;
@@ -394,8 +391,7 @@ impl<W> Inodes<W> {
         over
     }
 
-    /// Marks a removed directory, so that raftd's reference to it is released when the kernel
-    /// forgets it.  Returns false if the kernel already has.
+    /// Marks a removed directory for release when the kernel forgets it.  False if it already has.
     pub fn keep_orphan(&mut self, ino: InodeNo) -> bool {
         let known = self.is_known(ino);
         if known {
@@ -431,8 +427,7 @@ impl<W> Inodes<W> {
         is_due.then(|| std::mem::take(&mut self.prune_due))
     }
 
-    /// Examines the next `count` inodes, round robin, and returns those that the kernel may be
-    /// asked to evict: neither open nor being changed.
+    /// Examines the next `count` inodes, round robin, and returns those neither open nor changing.
     pub fn prune_candidates(&mut self, count: usize) -> Vec<InodeNo> {
         let after = (Bound::Excluded(self.prune_cursor), Bound::Unbounded);
         let next: Vec<_> = self.table.range(after).take(count).collect();
@@ -474,14 +469,12 @@ impl<W> Inodes<W> {
         }
     }
 
-    /// Invalidates fused's cached attributes of `ino` and, if `bytes` is set, its readahead data.
     pub fn clear_cache(&mut self, ino: InodeNo, bytes: bool) {
         if let Some(inode) = self.table.get_mut(&ino) {
             inode.clear_cache(bytes);
         }
     }
 
-    /// Invalidates all of fused's cached attributes and, if `bytes` is set, all readahead data.
     pub fn clear_all_caches(&mut self, bytes: bool) {
         for inode in self.table.values_mut() {
             inode.clear_cache(bytes);
@@ -537,8 +530,7 @@ impl<W> Inodes<W> {
         }
     }
 
-    /// Stores the descriptor of raftd's data file for an open inode.  At the descriptor limit,
-    /// closes one that was not read recently.
+    /// Stores the backing file of an open inode.  At the limit, closes one not read recently.
     pub fn set_backing(&mut self, ino: InodeNo, backing: Arc<Backing>) {
         let Some(active) = self.if_active(ino).filter(|active| active.opens > 0) else {
             return;
@@ -551,7 +543,6 @@ impl<W> Inodes<W> {
         debug_assert!(self.clock.len() <= self.backing_max);
     }
 
-    /// Puts `ino` at the end of the second-chance (clock) queue for closing backing files.
     fn append_to_clock(&mut self, ino: InodeNo) {
         self.last_slot += 1;
         let slot = self.last_slot;

@@ -105,8 +105,7 @@ fn passed(fences: &mut Fences, taken: u64) -> Vec<ReqId> {
 }
 
 impl InodeQueue {
-    /// Queues an invalidation.  One already queued for `ino` is merged with it: the lower offset of
-    /// stale data and the newer end of file win.
+    /// Queues an invalidation.  In a merge, the lower offset and the newer end of file win.
     fn push(&mut self, ino: InodeNo, inval: InodeInval) {
         self.queue.push(ino, inval, |old, new| {
             old.data = old.data.into_iter().chain(new.data).min();
@@ -177,13 +176,11 @@ impl Invalidations {
         self.entry_ready.notify_one();
     }
 
-    /// Queues an invalidation of all dentries (FUSE_NOTIFY_INC_EPOCH).
     pub fn push_epoch(&self) {
         lock(&self.entries).epoch.get_or_insert(0);
         self.entry_ready.notify_one();
     }
 
-    /// Asks the notifier thread to examine `count` inodes and have the kernel evict unused ones.
     pub fn push_prune(&self, count: usize) {
         lock(&self.entries).prune += count;
         self.entry_ready.notify_one();
@@ -204,8 +201,7 @@ impl Invalidations {
         lock(&self.inodes).is_queued(ino)
     }
 
-    /// Makes reply `id` wait until the queued invalidation of `ino` has reached the kernel.
-    /// Returns false if there is none.
+    /// Makes reply `id` wait for the queued invalidation of `ino`.  Returns false if there is none.
     pub fn defer_for_inode(&self, ino: InodeNo, id: ReqId) -> bool {
         let mut inodes = lock(&self.inodes);
         let queued = inodes.is_queued(ino);
@@ -228,8 +224,7 @@ impl Invalidations {
         self.defer_for_inodes(id)
     }
 
-    /// Makes reply `id` wait until the inode invalidations queued now have reached the kernel.
-    /// Returns false if there are none.
+    /// Makes reply `id` wait for the inode invalidations queued now.  False if there are none.
     fn defer_for_inodes(&self, id: ReqId) -> bool {
         let mut inodes = lock(&self.inodes);
         let queued = inodes.active.is_some() || inodes.queue.len() > 0;
@@ -256,8 +251,7 @@ impl Invalidations {
         passed.into_iter().filter(ready).collect()
     }
 
-    /// Blocks until an inode invalidation is queued, and returns it.  If the queue holds only
-    /// retries, for inodes that the kernel is still instantiating, pauses first so as not to spin.
+    /// Blocks until an inode invalidation is queued.  Pauses first if there are only retries.
     pub fn next_inode(&self) -> (InodeNo, InodeInval) {
         let mut inodes = lock(&self.inodes);
         loop {
@@ -273,8 +267,7 @@ impl Invalidations {
         }
     }
 
-    /// Completes the invalidation from `next_inode`, or queues it again if `must_retry` says that
-    /// the kernel is still instantiating the inode.  Returns the deferred replies to resume.
+    /// Completes or requeues the invalidation from `next_inode`.  Returns the replies to resume.
     pub fn inode_done(&self, ino: InodeNo, inval: InodeInval, must_retry: bool) -> Vec<ReqId> {
         let mut inodes = lock(&self.inodes);
         inodes.active = None;

@@ -116,8 +116,7 @@ impl KernelCache {
         self.pages_end > from
     }
 
-    /// Records a change by another mount, which stops attribute caching for the inode.  `data` is
-    /// the offset from which file data changed.  Returns whether the kernel needs an invalidation.
+    /// Records a remote change, of data from offset `data`.  Returns whether to notify the kernel.
     pub fn remote_change(&mut self, data: Option<u64>) -> bool {
         self.uncacheable = true;
         self.generation += 1;
@@ -250,8 +249,7 @@ impl KernelCache {
         checks.stale.take_if(over).map(|(from, _)| from)
     }
 
-    /// Records that the kernel has accepted attributes sent in `generation`.  If no change or
-    /// invalidation has advanced the generation since, attributes may get a TTL again.
+    /// Makes the inode cacheable if the attributes accepted, from `generation`, are still current.
     pub fn confirm(&mut self, generation: u64) {
         self.uncacheable &= self.generation != generation;
     }
@@ -287,8 +285,7 @@ impl ThreadTable {
         self.now
     }
 
-    /// Called for a thread's new request, which proves that the kernel has processed its last
-    /// attribute reply.  Takes that reply's inode and cache generation, if they await this proof.
+    /// Takes the inode and generation of the attributes that the thread's new request confirms.
     pub fn take_confirmed(&mut self, pid: u32) -> Option<(InodeNo, u64)> {
         self.table.get_mut(&pid)?.unconfirmed.take()
     }
