@@ -18,7 +18,7 @@
 //!
 //! fuser answers ENOSYS to the requests that are not implemented here, and Linux then stops sending
 //! them and falls back or returns EOPNOTSUPP: TMPFILE, STATX, POLL, INTERRUPT (see
-//! ops/locks.rs) and COPY_FILE_RANGE.  A copy could not be one log entry anyway, because the
+//! ops/interrupt.rs) and COPY_FILE_RANGE.  A copy could not be one log entry anyway, because the
 //! source may have changed by the time of a replay.  ACCESS is not sent, as the kernel checks
 //! permissions.  All that OpenBSD sends is implemented.  flock(2) arrives in `setlk`, as a lock on
 //! the whole file.

@@ -19,9 +19,7 @@ use super::request::{attr_of, unexpected_response, FALLBACK_TIMEOUT};
 use super::{AttrOut, Caller, Completion, DataReply, Ops, Reply, Response, Slot, State};
 use crate::state::{CacheMode, SHORT_TTL, TTL};
 use crate::util::lock;
-use common::fs::{
-    Attr, Cred, Fh, FsError, InodeNo, KillPriv, SetAttr, SetTime, Statfs, FILE_MAX, S_IFDIR,
-};
+use common::fs::{Attr, Cred, Fh, FsError, InodeNo, SetAttr, SetTime, Statfs, FILE_MAX, S_IFDIR};
 use common::msg::{FsOp, FsRep};
 use nix::errno::Errno;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -330,33 +328,5 @@ impl Ops {
             drop(state);
             reply(statfs.map_err(errno));
         });
-    }
-
-    /// Whether the caller is a member of `group`.  FUSE does not send supplementary groups, so they
-    /// are read from /proc.  None if that fails.
-    pub(super) fn is_in_group(&self, caller: Caller, group: u32) -> Option<bool> {
-        if caller.cred.gid == group {
-            return Some(true);
-        }
-        let groups = self.processes.as_ref()?.groups(caller.pid)?;
-        Some(groups.contains(&group))
-    }
-
-    /// Which set-ID bits and capabilities the caller's change clears from `ino`; none unless
-    /// `kills`.  `Program` is the usual rule, which spares a set-group-ID bit without group
-    /// execute.  `NotInGroup` clears that too, for an unprivileged caller outside the file's group.
-    pub fn kill_priv(&self, caller: Caller, ino: InodeNo, kills: bool) -> KillPriv {
-        if !kills {
-            return KillPriv::No;
-        }
-        let mut state = lock(&self.state);
-        let inode = state.inodes.get(ino).filter(|i| i.is_sgid_without_exec());
-        let group = inode.and_then(|inode| inode.group);
-        drop(state);
-        let is_outside = |group| self.is_in_group(caller, group) == Some(false);
-        match group {
-            Some(group) if caller.cred.uid != 0 && is_outside(group) => KillPriv::NotInGroup,
-            _ => KillPriv::Program,
-        }
     }
 }

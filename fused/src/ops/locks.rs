@@ -18,26 +18,21 @@
 //!
 //! The kernel does not unlock at close.  It names the owner of fcntl(2) locks in FLUSH; flock(2)
 //! and open file description locks end with RELEASE.
-//!
-//! A signal can interrupt the wait for a lock.  fuser rejects INTERRUPT, after which Linux ignores
-//! signals for requests that fused has read.  So a thread polls /proc for pending signals, cancels
-//! the wait in raftd and replies EINTR.  The kernel then fails or restarts the call, as usual.
 
 use super::errno::errno;
+use super::interrupt::LockWaiter;
 use super::request::unexpected_response;
 use super::{Caller, Completion, OnResponse, Ops, Reply, Response, Wake};
-use crate::util::{lock, spawn, wait};
-use common::fs::{Cred, Fh, InodeNo, ReqId};
+use crate::util::lock;
+use common::fs::{Cred, Fh, InodeNo};
 use common::lock::{LockInfo, LockKind, LockRange};
 use common::msg::{FsOp, FsRep, FusedToRaftd};
 use nix::errno::Errno;
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The timeout of a blocking lock request.
 const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86400);
-const SIGNAL_POLL: Duration = Duration::from_millis(100);
 
 const ALL: LockRange = LockRange {
     start: 0,
@@ -145,23 +140,6 @@ impl LockOwners {
             }
         }
         released
-    }
-}
-
-/// A thread that is blocked in SETLKW.
-pub struct LockWaiter {
-    thread: u32,
-    ino: InodeNo,
-    interrupted: bool,
-}
-
-pub type LockWaiters = HashMap<ReqId, LockWaiter>;
-
-/// Starts the thread that polls for signals, if /proc is available.
-pub fn start(ops: &Arc<Ops>) {
-    let ops = ops.clone();
-    if ops.processes.is_some() {
-        spawn("signals", move || ops.poll_signals());
     }
 }
 
@@ -305,49 +283,6 @@ impl Ops {
         if !adopted {
             self.send_unlock(ino, owner, ALL, |_, _| ());
         }
-    }
-
-    /// The thread that interrupts the lock waits of threads with a pending signal.
-    fn poll_signals(&self) {
-        loop {
-            let mut state = lock(&self.state);
-            while state.lock_waiters.is_empty() {
-                state = wait(&self.lock_wait_began, state);
-            }
-            let all = state.lock_waiters.iter();
-            let all: Vec<_> = all.map(|(id, w)| (*id, w.thread)).collect();
-            drop(state);
-            let started = Instant::now();
-            for (id, thread) in all {
-                let processes = self.processes.as_ref();
-                if processes.is_some_and(|p| p.has_signal(thread)) {
-                    self.interrupt(id);
-                }
-            }
-            // However many threads wait, polling takes at most a tenth of the time.
-            std::thread::sleep(SIGNAL_POLL.max(10 * started.elapsed()));
-        }
-    }
-
-    /// Asks raftd to cancel lock request `id`.  Every poll repeats this, because the request may
-    /// not have reached the log yet.
-    fn interrupt(&self, id: ReqId) {
-        let mut state = lock(&self.state);
-        let Some(waiter) = state.lock_waiters.get_mut(&id) else {
-            return;
-        };
-        let (ino, first) = (waiter.ino, !waiter.interrupted);
-        waiter.interrupted = true;
-        if first {
-            // Give the request a deadline: without a quorum the cancellation cannot complete.
-            if let Some(mut request) = state.inflight.remove(id) {
-                request.deadline = self.deadline();
-                self.arm_timer(&mut state, request.deadline);
-                state.inflight.reinsert(id, request);
-            }
-        }
-        drop(state);
-        self.control.send(&FusedToRaftd::CancelLock { id, ino });
     }
 
     /// Handles the expiry of an owner's locks.  Its handles fail with EIO from now on, and raftd

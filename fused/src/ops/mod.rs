@@ -20,13 +20,16 @@
 //! reader of raftd or of backing files, a notifier, or the timer.  `State` is locked only for
 //! bookkeeping, never during a write to the kernel or to raftd.
 
+mod atime;
 mod attrs;
 mod coherence;
 mod dispatch;
 mod dotdot;
 mod errno;
 mod inflight;
+mod interrupt;
 mod invalidate;
+mod killpriv;
 pub mod locks;
 pub mod lookup;
 mod namespace;
@@ -42,7 +45,8 @@ mod xattr;
 
 use self::attrs::PendingSetattr;
 use self::inflight::Inflight;
-use self::locks::{LockOwners, LockWaiters};
+use self::interrupt::LockWaiter;
+use self::locks::LockOwners;
 use self::read::ReadQueue;
 use self::write::PendingWrite;
 use crate::raftd::{RaftdChannel, Reader};
@@ -208,7 +212,7 @@ struct State {
     control_bytes: u64,
     root_attr: Option<Attr>,
     lock_owners: LockOwners,
-    lock_waiters: LockWaiters,
+    lock_waiters: HashMap<ReqId, LockWaiter>,
     parent_pins: ParentPins,
     /// Files opened by MKNOD on OpenBSD: the creating thread, the handle, and its timer's ID.
     preopened: HashMap<InodeNo, (u32, Fh, ReqId)>,
@@ -292,5 +296,5 @@ pub fn start(ops: &Arc<Ops>, channels: [Reader; 2]) {
     }
     let timer = ops.clone();
     spawn("timer", move || timer.run_timer());
-    locks::start(ops);
+    interrupt::start(ops);
 }

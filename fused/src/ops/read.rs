@@ -14,9 +14,6 @@
 
 //! READ.  Data comes from the readahead buffer, from the backing file, or else from raftd.  A pool
 //! of threads reads backing files, so that the device readers never wait for a disk.
-//!
-//! Access times work as with `relatime`: a read is reported to raftd only if, by the last known
-//! attributes, it is the first since a change or for a day.
 
 use super::errno::errno;
 use super::request::unexpected_response;
@@ -26,7 +23,6 @@ use crate::state::readahead::{FillId, ReadPlan, READAHEAD_SIZE};
 use crate::state::CacheMode;
 use crate::util::{lock, spawn, wait};
 use common::checksum::decode;
-use common::conf::Mount;
 use common::fs::{Cred, InodeNo, BLOCK, IO_MAX};
 use common::msg::{FsOp, FsRep, CHECKSUM_WINDOW};
 use nix::errno::Errno;
@@ -107,22 +103,6 @@ fn prefix(data: &[u8], want: u32) -> &[u8] {
 }
 
 impl State {
-    fn tracks_atime(&self, mount: &Mount) -> bool {
-        !mount.noatime && !mount.read_only && self.quorum
-    }
-
-    /// Whether this read must be reported to raftd to update the access time.
-    pub(super) fn take_atime_due(&mut self, mount: &Mount, ino: InodeNo) -> bool {
-        self.tracks_atime(mount) && self.inodes.get(ino).is_some_and(|i| i.take_atime_due())
-    }
-
-    /// Whether an open with `flags` must drop the page cache, so that fused sees the next read and
-    /// can update the access time.
-    pub(super) fn must_see_reads(&mut self, mount: &Mount, ino: InodeNo, flags: i32) -> bool {
-        let reads = flags & libc::O_ACCMODE != libc::O_WRONLY;
-        reads && self.tracks_atime(mount) && self.inodes.get(ino).is_some_and(|i| i.is_atime_due())
-    }
-
     /// Decides how readahead serves a READ.  Only OpenBSD has it, and not on a `strict` mount.
     fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> ReadPlan {
         match self.cache_mode {
