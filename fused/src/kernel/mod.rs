@@ -72,12 +72,9 @@ pub fn open(device: OwnedFd, ops: &Arc<Ops>) -> io::Result<impl FnOnce() -> io::
     if cache_mode == CacheMode::Kernel {
         start_notifying(ops, &raw);
     }
-    Ok(move || match session.run() {
-        Ok(()) if cache_mode == CacheMode::Fused => {
-            await_teardown(raw);
-            Ok(())
-        }
-        ended => ended,
+    Ok(move || match cache_mode {
+        CacheMode::Kernel => session.run(),
+        CacheMode::Fused => session.run().map(|()| await_teardown(raw)),
     })
 }
 
@@ -116,8 +113,8 @@ fn negotiate(ops: &Ops, config: &mut KernelConfig) -> io::Result<bool> {
         false => CacheMode::Fused,
     };
     ops.set_cache_mode(cache_mode);
-    MUST_LINGER.store(cache_mode == CacheMode::Fused, Ordering::Relaxed);
     if cache_mode == CacheMode::Fused {
+        MUST_LINGER.store(true, Ordering::Relaxed);
         serial::enable();
     }
     let v2 = InitFlags::FUSE_HANDLE_KILLPRIV_V2;

@@ -102,12 +102,6 @@ impl State {
         }
     }
 
-    /// Resolves a name from fused's own cache (OpenBSD only).
-    pub(super) fn cached_lookup(&mut self, parent: InodeNo, name: &[u8]) -> Option<Attr> {
-        let ino = self.name_cache.get(parent, name)?;
-        self.cached_attr(ino)
-    }
-
     /// Caches a lookup result (None: no such name) for OpenBSD, unless it changed since `index`.
     pub(super) fn cache_lookup(&mut self, at: Dentry, ino: Option<InodeNo>, index: u64) {
         let Dentry { parent, name } = at;

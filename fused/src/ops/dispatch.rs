@@ -16,7 +16,7 @@
 
 use super::inflight::{changed_inode, changed_names};
 use super::request::unexpected_response;
-use super::{AttrOut, Completion, Ops, Response, Slot, State, Wake};
+use super::{AttrOut, Completion, Ops, Response, Slot};
 use crate::raftd::{exit_lost_raftd, Reader};
 use crate::state::backing::Backing;
 use crate::state::CacheMode;
@@ -81,18 +81,6 @@ fn dispatch_raftd(ops: &Ops, mut imsg: Imsg<RaftdToFused>) {
     }
 }
 
-impl State {
-    /// Takes the callbacks, such as unlocks, that waited for the late response to `op`, unless its
-    /// inode has other timed-out mutations outstanding.
-    fn take_late_waiters(&mut self, op: Option<&FsOp>) -> Vec<Wake> {
-        let ino = op.and_then(changed_inode);
-        match ino.filter(|ino| !self.inflight.has_late(*ino)) {
-            Some(ino) => self.late_waiters.remove(&ino).unwrap_or_default(),
-            None => Vec::new(),
-        }
-    }
-}
-
 impl Ops {
     /// Handles `Accepted`: raftd has queued a WRITE or SETATTR but not committed it.  The kernel is
     /// answered now, except for a synchronous write; a later failure is stored in the handle.
@@ -114,12 +102,10 @@ impl Ops {
             }
             Completion::Setattr(setattr) => {
                 // The leader has yet to assign the timestamps, so these attributes get no TTL.
-                let Some(attr) = attr else {
-                    unexpected_response()
-                };
+                let attr = attr.unwrap_or_else(|| unexpected_response());
                 let reply = setattr.reply.take();
                 if let Some(inode) = state.inodes.get(attr.ino) {
-                    inode.record_accepted(&attr);
+                    inode.record_owner(&attr);
                 }
                 drop(state);
                 if let Some(reply) = reply {
@@ -147,12 +133,15 @@ impl Ops {
             if let Some(op) = op.as_ref().filter(|_| result.is_ok()) {
                 state.local_mutation(op, dirs, index);
             }
-            let ready = state.take_late_waiters(op.as_ref());
+            // Unlocks wait for the last of the inode's timed-out mutations.
+            let ino = op.as_ref().and_then(changed_inode);
+            let ino = ino.filter(|ino| !state.inflight.has_late(*ino));
+            let ready = ino.and_then(|ino| state.late_waiters.remove(&ino));
             drop(state);
             if let Some(op) = op {
                 self.on_late_response(op, result);
             }
-            ready.into_iter().for_each(|wake| wake(self));
+            ready.into_iter().flatten().for_each(|wake| wake(self));
             return;
         };
         drop(state);

@@ -76,6 +76,7 @@ impl Ops {
 
     /// After a local rename, makes OpenBSD look a moved directory up again, to update its "..".
     pub(super) fn update_renamed_parent(&self, op: &FsOp) {
+        // Only a rename changes two names.
         let mut names = changed_names(op);
         let Some(((parent, name), (new_parent, new_name))) = names.next().zip(names.next()) else {
             return;

@@ -86,17 +86,16 @@ impl Inflight {
     }
 
     pub fn insert(&mut self, request: InflightRequest) -> ReqId {
-        let id = self.next_id();
-        self.last = id.0;
-        self.reinsert(id, request);
-        id
+        self.last += 1;
+        self.reinsert(ReqId(self.last), request)
     }
 
     /// Inserts a request under an ID that has been used and removed before.
-    pub fn reinsert(&mut self, id: ReqId, request: InflightRequest) {
+    pub fn reinsert(&mut self, id: ReqId, request: InflightRequest) -> ReqId {
         self.deadlines.insert((request.deadline, id));
         self.table.insert(id, request);
         debug_assert_eq!(self.deadlines.len(), self.table.len(), "one deadline each");
+        id
     }
 
     pub fn get(&mut self, id: ReqId) -> Option<&mut InflightRequest> {

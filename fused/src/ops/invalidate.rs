@@ -195,10 +195,9 @@ impl Ops {
 
     /// Asks the kernel to evict some inodes if it knows too many.
     pub(super) fn prune_if_needed(&self, state: &mut State) {
-        if let Some(count) = state.inodes.prune_due() {
-            if self.can_prune.load(Ordering::Relaxed) {
-                self.invalidations.push_prune(count);
-            }
+        let due = state.inodes.prune_due();
+        if let Some(count) = due.filter(|_| self.can_prune.load(Ordering::Relaxed)) {
+            self.invalidations.push_prune(count);
         }
     }
 

@@ -73,7 +73,11 @@ impl Ops {
             _ => None,
         };
         let found = requested.map(|ino| state.last_dir_attr(ino));
-        if let Some(attr) = found.or_else(|| state.cached_lookup(parent, name)) {
+        let found = found.or_else(|| {
+            let ino = state.name_cache.get(parent, name)?;
+            state.cached_attr(ino)
+        });
+        if let Some(attr) = found {
             state.inodes.looked_up(attr.ino, parent);
             if attr.is_dir() {
                 state.parent_pins.set_parent(attr.ino, parent);
@@ -189,10 +193,7 @@ impl Ops {
         };
         let (cred, deadline) = (lost.caller.cred, lost.deadline);
         // One request resolves all components, or a remote rename could come between two lookups.
-        let op = FsOp::Walk {
-            dir,
-            names: names.clone(),
-        };
+        let (walked, op) = (names.clone(), FsOp::Walk { dir, names });
         self.request_until(deadline, cred, op, move |ops, response| {
             match response.result {
                 Ok(_) => ops.fail_stale_lookup(lost, FsError::Stale),
@@ -205,7 +206,7 @@ impl Ops {
                         return ops.fail_stale_lookup(lost, FsError::Stale);
                     }
                     lost.tries -= 1;
-                    lost.candidates.extend(candidate_paths(former, &names));
+                    lost.candidates.extend(candidate_paths(former, &walked));
                     ops.walk_lost_names(lost);
                 }
                 Err(FsError::Stale | FsError::NotFound | FsError::NotDir) => {

@@ -139,6 +139,7 @@ impl Response<'_> {
     }
 }
 
+/// The continuation of a request.  It is called once: with the response, a refusal or a timeout.
 pub trait OnResponse: FnOnce(&Ops, Response<'_>) + Send + 'static {}
 impl<F: FnOnce(&Ops, Response<'_>) + Send + 'static> OnResponse for F {}
 

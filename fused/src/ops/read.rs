@@ -17,7 +17,7 @@
 
 use super::errno::errno;
 use super::request::unexpected_response;
-use super::{DataReply, FilePos, Ops, State, Wake};
+use super::{DataReply, FilePos, Ops, Wake};
 use crate::state::backing::{Backing, Checksums, Verdict};
 use crate::state::readahead::{FillId, ReadPlan, READAHEAD_SIZE};
 use crate::state::CacheMode;
@@ -102,16 +102,6 @@ fn prefix(data: &[u8], want: u32) -> &[u8] {
     data.get(..want as usize).unwrap_or(data)
 }
 
-impl State {
-    /// Decides how readahead serves a READ.  Only OpenBSD has it, and not on a `strict` mount.
-    fn plan_read(&mut self, ino: InodeNo, offset: u64, size: u32) -> ReadPlan {
-        match self.cache_mode {
-            CacheMode::Fused if !self.strict => self.inodes.plan_read(ino, offset, size),
-            _ => ReadPlan::Bypass,
-        }
-    }
-}
-
 impl Ops {
     /// Handles READ, after the earlier writes that overlap it.  `buffered` is false for direct I/O.
     pub fn read(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
@@ -141,7 +131,12 @@ impl Ops {
     fn read_now(&self, cred: Cred, at: FilePos, size: u32, buffered: bool, reply: DataReply) {
         let FilePos { ino, offset, .. } = at;
         let mut state = lock(&self.state);
-        let fill = match state.plan_read(ino, offset, size) {
+        // Only OpenBSD has readahead, and not on a `strict` mount.
+        let plan = match state.cache_mode {
+            CacheMode::Fused if !state.strict => state.inodes.plan_read(ino, offset, size),
+            _ => ReadPlan::Bypass,
+        };
+        let fill = match plan {
             ReadPlan::Bypass => None,
             ReadPlan::Fill(fill_id) => Some(fill_id),
             ReadPlan::Hit(bytes, range) => {

@@ -78,7 +78,6 @@ impl Ops {
         }
     }
 
-    /// Sends `op` to raftd.  `then` is called once, with the response, a refusal or a timeout.
     pub(super) fn request(&self, cred: Cred, op: FsOp, then: impl OnResponse) {
         self.request_until(self.deadline(), cred, op, then);
     }
@@ -150,10 +149,7 @@ impl Ops {
         };
         let id = match id {
             ReqId(0) => state.inflight.insert(request),
-            id => {
-                state.inflight.reinsert(id, request);
-                id
-            }
+            id => state.inflight.reinsert(id, request),
         };
         self.arm_timer(state, deadline);
         id

@@ -86,10 +86,9 @@ impl Ops {
     pub fn notified(&self, ino: InodeNo) {
         let mut state = lock(&self.state);
         let now = state.threads.tick();
-        if let Some(inode) = state.inodes.get(ino) {
-            if !self.invalidations.is_queued(ino) {
-                inode.kernel_cache.notified(now);
-            }
+        let cache = state.inodes.kernel_cache(ino);
+        if let Some(cache) = cache.filter(|_| !self.invalidations.is_queued(ino)) {
+            cache.notified(now);
         }
     }
 

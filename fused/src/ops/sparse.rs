@@ -36,25 +36,19 @@ const SEEK_HOLE: i32 = 4;
 
 type OpenFile = (InodeNo, Fh);
 
-/// Parses the mode of fallocate(2) into the action and the KEEP_SIZE flag, which punching requires.
-fn parse_mode(mode: i32) -> Option<(FallocateMode, bool)> {
+/// Checks the arguments of a FALLOCATE.  Punching a hole requires the KEEP_SIZE flag.
+fn validate(mode: i32, offset: u64, len: u64, kill_priv: KillPriv) -> Result<Fallocate, Errno> {
     let keep_size = mode & FALLOC_KEEP_SIZE != 0;
     let how = match mode & !FALLOC_KEEP_SIZE {
         0 => FallocateMode::Reserve,
         FALLOC_PUNCH_HOLE if keep_size => FallocateMode::Punch,
         FALLOC_ZERO_RANGE => FallocateMode::Zero,
-        _ => return None,
+        _ => return Err(Errno::EOPNOTSUPP),
     };
-    Some((how, keep_size))
-}
-
-fn validate(mode: i32, offset: u64, len: u64, kill_priv: KillPriv) -> Result<Fallocate, Errno> {
-    let (how, keep_size) = parse_mode(mode).ok_or(Errno::EOPNOTSUPP)?;
     if len == 0 {
         return Err(Errno::EINVAL);
     }
-    let end = offset.checked_add(len);
-    if end.is_none_or(|end| end > FILE_MAX) {
+    if offset.checked_add(len).is_none_or(|end| end > FILE_MAX) {
         return Err(Errno::EFBIG);
     }
     Ok(Fallocate {
@@ -143,13 +137,8 @@ impl Ops {
 
     /// Handles the response to one FALLOCATE request, or its timeout: updates the caches, wakes the
     /// requests that waited, and replies.  The reply extends the kernel's file size to `end`.
-    fn finish_fallocate(
-        &self,
-        (ino, fh): OpenFile,
-        end: u64,
-        response: Response,
-        reply: Reply<()>,
-    ) {
+    fn finish_fallocate(&self, file: OpenFile, end: u64, response: Response, reply: Reply<()>) {
+        let (ino, fh) = file;
         let mut state = lock(&self.state);
         let ready = state.inodes.end_pending(ino, response.slot.id);
         let attr = match response.result {

@@ -152,9 +152,8 @@ impl Backing {
     pub fn verify(&self, offset: u64, bytes: &[u8], wanted: usize) -> Verdict {
         let window = offset / BLOCK / CHECKSUM_WINDOW;
         let mut known = lock(&self.checksums);
-        let verdict = known.get(&window).map_or(Verdict::Unknown, |checksums| {
-            checksums.verify(offset, bytes, wanted)
-        });
+        let cached = known.get(&window);
+        let verdict = cached.map_or(Verdict::Unknown, |sums| sums.verify(offset, bytes, wanted));
         if verdict != Verdict::Valid {
             known.remove(&window);
         }

@@ -128,13 +128,8 @@ impl EstaleRetries {
 
     /// Records that thread `pid` sends a LOOKUP.  Returns whether it is retrying after ESTALE.
     pub fn begin_lookup(&mut self, pid: u32, now: Instant) -> bool {
-        match self.0.get_mut(&pid).filter(|retry| retry.until > now) {
-            Some(retry) => {
-                retry.last_lookup = Some(now);
-                true
-            }
-            None => false,
-        }
+        let retry = self.0.get_mut(&pid).filter(|retry| retry.until > now);
+        retry.map(|retry| retry.last_lookup = Some(now)).is_some()
     }
 
     /// Records the response to a retry's LOOKUP, and extends the retry by the time that it took.

@@ -146,8 +146,7 @@ impl<W> Inode<W> {
         self.update_atime_due(attr);
         self.size = attr.size;
         self.opens_are_visible = attr.is_file() || attr.is_symlink();
-        self.owner = Some(attr.uid);
-        self.group = Some(attr.gid);
+        self.record_owner(attr);
         let newest = self.is_newest(index);
         self.index = self.index.max(index);
         newest
@@ -166,8 +165,8 @@ impl<W> Inode<W> {
         self.mode & (S_ISGID | S_IXGRP) == S_ISGID
     }
 
-    /// Records the owner and group sent to the kernel for a SETATTR that is not applied yet.
-    pub fn record_accepted(&mut self, attr: &Attr) {
+    /// Records the owner and group sent to the kernel, perhaps for a SETATTR not applied yet.
+    pub fn record_owner(&mut self, attr: &Attr) {
         self.owner = Some(attr.uid);
         self.group = Some(attr.gid);
     }
@@ -597,8 +596,7 @@ mod tests {
 
     #[test]
     fn inodes_stay_while_known_or_active() {
-        let mut inodes: Inodes<()> = Inodes::new(8);
-        let ino = InodeNo(2);
+        let (mut inodes, ino) = (Inodes::<()>::new(8), InodeNo(2));
         assert!(inodes.is_known(InodeNo::ROOT));
         inodes.looked_up(ino, InodeNo::ROOT);
         inodes.looked_up(ino, InodeNo::ROOT);
@@ -658,8 +656,7 @@ mod tests {
     /// The owner stays uncertain, whatever is sent, until the kernel forgets the inode.
     #[test]
     fn owner_is_uncertain_after_remote_chown() {
-        let mut inodes: Inodes<()> = Inodes::new(8);
-        let ino = InodeNo(2);
+        let (mut inodes, ino) = (Inodes::<()>::new(8), InodeNo(2));
         let attr = |uid| Attr {
             ino,
             uid,
@@ -714,8 +711,7 @@ mod tests {
     fn readahead_buffers_are_limited() {
         let mut inodes: Inodes<()> = Inodes::new(8);
         let all: Vec<_> = (2..READAHEAD_INODES_MAX as u64 + 3).map(InodeNo).collect();
-        let unopened = inodes.plan_read(all[0], 0, 100);
-        assert_eq!(unopened, ReadPlan::Bypass);
+        assert_eq!(inodes.plan_read(all[0], 0, 100), ReadPlan::Bypass, "closed");
         for ino in &all {
             inodes.activate(*ino).opens = 1;
             let ReadPlan::Fill(fill_id) = inodes.plan_read(*ino, 0, 100) else {

@@ -64,10 +64,6 @@ impl<K: Hash + Eq + Clone, V> Coalescing<K, V> {
         self.taken + self.order.len() as u64
     }
 
-    fn contains(&self, key: &K) -> bool {
-        self.map.contains_key(key)
-    }
-
     fn len(&self) -> usize {
         self.order.len()
     }
@@ -114,7 +110,7 @@ impl InodeQueue {
     }
 
     fn is_queued(&self, ino: InodeNo) -> bool {
-        self.active == Some(ino) || self.queue.contains(&ino)
+        self.active == Some(ino) || self.queue.map.contains_key(&ino)
     }
 }
 
@@ -321,7 +317,7 @@ mod tests {
         queue.push("a", 1, sum);
         queue.push("b", 2, sum);
         queue.push("a", 10, sum);
-        assert!(queue.contains(&"a"));
+        assert!(queue.map.contains_key("a"));
         assert_eq!(queue.len(), 2);
         assert_eq!(queue.pop(), Some(("a", 11)));
         queue.push("a", 5, sum);
