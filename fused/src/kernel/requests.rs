@@ -389,10 +389,9 @@ impl Filesystem for Device {
                         false => send_raw_dirents(reply, &raw, unique, &entries),
                     };
                 });
-                for unsent in entries.get(sent..).unwrap_or(&[]) {
-                    if unsent.dirent.attr.is_some() {
-                        ops.forget(unsent.dirent.ino, 1);
-                    }
+                let unsent = entries.iter().skip(sent).map(|listed| &listed.dirent);
+                for dirent in unsent.filter(|dirent| dirent.attr.is_some()) {
+                    ops.forget(dirent.ino, 1);
                 }
             }
             Err(e) => reply.send(|reply| reply.error(errno(e))),

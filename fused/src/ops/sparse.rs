@@ -135,8 +135,7 @@ impl Ops {
         channel.send(&FusedToRaftd::Req { id, cred, op });
     }
 
-    /// Handles the response to one FALLOCATE request, or its timeout: updates the caches, wakes the
-    /// requests that waited, and replies.  The reply extends the kernel's file size to `end`.
+    /// Completes one FALLOCATE request.  Its reply extends the kernel's file size to `end`.
     fn finish_fallocate(&self, file: OpenFile, end: u64, response: Response, reply: Reply<()>) {
         let (ino, fh) = file;
         let mut state = lock(&self.state);

@@ -223,9 +223,8 @@ impl Ops {
         }
     }
 
-    /// Called when a WRITE fails.  If it would have extended the file, Linux may try to undo it by
-    /// truncating to a stale size, which would lose other nodes' data.  Records that truncation, so
-    /// that SETATTR can recognize and skip it.
+    /// Records the truncation with which Linux may undo a failed WRITE that would have extended the
+    /// file.  SETATTR skips it: the size can be stale, and other nodes' data would be lost.
     pub fn expect_rollback(&self, at: FilePos, len: u64, flags: i32, pid: u32, error: Errno) {
         let mut state = lock(&self.state);
         let kernel_size = state.kernel_size(at.ino);
@@ -410,8 +409,7 @@ impl Ops {
         }
     }
 
-    /// Handles FSYNC: waits until raftd has committed the file's changes, and reports the error of
-    /// any write that failed after it was acknowledged.
+    /// Handles FSYNC: waits until the file's changes are committed, and reports write errors.
     pub fn fsync(&self, cred: Cred, ino: InodeNo, fh: Fh, reply: Reply<()>) {
         self.request(cred, FsOp::Fsync { ino }, move |ops, response| {
             let take_error = |state: &mut State, fh| state.handles.take_error(fh);

@@ -145,8 +145,7 @@ impl Handles {
         error
     }
 
-    /// Remembers that an extending direct WRITE has failed.  Linux may then undo it by truncating
-    /// to the size that it knows.  That size can be stale, and data of other nodes would be lost.
+    /// Stores `rollback` if the failed WRITE was direct: Linux undoes no other.
     pub fn expect_rollback(&mut self, fh: Fh, rollback: Rollback, is_o_direct: bool) {
         if let Some(handle) = self.table.get_mut(&fh).filter(|h| h.direct || is_o_direct) {
             handle.rollback = Some(rollback);

@@ -341,8 +341,7 @@ impl<W> Inodes<W> {
         self.get(ino).is_some_and(|inode| inode.has_pending())
     }
 
-    /// `Pending::wait` for `ino`.  If `wake` need not wait, returns it as `Err` for the caller to
-    /// run.
+    /// Queues `wake` as in `Pending::wait`, or returns it as `Err` if it need not wait.
     pub fn wait_pending(
         &mut self,
         ino: InodeNo,

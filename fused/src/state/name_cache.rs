@@ -39,12 +39,11 @@ impl NameCache {
         }
     }
 
-    /// The inode of a positive entry.
     pub fn get(&self, parent: InodeNo, name: &[u8]) -> Option<InodeNo> {
         *self.table.get(&parent)?.get(name)?
     }
 
-    /// Removes an entry and returns it.  Returns None if the name is not cached.
+    /// Removes and returns an entry.  None if the name is not cached.
     pub fn take(&mut self, parent: InodeNo, name: &[u8]) -> Option<Option<InodeNo>> {
         let names = self.table.get_mut(&parent)?;
         let ino = names.remove(name)?;

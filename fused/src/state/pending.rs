@@ -51,8 +51,7 @@ impl<W> Default for Pending<W> {
 }
 
 impl<W> Pending<W> {
-    /// Adds a mutation that raftd has yet to apply.  `range` covers the bytes that it changes, and
-    /// is empty if it changes only attributes.
+    /// Adds a mutation of the bytes in `range`, which is empty if only attributes change.
     pub fn begin(&mut self, id: ReqId, range: Range<u64>) {
         debug_assert!(self.mutations.last().is_none_or(|last| last.id < id));
         self.mutations.push(Mutation { id, range });
@@ -61,9 +60,8 @@ impl<W> Pending<W> {
     /// Removes mutation `id`.  Returns the callbacks that have nothing left to wait for.
     pub fn end(&mut self, id: ReqId) -> Vec<W> {
         self.mutations.retain(|m| m.id != id);
-        let waiters = std::mem::take(&mut self.waiters);
         let mut ready = Vec::new();
-        for waiter in waiters {
+        for waiter in std::mem::take(&mut self.waiters) {
             match self.blocks(waiter.upto, &waiter.range) {
                 true => self.waiters.push(waiter),
                 false => ready.push(waiter.wake),
@@ -84,12 +82,10 @@ impl<W> Pending<W> {
     /// Queues `wake` behind the current mutations that overlap `range` (None: all), or returns it
     /// as `Err` if there are none.  Later mutations do not count, so a reader cannot starve.
     pub fn wait(&mut self, range: Option<Range<u64>>, wake: W) -> Result<(), W> {
-        let Some(upto) = self.mutations.last().map(|m| m.id) else {
+        let last = self.mutations.last().map(|m| m.id);
+        let Some(upto) = last.filter(|upto| self.blocks(*upto, &range)) else {
             return Err(wake);
         };
-        if !self.blocks(upto, &range) {
-            return Err(wake);
-        }
         self.waiters.push(Waiter { upto, range, wake });
         Ok(())
     }

@@ -28,7 +28,6 @@ pub const READAHEAD_INODES_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FillId(u64);
 
-/// How to serve a READ.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ReadPlan {
     /// Reply with this range of the buffer.
@@ -39,7 +38,6 @@ pub enum ReadPlan {
     Bypass,
 }
 
-/// The readahead state of one inode.
 #[derive(Default)]
 pub struct Readahead {
     /// The offset at which a sequential reader continues.
@@ -82,8 +80,7 @@ impl Readahead {
         Some((bytes, range))
     }
 
-    /// Stores data that was read ahead; a short read marks the end of the file.  Returns false, and
-    /// stores nothing, if the buffer was invalidated after the read `fill_id` began.
+    /// Stores data that was read ahead.  Returns false instead if the fill was cancelled.
     pub fn filled(&mut self, fill_id: FillId, offset: u64, bytes: &[u8]) -> bool {
         if fill_id != FillId(self.generation) {
             return false;

@@ -40,7 +40,6 @@ pub struct DirStreams {
 }
 
 impl DirStreams {
-    /// Opens a stream on `dir`, and returns its handle.
     pub fn open(&mut self, dir: InodeNo) -> Fh {
         self.last += 1;
         let fh = Fh(self.last);

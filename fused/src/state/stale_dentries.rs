@@ -129,8 +129,7 @@ impl StaleDentries {
         }
     }
 
-    /// Removes the record that all dentries may be stale (key None), once their invalidation is
-    /// done and `oldest`, the oldest request in flight, was sent after it.
+    /// Removes the entry for all dentries, once no request in flight predates their invalidation.
     pub fn prune(&mut self, oldest: ReqId) {
         self.0
             .retain(|ino, lost| ino.is_some() || lost.unnotified > 0 || lost.next > oldest);
@@ -148,8 +147,7 @@ impl StaleDentries {
         })
     }
 
-    /// Defers reply `id` until the kernel has dropped the stale dentries of `ino`.  Returns false
-    /// if it already has.
+    /// Defers reply `id` until the stale dentries of `ino` are dropped.  False if they already are.
     pub fn defer_reply(&mut self, ino: InodeNo, id: ReqId) -> bool {
         for key in [Some(ino), None] {
             if let Some(lost) = self.0.get_mut(&key).filter(|lost| lost.unnotified > 0) {
