@@ -40,7 +40,7 @@
 //! # Invariants
 //!
 //! 1. Every request has a deadline, so no program hangs if raftd or the quorum is lost.  Only a
-//!    wait for a lock is unbounded, and a signal can interrupt it (`ops::inflight`, `ops::interrupt`).
+//!    wait for a lock is unbounded, and a signal can interrupt it (`ops::inflight`).
 //! 2. A read waits for the earlier pending writes that it overlaps (`state::pending`).
 //! 3. A synchronous write is acknowledged only after it is applied.  If any other write fails
 //!    later, the next write, fsync or close on its handle reports the error (`ops::write`).
