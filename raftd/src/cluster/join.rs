@@ -25,14 +25,10 @@
 //! it may ask again: its key identifies it.
 //!
 //! A token is hexadecimal: `Token` in postcard, then its CRC-32C (4 bytes, little-endian).
-//!
-//! A node that has lost its Raft state (store/datadir/quarantine.rs) rejoins under a new ID.  Until
-//! then it answers only pings: it does not vote, replicate or serve reads.  Its key proves that it
-//! was a member, so it needs no token.  Its resync fetches only the file data that differ.
 
 use super::admin;
 use super::membership::{commit, has_voter_slot, member_table, own_addr, TIMEOUT};
-use crate::env::clock::{now, sleep, timeout};
+use crate::env::clock::{now, timeout};
 use crate::env::net::TcpStream;
 use crate::env::random::random_u64;
 use crate::env::task::block_in_place;
@@ -50,7 +46,7 @@ use common::conf::{is_cluster_name, parse_hex, Conf};
 use common::ctl::MemberRole;
 use common::fs::{FsError, NodeId};
 use common::log::reason;
-use common::{log_debug, log_info, log_warn, log_warnx};
+use common::log_info;
 use ring::digest::{digest, SHA256};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -58,7 +54,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-const REJOIN_RETRY: Duration = Duration::from_secs(1);
 /// How long a token is valid, in seconds.
 const LIFETIME: i64 = 3600;
 /// Bytes that a witness needs for the log if dfsd.conf sets no log limit.
@@ -251,7 +246,7 @@ async fn add_member(
 }
 
 /// The lowest ID for a new member.  Lower ones may belong to nodes of dfsd.conf.
-fn min_new_id(consensus: &Consensus, conf: &Conf) -> NodeId {
+pub(super) fn min_new_id(consensus: &Consensus, conf: &Conf) -> NodeId {
     let members = consensus.metrics().membership_config;
     let ids = members.nodes().map(|(id, _)| *id);
     let last = ids.chain(conf.peers.iter().map(|peer| peer.id)).max();
@@ -259,7 +254,7 @@ fn min_new_id(consensus: &Consensus, conf: &Conf) -> NodeId {
 }
 
 /// The reply for a new member, which is the newest one whose identity `matches`.
-fn join_reply(
+pub(super) fn join_reply(
     consensus: &Consensus,
     matches: impl Fn(&Identity) -> bool,
 ) -> Result<Joined, FsError> {
@@ -352,59 +347,12 @@ async fn request_join(
     }
 }
 
-/// For a node that has lost its Raft log and vote: asks the peers in turn until one has readmitted
-/// it under a new node ID.  `store` is the new ID of its data directory.  raftd must then restart.
-pub async fn rejoin(consensus: &Consensus, store: u64) {
-    log_warnx!("log or metadata are lost: rejoining with a new node ID");
-    loop {
-        for node in consensus.peers.nodes().into_keys() {
-            let Ok(link) = consensus.peers.control(node) else {
-                continue;
-            };
-            match link.call(PeerMsg::Rejoin(store), 2 * TIMEOUT).await {
-                Ok(PeerMsg::JoinRep(Ok(joined))) => {
-                    let adopted = block_in_place(|| {
-                        pin_members(&consensus.store, &joined)?;
-                        consensus.store.set_node_id(joined.node)
-                    });
-                    match adopted {
-                        Ok(()) => return,
-                        Err(e) => log_warn!(e, "join"),
-                    }
-                }
-                Ok(PeerMsg::JoinRep(Err(e))) => log_debug!("node {node}: {e}"),
-                Ok(_) => log_debug!("node {node}: refused"),
-                Err(e) => log_debug!("node {node}: {e}"),
-            }
-        }
-        sleep(REJOIN_RETRY).await;
-    }
-}
-
 /// Records the members' keys and addresses in the data directory.
-fn pin_members(store: &Store, joined: &Joined) -> io::Result<()> {
+pub(super) fn pin_members(store: &Store, joined: &Joined) -> io::Result<()> {
     for (node, identity) in &joined.members {
         store.known_peers().pin_member(*node, identity)?;
     }
     Ok(())
-}
-
-/// Readmits member `node`, which has lost its Raft log and vote, under a new node ID; under the old
-/// one it could vote twice.  `store` is the new ID of its data directory.
-pub async fn readmit(
-    consensus: &Consensus,
-    conf: &Conf,
-    node: NodeId,
-    store: u64,
-) -> Result<Joined, FsError> {
-    let min_id = min_new_id(consensus, conf);
-    let op = Op::Rejoin {
-        node,
-        store,
-        min_id,
-    };
-    consensus.commit(op, TIMEOUT).await?;
-    join_reply(consensus, |identity| identity.store == store)
 }
 
 #[cfg(test)]

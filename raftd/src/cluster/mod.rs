@@ -23,7 +23,7 @@
 //! | `membership` | queries and single changes, shared by the other modules |
 //! | `reconcile` | makes the Raft membership follow the member table |
 //! | `admin` | dfsctl leave, remove, promote, demote and address |
-//! | `join` | dfsctl init, token and join; readmission after the loss of Raft state |
+//! | `join`, `rejoin` | dfsctl init, token and join; readmission after the loss of Raft state |
 //! | `replace` | dfsctl replace: a node of dfsd.conf returns with an empty disk |
 //! | `recover` | forced recovery without a majority; stopping a removed node |
 //! | `discovery` | finds members whose address has changed |
@@ -36,4 +36,5 @@ pub mod join;
 pub mod membership;
 pub mod reconcile;
 pub mod recover;
+pub mod rejoin;
 pub mod replace;

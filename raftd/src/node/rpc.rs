@@ -15,7 +15,7 @@
 //! Routes each request of a peer to the service that answers it.
 
 use super::Node;
-use crate::cluster::{join, membership};
+use crate::cluster::{join, membership, rejoin};
 use crate::peer::frame::Conn;
 use crate::peer::server::{Accepted, Handler};
 use crate::peer::wire::{Denied, PeerMsg, RequestId};
@@ -186,7 +186,7 @@ async fn answer_slow(node: Arc<Node>, peer: NodeId, msg: PeerMsg) -> Option<Peer
         }
         PeerMsg::CanReach(node) => Some(PeerMsg::CanReachRep(peers.is_reachable(node).await)),
         PeerMsg::Rejoin(store) => {
-            let joined = join::readmit(consensus, &node.conf(), peer, store).await;
+            let joined = rejoin::readmit(consensus, &node.conf(), peer, store).await;
             Some(PeerMsg::JoinRep(joined.map_err(Denied::from)))
         }
         PeerMsg::Verify(range) => {

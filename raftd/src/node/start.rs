@@ -31,7 +31,7 @@ use crate::raft::proposer::Proposer;
 use crate::raft::read_index::ReadIndex;
 use crate::raft::Consensus;
 use crate::repair::resync_data::Progress;
-use crate::repair::{blocks, resync, scrub, verify};
+use crate::repair::{blocks, divergence, resync, scrub, verify};
 use crate::session::delegation::Delegations;
 use crate::session::expiry::{self, Liveness};
 use crate::session::keepalive::probe;
@@ -199,7 +199,7 @@ impl Node {
         spawn(gc::sweep(consensus().store));
         spawn(gc::run(consensus()));
         spawn(reconcile::run(consensus(), conf()));
-        spawn(resync::watch_peers(consensus()));
+        spawn(divergence::watch_peers(consensus()));
         spawn(health::send_heartbeats(consensus()));
         if !is_resyncing {
             spawn(blocks::run(consensus()));

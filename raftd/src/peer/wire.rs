@@ -112,7 +112,7 @@ pub enum PeerMsg {
     /// The only request of a node that has presented a token (cluster/join.rs).
     Join(JoinReq),
     JoinRep(Result<Joined, Denied>),
-    /// From a member that has lost its Raft state, with its new store ID (cluster/join.rs).  The
+    /// From a member that has lost its Raft state, with its new store ID (cluster/rejoin.rs).  The
     /// reply is JoinRep.
     Rejoin(u64),
     /// Asks for the member table, which may have changed while the sender was down.

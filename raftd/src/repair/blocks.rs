@@ -20,8 +20,7 @@
 //! entry has written since they were examined.  If a block has a recorded checksum, the peer's copy
 //! must match it.
 
-use super::source::{self, no_source, request};
-use super::{applied_index, is_replaying, wait_applied, wait_replayed};
+use super::{applied_index, is_replaying, no_source, request, source, wait_applied, wait_replayed};
 use crate::env::clock::{sleep, timeout_at};
 use crate::env::file::is_unreadable;
 use crate::env::task::block_in_place;

@@ -20,12 +20,14 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `resync`, `resync_data` | when to resync, and the transfer of metadata; then of file data |
-//! | `source` | serves snapshots and blocks to peers; requests them |
+//! | `source` | serves snapshots and blocks to peers |
 //! | `blocks` | repairs blocks that failed their checksum |
 //! | `scrub` | reads everything in the background to find damage |
+//! | `divergence` | resyncs a node whose state digest differs from the majority's |
 //! | `verify` | dfsctl verify: compares the disks of all nodes |
 
 pub mod blocks;
+pub mod divergence;
 pub mod resync;
 pub mod resync_data;
 pub mod scrub;
@@ -33,12 +35,29 @@ pub mod source;
 pub mod verify;
 
 use crate::env::clock::{sleep, Instant};
+use crate::peer::wire::PeerMsg;
+use crate::raft::Consensus;
 use crate::store::Store;
+use common::fs::NodeId;
+use std::io;
 use std::time::Duration;
 
 /// How long `wait_applied` waits.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_secs(1);
+
+fn no_source() -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, "no peer has a copy")
+}
+
+/// Sends a request on the link for bulk data, and waits for the reply.
+async fn request(consensus: &Consensus, node: NodeId, msg: PeerMsg) -> io::Result<PeerMsg> {
+    let link = consensus.peers.entries(node)?;
+    let answer = link.call(msg, REPLY_TIMEOUT).await;
+    answer.map_err(|e| io::Error::new(e.kind(), format!("node {node}: {e}")))
+}
 
 /// The index of the last entry that is completely applied.  Apply records a state digest after each
 /// entry; before the first, the checkpoint gives the index.

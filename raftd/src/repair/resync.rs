@@ -34,20 +34,18 @@
 //! log makes them consistent.  The leader retains that log up to its limit (space/compaction.rs).
 //! If that is not enough the resync starts over, with less to fetch.
 
+use super::divergence::wait_diverged;
 use super::resync_data::{DataTransfer, Progress, BATCH_BYTES};
-use super::source::{no_source, request, unpack, RETRY};
-use crate::cluster::join::rejoin;
-use crate::cluster::membership::can_spare;
-use crate::env::clock::{sleep, tick, Instant};
+use super::{no_source, request, source::unpack, RETRY};
+use crate::cluster::{membership::can_spare, rejoin::rejoin};
+use crate::env::clock::sleep;
 use crate::env::task::block_in_place;
 use crate::meta::Meta;
 use crate::peer::wire::PeerMsg;
 use crate::raft::Consensus;
 use crate::util::invalid;
 use bytes::Bytes;
-use common::fs::NodeId;
 use common::{log_info, log_warn, log_warnx};
-use std::collections::HashMap;
 use std::io;
 use std::time::Duration;
 
@@ -55,13 +53,6 @@ const TRIES: u32 = 5;
 /// The pause before a failed resync starts over doubles within these bounds.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// By then a diverged node has recomputed its digest, which may have cured the mismatch.
-const REQUEST_AFTER: Duration = Duration::from_secs(8);
-/// The least time between two requests to one node: if one resync did not help, nor will more.
-const REQUEST_INTERVAL: Duration = Duration::from_secs(3600);
-/// Long enough for the peers to exchange their state digests.
-const EXCHANGE_TIME: Duration = Duration::from_secs(3);
 
 /// Waits until a resync is needed, and marks that on disk.  If raftd was started so marked, does
 /// the transfer, or first gets a new node ID if the log was lost.  Returns when raftd must restart.
@@ -101,53 +92,6 @@ async fn wait_corrupt(consensus: &Consensus) {
             block_in_place(|| consensus.store.quarantine_wal());
         }
         sleep(RETRY).await;
-    }
-}
-
-/// Task: on the leader, tells a member whose state digest differs from the majority's to resync.
-/// Only one at a time, and only if the cluster can spare it: a bug could make all nodes diverge.
-pub async fn watch_peers(consensus: Consensus) {
-    let mut diverged: Option<(NodeId, Instant)> = None;
-    let mut requested: HashMap<NodeId, Instant> = HashMap::new();
-    loop {
-        tick(POLL_INTERVAL).await;
-        let peers = &consensus.peers;
-        let is_reference = consensus.raft.is_leader() && !peers.has_diverged();
-        let mut differing = peers.diverged_peers().into_iter().filter(|_| is_reference);
-        let now = Instant::now();
-        let found = differing.find(|node| can_spare(&consensus, *node));
-        let unchanged = diverged.filter(|(node, _)| Some(*node) == found);
-        diverged = unchanged.or(found.map(|node| (node, now)));
-        let Some((node, since)) = diverged else {
-            continue;
-        };
-        let is_recent = |at: &Instant| now - *at < REQUEST_INTERVAL;
-        if requested.get(&node).is_some_and(is_recent) || now - since < REQUEST_AFTER {
-            continue;
-        }
-        let vote = consensus.metrics().vote.into();
-        if let Ok(link) = peers.control(node) {
-            if link.send(PeerMsg::Diverged(vote)).await.is_ok() {
-                log_warnx!("node {node}: diverged from the majority: requesting a resync");
-                requested.insert(node, now);
-            }
-        }
-    }
-}
-
-/// Returns when the leader has reported that this node's state digest differs from the majority's,
-/// that still holds after it is recomputed, and the cluster can spare this node.
-async fn wait_diverged(consensus: &Consensus) {
-    let (peers, meta) = (&consensus.peers, consensus.store.meta());
-    loop {
-        peers.diverged.notified().await;
-        if let Err(e) = block_in_place(|| meta.recompute_digest()) {
-            log_warn!(e, "state digest");
-        }
-        sleep(EXCHANGE_TIME).await;
-        if peers.has_diverged() && can_spare(consensus, peers.me.node) {
-            return;
-        }
     }
 }
 

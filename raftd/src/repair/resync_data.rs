@@ -17,7 +17,8 @@
 //! Files whose data version is unchanged are kept.  For the others, this node sends the hashes of
 //! its blocks, and the peer returns only the blocks that differ.
 
-use super::source::{self, request, EXTENTS_MAX, FETCH_BYTES_MAX, RETRY};
+use super::source::{self, EXTENTS_MAX, FETCH_BYTES_MAX};
+use super::{request, RETRY};
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;
 use crate::fs::extent::{self, Bitmap, EXTENT_BLOCKS, EXTENT_BYTES};

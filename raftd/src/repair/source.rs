@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Serves a peer the metadata as of a checkpoint, and current file data; sends such requests.
+//! Serves a peer's resync or repair: the metadata as of a checkpoint, and current file data.
 
 use super::{applied_index, wait_applied};
 use crate::env::clock::timeout;
@@ -23,7 +23,7 @@ use crate::fs::extent::EXTENT_BYTES;
 use crate::fs::inode::{self, Contents};
 use crate::fs::payload::Payload;
 use crate::meta::{Meta, MetaError};
-use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg, Records};
+use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, Records};
 use crate::raft::{read_index, Consensus};
 use crate::store::Store;
 use bytes::Buf;
@@ -42,23 +42,6 @@ const PART_BYTES: usize = 512 << 10;
 pub const FETCH_BYTES_MAX: u64 = EXTENT_BYTES;
 pub const EXTENTS_MAX: usize = 256;
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(20);
-const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-pub(super) const RETRY: Duration = Duration::from_secs(1);
-
-pub(super) fn no_source() -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, "no peer has a copy")
-}
-
-/// Sends a request on the link for bulk data, and waits for the reply.
-pub(super) async fn request(
-    consensus: &Consensus,
-    node: NodeId,
-    msg: PeerMsg,
-) -> io::Result<PeerMsg> {
-    let link = consensus.peers.entries(node)?;
-    let answer = link.call(msg, REPLY_TIMEOUT).await;
-    answer.map_err(|e| io::Error::new(e.kind(), format!("node {node}: {e}")))
-}
 
 /// The collision-resistant hash by which two nodes compare a block.
 pub fn block_hash(block: &[u8]) -> BlockSum {

@@ -15,7 +15,7 @@
 //! Sets a corrupt log or database aside.
 //!
 //! The node thereby loses its vote and the entries that it has acknowledged.  It keeps its file
-//! data, but must rejoin the cluster with a new store ID (cluster/join.rs).
+//! data, but must rejoin the cluster with a new store ID (cluster/rejoin.rs).
 //!
 //! ```text
 //! forgot     text, one line: the new store ID, 16 hexadecimal digits
