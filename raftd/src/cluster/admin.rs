@@ -17,7 +17,7 @@
 //! Each edits the member table; reconcile.rs does the rest.  An error is the text for dfsctl.
 
 use super::membership::{
-    can_spare, commit, find_member, has_left, has_voter_slot, is_voter, member_table,
+    can_spare, commit, find_member, has_left, has_voter_slot, is_member, is_voter, member_table,
     next_cluster_version, rejoins_as, wait_until, TIMEOUT,
 };
 use crate::fs::op::Op;
@@ -83,11 +83,11 @@ pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     if node == consensus.id() || consensus.peers.is_alive(node).await {
         return Err("the node is up: run dfsctl leave there".into());
     }
-    let members = consensus.metrics().membership_config;
-    if !members.nodes().any(|(id, _)| *id == node) {
+    let m = consensus.metrics();
+    if !is_member(&m, node) {
         find_member(consensus, node)?;
     }
-    for (other, _) in members.nodes() {
+    for (other, _) in m.membership_config.nodes() {
         if is_reachable_from(consensus, *other, node).await {
             return Err(format!(
                 "still reachable from node {other}: run dfsctl leave there, or stop it"

@@ -167,10 +167,9 @@ impl SourceTask {
             _ => self.query_child(socket).await,
         };
         let cause = reason(&e);
+        let error = format!("source failed: {cause}: restart dfsd to use it again");
         loop {
-            self.fail(format!(
-                "source failed: {cause}: restart dfsd to use it again"
-            ));
+            self.fail(error.clone());
             self.requested.notified().await;
         }
     }
@@ -325,13 +324,10 @@ mod tests {
     fn golden_bytes() {
         let pkcs8 = format!("302e020100300506032b657004220420{}", "07".repeat(32));
         let pkcs8 = parse_hex(&pkcs8).unwrap();
+        let ipv6_reply = "20010db800000000000000000000000100";
         for (addr, is_query, ip_and_kind) in [
             ("192.0.2.1:7400", true, "00000000000000000000ffffc000020101"),
-            (
-                "[2001:db8::1]:7400",
-                false,
-                "20010db800000000000000000000000100",
-            ),
+            ("[2001:db8::1]:7400", false, ipv6_reply),
             ("0.0.0.0:7400", false, "0000000000000000000000000000000000"),
         ] {
             let addr = addr.parse().unwrap();

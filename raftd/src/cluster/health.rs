@@ -156,9 +156,8 @@ pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
 async fn watch(consensus: &Consensus, health: &Health) {
     let (raft, store, peers) = (&consensus.raft, &consensus.store, &consensus.peers);
     let mut lag = FlushLag::default();
-    let mut unhealthy_at = None;
+    let (mut unhealthy_at, mut transferred_at) = (None, None);
     let mut logged = Vec::new();
-    let mut transferred_at = None;
     let (mut diverged_at, mut is_recomputed) = (None, false);
     let mut last_leading = Instant::now();
     let mut latency = Latency::new(frame::traffic(), last_leading);

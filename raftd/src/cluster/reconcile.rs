@@ -72,8 +72,7 @@ pub async fn run(consensus: Consensus, conf: watch::Receiver<Conf>) {
             continue;
         }
         let cause = match timeout(TIMEOUT, step(&consensus, my_addr)).await {
-            Ok(Ok(())) => String::new(),
-            Ok(Err(e)) => e,
+            Ok(done) => done.err().unwrap_or_default(),
             Err(_) => "timed out".into(),
         };
         if cause != logged && !cause.is_empty() {
@@ -281,14 +280,11 @@ fn outdated_identities(
     let members = consensus.metrics().membership_config;
     let nodes = peers.nodes();
     let update = |node: NodeId| {
-        let known = table.iter().find(|(id, _)| *id == node);
-        if known.is_some_and(|(_, m)| is_departing(m)) {
-            return None;
-        }
-        let known = known.map(|(_, member)| member.identity);
-        if known.is_none() && !members.voter_ids().any(|id| id == node) {
-            return None;
-        }
+        let known = match table.iter().find(|(id, _)| *id == node) {
+            Some((_, member)) if !is_departing(member) => Some(member.identity),
+            None if members.voter_ids().any(|id| id == node) => None,
+            _ => return None,
+        };
         let (addr, store, key) = match node == peers.me.node {
             true => (my_addr?, consensus.store.id(), peers.me.key),
             false => (

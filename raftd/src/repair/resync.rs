@@ -176,12 +176,11 @@ async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<
             None => break,
         }
     }
-    match block_in_place(|| new.matches_digest()).map_err(io::Error::other)? {
-        true => Ok(new),
-        false => Err(invalid(
-            "metadata: digest mismatch after transfer: starting over",
-        )),
+    if !block_in_place(|| new.matches_digest()).map_err(io::Error::other)? {
+        let cause = "metadata: digest mismatch after transfer: starting over";
+        return Err(invalid(cause));
     }
+    Ok(new)
 }
 
 /// Writes received parts of a snapshot to the new database.

@@ -169,9 +169,8 @@ impl<'a> DataTransfer<'a> {
         self.snapshot_index = types::last_applied(&self.new.read()).map_err(io::Error::other)?;
         // A lagging peer may have less than this node had.
         if Some(self.snapshot_index) < self.store.checkpointed().index() {
-            return Err(io::Error::other(
-                "the snapshot is older than the local state",
-            ));
+            let cause = "the snapshot is older than the local state";
+            return Err(io::Error::other(cause));
         }
         self.consensus.peers.set_resync_index(self.snapshot_index);
         self.upto = self.snapshot_index;
@@ -196,10 +195,8 @@ impl<'a> DataTransfer<'a> {
                     extents: requested.iter().map(|r| r.extent.clone()).collect(),
                 };
                 self.requests += 1;
-                let (consensus, attempt) = (self.consensus, self.requests);
-                in_flight.push_back(async move {
-                    (requested, fetch_blocks(consensus, attempt, fetch).await)
-                });
+                let reply = fetch_blocks(self.consensus, self.requests, fetch);
+                in_flight.push_back(async move { (requested, reply.await) });
             }
             let Some((requested, blocks)) = in_flight.next().await else {
                 break;
@@ -210,9 +207,8 @@ impl<'a> DataTransfer<'a> {
                 sleep(PAUSE * started.elapsed().as_millis() as u32).await;
             }
             if self.consensus.peers.compaction_index() > self.snapshot_index {
-                return Err(io::Error::other(
-                    "the log after the snapshot was compacted: starting over",
-                ));
+                let cause = "the log after the snapshot was compacted: starting over";
+                return Err(io::Error::other(cause));
             }
         }
         block_in_place(|| {
@@ -265,8 +261,7 @@ impl<'a> DataTransfer<'a> {
             };
             let extents = extent::extents(&self.new.read(), file.ino, file.extent, 1);
             let extent = extents.map_err(io::Error::other)?.pop();
-            let extent =
-                extent.filter(|(extent, _)| extent.saturating_mul(EXTENT_BYTES) < file.size);
+            let extent = extent.filter(|(n, _)| n.saturating_mul(EXTENT_BYTES) < file.size);
             let Some((extent, bitmap)) = extent else {
                 self.punch_hole(&file, file.size)?;
                 self.progress.files.fetch_add(1, Relaxed);
@@ -333,10 +328,8 @@ impl<'a> DataTransfer<'a> {
                 continue;
             };
             // If the old inode is unreadable, the file counts as stale.
-            let was = inode::get(&old, ino).ok().flatten();
-            let is_same = was.is_some_and(|was| {
-                was.data_version == inode.data_version && was.contents == inode.contents
-            });
+            let is_same = matches!(inode::get(&old, ino), Ok(Some(was))
+                if was.data_version == inode.data_version && was.contents == inode.contents);
             if is_same && self.store.data().exists(ino) {
                 files += 1;
                 blocks_same += blocks;
@@ -391,11 +384,9 @@ impl<'a> DataTransfer<'a> {
 
     /// Zeroes the hole in an old backing file from the last requested extent to byte `upto`.
     fn punch_hole(&self, file: &StaleFile, upto: u64) -> io::Result<()> {
+        let data = self.store.data();
         match file.exists && upto > file.done {
-            true => self
-                .store
-                .data()
-                .zero(file.ino, file.done, upto - file.done),
+            true => data.zero(file.ino, file.done, upto - file.done),
             false => Ok(()),
         }
     }
@@ -414,9 +405,8 @@ impl<'a> DataTransfer<'a> {
                 self.reserve(requested)?;
             }
             let allocated = (0..EXTENT_BLOCKS).filter(|block| requested.bitmap.has(*block));
-            self.progress
-                .blocks
-                .fetch_add(allocated.count() as u64, Relaxed);
+            let count = allocated.count() as u64;
+            self.progress.blocks.fetch_add(count, Relaxed);
             self.unsynced_bytes += u64::from(requested.extent.len);
         }
         if !bytes.is_empty() {

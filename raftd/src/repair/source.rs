@@ -102,9 +102,8 @@ fn pack(meta: &Meta, snapshot: u64, from: &[u8]) -> Result<Option<Records>, Meta
             next = Some(key.to_vec());
             return false;
         }
-        for part in [key, value] {
-            records.extend_from_slice(&(part.len() as u32).to_le_bytes());
-        }
+        records.extend_from_slice(&(key.len() as u32).to_le_bytes());
+        records.extend_from_slice(&(value.len() as u32).to_le_bytes());
         records.extend_from_slice(key);
         records.extend_from_slice(value);
         true

@@ -281,11 +281,6 @@ pub async fn digest_range(store: Arc<Store>, node: NodeId, range: KeyRange) -> O
     digest.inspect_err(|e| log_warn!(e, "verify")).ok()
 }
 
-struct Difference {
-    key: Vec<u8>,
-    nodes: Vec<NodeId>,
-}
-
 /// One run of dfsctl verify, which sends its results to `client`.
 pub struct Verify {
     consensus: Consensus,
@@ -294,8 +289,8 @@ pub struct Verify {
     nodes: BTreeSet<NodeId>,
     totals: CtlVerified,
     client: Sender<CtlRep>,
-    /// The first difference of each file or record, by `file_of` its key.
-    recorded: BTreeMap<Vec<u8>, Difference>,
+    /// The key and the nodes of the first difference of each file or record, by `file_of` the key.
+    recorded: BTreeMap<Vec<u8>, (Vec<u8>, Vec<NodeId>)>,
 }
 
 impl Verify {
@@ -346,16 +341,14 @@ impl Verify {
     async fn send_differences(&self) {
         let store = self.consensus.store.clone();
         let differences = self.recorded.values();
-        let inodes = differences.filter_map(|d| inode_of(&d.key)).collect();
+        let inodes = differences.filter_map(|(key, _)| inode_of(key)).collect();
         let paths = spawn_blocking(move || path::of(store.meta(), &inodes));
         let paths = paths.await.unwrap_or_default();
-        for difference in self.recorded.values() {
-            let differs = CtlDifference {
-                nodes: difference.nodes.clone(),
-                what: describe_key(&difference.key),
-            };
-            let _ = self.client.send(CtlRep::Difference(differs)).await;
-            if let Some(path) = inode_of(&difference.key).and_then(|ino| paths.get(&ino)) {
+        for (key, nodes) in self.recorded.values() {
+            let (nodes, what) = (nodes.clone(), describe_key(key));
+            let reply = CtlRep::Difference(CtlDifference { nodes, what });
+            let _ = self.client.send(reply).await;
+            if let Some(path) = inode_of(key).and_then(|ino| paths.get(&ino)) {
                 let path = String::from_utf8_lossy(path.get(..PATH_MAX).unwrap_or(path));
                 let _ = self.client.send(CtlRep::Path(path.into())).await;
             }
@@ -375,8 +368,7 @@ impl Verify {
             open.insert(key.clone());
         }
         self.differences.added.notify_one();
-        self.recorded
-            .insert(file_of(&key), Difference { key, nodes });
+        self.recorded.insert(file_of(&key), (key, nodes));
     }
 
     /// Whether a difference at `key` can be skipped: its file has one, or the limit is reached.
@@ -531,11 +523,10 @@ pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
             let sum = digest.map(|digest| digest.sum);
             sums.push(sum.filter(|sum| *sum != corrupt(node)));
         }
-        match sums.into_iter().collect::<Option<Vec<DigestSum>>>() {
-            Some(sums) if is_same(sums.iter().copied()) => {
-                differences.keys.lock().remove(&key);
-            }
-            _ => sleep(RECHECK).await,
+        if !sums.contains(&None) && is_same(sums.into_iter().flatten()) {
+            differences.keys.lock().remove(&key);
+        } else {
+            sleep(RECHECK).await;
         }
     }
 }
@@ -602,9 +593,8 @@ fn differing(nodes: impl Iterator<Item = RangeDigest>) -> Vec<Vec<u8>> {
             sums.entry(key).or_default().push(sum);
         }
     }
-    let differs = |sums: &[DigestSum]| sums.len() < count || !is_same(sums.iter().copied());
-    let differing = sums.into_iter().filter(|(_, sums)| differs(sums));
-    differing.map(|(key, _)| key).collect()
+    sums.retain(|_, sums| sums.len() < count || !is_same(sums.iter().copied()));
+    sums.into_keys().collect()
 }
 
 /// The nodes whose digest differs from the majority's; all nodes if there is no majority.

@@ -72,12 +72,10 @@ pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLi
         };
         let now = consensus.store.compaction_index().max(proposed);
         let bytes = logged();
-        let enough = index >= now.saturating_add(ADVANCE_ENTRIES)
-            || (index > now && bytes.saturating_sub(written) >= ADVANCE_BYTES);
-        if enough {
-            written = bytes;
+        let is_much_logged = bytes.saturating_sub(written) >= ADVANCE_BYTES;
+        if index >= now.saturating_add(ADVANCE_ENTRIES) || (index > now && is_much_logged) {
+            (written, proposed) = (bytes, index);
             log_debug!("log: compaction index {index}");
-            proposed = index;
             // Use a short timeout: later, a peer may need those entries again.
             let op = Op::SetCompactionIndex { index };
             consensus.submit(op, ADVANCE_TIMEOUT).await;
