@@ -34,8 +34,7 @@ async fn sync(consensus: &Consensus) -> Result<(), String> {
     current.map_err(|e| format!("{e}: start the missing nodes, or see dfsctl recover"))
 }
 
-/// Serves dfsctl leave: marks this node as leaving in the member table, and waits until the leader
-/// has taken away its vote.  When this returns Ok, the node can stop.
+/// Serves dfsctl leave: returns Ok once this node has lost its vote, and so can stop.
 pub async fn leave(consensus: &Consensus, delegations: &Delegations) -> Result<(), String> {
     let node = consensus.id();
     if has_left(consensus) {
@@ -76,8 +75,7 @@ async fn is_reachable_from(consensus: &Consensus, other: NodeId, node: NodeId) -
     }
 }
 
-/// Serves dfsctl remove: marks `node` as leaving in the member table, and waits until the leader
-/// has removed it.  Fails if any member can still reach it, or the rest would have no majority.
+/// Serves dfsctl remove for a `node` that no member can reach, and waits until it is removed.
 pub async fn remove(consensus: &Consensus, node: NodeId) -> Result<(), String> {
     sync(consensus).await?;
     if node == consensus.id() || consensus.peers.is_alive(node).await {
@@ -132,7 +130,6 @@ pub async fn set_voter(consensus: &Consensus, node: NodeId, votes: bool) -> Resu
     wait_until(|| is_voter(&consensus.metrics(), node) == votes).await
 }
 
-/// Records a new address for `node` in the member table.
 pub async fn set_address(
     consensus: &Consensus,
     node: NodeId,

@@ -92,8 +92,7 @@ struct QueryResult {
 }
 
 impl Discovery {
-    /// Starts one task per `discover` source of dfsd.conf (a way to look up peers' addresses), and
-    /// the task that searches for unreachable members.  `sockets` has one per source, in order.
+    /// Starts a task per `discover` source, with its socket, and one that searches for members.
     pub fn start(peers: &Arc<Peers>, conf: Conf, sockets: Vec<OwnedFd>) -> Arc<Discovery> {
         let begin = |(source, socket)| {
             let task = Arc::new(SourceTask {
@@ -150,7 +149,7 @@ impl Discovery {
     }
 }
 
-/// Finds by handshakes the unreachable member, if any, that now listens at `addr`.
+/// Uses `addr` for the unreachable member, if any, that answers a handshake there.
 async fn try_address(peers: Arc<Peers>, addr: SocketAddr) {
     for node in peers.missing() {
         if peers.try_addr(node, addr).await {
@@ -174,8 +173,7 @@ impl SourceTask {
         }
     }
 
-    /// Sends "?" to the child process that looks up peer addresses whenever a query is requested,
-    /// and publishes each line of its reply.  Returns only with an error.
+    /// Sends "?" to the child process for each query, and publishes each line that it returns.
     async fn query_child(&self, socket: OwnedFd) -> io::Result<Infallible> {
         let (read, mut write) = UnixStream::from_std(socket.into())?.into_split();
         let (mut read, mut line, mut is_waiting) = (BufReader::new(read), Vec::new(), false);
@@ -223,9 +221,8 @@ impl SourceTask {
         });
     }
 
-    /// Finds members by multicast: sends a signed query when requested, and publishes the addresses
-    /// in the replies that repeat its nonce within MULTICAST_WAIT.  Also answers other members'
-    /// queries, at a limited rate, with `own`, this node's listening address.
+    /// On request, multicasts a query, and publishes the addresses in the replies that repeat its
+    /// nonce in time.  Answers other members' queries with address `own`, at a limited rate.
     async fn query_multicast(
         &self,
         peers: &Peers,
@@ -299,8 +296,7 @@ fn encode_datagram(
     Ok(datagram)
 }
 
-/// Parses a datagram and checks that another member has signed it.  Returns its node ID, its
-/// address, whether it is a query, and the nonce.
+/// Parses a datagram that another member has signed: (node ID, address, is a query, nonce).
 fn verify_datagram(peers: &Peers, datagram: &[u8]) -> Option<(NodeId, SocketAddr, bool, u64)> {
     let (mut fields, signature) = datagram.split_at_checked(SIGNED_LEN)?;
     let signed = fields;

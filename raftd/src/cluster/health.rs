@@ -123,8 +123,7 @@ impl Latency {
 }
 
 /// Task: enables elections once the peers have confirmed that this node's data directory was
-/// neither emptied nor restored from a backup, then watches its health.  A node that is receiving a
-/// snapshot (a resync) never stands for election.
+/// neither emptied nor rolled back, then watches its health.  In a resync they stay off.
 pub async fn run(consensus: Consensus, health: Arc<Health>, started: Instant) {
     if consensus.store.is_resyncing() {
         return;
@@ -225,8 +224,8 @@ fn has_disk_pressure(consensus: &Consensus) -> bool {
     capacity::has_disk_pressure(&consensus.store.meta().read(), consensus.id()).unwrap_or(false)
 }
 
-/// Logs each reason `cause` this node declines leadership once, and its return to health.  `logged`
-/// holds the reasons logged so far, and is empty unless this node declines.
+/// Logs each `cause` for declining leadership once, and the return to health.  `logged` holds the
+/// causes logged so far, and is empty unless this node declines.
 fn log_reason(logged: &mut Vec<&'static str>, declines: bool, cause: Option<&'static str>) {
     if declines {
         let cause = cause.or(logged.is_empty().then_some("recently unhealthy"));

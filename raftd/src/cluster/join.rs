@@ -59,7 +59,6 @@ const LIFETIME: i64 = 3600;
 /// Bytes that a witness needs for the log if dfsd.conf sets no log limit.
 const WITNESS_SPACE: u64 = 4 << 30;
 
-/// The contents of a join token.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Token {
     secret: [u8; 16],
@@ -269,8 +268,7 @@ pub(super) fn join_reply(
     })
 }
 
-/// Serves dfsctl join: asks the issuer of `token` to add this node, and records the members' keys
-/// and the new node ID on disk.  raftd must then restart, and copies the file system (a resync).
+/// Serves dfsctl join: gets a node ID from the issuer of `token`.  raftd must then restart.
 pub async fn join(
     consensus: &Consensus,
     conf: &Conf,

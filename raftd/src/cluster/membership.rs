@@ -63,7 +63,7 @@ pub(super) fn is_departing(member: &Member) -> bool {
     matches!(member.role, MemberRole::Leaving | MemberRole::Removed)
 }
 
-/// Whether `other` is the entry under which the node of `member` rejoins: same key, new ID.
+/// Whether `other`, an entry with a different node ID, is the one under which `member` rejoins.
 pub(super) fn rejoins_as(member: &Member, other: &Member) -> bool {
     other.identity.key == member.identity.key && !is_departing(other)
 }
@@ -83,8 +83,7 @@ pub(super) fn is_member(m: &RaftMetrics<TypeConfig>, node: NodeId) -> bool {
     m.membership_config.nodes().any(|(id, _)| *id == node)
 }
 
-/// On the leader: whether `node` is up, is not receiving a snapshot, and has nearly the entire log,
-/// so that it can become a voter without delaying commits.
+/// On the leader: whether `node` is up, is not in a resync, and has nearly the entire log.
 pub fn is_caught_up(consensus: &Consensus, node: NodeId) -> bool {
     let m = consensus.metrics();
     let matched = m.replication.as_ref().and_then(|all| *all.get(&node)?);

@@ -129,8 +129,7 @@ async fn introduce_replaced(
     Ok(())
 }
 
-/// Whether `step` may have membership work to do.  Uses the local state only, to spare an idle
-/// cluster a read barrier.
+/// Whether `step` may have work.  Uses only local state, to spare an idle cluster a read barrier.
 fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
     let table = member_table(consensus);
     let m = consensus.metrics();
@@ -149,8 +148,7 @@ fn has_work(consensus: &Consensus, my_addr: Option<SocketAddr>) -> bool {
         || !table.iter().all(is_in_effect)
 }
 
-/// On the leader: takes the next step of all pending membership work: joint consensus, protocol
-/// upgrade, forced recovery, disk replacements, outdated addresses and keys, and changes of role.
+/// On the leader: takes the next step of each pending change of version, members and roles.
 async fn step(consensus: &Consensus, my_addr: Option<SocketAddr>) -> Result<(), String> {
     let config = consensus.metrics().membership_config;
     if config.get_joint_config().len() > 1 {

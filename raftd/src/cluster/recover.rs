@@ -78,8 +78,7 @@ pub async fn recover(consensus: &Consensus, started: Instant, cluster: &str) -> 
     block_in_place(|| store.force_single_node(&lost)).map_err(|e| e.to_string())
 }
 
-/// Fails if one of `nodes` is up and has a newer log than this node.  It asks with a pre-vote
-/// request, which changes no state.
+/// Fails if one of `nodes` is up and has a newer log.  Asks by pre-vote, which changes no state.
 async fn check_log_is_newest(consensus: &Consensus, nodes: &[NodeId]) -> Result<(), String> {
     let (m, peers) = (consensus.metrics(), &consensus.peers);
     let own = consensus.store.log().last().map(LogId::from);

@@ -55,10 +55,8 @@ pub fn lost_logs(consensus: &Consensus) -> Vec<(NodeId, u64)> {
     nodes.into_iter().filter_map(store).collect()
 }
 
-/// On the leader: takes the next step in replacing the lost data directory `store` of `node`.  The
-/// node has forgotten its log and vote, so it is first removed from Raft (Leaving), then added as a
-/// learner and promoted once caught up (Joining), which completes it (Member).  If the old node
-/// turns out to be up, the replacement is cancelled (Alive).
+/// On the leader: takes the next step in replacing the lost data directory `store` of `node`: out
+/// of Raft (Leaving), back as a learner and promoted (Joining), done (Member), cancelled (Alive).
 pub async fn advance(
     consensus: &Consensus,
     store: u64,

@@ -69,8 +69,7 @@ pub fn is_corrupt(store: &Store, at @ (ino, extent): ExtentId) -> bool {
     extent_len(store, ino, extent).is_ok_and(|len| len > 0 && fails(len))
 }
 
-/// Task: repairs the extents (1 MiB of a file) that readers or the scrub have reported as damaged,
-/// one by one, and postpones those that fail.
+/// Task: repairs the extents reported as damaged one by one, and postpones those that fail.
 pub async fn run(consensus: Consensus) {
     wait_replayed(&consensus.store).await;
     let damage = &consensus.store.damage;

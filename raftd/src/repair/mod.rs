@@ -42,7 +42,6 @@ use common::fs::NodeId;
 use std::io;
 use std::time::Duration;
 
-/// How long `wait_applied` waits.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -82,9 +82,8 @@ async fn wait_log_gone(consensus: &Consensus) {
     }
 }
 
-/// Returns when the metadata are corrupt and the cluster can continue without this node while it
-/// fetches a snapshot.  If the Raft log is corrupt instead, `quarantine_wal` sets it aside and
-/// restarts raftd; otherwise that call does nothing.
+/// Returns when the metadata are corrupt and the cluster can spare this node.  If the Raft log is
+/// corrupt instead, `quarantine_wal` sets it aside and restarts raftd; otherwise it is a no-op.
 async fn wait_corrupt(consensus: &Consensus) {
     let me = consensus.id();
     while consensus.store.meta().alarm().is_none() || !can_spare(consensus, me) {
@@ -183,7 +182,6 @@ async fn transfer_metadata(consensus: &Consensus, attempt: usize) -> io::Result<
     Ok(new)
 }
 
-/// Writes received parts of a snapshot to the new database.
 fn import(new: &Meta, parts: &[Bytes]) -> io::Result<()> {
     let mut records = Vec::new();
     for part in parts {

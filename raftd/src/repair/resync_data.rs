@@ -111,7 +111,6 @@ struct StaleFile {
     done: u64,
 }
 
-/// An extent that has been requested from a peer.
 struct RequestedExtent {
     extent: ExtentRequest,
     /// The checksums of the local blocks (store/checksum.rs).
@@ -229,8 +228,7 @@ impl<'a> DataTransfer<'a> {
         self.is_busy
     }
 
-    /// Removes or shortens the backing files that the snapshot's metadata (`new`) no longer need,
-    /// to make room before anything is fetched.  They are spread over 256 directories.
+    /// Makes room: removes or shortens backing files, in all 256 directories, to match `new`.
     fn free_space(&mut self) -> io::Result<()> {
         let data = self.store.data();
         for dir in 0..=u8::MAX {
@@ -391,8 +389,7 @@ impl<'a> DataTransfer<'a> {
         }
     }
 
-    /// Writes a peer's reply to the backing files, and syncs them from time to time.  Blocks that
-    /// were not sent still get their disk space.
+    /// Writes a peer's reply, syncing at intervals.  Blocks that were not sent still get space.
     fn store_blocks(&mut self, requested: &[RequestedExtent], blocks: &Blocks) -> io::Result<()> {
         let mut bytes = blocks.bytes.bytes()?;
         if requested.len() != blocks.states.len() {
@@ -422,9 +419,8 @@ impl<'a> DataTransfer<'a> {
         self.commit_checksums(BATCH_BYTES)
     }
 
-    /// Applies a peer's reply for one extent, by runs of blocks with the same state: keeps the
-    /// local block, zeroes it, or writes data from the front of `bytes`.  Also records the
-    /// checksums, so that reads are verified from the start.
+    /// Applies a peer's reply for one extent, by runs of blocks with the same state, taking data
+    /// from the front of `bytes`.  Records the checksums, so that reads are verified at once.
     fn store_extent(
         &self,
         requested: &RequestedExtent,

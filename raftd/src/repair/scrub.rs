@@ -89,8 +89,7 @@ pub async fn scrub(store: Arc<Store>, conf: watch::Receiver<Conf>) {
     }
 }
 
-/// Verifies the checksums of the Raft log's segments, piece by piece at the configured rate.
-/// Lagging peers and the next start depend on them.
+/// Verifies the Raft log at the configured rate; lagging peers and the next start depend on it.
 async fn scrub_log(store: &Store, conf: &watch::Receiver<Conf>) {
     let (mut after, mut at) = (SegmentId::default(), SegmentId::default());
     let mut from = ScrubPos::default();
@@ -174,8 +173,7 @@ impl MetaScan {
     }
 }
 
-/// Verifies each allocated extent of a file against its checksums, at the configured rate.  Returns
-/// the approximate bytes of checksums that it has added for blocks that had none.
+/// Scrubs a file at the configured rate.  Returns the approximate size of the checksums it added.
 async fn scrub_file(store: &Store, conf: &watch::Receiver<Conf>, ino: InodeNo) -> usize {
     let (mut next, mut unsynced) = (0, 0);
     loop {

@@ -309,8 +309,7 @@ impl Verify {
         }
     }
 
-    /// Runs dfsctl verify: compares the metadata and file data of all nodes, range by range, and
-    /// reports to the client.  Ends early if that disconnects or there are too many differences.
+    /// Compares all ranges; ends early if the client disconnects or there are too many differences.
     pub async fn run(mut self) {
         let mut from = Vec::new();
         while !self.nodes.is_empty() && self.recorded.len() < DIFFERENCES_MAX {
@@ -510,7 +509,7 @@ impl Differences {
 }
 
 /// Task: drops each difference that dfsctl verify has recorded once all nodes have the same intact
-/// data for its key.  It stays with the first key, so that damage beyond repair costs little.
+/// data for it.  Until then it checks no later key, so that damage beyond repair costs little.
 pub async fn recheck(consensus: Consensus, differences: Arc<Differences>) {
     loop {
         let Some(key) = differences.keys.lock().first().cloned() else {
@@ -541,8 +540,7 @@ fn range_of(key: &[u8]) -> KeyRange {
     }
 }
 
-/// The key under which differences are grouped: for an extent of file data, its tag and 8-byte
-/// inode number, so that a file is reported once; for a metadata record, its entire key.
+/// Groups differences by file: an extent's key is cut to its tag and inode number, others stay.
 fn file_of(key: &[u8]) -> Vec<u8> {
     match key.first() {
         Some(&CONTENTS) => key.get(..9).unwrap_or(key).to_vec(),

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Measures this node's disk and reports its capacity through the log.
+//! Measures this node's disk and reports its capacity and overwrite limit through the log.
 //!
 //! The file system is as large as the smallest reported disk (fs/capacity.rs).  A disk that other
 //! programs have filled is reported as under pressure instead, so that it stalls only its node.
@@ -55,9 +55,8 @@ const DOWN_AFTER: Duration = Duration::from_secs(1);
 /// The overwrite limit is renewed when it is off by this part of the budget.
 const STEP_SHARE: u64 = 8;
 
-/// Task: measures the local disk periodically, and more often while it fills.  Proposes each change
-/// of its capacity, of disk pressure, and of the limit on overwrites, so that all nodes decide
-/// ENOSPC alike.  A witness stores no file data, and reports nothing.
+/// Task: measures the local disk, more often while it fills, and proposes each change of capacity,
+/// disk pressure and overwrite limit.  A witness stores no file data, and reports nothing.
 pub async fn report_capacity(consensus: Consensus, conf: watch::Receiver<Conf>) {
     let node = consensus.id();
     if consensus.store.is_witness() {
@@ -118,7 +117,7 @@ fn traffic(consensus: &Consensus) -> u64 {
     consensus.store.log().stats().written + consensus.store.data().written()
 }
 
-/// Returns when the total of bytes written to the log and to backing files has reached `due`.
+/// Returns when `traffic` has reached `due` bytes.
 async fn until_written(consensus: &Consensus, due: u64) {
     let mut metrics = consensus.raft.metrics();
     loop {
@@ -129,7 +128,6 @@ async fn until_written(consensus: &Consensus, due: u64) {
     }
 }
 
-/// One measurement of this node's disk.
 struct Measurement {
     /// The space available to the file system, used and free.
     capacity: Capacity,

@@ -53,8 +53,7 @@ const PEAK_WINDOW: Duration = Duration::from_secs(3600);
 /// How long to wait for openraft to register a checkpoint as its snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Task: on the leader, proposes a higher compaction index, up to which all nodes may free their
-/// logs, whenever the peers have advanced enough to be worth an entry.
+/// Task: on the leader, proposes a higher compaction index whenever that is worth an entry.
 pub async fn advance_compaction_index(consensus: Consensus, log_limit: Arc<LogLimit>) {
     let logged = || {
         let stats = consensus.store.log().stats();
@@ -96,8 +95,7 @@ impl LogLimit {
         LogLimit { conf, disks }
     }
 
-    /// The log size in bytes above which entries are no longer kept for a dead peer: from
-    /// dfsd.conf, or else derived from the smallest recent peak capacity of a live node's disk.
+    /// The limit in bytes: from dfsd.conf, or else from the smallest `RecentPeak` of a live node.
     pub fn get(&self, consensus: &Consensus) -> u64 {
         // Reported capacities exclude the log, which has about the same size on every node.
         let log = consensus.store.log().bytes();

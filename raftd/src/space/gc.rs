@@ -37,7 +37,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BATCH: u32 = 500;
 /// Trim operations in flight: a commit takes longer than its apply.
 const TRIMS: usize = 8;
-/// The timeout of one step.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The least time between two recounts, each of which blocks all other operations.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(600);
