@@ -98,9 +98,8 @@ impl Peers {
         Ok(conn)
     }
 
-    /// Connects to node `to` at its known address and, if that fails or takes longer than STAGGER,
-    /// at its other addresses in parallel.  Returns the connection, and its address if that is a
-    /// new one.  A rejected handshake (InvalidData) at the known address ends the search.
+    /// Connects to node `to` at its known address and, after a failure or STAGGER, at its others in
+    /// parallel.  Also returns a new address.  A refusal at the known one ends the search.
     async fn connect_anywhere(
         &self,
         to: NodeId,
@@ -147,9 +146,8 @@ impl Peers {
         }
     }
 
-    /// Classifies a node that presents itself in a handshake.  `incarnation` is random for each
-    /// process start, so a new one means a restart or a clone of the data directory.  It is a clone
-    /// (Duplicate) if the old process still answers; the two would vote and write as one node.
+    /// Classifies a node in a handshake.  A new `incarnation` means a restart, or a clone of the
+    /// data directory if the old process still answers; the two would vote and write as one node.
     pub async fn status_of(&self, id: NodeId, incarnation: Incarnation) -> PeerStatus {
         if id == self.me.node {
             return PeerStatus::Unknown;
@@ -172,7 +170,6 @@ impl Peers {
         }
     }
 
-    /// Records the source address and the version of a peer's incoming connection.
     pub(super) fn note_caller(&self, conn: &Conn, from: IpAddr) {
         if let Some(peer) = self.table.lock().get_mut(&conn.peer) {
             (peer.caller_ip, peer.version) = (Some(from), conn.version);

@@ -130,8 +130,7 @@ impl Conn {
         }
     }
 
-    /// Resets the connection and discards unsent data, which the kernel would otherwise still
-    /// deliver when an outage ends.
+    /// Resets the connection, so that the kernel does not deliver unsent data after an outage.
     pub fn abort(self) {
         let stream = self.reader.half.unsplit(self.writer.half);
         let _ = stream.get_ref().0.get_ref().set_zero_linger();
@@ -141,7 +140,6 @@ impl Conn {
 pub struct FrameReader {
     half: ReadHalf<TlsStream>,
     buf: BytesMut,
-    /// The longest head that is accepted.
     head_max: usize,
 }
 
@@ -199,8 +197,7 @@ impl FrameReader {
         }
     }
 
-    /// Takes the next frame (header, encoded message, raw payloads) from the buffer; None if it is
-    /// incomplete.  A caller that is not a member has a lower `head_max`, and may send no payloads.
+    /// Takes the next complete frame from the buffer.  Only a member may send payloads.
     fn parse(&mut self) -> io::Result<Option<(RequestId, PeerMsg)>> {
         let Some(mut header) = self.buf.get(..HEADER_LEN) else {
             self.buf.reserve(HEADER_LEN);
@@ -232,8 +229,7 @@ impl FrameReader {
     }
 }
 
-/// Distributes `bytes`, the raw data that follow the encoded message in a frame, to the payloads of
-/// `msg`, which so far have only a length and a checksum.  `join` verifies that checksum.
+/// Distributes a frame's raw `bytes` to the payloads of `msg`, and verifies their checksums.
 fn attach_payloads(msg: &mut PeerMsg, mut bytes: Bytes) -> io::Result<()> {
     for payload in msg.payloads() {
         let len = payload.len as usize;

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Authentication and version negotiation between two nodes.  Any invalid byte closes the
-//! connection.
+//! Authentication and version negotiation between nodes.  Any invalid byte closes the connection.
 //!
 //! The nodes first open a TLS session, in which each proves that it owns a key (tls.rs).  Then each
 //! sends a hello of 144 bytes, the client first:
@@ -84,7 +83,6 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between parallel connection attempts; longer than a round trip may be.
 pub const STAGGER: Duration = Duration::from_millis(300);
 
-/// This node's identity and credentials.
 pub struct LocalNode {
     pub cluster: String,
     pub node: NodeId,
@@ -121,7 +119,6 @@ struct Hello {
 pub enum PeerStatus {
     Known,
     Unknown,
-    /// It was removed from the cluster.
     Removed,
     /// Another incarnation with the same data directory, or a copy of it, is still answering.
     Duplicate,
@@ -148,7 +145,6 @@ impl fmt::Display for RemovedError {
 
 impl std::error::Error for RemovedError {}
 
-/// The result of a handshake with a client.
 pub enum Caller {
     Peer(Conn),
     /// A node that wants to join, with the token secret that it sent and its public key.
@@ -169,8 +165,7 @@ impl LocalNode {
         })
     }
 
-    /// Builds this node's hello to node `to`, laid out as at the top of this file, with an HMAC
-    /// bound to this TLS session.  A `refusal` code replaces the receiver's pinned store ID.
+    /// This node's hello (see the top of this file); a `refusal` replaces the pinned store ID.
     fn hello(
         &self,
         to: NodeId,
@@ -220,9 +215,8 @@ impl LocalNode {
         Some(hmac::Key::new(hmac::HMAC_SHA256, &secret.0))
     }
 
-    /// Parses the handshake message sent by `side`, and checks its magic, versions, cluster name
-    /// and addressee.  A wrong HMAC only clears `proven`: a peer whose key is known needs no
-    /// cluster secret.  A node that wants to join sends NO_NODE_ID for both IDs.
+    /// Parses the hello sent by `side`, and checks its magic, versions, cluster name and addressee.
+    /// A wrong HMAC only clears `proven`: a peer whose key is pinned needs no cluster secret.
     fn parse_hello(
         &self,
         hello: &[u8; HELLO_LEN],
@@ -267,10 +261,9 @@ impl LocalNode {
         })
     }
 
-    /// Authenticates a peer by its pinned key, or in a first handshake by the cluster secret
-    /// (`proven`), and then pins its key and store ID (the random ID of its data directory).
-    /// `pinned_store` is the ID that the peer has pinned for this node, or a refusal code.  Fails
-    /// if either node's data directory has changed.  Call it only for nodes in the peer table.
+    /// Authenticates a peer by its pinned key, or in a first handshake by the cluster secret, and
+    /// then pins its key and store ID.  Fails if the peer refuses this node, or either node's data
+    /// directory has changed.  Call it only for nodes in the peer table.
     fn verify_or_pin(&self, hello: &Hello, key: PublicKey, from: Side) -> io::Result<()> {
         let known_peers = self.store.known_peers();
         if hello.store.0 == 0 {
@@ -316,8 +309,7 @@ impl LocalNode {
     }
 }
 
-/// The input of the HMAC by which a node proves that it has the cluster secret.  `claim` is the
-/// rest of its hello; the side and the TLS channel binding prevent reflection and replay.
+/// The input of the HMAC in a hello; the side and the TLS binding prevent reflection and replay.
 fn proof_input(side: Side, session: &Session, claim: &[u8]) -> Vec<u8> {
     [&[side as u8], &session.binding[..], claim].concat()
 }
@@ -377,9 +369,8 @@ pub async fn connect(
     timeout(limit, connecting).await?
 }
 
-/// Connects to `addr` in order to join `cluster`.  Sends the token's secret only if `is_expected`
-/// accepts the server's key.  This node is in no cluster yet, so its hello is patched: the name
-/// comes from the token, and the secret takes the place of the HMAC.  No hello comes back.
+/// Connects to `addr` to join `cluster`, with the token's `secret` in place of the hello's HMAC.
+/// Sends the secret only if `is_expected` accepts the server's key.  No hello comes back.
 pub async fn join(
     me: &LocalNode,
     cluster: &str,
@@ -452,7 +443,6 @@ pub(crate) mod tests {
 
     const SECRET: Option<Secret> = Some(Secret([7; 32]));
 
-    /// A node with a temporary data directory.
     pub struct Node {
         pub identity: LocalNode,
         pub dir: Dir,

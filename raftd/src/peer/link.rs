@@ -58,8 +58,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 /// SILENCE for a peer without keep-alives, whose pong can wait behind an entire batch.
 const SILENCE_PINGED: Duration = Duration::from_secs(4);
 const PING_EVERY: Duration = Duration::from_millis(500);
-/// Without keep-alives a ping also follows each so many bytes, since the socket can
-/// take many seconds' worth at once.
+/// Without keep-alives a ping also follows this many bytes: the socket can buffer many seconds.
 const PING_BYTES: u64 = 256 << 10;
 /// An idle link pings this often, or the peer would close the connection (server.rs).
 const IDLE_PING: Duration = Duration::from_secs(2);
@@ -116,7 +115,6 @@ impl Link {
         cause.is_some_and(|cause| cause.is::<RemovedError>())
     }
 
-    /// Waits until the link is connected.
     pub async fn wait_up(&self) {
         let mut state = self.state.clone();
         // This cannot fail: the task runs for as long as the link exists.
@@ -211,13 +209,11 @@ async fn maintain(
     }
 }
 
-/// The requests that await a reply.
 type Waiting = HashMap<RequestId, oneshot::Sender<PeerMsg>>;
 
 /// Writes requests and delivers replies until the connection fails or falls silent, or the peer's
-/// data directory is retired from the cluster.  A current peer sends keep-alives, and is pinged
-/// only when the link is idle.  An older one sends none, and is pinged often so that its pongs show
-/// that the connection works.  NotLeader refuses a one-way message, and counts as a loss.
+/// data directory is retired.  A peer that sends keep-alives is pinged only when the link is idle,
+/// an older one often.  NotLeader refuses a one-way message, and counts as a loss.
 async fn exchange(
     conn: &mut Conn,
     requests: &mut mpsc::Receiver<Request>,

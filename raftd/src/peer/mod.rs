@@ -56,7 +56,6 @@ use tokio::sync::Notify;
 pub struct Peers {
     pub me: LocalNode,
     table: Mutex<HashMap<NodeId, Peer>>,
-    /// The highest compaction index that any peer has reported.
     compaction_index: AtomicU64,
     /// This node is unhealthy and should not lead.  Reported in every pong.
     unhealthy: AtomicBool,
@@ -64,7 +63,6 @@ pub struct Peers {
     pub log_gone: Notify,
     /// Notified when the leader reports that this node's state differs from the majority's.
     pub diverged: Notify,
-    /// The log index of the snapshot that this node is receiving; 0 while it is unknown.
     resync_index: AtomicU64,
     /// Results of the rollback check (rollback.rs): the highest index that this node ever told a
     /// peer it had applied, and the highest index that a peer knew to be committed.
@@ -90,7 +88,6 @@ struct Peer {
     incarnation: Incarnation,
     /// A witness votes, but stores no file data.
     is_witness: bool,
-    /// The peer is a voter: it can lead, and counts toward a majority.
     is_voter: bool,
     up: bool,
     needs_resync: bool,
@@ -130,7 +127,6 @@ struct Links {
     entries: Arc<Link>,
 }
 
-/// A copy of one peer's status.
 pub struct PeerView {
     pub up: bool,
     pub needs_resync: bool,
@@ -173,7 +169,6 @@ impl Peers {
         self.table.lock().get(&id).map(f)
     }
 
-    /// Changes the entry of peer `id`, if there is one, under the table lock.
     fn update(&self, id: NodeId, f: impl FnOnce(&mut Peer)) {
         if let Some(peer) = self.table.lock().get_mut(&id) {
             f(peer);
@@ -241,7 +236,6 @@ impl Peers {
             && self.table.lock().contains_key(&id)
     }
 
-    /// A copy of the peer's last known status; None for an unknown node.
     pub fn view(&self, id: NodeId) -> Option<PeerView> {
         self.get(id, |p| PeerView {
             up: p.up,
@@ -271,7 +265,6 @@ impl Peers {
         self.update(id, |p| p.last_ack = p.last_ack.max(Some((term, sent))));
     }
 
-    /// The term and the send time of the latest request that the peer has acknowledged.
     pub fn last_ack(&self, id: NodeId) -> Option<(u64, Instant)> {
         self.table.lock().get(&id)?.last_ack
     }
@@ -311,8 +304,7 @@ impl Peers {
         }
     }
 
-    /// Records that this node serves the peer a snapshot, so that the log is retained for it.  0
-    /// stands for the snapshot's index until the peer reports it.
+    /// Retains the log for a peer that is served a snapshot: all of it until it reports the index.
     pub fn note_snapshot_served(&self, id: NodeId) {
         self.update(id, |peer| peer.resync = Some(0));
     }
@@ -323,8 +315,7 @@ impl Peers {
         is_resyncing.then(|| self.resync_index.load(Ordering::Relaxed))
     }
 
-    /// Sets the index of the snapshot that this node is receiving, after which its peers retain the
-    /// log for it.  With 0 they retain all of it.
+    /// Sets the index of the incoming snapshot, after which peers retain the log; 0 retains all.
     pub fn set_resync_index(&self, at: u64) {
         self.resync_index.store(at, Ordering::Relaxed);
     }

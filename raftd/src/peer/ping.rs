@@ -38,9 +38,8 @@ const UNCHECKED_INTERVAL: Duration = Duration::from_millis(100);
 const RTT_MARGIN: Duration = Duration::from_millis(20);
 
 impl Peers {
-    /// The task that pings a member until its links are closed; openraft's heartbeats give only the
-    /// leader the status of its peers.  Pings faster until the peer has told how much of the log
-    /// this node once had (the rollback check), because this node does not vote before that.
+    /// The task that pings a member until its links are closed (heartbeats inform only the leader).
+    /// Pings faster until the rollback check is answered: this node does not vote before that.
     pub(super) async fn ping_loop(self: Arc<Self>, id: NodeId, control: Weak<Link>) {
         while let Some(control) = control.upgrade() {
             let _ = timeout(PING_INTERVAL, control.wait_up()).await;
@@ -78,9 +77,8 @@ impl Peers {
         }
     }
 
-    /// Records the result of a ping: the peer's status and the round-trip time.  A peer that was
-    /// too far behind for the log (`needs_resync`) is cleared once the log continues its state
-    /// again.  Logs when the peer goes up or down, is down for a new reason, or has never answered.
+    /// Records the peer's status and the round-trip time, and clears `needs_resync` once the log
+    /// continues its state.  Logs when it goes up or down, has a new error, or has never answered.
     pub(super) fn record_ping(&self, id: NodeId, pong: io::Result<Pong>, took: Duration) {
         if let Ok(pong) = &pong {
             self.compaction_index
@@ -131,9 +129,8 @@ impl Peers {
         }
     }
 
-    /// Compares a peer's state digest, a checksum of all its metadata, with this node's at the same
-    /// log index, and logs when they begin or cease to differ.  The previous digest is compared
-    /// again, because this node may only now have reached its index.
+    /// Compares a peer's state digest with this node's at the same index, and logs a new outcome.
+    /// The previous digest is compared again: this node may only now have reached its index.
     fn compare_digest(&self, id: NodeId, reported: Option<Digest>) {
         let digests = self.me.store.digests();
         let mut table = self.table.lock();

@@ -34,9 +34,8 @@ const CHECK_MAX: Duration = Duration::from_secs(3);
 const STARTUP_MAX: Duration = Duration::from_millis(1500);
 
 impl Peers {
-    /// Asks the peer for the highest index that this node ever reported as applied.  A log that
-    /// ends earlier was rolled back, as by a restore from a backup, which restricts this node's
-    /// votes.  Asks once per connection, since neither node can restart without a new one.
+    /// Asks the peer for the highest index that this node ever reported as applied; a shorter log
+    /// was rolled back.  Asks once per connection: neither node can restart without a new one.
     pub(super) async fn check_rollback(&self, id: NodeId, control: &Link) {
         if self.get(id, |peer| peer.rollback_checked) != Some(false) {
             return;
@@ -65,9 +64,8 @@ impl Peers {
         self.get(id, |p| p.once_applied.max(p.applied)).unwrap_or(0)
     }
 
-    /// Whether one of `voters` has yet to tell this newly started node how much of the log it once
-    /// had, which would reveal a restore from a backup.  A voter that still refuses connections
-    /// after STARTUP_MAX is not running; none is awaited beyond CHECK_MAX.
+    /// Whether one of `voters` has yet to answer this newly started node's rollback check.  One
+    /// that refuses connections after STARTUP_MAX is not running; none is awaited past CHECK_MAX.
     pub fn awaits_rollback_check(&self, mut voters: impl Iterator<Item = NodeId>) -> bool {
         let (table, since) = (self.table.lock(), self.started.elapsed());
         let is_silent = |id: NodeId| {
@@ -81,9 +79,8 @@ impl Peers {
         since < CHECK_MAX && voters.any(|id| id != self.me.node && is_silent(id))
     }
 
-    /// Whether a candidate whose log ends at `last` has all entries that peers have reported as
-    /// committed, or as once applied by this node.  Raft compares only with this node's log, which
-    /// lacks them if it was restored from a backup.
+    /// Whether a candidate whose log ends at `last` has all that peers report as committed, or as
+    /// once applied here.  Raft compares only with this node's log, which may be rolled back.
     pub fn may_vote_for(&self, last: u64) -> bool {
         last >= self.once_applied.load(Ordering::Relaxed)
             && last >= self.known_committed.load(Ordering::Relaxed)
@@ -94,9 +91,8 @@ impl Peers {
         self.own_last_index() < self.once_applied.load(Ordering::Relaxed)
     }
 
-    /// Whether to count the vote of a peer whose log ends at `last`.  If that is less than it once
-    /// applied, it was restored from a backup and could elect a leader that lacks committed
-    /// entries.  Its vote then counts only if this node has all of those.
+    /// Whether to count the vote of a peer whose log ends at `last`.  A rolled-back peer could
+    /// elect a leader that lacks committed entries, so this node must have all that it applied.
     pub fn vote_counts(&self, id: NodeId, last: u64) -> bool {
         let once_applied = self.once_applied(id);
         last >= once_applied || self.me.store.committed() >= once_applied
@@ -104,9 +100,8 @@ impl Peers {
 }
 
 impl Peer {
-    /// Records the applied index in the peer's pong.  If its log now ends before an index that it
-    /// had applied, its data directory was restored from an older copy; `once_applied` keeps that
-    /// index until the log has reached it again.
+    /// Records the applied index in a pong.  If the peer's log now ends before an index that it had
+    /// applied, it was rolled back; `once_applied` keeps that index until the log reaches it.
     pub(super) fn note_applied(&mut self, pong: &Pong) {
         if pong.resync.is_none() && pong.last_index < self.applied {
             let label = self.label();

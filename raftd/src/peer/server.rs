@@ -59,7 +59,6 @@ pub trait Handler: Clone + Send + 'static {
         key: PublicKey,
     ) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Serves the requests of an authenticated peer until its connection ends.
     fn serve_peer(self, conn: Accepted) -> impl Future<Output = io::Result<()>> + Send;
 }
 
@@ -182,9 +181,8 @@ pub struct Accepted {
 }
 
 impl Accepted {
-    /// Reads the next request; None at the end of the connection.  Calls `on_partial` whenever it
-    /// has to wait for the rest of a frame.  Fails if the peer is idle for too long, or the cluster
-    /// has meanwhile given up its data directory as lost (retired it).
+    /// Reads the next request; None at the end.  Calls `on_partial` while a frame is incomplete.
+    /// Fails if the peer is idle for too long, or the cluster has retired its data directory.
     pub async fn read(
         &mut self,
         on_partial: impl Fn(),

@@ -175,7 +175,7 @@ impl Inbound {
         nodes.any(|(id, _)| *id == self.conn.peer)
     }
 
-    /// Appends the peer's proposals to the log.  Replies only NotLeader: results come from apply.
+    /// Logs the peer's proposals, or replies NotLeader.  The peer gets the results by applying.
     pub async fn propose(&mut self, id: RequestId, batch: Vec<Proposal>) -> io::Result<()> {
         check_proposals(&batch)?;
         let session = batch.first().and_then(|p| p.origin).map(|o| o.session);
@@ -187,9 +187,8 @@ impl Inbound {
         }
     }
 
-    /// Serves an AppendEntries RPC in which the leader has omitted the payloads (file data) that
-    /// this node itself proposed.  Restores those, at the positions `own`, from the pending
-    /// proposals.  If one is gone, replies Refused, and the leader resends the entries whole.
+    /// Serves an append that omits the payloads at the positions `own`, which this node proposed.
+    /// If one is no longer pending here, replies Refused, and the leader resends the entries whole.
     pub async fn append_own(
         &mut self,
         id: RequestId,

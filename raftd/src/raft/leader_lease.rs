@@ -37,9 +37,7 @@ const SUSPEND_MIN: Duration = Duration::from_millis(50);
 /// openraft starts, because the network and the apply callback write to it.
 pub struct Leases {
     pub peers: Arc<Peers>,
-    /// The read leases that this node has granted as the leader.
     pub granted: GrantedLeases,
-    /// The read lease that this node holds as a follower.
     pub held: HeldLease,
     /// The highest index that this node has applied, or has reported to a follower as committed.
     /// While this node leads, no caller anywhere has been acknowledged beyond it.
@@ -71,9 +69,8 @@ impl Leases {
         })
     }
 
-    /// Raises the read index that this node gives out as the leader.  Must be called before a
-    /// caller gets the result of entry `index`, and before a follower is told that it is committed;
-    /// otherwise a later read could miss that entry.
+    /// Raises the leader's read index.  Call it before a caller gets the result of entry `index`,
+    /// and before a follower learns of its commit; otherwise a later read could miss that entry.
     pub fn raise_acked_index(&self, index: u64) {
         self.acked_index.fetch_max(index, Ordering::SeqCst);
     }
@@ -103,9 +100,8 @@ impl Leases {
         contact.map_or(Duration::MAX, |at| at.elapsed())
     }
 
-    /// Whether the leader must send no heartbeat to `id`.  A leader that has lost its quorum stops
-    /// heartbeats to the followers that it still reaches.  They refuse to vote while they hear a
-    /// leader, and the other nodes may need their votes to elect a new one.
+    /// Whether to send no heartbeat to `id`.  A leader without a quorum stops them to live
+    /// followers, which refuse to vote while they hear a leader; a new leader may need their votes.
     pub(crate) fn withholds_heartbeat(&self, id: NodeId) -> bool {
         self.in_minority.load(Ordering::Relaxed) && self.peers.view(id).is_some_and(|peer| peer.up)
     }
@@ -129,7 +125,6 @@ impl Leases {
         voters.iter().map(majority).min().flatten()
     }
 
-    /// Records that a follower has acknowledged, in `term`, a request sent at `sent`.
     pub(super) fn note_ack(&self, id: NodeId, term: u64, sent: Instant) {
         self.peers.note_ack(id, term, sent);
         self.acks.send_replace(());

@@ -69,7 +69,6 @@ pub struct Consensus {
 }
 
 impl Consensus {
-    /// The ID of this node.
     pub fn id(&self) -> NodeId {
         self.peers.me.node
     }
@@ -89,8 +88,7 @@ impl Consensus {
         self.proposer.commit(op, timeout).await.map(drop)
     }
 
-    /// Queues `op` for the leader and discards its result.  Waits only for room in the queue.  The
-    /// operation is abandoned if it is not applied within `timeout`.
+    /// Waits only until `op` is queued.  It is abandoned if it is not applied within `timeout`.
     pub async fn submit(&self, op: Op, timeout: Duration) {
         let permit = self.proposer.acquire(0).await;
         let options = ProposeOptions::batched(timeout);

@@ -59,7 +59,6 @@ const OWN_MIN: u32 = 4096;
 /// dead.  A batch that is merely slow must not be sent again behind itself.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Creates a `Network` for each peer.
 pub struct NetworkFactory {
     pub leases: Arc<Leases>,
 }
@@ -174,7 +173,6 @@ impl Network {
         }
     }
 
-    /// The link for urgent messages to the peer.
     fn control(&self) -> Result<Arc<Link>, RpcError> {
         self.leases.peers.control(self.target).map_err(unreachable)
     }
@@ -188,7 +186,6 @@ fn unreachable(e: io::Error) -> RpcError {
     Unreachable::new(&e).into()
 }
 
-/// A request that awaits its reply.
 struct InFlight {
     at: Instant,
     /// The payload bytes that it carries.
@@ -223,8 +220,7 @@ struct Pipeline<'s, S> {
 
 impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
     /// Returns the follower's next reply.  Meanwhile sends the appends from openraft's `input`,
-    /// within the limits on unanswered ones.  An append that only carries a new commit index is
-    /// `held` briefly, in case entries follow.  None when the input has ended and all is answered.
+    /// within the limits on unanswered ones.  None when the input has ended and all is answered.
     async fn next(&mut self) -> Option<AppendResult> {
         loop {
             let has_capacity = self.inflight.len() < INFLIGHT_MAX && self.bytes < INFLIGHT_BYTES;
@@ -251,10 +247,9 @@ impl<S: Stream<Item = Append> + Unpin> Pipeline<'_, S> {
         }
     }
 
-    /// Takes openraft's next append (None at the end of its input) and returns the one to send now.
-    /// An append that only carries a new commit index is delayed to save a message, unless the
-    /// follower has just proposed and so waits for that index.  A later append replaces the delayed
-    /// one, and its reply serves for both.
+    /// Takes openraft's next append (None at the end) and returns the one to send now.  One that
+    /// only carries a commit index is held to save a message, unless the follower has just proposed
+    /// and so waits for it.  A later append replaces the held one, and its reply serves for both.
     fn delay_commit_only(&mut self, req: Option<Append>) -> Option<Append> {
         let held = self.held.take();
         match req {
@@ -354,8 +349,7 @@ async fn oldest_reply(inflight: &mut VecDeque<InFlight>) -> (Instant, io::Result
     reply.unwrap_or_else(|_| (at, Err(io::ErrorKind::TimedOut.into())))
 }
 
-/// Waits until the delayed commit index in `held` must be sent: its delay is over, or the follower
-/// has begun a read or a proposal, which waits for that index.
+/// Waits until the `held` commit index is due, or a read or proposal of the follower needs it.
 async fn held_is_due(held: &Option<(Append, Instant)>, activity: &Activity) {
     let until = held.as_ref().map_or_else(Instant::now, |(_, until)| *until);
     tokio::select! {

@@ -93,8 +93,7 @@ const RETRY: Duration = Duration::from_millis(20);
 /// The timeout of an operation that must never be abandoned.
 pub const NO_DEADLINE: Duration = Duration::from_secs(365 * 86400);
 
-/// An operation's deadline, the client that requested it, and whether a caller waits for its
-/// result.  An awaited operation is sent at once; others may wait to form a batch.
+/// The deadline of an operation and its client.  Unless it is `awaited`, it may wait for a batch.
 #[derive(Clone, Copy)]
 pub struct ProposeOptions {
     pub deadline: Instant,
@@ -149,7 +148,6 @@ impl Route {
     }
 }
 
-/// The queue of this node's proposals.
 pub struct Proposer {
     raft: Raft,
     leases: Arc<Leases>,
@@ -235,8 +233,7 @@ impl Proposer {
         })
     }
 
-    /// Queues `op`, with the file data `bytes`, for the leader.  `done` is called with the log
-    /// index and the result once this node has applied it.
+    /// Queues `op` and its file data for the leader.  `done` is called when it is applied here.
     pub fn propose(
         &self,
         op: Op,
@@ -248,9 +245,8 @@ impl Proposer {
         self.propose_checked(op, bytes, options, permit, done, |_| Ok(()));
     }
 
-    /// Queues `op`, with the file data `bytes`, for the leader, unless `check` refuses it.  `done`
-    /// gets the log index and the result, or 0 and the error.  A mutation is checked and queued
-    /// under the lock that orders it with speculative (acknowledged, uncommitted) operations.
+    /// Queues `op` and its file data for the leader, unless `check` refuses it.  A mutation is
+    /// checked and queued under the lock that orders it with speculative operations.
     pub fn propose_checked(
         &self,
         op: Op,
@@ -272,9 +268,8 @@ impl Proposer {
         }
     }
 
-    /// Appends an operation to the pending ones.  Sends at once if a caller awaits it or a batch is
-    /// full, and otherwise sets a timer, so that several share one log flush.  `speculative` is its
-    /// number if it was acknowledged before its commit; those may wait longer.
+    /// Adds a pending operation.  Sends at once if it is awaited or a batch is full, and otherwise
+    /// sets a timer, so that several share one log flush.  Speculative operations may wait longer.
     fn queue(
         &self,
         op: Op,
@@ -311,7 +306,7 @@ impl Proposer {
         self.send_now(&mut window);
     }
 
-    /// Sends all queued operations, waits until they are applied, and returns the last log index.
+    /// Sends all queued operations, waits until they are applied, and returns the last one's index.
     pub async fn flush(&self, deadline: Instant) -> Result<u64, FsError> {
         let last = self.window.lock().last();
         self.flush_batch();
@@ -322,9 +317,8 @@ impl Proposer {
         waited.map(|resolved| resolved.1).map_err(|_| FsError::Io)
     }
 
-    /// Rebuilds the payload of a log entry that this node has proposed, so that the leader need not
-    /// send it back.  An entry may join several operations, so this joins the payloads from
-    /// sequence number `origin.seq` on, up to `len` bytes.  None if they are no longer pending.
+    /// Rebuilds the payload of an entry that this node has proposed, so that the leader can omit
+    /// it.  Joins `len` bytes of the operations from `origin.seq` on; None if they are resolved.
     pub fn pending_payload(&self, origin: Origin, len: u32) -> Option<Payload> {
         let window = self.window.lock();
         let own = window.session == Some(origin.session);
@@ -345,7 +339,6 @@ impl Proposer {
         self.window.lock().pending.len()
     }
 
-    /// Waits until at most `most` operations are pending.
     pub async fn wait_queued_at_most(&self, most: usize) {
         let mut resolved = self.resolved.subscribe();
         while self.queued() > most && resolved.changed().await.is_ok() {}
@@ -415,9 +408,8 @@ impl Proposer {
         pending.done.as_ref().and(pending.client)
     }
 
-    /// Called for each applied entry, in log order.  Completes this node's operations in it: drops
-    /// their speculative changes, which the applied state now has, and calls their callbacks.  Also
-    /// notices the entry that opens this node's session.
+    /// Called for each applied entry, in log order.  Completes this node's operations in it, and
+    /// drops their speculative changes.  Also notices the entry that opens this node's session.
     pub fn applied(&self, applied: &Applied) {
         debug_assert!(
             applied.index <= self.leases.acked_index(),
@@ -464,9 +456,8 @@ impl Proposer {
         }
     }
 
-    /// The task that sends pending operations to the leader, until openraft stops.  It fails those
-    /// past their deadline, and resends the rest after a change of leader or a lost connection.
-    /// When results stop coming, it queues a Nop whose result reveals lost proposals.
+    /// The task that sends pending operations to the leader, until openraft stops.  It expires
+    /// them, resends them after a change of leader or a loss, and probes when results stop coming.
     pub async fn run(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         let mut route = Route::None;
@@ -574,9 +565,8 @@ impl Proposer {
         }
     }
 
-    /// Sends the next batch of unsent operations to the leader.  Until the log has opened this
-    /// node's session, sends the request for that instead, once a second; `session_asked` is the
-    /// time of the last one.  Returns true if the caller should call again at once.
+    /// Sends the next batch to the leader or, once a second until the session is open, the request
+    /// to open it (last sent at `session_asked`).  True if the caller should call again at once.
     async fn send(
         &self,
         route: &mut Route,
@@ -633,7 +623,6 @@ impl Proposer {
         Ok(last.is_some())
     }
 
-    /// The proposal that opens this node's session, within which its later proposals are numbered.
     fn open_session(&self) -> Proposal {
         Proposal {
             origin: None,

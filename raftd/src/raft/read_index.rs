@@ -54,7 +54,6 @@ type Waiter = oneshot::Sender<u64>;
 pub struct ReadIndex {
     raft: Raft,
     leases: Arc<Leases>,
-    /// The highest index applied on this node.
     applied: watch::Receiver<u64>,
     waiters: mpsc::UnboundedSender<Waiter>,
 }
@@ -99,8 +98,7 @@ impl ReadIndex {
         self.wait_applied(index, deadline).await
     }
 
-    /// Obtains Raft's read index, the index that a linearizable read must wait for, without waiting
-    /// until it is applied.  A leader tries to answer itself; otherwise the request task asks.
+    /// The index that a linearizable read must wait for; it may not be applied here yet.
     pub async fn index(&self, deadline: Instant) -> Result<u64, FsError> {
         let index = match self.raft.is_leader() {
             true => read_index(&self.raft, &self.leases).await,
@@ -190,8 +188,7 @@ async fn ask_leader(raft: &Raft, leases: &Leases) -> io::Result<Option<u64>> {
     }
 }
 
-/// The leader's reply to a ReadIndex request.  `reader` names a follower that also wants a read
-/// lease, which lets it read all inodes but `except` for a short time without asking again.
+/// The leader's reply to a ReadIndex request; `reader` is a follower that wants a read lease too.
 pub async fn answer(raft: &Raft, leases: &Leases, reader: Option<NodeId>) -> PeerMsg {
     let index = read_index(raft, leases).await;
     let reader = reader.filter(|_| index.is_some());
@@ -228,9 +225,8 @@ fn grant_read_lease(raft: &Raft, leases: &Leases, node: NodeId) -> Option<(Lease
     may_grant.then(|| leases.granted.grant(meta, node, term, log))?
 }
 
-/// On the leader, the index that a linearizable read which starts now has to wait for.  Answers at
-/// once while the leader lease holds, which a system suspend or a leadership transfer voids, and
-/// otherwise after a round of heartbeats.  None if this node cannot confirm that it leads.
+/// On the leader, the index that a linearizable read must wait for; None if it cannot confirm that
+/// it leads.  Needs a round of heartbeats unless the lease holds; a suspend or transfer voids that.
 pub async fn read_index(raft: &Raft, leases: &Leases) -> Option<u64> {
     let asked = Instant::now();
     let is_leased = |at: Instant| at.elapsed() < LEASE - LEASE_SLACK;

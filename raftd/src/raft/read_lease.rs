@@ -111,14 +111,12 @@ impl GrantedLeases {
         Some((id, except))
     }
 
-    /// Excludes from future read leases what an applied entry has renamed, linked or delegated.
-    /// Called in log order.
+    /// In log order: excludes from future leases what an entry has renamed, linked or delegated.
     pub fn applied(&self, meta: &Meta, changes: &[Change]) {
         self.table.lock().write_set.note_applied(meta, changes);
     }
 
-    /// Revokes all read leases, and waits until their holders have confirmed that or they have
-    /// expired.  `AcquireGlobal` is not proposed; it only stands for a change to every inode.
+    /// Revokes all read leases, and waits.  `AcquireGlobal` only stands for a change to any inode.
     pub async fn revoke_all(&self, peers: &Peers) {
         self.revoke_for(peers, &[&Op::AcquireGlobal]).await;
     }

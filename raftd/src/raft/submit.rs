@@ -31,10 +31,9 @@ const LEASE_GRACE: Duration = Duration::from_secs(2);
 /// Interval at which a waiting batch checks the lease and the log's queue again.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// On the leader, stamps each proposal with the time and appends it to the log, in order.  First
-/// waits while too much of the log is unflushed, and revokes the followers' read leases on inodes
-/// that the batch may change.  Returns false if this node is not the leader.  A part of the batch
-/// may be logged even then; the state machine recognizes a resend by its sequence number.
+/// On the leader, stamps the proposals with the time and logs them in order, after waiting for the
+/// log to drain and revoking conflicting read leases.  False if this node is not the leader.  A
+/// part may be logged even then; the state machine recognizes a resend by its sequence number.
 pub async fn submit(raft: &Raft, leases: &Leases, batch: Vec<Proposal>) -> bool {
     let peers = &leases.peers;
     let log = peers.me.store.log();
@@ -77,8 +76,7 @@ pub(super) fn may_write(raft: &Raft) -> bool {
     lease_age(raft).is_some_and(|age| age < LEASE)
 }
 
-/// Whether this node is the leader and a quorum has acknowledged it within LEASE, without which
-/// openraft drops proposals.  Waits up to LEASE_GRACE for the renewal of an expired lease.
+/// Whether this node leads with a valid lease.  Waits up to LEASE_GRACE for an expired one.
 async fn await_lease(raft: &Raft) -> bool {
     loop {
         match lease_age(raft) {

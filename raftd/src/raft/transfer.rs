@@ -103,7 +103,7 @@ fn choose_target(
     matched.filter_map(target).max().map(|(_, _, id)| id)
 }
 
-/// On any node: requests a transfer to `to`, or to any other node, until it happens or times out.
+/// On any node: has leadership transferred to `to`, or to any other node; false on a timeout.
 pub async fn request_transfer(consensus: &Consensus, to: Option<NodeId>) -> bool {
     let (raft, peers) = (&consensus.raft, &consensus.peers);
     let until = Instant::now() + REQUEST_MAX;

@@ -73,8 +73,7 @@ impl Default for WriteSet {
 
 impl WriteSet {
     /// The inodes being written, which a read lease must exclude: those of the current period and
-    /// of a closed one.  The closed one is dropped when its proposals must all be in the log (after
-    /// APPEND_TIME_MAX) and are applied; the next call then closes the current one.
+    /// of a closed one.  Once the closed one is dropped, the next call closes the current one.
     pub fn inodes(&mut self, v: &View<'_>, log: LogProgress, now: Instant) -> InodeSet {
         let mut closed = self.closed.take().unwrap_or_else(|| self.end_period(v));
         if closed.logged.is_none_or(|at| at + APPEND_TIME_MAX <= now) {
@@ -143,7 +142,6 @@ impl WriteSet {
         }
     }
 
-    /// Adds inodes to the set.  If it becomes too fragmented, it is replaced by all inodes.
     fn add(&mut self, scope: &InodeSet) {
         self.scope.add(scope);
         if self.scope.ranges() > RANGES_MAX {

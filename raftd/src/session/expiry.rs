@@ -91,9 +91,8 @@ struct Renewals {
 }
 
 impl Liveness {
-    /// On the leader, records contact with `node` by a ReadIndex request.  Returns whether it may
-    /// be answered, which renews the leases on the node's locks and delegation.  It may not while
-    /// the leader is taking one of them away or evicting the node's session, until that is applied.
+    /// Records a ReadIndex request of `node`, and returns whether to answer it, which renews its
+    /// leases.  Not while an expiry, revocation or eviction for the node is yet to be applied.
     pub fn renew(&self, node: NodeId) -> bool {
         let mut table = self.table.lock();
         table.last_contact.insert(node, now());
@@ -119,9 +118,8 @@ impl Liveness {
 }
 
 impl Renewals {
-    /// Records a periodic lease check at `now`, and returns since when this node has been checking
-    /// as the leader without a gap.  No node counts as silent from before that time: renewals are
-    /// not logged, so a new or stalled leader may have missed them.
+    /// Records a lease check at `now`, and returns since when this leader has checked without a
+    /// gap.  Silence counts only from then: a new or stalled leader may have missed renewals.
     fn begin_check(&mut self, term: u64, now: Duration) -> Duration {
         let stalled = now.saturating_sub(self.checked_at) > STALLED;
         self.checked_at = now;
@@ -139,9 +137,8 @@ impl Renewals {
         }
     }
 
-    /// Whether to propose now to release the session's file locks: its node has been silent,
-    /// counted from `since` at the earliest, for its lease plus a margin for clock drift.  Records
-    /// the proposal, and repeats it after EXPIRE_AGAIN.
+    /// Whether to propose now to release the session's locks: its node has been silent, after
+    /// `since`, for its lease plus a margin.  Records the proposal; repeats it after EXPIRE_AGAIN.
     fn expires_locks(&mut self, session: &SessionRecord, since: Duration, now: Duration) -> bool {
         let node = session.node;
         let contact = self.last_contact.get(&node).copied().unwrap_or_default();
@@ -300,9 +297,8 @@ pub fn sessions(store: &Store) -> Vec<(SessionId, SessionRecord, bool)> {
     sessions.map(|(id, s)| (id, s, has_locks(id))).collect()
 }
 
-/// On the leader, the sessions of presumed-dead nodes, which must be evicted so that they no longer
-/// keep unlinked files alive.  A new leader first gives every node CONTACT_GRACE to make contact.
-/// Call it after `expired_locks`, which records in `leads` since when this node leads.
+/// On the leader, the sessions of presumed-dead nodes, to be evicted so that they keep no unlinked
+/// files alive.  Call it after `expired_locks`, which sets `leads`; CONTACT_GRACE counts from that.
 fn dead_sessions(
     raft: &Raft,
     peers: &Peers,

@@ -31,10 +31,8 @@ pub(super) fn now() -> Duration {
     boottime().unwrap_or(Duration::MAX)
 }
 
-/// A lease of this node's session.
 pub struct Lease {
     length: Duration,
-    /// The end of the lease, in milliseconds on the boot clock.
     until: AtomicU64,
 }
 
@@ -56,8 +54,7 @@ impl Lease {
         }
     }
 
-    /// Extends the lease to its full length from the time when the renewal was `sent`, unless it
-    /// already lasts longer.  `Duration::MAX` means that the clock failed, and renews nothing.
+    /// Extends the lease to its length from `sent`, never shortens it, and ignores a failed clock.
     pub fn renew(&self, sent: SentAt) {
         let until = sent.0.saturating_add(self.length).as_millis() as u64;
         if sent.0 < Duration::MAX {

@@ -145,8 +145,7 @@ impl Locks {
         proposer.propose(op, Bytes::new(), options, permit, done);
     }
 
-    /// Proposes a file lock for client `mount`, whose ID for the request is `req`.  With `wait`, a
-    /// conflict queues it.  `done` gets the log index and the lock's fencing number, or an error.
+    /// Proposes a file lock for request `req` of client `mount`; with `wait`, a conflict queues it.
     /// Fails at once without a valid lease, or from a loss of this node's locks until the reset
     /// that follows is applied, since that would release the new lock too.
     pub async fn lock(
@@ -334,9 +333,8 @@ impl Locks {
         self.report_loss(held.collect());
     }
 
-    /// After the lease has expired: fails all pending lock requests, and tells the clients that the
-    /// locks in `held` (inode, client, owner) are lost.  A client whose `on_loss` returns true will
-    /// acknowledge later, once its writes under the lock have drained; `reset` waits for that.
+    /// Fails all pending lock requests, and tells the clients that the locks in `held` (inode,
+    /// client, owner) are lost.  `reset` waits for those clients that will acknowledge the loss.
     fn report_loss(self: &Arc<Self>, held: Vec<(InodeNo, u64, u64)>) {
         let (dropped, mounts) = {
             let mut table = self.table.lock();

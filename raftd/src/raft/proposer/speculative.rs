@@ -43,8 +43,7 @@ impl Proposer {
         self.speculating.load(Ordering::SeqCst)
     }
 
-    /// Allows operations to be executed and acknowledged before their commit.  Fails, returning
-    /// false, while a mutation is pending: the predicted results would not reflect it.
+    /// Allows acknowledging before the commit; false if the results would miss a pending mutation.
     pub fn begin_speculation(&self, _order: &MutexGuard<'_, u64>) -> bool {
         let is_idle = !self.has_mutations();
         self.speculating.store(is_idle, Ordering::SeqCst);
@@ -71,9 +70,8 @@ impl Proposer {
         let _ = timeout_at(until, clear).await;
     }
 
-    /// Queues an operation that was executed speculatively, to be acknowledged before its commit;
-    /// it therefore has no deadline.  `number` counts such operations, and `delegation` is the log
-    /// index that granted the write delegation for it.  Consecutive batches are joined when sent.
+    /// Queues the `number`th speculative operation, which has no deadline because it is
+    /// acknowledged before its commit.  `delegation` is the log index that granted the delegation.
     pub fn propose_speculative(
         &self,
         number: u64,

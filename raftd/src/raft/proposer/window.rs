@@ -60,7 +60,6 @@ pub struct Pending {
     pub deadline: Instant,
     pub done: Option<Done>,
     pub permit: Option<Permit>,
-    /// The client that requested it.
     pub client: Option<ClientId>,
     /// Its number among the speculative operations, if it is one.
     pub speculative: Option<u64>,
@@ -177,7 +176,6 @@ impl Window {
         self.probe = Some(self.last());
     }
 
-    /// Whether the unsent operations are still being held back for batching.
     pub fn is_delayed(&self) -> bool {
         self.delay_until.is_some_and(|until| Instant::now() < until)
     }
@@ -332,7 +330,6 @@ impl Stall {
 mod tests {
     use super::*;
 
-    /// A window in which three operations have been sent.
     fn three_sent() -> Window {
         let mut window = Window::new();
         (0..3).for_each(|_| window.queue_probe());

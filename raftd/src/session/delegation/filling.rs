@@ -51,7 +51,6 @@ struct Growing {
     shrunk: u64,
 }
 
-/// The tracked inodes: new directories that this node is still filling, and new files in them.
 #[derive(Default)]
 pub struct Filling {
     entries: HashMap<InodeNo, Growing>,

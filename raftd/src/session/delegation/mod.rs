@@ -138,9 +138,8 @@ impl Delegations {
         }
     }
 
-    /// This node's write delegation, if operations may now be executed under it before their
-    /// commit.  Their results must reflect all earlier mutations, so no ordinary one may be pending
-    /// or wait in a mount's backlog.
+    /// This node's delegation, if operations may now be executed under it before their commit.
+    /// They must see all earlier mutations, so no ordinary one may be pending or in a backlog.
     pub fn speculative(&self) -> Option<Arc<Delegation>> {
         let is_complete = self.proposer.is_speculating() && self.is_backlog_empty();
         is_complete.then(|| self.current())?
@@ -168,7 +167,6 @@ impl Delegations {
         self.backlogged.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Records that a mutation no longer waits in a mount for room in the proposer's queue.
     pub fn leaves_backlog(&self) {
         self.backlogged.fetch_sub(1, Ordering::SeqCst);
     }
@@ -318,8 +316,7 @@ impl Delegations {
         *own = OwnState::Held(Arc::new(delegation.clone()), since);
     }
 
-    /// Records that the log has ended this node's write delegation.  If it is still `Held`, this
-    /// node did not return it, so the leader has revoked it.
+    /// Records the end of this node's delegation.  If it is still `Held`, the leader revoked it.
     fn ended(&self) {
         let mut own = self.own.lock();
         if matches!(*own, OwnState::Held(..)) {

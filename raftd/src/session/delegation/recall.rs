@@ -68,10 +68,9 @@ impl Delegations {
         self.recalls.received.load(Ordering::Relaxed)
     }
 
-    /// Serves a recall of the write delegation of `holder`.  If that is this node, commits the
-    /// operations acknowledged under it, gives it up if `kind` says so, and returns a log index
-    /// that covers them.  Otherwise the leader forwards the recall, and notes that the delegation
-    /// is wanted, so that it is revoked if the holder stays silent.  None on failure.
+    /// Serves a recall.  If this node is the `holder`, commits what it has acknowledged, returns
+    /// the delegation if asked to, and yields a log index that covers those operations.  Otherwise
+    /// the leader notes that the delegation is wanted, and forwards the recall.  None on failure.
     pub async fn serve_recall(&self, holder: NodeId, kind: RecallKind) -> Option<u64> {
         if holder != self.peers.me.node {
             let is_known = self.of_others().iter().any(|(node, _)| *node == holder);
@@ -159,10 +158,9 @@ impl Delegations {
         delegations.iter().any(|(_, d)| d.since == delegation.since)
     }
 
-    /// Recalls a write delegation from `holder`, and returns the log index by which its
-    /// acknowledged operations are committed; None on failure or if the delegation has ended.
-    /// Concurrent callers share a request: each takes a number, and reuses the result of a recall
-    /// that was sent after it arrived and asked for at least as much.
+    /// Recalls a delegation from `holder`, and returns the index in its reply; None on failure or
+    /// if it has ended.  Concurrent callers share a request: each takes a number, and reuses the
+    /// result of a recall that was sent after it arrived and asked for at least as much.
     async fn send_shared(
         &self,
         holder: NodeId,
