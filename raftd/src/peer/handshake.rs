@@ -128,11 +128,6 @@ pub enum PeerStatus {
 const REMOVED: u64 = u64::MAX;
 const DUPLICATE: u64 = u64::MAX - 1;
 
-const SECRETS_DIFFER: &str = "cluster secrets differ: use the same key file";
-const KEY_CHANGED: &str = "its node key has changed";
-const OWN_STORE_CHANGED: &str = "this node's data directory has changed: see dfsctl replace";
-const PEER_STORE_CHANGED: &str = "its data directory has changed: see dfsctl replace";
-
 /// The handshake error of a node that was removed from the cluster.
 #[derive(Debug)]
 pub struct RemovedError;
@@ -282,17 +277,20 @@ impl LocalNode {
             && known_peers.store_of(hello.from) == Some(hello.store)
             && hello.pinned_store == self.store.id().0;
         if !known && !hello.proven && !has_key && !is_migrated {
-            return Err(invalid(SECRETS_DIFFER));
+            return Err(invalid("cluster secrets differ: use the same key file"));
         }
         match hello.pinned_store {
             0 => {}
             // Believe a removal only from a node that has the pinned key, if one is pinned.
             REMOVED if pinned_key().is_none_or(|k| k == key) => return Err(invalid(RemovedError)),
-            REMOVED => return Err(invalid(KEY_CHANGED)),
+            REMOVED => return Err(invalid("its node key has changed")),
             DUPLICATE if pinned_key() == Some(key) => self.exit_as_clone(),
             DUPLICATE => return Err(invalid("data directory: clone of a running node")),
             ours if ours == self.store.id().0 => {}
-            _ => return Err(invalid(OWN_STORE_CHANGED)),
+            _ => {
+                let cause = "this node's data directory has changed: see dfsctl replace";
+                return Err(invalid(cause));
+            }
         }
         let verify = || known_peers.verify_or_pin(hello.from, hello.store, key);
         let result = match known {
@@ -301,9 +299,9 @@ impl LocalNode {
         };
         Err(invalid(match result? {
             PinResult::Pinned | PinResult::Matches => return Ok(()),
-            PinResult::StoreMismatch => PEER_STORE_CHANGED,
+            PinResult::StoreMismatch => "its data directory has changed: see dfsctl replace",
             PinResult::LostState => "it has lost its Raft log: waiting for it to rejoin",
-            PinResult::KeyMismatch => KEY_CHANGED,
+            PinResult::KeyMismatch => "its node key has changed",
             PinResult::Retired => "its data directory was retired",
         }))
     }
@@ -442,6 +440,10 @@ pub(crate) mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     const SECRET: Option<Secret> = Some(Secret([7; 32]));
+    const SECRETS_DIFFER: &str = "cluster secrets differ: use the same key file";
+    const KEY_CHANGED: &str = "its node key has changed";
+    const OWN_STORE_CHANGED: &str = "this node's data directory has changed: see dfsctl replace";
+    const PEER_STORE_CHANGED: &str = "its data directory has changed: see dfsctl replace";
 
     pub struct Node {
         pub identity: LocalNode,
