@@ -22,11 +22,13 @@
 //! server           accepted connections; node/rpc.rs answers their requests
 //! ping             the failure detector
 //! rollback         detects a data directory that was restored from a copy
+//! activity         a follower's recent proposals and reads, as the leader sees them
 //! ```
 //!
 //! This file has the peer table, `Peers`.  An authenticated peer is trusted not to lie, but it may
 //! be faulty, so every byte from it is validated before use.
 
+mod activity;
 mod connect;
 pub mod frame;
 pub mod handshake;
@@ -40,7 +42,8 @@ pub mod wire;
 use crate::env::clock::Instant;
 use crate::meta::digest::Digest;
 use crate::util::Mutex;
-use common::fs::{NodeId, SessionId};
+pub use activity::Activity;
+use common::fs::NodeId;
 use common::log_warnx;
 use frame::Incarnation;
 use handshake::LocalNode;
@@ -393,59 +396,5 @@ impl Peer {
             Some(descr) => format!("peer {} ({descr})", self.addr),
             None => format!("peer {}", self.addr),
         }
-    }
-}
-
-/// A follower that has proposed within this time is expected to propose more.
-const PROPOSES_FOR: Duration = Duration::from_millis(200);
-
-/// A follower's recent proposals and reads, as the leader sees them.  Replication (raft/network.rs)
-/// uses them to decide how soon to send a new commit index, and which payloads it can omit.
-#[derive(Default)]
-pub struct Activity {
-    proposed_at: Mutex<Option<Instant>>,
-    wake: Notify,
-    /// The session of the follower's last proposal; 0 if unknown.
-    session: AtomicU64,
-    /// The follower may no longer have its own payloads for the entries up to this index.
-    refused_upto: AtomicU64,
-}
-
-impl Activity {
-    /// Records a ReadIndex request, and wakes replication: the follower waits for the commit index.
-    pub fn note_read(&self) {
-        self.wake.notify_one();
-    }
-
-    /// Records a proposal, and wakes replication: the follower will wait for the commit index.
-    pub fn note_proposal(&self, session: Option<SessionId>) {
-        let session = session.map_or(0, |session| session.0);
-        self.session.store(session, Ordering::Relaxed);
-        *self.proposed_at.lock() = Some(Instant::now());
-        self.wake.notify_one();
-    }
-
-    /// Whether the follower has proposed within the last PROPOSES_FOR.
-    pub fn has_proposed(&self) -> bool {
-        let since = *self.proposed_at.lock();
-        since.is_some_and(|at| at.elapsed() < PROPOSES_FOR)
-    }
-
-    /// Whether the leader can omit the payload of entry `index`, because this follower has proposed
-    /// it (in `session`), and has refused no append since it was logged.
-    pub fn has_payload(&self, session: SessionId, index: u64) -> bool {
-        self.session.load(Ordering::Relaxed) == session.0
-            && self.refused_upto.load(Ordering::Relaxed) < index
-    }
-
-    /// Records that the follower has refused an append, perhaps for lack of a payload that the
-    /// leader had omitted.  Entries up to `upto` are sent with their payloads from now on.
-    pub fn note_refusal(&self, upto: u64) {
-        self.refused_upto.fetch_max(upto, Ordering::Relaxed);
-    }
-
-    /// Waits until the follower reads or proposes.
-    pub async fn notified(&self) {
-        self.wake.notified().await;
     }
 }

@@ -18,11 +18,11 @@
 use super::config::Raft;
 use super::leader_lease::Leases;
 use super::proposer::Proposer;
-use super::{read_index, submit, vote_guard, Consensus};
-use crate::env::clock::{sleep, timeout};
+use super::{heartbeat, read_index, submit, vote_guard, Consensus};
+use crate::env::clock::timeout;
 use crate::env::task::spawn;
 use crate::peer::server::{Accepted, REPLY_MAX};
-use crate::peer::wire::{Append, Appended, Body, Candidate, PeerMsg, Proposal, RequestId, Vote};
+use crate::peer::wire::{Append, Body, Candidate, PeerMsg, Proposal, RequestId, Vote};
 use crate::store::types::{LogId, TypeConfig};
 use crate::store::wal::ENTRY_MAX;
 use crate::util::{invalid, Mutex};
@@ -30,21 +30,15 @@ use common::fs::NodeId;
 use futures_util::{stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
-use openraft::type_config::TypeConfigExt;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// An upper bound on the bytes that a log entry adds to its proposal.
 const ENTRY_OVERHEAD: usize = 512;
 /// The most appends of one connection that wait for openraft to take them.
 const APPENDS_MAX: usize = 16;
-/// openraft has this long for its own answer, which can also report a conflict.
-const FLUSH_WAIT: Duration = Duration::from_millis(20);
-/// How often a heartbeat is checked again while the log is stalled for lack of space.
-const STALLED_WAIT: Duration = Duration::from_secs(1);
 
 /// Serves the Raft RPCs that arrive on one connection.
 pub struct Inbound {
@@ -87,7 +81,7 @@ impl Inbound {
         let rpc = rpc.try_into()?;
         let (raft, leases) = (self.raft.clone(), self.leases.clone());
         let answer = async move {
-            let answer = answer_heartbeat(&raft, &leases, rpc).await;
+            let answer = heartbeat::answer(&raft, &leases, rpc).await;
             answer.map(PeerMsg::AppendRep)
         };
         self.conn.reply_later(id, answer).await
@@ -321,125 +315,4 @@ fn check_entries(rpc: &Append) -> io::Result<()> {
         prev = Some(id);
     }
     Ok(())
-}
-
-/// Passes a heartbeat to openraft and returns its answer; None if openraft has stopped.
-///
-/// openraft answers only when all earlier appends are flushed, so bulk writes or slow disks would
-/// cost the leader its lease.  But the lease needs no entry to be durable.  So this acknowledges
-/// early (`UpTo(None)`, which claims no entry) once the vote for this leader is durable and the
-/// election timer has restarted.
-async fn answer_heartbeat(
-    raft: &Raft,
-    leases: &Leases,
-    rpc: AppendEntriesRequest<TypeConfig>,
-) -> Option<Appended> {
-    let (vote, received) = (rpc.vote, TypeConfig::now());
-    let mut answers = Box::pin(raft.stream_append(stream::iter([rpc])));
-    let accepted = async {
-        let log = leases.peers.me.store.log();
-        let mut wait = FLUSH_WAIT;
-        loop {
-            sleep(wait).await;
-            let is_renewed = raft.with_raft_state(move |state| {
-                *state.vote_ref() == vote && state.vote_last_modified() >= Some(received)
-            });
-            if !is_renewed.await.ok()? || log.vote() != Some(vote) {
-                continue;
-            }
-            // A log that is out of space will not flush at all, and must not count toward a quorum.
-            if !log.stats().stalled {
-                return Some(Appended::UpTo(None));
-            }
-            if wait == FLUSH_WAIT {
-                leases.note_leader_contact();
-                wait = STALLED_WAIT;
-            }
-        }
-    };
-    let answer = tokio::select! {
-        biased;
-        answer = answers.next() => Appended::from(answer?.ok()?),
-        answer = accepted => answer?,
-    };
-    if !matches!(answer, Appended::HigherVote(_)) {
-        leases.note_leader_contact();
-    }
-    Some(answer)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::peer::handshake::tests::{me, run};
-    use crate::peer::Peers;
-    use crate::raft::{config, network::NetworkFactory};
-    use crate::store::state_machine::StateMachine;
-    use crate::store::types::{Entry, EntryPayload, LeaderId, Vote};
-    use openraft::entry::RaftEntry;
-    use openraft::vote::RaftLeaderId;
-    use std::pin::pin;
-
-    const LEADER: NodeId = NodeId(2);
-
-    fn append(count: u64) -> AppendEntriesRequest<TypeConfig> {
-        let id = |index| LogId::new(LeaderId::new(1, LEADER).to_committed(), index);
-        let entry = |index| Entry::new(id(index), EntryPayload::Blank);
-        AppendEntriesRequest {
-            vote: Vote::new_committed(1, LEADER),
-            prev_log_id: None,
-            entries: (0..count).map(entry).collect(),
-            leader_commit: None,
-        }
-    }
-
-    async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-        let poll = async {
-            while !condition() {
-                sleep(FLUSH_WAIT).await;
-            }
-        };
-        timeout(Duration::from_secs(60), poll).await.expect(what);
-    }
-
-    /// An unhealthy follower declines leadership only while it hears a leader (cluster/health.rs).
-    #[test]
-    fn a_follower_with_a_full_log_notes_the_leader() {
-        run(async {
-            let node = me(1);
-            let store = node.identity.store.clone();
-            let leases = Leases::new(Peers::new(node.identity, &[]));
-            let config = config::checked(config::config("test")).unwrap();
-            let network = NetworkFactory {
-                leases: leases.clone(),
-            };
-            let log = store.log();
-            let machine = StateMachine::new(store.clone(), Box::new(drop));
-            let raft = Raft::new(NodeId(1), config, network, log.clone(), machine);
-            let raft = raft.await.unwrap();
-            raft.append_entries(append(0)).await.unwrap();
-
-            // No segment can be created while a directory has its temporary name.
-            let obstacle = node.dir.0.join("wal/new");
-            wait_until("mkdir", || std::fs::create_dir(&obstacle).is_ok()).await;
-            // More entries than the spare segments can hold.
-            let mut appended = pin!(raft.append_entries(append(20_000)));
-            tokio::select! {
-                _ = &mut appended => panic!("the log is not full"),
-                () = wait_until("a stalled log", || log.stats().stalled) => {}
-            }
-
-            let has_contact = || leases.since_leader_contact() < Duration::MAX;
-            assert!(!has_contact());
-            tokio::select! {
-                biased;
-                _ = answer_heartbeat(&raft, &leases, append(0)) => panic!("a full log answered"),
-                () = wait_until("contact with the leader", has_contact) => {}
-            }
-
-            std::fs::remove_dir(obstacle).unwrap();
-            appended.await.unwrap();
-            raft.shutdown().await.unwrap();
-        });
-    }
 }

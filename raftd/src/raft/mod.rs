@@ -17,7 +17,7 @@
 //! ```text
 //! config, convert     openraft's settings; its types to and from those on the wire
 //! network             outgoing Raft RPCs
-//! inbound             incoming Raft RPCs and their validation
+//! inbound, heartbeat  incoming Raft RPCs and their validation
 //! vote_guard          no vote from a new or rolled-back data directory
 //! proposer, submit    a write: queued here, sent to the leader, appended there
 //! read_index          a read: waits until the leader's read index is applied here
@@ -30,6 +30,7 @@
 
 pub mod config;
 mod convert;
+mod heartbeat;
 pub mod inbound;
 pub mod leader_lease;
 pub mod network;
