@@ -355,9 +355,8 @@ pub async fn connect(
         let hello = me.parse_hello(&hello, Side::Server, &session)?;
         let peer = hello.from;
         if peer != to {
-            return Err(invalid(format!(
-                "handshake: expected node {to}, found node {peer}"
-            )));
+            let cause = format!("handshake: expected node {to}, found node {peer}");
+            return Err(invalid(cause));
         }
         me.verify_or_pin(&hello, session.key, Side::Server)?;
         let mut conn = Conn::new(session.stream, peer, hello.store, hello.version);
@@ -515,10 +514,8 @@ pub(crate) mod tests {
     pub async fn greet(from: &Node, to: NodeId, at: &Node) -> (io::Result<Conn>, io::Result<Conn>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let addr = listener.local_addr().expect("addr");
-        tokio::join!(
-            connect(&from.identity, to, addr, HELLO_TIMEOUT),
-            take(&listener, at),
-        )
+        let client = connect(&from.identity, to, addr, HELLO_TIMEOUT);
+        tokio::join!(client, take(&listener, at))
     }
 
     async fn take(listener: &TcpListener, at: &Node) -> io::Result<Conn> {
@@ -538,12 +535,9 @@ pub(crate) mod tests {
     }
 
     pub fn run<F: Future>(f: F) -> F::Output {
-        tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()
-            .expect("runtime")
-            .block_on(f)
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(2).enable_all().build();
+        runtime.expect("runtime").block_on(f)
     }
 
     async fn both_accept(from: &Node, at: &Node) -> bool {
@@ -627,14 +621,11 @@ pub(crate) mod tests {
             open_node(dir, "test", node).with_secret(secret)
         };
         run(async {
-            for (store, secret, is_accepted) in
-                [(1, None, true), (9, None, false), (1, SECRET, false)]
-            {
+            let cases = [(1, None, true), (9, None, false), (1, SECRET, false)];
+            for (store, secret, is_accepted) in cases {
                 let (a, b) = (migrated(1, store, None), migrated(2, 2, secret));
-                assert!(
-                    greet(&a, NodeId(2), &b).await.1.is_err(),
-                    "a caller is trusted"
-                );
+                let (_, server) = greet(&a, NodeId(2), &b).await;
+                assert!(server.is_err(), "a caller is trusted");
                 assert_eq!(greet(&b, NodeId(1), &a).await.0.is_ok(), is_accepted);
                 assert_eq!(greet(&a, NodeId(2), &b).await.1.is_ok(), is_accepted);
                 let pinned = b.identity.store.known_peers().key_of(NodeId(1));
@@ -684,11 +675,8 @@ pub(crate) mod tests {
                 let mut other = tls.connect(stream).await.expect("connect").stream;
                 let _ = tokio::io::copy_bidirectional(&mut one, &mut other).await;
             };
-            let (client, server, ()) = tokio::join!(
-                connect(&a.identity, NodeId(2), front_addr, HELLO_TIMEOUT),
-                take(&back, &b),
-                between,
-            );
+            let client = connect(&a.identity, NodeId(2), front_addr, HELLO_TIMEOUT);
+            let (client, server, ()) = tokio::join!(client, take(&back, &b), between);
             assert_eq!(cause(client), SECRETS_DIFFER);
             assert_eq!(cause(server), SECRETS_DIFFER);
             assert!(!a.has_pinned(2) && !b.has_pinned(1));

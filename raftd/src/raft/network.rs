@@ -135,17 +135,12 @@ impl Network {
         }
         match last {
             Some((sent, Ok(PeerMsg::AppendRep(rep)))) => {
-                let rep = rep.into();
+                let rep = StreamAppendResult::from(rep);
                 self.note_ack(term, sent, &rep);
-                match &rep {
-                    // This conflict belongs to an earlier heartbeat, and openraft would misread it
-                    // as the reply to this one.
-                    Err(StreamAppendError::Conflict(conflict))
-                        if Some(conflict) != prev.as_ref() =>
-                    {
-                        Ok(Ok(None))
-                    }
-                    _ => Ok(rep),
+                // openraft would misread an earlier heartbeat's conflict as the reply to this one.
+                match rep {
+                    Err(StreamAppendError::Conflict(id)) if Some(id) != prev => Ok(Ok(None)),
+                    rep => Ok(rep),
                 }
             }
             Some((_, Err(e))) => Err(lost(e)),

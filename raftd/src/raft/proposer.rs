@@ -516,10 +516,8 @@ impl Proposer {
         let mut expired = Vec::new();
         for p in self.window.lock().pending.iter_mut() {
             if p.done.is_some() && p.deadline <= now {
-                debug_assert!(
-                    p.speculative.is_none(),
-                    "acknowledged operations never expire"
-                );
+                let is_acknowledged = p.speculative.is_some();
+                debug_assert!(!is_acknowledged, "acknowledged operations never expire");
                 expired.extend(p.abandon());
             }
         }

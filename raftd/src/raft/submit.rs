@@ -19,8 +19,7 @@ use super::leader_lease::Leases;
 use crate::env::clock::{now, sleep, timeout};
 use crate::fs::op::{Command, Op};
 use crate::peer::wire::Proposal;
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::async_runtime::Instant as _;
+use openraft::async_runtime::{watch::WatchReceiver, Instant as _};
 use std::time::Duration;
 
 /// Proposals wait while the leader's log has more than this in memory, waiting to be flushed.

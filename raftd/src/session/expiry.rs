@@ -244,10 +244,7 @@ fn expired_locks(raft: &Raft, peers: &Peers, liveness: &Liveness) -> Vec<(NodeId
         m.state.is_leader().then_some(m.current_term)
     };
     // Read these before locking the table, which every ReadIndex request needs.
-    let sessions = match term {
-        Some(_) => sessions(&peers.me.store),
-        None => Vec::new(),
-    };
+    let sessions = term.map_or_else(Vec::new, |_| sessions(&peers.me.store));
     let mut table = liveness.table.lock();
     let Some(term) = term else {
         table.leads = None;

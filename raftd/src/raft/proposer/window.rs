@@ -285,8 +285,7 @@ fn join_group(group: &[&Pending]) -> (Op, Payload) {
             items.extend_from_slice(more);
         }
     }
-    let payload = concat(group.iter().map(|p| &p.payload));
-    (op, payload)
+    (op, concat(group.iter().map(|p| &p.payload)))
 }
 
 /// Decides when to send a probe.
