@@ -49,7 +49,6 @@ struct AclEntry {
 pub(super) struct Acl(Vec<AclEntry>);
 
 impl Acl {
-    /// Parses and validates an ACL.
     pub fn decode(bytes: &[u8]) -> Result<Acl, FsError> {
         let entries = bytes.strip_prefix(&VERSION).ok_or(FsError::Invalid)?;
         let (entries, rest) = entries.as_chunks::<8>();
@@ -123,13 +122,11 @@ impl Acl {
         }
     }
 
-    /// Updates the ACL as chmod(2) does.
     pub fn chmod(&mut self, mode: u32) {
         self.apply_mode(mode, |_, bits| bits);
     }
 
-    /// Turns a directory's default ACL into the ACL of a file created with `mode`.  Returns the
-    /// file's permission bits.
+    /// Turns a default ACL into the ACL of a file created with `mode`; returns its permission bits.
     pub fn create(&mut self, mode: u32) -> u32 {
         self.apply_mode(mode, |perm, bits| perm & bits);
         self.mode().0

@@ -42,8 +42,7 @@ pub fn init(tx: &mut WriteView<'_>) -> MetaResult<()> {
     superblock::save(tx, &sup)
 }
 
-/// Applies the log entry at `index`.  After an error the store is inconsistent, and the process
-/// must exit.
+/// Applies the log entry at `index`.  An error leaves the store inconsistent: raftd must exit.
 pub fn apply(tx: &mut WriteView<'_>, index: u64, cmd: &Command) -> MetaResult<(Verdict, Effects)> {
     admit_and_execute(tx, index, cmd, None)
 }

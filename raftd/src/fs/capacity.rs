@@ -12,15 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The disk capacity that each node has reported through the log.  The capacity of the file system
-//! is the minimum over the nodes that count.
+//! The disk capacities that nodes report through the log, and their minimum.
 
 use super::superblock::Capacity;
 use crate::meta::schema::{key, CAPACITY, DISK_PRESSURE, EVICTED};
 use crate::meta::{decode, MetaResult, View, WriteView};
 use common::fs::NodeId;
 
-/// The last capacity that `node` has reported.
 pub fn reported(v: &View<'_>, node: NodeId) -> MetaResult<Option<Capacity>> {
     v.load(&key(CAPACITY, node.0), "capacity")
 }
@@ -37,12 +35,10 @@ pub fn bytes<'v, 'm>(v: &'v View<'m>) -> impl Iterator<Item = (NodeId, u64)> + u
     reports.map(|(node, capacity)| (node, capacity.bytes))
 }
 
-/// Records the capacity of `node`.
 pub(super) fn report(tx: &mut WriteView<'_>, node: NodeId, capacity: Capacity) -> MetaResult<()> {
     tx.save(&key(CAPACITY, node.0), &capacity, "capacity")
 }
 
-/// Records whether other programs have filled the disk of `node`.
 pub(super) fn set_disk_pressure(
     tx: &mut WriteView<'_>,
     node: NodeId,

@@ -28,7 +28,6 @@ use common::fs::{
 };
 use std::ops::Range;
 
-/// Fails unless the inode is a regular file.
 pub(super) fn check_file(inode: &Inode) -> Result<(), FsError> {
     match inode.kind() {
         S_IFREG => Ok(()),
@@ -100,8 +99,7 @@ impl Txn<'_, '_> {
         Ok(())
     }
 
-    /// Sets the size of a file.  Returns the offset from which its data has changed, if the size
-    /// did.  The caller saves the inode.
+    /// Sets the size, and returns the offset from which data changed.  The caller saves the inode.
     pub(super) fn resize(
         &mut self,
         ino: InodeNo,

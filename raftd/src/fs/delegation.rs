@@ -58,8 +58,7 @@ const SPECULATIVE_BLOCKS: u64 = 6 * SPECULATIVE_MAX as u64;
 pub const RESERVE_BLOCKS: u64 = DELEGATIONS_MAX as u64 * SPECULATIVE_BLOCKS;
 pub const RESERVE_INODES: u64 = (DELEGATIONS_MAX * SPECULATIVE_MAX) as u64;
 
-/// All write delegations in force; they are disjoint, and each session has at most one.  Older logs
-/// may instead have a single one of the entire file system.
+/// The delegations in force: disjoint, at most one per session.  Old logs may have a global one.
 pub fn all(v: &View<'_>) -> MetaResult<Vec<Delegation>> {
     if let Some(global) = v.load(GLOBAL_DELEGATION, "delegation")? {
         return Ok(vec![Delegation::global(global)]);
@@ -73,7 +72,7 @@ pub(super) fn take(delegations: &mut Vec<Delegation>, session: SessionId) -> Opt
     delegations.extract_if(.., |d| d.session == session).next()
 }
 
-/// All delegations in force, each with the node of its holder.
+/// The delegations in force, each with the node of its holder.
 pub fn with_nodes(v: &View<'_>) -> MetaResult<Vec<(NodeId, Delegation)>> {
     let with_node = |delegation: Delegation| match session::session(v, delegation.session)? {
         Some(session) => Ok((session.node, delegation)),
@@ -131,8 +130,8 @@ pub(super) fn abort(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<(V
     Ok((Verdict::DelegationLost, effects))
 }
 
-/// Rejects an operation until the write delegations in `blockers` are returned.  Ends the session's
-/// own delegation, so that two sessions never wait for each other.
+/// Rejects an operation until the delegations in `blockers` are returned.  Ends the session's own
+/// delegation, so that two sessions never wait for each other.
 pub(super) fn block(
     tx: &mut WriteView<'_>,
     session: SessionId,
@@ -243,7 +242,6 @@ impl Txn<'_, '_> {
         Ok(InodeNo(number))
     }
 
-    /// Takes the next `count` unused inode numbers.
     fn allocate_range(&mut self, count: u64) -> Range<u64> {
         let first = self.sup.next_ino.0;
         self.sup.next_ino.0 += count;

@@ -13,8 +13,7 @@
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
 //! Directory entries.  Each is stored twice: by name for lookup, and by cookie for readdir.
-//! Cookies only increase, so a readdir resumes at the right place whatever is added or removed
-//! meanwhile.
+//! Cookies only increase, so concurrent changes cannot make a readdir resume at the wrong place.
 
 use super::effects::OpResult;
 use super::inode::{self, kind_bits, kind_byte, Contents, Inode};
@@ -131,7 +130,6 @@ pub(super) fn entries_after<'v>(
     }))
 }
 
-/// Decodes the record of a directory entry that is keyed by its readdir cookie.
 pub(super) fn decode_listed(value: &[u8]) -> MetaResult<CookieRecord<'_>> {
     match postcard::take_from_bytes(value) {
         Ok((listed, [])) => Ok(listed),
@@ -146,8 +144,7 @@ fn parent_of(v: &View<'_>, dir: InodeNo) -> OpResult<InodeNo> {
     }
 }
 
-/// Whether `dir` is `ancestor` or lies beneath it.  `inodes`, the number of all inodes, bounds the
-/// walk in case of a corrupt loop.
+/// Whether `dir` is or lies beneath `ancestor`.  The count of all `inodes` bounds a corrupt loop.
 pub(super) fn is_within(
     v: &View<'_>,
     dir: InodeNo,

@@ -22,7 +22,6 @@ use common::fs::{InodeNo, BLOCK};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Blocks in one extent.
 pub const EXTENT_BLOCKS: u64 = 256;
 pub const EXTENT_BYTES: u64 = EXTENT_BLOCKS * BLOCK;
 
@@ -159,7 +158,6 @@ fn bitmaps<'v>(
     }))
 }
 
-/// The result of `free`.
 pub(super) struct Freed {
     pub blocks: u64,
     pub extents: u64,
@@ -222,7 +220,6 @@ pub fn extents(
     bitmaps(v, ino, from)?.take(limit).collect()
 }
 
-/// Decodes the key of an extent record into inode and extent number.
 pub fn extent_at(key: &[u8]) -> MetaResult<(InodeNo, u64)> {
     Ok((InodeNo(number(key, 1)?), number(key, 9)?))
 }
@@ -278,7 +275,6 @@ fn search(
     }
 }
 
-/// Counts the allocated blocks of a file.
 pub fn count(v: &View<'_>, ino: InodeNo) -> MetaResult<u64> {
     let mut blocks = 0;
     for item in v.range(&[], &key(EXTENT, ino.0))? {

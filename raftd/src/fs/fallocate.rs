@@ -27,8 +27,7 @@ use crate::meta::MetaError;
 use common::fs::{Fallocate, FallocateMode, FsError, InodeNo, BLOCK, FILE_MAX, INLINE_MAX};
 use std::ops::Range;
 
-/// The offset up to which one log entry executes the request: its end, or the next multiple of
-/// `trim::STEP` extents (1 GiB), so that no entry takes long to apply.
+/// Where one log entry stops, to keep apply short: at the end, or at the next multiple of 1 GiB.
 fn stop(what: &Fallocate) -> u64 {
     let step = trim::STEP as u64 * EXTENT_BYTES;
     let end = what.offset.saturating_add(what.len);
@@ -47,8 +46,7 @@ pub fn rest(what: &Fallocate) -> Option<Fallocate> {
 }
 
 impl Txn<'_, '_> {
-    /// Applies fallocate(2).  Of a long range it does only the first part, and the proposer submits
-    /// the rest; logs from before incremental trimming do it all at once.
+    /// Applies the first part of the range.  Logs from before incremental trimming do all of it.
     pub(super) fn fallocate(&mut self, ino: InodeNo, what: &Fallocate) -> OpResult<Reply> {
         let mut inode = inode::load(self.tx, ino)?;
         check_file(&inode)?;

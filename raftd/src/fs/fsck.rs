@@ -12,13 +12,11 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Offline repair for salvage: makes the file system consistent after the loss of arbitrary
-//! records.
+//! Offline repair for salvage: makes the file system consistent after the loss of any records.
 //!
 //! A directory entry is restored from either of its two records.  A directory whose inode is lost
 //! gets a new one, an inode without a name gets one in lost+found, and any other name whose inode
-//! is lost is removed.  Sessions are dropped with their locks and delegations, and all counters are
-//! recomputed.
+//! is lost is removed.  Sessions, locks and delegations are dropped, and all counters recomputed.
 
 use super::dirent::{self, decode_listed, name_key, NameRecord, FIRST_COOKIE};
 use super::extent::{self, Allocation};
@@ -45,7 +43,6 @@ const OVERLAY_MAX: usize = 16 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Inode(InodeNo),
-    /// A name in a directory.
     Name(InodeNo, Vec<u8>),
     Other(String),
 }
@@ -180,7 +177,6 @@ struct DirTally {
 }
 
 impl DirTally {
-    /// The contents of a directory inode that match the entries counted.
     fn contents(&self) -> Contents {
         Contents::Directory {
             parent: self.name.as_ref().map_or(InodeNo::ROOT, |name| name.0),
@@ -334,8 +330,7 @@ impl Fsck<'_> {
         inode::put(tx, ino, &placeholder(S_IFDIR, self.time))
     }
 
-    /// Removes the name of a directory that is its own ancestor, which can result from mixing
-    /// records of different ages.
+    /// Unlinks a directory that is its own ancestor, as records of different ages can make it.
     fn break_loop(&mut self, ino: InodeNo) -> MetaResult<()> {
         let parent = |ino: &InodeNo| Some(self.dirs.get(ino)?.name.as_ref()?.0);
         let mut above = std::iter::successors(parent(&ino), parent).take(self.dirs.len());
@@ -352,8 +347,7 @@ impl Fsck<'_> {
         tx.delete(&key2(BY_COOKIE, parent.0, cookie.0))
     }
 
-    /// Links every inode without a name into a new lost+found.  Inodes that had been unlinked on
-    /// purpose (link count 0) are deleted instead, and returned.
+    /// Links nameless inodes into a new lost+found.  Deletes and returns those with link count 0.
     fn adopt_unnamed(&mut self) -> MetaResult<Vec<InodeNo>> {
         let (meta, mut unnamed, mut unlinked) = (self.meta, Vec::new(), Vec::new());
         for_each_inode(meta, |ino, inode| {

@@ -23,7 +23,6 @@ use common::fs::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The key of an inode's record.
 pub fn inode_key(ino: InodeNo) -> [u8; 9] {
     key(INODE, ino.0)
 }
@@ -107,8 +106,7 @@ impl Inode {
         self.contents_blocks() + self.xattr_blocks()
     }
 
-    /// The blocks of file data.  An inline file that is not empty counts as one block, so that
-    /// spilling it changes no quota.
+    /// The blocks of file data.  Inline data counts as one, so that spilling it changes no quota.
     pub fn contents_blocks(&self) -> u64 {
         match &self.contents {
             Contents::Inline(bytes) => u64::from(!bytes.is_empty()),
@@ -173,7 +171,6 @@ impl Inode {
     }
 }
 
-/// The record, or None if there is no such inode.
 pub fn get(v: &View<'_>, ino: InodeNo) -> MetaResult<Option<Inode>> {
     v.load(&inode_key(ino), "inode")
 }

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Sets of inode numbers: the scope of a delegation, or the inodes that a read or a mutation
-//! depends on.
+//! Sets of inode numbers: the scope of a delegation, or the inodes that a request depends on.
 //!
 //! Inodes that are created together have consecutive numbers, so a set is a sorted list of
 //! non-empty, non-adjacent ranges.  A malformed set from a peer gives wrong answers, but the same

@@ -68,7 +68,6 @@ impl Lock {
     }
 }
 
-/// The locks of one inode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InodeLocks {
     pub held: Vec<Lock>,
@@ -81,7 +80,6 @@ impl InodeLocks {
         self.held.len() + self.waiting.len()
     }
 
-    /// The first held lock that conflicts with `lock`.
     fn conflict(&self, lock: &Lock) -> Option<&Lock> {
         self.held.iter().find(|held| held.conflicts(lock))
     }
@@ -100,8 +98,7 @@ impl InodeLocks {
         self.held.extend(rest);
     }
 
-    /// Adds a lock that conflicts with no held lock, merging it with the owner's adjacent locks of
-    /// the same kind.
+    /// Adds a lock that has no conflict, merged with the owner's adjacent locks of the same kind.
     fn insert(&mut self, mut lock: Lock) {
         debug_assert!(self.conflict(&lock).is_none(), "conflicting locks");
         self.remove_range(lock.owner, &lock.range);
@@ -158,7 +155,6 @@ pub fn get(v: &View<'_>, ino: InodeNo) -> MetaResult<InodeLocks> {
     Ok(v.load(&key(LOCKS, ino.0), "locks")?.unwrap_or_default())
 }
 
-/// All locks of all inodes.
 pub fn list(v: &View<'_>) -> MetaResult<Vec<(InodeNo, InodeLocks)>> {
     v.load_range(&[], &[LOCKS], InodeNo, "locks")?.collect()
 }
@@ -250,8 +246,7 @@ impl LockRequest {
 }
 
 impl Txn<'_, '_> {
-    /// Grants a byte-range lock or, on a conflict, queues it if `wait` is set.  This entry's log
-    /// index serves as the fencing number of a grant, and as the ticket of a queued request.
+    /// Grants a lock or, on a conflict, queues it if `wait` is set.
     pub(super) fn lock(
         &mut self,
         ino: InodeNo,
@@ -306,7 +301,6 @@ impl Txn<'_, '_> {
         Ok(self.put_locks(ino, &before, &locks)?)
     }
 
-    /// Cancels the waiting request with this ticket.
     pub(super) fn cancel_lock(&mut self, ino: InodeNo, ticket: u64) -> OpResult<Reply> {
         let before = get(self.tx, ino)?;
         let mut locks = before.clone();

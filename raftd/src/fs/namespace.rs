@@ -245,7 +245,6 @@ impl Txn<'_, '_> {
     }
 }
 
-/// The contents of a new, empty directory in `parent`.
 pub(super) fn directory(parent: InodeNo) -> Contents {
     Contents::Directory {
         parent,

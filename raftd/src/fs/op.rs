@@ -53,8 +53,7 @@ pub struct Origin {
 pub enum Op {
     /// Fills the sequence number of an abandoned proposal.
     Nop,
-    /// The form of `StartSession` in older logs.  It releases all orphans of the node's previous
-    /// sessions within this entry.
+    /// `StartSession` in older logs.  It releases all orphans of the previous sessions at once.
     OpenSession {
         node: NodeId,
         nonce: u64,
@@ -193,7 +192,6 @@ pub enum Op {
     UnlockMount {
         mount: u64,
     },
-    /// Cancels the waiting request with this ticket.
     CancelLock {
         ino: InodeNo,
         ticket: u64,
@@ -222,7 +220,6 @@ pub enum Op {
     EvictSession {
         session: SessionId,
     },
-    /// Recomputes the usage counters.
     Recount,
     /// Reports whether other programs have filled the node's disk.
     DiskPressure {
@@ -295,8 +292,7 @@ pub enum Op {
     AcquirePartial {
         scope: InodeSet,
     },
-    /// Since version 16: the count of written blocks up to which the node accepts
-    /// overwrites; None for no limit.  See overwrite.rs.
+    /// Since version 16: the node's limit for overwrites, if any; see `overwrite`.
     OverwriteLimit {
         node: NodeId,
         limit: Option<u64>,
@@ -329,8 +325,7 @@ impl Op {
         )
     }
 
-    /// Whether reads on other nodes must observe the operation once it is acknowledged.
-    /// Housekeeping need not be observed.
+    /// Whether reads on other nodes must see the acknowledged operation.  False for housekeeping.
     pub fn is_visible(&self) -> bool {
         !matches!(
             self,
@@ -400,7 +395,6 @@ impl Op {
         }
     }
 
-    /// Whether it creates an inode.
     pub fn creates(&self) -> bool {
         matches!(
             self,
@@ -438,7 +432,6 @@ impl Op {
     }
 }
 
-/// A byte-range lock that an owner asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockRequest {
     /// The lock owner, unique within its mount.

@@ -33,7 +33,6 @@ const BATCH_MAX: usize = 500;
 /// An orphan and the sessions that may have it open.
 type Orphan = (InodeNo, Vec<SessionId>);
 
-/// All orphans, with their holders.
 pub fn list(v: &View<'_>) -> MetaResult<Vec<Orphan>> {
     v.load_range(&[], &[ORPHAN], InodeNo, "orphan")?.collect()
 }
@@ -44,8 +43,7 @@ pub fn is_reap_due(v: &View<'_>) -> MetaResult<bool> {
 }
 
 impl Txn<'_, '_> {
-    /// Keeps an inode that has lost its last name until every live session has confirmed that it
-    /// does not have it open.  Without live sessions, frees it at once.
+    /// Keeps a nameless inode until every live session has released it; without any, frees it.
     pub(super) fn orphan(&mut self, ino: InodeNo, inode: &Inode) -> MetaResult<()> {
         debug_assert_eq!(inode.nlink, 0, "an orphan has no name");
         let sessions = session::holders(self.tx)?;
@@ -90,8 +88,7 @@ impl Txn<'_, '_> {
         self.tx.save(REAP, &InodeNo(0), "orphan cursor")
     }
 
-    /// Continues the pass over unlinked inodes (orphans) for up to `max` of them: drops the holds
-    /// of sessions that have ended or are presumed dead, and frees the inodes that have none left.
+    /// Drops ended and evicted sessions from up to `max` more orphans, and frees those left unheld.
     pub(super) fn reap(&mut self, max: u32) -> MetaResult<()> {
         let Some(first) = self.tx.load::<InodeNo>(REAP, "orphan cursor")? else {
             return Ok(());

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The bulk data of a log entry.  It is kept in memory for a new entry, and is a reference into the
-//! log for an entry that was read back from disk.
+//! The bulk data of a log entry: in memory for a new entry, or a reference into the log on disk.
 
 use crate::util::invalid;
 use bytes::Bytes;
@@ -52,7 +51,6 @@ impl Payload {
         Payload::default()
     }
 
-    /// Wraps the bytes and computes their checksum.
     pub fn new(bytes: Bytes) -> Payload {
         Payload {
             len: bytes.len() as u32,

@@ -46,7 +46,6 @@ const QUOTAS_MAX: usize = 4096;
 const UNKNOWN_BYTES: u64 = 1 << 50;
 const UNKNOWN_INODES: u64 = 1 << 32;
 
-/// The quota of one directory tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
     pub root: InodeNo,
@@ -70,7 +69,6 @@ pub fn of(v: &View<'_>, inode: &Inode) -> MetaResult<Option<Quota>> {
     get(v, inode.tree)
 }
 
-/// The quotas of all directory trees.
 pub fn list(v: &View<'_>) -> MetaResult<Vec<Quota>> {
     v.range(&[], &[QUOTA])?
         .map(|item| decode(item?.1, "quota"))
@@ -306,7 +304,6 @@ impl Txn<'_, '_> {
         self.set_counting(tree, true)
     }
 
-    /// Records whether the quota `tree` is still counting the files that predate it.
     fn set_counting(&mut self, tree: TreeNo, counting: bool) -> MetaResult<()> {
         match get(self.tx, tree)? {
             Some(quota) if quota.counting != counting => {

@@ -26,7 +26,6 @@ use crate::meta::{decode, MetaResult, View};
 use common::fs::TreeNo;
 use std::collections::BTreeMap;
 
-/// Whether a counter is wrong.
 pub fn is_due(v: &View<'_>) -> MetaResult<bool> {
     Ok(v.get(MISCOUNTED)?.is_some())
 }

@@ -26,8 +26,7 @@ use common::fs::{check_name, FsError, InodeNo, TreeNo, LINK_MAX, S_IFDIR, S_IFMT
 use std::collections::BTreeMap;
 
 impl Txn<'_, '_> {
-    /// Applies rename(2): checks the flags, sticky bits, directory loops and quota boundaries, and
-    /// then replaces or exchanges the target.  Two links to the same inode are left alone.
+    /// Applies rename(2).  Does nothing if both names are links to the same inode.
     pub(super) fn rename(
         &mut self,
         (parent, name): (InodeNo, &[u8]),

@@ -31,7 +31,6 @@ use crate::meta::{MetaResult, View, WriteView};
 use common::fs::{FsError, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// The state of the replacement of one lost data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replacement {
     pub node: NodeId,

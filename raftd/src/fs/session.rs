@@ -128,8 +128,7 @@ pub(super) fn record(
     put(tx, origin.session, &session)
 }
 
-/// Cancels the eviction, if any, of a session that was presumed dead but has made a proposal.  Its
-/// node's disk limits the capacity again.
+/// Cancels any eviction of a session that has made a proposal; its node's capacity counts again.
 pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> MetaResult<()> {
     if is_evicted(tx, session)? {
         tx.delete(&key(EVICTED, session.0))?;
@@ -141,8 +140,7 @@ pub(super) fn reinstate(tx: &mut WriteView<'_>, session: SessionId) -> MetaResul
 }
 
 impl Txn<'_, '_> {
-    /// Starts a session for a newly started raftd on `node`, and ends the node's earlier ones with
-    /// `end_sessions`.  `nonce` increases with each start.
+    /// Starts a session and ends the node's earlier ones.  `nonce` increases with each raftd start.
     pub(super) fn start_session(
         &mut self,
         node: NodeId,

@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Changes of mode, owner, size and times, and the ownership checks for them.
+//! Changes of mode, owner, size and times (also atime after reads), and their ownership checks.
 
 use super::effects::{Change, OpResult, Reply};
 use super::inode::{self, Inode, PERM};

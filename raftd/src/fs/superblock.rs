@@ -36,7 +36,6 @@ pub const LOW_SPACE: u64 = 64 << 20;
 /// Free records below which metadata space counts as low.
 const LOW_RECORDS: u64 = 4096;
 
-/// The global counters and limits of the file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Superblock {
     pub next_ino: InodeNo,
@@ -54,7 +53,6 @@ pub struct Superblock {
     pub capacity: Option<Capacity>,
     /// No live peer needs the log up to and including this index.
     pub compaction_index: u64,
-    /// Number of extent records.
     pub extents: u64,
 }
 
@@ -193,7 +191,6 @@ pub fn is_low_on_space(v: &View<'_>) -> MetaResult<bool> {
     Ok(sup.free().is_some_and(is_low) || sup.limit.is_low_on_space(sup.charged_blocks()))
 }
 
-/// No live peer needs the log up to and including this index.
 pub fn compaction_index(v: &View<'_>) -> MetaResult<u64> {
     Ok(load(v)?.compaction_index)
 }

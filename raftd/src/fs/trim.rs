@@ -42,8 +42,7 @@ pub fn has_leftover(v: &View<'_>, ino: InodeNo) -> MetaResult<bool> {
     Ok(v.get(&key(TRIM, ino.0))?.is_some())
 }
 
-/// Whether large ranges are freed over several log entries.  The first `Op::Trim` turns that on, so
-/// that older logs replay unchanged.
+/// Whether freeing is incremental.  The first `Op::Trim` enables it, so old logs replay unchanged.
 pub(super) fn is_enabled(v: &View<'_>) -> MetaResult<bool> {
     Ok(v.get(&[TRIM])?.is_some())
 }
@@ -54,8 +53,7 @@ fn first(v: &View<'_>) -> MetaResult<Option<InodeNo>> {
 }
 
 impl Txn<'_, '_> {
-    /// Frees the blocks of a file that lie entirely beyond `size`.  To keep apply short, one log
-    /// entry examines a limited number of extents; the rest is queued for `Op::Trim`.
+    /// Frees a file's blocks beyond `size`, within the budget; the rest is queued for `Op::Trim`.
     pub(super) fn free_beyond(&mut self, ino: InodeNo, size: u64) -> MetaResult<Freed> {
         let beyond = size.div_ceil(BLOCK)..u64::MAX;
         let limit = match is_enabled(self.tx)? {
@@ -75,8 +73,7 @@ impl Txn<'_, '_> {
         self.tx.delete(&key(TRIM, ino.0))
     }
 
-    /// Applies `Op::Trim`: frees the extents that large truncates and deletions have left over, up
-    /// to the limit for one log entry.  The first such entry enables that deferral.
+    /// Frees leftover extents, within the budget.  The first call enables incremental freeing.
     pub(super) fn trim(&mut self) -> MetaResult<()> {
         if !is_enabled(self.tx)? {
             self.tx.put(&[TRIM], vec![1]);

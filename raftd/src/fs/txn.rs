@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The context in which one operation executes.  The modules of `fs` add their operations to it as
-//! methods.
+//! The context in which one operation executes.  The modules of `fs` add operations as methods.
 
 use super::effects::{Change, Effects, OpResult};
 use super::inode::{self, Inode};
@@ -39,8 +38,7 @@ pub(super) struct Txn<'t, 'm> {
 /// How delegations affect the execution of an operation.
 #[derive(Clone, Copy, Default)]
 pub(super) struct TxnOptions {
-    /// The session under whose partial delegation the operation runs.  New inodes take their
-    /// numbers from its reserved range.
+    /// The session under whose partial delegation this runs.  New inodes come from its range.
     pub partial_holder: Option<SessionId>,
     /// The caller was already told that the operation succeeded, so lack of space must not fail it.
     pub is_acknowledged: bool,
@@ -52,8 +50,7 @@ pub(super) struct TxnOptions {
 }
 
 impl Txn<'_, '_> {
-    /// Loads a directory whose entries are to be changed.  Returns `Stale` for a removed directory,
-    /// so that the kernel looks up its name again.
+    /// Loads a directory to change.  `Stale` if it was removed, so the kernel repeats its lookup.
     pub(super) fn dir(&self, ino: InodeNo) -> OpResult<Inode> {
         let dir = inode::load(self.tx, ino)?;
         if !dir.is_dir() {

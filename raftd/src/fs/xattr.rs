@@ -38,7 +38,6 @@ fn xattr_key(ino: InodeNo, name: &[u8]) -> Vec<u8> {
     [&key(XATTR, ino.0)[..], name].concat()
 }
 
-/// The value of one attribute.
 pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> OpResult<Vec<u8>> {
     inode::load(v, ino)?;
     namespace(name)?;
@@ -204,8 +203,7 @@ impl Txn<'_, '_> {
         Ok(bytes)
     }
 
-    /// Removes set-ID bits and file capabilities after a change by an unprivileged user.  The
-    /// caller saves the inode.
+    /// Drops set-ID bits and capabilities on an unprivileged change.  The caller saves the inode.
     pub(super) fn kill_priv(
         &mut self,
         ino: InodeNo,

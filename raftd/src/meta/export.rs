@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Reads all records of one checkpoint, over several calls, for a snapshot transfer or
-//! the scrub.
+//! Reads all records of one checkpoint, over several calls, for a snapshot transfer or the scrub.
 
 use super::error::MetaResult;
 use super::lmdb::{Lmdb, ReadTxn};
@@ -71,8 +70,7 @@ impl Exporter {
         self.0.lock().take_if(|export| export.is_expired(&lmdb.env));
     }
 
-    /// Opens a read transaction on the last checkpoint as export `id`.  False if a peer is still
-    /// reading another export.  The caller holds the store's lock shared.
+    /// Implements `Meta::begin_export`.  The caller holds the store's lock shared.
     pub fn begin(&self, lmdb: &Lmdb, id: u64) -> MetaResult<bool> {
         let mut export = self.0.lock();
         // A peer's export preempts the scrub, which can run again later.

@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The LMDB environment: opening it, preallocating its file, and reads that verify
-//! record checksums.
+//! The LMDB environment: opening it, preallocating its file, and reads that verify checksums.
 
 use super::digest::DigestSum;
 use super::error::{MetaError, MetaResult};
@@ -84,8 +83,7 @@ pub(super) struct Lmdb {
 }
 
 impl Lmdb {
-    /// Opens or creates the database in `dir`.  With `write_map` (OpenBSD), LMDB writes through its
-    /// map, which starts small and is preallocated on disk.
+    /// Opens or creates the database.  A `write_map` (OpenBSD) starts small and is preallocated.
     pub fn open(dir: &Path, map_size: usize, write_map: bool) -> MetaResult<Lmdb> {
         let begin = match write_map {
             true => preallocate(dir, map_size.min(GROWTH_STEP))?,
@@ -166,7 +164,6 @@ impl Lmdb {
         e
     }
 
-    /// Returns the verified value of `key`.
     pub fn find<'t>(&self, txn: &'t RoTxn<'_>, key: &[u8]) -> MetaResult<Option<&'t [u8]>> {
         let Some(stored) = self.stored(txn, key)? else {
             return Ok(None);
@@ -287,8 +284,7 @@ pub(super) fn put(
     })
 }
 
-/// Creates or extends the file of a writable map to at least `map_size` bytes.  Returns the size to
-/// map, which is larger if the file already is: a map never shrinks.
+/// Creates or extends a writable map's file.  Returns the size to map, which never shrinks.
 pub(super) fn preallocate(dir: &Path, map_size: usize) -> MetaResult<usize> {
     let path = dir.join("data.mdb");
     if path.exists() {

@@ -34,7 +34,6 @@ pub(super) struct FairLock<T> {
 }
 
 impl<T> FairLock<T> {
-    /// Takes the read lock, after any waiting writer: that writer holds `turnstile`.
     pub fn shared(&self) -> RwLockReadGuard<'_, T> {
         if self.writers.load(Ordering::Relaxed) > 0 {
             drop(acquire(
@@ -45,7 +44,6 @@ impl<T> FairLock<T> {
         acquire(|| self.inner.try_read(), || self.inner.read())
     }
 
-    /// Takes the write lock.  While it waits, it holds `turnstile` to keep new readers out.
     pub fn exclusive(&self) -> RwLockWriteGuard<'_, T> {
         let wait = || {
             self.writers.fetch_add(1, Ordering::Relaxed);

@@ -92,7 +92,6 @@ pub struct MapSpace {
     pub needed: u64,
 }
 
-/// The metadata store of one node.
 pub struct Meta {
     layers: FairLock<Layers>,
     /// Size of the active overlay, readable without the lock.
@@ -107,8 +106,7 @@ impl Meta {
         Meta::open_as(dir, map_size, WRITE_MAP)
     }
 
-    /// Opens the store, checks its format, and loads or recomputes the digest of its records.
-    /// `write_map` makes LMDB write through its map, as OpenBSD requires.
+    /// Opens the store, checks its format, and loads or recomputes its digest.
     fn open_as(dir: &Path, map_size: usize, write_map: bool) -> MetaResult<Meta> {
         let meta = Meta {
             layers: FairLock::default(),
@@ -327,8 +325,7 @@ impl Meta {
         self.export.read(&self.lmdb, number, from, take)
     }
 
-    /// Logs, and raises the alarm, that the exported records do not add up to their saved digest:
-    /// some are missing or stale.
+    /// Raises the alarm that an export does not match its digest: records are missing or stale.
     pub fn report_digest_mismatch(&self) -> MetaError {
         self.lmdb.damaged(DIGEST, None)
     }

@@ -58,7 +58,6 @@ pub(super) struct SpeculativeOverlay {
 }
 
 impl SpeculativeOverlay {
-    /// Records the predicted value of `key` after operation `number`, which is not yet committed.
     pub fn set(&mut self, key: &[u8], value: Option<Vec<u8>>, number: u64) {
         debug_assert!(!is_local(key), "speculation writes only replicated records");
         let before = self.map.insert(Key::new(key), (value, number));
@@ -83,8 +82,7 @@ pub(super) struct Layers {
     pub speculative: SpeculativeOverlay,
     pub active: Overlay,
     pub frozen: Option<Arc<Overlay>>,
-    /// The state digest, without speculative changes.  None if the old value of a replaced record
-    /// was unreadable.
+    /// The state digest, without speculative changes.  None after replacing an unreadable record.
     pub sum: Option<DigestSum>,
 }
 
@@ -102,7 +100,6 @@ pub(super) struct Key {
 enum Tail {
     /// The key fits in `head` and has this length.
     Short(usize),
-    /// The entire key.
     Long(Box<[u8]>),
 }
 

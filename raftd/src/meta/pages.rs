@@ -86,7 +86,6 @@ impl LostKeys {
 
 pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
 
-/// The result of walking one B-tree.
 #[derive(Default)]
 pub struct WalkResult {
     pub lost: LostKeys,
@@ -279,8 +278,7 @@ impl Pages {
                 None => w.lost.0.push(node.key.to_vec()..w.next.clone()),
             }
         }
-        // Nodes fill their part of the page without gaps, so a shortfall means that the page's node
-        // count is too low.
+        // Nodes fill their part of the page, so a shortfall means that the node count is too low.
         w.is_in_gap |= is_intact && used != self.size;
         if is_intact {
             w.reached.insert(number);

@@ -52,8 +52,7 @@ pub fn digest_of(key: &[u8], value: Option<&[u8]>) -> DigestSum {
     }
 }
 
-/// The digest contribution of a record in LMDB, from its stored checksums.  It is correct even if
-/// the value has since been corrupted.
+/// Like `digest_of`, from the stored checksums.  It is correct even if the value is corrupt.
 pub(super) fn stored_digest(key: &[u8], stored: &[u8]) -> DigestSum {
     match stored.first_chunk() {
         Some(sums) if !is_local(key) => DigestSum::of(*sums),
@@ -61,7 +60,6 @@ pub(super) fn stored_digest(key: &[u8], stored: &[u8]) -> DigestSum {
     }
 }
 
-/// Whether `key` matches the key checksum in `stored`.
 pub(super) fn is_key_intact(key: &[u8], stored: &[u8]) -> bool {
     stored.starts_with(&crc32c(key).to_be_bytes())
 }

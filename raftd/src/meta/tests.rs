@@ -568,8 +568,7 @@ fn a_map_grows_with_use() {
     assert_eq!(sum(&Meta::open_as(&dir.0, BOUND, true).unwrap()), want);
 }
 
-/// Two keys are always written together.  While checkpoints run, no reader sees them differ or go
-/// back in time.
+/// While checkpoints run, no reader sees two keys that are written together differ or go back.
 #[test]
 fn readers_are_consistent() {
     const LAST: u64 = 3000;

@@ -154,7 +154,6 @@ impl<'m> View<'m> {
         Ok(stored.map(|stored| stored_digest(key, stored)))
     }
 
-    /// The state digest, if it is known.
     pub fn digest(&self) -> Option<DigestSum> {
         self.layers().sum
     }
@@ -215,8 +214,7 @@ impl<'m> WriteView<'m> {
         }
     }
 
-    /// Stores a record in memory, and replaces the old value's share of the state digest by the new
-    /// one's.  A speculative view only records a prediction, which the digest does not cover.
+    /// Stores a record in memory.  Updates the state digest, unless the view is speculative.
     pub fn put(&mut self, key: &[u8], value: Vec<u8>) {
         if let Some((speculative, number)) = self.speculative() {
             return speculative.set(key, Some(value), number);
@@ -274,7 +272,6 @@ impl<'m> WriteView<'m> {
         }
     }
 
-    /// Encodes `value` and stores it.
     pub fn save<T: Serialize>(
         &mut self,
         key: &[u8],
