@@ -145,16 +145,17 @@ fn bitmap(v: &View<'_>, ino: InodeNo, extent: u64) -> MetaResult<Bitmap> {
     value.map_or(Ok(Bitmap::default()), Bitmap::decode)
 }
 
-/// Iterates over the extent records of a file, starting at extent number `from`.
-fn bitmaps<'v>(
+/// Iterates over the extent records of a file, starting at extent number `from`.  The bitmaps are
+/// not decoded, so that a malformed one beyond the caller's range is no error.
+fn records<'v>(
     v: &'v View<'_>,
     ino: InodeNo,
     from: u64,
-) -> MetaResult<impl Iterator<Item = MetaResult<(u64, Bitmap)>> + 'v> {
+) -> MetaResult<impl Iterator<Item = MetaResult<(u64, &'v [u8])>>> {
     let records = v.range(&key2(EXTENT, ino.0, from), &key(EXTENT, ino.0))?;
     Ok(records.map(|item| {
         let (key, value) = item?;
-        Ok((number(key, 9)?, Bitmap::decode(value)?))
+        Ok((number(key, 9)?, value))
     }))
 }
 
@@ -176,8 +177,8 @@ pub(super) fn free(
 ) -> MetaResult<Freed> {
     let mut all = true;
     let mut touched = Vec::new();
-    for item in bitmaps(tx, ino, blocks.start / EXTENT_BLOCKS)? {
-        let (extent, bitmap) = item?;
+    for item in records(tx, ino, blocks.start / EXTENT_BLOCKS)? {
+        let (extent, value) = item?;
         if extent >= blocks.end.div_ceil(EXTENT_BLOCKS) {
             break;
         }
@@ -185,7 +186,7 @@ pub(super) fn free(
             all = false;
             break;
         }
-        touched.push((extent, bitmap));
+        touched.push((extent, Bitmap::decode(value)?));
     }
     let mut freed = Freed {
         blocks: 0,
@@ -217,7 +218,9 @@ pub fn extents(
     from: u64,
     limit: usize,
 ) -> MetaResult<Vec<(u64, Bitmap)>> {
-    bitmaps(v, ino, from)?.take(limit).collect()
+    let decode = |(extent, value)| Ok((extent, Bitmap::decode(value)?));
+    let records = records(v, ino, from)?.take(limit);
+    records.map(|item| item.and_then(decode)).collect()
 }
 
 pub fn extent_at(key: &[u8]) -> MetaResult<(InodeNo, u64)> {
@@ -252,17 +255,17 @@ fn search(
     wants_hole: bool,
 ) -> MetaResult<SearchResult> {
     let mut next = from;
-    for (n, item) in bitmaps(v, ino, from / EXTENT_BLOCKS)?.enumerate() {
+    for (n, item) in records(v, ino, from / EXTENT_BLOCKS)?.enumerate() {
         if n == max {
             return Ok(SearchResult::Paused(next));
         }
-        let (extent, allocated) = item?;
+        let (extent, value) = item?;
         let base = extent.saturating_mul(EXTENT_BLOCKS);
         let skipped = from.saturating_sub(base).min(EXTENT_BLOCKS);
         let wanted = match wants_hole {
             true if base > next => break,
-            true => Bitmap::from_range(skipped..EXTENT_BLOCKS).without(allocated),
-            false => allocated.without(Bitmap::from_range(0..skipped)),
+            true => Bitmap::from_range(skipped..EXTENT_BLOCKS).without(Bitmap::decode(value)?),
+            false => Bitmap::decode(value)?.without(Bitmap::from_range(0..skipped)),
         };
         if let Some(bit) = wanted.first() {
             return Ok(SearchResult::Found(base.saturating_add(bit)));
