@@ -15,7 +15,8 @@
 //! The entry points of the state machine, and the checks that decide whether an entry is executed
 //! at all: its session, its sequence number, delegations and lock fencing.
 
-use super::effects::{Delegation, Effects, OpError, Outcome, Verdict};
+use super::effects::{Delegation, Effects, Outcome, Verdict};
+use super::error::OpError;
 use super::inode::{self, Inode};
 use super::inode_set::InodeSet;
 use super::namespace::directory;

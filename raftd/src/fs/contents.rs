@@ -16,7 +16,8 @@
 //! outgrows that, it spills to a backing file and stays there.  Changes to backing files are only
 //! described here, as `DataOp`.
 
-use super::effects::{Change, DataOp, OpResult, Reply};
+use super::effects::{Change, DataOp, Reply};
+use super::error::OpResult;
 use super::extent::{self, Allocation, Freed};
 use super::inode::{self, Contents, Inode};
 use super::op::WriteAt;

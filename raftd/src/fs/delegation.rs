@@ -34,7 +34,8 @@
 //! delegates the entire file system, every inode that a holder creates is from its range, and a
 //! revoked delegation leaves no record.
 
-use super::effects::{Change, Delegation, Effects, OpResult, Verdict};
+use super::effects::{Change, Delegation, Effects, Verdict};
+use super::error::OpResult;
 use super::inode_set::InodeSet;
 use super::txn::Txn;
 use super::{member, revoked, session, superblock};

@@ -15,7 +15,7 @@
 //! Directory entries.  Each is stored twice: by name for lookup, and by cookie for readdir.
 //! Cookies only increase, so concurrent changes cannot make a readdir resume at the wrong place.
 
-use super::effects::OpResult;
+use super::error::OpResult;
 use super::inode::{self, kind_bits, kind_byte, Contents, Inode};
 use crate::meta::schema::{key, key2, BY_COOKIE, BY_NAME};
 use crate::meta::{number, MetaError, MetaResult, View, WriteView};

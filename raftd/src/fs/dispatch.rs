@@ -14,7 +14,8 @@
 
 //! Maps each `Op` to the function that executes it.
 
-use super::effects::{OpError, OpResult, Reply};
+use super::effects::Reply;
+use super::error::{OpError, OpResult};
 use super::lock::LockOwner;
 use super::op::Op;
 use super::payload::Payload;

@@ -12,16 +12,13 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The results of operations: replies and errors, the verdict for the proposer of an entry, and the
-//! effects outside the metadata.
+//! The results of applying an entry: the verdict for its proposer, and effects outside the store.
 
 use super::inode_set::InodeSet;
 use super::op::Identity;
-use crate::meta::MetaError;
 use common::ctl::MemberRole;
 use common::fs::{Attr, FsError, InodeNo, NodeId, SessionId};
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// The result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,38 +48,6 @@ pub enum Reply {
 }
 
 pub type Outcome = Result<Reply, FsError>;
-
-pub type OpResult<T> = Result<T, OpError>;
-
-/// Either an ordinary error for the caller, such as `NotFound`, or a failure of the metadata store.
-#[derive(Debug)]
-pub enum OpError {
-    Fs(FsError),
-    Meta(MetaError),
-}
-
-impl From<FsError> for OpError {
-    fn from(e: FsError) -> OpError {
-        OpError::Fs(e)
-    }
-}
-
-impl From<MetaError> for OpError {
-    fn from(e: MetaError) -> OpError {
-        OpError::Meta(e)
-    }
-}
-
-impl fmt::Display for OpError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OpError::Fs(e) => e.fmt(f),
-            OpError::Meta(e) => e.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for OpError {}
 
 /// The fate of a proposal.  Only with `Done` has this entry executed it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,7 +18,8 @@
 //! space for the entire range.  The proposer then submits the `rest`.
 
 use super::contents::check_file;
-use super::effects::{DataOp, OpResult, Reply};
+use super::effects::{DataOp, Reply};
+use super::error::OpResult;
 use super::extent::{self, EXTENT_BYTES};
 use super::inode::{self, Contents, Inode};
 use super::trim;

@@ -14,7 +14,7 @@
 
 //! Inode records.
 
-use super::effects::OpResult;
+use super::error::OpResult;
 use crate::meta::schema::{key, INODE};
 use crate::meta::{MetaError, MetaResult, View, WriteView};
 use common::fs::{

@@ -25,7 +25,8 @@
 //! Until it confirms the loss with `Op::ResetLocks`, it is fenced: its writes to those inodes fail,
 //! because they were meant to happen under the lock.
 
-use super::effects::{Change, OpResult, Reply};
+use super::effects::{Change, Reply};
+use super::error::OpResult;
 use super::op::LockRequest;
 use super::txn::Txn;
 use super::{inode, session};

@@ -26,7 +26,8 @@
 //! The cluster version is the protocol version that all members support.  No entry uses a feature
 //! before the cluster version has reached the version that introduced it.
 
-use super::effects::{Change, Member, OpResult};
+use super::effects::{Change, Member};
+use super::error::OpResult;
 use super::op::{Identity, ReplaceStep, TokenHash};
 use super::txn::Txn;
 use super::{capacity, overwrite, replace, session};

@@ -33,7 +33,7 @@
 //! | Subject | Modules |
 //! | --- | --- |
 //! | log format | `op`, `batch`, `payload` |
-//! | execution | `apply`, `dispatch`, `txn`, `effects` |
+//! | execution | `apply`, `dispatch`, `txn`, `effects`, `error` |
 //! | directories | `dirent`, `namespace`, `rename`, `orphan`, `path` |
 //! | attributes | `inode`, `setattr`, `xattr`, `acl` |
 //! | file data | `contents`, `fallocate`, `extent`, `trim` |
@@ -54,6 +54,7 @@ pub mod delegation;
 pub mod dirent;
 mod dispatch;
 mod effects;
+mod error;
 pub mod extent;
 pub mod fallocate;
 pub mod footprint;
@@ -80,6 +81,5 @@ pub mod trim;
 mod txn;
 pub mod xattr;
 
-pub use effects::{
-    Change, DataOp, Delegation, Effects, Member, OpError, OpResult, Outcome, Reply, Verdict,
-};
+pub use effects::{Change, DataOp, Delegation, Effects, Member, Outcome, Reply, Verdict};
+pub use error::{OpError, OpResult};

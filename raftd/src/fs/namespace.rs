@@ -15,7 +15,8 @@
 //! Operations that add or remove a directory entry.
 
 use super::dirent;
-use super::effects::{OpResult, Reply};
+use super::effects::Reply;
+use super::error::OpResult;
 use super::inode::{self, Contents, Inode, PERM, SYMLINK_MODE};
 use super::op::PermCheck;
 use super::txn::Txn;

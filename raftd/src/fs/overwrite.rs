@@ -21,7 +21,7 @@
 //! nothing is counted.
 
 use super::capacity;
-use super::effects::OpResult;
+use super::error::OpResult;
 use super::txn::Txn;
 use crate::meta::schema::OVERWRITE_LIMITS;
 use crate::meta::{MetaResult, View, WriteView};

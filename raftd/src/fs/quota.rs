@@ -27,7 +27,8 @@
 
 use super::delegation::{RESERVE_BLOCKS, RESERVE_INODES};
 use super::dirent;
-use super::effects::{OpResult, Reply};
+use super::effects::Reply;
+use super::error::OpResult;
 use super::inode::{self, Contents, Inode};
 use super::superblock::{self, QuotaLimit};
 use super::txn::Txn;

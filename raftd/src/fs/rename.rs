@@ -15,7 +15,8 @@
 //! rename(2), with RENAME_NOREPLACE and RENAME_EXCHANGE.
 
 use super::dirent;
-use super::effects::{OpResult, Reply};
+use super::effects::Reply;
+use super::error::OpResult;
 use super::inode::{self, Contents, Inode};
 use super::namespace::{check_removable, check_sticky, drop_subdir_link};
 use super::op::{PermCheck, RenameHow};

@@ -23,7 +23,8 @@
 //!
 //! The record is kept forever, so that the old directory is never mistaken for its successor.
 
-use super::effects::{Change, OpResult};
+use super::effects::Change;
+use super::error::OpResult;
 use super::op::ReplaceStep;
 use super::txn::Txn;
 use crate::meta::schema::{key, REPLACEMENT};

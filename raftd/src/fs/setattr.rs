@@ -14,7 +14,8 @@
 
 //! Changes of mode, owner, size and times (also atime after reads), and their ownership checks.
 
-use super::effects::{Change, OpResult, Reply};
+use super::effects::{Change, Reply};
+use super::error::OpResult;
 use super::inode::{self, Inode, PERM};
 use super::op::PermCheck;
 use super::txn::Txn;

@@ -14,7 +14,8 @@
 
 //! The context in which one operation executes.  The modules of `fs` add operations as methods.
 
-use super::effects::{Change, Effects, OpResult};
+use super::effects::{Change, Effects};
+use super::error::OpResult;
 use super::inode::{self, Inode};
 use super::superblock::Superblock;
 use crate::meta::WriteView;

@@ -18,7 +18,8 @@
 //! of charge, like inline file data; beyond that they are charged as blocks of metadata.
 
 use super::acl::Acl;
-use super::effects::{OpError, OpResult, Reply};
+use super::effects::Reply;
+use super::error::{OpError, OpResult};
 use super::inode::{self, Inode};
 use super::op::PermCheck;
 use super::payload::Payload;

@@ -32,7 +32,7 @@
 //! | --- | --- |
 //! | `schema` | every key, and the type of its value |
 //! | `view` | reads, range scans and writes across the layers |
-//! | `overlay`, `lock` | the in-memory layers, their key type and their lock |
+//! | `overlay`, `key`, `lock` | the in-memory layers, their key type and their lock |
 //! | `lmdb`, `flush` | the database file, verified reads, durable commits |
 //! | `record`, `digest` | checksums of one record; the digest of all records |
 //! | `export` | reading a whole checkpoint, for snapshots and the scrub |
@@ -44,6 +44,7 @@ pub mod digest;
 mod error;
 mod export;
 mod flush;
+mod key;
 mod lmdb;
 mod lock;
 pub mod migrate;
@@ -67,9 +68,10 @@ use digest::DigestSum;
 use export::Exporter;
 use flush::durably;
 use heed::{MdbError, RwTxn};
+use key::Key;
 use lmdb::{decode_format, preallocate_to, put, Lmdb, GROWTH_STEP, WRITE_MAP};
 use lock::{off_runtime, FairLock};
-use overlay::{Key, Layers};
+use overlay::Layers;
 use schema::{FORMAT, FORMAT_KEY};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -16,8 +16,9 @@
 
 use super::digest::DigestSum;
 use super::error::{decode, encode, number, MetaError, MetaResult};
+use super::key::Key;
 use super::lmdb::{Lmdb, ReadTxn};
-use super::overlay::{Key, Layers, Overlay, SpeculativeOverlay};
+use super::overlay::{Layers, Overlay, SpeculativeOverlay};
 use super::record::{digest_of, is_key_intact, stored_digest, verified_value};
 use super::schema::is_local;
 use crate::util::{RwLockReadGuard, RwLockWriteGuard};
