@@ -19,6 +19,7 @@
 use crate::meta::schema::{key, key2, EXTENT};
 use crate::meta::{number, MetaError, MetaResult, View, WriteView};
 use common::fs::{InodeNo, BLOCK};
+use std::array;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -68,15 +69,11 @@ impl Bitmap {
     }
 
     fn or(self, other: Bitmap) -> Bitmap {
-        let [a, b, c, d] = self.0;
-        let [e, f, g, h] = other.0;
-        Bitmap([a | e, b | f, c | g, d | h])
+        Bitmap(array::from_fn(|i| self.0[i] | other.0[i]))
     }
 
     fn without(self, other: Bitmap) -> Bitmap {
-        let [a, b, c, d] = self.0;
-        let [e, f, g, h] = other.0;
-        Bitmap([a & !e, b & !f, c & !g, d & !h])
+        Bitmap(array::from_fn(|i| self.0[i] & !other.0[i]))
     }
 }
 
@@ -279,11 +276,8 @@ fn search(
 }
 
 pub fn count(v: &View<'_>, ino: InodeNo) -> MetaResult<u64> {
-    let mut blocks = 0;
-    for item in v.range(&[], &key(EXTENT, ino.0))? {
-        blocks += Bitmap::decode(item?.1)?.count();
-    }
-    Ok(blocks)
+    let all = v.range(&[], &key(EXTENT, ino.0))?;
+    all.map(|item| Ok(Bitmap::decode(item?.1)?.count())).sum()
 }
 
 #[cfg(test)]

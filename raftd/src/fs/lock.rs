@@ -181,9 +181,8 @@ fn inodes(v: &View<'_>, session: SessionId, mount: Option<u64>) -> MetaResult<BT
         Some(mount) => keys(LOCK_MOUNT, &[session.0, mount]),
         None => keys(LOCK_MOUNT, &[session.0]),
     };
-    v.range(&[], &prefix)?
-        .map(|item| Ok(InodeNo(number(item?.0, 17)?)))
-        .collect()
+    let all = v.range(&[], &prefix)?;
+    all.map(|item| Ok(InodeNo(number(item?.0, 17)?))).collect()
 }
 
 /// The distinct pairs of inode and owner among the locks that the session holds.

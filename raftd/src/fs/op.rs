@@ -354,22 +354,14 @@ impl Op {
         match self {
             Op::Nop | Op::OpenSession { .. } | Op::StartSession { .. } => vec![],
             Op::Capacity { .. } | Op::DiskPressure { .. } | Op::SetCompactionIndex { .. } => vec![],
-            Op::OverwriteLimit { .. } => vec![],
-            Op::ReplaceStore { .. }
-            | Op::SetClusterVersion(_)
-            | Op::AddToken { .. }
-            | Op::Join { .. } => vec![],
-            Op::UpdateMember { .. } | Op::SetRole { .. } | Op::Recover { .. } => vec![],
-            Op::Rejoin { .. }
-            | Op::AcquireGlobal
-            | Op::AcquirePartial { .. }
-            | Op::ReleaseDelegation { .. } => vec![],
+            Op::OverwriteLimit { .. } | Op::Recount | Op::SetClusterVersion(_) => vec![],
+            Op::AddToken { .. } | Op::Join { .. } | Op::Rejoin { .. } => vec![],
+            Op::ReplaceStore { .. } | Op::Recover { .. } => vec![],
+            Op::UpdateMember { .. } | Op::SetRole { .. } | Op::EvictSession { .. } => vec![],
+            Op::AcquireGlobal | Op::AcquirePartial { .. } | Op::ReleaseDelegation { .. } => vec![],
             // The caller examines the operations inside them.
             Op::Speculative { .. } | Op::Batch { .. } => vec![],
-            Op::ReleaseOrphans { .. }
-            | Op::ReapOrphans { .. }
-            | Op::EvictSession { .. }
-            | Op::Recount => vec![],
+            Op::ReleaseOrphans { .. } | Op::ReapOrphans { .. } => vec![],
             // Quotas and trimming change no attribute that a user relies on.
             Op::SetQuota { .. } | Op::DropQuota { .. } | Op::ScanQuota { .. } | Op::Trim => vec![],
             Op::Create { parent, .. }

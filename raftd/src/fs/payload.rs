@@ -99,10 +99,7 @@ impl Serialize for Payload {
 impl<'de> Deserialize<'de> for Payload {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Payload, D::Error> {
         let (len, crc) = Deserialize::deserialize(d)?;
-        Ok(Payload {
-            len,
-            crc,
-            at: Location::Nowhere,
-        })
+        let at = Location::Nowhere;
+        Ok(Payload { len, crc, at })
     }
 }

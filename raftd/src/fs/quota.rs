@@ -71,9 +71,8 @@ pub fn of(v: &View<'_>, inode: &Inode) -> MetaResult<Option<Quota>> {
 }
 
 pub fn list(v: &View<'_>) -> MetaResult<Vec<Quota>> {
-    v.range(&[], &[QUOTA])?
-        .map(|item| decode(item?.1, "quota"))
-        .collect()
+    let all = v.range(&[], &[QUOTA])?;
+    all.map(|item| decode(item?.1, "quota")).collect()
 }
 
 /// The trees that are close to their byte limit.

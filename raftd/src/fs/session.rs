@@ -50,12 +50,8 @@ pub fn session(v: &View<'_>, id: SessionId) -> MetaResult<Option<SessionRecord>>
     v.load(&key(SESSION, id.0), "session")
 }
 
-pub(super) fn put(
-    tx: &mut WriteView<'_>,
-    id: SessionId,
-    session: &SessionRecord,
-) -> MetaResult<()> {
-    tx.save(&key(SESSION, id.0), session, "session")
+pub(super) fn put(tx: &mut WriteView<'_>, id: SessionId, record: &SessionRecord) -> MetaResult<()> {
+    tx.save(&key(SESSION, id.0), record, "session")
 }
 
 /// All live sessions, oldest first.

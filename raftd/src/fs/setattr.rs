@@ -63,12 +63,8 @@ impl Txn<'_, '_> {
             self.chmod_acl(ino, &inode)?;
         }
         self.kill_priv(ino, &mut inode, kill_priv)?;
-        if let Some(t) = set.atime {
-            inode.atime = self.at(t);
-        }
-        if let Some(t) = set.mtime {
-            inode.mtime = self.at(t);
-        }
+        inode.atime = set.atime.map_or(inode.atime, |t| self.at(t));
+        inode.mtime = set.mtime.map_or(inode.mtime, |t| self.at(t));
         inode.ctime = self.time;
         inode::put(self.tx, ino, &inode)?;
         self.inode_changed(ino, data);

@@ -72,9 +72,8 @@ impl Superblock {
     /// Upper estimate of the size of the metadata, in records.
     pub fn records(&self) -> u64 {
         let extents = self.extents.div_ceil(EXTENTS_PER_RECORD);
-        self.used_inodes
-            .saturating_add(self.extra_records)
-            .saturating_add(extents)
+        let inodes = self.used_inodes.saturating_add(self.extra_records);
+        inodes.saturating_add(extents)
     }
 
     /// Upper estimate of the disk blocks that data and metadata occupy.

@@ -49,12 +49,8 @@ pub fn get(v: &View<'_>, ino: InodeNo, name: &[u8]) -> OpResult<Vec<u8>> {
 /// All attribute names, each terminated by a NUL, as listxattr(2) returns them.
 pub fn list(v: &View<'_>, ino: InodeNo) -> OpResult<Vec<u8>> {
     inode::load(v, ino)?;
-    let mut list = Vec::new();
-    for name in names(v, ino)? {
-        list.extend(name);
-        list.push(0);
-    }
-    Ok(list)
+    let names = names(v, ino)?.into_iter();
+    Ok(names.flat_map(|n| n.into_iter().chain([0])).collect())
 }
 
 fn names(v: &View<'_>, ino: InodeNo) -> MetaResult<Vec<Vec<u8>>> {

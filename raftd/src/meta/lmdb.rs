@@ -329,11 +329,9 @@ pub(super) fn preallocate_to(path: &Path, map_size: usize) -> MetaResult<usize> 
 /// Writes zeros to bytes `from..to` of the file, and syncs it.
 fn fill(file: &File, from: u64, to: u64) -> io::Result<()> {
     let zeros = vec![0; 1 << 20];
-    let mut at = from;
-    while at < to {
+    for at in (from..to).step_by(zeros.len()) {
         let n = zeros.len().min((to - at) as usize);
         file.write_all_at(zeros.get(..n).unwrap_or_default(), at)?;
-        at += n as u64;
     }
     file.sync_all()
 }

@@ -36,10 +36,8 @@ pub(super) struct FairLock<T> {
 impl<T> FairLock<T> {
     pub fn shared(&self) -> RwLockReadGuard<'_, T> {
         if self.writers.load(Ordering::Relaxed) > 0 {
-            drop(acquire(
-                || self.turnstile.try_lock(),
-                || self.turnstile.lock(),
-            ));
+            let turnstile = &self.turnstile;
+            drop(acquire(|| turnstile.try_lock(), || turnstile.lock()));
         }
         acquire(|| self.inner.try_read(), || self.inner.read())
     }

@@ -118,17 +118,15 @@ fn copy_records(old: &RecordDb, txn: &RoTxn<'_>, new: &Meta) -> MetaResult<()> {
 #[cfg(test)]
 mod tests {
     use super::super::flush::{durably, fsync};
+    use super::super::tests::Dir;
     use super::*;
     use std::collections::BTreeMap;
-    use std::path::PathBuf;
 
     type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
-    fn database_of_format_1(name: &str, records: &Map) -> PathBuf {
-        let name = format!("dfsd-migrate-{}-{name}", std::process::id());
-        let dir = std::env::temp_dir().join(name);
-        fs::create_dir(&dir).unwrap();
-        let env = open_env(&dir, 32 << 20, WRITE_MAP).unwrap();
+    fn database_of_format_1(name: &str, records: &Map) -> Dir {
+        let dir = Dir::new(name);
+        let env = open_env(&dir.0, 32 << 20, WRITE_MAP).unwrap();
         let fill = || {
             env.create_databases_and_commit(env.write_txn().unwrap(), |opener, txn| {
                 let db = opener.create_database::<Bytes, Bytes>(txn, None)?;
@@ -151,16 +149,15 @@ mod tests {
         let dir = database_of_format_1("batches", &records);
         records.remove(FORMAT_KEY);
         for _ in 0..2 {
-            add_checksums(&dir).unwrap();
-            assert!(!dir.join(COPY).exists());
-            let meta = Meta::open(&dir, 32 << 20).unwrap();
+            add_checksums(&dir.0).unwrap();
+            assert!(!dir.0.join(COPY).exists());
+            let meta = Meta::open(&dir.0, 32 << 20).unwrap();
             assert!(meta.matches_digest().unwrap());
             let view = meta.read();
             let found = view.range(b"", b"").unwrap().map(Result::unwrap);
             let found = found.filter(|(key, _)| ![FORMAT_KEY, DIGEST].contains(key));
             assert!(found.eq(records.iter().map(|(k, v)| (&k[..], &v[..]))));
         }
-        fs::remove_dir_all(dir).unwrap();
     }
 
     /// The database must not be mistaken for an empty one.
@@ -168,11 +165,10 @@ mod tests {
     fn a_damaged_format_record_is_an_error() {
         for (key, value) in [(&b"!formaT"[..], 1), (FORMAT_KEY, 9)] {
             let records = Map::from([(key.into(), vec![0, 0, 0, value])]);
-            let dir = database_of_format_1("damaged", &records);
-            let before = fs::read(dir.join(FILE)).unwrap();
-            assert!(add_checksums(&dir).is_err());
-            assert!(fs::read(dir.join(FILE)).unwrap() == before);
-            fs::remove_dir_all(dir).unwrap();
+            let dir = database_of_format_1("bad-format", &records);
+            let before = fs::read(dir.0.join(FILE)).unwrap();
+            assert!(add_checksums(&dir.0).is_err());
+            assert!(fs::read(dir.0.join(FILE)).unwrap() == before);
         }
     }
 }

@@ -28,10 +28,10 @@ use std::path::PathBuf;
 const MIB: usize = 1 << 20;
 
 /// A temporary directory that is removed on drop.
-struct Dir(PathBuf);
+pub(super) struct Dir(pub PathBuf);
 
 impl Dir {
-    fn new(name: &str) -> Dir {
+    pub fn new(name: &str) -> Dir {
         let name = format!("dfsd-meta-{}-{name}", std::process::id());
         let dir = Dir(std::env::temp_dir().join(name));
         fs::create_dir(&dir.0).unwrap();

@@ -122,10 +122,9 @@ impl<'m> View<'m> {
         let layers = self.layers();
         let txn = self.txn()?;
         // LMDB rejects an empty key, even as a bound.
-        let lmdb = if from.is_empty() {
-            self.lmdb.db.range(txn, &(..))
-        } else {
-            self.lmdb.db.range(txn, &bounds)
+        let lmdb = match from.is_empty() {
+            true => self.lmdb.db.range(txn, &(..)),
+            false => self.lmdb.db.range(txn, &bounds),
         };
         let lmdb = LmdbScan {
             lmdb: self.lmdb,
