@@ -52,18 +52,17 @@ pub type Outcome = Result<Reply, FsError>;
 /// The fate of a proposal.  Only with `Done` has this entry executed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
+    /// The operation was executed, and has succeeded or failed.
     Done(Outcome),
-    /// An earlier entry had this number.  Its outcome is None once the session has confirmed it.
+    /// An earlier entry had this sequence number.  Carries the stored outcome, or None if the
+    /// session has already confirmed receiving it.
     Duplicate(Option<Outcome>),
     /// An earlier proposal of the session is missing from the log.
-    Gap {
-        expected: u64,
-    },
+    Gap { expected: u64 },
+    /// The proposal's session no longer exists.
     SessionEnded,
     /// The operation conflicts with the delegations of these sessions.
-    Blocked {
-        by: Vec<SessionId>,
-    },
+    Blocked { by: Vec<SessionId> },
     /// The operation was acknowledged under a delegation that has since ended.  Neither it nor the
     /// acknowledged operations after it will be applied.
     DelegationLost,
@@ -74,29 +73,15 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataOp {
     /// Create the backing file with the formerly inline contents.
-    Spill {
-        ino: InodeNo,
-        contents: Vec<u8>,
-    },
+    Spill { ino: InodeNo, contents: Vec<u8> },
     /// Write the command's payload at this offset.
-    Write {
-        ino: InodeNo,
-        offset: u64,
-    },
-    Truncate {
-        ino: InodeNo,
-        size: u64,
-    },
+    Write { ino: InodeNo, offset: u64 },
+    /// Set the file size, cutting off data or adding a hole.
+    Truncate { ino: InodeNo, size: u64 },
     /// Unlink the file after the next checkpoint.  Until then a replay may still write to it.
-    Remove {
-        ino: InodeNo,
-    },
+    Remove { ino: InodeNo },
     /// Zero the part of this range that lies within the file.
-    Zero {
-        ino: InodeNo,
-        offset: u64,
-        len: u64,
-    },
+    Zero { ino: InodeNo, offset: u64, len: u64 },
     /// Preallocate this range, if the local file system can.
     Reserve {
         ino: InodeNo,
@@ -124,13 +109,9 @@ impl DataOp {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// The inode's attributes have changed and, if `data` is set, its data from that offset on.
-    Inode {
-        ino: InodeNo,
-        data: Option<u64>,
-    },
-    Owner {
-        ino: InodeNo,
-    },
+    Inode { ino: InodeNo, data: Option<u64> },
+    /// The inode has another owner.
+    Owner { ino: InodeNo },
     /// A directory entry was added, replaced or removed.  `lost` is its former inode.
     Entry {
         parent: InodeNo,
@@ -139,16 +120,11 @@ pub enum Change {
     },
     /// The inode has lost its last name but may still be open.  Each session proposes
     /// `Op::ReleaseOrphans` once it has no handle on it.
-    Orphan {
-        ino: InodeNo,
-    },
+    Orphan { ino: InodeNo },
     /// The inode's contents have moved from the record to a backing file.
-    Spilled {
-        ino: InodeNo,
-    },
-    Deleted {
-        ino: InodeNo,
-    },
+    Spilled { ino: InodeNo },
+    /// The inode no longer exists.
+    Deleted { ino: InodeNo },
     /// A queued lock request was granted, with this fencing number, or has failed.
     LockWaitEnded {
         session: SessionId,
@@ -157,23 +133,19 @@ pub enum Change {
     },
     /// A usage counter was found to be wrong.
     Miscounted,
+    /// The usage counters were recomputed.
     Recounted,
     /// The session's node is presumed dead.
-    SessionEvicted {
-        session: SessionId,
-    },
+    SessionEvicted { session: SessionId },
     /// This data directory of the node must never be accepted again.
-    StoreRetired {
-        node: NodeId,
-        store: u64,
-    },
-    Member {
-        node: NodeId,
-        member: Member,
-    },
+    StoreRetired { node: NodeId, store: u64 },
+    /// A member was added or changed.
+    Member { node: NodeId, member: Member },
+    /// The cluster version was raised.
     ClusterVersion(u16),
     /// A delegation was granted or extended.
     Delegated(Delegation),
+    /// The session's delegation has ended.
     DelegationEnded(SessionId),
     /// The session's lease has expired, and with it these locks: inode, mount and owner ID.
     LocksLost {
