@@ -111,8 +111,7 @@ struct TriggerState {
 }
 
 impl Trigger {
-    /// Counts an applied entry of `bytes` bytes, and wakes the thread if a checkpoint is now due.
-    /// `overlay` is the size in bytes of the metadata changes that are only in memory.
+    /// Counts an applied entry.  `overlay` is the size of the metadata changes in memory, in bytes.
     pub(super) fn count(&self, bytes: u64, overlay: usize) {
         let mut state = self.state.lock();
         state.entries += 1;
@@ -190,7 +189,6 @@ impl Trigger {
     }
 }
 
-/// Handle of the checkpoint thread.
 pub struct Checkpoint {
     store: Arc<Store>,
     thread: JoinHandle<()>,

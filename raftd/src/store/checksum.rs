@@ -80,8 +80,7 @@ impl Store {
         ChecksumTable { meta, data }
     }
 
-    /// The checksums of `count` blocks from block `from` on.  Unknown ones at the end may be
-    /// omitted.
+    /// The checksums of `count` blocks from block `from` on.  Trailing unknown ones may be omitted.
     pub fn checksums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
         self.checksum_table().checksums(ino, from, count)
     }
@@ -102,8 +101,7 @@ impl Store {
         ChecksumTable { meta, data }.put_checksums(ino, from, checksums)
     }
 
-    /// Reads up to `len` bytes of a file and verifies their blocks.  None if a block is corrupt or
-    /// unreadable, or the backing file is missing.
+    /// Reads and verifies up to `len` bytes.  None if they are corrupt, unreadable or missing.
     pub fn read_verified(
         &self,
         ino: InodeNo,
@@ -142,8 +140,7 @@ impl Store {
             let count = EXTENT_BLOCKS.min(size.div_ceil(BLOCK).saturating_sub(first));
             let mut checksums = self.checksums(ino, first, count)?;
             checksums.resize(count as usize, UNKNOWN);
-            // Mark allocated blocks that have no real checksum as corrupt, or the hole would pass
-            // for their data.
+            // Mark allocated blocks without a real checksum, or the hole would pass for data.
             for (block, sum) in (0..).zip(&mut checksums) {
                 if bitmap.has(block) && *sum <= UNVERIFIED {
                     *sum = BAD;
@@ -160,9 +157,8 @@ impl Store {
         Ok(())
     }
 
-    /// Before `op` changes a file: returns the byte range it affects, and which of the partly
-    /// overwritten blocks at its two ends are corrupt, so that a new checksum does not hide that.
-    /// Recreates a missing backing file.  `len` is the payload length.  None if no data changes.
+    /// Before `op`, with a payload of `len` bytes, changes a file: verifies its edges, so that new
+    /// checksums hide no corruption.  Recreates a missing backing file.  None if no data changes.
     pub(super) fn edges(&self, op: &DataOp, len: u64, is_replay: bool) -> Option<Edges> {
         // A spill creates the backing file from inline data; it need not exist yet.
         let needs_file = !matches!(op, DataOp::Spill { .. } | DataOp::Remove { .. });
@@ -225,8 +221,7 @@ impl Store {
         }
     }
 
-    /// Updates the checksums after `op` has been applied.  Partly overwritten blocks that `edges`
-    /// found corrupt beforehand get a BAD or UNVERIFIED marker instead, and are queued for repair.
+    /// Updates the checksums after `op`.  Stores the markers of `edges`, and queues their repair.
     pub(super) fn update_checksums(
         &self,
         op: &DataOp,
@@ -285,8 +280,7 @@ impl Store {
         self.set_checksums(ino, blocks.start, &checksums)
     }
 
-    /// Recomputes the checksum of the block that a truncation or hole at offset `at` has partly
-    /// zeroed.  A block that has no checksum gets none.
+    /// Recomputes the checksum, if any, of the block that was partly zeroed at offset `at`.
     fn checksum_edge(&self, ino: InodeNo, at: u64) -> io::Result<()> {
         let block = at / BLOCK;
         if at.is_multiple_of(BLOCK) || self.checksums(ino, block, 1)?.first() <= Some(&UNKNOWN) {
@@ -304,7 +298,6 @@ pub(super) struct ChecksumTable<'a> {
 }
 
 impl ChecksumTable<'_> {
-    /// Like `Store::checksums`, with the records of this table's database.
     pub fn checksums(&self, ino: InodeNo, from: u64, count: u64) -> io::Result<Vec<u32>> {
         let mut found = Vec::new();
         if from < IN_RECORD {
@@ -332,7 +325,6 @@ impl ChecksumTable<'_> {
         self.data.exists(checksum_file(ino))
     }
 
-    /// Stores checksums from block `from` on.
     pub fn put_checksums(&self, ino: InodeNo, from: u64, checksums: &[u32]) -> io::Result<()> {
         let in_record = IN_RECORD.saturating_sub(from).min(checksums.len() as u64) as usize;
         let (first, rest) = checksums.split_at(in_record);
@@ -368,8 +360,7 @@ impl ChecksumTable<'_> {
         Ok(())
     }
 
-    /// Zeroes the checksums of blocks `from..to`.  If `to` is u64::MAX, the caller must truncate
-    /// the checksum file.
+    /// Zeroes the checksums of blocks `from..to`.  With u64::MAX the caller truncates the file.
     pub fn clear_checksums(&self, ino: InodeNo, from: u64, to: u64) -> io::Result<()> {
         if from >= to {
             return Ok(());

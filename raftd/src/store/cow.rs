@@ -34,8 +34,8 @@ const LOW: u64 = 1 << 30;
 /// LMDB's lock file is replaced only if this many bytes are free.
 const LOCK_SPACE: u64 = 4 << 20;
 
-/// Sets the no-copy attribute on all directories, from which new files inherit it.  To be
-/// called with the data directory locked and the database closed.
+/// Sets the no-copy attribute on all directories, from which new files inherit it.  To be called
+/// with the data directory locked and the database closed.
 pub(super) fn disable(dir: &Path) {
     if let Err(e) = try_disable(dir) {
         log_warn!(e, "data directory: cannot disable copy-on-write");

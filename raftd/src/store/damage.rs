@@ -95,8 +95,7 @@ impl DamageMap {
         self.reported.notify_one();
     }
 
-    /// The next extent after `after` that is due, round robin.  If none is, the error has the time
-    /// at which the first will be.
+    /// The next due extent after `after`, round robin.  Otherwise the time when the first is due.
     pub fn next(&self, after: Option<ExtentId>) -> Result<ExtentId, Option<Instant>> {
         let (extents, now) = (self.extents.lock(), Instant::now());
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -134,8 +133,7 @@ impl DamageMap {
         extents.entry(at).or_insert_with(SuspectExtent::new).written = WrittenBlocks::default();
     }
 
-    /// The blocks of a queued extent that apply has written since `watch`, which makes a copy
-    /// fetched from a peer stale.
+    /// The blocks that apply has written since `watch`, of which a copy from a peer is stale.
     pub fn written(&self, at: ExtentId) -> WrittenBlocks {
         let extents = self.extents.lock();
         let extent = extents.get(&at);
@@ -166,8 +164,7 @@ impl DamageMap {
         scrubbed.is_some_and(|(_, is_written)| !is_written)
     }
 
-    /// Records that apply has changed bytes `from..to` of `ino`, so that a concurrent scrub or
-    /// repair of those extents does not rely on what it read earlier.
+    /// Records that apply has changed bytes `from..to`, for a concurrent scrub or repair.
     pub(super) fn touch(&self, ino: InodeNo, from: u64, to: u64) {
         let touched = (ino, from / EXTENT_BYTES)..=(ino, to / EXTENT_BYTES);
         if let Some((at, is_written)) = &mut *self.scrubbed.lock() {

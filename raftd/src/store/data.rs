@@ -52,8 +52,8 @@ use std::{io, mem};
 
 /// Free space is checked after this many written bytes.  A new file counts as one more block.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
-/// XFS reserves up to the size of a growing file behind its end.  With fewer free bytes than
-/// this that is prevented, because the cluster counts on the space.
+/// XFS reserves up to the size of a growing file behind its end.  With fewer free bytes than this
+/// that is prevented, because the cluster counts on the space.
 const XFS_LOW: u64 = 1 << 30;
 /// From this many dirty files on, one syncfs(2) is cheaper than a sync of each file.
 const SYNC_ALL: usize = 16;
@@ -161,17 +161,15 @@ impl Data {
         Ok(buf)
     }
 
-    /// Reads `len` bytes, with zeros beyond the end of the file.  Bypasses the page cache if it
-    /// can.
+    /// Reads `len` bytes, padded with zeros at the end.  Bypasses the page cache if possible.
     pub fn read_direct(&self, ino: InodeNo, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = file::read_direct(&self.path(ino), offset, len)?;
         bytes.resize(len, 0);
         Ok(bytes)
     }
 
-    /// Applies `op` to its backing file.  `old_size` is the inode's size before the entry; the file
-    /// may be longer, because the log writes large appends into it ahead of apply.  Returns how
-    /// many of `bytes` were already in place that way.
+    /// Applies `op` to its backing file.  `old_size` is the inode's size before the entry.  Returns
+    /// how many of `bytes` an indirect write had already put in place.
     pub fn apply(&self, op: &DataOp, old_size: u64, bytes: &[u8]) -> io::Result<u64> {
         match *op {
             DataOp::Write { ino, offset } => {
@@ -229,8 +227,7 @@ impl Data {
         self.change(ino, &file, range, || guard.repair(&file, offset, bytes))
     }
 
-    /// Zeroes the whole block at `offset`, which works even if the disk cannot read it.  The file's
-    /// size does not change.
+    /// Zeroes the block at `offset`, even if the disk cannot read it.  Keeps the file's size.
     pub fn zero_block(&self, ino: InodeNo, offset: u64) -> io::Result<()> {
         let (_guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
         let size = file.metadata()?.len();
@@ -255,8 +252,7 @@ impl Data {
         }
     }
 
-    /// Zeroes a range, as far as it lies within the file, by punching a hole if possible.  First
-    /// saves any data there that the log still refers to.
+    /// Zeroes a range, as far as it lies within the file, by punching a hole if possible.
     pub fn zero(&self, ino: InodeNo, offset: u64, len: u64) -> io::Result<()> {
         let (guard, file) = (self.indirect.lock_file(ino), self.writable(ino)?);
         guard.save_ranges(&file, offset..offset.saturating_add(len))?;
@@ -355,8 +351,7 @@ impl Data {
         File::open(self.subdir(dir_of(ino))).map(Some)
     }
 
-    /// Takes the set of files and directories changed since the last call, for a checkpoint to
-    /// sync.  Call it between two entries, when the checkpoint freezes the metadata.
+    /// Takes the changes since the last call.  A checkpoint calls it between two entries.
     pub fn take_dirty(&self) -> DirtyFiles {
         let mut files = self.files.lock();
         files.is_unlinking |= !files.dirty.dead.is_empty();
@@ -420,8 +415,7 @@ impl Data {
         })
     }
 
-    /// Unlinks files whose removal is committed.  Returns those that could not be unlinked, to be
-    /// retried after the next checkpoint.
+    /// Unlinks files whose removal is committed.  Returns those to retry at the next checkpoint.
     pub fn unlink(&self, dead: &[InodeNo]) -> Vec<InodeNo> {
         let mut left = Vec::new();
         for ino in dead {
@@ -440,8 +434,7 @@ impl Data {
         left
     }
 
-    /// Queues files of removed inodes for unlinking after the next checkpoint: those found at
-    /// startup, or those that the checkpoint now ending could not unlink.
+    /// Queues dead files that were found at startup, or that this checkpoint could not unlink.
     pub fn queue_unlink(&self, dead: Vec<InodeNo>) {
         let mut files = self.files.lock();
         files.is_unlinking = false;
@@ -452,8 +445,7 @@ impl Data {
         self.files.lock().open.contains_key(&ino) || self.path(ino).exists()
     }
 
-    /// Whether the backing file is gone.  If so, closes it and its checksums: writes must
-    /// not go on to an unlinked file.
+    /// Whether the backing file is gone.  If so, closes it and its checksum file, to stop writes.
     pub fn is_missing(&self, ino: InodeNo) -> bool {
         let is_missing = matches!(self.path(ino).try_exists(), Ok(false));
         if is_missing {
@@ -481,7 +473,6 @@ impl Data {
         self.kind.is_cow()
     }
 
-    /// Bytes written since the start.
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
     }
@@ -495,8 +486,7 @@ impl Data {
         self.free_space()
     }
 
-    /// The current free space, less the reserve that apply leaves for the log and checkpoints.  On
-    /// a copy-on-write file system, assumes that writes since the last sync take new space.
+    /// The current free space.  With copy-on-write, assumes that unsynced writes take new space.
     pub fn free_space(&self) -> io::Result<FreeSpace> {
         let st = fstatvfs(&self.root)?;
         // The widths of these fields differ between systems.
@@ -525,7 +515,6 @@ impl Data {
         self.keep_reserve.store(keep, Ordering::Relaxed);
     }
 
-    /// Accounts for a write of `len` bytes.  Fails if it would use the disk's reserved space.
     fn account_write(&self, len: u64) -> io::Result<()> {
         self.check_reserve(len)?;
         self.written.fetch_add(len, Ordering::Relaxed);
@@ -583,8 +572,7 @@ impl Data {
         self.open_dirty(ino, false)
     }
 
-    /// Marks a backing file dirty and returns it from the LRU cache, opening or creating it if
-    /// necessary.  `is_new` is for a file that probably does not exist, and saves an open(2).
+    /// Like `writable`.  `is_new` is for a file that probably does not exist, and saves an open(2).
     fn open_dirty(&self, ino: InodeNo, is_new: bool) -> io::Result<Arc<File>> {
         let mut files = self.files.lock();
         files.dirty.files.insert(ino);

@@ -66,8 +66,7 @@ impl Disk {
         Err(TooSmall::Free { free, need })
     }
 
-    /// Checks that the disk is large enough for the log limit and reserve, each 0 if not
-    /// configured.
+    /// Checks that the disk can hold the log limit and the reserve, each 0 if not configured.
     pub fn check_conf(&self, log_limit: u64, reserve: u64) -> Result<(), TooSmall> {
         let need = log_limit.saturating_add(reserve);
         if self.all >= need {

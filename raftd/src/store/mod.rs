@@ -243,9 +243,7 @@ pub struct Store {
     resync: Mutex<Option<Resync>>,
     /// The extents of file data that await repair.
     pub damage: DamageMap,
-    /// The store ID with which this node will rejoin, if it has lost its log.
     rejoin_id: Option<StoreId>,
-    /// The peers that a forced recovery excludes, until their removal is committed.
     lost_peers: Mutex<Option<Vec<(NodeId, StoreId)>>>,
     is_expelled: bool,
     map_size: usize,
@@ -357,15 +355,13 @@ impl Store {
         self.rejoin_id
     }
 
-    /// Whether this node could discard its log and get the state from another voter: it is a
-    /// cluster member, knows such a voter, and is not in a forced recovery.
+    /// Whether this node could discard its log and get the state from another voter.
     pub fn can_rejoin(&self) -> bool {
         let node = self.identity.node;
         node != NodeId(0) && self.lost_peers().is_none() && self.known_peers.has_other_voter(node)
     }
 
     /// If the log is damaged and this node can rejoin, sets the log aside and restarts raftd.
-    /// Otherwise returns.
     pub fn quarantine_wal(&self) {
         if !self.log.is_damaged() || !self.can_rejoin() {
             return;
@@ -480,8 +476,7 @@ impl Store {
         Meta::open(&resync::new_meta(&self.dir)?, self.map_size)
     }
 
-    /// Durably marks the copy of a peer's state as complete, with file data as of at most entry
-    /// `upto`.  The next start installs the new database.
+    /// Durably ends a resync, with file data as of at most entry `upto`.  Takes effect at restart.
     pub fn end_resync(&self, upto: u64) -> io::Result<()> {
         Resync::Complete(upto).mark(&self.dir)
     }
@@ -529,8 +524,7 @@ impl Store {
         parts.into_iter().sum()
     }
 
-    /// After a copy of a peer's state, file data may be ahead of the metadata.  Removes the marker
-    /// that says so, once the checkpoint at `position` has caught up.
+    /// Removes the marker of a resync, once the checkpoint has caught up with the copied file data.
     fn finish_resync_at(&self, position: &Position) {
         let upto = self.resync_upto();
         if upto > 0 && position.index() >= Some(upto) {
@@ -568,8 +562,7 @@ impl Store {
         &self.digests
     }
 
-    /// An index up to which all entries are committed, and durable in the local log or a
-    /// checkpoint.
+    /// An index up to which all entries are committed, and durable in the log or a checkpoint.
     pub fn committed(&self) -> u64 {
         self.visible_index()
             .max(self.checkpointed().index().unwrap_or(0))

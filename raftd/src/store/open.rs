@@ -91,8 +91,7 @@ impl Markers {
         })
     }
 
-    /// Whether a damaged log or database can be replaced with a peer's state: this node is a
-    /// member, is not in a forced recovery, and knows another voter or is already copying from one.
+    /// Like `Store::can_rejoin`, but a resync in progress also proves that there is a source.
     fn may_rejoin(&self) -> bool {
         let node = self.identity.node;
         let has_source =
@@ -111,8 +110,7 @@ impl Markers {
         }
     }
 
-    /// Sets the damaged log or database aside and schedules a copy of a peer's state.  The node
-    /// loses its vote with the log, so it must rejoin under a new store ID.
+    /// Sets the damaged parts aside and schedules a resync and, as the vote is lost, a rejoin.
     fn quarantine(&mut self, cause: &StoreError) -> Result<(), StoreError> {
         log_warnx!("{cause}");
         let store = quarantine::begin(&self.dir).map_err(at(&self.dir))?;

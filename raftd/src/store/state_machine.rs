@@ -187,7 +187,6 @@ impl Applier {
         Ok(())
     }
 
-    /// Waits until the entry at `index` is durable in the local log.
     async fn wait_flushed(&mut self, index: u64) -> io::Result<()> {
         if *self.flushed.borrow() >= index {
             return Ok(());
@@ -235,9 +234,8 @@ impl Applier {
         Ok(applied)
     }
 
-    /// Applies each operation of a command to the metadata, then to the backing files, and collects
-    /// the results in `applied`.  An inode record that would expose unwritten data is `deferred`:
-    /// it becomes visible only after the write.  A witness stores no file data.
+    /// Applies each operation of a command to the metadata, then to the backing files (none on a
+    /// witness), and collects the results in `applied`.
     async fn apply_command<'s>(
         &mut self,
         mut cursor: MutexGuard<'s, ApplyCursor>,
@@ -320,8 +318,7 @@ impl Applier {
 
     /// Applies one operation to the metadata; `ends` is the entry's log ID if this is its last one.
     /// If file data must be written first, restores the old inode record and returns the new one
-    /// for later, so that no reader sees the new size before the data.  `delegation` is set if the
-    /// operation was acknowledged before its commit.
+    /// for later.  `delegation` is set if the operation was acknowledged before its commit.
     fn try_apply_metadata(
         &self,
         index: u64,
@@ -420,8 +417,7 @@ impl Applier {
         fatal!(e, "apply {index}")
     }
 
-    /// Applies `op` to its backing file, and updates the checksums of the range in `edges`.  Runs
-    /// in `block_in_place` if it may be slow, or the previous operation was.
+    /// Applies `op` to its backing file and checksums, in `block_in_place` if it may be slow.
     fn data_op(
         &mut self,
         op: &DataOp,

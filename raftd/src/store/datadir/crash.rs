@@ -53,8 +53,7 @@ pub enum DatabaseHealth {
     Broken,
 }
 
-/// Judges the database by the marker files of earlier runs.  After a death by a signal (FAULT) it
-/// is suspect and must be verified (READING); after a death during that, it is broken.
+/// Judges the database by the marker files of earlier runs, and advances them.
 pub fn found(dir: &Path) -> io::Result<DatabaseHealth> {
     wait_for_space(dir)?;
     match (dir.join(FAULT).exists(), dir.join(READING).exists()) {

@@ -77,11 +77,9 @@ const IDENTITY_MAX: u64 = 4096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreIdentity {
     pub format: u32,
-    /// 0 while the node is in no cluster.
     pub node: NodeId,
     pub store: StoreId,
     pub cluster: String,
-    /// The node stores no file data.
     pub is_witness: bool,
 }
 
@@ -202,8 +200,7 @@ fn make(dir: &Path, cluster: &str, node: NodeId) -> Result<(), StoreError> {
     file::sync_dir(dir).map_err(at(dir))
 }
 
-/// Reads the identity file and checks its format and, unless `cluster` is empty, that it names this
-/// cluster and node.  Migrates an older format, and saves the identity if that changes it.
+/// Reads the identity file and checks it as `claim` describes.  Migrates an older format.
 fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, StoreError> {
     let path = &dir.join(IDENTITY);
     let mut text = String::new();

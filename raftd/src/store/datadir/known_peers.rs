@@ -200,8 +200,7 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// Durably records a member's store ID, key and address from the replicated member table,
-    /// replacing what was pinned before.  Ignores a data directory that was declared lost.
+    /// Durably pins a member as in the member table, replacing any older pin, unless it is retired.
     pub fn pin_member(&self, node: NodeId, identity: &Identity) -> io::Result<()> {
         let store = StoreId(identity.store);
         if self.is_retired(store) {

@@ -52,8 +52,7 @@ pub fn begin(dir: &Path) -> io::Result<StoreId> {
     Ok(id)
 }
 
-/// Replaces the subdirectory `part` by an empty one.  The old one becomes `part.bad`, unless an
-/// earlier one has that name.
+/// Replaces the subdirectory `part` by an empty one.  Keeps it as `part.bad`, unless that exists.
 pub fn set_aside(dir: &Path, part: &str) -> io::Result<()> {
     let (is, bad) = (dir.join(part), dir.join(format!("{part}.bad")));
     if part == "wal" {

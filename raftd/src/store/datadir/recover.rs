@@ -71,8 +71,7 @@ impl Store {
     }
 }
 
-/// Whether a peer's forced recovery has excluded this node.  A pending forced recovery on this node
-/// clears that marker.
+/// Whether a peer's forced recovery has excluded this node.  A pending one here clears that.
 pub fn is_expelled(dir: &Path) -> io::Result<bool> {
     let is_expelled = dir.join(EXPELLED).try_exists()?;
     if is_expelled && dir.join(NAME).exists() {

@@ -111,9 +111,8 @@ impl FileGuard<'_> {
         self.copy(file, &self.ranges(bytes))
     }
 
-    /// Writes `bytes` to a file in which the log may have stored payloads (`ranges`) ahead of
-    /// apply.  Skips the parts that are already there, and returns their total length.  Payloads
-    /// with other contents are copied out first, as are the next applied ones, to save later syncs.
+    /// Writes `bytes`, except parts that indirect writes have put there; returns their length.
+    /// Ranges with other data are copied out first, as are the next applied ones, to save syncs.
     pub fn write(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<u64> {
         let end = offset + bytes.len() as u64;
         let part = |at: Range<u64>| {
@@ -142,8 +141,8 @@ impl FileGuard<'_> {
         Ok(found)
     }
 
-    /// Overwrites corrupt data.  Log payloads of applied entries that are stored there should hold
-    /// these same bytes, so they are repaired too; those of unapplied entries are copied out first.
+    /// Overwrites corrupt data.  Ranges of applied entries should hold these same bytes, so they
+    /// are repaired too; those of unapplied entries are copied out first.
     pub fn repair(&self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut ranges = self.ranges(offset..offset + bytes.len() as u64);
         ranges.retain(|range| self.is_unapplied(range));
@@ -151,9 +150,8 @@ impl FileGuard<'_> {
         file.write_all_at(bytes, offset)
     }
 
-    /// Prepares a write to `bytes`, which may be empty, that extends an inode of `size` bytes.  A
-    /// marked file may have log payloads beyond that size.  They must not become file data, so this
-    /// zeroes the gap before the write and the rest of its last block.
+    /// Prepares a write to `bytes`, which may be empty, that extends an inode of `size` bytes.
+    /// Zeroes the gap before it and the rest of its last block, where a marked file may have ranges.
     pub fn grow(&self, file: &File, size: u64, bytes: Range<u64>) -> io::Result<()> {
         if !self.is_marked || bytes.end.div_ceil(BLOCK) <= size.div_ceil(BLOCK) {
             return Ok(());
@@ -216,16 +214,15 @@ impl FileGuard<'_> {
         fs::remove_file(path)
     }
 
-    /// Starts the cleanup of a file in which the log has stored payloads, by forgetting their
-    /// ranges.  False if the log still needs one, or the file never had any.
+    /// Starts a sweep by forgetting the ranges.  False if one is needed or the file is not marked.
     pub fn begin_sweep(&self) -> bool {
         let mut state = self.indirect.state.lock();
         let idle = state.marked.get_mut(&self.ino).filter(|m| m.is_idle());
         idle.map(|marked| marked.ranges.clear()).is_some()
     }
 
-    /// Removes the marker which says that the file may be longer than its inode, unless the log has
-    /// written to it since `begin_sweep`.  The file must have been durably truncated.
+    /// Removes the marker, unless the log has written to the file since `begin_sweep`.  The file
+    /// must have been durably truncated.
     pub fn end_sweep(&self) -> io::Result<()> {
         let mut state = self.indirect.state.lock();
         if (state.marked.get(&self.ino)).is_some_and(|marked| !marked.ranges.is_empty()) {

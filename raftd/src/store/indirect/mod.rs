@@ -150,8 +150,7 @@ impl IndirectWrites {
         })
     }
 
-    /// At startup, once the log's indirect ranges are registered: loads the markers of files that
-    /// may be longer than their inodes, and attaches saved copies to the ranges that they hold.
+    /// At startup, once the log's ranges are registered: loads the markers and the saved copies.
     pub(super) fn recovered(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         let ranges = state.marked.values().flat_map(|m| m.ranges(0..u64::MAX));

@@ -91,8 +91,7 @@ impl IndirectRange {
         [&words.concat(), &lengths.concat(), head, tail].concat()
     }
 
-    /// Decodes a WAL record that refers to a payload in a backing file, and protects that range
-    /// from overwrites.  Also returns the length of the entire payload.
+    /// Decodes and registers the range in a WAL record.  Also returns the whole payload's length.
     pub fn decode(
         indirect: &Arc<IndirectWrites>,
         index: u64,
@@ -230,8 +229,7 @@ pub(super) struct SavedCopy {
 }
 
 impl SavedCopy {
-    /// Durably copies up to COPY_MAX log payloads (`ranges`) out of the backing file `from` into a
-    /// new file, and redirects their readers there, so that `from` may be overwritten.
+    /// Durably copies up to COPY_MAX `ranges` out of the file `from`, and redirects their readers.
     pub fn make(
         indirect: &IndirectWrites,
         from: &File,

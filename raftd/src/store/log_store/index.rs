@@ -67,8 +67,7 @@ impl EntryRange {
         self.samples.retain(|(before, _)| u64::from(*before) < left);
     }
 
-    /// Plans the read of those entries of `range` that are in here, if any.  It starts at the last
-    /// sampled offset at or before the first of them.
+    /// Plans the read of this range's part of `range`, if any, from the nearest earlier sample.
     fn disk_read(&self, range: &Range<u64>, indirect_ranges: &IndirectRanges) -> Option<DiskRead> {
         let range = range.start.max(self.first)..range.end.min(self.end);
         if range.is_empty() {
@@ -201,8 +200,8 @@ impl LogIndex {
         self.next - self.recent.len() as u64
     }
 
-    /// Records the location of an entry that has become durable.  Ignores it if it was truncated or
-    /// purged meanwhile: it is then no longer cached with the `tag` of that append.
+    /// Records the location of a durable entry, unless it was truncated or purged meanwhile: it is
+    /// then no longer cached with the `tag` of that append.
     pub fn written(&mut self, written: &WrittenEntry) {
         let at = written.index.checked_sub(self.recent_first());
         let recent = at.and_then(|at| self.recent.get(at as usize));
@@ -213,8 +212,7 @@ impl LogIndex {
         }
     }
 
-    /// Records where the durable entry `index` is, by extending the last range or starting a new
-    /// one.
+    /// Records where the durable entry `index` is.  Extends the last range or starts a new one.
     fn record_position(
         &mut self,
         index: u64,

@@ -230,7 +230,6 @@ impl LogShared {
     }
 
     /// Adds entries to the cache and queues them for the WAL; `done` runs when they are durable.
-    /// The tag tells them from earlier entries with the same indexes that were truncated.
     fn append(&self, wal: &Wal, entries: Vec<Entry>, done: wal::FlushCallback) -> io::Result<()> {
         let mut records = Vec::with_capacity(entries.len());
         for entry in &entries {

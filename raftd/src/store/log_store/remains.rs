@@ -61,8 +61,7 @@ pub struct DamagedLog {
 }
 
 impl DamagedLog {
-    /// Reads the log in `dir`, which may be missing, from entry `from` on.  `data` is the data/
-    /// path.
+    /// Reads the log in `dir`, which may be missing, from entry `from` on.  `data` is data/.
     pub fn read(dir: &Path, data: &Path, from: u64) -> io::Result<DamagedLog> {
         let mut log = DamagedLog {
             dir: dir.to_owned(),
@@ -225,8 +224,7 @@ impl DamagedLog {
         paths.try_for_each(remove_file)
     }
 
-    /// Durably creates a log in the empty directory `dir`, with `vote` and with this log's entries
-    /// after `purged` and up to `last`.
+    /// Durably creates a log in the empty `dir`, with `vote` and the entries `purged + 1..=last`.
     pub fn write(
         &self,
         dir: &Path,

@@ -48,8 +48,7 @@ pub struct Database {
 }
 
 impl Database {
-    /// Picks, among the commits of all databases in `dir` and the empty state, the one from which
-    /// `log` can be replayed furthest.  Searches a damaged file for older intact commits too.
+    /// Picks the candidate from which `log` replays furthest, among all databases in `dir`.
     pub fn choose(dir: &Path, log: &DamagedLog) -> io::Result<Database> {
         let mut best = Database {
             is_complete: true,
@@ -170,8 +169,7 @@ impl Database {
         done.and_then(|()| load(batch))
     }
 
-    /// Fills in lost records from pages that the B-tree no longer reaches, and notes the affected
-    /// inodes for the report, since such pages may be stale.
+    /// Fills in lost records from unreachable pages, which may be stale, and notes their inodes.
     pub fn add_strays(&self, meta: &Meta, notes: &mut Notes) -> Result<(), MetaError> {
         let Some((_, pages, _)) = &self.source else {
             return Ok(());
@@ -203,9 +201,8 @@ impl fmt::Display for Database {
         if !self.is_complete {
             f.write_str(", damaged")?;
         }
-        // Each lost range of keys is half-open, and a key followed by a zero byte is the smallest
-        // key after it.  So `key..key+0` is one damaged record, and a range that starts at `key+0`
-        // is a gap after the readable `key`.  Stripping the zero gives the key to print.
+        // Lost ranges are half-open, and `key+0` is the smallest key after `key`.  So `key..key+0`
+        // is one damaged record, and a range from `key+0` is a gap after the readable `key`.
         for range in &self.lost().0 {
             let first = range.start.strip_suffix(&[0]).unwrap_or(&range.start);
             match range.end.strip_suffix(&[0]) == Some(&range.start) {

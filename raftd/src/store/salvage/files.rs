@@ -67,10 +67,9 @@ impl Salvage<'_> {
         self.is_complete && self.log.indirect.is_marked(ino)
     }
 
-    /// Handles a backing file whose inode is lost, but not known to be removed, or has inline data.
+    /// Handles a backing file whose inode has inline data, or is lost but not known to be removed.
     /// The file wins: the inode is created or drops its inline data, takes the file's length, and
-    /// is reported.  A file that is empty or holds only unapplied writes is queued in `dead`
-    /// instead.
+    /// is reported.  A file that is empty or has only unapplied writes is queued in `dead`.
     fn adopt(&mut self, ino: InodeNo) -> Result<(), MetaError> {
         let inode = inode::get(&self.meta.read(), ino)?;
         let what = match inode.map(|inode| inode.contents) {
@@ -88,10 +87,9 @@ impl Salvage<'_> {
         fsck::set_size(&mut self.meta.write(), ino, len, self.time)
     }
 
-    /// Compares an inode of `size` bytes with its backing file.  On a mismatch the file wins: the
-    /// inode takes the file's length and new checksums, and is listed in the report.  If the file
-    /// is missing, the inode is deleted.  A dry run looks only for missing files, and skips those
-    /// that a real log replay would have created (`spilled`).
+    /// Compares an inode of `size` bytes with its backing file, which wins.  If the file is
+    /// missing, deletes the inode.  A dry run looks only for missing files, except those that a
+    /// real replay would have created (`spilled`).
     fn check(&mut self, ino: InodeNo, size: u64) -> Result<(), MetaError> {
         if !self.may_write && self.spilled.contains(&ino) {
             return Ok(());

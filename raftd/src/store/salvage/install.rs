@@ -115,7 +115,6 @@ impl Stage<'_> {
     }
 }
 
-/// The contents of the marker file of a salvage in progress, if there is one.
 fn mark(dir: &Path) -> io::Result<Option<String>> {
     file::read_optional(&dir.join(MARK))
 }
@@ -142,9 +141,8 @@ fn parse(text: &str) -> io::Result<(bool, u32)> {
     }
 }
 
-/// Moves the salvaged log, and database if the marker file says so, into place, keeping the damaged
-/// ones under other names.  Does nothing without a marker, and is safe to repeat.  Fails if a
-/// salvage was interrupted before its results were complete.
+/// Moves the salvaged parts into place, and renames the damaged ones.  Does nothing without a
+/// marker, and is safe to repeat.  Fails if a salvage stopped before its results were complete.
 pub fn finish(dir: &Path) -> io::Result<()> {
     let Some(text) = mark(dir)? else {
         return Ok(());

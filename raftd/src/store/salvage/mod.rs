@@ -114,8 +114,7 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<Str
     Ok(report)
 }
 
-/// Builds a consistent database and an empty log in `stage` from what is readable in `dir`, and
-/// returns the report of losses.  Without `may_write` it is a dry run.
+/// Takes steps 1 to 5 in `stage`, and returns the report.  Without `may_write` it is a dry run.
 fn build(
     dir: &Path,
     identity: &StoreIdentity,

@@ -57,8 +57,7 @@ fn apply(
     Ok(entry.log_id)
 }
 
-/// Finds the last entry after `after`, up to `last_replayable`, that can be applied.  The caller
-/// must discard `meta` afterwards.
+/// The last entry after `after` that can be applied.  The caller must discard `meta` afterwards.
 pub fn trial(
     meta: &Meta,
     log: &DamagedLog,
@@ -85,8 +84,7 @@ impl Salvage<'_> {
     }
 
     /// Redoes `op` on a backing file of `size` bytes, and drops the checksums of the changed
-    /// blocks, which are recomputed later.  A dry run only notes created (`Spill`) and removed
-    /// files.
+    /// blocks, which are recomputed later.  A dry run only notes created and removed files.
     fn change(&mut self, op: &DataOp, size: u64, bytes: &[u8]) -> io::Result<()> {
         let ino = op.ino();
         let (offset, len) = match op {

@@ -12,9 +12,8 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The flush thread: writes all queued records as one group, syncs once, and runs their callbacks.
-//! It is the only writer of an open log.  It retries a write only if the disk was full, and never
-//! retries a sync.
+//! The flush thread, the only writer of an open log: writes the queued records as one group, syncs
+//! once, and runs their callbacks.  It retries a write only on a full disk, and never a sync.
 
 use super::record::{
     pad, put, put_header, record_len, Base, Mark, SegmentId, WalPos, WalState, MARK, SEGMENT_HEADER,
@@ -63,7 +62,6 @@ enum Next {
     Closed,
 }
 
-/// The state of the flush thread.
 pub(super) struct Flusher {
     shared: Arc<WalShared>,
     pool: Arc<SegmentPool>,
@@ -167,8 +165,7 @@ impl Flusher {
         }
     }
 
-    /// Moves the queued records to `pending`.  Sleeps until there are any, the log is closed, or it
-    /// has been idle so long that a durability marker is due (`unmarked` is when one became owed).
+    /// Moves the queued records to `pending`.  Sleeps until there are any, a close, or a due mark.
     fn take_queue(&mut self) -> Next {
         let shared = self.shared.clone();
         let mut queue = shared.queue.lock();
@@ -278,8 +275,7 @@ impl Flusher {
         }
     }
 
-    /// Writes and syncs a standalone durability marker (mark), which tells recovery that all
-    /// earlier records were durable.  Adds the commit index if that has changed.
+    /// Writes and syncs a standalone durability marker, with the commit index if that has changed.
     fn mark(&mut self) -> io::Result<()> {
         // Only a segment to which recovery has copied a tail can be this full.
         if !self.mark_fits() {
@@ -302,8 +298,7 @@ impl Flusher {
         self.offset + MARKS <= self.segment.size()
     }
 
-    /// Waits for a spare segment, leaving KEPT of them for recovery.  Meanwhile writes purges,
-    /// which free segments, and votes into the reserved end of the current one.
+    /// Waits for a spare beyond the KEPT ones.  Meanwhile writes purges, to free some, and votes.
     fn wait_for_segment(&mut self) -> io::Result<Spare> {
         self.mark_and_retire()?;
         let shared = self.shared.clone();
@@ -337,9 +332,8 @@ impl Flusher {
         }
     }
 
-    /// While the log waits for a segment: writes the pending purges and votes that may overtake the
-    /// other records into the reserved end of the current one, searching from position `from`.
-    /// Both leave MARKS bytes for durability markers, and votes leave PURGES more for purges.
+    /// While the log waits for a segment: writes the pending records from position `from` on that
+    /// `can_overtake` into the RESERVE of the current one.
     fn write_ahead_of_queue(&mut self, from: usize) -> io::Result<()> {
         let (mut overtaking, mut size, mut at) = (Vec::new(), MARK, from);
         while let Some(record) = self.pending.get(at) {
@@ -396,8 +390,7 @@ impl Flusher {
         }
     }
 
-    /// Switches to the next segment and starts it with a base record.  The old one is synced
-    /// already.
+    /// Switches from the synced current segment to the next, and starts that with a base record.
     fn roll(&mut self) -> io::Result<()> {
         let next = match self.pool.take(KEPT) {
             Some(spare) => spare,
@@ -442,8 +435,7 @@ impl Flusher {
         self.offset += record_len(body.len()) as u64;
     }
 
-    /// Adds a record and its payload to the group, and updates which entries each segment holds.
-    /// Payloads in backing files that a truncation or purge drops stay protected until the sync.
+    /// Adds a record and its payload to the group, and tracks which entries each segment holds.
     fn append(&mut self, record: Record) {
         let payload = record.payload;
         if !payload.is_empty() {
@@ -509,8 +501,7 @@ impl Flusher {
         }
     }
 
-    /// Writes the assembled group, padded to a whole page, and syncs it.  The large `payloads` are
-    /// spliced into the buffer `copied` at their offsets.
+    /// Writes the group, `copied` with `payloads` spliced in, padded to a whole page, and syncs it.
     fn write(&mut self) -> io::Result<()> {
         let end = self.offset.next_multiple_of(PAGE);
         let padding = (end - self.offset) as usize;
@@ -610,9 +601,8 @@ impl Flusher {
     }
 }
 
-/// Writes all `slices` at offset `at`, waiting while the disk is full.  On a copy-on-write file
-/// system even a zero-filled segment may need space.  Unlike a failed sync, a refused write loses
-/// nothing.
+/// Writes all `slices` at offset `at`, waiting while the disk is full: with copy-on-write even a
+/// zero-filled segment may need space.  Unlike a failed sync, a refused write loses nothing.
 fn write_all(
     shared: &WalShared,
     file: &File,

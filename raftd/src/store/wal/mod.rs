@@ -183,7 +183,6 @@ impl From<io::Error> for WalError {
 /// Called once the record and all earlier ones are durable, or the log has failed.
 pub type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// A record to write.
 pub struct Record {
     pub kind: Kind,
     pub index: u64,
@@ -385,7 +384,6 @@ impl Wal {
         &self.shared.indirect
     }
 
-    /// The most bytes that an entry and its payload can take.
     pub fn entry_max(&self) -> usize {
         self.entry_max
     }
@@ -423,17 +421,14 @@ impl Wal {
         }
     }
 
-    /// Whether a reader has found a corrupt or unreadable segment.
     pub fn is_damaged(&self) -> bool {
         self.pool.is_damaged()
     }
 
-    /// Bytes that are queued or being written.
     pub fn queued_bytes(&self) -> usize {
         self.shared.counters.queued.load(Ordering::Relaxed)
     }
 
-    /// Disk space used by the segments in the log, without spares.
     pub fn bytes(&self) -> u64 {
         self.stats().segments * self.segment_size
     }

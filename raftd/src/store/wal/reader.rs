@@ -182,7 +182,7 @@ impl<'a> SegmentCursor<'a> {
         }
     }
 
-    /// The segment's first record (base), which links it to the previous segment; None if invalid.
+    /// The segment's base record, which links it to the previous segment; None if invalid.
     pub fn base(&mut self) -> io::Result<Option<(RecordHeader, Base)>> {
         let record = self.record(SEGMENT_HEADER, |head| head.kind == Kind::Base)?;
         let base = record.and_then(|(head, body)| Some((head, Base::decode(body)?)));

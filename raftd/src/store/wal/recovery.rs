@@ -229,8 +229,7 @@ impl Recovery<'_> {
         self.finish(offset, chain)
     }
 
-    /// Encodes the base record that links a new segment to the log's end at `prev`, where the
-    /// running header checksum is `prev_chain`.  Also returns that checksum after the record.
+    /// Encodes the base of a segment that continues the log at `prev`.  Also returns the new chain.
     fn image(&self, segment: &Segment, prev: WalPos, prev_chain: u32) -> (Vec<u8>, u32) {
         let base = Base {
             prev,
@@ -243,8 +242,7 @@ impl Recovery<'_> {
         (image, chain)
     }
 
-    /// Recycles the unused files, prepares a spare segment, and returns the flush thread's state.
-    /// `offset` is the end of the log, and `chain` the running header checksum there.
+    /// Recycles the unused files and prepares a spare.  The log ends at `offset`, with `chain`.
     fn finish(self, offset: u64, chain: u32) -> Result<RecoveredWal, WalError> {
         for id in self.old {
             self.pool.release(id);
@@ -343,8 +341,7 @@ impl Recovery<'_> {
         })
     }
 
-    /// Replays the log up to `durable`.  Finds its segments by following the link in each one's
-    /// base record back to the oldest.  Returns the running header checksum (chain) at the end.
+    /// Replays the segments that the bases link, up to `durable`.  Returns the chain there.
     fn replay_to(&mut self, durable: WalPos) -> Result<u32, WalError> {
         // Where each segment's part of the log ends, newest first.
         let mut ends = vec![durable];
@@ -374,8 +371,7 @@ impl Recovery<'_> {
         chain.ok_or(bit_rot(durable.segment, 0))
     }
 
-    /// Initializes the state from the first (base) record of the oldest remaining segment, which
-    /// summarizes the segments before it, and replays its purge, vote and commit index.
+    /// Initializes the state from the oldest segment's base, which summarizes all earlier ones.
     fn begin(&mut self, oldest: &ActiveSegment) -> Result<(), WalError> {
         self.state = oldest.base.state.clone();
         // `live` tracks the replayed entries, and `prior` the earlier ones.
@@ -388,8 +384,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Replays the records between offsets `from` and `end` into the index; all must be valid.
-    /// `chain` is the running checksum that links record headers; returns its value at the end.
+    /// Replays the records in `from..end`, which must all be valid.  Returns the advanced `chain`.
     fn replay(
         &mut self,
         segment: &Arc<Segment>,
@@ -437,8 +432,7 @@ impl Recovery<'_> {
         Ok(chain)
     }
 
-    /// Updates the recovered state with a record; false if it is invalid at this position.  `prior`
-    /// holds the entries of segments that are gone, until a purge or truncation removes them.
+    /// Updates the recovered state with a record; false if it is invalid at this position.
     fn track(&mut self, record: &ReplayedRecord<'_>) -> bool {
         let (kind, index) = (record.kind, record.index);
         match kind {
@@ -471,9 +465,8 @@ impl Recovery<'_> {
         true
     }
 
-    /// Copies `tail`, the records not known to be durable, to a fresh segment that continues the
-    /// log at `prev`, and replays them.  The base record that links the segment in is synced last,
-    /// which makes this atomic.  Returns the end offset and the running header checksum there.
+    /// Copies `tail` to a fresh segment that continues the log at `prev`, and replays it.  The base
+    /// is synced last, which makes this atomic.  Returns the end offset and the chain there.
     fn rewrite(
         &mut self,
         newest: &Segment,
@@ -512,8 +505,8 @@ impl Recovery<'_> {
     }
 }
 
-/// Appends the records of `tail` to `image`, re-encoded with the `salt` and running header checksum
-/// of a new segment.  Omits durability markers, which refer to the old segment.
+/// Appends the records of `tail` to `image`, re-encoded with the `salt` and chain of a new segment.
+/// Omits durability markers, which refer to the old segment.
 fn copy_tail(
     segment: &Segment,
     tail: &WalTail,
@@ -540,8 +533,7 @@ fn copy_tail(
     Ok(())
 }
 
-/// Scans the newest segment up to its first invalid record.  Finds the last durability marker that
-/// covers everything before it, and what follows: records to keep, or only a commit index.
+/// Scans the newest segment up to its first invalid record, and finds the tail.
 fn scan_tail(newest: &ActiveSegment) -> Result<WalTail, WalError> {
     let mut found = WalTail {
         from: newest.first(),
@@ -574,9 +566,8 @@ fn scan_tail(newest: &ActiveSegment) -> Result<WalTail, WalError> {
     Ok(found)
 }
 
-/// Whether a durability marker after offset `from` proves that the invalid record there was synced,
-/// and so is corrupt rather than torn.  Searches the length of one group of records, since the next
-/// group begins with a marker.
+/// Whether a later durability marker proves that the invalid record at `from` was synced, and so is
+/// corrupt, not torn.  Searches the length of one group, since the next begins with a marker.
 fn marked_beyond(segment: &Segment, from: u64) -> io::Result<bool> {
     let beyond = WalPos::new(segment.id(), from);
     let end = from + (GROUP_MAX + 2 * ENTRY_MAX) as u64;

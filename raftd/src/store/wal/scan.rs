@@ -49,9 +49,8 @@ pub enum ScanItem<'a> {
     Gap,
 }
 
-/// Reads a damaged log, and passes each record or damaged part to `each` in log order, with its
-/// segment and offset.  Returns the segments that contain no record.  A first pass learns where
-/// each segment ends from the first (base) record of the next.
+/// Passes each record or damaged part to `each` in log order, with its segment and offset.  Returns
+/// the segments without records.  A first pass learns each segment's end from the next one's base.
 pub fn scan(
     dir: &Path,
     mut each: impl FnMut(SegmentId, u64, ScanItem<'_>),
@@ -112,8 +111,7 @@ pub fn body_offset(record: u64) -> u64 {
     record + HEADER_LEN as u64
 }
 
-/// The first bytes of a file, with zeros for the pages that the disk cannot read, and the
-/// offset of the last such page.
+/// The first bytes of a file, with zeros for unreadable pages, and the offset of the last of those.
 fn read(path: &Path, most: u64) -> io::Result<(Vec<u8>, Option<usize>)> {
     let mut unreadable = None;
     let file = File::open(path)?;
@@ -178,10 +176,9 @@ fn durable(id: SegmentId, at: usize, kind: Kind, body: &[u8]) -> Option<usize> {
     (kind == Kind::Mark && mark.durable.segment == id).then_some(mark.durable.offset as usize)
 }
 
-/// The records and damaged parts of one segment, by offset; `end` is its end, if known.  While the
-/// previous header's checksum (`chain`) is known, one flipped bit in a header is corrected;
-/// otherwise the next intact record is searched for.  Damage beyond the part known to be durable is
-/// a torn write, and ends the list.
+/// The records and damaged parts of one segment, by offset; `end` is its end, if known.  Corrects
+/// one flipped bit in a header while the previous header's checksum (`chain`) is known, and
+/// otherwise searches for the next intact record.  A torn write ends the list.
 fn items(bytes: &[u8], id: SegmentId, salt: u64, end: Option<usize>) -> Vec<(usize, ScanItem<'_>)> {
     let (mut items, mut durable_to) = (Vec::new(), end.unwrap_or(0));
     let (mut at, mut chain) = (START, None);

@@ -71,7 +71,6 @@ pub struct Segment {
     salt: u64,
     size: u64,
     files: Arc<ReadFiles>,
-    /// The segment is no longer part of the log.  Its file returns to the pool on drop.
     retired: AtomicBool,
     pool: Weak<SegmentPool>,
 }
@@ -191,7 +190,6 @@ pub(super) struct SegmentPool {
     changed: Condvar,
     /// The target number of spares.
     wanted: usize,
-    /// A reader has found a corrupt or unreadable segment.
     damaged: AtomicBool,
 }
 
@@ -344,8 +342,8 @@ impl SegmentPool {
         }
     }
 
-    /// Sleeps until a spare segment should be prepared: at once if few are left or a file can be
-    /// recycled, otherwise one per REFILL_INTERVAL up to `wanted`.  False when the pool is closed.
+    /// Sleeps until a spare should be prepared: at once if few are left or a file can be recycled,
+    /// otherwise one per REFILL_INTERVAL up to `wanted`.  False when the pool is closed.
     fn wait_for_work(&self) -> bool {
         let mut refill_at = Instant::now() + REFILL_INTERVAL;
         let mut spares = self.spares.lock();
@@ -445,8 +443,7 @@ impl SegmentPool {
         fs::remove_file(self.files.path(id))
     }
 
-    /// Gives a file a new ID and a new salt.  If the file has another size or a second name,
-    /// removes it and returns None.
+    /// Gives a file a new ID and salt.  Removes it instead if it has another size or a second name.
     fn recycle(
         self: &Arc<SegmentPool>,
         old: SegmentId,
@@ -511,7 +508,6 @@ impl SegmentPool {
     }
 }
 
-/// The target number of spares for the disk that holds `dir`.
 fn wanted(dir: &Path, size: u64) -> io::Result<usize> {
     let share = usize::try_from(Disk::of(dir)?.all / SPARES_SHARE / size.max(1)).unwrap_or(SPARES);
     Ok(share.clamp(KEPT + 1, SPARES))
