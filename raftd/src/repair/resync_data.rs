@@ -28,7 +28,7 @@ use crate::meta::{Meta, MetaError};
 use crate::peer::wire::{Block, BlockSum, Blocks, ExtentRequest, Fetch, PeerMsg};
 use crate::raft::Consensus;
 use crate::store::checksum::IN_RECORD;
-use crate::store::{types, Store};
+use crate::store::{position, Store};
 use crate::util::invalid;
 use bytes::Bytes;
 use common::checksum::{block_checksum, verify_blocks, BAD, UNKNOWN, UNVERIFIED};
@@ -165,7 +165,7 @@ impl<'a> DataTransfer<'a> {
     /// include; this node must not serve reads before it has applied that entry.
     pub async fn run(mut self) -> io::Result<u64> {
         debug_assert!(self.store.is_resyncing(), "files change outside the log");
-        self.snapshot_index = types::last_applied(&self.new.read()).map_err(io::Error::other)?;
+        self.snapshot_index = position::last_applied(&self.new.read()).map_err(io::Error::other)?;
         // A lagging peer may have less than this node had.
         if Some(self.snapshot_index) < self.store.checkpointed().index() {
             let cause = "the snapshot is older than the local state";

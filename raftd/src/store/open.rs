@@ -28,7 +28,7 @@ use super::datadir::known_peers::{KnownPeers, StoreId};
 use super::datadir::resync::{self, Resync};
 use super::datadir::{quarantine, recover};
 use super::log_store::LogStore;
-use super::types::Position;
+use super::position::Position;
 use super::{at, salvage, StoreError, StoreOptions};
 use crate::fs;
 use crate::meta::{Meta, MetaError};

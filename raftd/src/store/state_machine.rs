@@ -35,9 +35,8 @@
 //! On a full disk replay may stall for days, and the peers need this node's vote.
 
 use super::checksum::Edges;
-use super::types::{
-    ApplyCursor, Entry, EntryPayload, LogId, Position, StoredMembership, TypeConfig,
-};
+use super::position::{ApplyCursor, Position};
+use super::types::{Entry, EntryPayload, LogId, StoredMembership, TypeConfig};
 use super::Store;
 use crate::env::clock::{sleep, Instant};
 use crate::env::task::block_in_place;

@@ -12,10 +12,9 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! openraft's type configuration, the types that depend on it, and the position of apply.
+//! openraft's type configuration, and aliases for the types that depend on it.
 
 use crate::fs::op::Command;
-use crate::meta::{self, MetaError, View};
 use common::fs::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -51,55 +50,4 @@ pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 /// The node table of a membership that consists of these IDs.
 pub fn members(ids: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, PeerNode> {
     ids.into_iter().map(|id| (id, PeerNode)).collect()
-}
-
-/// The last entry that was applied or checkpointed, and the membership as of that entry.
-#[derive(Clone, Debug, Default)]
-pub struct Position {
-    pub last_applied: Option<LogId>,
-    pub membership: StoredMembership,
-}
-
-/// The index of the last entry that is applied in this view.
-pub fn last_applied(v: &View<'_>) -> Result<u64, MetaError> {
-    let id: Option<LogId> = v.load(meta::LAST_APPLIED, "last applied")?;
-    Ok(id.map_or(0, |id| id.index))
-}
-
-impl Position {
-    /// Loads the position of the last checkpoint.
-    pub(super) fn load(meta: &meta::Meta) -> Result<Position, MetaError> {
-        let mut position = Position::default();
-        if let Some(value) = meta.get_checkpointed(meta::LAST_APPLIED)? {
-            position.last_applied = Some(meta::decode(&value, "last applied")?);
-        }
-        if let Some(value) = meta.get_checkpointed(meta::MEMBERSHIP)? {
-            position.membership = meta::decode(&value, "membership")?;
-        }
-        Ok(position)
-    }
-
-    pub fn index(&self) -> Option<u64> {
-        self.last_applied.as_ref().map(|id| id.index)
-    }
-
-    /// Advances the position over `entry`.
-    pub(super) fn follow(&mut self, entry: Entry) {
-        self.last_applied = Some(entry.log_id);
-        if let EntryPayload::Membership(membership) = entry.payload {
-            self.membership = StoredMembership::new(Some(entry.log_id), membership);
-        }
-    }
-
-    pub(super) fn next_index(&self) -> u64 {
-        self.index().map_or(0, |index| index + 1)
-    }
-}
-
-/// The progress of apply.  Its lock is held while an entry is being applied.
-#[derive(Default)]
-pub(super) struct ApplyCursor {
-    pub position: Position,
-    /// The next entry is partly applied, and apply has released the lock to wait for the disk.
-    pub unfinished: bool,
 }

@@ -25,7 +25,7 @@
 //! ```
 //!
 //! Formats 5 and 12 were released; regress/formats has a sample of each.  Every format from 5 on
-//! can be opened (`migrate`).  Format 11 adds batches to the log (fs/batch.rs), 12 adds
+//! can be opened (identity/migrate.rs).  Format 11 adds batches to the log (fs/batch.rs), 12 adds
 //! indirect writes, and 13 has a log that replays by the delegation rules of cluster version 16.
 //!
 //! A directory is raised to FORMAT only when the cluster version shows that all members support it.
@@ -34,18 +34,19 @@
 //! While the directory is being created, the file is named `identity.new`.  A directory without
 //! `identity` has therefore never been used, and the next start initializes it again.
 
+mod migrate;
+
+use self::migrate::OLDEST_FORMAT;
 use super::key;
 use super::known_peers::StoreId;
 use crate::env::clock::{sleep_blocking, Instant};
 use crate::env::file::fs::{create_dir, read_dir, remove_dir_all, rename, File, OpenOptions};
 use crate::env::file::{self, Flock, FlockArg};
 use crate::env::random::random_u64;
-use crate::meta;
 use crate::store::data::Data;
 use crate::store::{at, StoreError};
 use crate::util::ignore_missing;
 use common::fs::NodeId;
-use common::log_info;
 use nix::errno::Errno;
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -58,10 +59,6 @@ pub const FORMAT: u32 = 13;
 pub const FORMAT_SINCE: u16 = 16;
 /// The format below that version: that of the previous release.
 const LAST_FORMAT: u32 = 12;
-/// The format of the first release.
-const OLDEST_FORMAT: u32 = 5;
-/// From this format on, only the number in `identity` changes.
-const FIRST_COMPLETE_FORMAT: u32 = 10;
 const TITLE: &str = "dfsd data directory";
 pub(crate) const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";
@@ -226,33 +223,11 @@ fn check(dir: &Path, cluster: &str, node: NodeId) -> Result<StoreIdentity, Store
     if !cluster.is_empty() && identity.node != node {
         return Err(StoreError::Node(dir.to_owned(), identity.node));
     }
-    migrate(dir, found.format)?;
+    migrate::run(dir, found.format)?;
     if identity != found {
         identity.save(dir).map_err(at(path))?;
     }
     Ok(identity)
-}
-
-/// Durably adds what a directory of the given format lacks.
-///
-/// ```text
-/// format 5 lacks            which is added
-/// the key pair              here
-/// checksums of records      by meta/migrate.rs
-/// the peers' public keys    at the next handshake with each      (peer/handshake.rs)
-/// checksums of file data    when a block is written or scrubbed  (repair/scrub.rs)
-/// the member table          by the next leader                   (cluster/reconcile.rs)
-/// ```
-///
-/// The log needs no conversion.  Each step is atomic and is skipped when already done, and the
-/// caller replaces `identity` last, so an interrupted migration is simply repeated.
-fn migrate(dir: &Path, format: u32) -> Result<(), StoreError> {
-    if format >= FIRST_COMPLETE_FORMAT {
-        return Ok(());
-    }
-    log_info!("data directory: format {format}: migrating");
-    key::make(dir).map_err(at(dir))?;
-    Ok(meta::migrate::add_checksums(&dir.join("meta"))?)
 }
 
 #[cfg(test)]
