@@ -157,9 +157,7 @@ impl Trigger {
     /// Resets the counters for the next checkpoint.  Called between two entries.
     fn reset(&self) {
         let mut state = self.state.lock();
-        state.entries = 0;
-        state.bytes = 0;
-        state.indirect = 0;
+        (state.entries, state.bytes, state.indirect) = (0, 0, 0);
         state.due = false;
     }
 
@@ -337,8 +335,6 @@ fn put_dead(meta: &Meta, dead: &[InodeNo]) -> Result<(), MetaError> {
 
 /// The removed inodes whose backing files the last checkpoint may not have unlinked.
 pub(super) fn load_dead(meta: &Meta) -> Result<Vec<InodeNo>, MetaError> {
-    match meta.get_checkpointed(DEAD)? {
-        Some(value) => meta::decode(&value, "dead files"),
-        None => Ok(Vec::new()),
-    }
+    let value = meta.get_checkpointed(DEAD)?;
+    value.map_or(Ok(Vec::new()), |value| meta::decode(&value, "dead files"))
 }

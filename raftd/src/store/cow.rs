@@ -22,8 +22,7 @@
 use crate::env::file::fs::{remove_file, File};
 use crate::env::file::Disk;
 use common::log_warn;
-use common::sys::file::syncfs;
-use common::sys::file::{is_nocow, set_nocow};
+use common::sys::file::{is_nocow, set_nocow, syncfs};
 use common::sys::fskind::FsKind;
 use std::io;
 use std::os::fd::AsFd;

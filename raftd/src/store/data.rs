@@ -527,13 +527,12 @@ impl Data {
         if !self.keep_reserve.load(Ordering::Relaxed) {
             return Ok(());
         }
-        {
-            let mut files = self.files.lock();
-            files.unchecked += len;
-            if files.unchecked < SPACE_CHECK_BYTES {
-                return Ok(());
-            }
+        let mut files = self.files.lock();
+        files.unchecked += len;
+        if files.unchecked < SPACE_CHECK_BYTES {
+            return Ok(());
         }
+        drop(files);
         let free = self.free_space()?.bytes;
         let allocates = self.kind == FsKind::Xfs && free < XFS_LOW;
         if !self.allocates.swap(allocates, Ordering::Relaxed) && allocates {

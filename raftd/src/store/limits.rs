@@ -45,12 +45,10 @@ impl fmt::Display for TooSmall {
             TooSmall::Free { free, need } => {
                 write!(f, "the disk has {free} MB free, a new node needs {need} MB")
             }
-            TooSmall::Conf { all, need } => {
-                write!(
-                    f,
-                    "log limit and reserve are {need} MB, the disk has {all} MB"
-                )
-            }
+            TooSmall::Conf { all, need } => write!(
+                f,
+                "log limit and reserve are {need} MB, the disk has {all} MB"
+            ),
         }
     }
 }

@@ -96,15 +96,11 @@ pub struct KnownPeers {
 
 impl KnownPeers {
     pub fn open(dir: &Path) -> io::Result<KnownPeers> {
-        let mut peers = BTreeMap::new();
         let text = file::read_optional(&dir.join(NAME))?.unwrap_or_default();
-        for line in text.lines() {
-            let (node, peer) = parse(line).ok_or(io::ErrorKind::InvalidData)?;
-            peers.insert(node, peer);
-        }
+        let peers: Option<_> = text.lines().map(parse).collect();
         Ok(KnownPeers {
             dir: dir.to_owned(),
-            peers: Mutex::new(peers),
+            peers: Mutex::new(peers.ok_or(io::ErrorKind::InvalidData)?),
             retired: Mutex::default(),
             removed: Mutex::default(),
             awaiting_rejoin: Mutex::default(),
@@ -128,12 +124,11 @@ impl KnownPeers {
     /// Refuses a peer's lost data directory (`store`) from now on, and durably forgets its pinned
     /// ID and key.  The node's next directory is then accepted like a new peer's.
     pub fn retire_store(&self, node: NodeId, store: StoreId) -> io::Result<()> {
-        {
-            let mut retired = self.retired.lock();
-            if !retired.contains(&(node, store)) {
-                retired.push((node, store));
-            }
+        let mut retired = self.retired.lock();
+        if !retired.contains(&(node, store)) {
+            retired.push((node, store));
         }
+        drop(retired);
         self.awaiting_rejoin.lock().remove(&node);
         let mut peers = self.peers.lock();
         if peers.get(&node).is_some_and(|peer| peer.store == store) {

@@ -120,10 +120,9 @@ impl LogStore {
     /// Durably appends a membership with `node` as the only voter, in a new term, and marks the
     /// whole log as committed.  The caller must reopen the log.
     pub fn force_single_node(&self, node: NodeId) -> io::Result<()> {
-        let (last, vote) = {
-            let log_index = self.shared.lock();
-            (log_index.last(), log_index.vote)
-        };
+        let log_index = self.shared.lock();
+        let (last, vote) = (log_index.last(), log_index.vote);
+        drop(log_index);
         let last_term = last.map_or(0, |id| id.leader_id.term);
         let vote_term = vote.map_or(0, |vote| vote.leader_id.term);
         let vote = Vote::new(last_term.max(vote_term) + 1, node);
@@ -306,9 +305,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn get_log_reader(&mut self) -> LogReader {
-        LogReader {
-            shared: self.shared.clone(),
-        }
+        let shared = self.shared.clone();
+        LogReader { shared }
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {

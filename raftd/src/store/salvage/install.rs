@@ -134,11 +134,10 @@ pub fn resume(dir: &Path) -> io::Result<Option<String>> {
 /// Parses the marker into whether the database is replaced too, and the salvage number.
 fn parse(text: &str) -> io::Result<(bool, u32)> {
     let words = text.trim_end().split_once(' ');
+    let unfinished = "a salvage was interrupted: run dfsd -S again";
     match words.map(|(what, number)| (what, number.parse())) {
         Some((what @ ("log" | "all"), Ok(number))) => Ok((what == "all", number)),
-        _ => Err(io::Error::other(
-            "a salvage was interrupted: run dfsd -S again",
-        )),
+        _ => Err(io::Error::other(unfinished)),
     }
 }
 

@@ -140,9 +140,8 @@ impl<'a> SegmentCursor<'a> {
     /// `len` bytes at offset `at`, or None if they are not within the segment.
     fn get(&mut self, at: u64, len: usize) -> io::Result<Option<&[u8]>> {
         let size = self.segment.size();
-        let end = match at.checked_add(len as u64) {
-            Some(end) if end <= size => end,
-            _ => return Ok(None),
+        let Some(end) = at.checked_add(len as u64).filter(|end| *end <= size) else {
+            return Ok(None);
         };
         if at < self.start || end > self.start + self.buf.len() as u64 {
             let want = (len as u64).max(self.window).min(size - at);

@@ -60,10 +60,7 @@ impl LiveSegment {
 
     /// Lowers `last_index`, because the entries from index `first` on are truncated.
     pub fn truncate(&mut self, first: u64) {
-        self.last_index = match (self.last_index, first.checked_sub(1)) {
-            (Some(last_index), Some(last)) => Some(last_index.min(last)),
-            _ => None,
-        };
+        self.last_index = self.last_index.min(first.checked_sub(1));
     }
 }
 
@@ -74,7 +71,6 @@ pub(super) struct RecoveredWal {
     pub offset: u64,
     pub chain: u32,
     pub state: WalState,
-    pub durable: WalPos,
     /// A commit index that was found after the highest mark, and must be written again.
     pub committed: Option<Vec<u8>>,
     /// A tail was rewritten, and no mark covers it yet.
@@ -252,9 +248,7 @@ impl Recovery<'_> {
             Err(err) if err.kind() == io::ErrorKind::StorageFull => {}
             other => other?,
         }
-        let segment = self.ring.back().map(|live| live.segment.id());
         Ok(RecoveredWal {
-            durable: WalPos::new(segment.unwrap_or_default(), offset),
             ring: self.ring,
             indirect_ranges: self.indirect_ranges,
             offset,
@@ -267,12 +261,10 @@ impl Recovery<'_> {
 
     /// Replays an existing log up to its last durability marker, then rewrites and replays the
     /// tail.  An invalid record ends the log, unless a later marker proves that it was durable.
-    fn reopen(mut self, newest: SegmentId) -> Result<RecoveredWal, WalError> {
-        let Some(newest) = self.active.remove(&newest) else {
-            return Err(bit_rot(newest, SEGMENT_HEADER));
-        };
-        let newest_id = newest.segment.id();
-        let tail = scan_tail(&newest)?;
+    fn reopen(mut self, newest_id: SegmentId) -> Result<RecoveredWal, WalError> {
+        let newest = self.active.get(&newest_id);
+        let newest = newest.ok_or(bit_rot(newest_id, SEGMENT_HEADER))?;
+        let tail = scan_tail(newest)?;
         if marked_beyond(&newest.segment, tail.end)? {
             return Err(bit_rot(newest_id, tail.end));
         }
@@ -281,7 +273,6 @@ impl Recovery<'_> {
             false => newest.base.prev,
         };
         let segment = newest.segment.clone();
-        self.active.insert(newest_id, newest);
 
         let chain = self.replay_to(durable)?;
         let dropped = durable.segment != newest_id;
@@ -356,9 +347,8 @@ impl Recovery<'_> {
         }
         let mut chain = None;
         for end in ends.iter().rev() {
-            let Some(active) = self.active.remove(&end.segment) else {
-                return Err(bit_rot(end.segment, 0));
-            };
+            let active = self.active.remove(&end.segment);
+            let active = active.ok_or(bit_rot(end.segment, 0))?;
             if chain.is_some_and(|chain| chain != active.base.prev_chain) {
                 return Err(bit_rot(end.segment, SEGMENT_HEADER));
             }
