@@ -114,7 +114,7 @@ pub fn run(dir: &Path, cluster: Option<&str>, opts: &StoreOptions) -> Result<Str
     Ok(report)
 }
 
-/// Takes steps 1 to 5 in `stage`, and returns the report.  Without `may_write` it is a dry run.
+/// Stages the new database and log, and returns the report.  Without `may_write` it is a dry run.
 fn build(
     dir: &Path,
     identity: &StoreIdentity,
