@@ -151,7 +151,7 @@ impl FileGuard<'_> {
     }
 
     /// Prepares a write to `bytes`, which may be empty, that extends an inode of `size` bytes.
-    /// Zeroes the gap before it and the rest of its last block, where a marked file may have ranges.
+    /// Zeroes the gap before it and the rest of its last block, which may hold log payloads.
     pub fn grow(&self, file: &File, size: u64, bytes: Range<u64>) -> io::Result<()> {
         if !self.is_marked || bytes.end.div_ceil(BLOCK) <= size.div_ceil(BLOCK) {
             return Ok(());
