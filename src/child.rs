@@ -12,7 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! A child process: its program, and the imsg channel to it.  An undecodable message is fatal.
+//! A child process and the imsg channel to it.  A message that does not decode is fatal.
 
 use common::fatal;
 use common::imsg::{Imsgbuf, Message, ReadStatus};
@@ -23,11 +23,8 @@ use common::sys::poll::{PollFd, PollFlags};
 use common::sys::process;
 use common::sys::signal::Signal;
 use common::sys::socket::{set_bufs, socketpair};
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
-use std::{env, fs, io};
 
 pub struct Child<Tx, Rx> {
     pub program: &'static str,
@@ -40,7 +37,7 @@ pub struct Child<Tx, Rx> {
 impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
     /// Forks and executes `program`.  Apart from -d and -v, its settings are sent as messages.
     pub fn start(program: &'static str, debug: bool) -> Result<Self, String> {
-        let path = program_path(program, debug);
+        let path = crate::libexec::path(program, debug);
         let (ours, theirs) = socketpair().map_err(|e| format!("socketpair: {}", reason(&e)))?;
         let flags = [debug.then_some("-d"), log::log_verbose().then_some("-v")];
         let args: Vec<&str> = flags.into_iter().flatten().collect();
@@ -125,70 +122,4 @@ pub fn channel_pair(bytes: usize) -> io::Result<(OwnedFd, OwnedFd)> {
     set_bufs(a.as_fd(), bytes)?;
     set_bufs(b.as_fd(), bytes)?;
     Ok((a, b))
-}
-
-/// The directory to which `make install` copies raftd and fused; fixed at build time.
-pub const LIBEXECDIR: &str = match option_env!("DFSD_LIBEXECDIR") {
-    Some(dir) => dir,
-    None => "/usr/local/libexec/dfsd",
-};
-
-/// Returns the path of `program`: in the directory of dfsd itself if both programs are there,
-/// as after `cargo install`, and otherwise in LIBEXECDIR.  With `debug`, the environment variable
-/// DFSD_LIBEXEC overrides both, for the tests.  PATH is never searched.
-pub fn program_path(program: &str, debug: bool) -> PathBuf {
-    // Decided once, because unveil(2) permits only the paths that were chosen at startup.
-    static DIR: OnceLock<PathBuf> = OnceLock::new();
-    let find = || {
-        let named = env::var_os("DFSD_LIBEXEC").filter(|_| debug);
-        let own = || dir_with_children(&env::current_exe().ok()?);
-        let dir = named.map(PathBuf::from).or_else(own);
-        dir.unwrap_or_else(|| LIBEXECDIR.into())
-    };
-    DIR.get_or_init(find).join(program)
-}
-
-/// Returns the directory of `dfsd` if it contains raftd and fused with the same owner.  A directory
-/// such as /tmp does not qualify, since any user could put or link a program there.
-fn dir_with_children(dfsd: &Path) -> Option<PathBuf> {
-    let is_private = |dir: &Path| fs::metadata(dir).is_ok_and(|meta| meta.mode() & 0o002 == 0);
-    let dir = dfsd.parent();
-    let dir = dir.filter(|dir| dir.is_absolute() && is_private(dir))?;
-    let owner = |path: &Path| fs::symlink_metadata(path).ok().map(|meta| meta.uid());
-    let uid = owner(dfsd)?;
-    let is_there = |program| owner(&dir.join(program)) == Some(uid);
-    (is_there("raftd") && is_there("fused")).then(|| dir.into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::os::unix::fs::PermissionsExt;
-
-    #[test]
-    fn the_environment_is_ignored_without_debug() {
-        env::set_var("DFSD_LIBEXEC", "/somewhere");
-        let installed = Path::new(LIBEXECDIR).join("raftd");
-        assert_eq!(program_path("raftd", false), installed);
-    }
-
-    #[test]
-    fn both_programs_must_be_there_and_have_the_owner_of_dfsd() {
-        let dir = env::temp_dir().join(format!("dfsd-libexec-{}", std::process::id()));
-        fs::create_dir(&dir).unwrap();
-        let dfsd = dir.join("dfsd");
-        for program in ["dfsd", "raftd", "fused"] {
-            assert_eq!(dir_with_children(&dfsd), None);
-            fs::write(dir.join(program), "").unwrap();
-        }
-        assert_eq!(dir_with_children(&dfsd), Some(dir.clone()));
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o1777)).unwrap();
-        assert_eq!(dir_with_children(&dfsd), None);
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).unwrap();
-        // Only root can give a file away.
-        if std::os::unix::fs::chown(dir.join("fused"), Some(12345), None).is_ok() {
-            assert_eq!(dir_with_children(&dfsd), None);
-        }
-        fs::remove_dir_all(dir).unwrap();
-    }
 }

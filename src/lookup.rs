@@ -20,7 +20,7 @@
 //! that it is done, never what it saw, and exits with its fused.
 
 use crate::child::channel_pair;
-use crate::mount::open_dir;
+use crate::covered::open_dir;
 use common::proc::setproctitle;
 use common::sys::pledge::pledge;
 use common::sys::process::fork_call;

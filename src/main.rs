@@ -26,15 +26,15 @@
 //! No file data passes through the parent.  A write goes from the kernel to fused, over a
 //! socket pair to raftd, and into the Raft log; see the overviews of those two crates.
 //!
-//! | module            | job                                                            |
-//! | ----------------- | -------------------------------------------------------------- |
-//! | `parent`          | the event loop: startup, mounts, reload, restart, shutdown     |
-//! | `config`          | reads and prints dfsd.conf; reads dfsd.key                     |
-//! | `setup`           | directories, sockets and unveil(2) at startup                  |
-//! | `child`           | a child process and its imsg channel; finding its program      |
-//! | `mount`           | mount and unmount; keeping the covered directory immutable     |
-//! | `discover`, `srv` | the discovery processes; decoding DNS SRV answers              |
-//! | `lookup`          | the lookup process                                             |
+//! | module             | job                                                          |
+//! | ------------------ | ------------------------------------------------------------ |
+//! | `parent`           | the event loop: startup, mounts, reload, restart, shutdown   |
+//! | `config`           | reads and prints dfsd.conf; reads dfsd.key                   |
+//! | `setup`            | directories, sockets and unveil(2) at startup                |
+//! | `child`, `libexec` | a child process and its imsg channel; finding its program    |
+//! | `mount`, `covered` | mount and unmount; keeping the covered directory immutable   |
+//! | `discover`, `srv`  | the discovery processes; decoding DNS SRV answers            |
+//! | `lookup`           | the lookup process                                           |
 //!
 //! Invariants:
 //!
@@ -53,7 +53,9 @@
 
 mod child;
 mod config;
+mod covered;
 mod discover;
+mod libexec;
 mod lookup;
 mod mount;
 mod parent;
@@ -84,7 +86,7 @@ fn usage() -> ! {
 
 /// Prints the version and the directory for raftd and fused, which "make install" reads, and exits.
 fn version() -> ! {
-    println!("dfsd {} {}", env!("CARGO_PKG_VERSION"), child::LIBEXECDIR);
+    println!("dfsd {} {}", env!("CARGO_PKG_VERSION"), libexec::LIBEXECDIR);
     std::process::exit(0)
 }
 
@@ -127,7 +129,7 @@ fn salvage(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
         fatalx!("{}: not UTF-8", conf.data.display());
     };
     let args: Vec<&str> = ["-s", data].into_iter().chain(cluster).collect();
-    let raftd = child::program_path("raftd", debug);
+    let raftd = libexec::path("raftd", debug);
     // Every child expects a channel, although this one does not use it.
     let child = socketpair().and_then(|(_, channel)| proc::spawn(&raftd, &args, channel, true));
     match child.and_then(proc::wait) {
@@ -166,7 +168,7 @@ fn main() {
             Err(e) => fatal!(e, "{}", options.file.display()),
         }
         // On OpenBSD this resolves argv[0], which can be relative.
-        child::program_path("raftd", options.debug);
+        libexec::path("raftd", options.debug);
         if let Err(e) = daemon::daemon() {
             fatal!(e, "daemon");
         }

@@ -14,22 +14,17 @@
 
 //! Inspects mount points, and attaches and detaches mounts.  A mounted point is never accessed, not
 //! even with stat(2), which would wait for its fused: the mount table says what is there.
-//!
-//! A file created in the covered directory while nothing is mounted would be hidden by the next
-//! mount and never replicated, so the directory is made immutable.  The flag outlasts a reboot.
 
+use crate::covered::{self, Covered};
 use common::conf::Mount;
 use common::fs::IO_MAX;
 use common::log::reason;
+use common::log_warnx;
 use common::proc::Pid;
-use common::sys::file::set_immutable;
 use common::sys::mount::{self, MountEntry, MountFlags, FSTYPE};
-use common::{log_warn, log_warnx};
-use std::fs::{self, File};
-use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 pub use common::sys::mount::detaches_dead;
 
@@ -42,14 +37,6 @@ pub enum Mounted {
     /// A mount made by this dfsd or an earlier one.
     Dfsd,
     Other,
-}
-
-/// Whether programs can write below a mount point while nothing is mounted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Covered {
-    Protected,
-    /// The flag cannot be set, or the directory has entries, which it does not protect.
-    Writable,
 }
 
 /// Returns the kind of the topmost mount at `point`.
@@ -101,7 +88,7 @@ pub fn check(point: &Path) -> Result<Mounted, String> {
 
 /// Protects the covered directory and mounts on it.  Nothing may be mounted there yet.
 pub fn attach(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> io::Result<Covered> {
-    let covered = protect(&m.point);
+    let covered = covered::protect(&m.point);
     mount_on(device, cluster, m)?;
     Ok(covered)
 }
@@ -139,48 +126,14 @@ pub fn replace(device: BorrowedFd<'_>, cluster: &str, m: &Mount) -> Result<Cover
     Ok(covered)
 }
 
-/// Makes a mount point immutable.  Warns and returns `Writable` if that does not protect it.
-fn protect(point: &Path) -> Covered {
-    let (name, mut covered) = (point.display(), Covered::Protected);
-    match set_immutable_flag(point, true) {
-        Err(e) if e.kind() != io::ErrorKind::ReadOnlyFilesystem => {
-            log_warn!(e, "mount {name}: cannot make the directory immutable");
-            covered = Covered::Writable;
-        }
-        _ => (),
-    }
-    if fs::read_dir(point).is_ok_and(|mut entries| entries.next().is_some()) {
-        log_warnx!("mount {name}: directory not empty: its contents are hidden and not replicated");
-        covered = Covered::Writable;
-    }
-    covered
-}
-
 /// Makes a former mount point writable again, unless something is still mounted on it.
 pub fn release(point: &Path) {
     let name = point.display();
     match top_mount(point) {
-        Ok(Mounted::Nothing) => match set_immutable_flag(point, false) {
-            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
-                log_warn!(e, "mount {name}: cannot clear the immutable flag");
-            }
-            // The directory is gone, or its file system has no such flag.
-            _ => (),
-        },
+        Ok(Mounted::Nothing) => covered::release(point),
         Ok(_) => log_warnx!("{name}: still mounted: not clearing the immutable flag"),
         Err(_) => {}
     }
-}
-
-/// This opens the mount point, so nothing may be mounted on it.
-fn set_immutable_flag(point: &Path, on: bool) -> io::Result<()> {
-    set_immutable(open_dir(point)?.as_fd(), on)
-}
-
-/// Opens a directory, and never a device or FIFO, even if fused answers with a symbolic link.
-pub fn open_dir(path: &Path) -> io::Result<File> {
-    let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
-    File::options().read(true).custom_flags(flags).open(path)
 }
 
 /// Raises the kernel's readahead from its default of 128 KiB to the size of one READ.  Call this

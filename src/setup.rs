@@ -113,7 +113,7 @@ pub fn restrict(conf: &Conf, debug: bool) -> io::Result<()> {
         unveil(Path::new(device), "rw")?;
     }
     for program in ["raftd", "fused"] {
-        unveil(&crate::child::program_path(program, debug), "rx")?;
+        unveil(&crate::libexec::path(program, debug), "rx")?;
     }
     unveil_lock()
 }

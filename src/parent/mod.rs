@@ -12,25 +12,24 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! The parent's state and event loop: startup, messages from raftd, its restart, and shutdown.
+//! The parent's state and event loop: startup, the restart of raftd, and shutdown.
 
 mod mounts;
+mod raftd;
 mod reload;
 
 use crate::child::Child;
 use crate::setup::{self, EMPTY};
 use crate::{config, discover, mount};
 use common::conf::{Conf, Mount, MountId, Secret};
-use common::ctl::CtlResult;
-use common::imsg::Message;
-use common::log::{self, reason};
-use common::msg::{ChannelKind, ParentToFused, ParentToRaftd, RaftdToParent};
+use common::log::reason;
+use common::msg::{ChannelKind, ParentToRaftd, RaftdToParent};
 use common::proc::{self, Exit};
 use common::sys::daemon;
 use common::sys::poll::{poll, PollFd, PollFlags};
 use common::sys::privilege::User;
 use common::sys::signal::{Signal, Signals};
-use common::{fatal, fatalx, log_info, log_warn, log_warnx};
+use common::{fatal, log_info, log_warn, log_warnx};
 use mounts::Slot;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -257,75 +256,6 @@ impl Parent {
                 self.raftd_exited(exit);
             }
             let _ = self.fused_exited(pid, exit) || self.unmount_exited(pid, exit);
-        }
-    }
-
-    /// Sends the configuration in several messages.  raftd adopts it at ReconfEnd.
-    fn send_config(&mut self) {
-        let conf = Conf {
-            peers: Vec::new(),
-            mounts: Vec::new(),
-            ..self.conf.clone()
-        };
-        self.raftd.send(ParentToRaftd::ReconfConf(conf), None);
-        for peer in &self.conf.peers {
-            let msg = ParentToRaftd::ReconfPeer(peer.clone());
-            self.raftd.send(msg, None);
-        }
-        for m in &self.conf.mounts {
-            let msg = ParentToRaftd::ReconfMount(m.clone());
-            self.raftd.send(msg, None);
-        }
-        self.raftd.send(ParentToRaftd::ReconfEnd, None);
-    }
-
-    /// Sends the result of a request to the control client `client`, through raftd.
-    fn answer(&mut self, client: u32, result: CtlResult) {
-        let msg = ParentToRaftd::CtlResult { client, result };
-        self.raftd.send(msg, None);
-    }
-
-    /// Handles the messages from raftd, including the control requests (`Ctl*`) it has authorized.
-    fn dispatch_raftd(&mut self) {
-        for msg in self.raftd.receive() {
-            let stopping = self.stop != Stop::No;
-            match msg {
-                RaftdToParent::Ready if !self.ready => {
-                    self.ready = true;
-                    log_info!("ready");
-                }
-                RaftdToParent::Ready => fatalx!("dispatch_raftd: unexpected {}", msg.name()),
-                RaftdToParent::ReconfDone => self.reconf_done(),
-                RaftdToParent::Restart if stopping || self.restart.is_some() => {}
-                RaftdToParent::Restart => self.restart(),
-                RaftdToParent::CtlStop { client } => {
-                    self.answer(client, CtlResult::Ok);
-                    self.stop();
-                }
-                RaftdToParent::CtlReload { client }
-                | RaftdToParent::CtlLogVerbose { client, .. }
-                | RaftdToParent::CtlMount { client, .. }
-                | RaftdToParent::CtlUmount { client, .. }
-                    if stopping =>
-                {
-                    self.answer(client, CtlResult::Failed);
-                }
-                RaftdToParent::CtlReload { client } => self.reload(Some(client)),
-                RaftdToParent::CtlLogVerbose { client, verbose } => {
-                    self.log_verbose(verbose);
-                    self.answer(client, CtlResult::Ok);
-                }
-                RaftdToParent::CtlMount { client, mount } => self.ctl_mount(client, mount),
-                RaftdToParent::CtlUmount { client, mount } => self.ctl_umount(client, mount),
-            }
-        }
-    }
-
-    fn log_verbose(&mut self, verbose: bool) {
-        log::log_setverbose(verbose);
-        self.raftd.send(ParentToRaftd::LogVerbose(verbose), None);
-        for fused in self.mounts.values_mut().filter_map(Slot::fused_mut) {
-            fused.send(ParentToFused::LogVerbose(verbose), None);
         }
     }
 

@@ -38,8 +38,9 @@
 
 use super::{Parent, Stop};
 use crate::child::{channel_pair, Child};
+use crate::covered::Covered;
 use crate::lookup;
-use crate::mount::{self, Covered, Mounted};
+use crate::mount::{self, Mounted};
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlAttach, CtlResult};
 use common::log::reason;
