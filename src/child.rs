@@ -55,9 +55,7 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
     /// Queues a message and tries to send it.  It is dropped if the channel is closed: wait(2)
     /// reports the child's exit.
     pub fn send(&mut self, msg: Tx, fd: Option<OwnedFd>) {
-        let Some(chan) = &mut self.chan else {
-            return;
-        };
+        let Some(chan) = &mut self.chan else { return };
         if let Err(e) = chan.compose(&msg, 0, fd, &[]) {
             fatal!(e, "{}: compose {}", self.program, msg.name());
         }
@@ -66,10 +64,8 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
 
     /// Sends as much as the socket accepts without blocking.
     pub fn flush(&mut self) {
-        if let Some(chan) = &mut self.chan {
-            if chan.write().is_err() {
-                self.close();
-            }
+        if self.chan.as_mut().is_some_and(|chan| chan.write().is_err()) {
+            self.close();
         }
     }
 
@@ -78,9 +74,8 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         let mut msgs = Vec::new();
         while let Some(chan) = &mut self.chan {
             let name = self.program;
-            let status = chan
-                .read()
-                .unwrap_or_else(|e| fatal!(e, "{name}: imsg_read"));
+            let read = chan.read();
+            let status = read.unwrap_or_else(|e| fatal!(e, "{name}: imsg_read"));
             while let Some(imsg) = chan.get().unwrap_or_else(|e| fatal!(e, "{name}: imsg_get")) {
                 msgs.push(imsg.msg);
             }

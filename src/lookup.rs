@@ -54,13 +54,8 @@ pub fn start(point: &Path) -> io::Result<OwnedFd> {
     theirs.set_read_timeout(Some(IDLE))?;
     fork_call(Some(theirs.into()), || {
         setproctitle(&format!("lookup {}", point.display()));
-        if raise_nofile(4 * OPEN_MAX as u64).is_err() {
-            return 1;
-        }
-        match pledge("stdio rpath", None) {
-            Ok(()) => serve(point),
-            Err(_) => 1,
-        }
+        let ready = raise_nofile(4 * OPEN_MAX as u64).and_then(|_| pledge("stdio rpath", None));
+        ready.map_or(1, |()| serve(point))
     })?;
     Ok(ours)
 }
@@ -114,19 +109,11 @@ mod tests {
 
     #[test]
     fn inode_paths_contain_only_numbers() {
-        for path in [&b""[..], b"\x011", b"\x0112/\x013"] {
-            assert!(is_inode_path(path), "{path:?}");
+        for path in ["", "\x011", "\x0112/\x013"] {
+            assert!(is_inode_path(path.as_bytes()), "{path:?}");
         }
-        for path in [
-            &b"/"[..],
-            b"..",
-            b"/etc",
-            b"\x011/..",
-            b"\x011//\x012",
-            b"\x01",
-            b"1",
-        ] {
-            assert!(!is_inode_path(path), "{path:?}");
+        for path in ["/", "..", "/etc", "\x011/..", "\x011//\x012", "\x01", "1"] {
+            assert!(!is_inode_path(path.as_bytes()), "{path:?}");
         }
     }
 }

@@ -98,10 +98,8 @@ fn parse_args() -> (Options, Mode) {
     };
     let (mut mode, mut configtest) = (Mode::Serve, false);
     let args = getopt(std::env::args_os().skip(1), "dD:f:nS:sVv");
-    let Some(args) = args.filter(|args| args.operands.is_empty()) else {
-        usage();
-    };
-    for (option, value) in args.options {
+    let args = args.filter(|args| args.operands.is_empty());
+    for (option, value) in args.unwrap_or_else(|| usage()).options {
         match option {
             'd' => options.debug = true,
             'D' => match value.to_str().and_then(|text| text.split_once('=')) {
@@ -122,9 +120,7 @@ fn parse_args() -> (Options, Mode) {
 /// dfsd -s and -S: runs raftd offline to repair the data directory; the parent reads nothing there.
 /// Exits with 0 on success.  Without `cluster`, raftd only reports what it would do.
 fn salvage(conf: &Conf, cluster: Option<&str>, debug: bool) -> ! {
-    if let Err(e) = setup::check_running(&conf.socket) {
-        fatalx!("{e}");
-    }
+    setup::check_running(&conf.socket).unwrap_or_else(|e| fatalx!("{e}"));
     let Some(data) = conf.data.to_str() else {
         fatalx!("{}: not UTF-8", conf.data.display());
     };
@@ -153,9 +149,7 @@ fn main() {
         return;
     }
     let user = proc::check_privileges().unwrap_or_else(|e| fatalx!("{e}"));
-    if let Err(e) = release::check() {
-        fatalx!("{e}");
-    }
+    release::check().unwrap_or_else(|e| fatalx!("{e}"));
     if let Mode::Salvage(cluster) = mode {
         salvage(&conf, cluster.as_deref(), options.debug);
     }
@@ -163,15 +157,11 @@ fn main() {
     log::log_init("dfsd", options.debug, log::log_verbose());
     if !options.debug {
         // daemon() changes the working directory, and a reload reads the file again.
-        match std::path::absolute(&options.file) {
-            Ok(file) => options.file = file,
-            Err(e) => fatal!(e, "{}", options.file.display()),
-        }
+        let file = std::path::absolute(&options.file);
+        options.file = file.unwrap_or_else(|e| fatal!(e, "{}", options.file.display()));
         // On OpenBSD this resolves argv[0], which can be relative.
         libexec::path("raftd", options.debug);
-        if let Err(e) = daemon::daemon() {
-            fatal!(e, "daemon");
-        }
+        daemon::daemon().unwrap_or_else(|e| fatal!(e, "daemon"));
     }
     log_info!("startup");
 

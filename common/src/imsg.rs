@@ -185,9 +185,7 @@ impl fmt::Display for ImsgError {
                 f,
                 "IMSG_VERSION: {theirs} from the other end, {ours} here: restart dfsd"
             ),
-            ImsgError::NoVersion => {
-                write!(f, "IMSG_VERSION: not the first message: restart dfsd")
-            }
+            ImsgError::NoVersion => write!(f, "IMSG_VERSION: not the first message: restart dfsd"),
             ImsgError::Length { len, max } => {
                 write!(f, "imsg: length {len}, not in {IMSG_HEADER_SIZE} to {max}")
             }

@@ -96,14 +96,10 @@ mod tests {
 
     #[test]
     fn sizes() {
-        for (text, want) in [
-            ("1.5G", 3 << 29),
-            ("1.001k", 1026),
-            ("0.0001K", 1),
-            ("7 B", 7),
-        ] {
-            assert_eq!(parse_size(text), Some(Some(want)), "{text}");
-        }
+        assert_eq!(parse_size("1.5G"), Some(Some(3 << 29)));
+        assert_eq!(parse_size("1.001k"), Some(Some(1026)));
+        assert_eq!(parse_size("0.0001K"), Some(Some(1)));
+        assert_eq!(parse_size("7 B"), Some(Some(7)));
         assert_eq!(parse_size("16777216T"), Some(None));
         assert_eq!(parse_size("16777215.9999999999999999T"), Some(None));
         for text in [

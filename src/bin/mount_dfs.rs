@@ -70,9 +70,7 @@ fn usage(linux: bool) -> ! {
 }
 
 fn restrict(promises: &str) {
-    if let Err(e) = pledge(promises, None) {
-        fatal!(e, "pledge");
-    }
+    pledge(promises, None).unwrap_or_else(|e| fatal!(e, "pledge"));
 }
 
 fn main() {
@@ -98,9 +96,7 @@ fn main() {
         fatalx!("{point}: not in dfsd.conf; add: mount \"{point}\" {{ }}");
     };
     if let (Some(spec), Some(summary)) = (&options.spec, &summary) {
-        if let Err(e) = check_spec(spec, &summary.cluster, mount) {
-            fatalx!("{spec}: {e}");
-        }
+        check_spec(spec, &summary.cluster, mount).unwrap_or_else(|e| fatalx!("{spec}: {e}"));
     }
     restrict("stdio");
     if options.fake {

@@ -92,13 +92,8 @@ mod tests {
         let windows = format!("\u{feff}{hex}\r\n");
         let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let padded = format!("\n {hex} \r");
-        for form in [
-            hex.as_bytes(),
-            windows.as_bytes(),
-            padded.as_bytes(),
-            &utf16,
-        ] {
-            assert_eq!(read(form), Some([0xab; 32]));
+        for form in [hex.clone().into(), windows.into(), padded.into(), utf16] {
+            assert_eq!(read(&form), Some([0xab; 32]));
         }
         assert_eq!(read(format!("{hex}\n{hex}\n").as_bytes()), None);
         fs::remove_dir_all(&dir).unwrap();

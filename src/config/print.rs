@@ -47,12 +47,8 @@ pub fn print_config(conf: &Conf) -> String {
     if !conf.peers.is_empty() {
         out.push('\n');
     }
-    for peer in &conf.peers {
-        out += &print_peer(peer);
-    }
-    for mount in &conf.mounts {
-        out += &format!("\n{}", print_mount(mount));
-    }
+    out.extend(conf.peers.iter().map(print_peer));
+    out.extend(conf.mounts.iter().map(print_mount));
     out
 }
 
@@ -66,19 +62,16 @@ fn print_source(source: &Source) -> String {
 }
 
 fn print_peer(peer: &Peer) -> String {
-    let addr = addr(peer.addr);
-    match &peer.descr {
-        None => format!("peer {addr} {{ id {} }}\n", peer.id),
-        Some(descr) => {
-            let descr = quote(descr);
-            format!("peer {addr} {{\n\tid {}\n\tdescr {descr}\n}}\n", peer.id)
-        }
+    let (id, addr) = (peer.id, addr(peer.addr));
+    match peer.descr.as_deref().map(quote) {
+        None => format!("peer {addr} {{ id {id} }}\n"),
+        Some(descr) => format!("peer {addr} {{\n\tid {id}\n\tdescr {descr}\n}}\n"),
     }
 }
 
 fn print_mount(mount: &Mount) -> String {
     let yesno = |value| if value { "yes" } else { "no" };
-    let mut out = format!("mount {} {{\n", path(&mount.point));
+    let mut out = format!("\nmount {} {{\n", path(&mount.point));
     out += &format!("\tsubtree {}\n", path(&mount.subtree));
     out += &format!("\tread only {}\n", yesno(mount.read_only));
     out += &format!("\ttimeout {}\n", mount.timeout.as_secs());

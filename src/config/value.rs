@@ -136,10 +136,9 @@ impl Parser {
 
 /// Formats a value as the file would have it, quoted only if necessary.
 pub fn show(text: &str) -> String {
-    if !text.is_empty() && text.chars().all(is_word_char) {
-        text.to_string()
-    } else {
-        print::quote(text)
+    match !text.is_empty() && text.chars().all(is_word_char) {
+        true => text.to_string(),
+        false => print::quote(text),
     }
 }
 

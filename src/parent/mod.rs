@@ -196,9 +196,7 @@ impl Parent {
         fds.extend(self.raftd.poll_fd());
         fds.extend(fused.filter_map(Child::poll_fd));
         let time_left = |at: Instant| at.saturating_duration_since(Instant::now());
-        if let Err(e) = poll(&mut fds, self.deadline().map(time_left)) {
-            fatal!(e, "poll");
-        }
+        poll(&mut fds, self.deadline().map(time_left)).unwrap_or_else(|e| fatal!(e, "poll"));
     }
 
     fn deadline(&self) -> Option<Instant> {

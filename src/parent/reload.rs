@@ -131,10 +131,8 @@ fn needs_restart(old: &Conf, new: &Conf) -> Option<&'static str> {
 
 /// Compares all options except `auto`, which matters only at startup.
 fn same_mount(old: &Mount, new: &Mount) -> bool {
-    let like_old = Mount {
-        auto: old.auto,
-        ..new.clone()
-    };
+    let mut like_old = new.clone();
+    like_old.auto = old.auto;
     like_old == *old
 }
 

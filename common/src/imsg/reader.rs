@@ -65,10 +65,7 @@ impl Decoder {
     /// Processes one recvmsg(2): `direct` bytes that went straight into the incomplete frame, then
     /// `rest`, which is split into frames, and the descriptor that came with either.
     fn received(&mut self, direct: usize, mut rest: &[u8], mut fd: Option<OwnedFd>) {
-        if let Some(frame) = &mut self.partial {
-            frame.got += direct;
-        }
-        self.finish_partial();
+        self.advance(direct);
         while !rest.is_empty() && self.broken.is_none() {
             rest = match self.partial {
                 Some(_) => self.fill(rest),
@@ -89,14 +86,15 @@ impl Decoder {
         if let Some(to) = missing.get_mut(..n) {
             to.copy_from_slice(now);
         }
-        if let Some(frame) = &mut self.partial {
-            frame.got += n;
-        }
-        self.finish_partial();
+        self.advance(n);
         later
     }
 
-    fn finish_partial(&mut self) {
+    /// Counts `n` more bytes of the partial frame as received, and queues it if it is complete.
+    fn advance(&mut self, n: usize) {
+        if let Some(frame) = &mut self.partial {
+            frame.got += n;
+        }
         if let Some(frame) = self.partial.take_if(|f| f.got >= f.bytes.len()) {
             self.ready.push_back(frame);
         }
@@ -148,9 +146,9 @@ impl Decoder {
             header,
             fd,
             bytes,
-            got: IMSG_HEADER_SIZE,
+            got: 0,
         });
-        self.finish_partial();
+        self.advance(IMSG_HEADER_SIZE);
     }
 
     /// Records the end of the stream, which is an error inside a frame.

@@ -76,9 +76,7 @@ pub fn note(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
         no_space: name(no_space)?,
         code,
     };
-    if NOTE.set(note).is_err() {
-        return Err(io::ErrorKind::AlreadyExists.into());
-    }
+    NOTE.set(note).map_err(|_| io::ErrorKind::AlreadyExists)?;
     let handler = SigHandler::Handler(handler);
     // Use the alternate signal stack, in case the thread's own has overflowed.
     let action = SigAction::new(handler, SaFlags::SA_ONSTACK, SigSet::empty());

@@ -347,13 +347,8 @@ mod tests {
         assert_eq!(entry.point, Path::new("/mnt/a b\\"));
         assert_eq!(entry.fstype, FSTYPE);
         assert_eq!(entry.source, "prod:/");
-        for bad in [
-            &b""[..],
-            b"1 2 3",
-            b"1 2 3 4 /x rw shared:1",
-            b"a b c d e - f",
-        ] {
-            assert_eq!(parse_mountinfo(bad), None);
+        for bad in ["", "1 2 3", "1 2 3 4 /x rw shared:1", "a b c d e - f"] {
+            assert_eq!(parse_mountinfo(bad.as_bytes()), None);
         }
         assert_eq!(unescape(b"\\04\\999\\"), b"\\04\\999\\");
     }

@@ -50,17 +50,10 @@ impl Processes {
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
         // struct mount_attr: set, clear, propagation, user namespace.
         let attributes = [ATTRIBUTES, 0, 0, 0_u64];
+        let (attr, size) = (attributes.as_ptr(), size_of_val(&attributes));
+        let (tree, path, flags) = (fd.as_raw_fd(), c"".as_ptr(), libc::AT_EMPTY_PATH);
         // SAFETY: the path is an empty C string, and the size passed is that of the structure.
-        let done = unsafe {
-            libc::syscall(
-                libc::SYS_mount_setattr,
-                fd.as_raw_fd(),
-                c"".as_ptr(),
-                libc::AT_EMPTY_PATH,
-                attributes.as_ptr(),
-                std::mem::size_of_val(&attributes),
-            )
-        };
+        let done = unsafe { libc::syscall(libc::SYS_mount_setattr, tree, path, flags, attr, size) };
         (done == 0).then_some(Processes(fd))
     }
 

@@ -294,10 +294,8 @@ impl Promised {
         const TYPE: c_int = 0xf;
         for family in [libc::AF_INET, libc::AF_INET6] {
             let family = is(0, family.unsigned_abs());
-            self.add_if(
-                libc::SYS_socket,
-                &[family, bits(1, TYPE, libc::SOCK_STREAM)],
-            )?;
+            let stream = bits(1, TYPE, libc::SOCK_STREAM);
+            self.add_if(libc::SYS_socket, &[family, stream])?;
         }
         Ok(())
     }
@@ -311,13 +309,9 @@ impl Promised {
 
     /// Allows `call` if its arguments meet all `conditions`.
     fn add_if(&mut self, call: c_long, conditions: &[Condition]) -> io::Result<()> {
-        let rule = conditions
-            .iter()
-            .cloned()
-            .map(|(arg, len, op, value)| SeccompCondition::new(arg, len, op, value))
-            .collect::<Result<_, _>>()
-            .and_then(SeccompRule::new)
-            .map_err(io::Error::other)?;
+        let build = |(arg, len, op, value)| SeccompCondition::new(arg, len, op, value);
+        let built: Result<_, _> = conditions.iter().cloned().map(build).collect();
+        let rule = built.and_then(SeccompRule::new).map_err(io::Error::other)?;
         self.0.entry(call).or_default().push(rule);
         Ok(())
     }

@@ -39,9 +39,7 @@ extern "C" fn handler(signal: libc::c_int) {
     let errno = nix::Error::last_raw();
     // SAFETY: write(2) is async-signal-safe, and reads one byte of a constant.  If the pipe is
     // full, the loop wakes anyway.
-    unsafe {
-        libc::write(WAKE_FD.load(Ordering::SeqCst), [0u8].as_ptr().cast(), 1);
-    }
+    unsafe { libc::write(WAKE_FD.load(Ordering::SeqCst), [0u8].as_ptr().cast(), 1) };
     nix::Error::set_raw(errno);
 }
 
@@ -57,9 +55,7 @@ impl Signals {
     pub fn new(signals: &[Signal]) -> io::Result<Signals> {
         let (wake, tx) = nix::unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
         let tx_fd = tx.as_raw_fd();
-        if WAKE.set(tx).is_err() {
-            return Err(io::ErrorKind::AlreadyExists.into());
-        }
+        WAKE.set(tx).map_err(|_| io::ErrorKind::AlreadyExists)?;
         WAKE_FD.store(tx_fd, Ordering::SeqCst);
         let handler = SigHandler::Handler(handler);
         let action = SigAction::new(handler, SaFlags::SA_RESTART, SigSet::empty());

@@ -55,9 +55,7 @@ pub struct Records {
 
 /// Reduces this process to the given pledge(2) promises, or exits.
 pub fn restrict(promises: &str) {
-    if let Err(e) = pledge(promises, None) {
-        fatal!(e, "pledge");
-    }
+    pledge(promises, None).unwrap_or_else(|e| fatal!(e, "pledge"));
 }
 
 pub fn connect(socket: &Path) -> io::Result<Connection> {

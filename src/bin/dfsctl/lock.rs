@@ -278,25 +278,20 @@ mod tests {
     use common::conf::MountId;
     use common::ctl::MountState;
 
-    fn words(words: &[&str]) -> Vec<OsString> {
-        words.iter().map(OsString::from).collect()
+    fn parse_line(line: &str) -> Option<Lock> {
+        let words: Vec<_> = line.split_terminator(' ').map(OsString::from).collect();
+        parse(&words)
     }
 
     #[test]
     fn arguments() {
-        let lock = parse(&words(&["-w", "5", "/a", "ls", "-l"])).unwrap();
+        let lock = parse_line("-w 5 /a ls -l").unwrap();
         assert_eq!(lock.wait, Some(Duration::from_secs(5)));
         assert_eq!(lock.command, ["ls", "-l"]);
-        assert_eq!(parse(&words(&["/a", "ls"])).unwrap().wait, None);
-        for bad in [
-            &["/a"][..],
-            &[],
-            &["-w", "x", "/a", "ls"],
-            &["-w", "-1", "/a", "ls"],
-            &["-x", "/a", "ls"],
-            &["", "ls"],
-        ] {
-            assert_eq!(parse(&words(bad)), None, "{bad:?}");
+        assert_eq!(parse_line("/a ls").unwrap().wait, None);
+        // The last one has an empty path.
+        for bad in ["/a", "", "-w x /a ls", "-w -1 /a ls", "-x /a ls", " ls"] {
+            assert_eq!(parse_line(bad), None, "{bad:?}");
         }
     }
 
@@ -316,17 +311,12 @@ mod tests {
             ("/var/www/./a/../c", "/var/www/c"),
             ("/../..", "/"),
         ] {
-            let path = normalize(Path::new(path)).unwrap();
-            assert_eq!(path, Path::new(want));
+            assert_eq!(normalize(Path::new(path)).unwrap(), Path::new(want));
         }
-        for (real, want) in [
-            (Some("/data/x"), "/data/x"),
-            (Some("/datax"), "/words"),
-            (None, "/words"),
-        ] {
-            let found = target("/words".into(), real.map(PathBuf::from), &mounts);
-            assert_eq!(found, Path::new(want));
-        }
+        let found = |real: Option<&str>| target("/words".into(), real.map(PathBuf::from), &mounts);
+        assert_eq!(found(Some("/data/x")), Path::new("/data/x"));
+        assert_eq!(found(Some("/datax")), Path::new("/words"));
+        assert_eq!(found(None), Path::new("/words"));
         assert!(normalize(Path::new("x")).unwrap().is_absolute());
     }
 }

@@ -122,9 +122,8 @@ fn confirm_recovery(socket: &Path) -> CtlReq {
     drop(connection);
     print(RECOVER_WARNING);
     let mut line = Vec::new();
-    if let Err(e) = io::stdin().lock().read_until(b'\n', &mut line) {
-        fatal!(e, "stdin");
-    }
+    let read = io::stdin().lock().read_until(b'\n', &mut line);
+    read.unwrap_or_else(|e| fatal!(e, "stdin"));
     CtlReq::Recover(String::from_utf8_lossy(&line).trim().into())
 }
 

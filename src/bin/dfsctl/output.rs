@@ -335,10 +335,9 @@ fn duration(seconds: u64) -> String {
 
 /// Escapes the whole of `text` if a terminal could act on any of it.
 pub fn visible(text: &str) -> String {
-    if text.chars().any(is_unprintable) {
-        text.escape_default().to_string()
-    } else {
-        text.into()
+    match text.chars().any(is_unprintable) {
+        true => text.escape_default().to_string(),
+        false => text.into(),
     }
 }
 

@@ -146,11 +146,9 @@ pub fn help() -> String {
     let line = |synopsis: &str, about| format!("  {synopsis:<40}  {about}\n");
     let mut lines = Vec::new();
     for first in keywords(MAIN) {
+        let second = |k: &Keyword| line(&format!("{} {}", first.synopsis, k.synopsis), k.about);
         match first.action {
-            Next(table) => lines.extend(
-                keywords(table)
-                    .map(|k| line(&format!("{} {}", first.synopsis, k.synopsis), k.about)),
-            ),
+            Next(table) => lines.extend(keywords(table).map(second)),
             _ => lines.push(line(first.synopsis, first.about)),
         }
     }
@@ -171,10 +169,7 @@ impl fmt::Display for Invalid {
         if !self.valid.is_empty() {
             f.write_str("\nvalid commands/args:")?;
         }
-        for word in &self.valid {
-            write!(f, "\n  {word}")?;
-        }
-        Ok(())
+        self.valid.iter().try_for_each(|w| write!(f, "\n  {w}"))
     }
 }
 
