@@ -52,8 +52,7 @@ impl<Tx: Message, Rx: Message> Child<Tx, Rx> {
         })
     }
 
-    /// Queues a message and tries to send it.  It is dropped if the channel is closed: wait(2)
-    /// reports the child's exit.
+    /// Queues a message and tries to send it.  A closed channel drops it; wait(2) reports the exit.
     pub fn send(&mut self, msg: Tx, fd: Option<OwnedFd>) {
         let Some(chan) = &mut self.chan else { return };
         if let Err(e) = chan.compose(&msg, 0, fd, &[]) {

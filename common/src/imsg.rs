@@ -104,8 +104,7 @@ macro_rules! message {
 }
 pub(crate) use message;
 
-/// Checks that `msg` announces the `got` bulk bytes of its frame, and that it may carry a
-/// descriptor if the frame has one.
+/// Checks a frame's `got` bulk bytes and its descriptor against what `msg` announces and allows.
 fn check_attachments(msg: &impl Message, got: usize, fd_mark: bool) -> Result<(), ImsgError> {
     let (name, want) = (msg.name(), msg.bulk_len());
     if got != want {
@@ -252,8 +251,7 @@ pub struct Imsgbuf<Tx, Rx> {
 }
 
 impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
-    /// Takes a connected stream socket and queues the version frame.  `max_frame` limits the frames
-    /// of both directions.
+    /// Takes a connected stream socket; queues the version frame.  `max_frame` applies both ways.
     pub fn new(fd: OwnedFd, max_frame: usize) -> Self {
         let socket = Arc::new(fd);
         let max_frame = max_frame.min(!FD_MARK as usize);
@@ -307,8 +305,7 @@ impl<Tx: Message, Rx: Message> Imsgbuf<Tx, Rx> {
         self.w.flush_blocking()
     }
 
-    /// Splits the channel, so that different threads can read and write.  The socket is closed when
-    /// both halves are dropped.
+    /// Splits the channel for two threads.  The socket is closed when both halves are dropped.
     pub fn into_split(self) -> (ImsgReader<Rx>, ImsgWriter<Tx>) {
         (self.r, self.w)
     }

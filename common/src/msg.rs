@@ -414,9 +414,8 @@ pub enum RaftdToFused {
         data: Option<u64>,
         index: u64,
     },
-    /// Invalidates a cached directory entry.  `lost` is the inode that the name referred to before.
-    /// An OPEN of it that relied on the old entry must fail as stale, so that the kernel repeats
-    /// the lookup.
+    /// Invalidates a cached directory entry.  `lost` is the inode that it named.  An OPEN of it
+    /// through the old entry must fail as stale, so that the kernel repeats the lookup.
     InvalEntry {
         parent: InodeNo,
         name: Vec<u8>,

@@ -71,8 +71,7 @@ fn wait_once(pid: Option<Pid>, flags: WaitPidFlag) -> io::Result<Option<(Pid, Ex
     }
 }
 
-/// Returns a child that has exited, if any.  Call it until it returns None, because several exits
-/// can share one SIGCHLD.
+/// Returns a child that has exited.  Call it until None: several exits can share one SIGCHLD.
 pub fn reap() -> Option<(Pid, Exit)> {
     // The only error left is that there are no children.
     wait_once(None, WaitPidFlag::WNOHANG).unwrap_or_default()

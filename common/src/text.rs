@@ -12,8 +12,7 @@
 // ACTION OF CONTRACT, NEGLIGENCE OR OTHER TORTIOUS ACTION, ARISING OUT OF
 // OR IN CONNECTION WITH THE USE OR PERFORMANCE OF THIS SOFTWARE.
 
-//! Text from outside: decoding files that people edit, parsing their values, and escaping
-//! text for a terminal or log.
+//! Decodes files that people edit, parses their values, and escapes text for a terminal or log.
 
 /// What `decode` substitutes for invalid bytes.  It is a control character, so a parser
 /// that rejects those rejects it too, while a real U+FFFD stays usable.

@@ -178,8 +178,7 @@ impl Parser {
         Location { file, line }
     }
 
-    /// Reports the next token as unexpected.  It is left for `skip`, which must see every
-    /// brace and newline.
+    /// Reports the next token as unexpected, and leaves it: `skip` must see each brace and newline.
     pub fn expected(&mut self, wanted: &str) -> Reported {
         let text = match self.peek() {
             Kind::Bad(text) => text,

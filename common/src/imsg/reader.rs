@@ -126,8 +126,7 @@ impl Decoder {
         later
     }
 
-    /// Allocates the frame for a complete header, or marks the stream as broken if the length is
-    /// invalid or the header announces a descriptor (`fd_mark`) where none is allowed.
+    /// Allocates the frame, or marks the stream as broken if the header is not acceptable.
     fn begin(&mut self, header: Header, head: [u8; IMSG_HEADER_SIZE], fd: Option<OwnedFd>) {
         let (len, max) = (header.len, self.max_frame);
         if len < IMSG_HEADER_SIZE || len > max {
@@ -229,8 +228,7 @@ impl<Rx: Message> ImsgReader<Rx> {
         }
     }
 
-    /// Calls recvmsg(2) once.  Call `get` until it returns None before the next `read`, or messages
-    /// accumulate in memory.
+    /// Calls recvmsg(2) once.  Then call `get` until it returns None, or messages accumulate.
     pub fn read(&mut self) -> io::Result<ReadStatus> {
         self.read_some(false)
     }

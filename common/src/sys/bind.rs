@@ -33,8 +33,7 @@ fn new_socket(family: AddressFamily, kind: SockType) -> io::Result<OwnedFd> {
     Ok(socket(family, kind, flags, None)?)
 }
 
-/// Binds a TCP socket.  Lingering connections of an earlier process do not block the address; a
-/// listener does.
+/// Binds a TCP socket.  A listener blocks the address; lingering connections do not.
 pub fn tcp(addr: SocketAddr) -> io::Result<OwnedFd> {
     let family = match addr {
         SocketAddr::V4(_) => AddressFamily::Inet,
@@ -49,9 +48,8 @@ pub fn tcp(addr: SocketAddr) -> io::Result<OwnedFd> {
     Ok(fd)
 }
 
-/// Returns a UDP socket that has joined `group` on the interface with the address `own`, and sends
-/// from there.  If `own` is unspecified the kernel chooses.  Several nodes on one machine can share
-/// the port.
+/// Returns a UDP socket that has joined `group`, and sends, on the interface with the address `own`
+/// (the kernel's choice if unspecified).  Several nodes on one machine can share the port.
 pub fn multicast(group: IpAddr, port: u16, own: IpAddr) -> io::Result<OwnedFd> {
     let (family, any) = match group {
         IpAddr::V4(_) => (AddressFamily::Inet, IpAddr::V4(Ipv4Addr::UNSPECIFIED)),

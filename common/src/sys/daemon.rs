@@ -34,8 +34,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-/// How long the original process waits.  A slower start is not an error: a node may have much log
-/// to replay after a crash.
+/// How long the original process waits.  A slower start, as with a long log replay, is no error.
 const START_LIMIT: Duration = Duration::from_secs(10);
 
 /// Forks, and returns in the child: with a new session, `/` as its directory, standard input and

@@ -67,8 +67,7 @@ extern "C" fn handler(signal: c_int) {
     }
 }
 
-/// Installs a handler for SIGBUS, SIGSEGV and SIGABRT, once for each process.  It creates the file
-/// `fault`, or `no_space` if the disk is full, for the next start to find, and exits with `code`.
+/// Installs, once, a handler of `SIGNALS` that creates `fault` or `no_space` and exits with `code`.
 pub fn note(fault: &Path, no_space: &Path, code: c_int) -> io::Result<()> {
     let name = |path: &Path| CString::new(path.as_os_str().as_bytes());
     let note = Note {

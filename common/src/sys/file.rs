@@ -77,8 +77,7 @@ pub fn next_data(_fd: impl AsFd, offset: u64) -> Option<u64> {
     Some(offset)
 }
 
-/// Flushes the whole file system that contains `fd`.  Returns None on a system that has no such
-/// call that reports errors.
+/// Flushes the whole file system of `fd`.  None if the system has no such call that reports errors.
 #[cfg(target_os = "linux")]
 pub fn syncfs(fd: impl AsFd) -> Option<io::Result<()>> {
     Some(nix::unistd::syncfs(fd.as_fd()).map_err(io::Error::from))

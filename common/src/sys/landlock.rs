@@ -24,10 +24,9 @@ use std::os::fd::BorrowedFd;
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Limits this single-threaded process to the file access that `promises` allow, without execution.
-/// It may also read files under the directory `below`.  It cannot bind TCP ports, signal other
-/// processes or connect to abstract sockets.  An error means that the kernel enforces only part of
-/// this, or nothing.
+/// Limits this single-threaded process to the file access that `promises` allow, and to reading
+/// under `below`.  It cannot execute, bind TCP ports, signal other processes or connect to abstract
+/// sockets.  An error means that the kernel enforces only part of this, or nothing.
 pub fn restrict(promises: &str, below: Option<BorrowedFd<'_>>) -> io::Result<()> {
     match apply(promises, below) {
         Ok(RulesetStatus::FullyEnforced) => Ok(()),

@@ -312,8 +312,7 @@ pub fn mounts() -> io::Result<Vec<MountEntry>> {
     // Leave room for mounts that are made in the meantime.
     let mut table: Vec<libc::statfs> = Vec::with_capacity(count as usize + 8);
     let size = table.capacity() * std::mem::size_of::<libc::statfs>();
-    // SAFETY: the buffer has `size` bytes; the kernel fills whole entries and
-    // says how many.
+    // SAFETY: the buffer has `size` bytes; the kernel fills whole entries and says how many.
     unsafe {
         let count = libc::getfsstat(table.as_mut_ptr(), size, libc::MNT_NOWAIT);
         nix::Error::result(count)?;

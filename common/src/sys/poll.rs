@@ -21,8 +21,7 @@ use std::time::{Duration, Instant};
 
 pub use nix::poll::{PollFd, PollFlags};
 
-/// Waits until a descriptor is ready, and returns how many are.  Returns 0 on timeout and also when
-/// interrupted by a signal.
+/// Waits until descriptors are ready, and returns how many: 0 on timeout or after a signal.
 pub fn poll(fds: &mut [PollFd<'_>], timeout: Option<Duration>) -> io::Result<usize> {
     let timeout = match timeout {
         None => PollTimeout::NONE,
@@ -37,8 +36,7 @@ pub fn poll(fds: &mut [PollFd<'_>], timeout: Option<Duration>) -> io::Result<usi
     }
 }
 
-/// Waits for one descriptor; false on timeout.  A hang-up or an error counts
-/// as ready: the call that follows reports it.
+/// Waits for `fd`; false on timeout.  A hang-up or error counts as ready: the next call reports it.
 pub fn wait(fd: BorrowedFd<'_>, events: PollFlags, timeout: Option<Duration>) -> io::Result<bool> {
     let start = Instant::now();
     loop {

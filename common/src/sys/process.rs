@@ -72,8 +72,7 @@ pub fn spawn(path: &Path, args: &[&str], chan: OwnedFd, keep_stdio: bool) -> io:
 /// closed there, because a copy of a channel would hide the parent's exit from the other end.  The
 /// caller must be single-threaded.
 pub fn fork_call(stdin: Option<OwnedFd>, call: impl FnOnce() -> c_int) -> io::Result<libc::pid_t> {
-    // SAFETY: the process is single-threaded.  The child uses no descriptor that it has closed, and
-    // ends in _exit.
+    // SAFETY: there is one thread.  The child uses no closed descriptor, and ends in _exit.
     unsafe {
         match Errno::result(libc::fork())? {
             0 => {
@@ -106,9 +105,8 @@ struct ChildFds {
 ///
 /// Call only in a newly forked child, with `path` and `argv` valid for execv(3).
 unsafe fn child(fds: &ChildFds, path: *const c_char, argv: *const *const c_char) -> ! {
-    // SAFETY: system calls that may be made after fork, on valid memory; the
-    // descriptors closed are never used again, because this ends in exec or
-    // _exit.
+    // SAFETY: these calls are async-signal-safe and use valid memory.  The closed descriptors are
+    // never used again, because this ends in exec or _exit.
     unsafe {
         let mut bad = libc::dup2(fds.error, ERROR_FD) < 0;
         bad |= libc::fcntl(ERROR_FD, libc::F_SETFD, libc::FD_CLOEXEC) < 0;
@@ -143,8 +141,7 @@ fn exec_result(pid: Pid, report: OwnedFd) -> io::Result<()> {
     Err(io::Error::from_raw_os_error(c_int::from_ne_bytes(errno)))
 }
 
-/// Whether the main thread of the process has exited.  wait(2) does not report that while another
-/// thread is still blocked.
+/// Whether the main thread has exited.  wait(2) does not report that while another thread blocks.
 #[cfg(target_os = "linux")]
 pub fn is_zombie(pid: libc::pid_t) -> bool {
     let stat = std::fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();

@@ -14,8 +14,7 @@
 
 //! Checks that the kernel's release supports dfsd's mounts.
 
-/// The first OpenBSD release with the FUSE protocol of Linux.  On an older one, every access to the
-/// mount would hang.
+/// The first OpenBSD release with the FUSE protocol of Linux.  On older ones the mount would hang.
 const OPENBSD_MIN: (u32, u32) = (8, 0);
 
 /// Fails with a message if this release is too old.

@@ -340,8 +340,7 @@ mod tests {
 
     /// Makes `call` in a child under `filters`.  Returns the errno, or the signal that killed it.
     fn end(filters: &[BpfProgram], call: c_long) -> Result<i32, Signal> {
-        // SAFETY: the child only makes system calls, with no memory but that of
-        // the filters, and ends in _exit.
+        // SAFETY: the child only makes system calls, reads only the filters, and ends in _exit.
         let pid = unsafe {
             match libc::fork() {
                 0 => {

@@ -35,9 +35,8 @@ pub fn set_blocking(fd: BorrowedFd<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// Sets both socket buffers to `bytes`, or to as much as the system allows.  Linux lets root exceed
-/// its maximum and caps others.  OpenBSD fails above its maximum, so the size is halved until it is
-/// accepted.
+/// Sets both socket buffers to `bytes`, or as near as allowed.  Linux lets root exceed its maximum
+/// and caps others.  OpenBSD fails above its maximum, so the size is halved until accepted.
 pub fn set_bufs(fd: BorrowedFd<'_>, mut bytes: usize) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {
@@ -100,17 +99,15 @@ pub fn send(
     fd: Option<BorrowedFd<'_>>,
 ) -> io::Result<usize> {
     let mut control = Control { bytes: [0; 64] };
-    // SAFETY: all zeros is a valid msghdr; the platforms' private fields make
-    // a literal impossible.
+    // SAFETY: all zeros is a valid msghdr; private fields make a literal impossible.
     let mut msg: libc::msghdr = unsafe { std::mem::zeroed() };
     msg.msg_iov = iov.as_ptr() as *mut libc::iovec;
     msg.msg_iovlen = iov.len() as _;
     if let Some(fd) = fd {
         msg.msg_control = std::ptr::addr_of_mut!(control).cast();
         msg.msg_controllen = cmsg_space() as _;
-        // SAFETY: msg_control points to 64 aligned bytes, of which
-        // CMSG_SPACE(4) <= 64 are declared, so CMSG_FIRSTHDR is not null and
-        // header and data lie inside.
+        // SAFETY: msg_control points to 64 aligned bytes, of which CMSG_SPACE(4) <= 64 are
+        // declared, so CMSG_FIRSTHDR is not null and header and data lie inside.
         unsafe {
             let cmsg = libc::CMSG_FIRSTHDR(&msg);
             (*cmsg).cmsg_level = libc::SOL_SOCKET;
@@ -121,8 +118,7 @@ pub fn send(
         }
     }
     let flags = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
-    // SAFETY: IoSlice has the layout of iovec; iov, control and the slices
-    // behind iov outlive the call.
+    // SAFETY: IoSlice has the layout of iovec; all buffers outlive the call.
     let n = Errno::result(unsafe { libc::sendmsg(socket.as_raw_fd(), &msg, flags) })?;
     Ok(n as usize)
 }

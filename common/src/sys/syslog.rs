@@ -34,8 +34,7 @@ extern "C" {
     fn tzset();
 }
 
-/// Connects now, so that it works after chroot, and reads the time zone while
-/// its file can still be reached.
+/// Connects and reads the time zone now, because neither is possible after chroot.
 pub fn open(ident: &str) {
     let ident = IDENT.get_or_init(|| CString::new(ident).unwrap_or_default());
     let options = libc::LOG_PID | libc::LOG_NDELAY;

@@ -30,8 +30,7 @@ mod os {
         let Ok(title) = CString::new(title) else {
             return;
         };
-        // SAFETY: a constant format with one %s, matched by one string, which
-        // the call copies.
+        // SAFETY: a constant format with one %s, matched by one string, which the call copies.
         unsafe { libc::setproctitle(c"%s".as_ptr(), title.as_ptr()) }
     }
 }
@@ -95,9 +94,8 @@ mod os {
     /// Moves the environment to the heap, so that the title can overwrite the original.
     fn move_environ() {
         let mut copy: Vec<*const c_char> = Vec::new();
-        // SAFETY: environ is null or a null-terminated array of C strings;
-        // there is one thread, so nobody changes it meanwhile.  Array and
-        // strings of the copy are leaked, thus valid forever.
+        // SAFETY: environ is null or a null-terminated array of C strings, and no other thread
+        // exists to change it.  The copy and its strings are leaked, so they stay valid.
         unsafe {
             let mut var = environ;
             while !var.is_null() && !(*var).is_null() {

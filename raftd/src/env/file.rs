@@ -110,8 +110,7 @@ pub fn read_full(file: &File, buf: &mut [u8], offset: u64, unit: usize) -> io::R
     Ok(got)
 }
 
-/// Zeroes a range where holes cannot be punched.  Parts that are already zero are not written, so
-/// existing holes remain.
+/// Zeroes a range where holes cannot be punched.  It skips zeros, so existing holes remain.
 pub fn write_zeros(file: &File, offset: u64, len: u64) -> io::Result<()> {
     let end = offset.saturating_add(len).min(file.metadata()?.len());
     let (mut buf, zeros) = (vec![0; ZERO_STEP], vec![0; ZERO_STEP]);
@@ -159,8 +158,7 @@ pub fn read_retrying<T>(
     }
 }
 
-/// Reads up to `len` bytes, bypassing the page cache where the system allows it.  Returns fewer
-/// only at the end of the file.
+/// Reads `len` bytes, or up to the end of the file, bypassing the page cache where possible.
 pub fn read_direct(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     const ALIGN: usize = BLOCK as usize;
     let mut options = OpenOptions::new();

@@ -103,8 +103,7 @@ fn serve(mut raftd: UnixStream, mut sync: impl FnMut()) -> io::Result<()> {
     }
 }
 
-/// Makes newly created files survive fsck(8) on OpenBSD, where fsync(2) is not enough, by having a
-/// child call sync(2).  Call it before anything depends on them.  Does nothing on Linux.
+/// Has the child call sync(2), so that new files survive fsck(8).  Call it before relying on them.
 pub fn register() -> io::Result<()> {
     let Some(child) = CHILD.get() else {
         return Ok(());
@@ -114,8 +113,7 @@ pub fn register() -> io::Result<()> {
     synced.map_err(|e| io::Error::other(format!("sync process: {e}")))
 }
 
-/// Has the child call sync(2), so that new files survive fsck(8) on OpenBSD, for a caller that has
-/// an alternative: fails if the child is busy or takes longer than `limit`.
+/// Like `register`, but fails if the child is busy or takes longer than `limit`.
 pub fn register_within(limit: Duration) -> io::Result<()> {
     match CHILD.get().map(Mutex::try_lock) {
         None => Ok(()),
