@@ -92,7 +92,7 @@ pub fn lex(text: &str, is_keyword: fn(&str) -> bool) -> VecDeque<Token> {
     tokens
 }
 
-/// Whether a keyword follows a bare CR in a comment, which an editor may wrongly show as a new line.
+/// Whether a keyword follows a bare CR in a comment, which an editor may show as a new line.
 fn hides_statement(comment: &str, is_keyword: fn(&str) -> bool) -> bool {
     let is_statement = |line: &str| line.split_whitespace().next().is_some_and(is_keyword);
     comment.split('\r').skip(1).any(is_statement)
