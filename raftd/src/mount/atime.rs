@@ -19,12 +19,10 @@
 //! is therefore checked here, before it costs a log entry, and finally by apply.
 
 use super::{Client, Mounts};
-use crate::env::clock::{now, sleep, Instant};
+use crate::env::clock::{now, sleep};
 use crate::fs::inode;
 use crate::fs::op::Op;
-use crate::raft::proposer::ProposeOptions;
 use crate::util::Mutex;
-use bytes::Bytes;
 use common::fs::{atime_due, InodeNo, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +41,7 @@ const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(super) struct Accesses {
     inodes: Mutex<BTreeMap<InodeNo, Time>>,
-    some: Notify,
+    queued: Notify,
 }
 
 impl Client {
@@ -56,14 +54,14 @@ impl Client {
         let Ok(ino) = self.to_global_ino(ino) else {
             return;
         };
-        let attr = inode::getattr(&mounts.store.meta().read_speculative(), ino);
+        let attr = inode::getattr(&mounts.view(), ino);
         let Some(attr) = attr.ok().filter(|attr| now().sec >= atime_due(attr)) else {
             return;
         };
         let mut inodes = mounts.accesses.inodes.lock();
         if inodes.len() < ACCESSES_MAX {
             inodes.insert(ino, attr.ctime);
-            mounts.accesses.some.notify_one();
+            mounts.accesses.queued.notify_one();
         }
     }
 }
@@ -78,23 +76,14 @@ impl Mounts {
     /// Task: proposes atime updates for the recently read inodes, in batches, ignoring the results.
     pub(super) async fn propose_atimes(self: Arc<Self>) {
         loop {
-            self.accesses.some.notified().await;
+            self.accesses.queued.notified().await;
             sleep(ACCESS_DELAY).await;
             let all = std::mem::take(&mut *self.accesses.inodes.lock());
             let mut all = all.into_iter().peekable();
             while all.peek().is_some() && self.can_propose_atime() {
                 let inodes: Vec<_> = all.by_ref().take(ACCESS_MAX).collect();
                 let permit = self.proposer.acquire(0).await;
-                // No client is named, so that the mount that read is invalidated too.
-                let options = ProposeOptions {
-                    deadline: Instant::now() + ACCESS_TIMEOUT,
-                    client: None,
-                    awaited: false,
-                };
-                let done = Box::new(|_, _| {});
-                let op = Op::UpdateAtime { inodes };
-                self.proposer
-                    .propose(op, Bytes::new(), options, permit, done);
+                self.propose_background(Op::UpdateAtime { inodes }, ACCESS_TIMEOUT, permit);
             }
         }
     }

@@ -17,7 +17,9 @@
 //! A mount can show a subtree.  Its root then has the mount-local number 1; every other inode has
 //! the same number in the mount as globally.
 
-use super::{channel, Client};
+use super::channel::Reader;
+use super::request::Request;
+use super::{Client, FsResult};
 use crate::env::task::spawn_thread;
 use crate::fs::{dirent, inode};
 use crate::store::read_error::fs_error;
@@ -27,24 +29,33 @@ use common::imsg::{Imsg, ImsgError};
 use common::log_warnx;
 use common::msg::{ChannelKind, FsRep, FusedToRaftd, RaftdToFused};
 use std::io;
-use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
+pub(super) fn reply_message(
+    id: ReqId,
+    index: u64,
+    result: FsResult,
+    dirs: Vec<Attr>,
+) -> RaftdToFused {
+    RaftdToFused::Rep {
+        id,
+        index,
+        result,
+        dirs,
+    }
+}
+
 impl Client {
     /// Starts a thread that serves one socket of this fused process, and detaches the mount when it
     /// closes.  A blocking read answers five times faster than one through the runtime's poller.
-    pub(super) fn start(
-        self: Arc<Self>,
-        channel: ChannelKind,
-        mut reader: channel::Reader,
-    ) -> io::Result<()> {
+    pub(super) fn start(self: Arc<Self>, kind: ChannelKind, mut reader: Reader) -> io::Result<()> {
         let runtime = Handle::current();
-        spawn_thread(&format!("{channel:?}"), move || {
+        spawn_thread(&format!("{kind:?}"), move || {
             let _inside = runtime.enter();
-            if let Err(e) = self.serve(channel, &mut reader) {
+            if let Err(e) = self.serve(kind, &mut reader) {
                 log_warnx!("mount {}: {e}", self.conf.point.display());
             }
             self.mounts.detach(&self);
@@ -53,11 +64,7 @@ impl Client {
     }
 
     /// Dispatches the messages of one channel until it closes.
-    pub(super) fn serve(
-        self: &Arc<Self>,
-        channel: ChannelKind,
-        reader: &mut channel::Reader,
-    ) -> Result<(), ImsgError> {
+    fn serve(self: &Arc<Self>, channel: ChannelKind, reader: &mut Reader) -> Result<(), ImsgError> {
         while let Some(imsg) = reader.recv_blocking()? {
             self.dispatch(imsg, channel);
         }
@@ -66,15 +73,18 @@ impl Client {
 
     /// Handles one message from fused.  `Fenced` confirms that the kernel has processed all cache
     /// invalidations up to that numbered fence.
-    pub(super) fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
+    fn dispatch(self: &Arc<Self>, imsg: Imsg<FusedToRaftd>, channel: ChannelKind) {
+        let request = |id, cred, op| Request {
+            id,
+            cred,
+            op,
+            bulk: Bytes::from(imsg.frame).slice(imsg.bulk_at..),
+            channel,
+        };
         match imsg.msg {
-            FusedToRaftd::Req { id, cred, op } => {
-                let bulk = Bytes::from(imsg.frame).slice(imsg.bulk_at..);
-                self.request(id, cred, op, bulk, channel);
-            }
+            FusedToRaftd::Req { id, cred, op } => self.admit(request(id, cred, op)),
             FusedToRaftd::ReqByPath { id, cred, op, seen } => {
-                let bulk = Bytes::from(imsg.frame).slice(imsg.bulk_at..);
-                self.request_by_path(id, cred, (op, seen), bulk, channel);
+                self.admit_by_path(request(id, cred, op), seen);
             }
             // raftd never revokes a descriptor: it restarts for a resync instead.
             FusedToRaftd::RevokeAck { ino } => {
@@ -82,11 +92,7 @@ impl Client {
             }
             FusedToRaftd::LockLostAck { ino, owner } => self.lock_lost_ack(ino, owner),
             FusedToRaftd::Fenced { number } => {
-                self.fenced.send_if_modified(|last| {
-                    let later = number > *last;
-                    *last = number.max(*last);
-                    later
-                });
+                self.fenced.send_modify(|last| *last = number.max(*last));
             }
             FusedToRaftd::CancelLock { id, ino } => self.cancel_lock(id, ino),
         }
@@ -129,11 +135,10 @@ impl Client {
 
     /// Resolves the directory that this mount exports, and stores it as the mount's root.  If that
     /// is a change, the kernel's caches are invalidated.
-    pub(super) fn find_root(&self) -> Result<InodeNo, FsError> {
+    fn find_root(&self) -> Result<InodeNo, FsError> {
         let meta = self.mounts.store.meta();
         let path = self.conf.subtree.as_os_str().as_bytes();
-        let found = dirent::walk(&meta.read(), InodeNo::ROOT, path);
-        let root = found.map_err(fs_error)?;
+        let root = dirent::walk(&meta.read(), InodeNo::ROOT, path).map_err(fs_error)?;
         self.known.lock().add(root);
         let was = self.root.swap(root.0, Ordering::SeqCst);
         // Check again: a removal before the root was set would have gone unnoticed.
@@ -144,7 +149,7 @@ impl Client {
         }
         // Another thread may have set it already.
         if was != root.0 {
-            let index = *self.mounts.applied.borrow();
+            let index = self.applied();
             self.push(&RaftdToFused::InvalAll { index });
         }
         Ok(root)
@@ -155,10 +160,8 @@ impl Client {
     pub(super) fn to_global_ino(&self, ino: InodeNo) -> Result<InodeNo, FsError> {
         if ino != InodeNo::ROOT {
             // Refuse inodes that this client was never given, so that it stays in its subtree.
-            return match self.known.lock().has(ino) {
-                true => Ok(ino),
-                false => Err(FsError::Stale),
-            };
+            let is_known = self.known.lock().has(ino);
+            return is_known.then_some(ino).ok_or(FsError::Stale);
         }
         self.root().map_or_else(|| self.find_root(), Ok)
     }
@@ -168,72 +171,40 @@ impl Client {
     /// are read again, because a change since the caller read them has sent no invalidation.
     pub(super) fn to_local_attr(&self, mut attr: Attr) -> Attr {
         if self.known.lock().add(attr.ino) {
-            let meta = self.mounts.store.meta();
-            attr = inode::getattr(&meta.read_speculative(), attr.ino).unwrap_or(attr);
+            attr = inode::getattr(&self.mounts.view(), attr.ino).unwrap_or(attr);
         }
         attr.ino = self.to_local_ino(attr.ino).unwrap_or(attr.ino);
         attr
     }
 
     /// Replies to request `id` with a result that is valid as of log index `index`.
-    pub(super) fn reply(&self, id: ReqId, index: u64, result: Result<FsRep, FsError>) {
-        self.reply_with(id, index, result, None, Bytes::new());
+    pub(super) fn reply(&self, id: ReqId, index: u64, result: FsResult) {
+        self.reply_with(id, index, result, Bytes::new());
     }
 
     /// Replies without urgency, to a request that the kernel already considers complete.
-    pub(super) fn reply_soon(&self, id: ReqId, index: u64, result: Result<FsRep, FsError>) {
-        self.control.send_soon(&RaftdToFused::Rep {
-            id,
-            index,
-            result,
-            dirs: Vec::new(),
-        });
+    pub(super) fn reply_soon(&self, id: ReqId, index: u64, result: FsResult) {
+        let reply = reply_message(id, index, result, Vec::new());
+        self.control.send_soon(&reply);
     }
 
-    /// Replies with a descriptor or with bulk data attached.  Data go on the bulk channel.
-    pub(super) fn reply_with(
-        &self,
-        id: ReqId,
-        index: u64,
-        result: Result<FsRep, FsError>,
-        fd: Option<OwnedFd>,
-        bulk: Bytes,
-    ) {
+    /// Replies with the bytes of a `Data` result attached, which go on the bulk channel.
+    pub(super) fn reply_with(&self, id: ReqId, index: u64, result: FsResult, bulk: Bytes) {
         let channel = match &result {
             Ok(FsRep::Data { .. }) => &self.bulk,
             _ => &self.control,
         };
-        let rep = RaftdToFused::Rep {
-            id,
-            index,
-            result,
-            dirs: Vec::new(),
-        };
-        channel.send(&rep, fd, bulk);
+        channel.send(&reply_message(id, index, result, Vec::new()), None, bulk);
     }
 
     /// Replies to a mutation of the directories `dirs`.  Their new attributes are included to save
     /// the kernel a getattr, except on a `strict` mount, which caches none.
-    pub(super) fn reply_change(
-        &self,
-        id: ReqId,
-        index: u64,
-        result: Result<FsRep, FsError>,
-        dirs: &[InodeNo],
-    ) {
-        let dirs = match &result {
-            Ok(_) if !self.conf.strict => {
-                let attrs = dirs.iter().map(|dir| self.getattr_global(*dir));
-                attrs.filter_map(Result::ok).collect()
-            }
-            _ => Vec::new(),
+    pub(super) fn reply_change(&self, id: ReqId, index: u64, result: FsResult, dirs: &[InodeNo]) {
+        let getattr = |dir: &InodeNo| self.getattr_global(*dir).ok();
+        let dirs = match result.is_ok() && !self.conf.strict {
+            true => dirs.iter().filter_map(getattr).collect(),
+            false => Vec::new(),
         };
-        let rep = RaftdToFused::Rep {
-            id,
-            index,
-            result,
-            dirs,
-        };
-        self.control.send(&rep, None, Bytes::new());
+        self.push(&reply_message(id, index, result, dirs));
     }
 }

@@ -14,7 +14,7 @@
 
 //! Keeps the caches of fused and the kernel current: invalidations, fences and quorum changes.
 
-use super::{Client, DirtyReads, Mounts};
+use super::{Client, Mounts};
 use crate::env::clock::{tick, timeout_at, Instant};
 use crate::fs::{inode, Change};
 use crate::peer::handshake::NO_NODE_ID;
@@ -85,10 +85,8 @@ impl Mounts {
             let passed = fenced.wait_for(|last| *last >= number);
             let in_time = timeout_at(until, passed).await;
             if in_time.is_err() && !self.is_detached(client) {
-                log_warnx!(
-                    "mount {}: cache invalidation timed out: may serve stale data",
-                    client.conf.point.display()
-                );
+                let point = client.conf.point.display();
+                log_warnx!("mount {point}: cache invalidation timed out: may serve stale data");
             }
         }
     }
@@ -120,12 +118,9 @@ impl Mounts {
         loop {
             tick(AGE_INTERVAL).await;
             for client in self.all() {
-                let old = !self.dirty.staleness.is_within(client.conf.maxage);
-                let known = match old {
-                    true => !was_old.insert(client.conf.id),
-                    false => !was_old.remove(&client.conf.id),
-                };
-                if old && client.conf.dirty && !known {
+                if self.dirty.staleness.is_within(client.conf.maxage) {
+                    was_old.remove(&client.conf.id);
+                } else if was_old.insert(client.conf.id) && client.conf.dirty {
                     client.log_age();
                     // The next index, so that replies in flight are not cached either.
                     let index = *self.applied.borrow() + 1;
@@ -139,9 +134,9 @@ impl Mounts {
 impl Client {
     /// Logs how stale this node's state is, and whether this mount, which may read without a
     /// quorum, still serves it.
-    pub(super) fn log_age(&self) {
+    fn log_age(&self) {
         let point = self.conf.point.display();
-        let DirtyReads { staleness, .. } = &self.mounts.dirty;
+        let staleness = &self.mounts.dirty.staleness;
         let shows = match staleness.is_within(self.conf.maxage) {
             true => "serving local state",
             false => "maxage exceeded: refusing reads",
@@ -156,10 +151,8 @@ impl Client {
     /// the inode.  With `own`, this mount made the change and learns of it from the reply.  A
     /// removed directory is held open until the kernel forgets it, as a process may still be in it.
     pub(super) fn push_change(&self, change: &Change, index: u64, own: bool) {
-        let known = |ino: InodeNo| {
-            self.to_local_ino(ino)
-                .filter(|_| self.known.lock().has(ino))
-        };
+        let is_known = |ino| self.known.lock().has(ino);
+        let known = |ino| self.to_local_ino(ino).filter(|_| is_known(ino));
         match change {
             Change::Inode { ino, data } if !own => {
                 if let Some(ino) = known(*ino) {
@@ -206,7 +199,7 @@ impl Client {
 
     /// Called when a file's data has moved from its inode record to a backing file.  If fused has
     /// the file open and may read it directly, sends it a descriptor.
-    pub(super) fn spilled(&self, ino: InodeNo) {
+    fn spilled(&self, ino: InodeNo) {
         let open = self.reads_directly() && self.has_open(ino);
         let Some(local) = self.to_local_ino(ino).filter(|_| open) else {
             return;

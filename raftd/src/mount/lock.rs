@@ -17,13 +17,12 @@
 //! Waiting for a lock is the only request without a deadline.  It ends with the grant, a signal,
 //! dfsctl(8), the end of the mount or the expiry of the session's lease.
 
-use super::Client;
+use super::{Client, FsResult};
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
 use crate::fs::op::LockRequest;
 use crate::session::locks::OnLoss;
 use common::fs::{FsError, InodeNo, ReqId};
-use common::lock::{LockKind, LockRange};
 use common::msg::{FsOp, FsRep, RaftdToFused};
 use std::sync::{Arc, Weak};
 
@@ -63,86 +62,67 @@ impl Client {
     }
 
     /// Serves a request to lock, unlock or test a lock.
-    pub(super) async fn lock_request(self: Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
-        match op {
-            FsOp::Lock {
-                ino,
-                owner,
-                pid,
-                range,
-                kind,
-                wait,
-            } => {
-                let request = LockRequest {
+    pub(super) async fn serve_lock(self: Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
+        let (client, locks) = (self.clone(), &self.mounts.locks);
+        let served = async {
+            match op {
+                FsOp::Lock {
+                    ino,
                     owner,
                     pid,
                     range,
                     kind,
-                };
-                self.lock(id, ino, request, wait).await;
+                    wait,
+                } => {
+                    let ino = self.to_global_ino(ino)?;
+                    let request = LockRequest {
+                        owner,
+                        pid,
+                        range,
+                        kind,
+                    };
+                    let done = Box::new(move |index, result: Result<u64, FsError>| {
+                        client.reply(id, index, result.map(|_| FsRep::Done));
+                    });
+                    let caller = (self.locker, id);
+                    locks.lock(caller, ino, request, wait, done).await;
+                }
+                FsOp::Unlock { ino, owner, range } => {
+                    let ino = self.to_global_ino(ino)?;
+                    let done = move |index, result: Result<(), FsError>| {
+                        client.reply(id, index, result.map(|()| FsRep::Done));
+                    };
+                    locks.unlock(self.locker, ino, owner, range, done).await;
+                }
+                FsOp::TestLock {
+                    ino,
+                    owner,
+                    range,
+                    kind,
+                } => {
+                    let request = LockRequest {
+                        owner,
+                        pid: 0,
+                        range,
+                        kind,
+                    };
+                    let found = self.test_lock(ino, &request, deadline).await;
+                    self.reply(id, self.applied(), found);
+                }
+                _ => return Err(FsError::Unsupported),
             }
-            FsOp::Unlock { ino, owner, range } => self.unlock(id, ino, owner, range).await,
-            FsOp::TestLock {
-                ino,
-                owner,
-                range,
-                kind,
-            } => {
-                let found = self.test_lock(ino, owner, range, kind, deadline).await;
-                self.reply(id, self.applied(), found);
-            }
-            _ => self.reply(id, 0, Err(FsError::Unsupported)),
+            Ok(())
+        };
+        if let Err(e) = served.await {
+            self.reply(id, 0, Err(e));
         }
     }
 
-    /// Proposes a file lock, and replies when it is granted or refused; `wait` is as in F_SETLKW.
-    async fn lock(self: &Arc<Self>, id: ReqId, ino: InodeNo, request: LockRequest, wait: bool) {
-        let ino = match self.to_global_ino(ino) {
-            Ok(ino) => ino,
-            Err(e) => return self.reply(id, 0, Err(e)),
-        };
-        let client = self.clone();
-        let done = Box::new(move |index, result: Result<u64, FsError>| {
-            client.reply(id, index, result.map(|_| FsRep::Done));
-        });
-        let locks = &self.mounts.locks;
-        locks
-            .lock((self.locker, id), ino, request, wait, done)
-            .await;
-    }
-
-    async fn unlock(self: &Arc<Self>, id: ReqId, ino: InodeNo, owner: u64, range: LockRange) {
-        let ino = match self.to_global_ino(ino) {
-            Ok(ino) => ino,
-            Err(e) => return self.reply(id, 0, Err(e)),
-        };
-        let client = self.clone();
-        let done = move |index, result: Result<(), FsError>| {
-            client.reply(id, index, result.map(|()| FsRep::Done));
-        };
-        let locks = &self.mounts.locks;
-        locks.unlock(self.locker, ino, owner, range, done).await;
-    }
-
-    /// Returns a lock that conflicts with the given one, if any, after a read barrier.
-    async fn test_lock(
-        &self,
-        ino: InodeNo,
-        owner: u64,
-        range: LockRange,
-        kind: LockKind,
-        deadline: Instant,
-    ) -> Result<FsRep, FsError> {
+    /// Returns a lock that conflicts with the requested one, if any, after a read barrier.
+    async fn test_lock(&self, ino: InodeNo, request: &LockRequest, deadline: Instant) -> FsResult {
         let ino = self.to_global_ino(ino)?;
         self.mounts.read_barrier.wait(deadline).await?;
-        let pid = 0;
-        let request = LockRequest {
-            owner,
-            pid,
-            range,
-            kind,
-        };
-        let found = self.mounts.locks.test(self.locker, ino, &request)?;
+        let found = self.mounts.locks.test(self.locker, ino, request)?;
         Ok(FsRep::Lock(found))
     }
 }

@@ -48,10 +48,8 @@ impl Mounts {
     /// its commit, under a write delegation since lost.  If so, discards and logs all such
     /// operations.
     pub fn check_loss(&self, applied: &Applied) {
-        let lost = applied
-            .verdicts
-            .iter()
-            .position(|v| *v == Verdict::DelegationLost);
+        let is_lost = |verdict: &Verdict| *verdict == Verdict::DelegationLost;
+        let lost = applied.verdicts.iter().position(is_lost);
         let Some((origin, at)) = applied.origin.zip(lost) else {
             return;
         };
@@ -78,12 +76,8 @@ impl Mounts {
     /// predicted results, and the kernels' caches as of log index `index`.
     fn discard(&self, index: u64) {
         let order = self.proposer.stop_speculation();
-        let failed = self
-            .proposer
-            .take_speculative(&order, |op, lost: &InodeSet| {
-                self.delegations.touched(op).intersects(lost)
-            });
-        for done in failed {
+        let depends = |op: &Op, lost: &InodeSet| self.delegations.touched(op).intersects(lost);
+        for done in self.proposer.take_speculative(&order, depends) {
             done(0, Err(FsError::Io));
         }
         self.mark_directories();
@@ -96,7 +90,7 @@ impl Mounts {
         let parents: Vec<InodeNo> = (self.losses.lock().unlogged.iter())
             .map(|loss_path| loss_path.parent)
             .collect();
-        let (meta, mut dirs) = (self.store.meta().read_speculative(), HashSet::new());
+        let (meta, mut dirs) = (self.view(), HashSet::new());
         for mut dir in parents {
             while dirs.insert(dir) {
                 let inode = inode::get(&meta, dir).ok().flatten();
@@ -118,16 +112,11 @@ impl Mounts {
     /// Logs the number and the paths of the new losses; `state` is "lost" or "possibly lost".
     fn log_losses(&self, state: &str) {
         let loss_paths = std::mem::take(&mut self.losses.lock().unlogged);
-        log_warnx!(
-            "{} acknowledged changes: not committed: {state}",
-            loss_paths.len()
-        );
+        let count = loss_paths.len();
+        log_warnx!("{count} acknowledged changes: not committed: {state}");
         let mut paths: BTreeMap<InodeNo, BTreeSet<Vec<u8>>> = BTreeMap::new();
-        for loss_path in loss_paths {
-            paths
-                .entry(loss_path.base)
-                .or_default()
-                .insert(loss_path.path);
+        for LossPath { base, path, .. } in loss_paths {
+            paths.entry(base).or_default().insert(path);
         }
         for (base, paths) in paths {
             let found = block_in_place(|| path::of_directory(self.store.meta(), base));
@@ -152,18 +141,15 @@ impl Mounts {
         let published = match op {
             Op::Link { ino, .. } => [Some(*ino), None],
             Op::Rename { how, .. } => {
-                let named = footprint::named(&self.store.meta().read_speculative(), op);
+                let named = footprint::named(&self.view(), op);
                 let [source, target] = named.unwrap_or_default().map(|n| n.map(|n| n.ino));
                 [source, target.filter(|_| *how == RenameHow::Exchange)]
             }
             _ => return Ok(()),
         };
         let unsynced = &mut self.losses.lock().unsynced;
-        let incomplete = published
-            .iter()
-            .flatten()
-            .filter(|ino| unsynced.remove(ino));
-        match incomplete.count() {
+        let published = published.iter().flatten();
+        match published.filter(|ino| unsynced.remove(ino)).count() {
             0 => Ok(()),
             _ => Err(FsError::Io),
         }

@@ -26,7 +26,7 @@
 //! | --- | --- |
 //! | `channel`, `client` | the sockets to one fused; dispatch, replies, inode numbers |
 //! | `request` | routes each request, once this node may serve it |
-//! | `read`, `seek` | read-only requests |
+//! | `read` | read-only requests |
 //! | `open`, `orphan` | open files; the release of unlinked ones |
 //! | `write`, `multi_entry` | mutations; those that take several log entries |
 //! | `pending`, `pace` | accepted mutations that are not applied yet, and their limit |
@@ -48,14 +48,15 @@ mod pace;
 mod pending;
 mod read;
 mod request;
-mod seek;
 mod speculate;
 mod write;
 
 use crate::env::clock::Instant;
 use crate::env::task::spawn;
+use crate::fs::op::Op;
 use crate::fs::{dirent, OpError};
-use crate::raft::proposer::{ClientId, Proposer};
+use crate::meta::View;
+use crate::raft::proposer::{ClientId, Permit, ProposeOptions, Proposer};
 use crate::raft::read_index::ReadIndex;
 use crate::session::delegation::Delegations;
 use crate::session::locks::Locks;
@@ -63,11 +64,12 @@ use crate::session::staleness::Staleness;
 use crate::store::Store;
 use crate::util::{Condvar, Mutex, RwLock};
 use atime::Accesses;
+use bytes::Bytes;
 use channel::Channel;
 use common::conf::{Mount, MountId};
 use common::ctl::{CtlMount, MountState};
 use common::fs::{FsError, InodeNo};
-use common::msg::{ChannelKind, RaftdToFused};
+use common::msg::{ChannelKind, FsRep, RaftdToFused};
 use loss::Losses;
 use low_space::LowSpace;
 use orphan::Orphans;
@@ -78,8 +80,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::sync::{watch, Notify};
 use write::Mutation;
+
+type FsResult = Result<FsRep, FsError>;
 
 /// With more known inodes than this, a kernel is assumed to know all.
 const KNOWN_MAX: usize = 1 << 18;
@@ -210,8 +215,23 @@ impl Mounts {
     }
 
     fn all(&self) -> Vec<Arc<Client>> {
-        let table = self.table.read();
-        table.values().cloned().collect()
+        self.table.read().values().cloned().collect()
+    }
+
+    /// Reads the metadata, including the changes that were acknowledged before their commit.
+    fn view(&self) -> View<'_> {
+        self.store.meta().read_speculative()
+    }
+
+    /// Proposes `op` and ignores its result.  No client is named, so every mount is invalidated.
+    fn propose_background(&self, op: Op, timeout: Duration, permit: Permit) {
+        let options = ProposeOptions {
+            deadline: Instant::now() + timeout,
+            client: None,
+            awaited: false,
+        };
+        let (proposer, done) = (&self.proposer, Box::new(|_, _| {}));
+        proposer.propose(op, Bytes::new(), options, permit, done);
     }
 
     /// Starts to serve a fused process, on one socket for requests (`control`) and one for large
@@ -244,10 +264,7 @@ impl Mounts {
             backlogged: Notify::new(),
             backlog_shrunk: Condvar::new(),
         });
-        let old = {
-            let mut table = self.table.write();
-            table.insert(id, client.clone())
-        };
+        let old = self.table.write().insert(id, client.clone());
         if let Some(old) = old {
             old.shutdown();
         }
@@ -267,20 +284,13 @@ impl Mounts {
     /// Whether the mount has been detached, or replaced by another fused.
     fn is_detached(&self, client: &Arc<Client>) -> bool {
         let table = self.table.read();
-        !table.values().any(|f| Arc::ptr_eq(f, client))
+        !table.values().any(|other| Arc::ptr_eq(other, client))
     }
 
     /// Removes a client whose channel has closed, and closes all its handles.
     fn detach(&self, client: &Arc<Client>) {
         client.shutdown();
-        let mut table = self.table.write();
-        if table
-            .get(&client.conf.id)
-            .is_some_and(|f| Arc::ptr_eq(f, client))
-        {
-            table.remove(&client.conf.id);
-        }
-        drop(table);
+        self.table.write().retain(|_, c| !Arc::ptr_eq(c, client));
         client.backlogged.notify_one();
         let held: Vec<InodeNo> = client.open.lock().drain().map(|(ino, _)| ino).collect();
         held.into_iter().for_each(|ino| self.closed(ino));
@@ -289,13 +299,11 @@ impl Mounts {
     /// The inode that is the root of the mount `conf`, whether or not it is attached.
     pub fn root(&self, conf: &Mount) -> Result<InodeNo, OpError> {
         let table = self.table.read();
-        match table.get(&conf.id).and_then(|client| client.root()) {
-            Some(root) => Ok(root),
-            None => {
-                let path = conf.subtree.as_os_str().as_bytes();
-                dirent::walk(&self.store.meta().read(), InodeNo::ROOT, path)
-            }
+        if let Some(root) = table.get(&conf.id).and_then(|client| client.root()) {
+            return Ok(root);
         }
+        let path = conf.subtree.as_os_str().as_bytes();
+        dirent::walk(&self.store.meta().read(), InodeNo::ROOT, path)
     }
 
     /// An alarm text for the first mount whose exported directory does not exist.  None until this
@@ -314,24 +322,22 @@ impl Mounts {
     /// The record of each configured mount, for dfsctl.
     pub fn show(&self, confs: &[Mount]) -> Vec<CtlMount> {
         let table = self.table.read();
-        confs
-            .iter()
-            .map(|conf| {
-                let client = table.get(&conf.id);
-                CtlMount {
-                    id: conf.id,
-                    point: conf.point.to_string_lossy().into_owned(),
-                    subtree: conf.subtree.to_string_lossy().into_owned(),
-                    read_only: conf.read_only,
-                    open: client.map_or(0, |f| f.handles.load(Ordering::Relaxed)),
-                    state: match client {
-                        None => MountState::Detached,
-                        Some(_) if conf.dirty || *self.recovered.borrow() => MountState::Serving,
-                        Some(_) => MountState::Starting,
-                    },
-                }
-            })
-            .collect()
+        let show = |conf: &Mount| {
+            let client = table.get(&conf.id);
+            CtlMount {
+                id: conf.id,
+                point: conf.point.to_string_lossy().into_owned(),
+                subtree: conf.subtree.to_string_lossy().into_owned(),
+                read_only: conf.read_only,
+                open: client.map_or(0, |c| c.handles.load(Ordering::Relaxed)),
+                state: match client {
+                    None => MountState::Detached,
+                    Some(_) if conf.dirty || *self.recovered.borrow() => MountState::Serving,
+                    Some(_) => MountState::Starting,
+                },
+            }
+        };
+        confs.iter().map(show).collect()
     }
 }
 

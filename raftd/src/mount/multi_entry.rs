@@ -55,11 +55,10 @@ impl Remainder {
 impl Client {
     /// Whether work is left after the first entry, whose result is `outcome`.
     pub(super) fn has_remainder(&self, rest: &Remainder, outcome: &Outcome) -> bool {
-        outcome.is_ok()
-            && match rest {
-                Remainder::Fallocate(..) => true,
-                Remainder::Trim(ino) => self.has_leftover(*ino),
-            }
+        match rest {
+            Remainder::Fallocate(..) => outcome.is_ok(),
+            Remainder::Trim(ino) => outcome.is_ok() && self.has_leftover(*ino),
+        }
     }
 
     /// Whether a truncate has left blocks of the file that later log entries will free.
@@ -149,9 +148,7 @@ impl Client {
     async fn step(&self, op: Op, deadline: Instant) -> (u64, Outcome) {
         let permit = self.mounts.proposer.acquire(0).await;
         let (tx, rx) = oneshot::channel();
-        let done = move |index, outcome| {
-            let _ = tx.send((index, outcome));
-        };
+        let done = move |index, outcome| drop(tx.send((index, outcome)));
         self.propose(op, Bytes::new(), deadline, true, permit, done);
         rx.await.unwrap_or((0, Err(FsError::Io)))
     }

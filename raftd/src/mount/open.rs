@@ -16,9 +16,10 @@
 //!
 //! Handles are counted per mount and inode.  An unlinked inode stays while it has one (orphan.rs).
 
+use super::client::reply_message;
 use super::read::lookup;
-use super::request::FsResult;
-use super::Client;
+use super::request::run_or_spawn;
+use super::{Client, FsResult};
 use crate::env::clock::Instant;
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
@@ -35,48 +36,56 @@ use std::sync::Arc;
 const PIN_TRIES: usize = 16;
 
 impl Client {
-    /// Serves open, close, fsync and lookups that hold the inode open.  They add nothing to the
-    /// log, but wait for a read barrier or for this node's uncommitted changes.
-    pub(super) async fn serve_waiting(self: Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
-        let answer = match op {
-            FsOp::Open { ino, held, .. } => return self.open(id, ino, held, deadline).await,
-            FsOp::LookupPin { parent, name } => {
-                let passed = self.pass_barrier(&InodeSet::all(), deadline).await;
-                // Read the index first: the state may be newer than it, never older.
-                let index = self.applied();
-                let found = match passed {
-                    Ok(()) => {
-                        let found = self.lookup_pin(parent, &name, deadline).await;
-                        self.invalidate_before_stale(found, deadline).await
-                    }
-                    Err(e) => Err(e),
-                };
-                return self.reply(id, index, found);
-            }
-            FsOp::Fsync { ino } if self.mounts.delegations.is_enabled() => {
-                self.fsync(ino, deadline).await
-            }
-            FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => {
-                match self.to_global_ino(ino) {
-                    Ok(ino) => self.mounts.wait_pending(ino, deadline).await,
-                    Err(e) => Err(e),
-                }
-            }
-            _ => Err(FsError::Unsupported),
-        };
-        let index = self.applied();
-        self.reply(id, index, answer.map(|()| FsRep::Done));
+    /// Serves close, fsync and `WaitPending`, which wait for the pending writes of `ino`.  A close
+    /// does not under a write delegation, since other nodes must recall that before they read.
+    pub(super) fn serve_sync(self: &Arc<Self>, id: ReqId, ino: InodeNo, op: &FsOp, until: Instant) {
+        // If mounts may acknowledge operations before their commit, even the name of a file without
+        // pending writes may be uncommitted.
+        let flushes = matches!(op, FsOp::Fsync { .. }) && self.mounts.delegations.is_enabled();
+        let is_clean = |ino| !self.mounts.has_pending(ino);
+        if !flushes && self.to_global_ino(ino).is_ok_and(is_clean) {
+            return self.reply(id, self.applied(), Ok(FsRep::Done));
+        }
+        if matches!(op, FsOp::Close { .. }) && self.mounts.delegations.is_speculating() {
+            return self.reply(id, self.applied(), Ok(FsRep::Speculative));
+        }
+        let client = self.clone();
+        run_or_spawn(async move {
+            let synced = match client.to_global_ino(ino) {
+                Ok(ino) if flushes => client.fsync(ino, until).await,
+                Ok(ino) => client.mounts.wait_pending(ino, until).await,
+                Err(e) => Err(e),
+            };
+            client.reply(id, client.applied(), synced.map(|()| FsRep::Done));
+        });
     }
 
     /// Waits until the file's pending writes, and all operations that this node has acknowledged
     /// before their commit, are committed.  Fails if one was lost.  `synced` only informs the
     /// policy that decides where to acknowledge early.
     async fn fsync(&self, ino: InodeNo, deadline: Instant) -> Result<(), FsError> {
-        let ino = self.to_global_ino(ino)?;
         self.mounts.delegations.synced(ino);
         self.mounts.wait_pending(ino, deadline).await?;
         self.mounts.proposer.flush(deadline).await?;
         self.take_loss(ino)
+    }
+
+    pub(super) async fn serve_lookup_pin(
+        self: Arc<Self>,
+        id: ReqId,
+        parent: InodeNo,
+        name: Vec<u8>,
+        deadline: Instant,
+    ) {
+        let passed = self.pass_barrier(&InodeSet::all(), deadline).await;
+        // Read the index first: the state may be newer than it, never older.
+        let index = self.applied();
+        if let Err(e) = passed {
+            return self.reply(id, index, Err(e));
+        }
+        let found = self.lookup_pin(parent, &name, deadline).await;
+        let found = self.delay_stale(found, deadline).await;
+        self.reply(id, index, found);
     }
 
     /// Looks up a name and counts a handle on its inode, so that it survives an unlink until the
@@ -85,11 +94,10 @@ impl Client {
     async fn lookup_pin(&self, parent: InodeNo, name: &[u8], deadline: Instant) -> FsResult {
         let parent = self.to_global_ino(parent)?;
         for _ in 0..PIN_TRIES {
-            let meta = self.mounts.store.meta();
-            let ino = lookup(&meta.read_speculative(), parent, name)?.ino;
-            let others = self.opened(ino);
+            let ino = lookup(&self.mounts.view(), parent, name)?.ino;
+            let was_open = self.opened(ino);
             match self.getattr_global(ino) {
-                Ok(attr) if attr.nlink > 0 || others => {}
+                Ok(attr) if attr.nlink > 0 || was_open => {}
                 Ok(_) | Err(FsError::Stale) => {
                     self.forget_open(ino);
                     continue;
@@ -101,10 +109,8 @@ impl Client {
             }
             // From here on the inode stays, even if it is unlinked.
             let waited = self.mounts.wait_pending(ino, deadline).await;
-            let found = waited.and_then(|()| match self.is_too_stale() {
-                true => Err(FsError::NoQuorum),
-                false => self.getattr_global(ino),
-            });
+            let waited = waited.and_then(|()| self.check_age());
+            let found = waited.and_then(|()| self.getattr_global(ino));
             if found.is_err() {
                 self.forget_open(ino);
             }
@@ -117,15 +123,12 @@ impl Client {
     /// Opens an inode, after a read barrier and its pending writes (close-to-open consistency).  An
     /// unlinked inode gives ESTALE, so that the kernel looks the name up again, unless this mount
     /// has it open or the preceding lookup has pinned it (`held`).
-    async fn open(self: Arc<Self>, id: ReqId, ino: InodeNo, held: bool, deadline: Instant) {
+    pub(super) async fn open(self: Arc<Self>, id: ReqId, ino: InodeNo, held: bool, until: Instant) {
         let ready = async {
             let ino = self.to_global_ino(ino)?;
-            self.pass_barrier(&InodeSet::of([ino]), deadline).await?;
-            self.mounts.wait_pending(ino, deadline).await?;
-            match self.is_too_stale() {
-                true => Err(FsError::NoQuorum),
-                false => Ok(ino),
-            }
+            self.pass_barrier(&InodeSet::of([ino]), until).await?;
+            self.mounts.wait_pending(ino, until).await?;
+            self.check_age().map(|()| ino)
         };
         let ino = match ready.await {
             Ok(ino) => ino,
@@ -133,12 +136,11 @@ impl Client {
         };
         let _order = self.order_lock();
         // Count the handle before reading the inode, so that it cannot be released in between.
-        let others = self.opened(ino);
+        let was_open = self.opened(ino);
         let index = self.read_point().index(|| InodeSet::of([ino]));
-        let found = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
-        let found = found.map_err(fs_error);
+        let found = inode::getattr(&self.mounts.view(), ino).map_err(fs_error);
         let attr = match found {
-            Ok(attr) if attr.nlink == 0 && !others && !(held && self.pins_orphan(ino)) => {
+            Ok(attr) if attr.nlink == 0 && !was_open && !(held && self.pins_orphan(ino)) => {
                 Err(FsError::Stale)
             }
             found => found,
@@ -158,17 +160,15 @@ impl Client {
         self.confirm(attr.ino);
         let fd = self.backing_fd(&attr);
         let attr = self.to_local_attr(attr);
-        let sums = fd
-            .as_ref()
-            .map(|_| self.checksums(attr.ino, 0, CHECKSUMS_AT_OPEN));
-        let sums = match sums {
+        let checksums = |_| self.checksums(attr.ino, 0, CHECKSUMS_AT_OPEN);
+        let sums = match fd.as_ref().map(checksums) {
             None => Vec::new(),
             Some(Ok((size, sums))) if size == attr.size => sums,
             // Writes are still unapplied.  Checksums that never match make fused read via raftd.
             Some(_) => vec![BAD; CHECKSUMS_AT_OPEN as usize],
         };
-        let opened = FsRep::Opened { attr, sums };
-        self.reply_with(id, index, Ok(opened), fd, Bytes::new());
+        let reply = reply_message(id, index, Ok(FsRep::Opened { attr, sums }), Vec::new());
+        self.control.send(&reply, fd, Bytes::new());
     }
 
     /// A read-only descriptor of the backing file, if fused may have one.  Errors are ignored:
@@ -209,20 +209,15 @@ impl Client {
 
     /// Drops one handle of the global inode `ino`.  After the last, an unlinked inode is released.
     fn forget_open(&self, ino: InodeNo) {
-        let last = {
-            let mut open = self.open.lock();
-            let Some(entry) = open.get_mut(&ino) else {
-                return;
-            };
-            entry.count -= 1;
-            self.handles.fetch_sub(1, Ordering::Relaxed);
-            let last = entry.count == 0;
-            if last {
-                open.remove(&ino);
-            }
-            last
+        let mut open = self.open.lock();
+        let Some(entry) = open.get_mut(&ino) else {
+            return;
         };
-        if last {
+        entry.count -= 1;
+        self.handles.fetch_sub(1, Ordering::Relaxed);
+        if entry.count == 0 {
+            open.remove(&ino);
+            drop(open);
             self.mounts.closed(ino);
         }
     }

@@ -69,15 +69,15 @@ impl Mounts {
         if self.has_open(ino) {
             return;
         }
-        let nlink = inode::getattr(&self.store.meta().read(), ino).map(|a| a.nlink);
-        if nlink.is_ok_and(|n| n == 0) {
+        let attr = inode::getattr(&self.store.meta().read(), ino);
+        if attr.is_ok_and(|attr| attr.nlink == 0) {
             self.queue_release(ino);
         }
     }
 
     /// Takes a batch of unlinked inodes whose release is queued, and marks them as no longer
     /// openable.
-    pub(super) fn take_release_batch(&self) -> Vec<InodeNo> {
+    fn take_release_batch(&self) -> Vec<InodeNo> {
         let mut orphans = self.orphans.lock();
         let some = orphans.queued.extract_if(|_| true).take(RELEASE_MAX);
         // An orphan that was opened meanwhile is queued again when it is closed.
@@ -102,15 +102,7 @@ impl Mounts {
                 if inodes.is_empty() {
                     continue;
                 }
-                let options = ProposeOptions {
-                    deadline: Instant::now() + RELEASE_TIMEOUT,
-                    client: None,
-                    awaited: false,
-                };
-                let op = Op::ReleaseOrphans { inodes };
-                let done = Box::new(|_, _| {});
-                self.proposer
-                    .propose(op, Bytes::new(), options, permit, done);
+                self.propose_background(Op::ReleaseOrphans { inodes }, RELEASE_TIMEOUT, permit);
             }
         }
     }

@@ -52,11 +52,8 @@ impl Meter {
     fn advance(&mut self, now: Instant) {
         let elapsed = now.duration_since(*self.period_start.get_or_insert(now));
         if elapsed >= PERIOD {
-            self.previous = if elapsed < 2 * PERIOD {
-                self.current
-            } else {
-                0
-            };
+            let was_idle = elapsed >= 2 * PERIOD;
+            self.previous = if was_idle { 0 } else { self.current };
             (self.current, self.period_start) = (0, Some(now));
         }
     }

@@ -19,7 +19,6 @@ use super::Mounts;
 use crate::env::clock::{timeout_at, Instant};
 use crate::fs::inode;
 use common::fs::{Attr, FsError, InodeNo};
-use std::collections::hash_map::Entry;
 use std::collections::HashSet;
 use tokio::sync::watch;
 
@@ -40,15 +39,12 @@ impl Mounts {
     /// mutations.
     pub(super) fn add_pending(&self, ino: InodeNo, change: impl FnOnce(&mut Attr)) -> Option<Attr> {
         let mut pending = self.pending.lock();
-        let entry = match pending.entry(ino) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(PendingMutations {
-                count: 0,
-                last: 0,
-                resolved: watch::Sender::new(0),
-                attr: inode::getattr(&self.store.meta().read_speculative(), ino).ok(),
-            }),
-        };
+        let entry = pending.entry(ino).or_insert_with(|| PendingMutations {
+            count: 0,
+            last: 0,
+            resolved: watch::Sender::new(0),
+            attr: inode::getattr(&self.view(), ino).ok(),
+        });
         entry.count += 1;
         entry.last += 1;
         if let Some(attr) = &mut entry.attr {
@@ -81,22 +77,13 @@ impl Mounts {
 
     /// Waits until the mutations of `ino` that this node has accepted so far are applied or have
     /// failed.  Any that are held back for batching are sent at once.
-    pub(super) async fn wait_pending(
-        &self,
-        ino: InodeNo,
-        deadline: Instant,
-    ) -> Result<(), FsError> {
-        let wait = self
-            .pending
-            .lock()
-            .get(&ino)
-            .map(|q| (q.resolved.subscribe(), q.last));
-        let Some((mut resolved, last)) = wait else {
+    pub(super) async fn wait_pending(&self, ino: InodeNo, until: Instant) -> Result<(), FsError> {
+        let subscribe = |entry: &PendingMutations| (entry.resolved.subscribe(), entry.last);
+        let Some((mut resolved, last)) = self.pending.lock().get(&ino).map(subscribe) else {
             return Ok(());
         };
         self.proposer.flush_batch();
-        let wait = resolved.wait_for(|&r| r >= last);
-        let waited = timeout_at(deadline, wait).await;
+        let waited = timeout_at(until, resolved.wait_for(|&r| r >= last)).await;
         // The sender is dropped when the last one is resolved, which also counts as success.
         waited.map(drop).map_err(|_| FsError::TimedOut)
     }

@@ -17,29 +17,32 @@
 //! A request first waits for the pending mutations of its inode.  A read barrier precedes it on a
 //! `strict` mount, and before a name is reported as missing.
 
-use super::request::{run_or_spawn, FsResult};
-use super::Client;
+use super::request::run_or_spawn;
+use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
-use crate::fs::extent::EXTENT_BYTES;
+use crate::fs::extent::{find_data, find_hole, SearchResult, EXTENT_BYTES};
 use crate::fs::inode::{self, Contents};
 use crate::fs::inode_set::InodeSet;
-use crate::fs::{dirent, quota, xattr};
+use crate::fs::{dirent, quota, xattr, OpResult};
 use crate::meta::View;
 use crate::store::read_error::fs_error;
 use bytes::Bytes;
 use common::checksum::{encode, BAD, UNKNOWN};
 use common::fs::{Attr, Cookie, FsError, InodeNo, ReqId, BLOCK, IO_MAX};
+use common::log_warn;
 use common::msg::{FsOp, FsRep, CHECKSUM_WINDOW};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a getattr reply waits for the invalidations that should precede it.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// Extents that SEEK_DATA and SEEK_HOLE search under one lock, which blocks apply.
+const SEEK_STEP: usize = 4096;
 
 /// Puts `bytes` into `bulk`, to be sent after the reply, and returns that reply.
-fn data(bytes: Bytes, bulk: &mut Bytes) -> FsRep {
-    let len = bytes.len() as u32;
-    *bulk = bytes;
+fn data(bytes: impl Into<Bytes>, bulk: &mut Bytes) -> FsRep {
+    *bulk = bytes.into();
+    let len = bulk.len() as u32;
     FsRep::Data { len }
 }
 
@@ -100,9 +103,7 @@ impl Client {
             }
             FsOp::Lookup { parent, name } => {
                 let parent = self.to_global_ino(*parent).ok()?;
-                let meta = self.mounts.store.meta();
-                let found = dirent::lookup(&meta.read_speculative(), parent, name).ok()?;
-                found.ino
+                dirent::lookup(&self.mounts.view(), parent, name).ok()?.ino
             }
             _ => return None,
         };
@@ -114,8 +115,8 @@ impl Client {
     /// has a write delegation of the directory (`is_latest`).  A checksum mismatch waits for
     /// repair.
     fn reply_to_read(self: &Arc<Self>, id: ReqId, op: FsOp, deadline: Instant) {
-        if self.is_too_stale() {
-            return self.reply(id, 0, Err(FsError::NoQuorum));
+        if let Err(e) = self.check_age() {
+            return self.reply(id, 0, Err(e));
         }
         let has_attrs = matches!(
             op,
@@ -136,23 +137,21 @@ impl Client {
             },
             FsOp::Walk { .. } => return self.lookup_after_barrier(id, op, deadline),
             FsOp::Getattr { ino } => self.getattr(*ino).map(FsRep::Attr),
-            FsOp::Readlink { ino } => self.readlink(*ino),
-            FsOp::Read { .. } | FsOp::LastByte { .. } => match self.contents(&op) {
-                Ok(None) => return self.read_after_repair(id, op, deadline),
-                Ok(Some((rep, bytes))) => {
-                    bulk = bytes;
-                    Ok(rep)
-                }
-                Err(e) => Err(e),
+            FsOp::Readlink { ino } => self.query(*ino, inode::readlink).map(FsRep::Target),
+            FsOp::Read { .. } | FsOp::LastByte { .. } => match self.contents(&op, &mut bulk) {
+                Some(answer) => answer,
+                None => return self.read_after_repair(id, op, deadline),
             },
             FsOp::Checksums { ino, block, count } => {
                 let checksums = self.checksums(*ino, *block, u64::from(*count));
-                checksums.map(|(size, checksums)| data(encode(size, &checksums).into(), &mut bulk))
+                checksums.map(|(size, checksums)| data(encode(size, &checksums), &mut bulk))
             }
             FsOp::Getxattr { ino, name } => self
-                .getxattr(*ino, name)
+                .query(*ino, |v, ino| xattr::get(v, ino, name))
                 .map(|value| data(value, &mut bulk)),
-            FsOp::Listxattr { ino } => self.listxattr(*ino).map(|list| data(list, &mut bulk)),
+            FsOp::Listxattr { ino } => self
+                .query(*ino, xattr::list)
+                .map(|list| data(list, &mut bulk)),
             FsOp::Readdir {
                 ino,
                 after,
@@ -169,13 +168,12 @@ impl Client {
         if matches!(op, FsOp::Getattr { .. }) && self.visible_index() > index {
             let client = self.clone();
             return run_or_spawn(async move {
-                client
-                    .wait_invalidated(deadline.min(Instant::now() + INVALIDATION_TIMEOUT))
-                    .await;
+                let until = deadline.min(Instant::now() + INVALIDATION_TIMEOUT);
+                client.wait_invalidated(until).await;
                 client.reply(id, index, answer);
             });
         }
-        self.reply_with(id, index, answer, None, bulk);
+        self.reply_with(id, index, answer, bulk);
     }
 
     /// The inodes that a request and its reply depend on.
@@ -203,14 +201,13 @@ impl Client {
             if let Some(ino) = client.pending_inode(&op) {
                 let _ = client.mounts.wait_pending(ino, deadline).await;
             }
-            let (index, read) = loop {
+            let mut bulk = Bytes::new();
+            let (index, answer) = loop {
                 let repaired = store.damage.repaired.notified();
                 let between = store.between_entries().await;
                 let index = client.applied();
-                match client.contents(&op) {
-                    Ok(None) => {}
-                    Ok(Some(read)) => break (index, Ok(read)),
-                    Err(e) => break (index, Err(e)),
+                if let Some(answer) = client.contents(&op, &mut bulk) {
+                    break (index, answer);
                 }
                 if between.is_some() {
                     client.report_damage(&op);
@@ -220,22 +217,17 @@ impl Client {
                     break (index, Err(FsError::Io));
                 }
             };
-            match read {
-                Ok((rep, bytes)) => client.reply_with(id, index, Ok(rep), None, bytes),
-                Err(e) => client.reply(id, index, Err(e)),
-            }
+            client.reply_with(id, index, answer, bulk);
         });
     }
 
     /// Reports the extents that a failed read covers, so that they are repaired.
     fn report_damage(&self, op: &FsOp) {
-        let (ino, offset, size) = match op {
-            FsOp::Read { ino, offset, size } => {
-                (*ino, *offset, u64::from(*size).min(IO_MAX as u64))
-            }
+        let (ino, offset, size) = match *op {
+            FsOp::Read { ino, offset, size } => (ino, offset, u64::from(size).min(IO_MAX as u64)),
             FsOp::LastByte { ino } => {
-                let size = self.getattr(*ino).map_or(0, |attr| attr.size);
-                (*ino, size.saturating_sub(1), 1)
+                let size = self.getattr(ino).map_or(0, |attr| attr.size);
+                (ino, size.saturating_sub(1), 1)
             }
             _ => return,
         };
@@ -247,19 +239,16 @@ impl Client {
         }
     }
 
-    /// Executes a request for file data; returns the reply and its bulk bytes.  None on a checksum
-    /// mismatch.
-    fn contents(&self, op: &FsOp) -> Result<Option<(FsRep, Bytes)>, FsError> {
-        let mut bulk = Bytes::new();
-        let rep = match op {
+    /// Executes a request for file data, which go into `bulk`.  None on a checksum mismatch.
+    fn contents(&self, op: &FsOp, bulk: &mut Bytes) -> Option<FsResult> {
+        match *op {
             FsOp::Read { ino, offset, size } => {
-                let read = self.read(*ino, *offset, *size)?;
-                read.map(|bytes| data(bytes, &mut bulk))
+                let read = self.read(ino, offset, size).transpose()?;
+                Some(read.map(|bytes| data(bytes, bulk)))
             }
-            FsOp::LastByte { ino } => self.end(*ino)?,
-            _ => return Err(FsError::Unsupported),
-        };
-        Ok(rep.map(|rep| (rep, bulk)))
+            FsOp::LastByte { ino } => self.last_byte(ino).transpose(),
+            _ => Some(Err(FsError::Unsupported)),
+        }
     }
 
     /// Returns the applied size of a file and the checksums of `count` blocks from `block` on, with
@@ -273,17 +262,12 @@ impl Client {
         let ino = self.to_global_ino(ino)?;
         let size = self.applied_file(ino)?.map_or(0, |(size, _)| size);
         let count = count.min(2 * CHECKSUM_WINDOW);
-        let mut checksums = self
-            .mounts
-            .store
-            .checksums(ino, block, count)
-            .map_err(|e| {
-                common::log_warn!(e, "inode {ino}: checksums");
-                FsError::Io
-            })?;
+        let loaded = self.mounts.store.checksums(ino, block, count);
+        let loaded = loaded.inspect_err(|e| log_warn!(e, "inode {ino}: checksums"));
+        let mut checksums = loaded.map_err(|_| FsError::Io)?;
         // Unapplied writes may have given the kernel a larger size, and it would take a short read
         // for the end of the file.  `BAD` never matches, so fused reads through raftd, which waits.
-        let speculative = inode::getattr(&self.mounts.store.meta().read_speculative(), ino);
+        let speculative = inode::getattr(&self.mounts.view(), ino);
         if speculative.is_ok_and(|attr| attr.size > size) {
             let whole_blocks = (size / BLOCK).saturating_sub(block).min(count);
             checksums.resize(whole_blocks as usize, UNKNOWN);
@@ -294,8 +278,7 @@ impl Client {
 
     /// The size and data version of a file, ignoring unapplied writes; None without a backing file.
     fn applied_file(&self, ino: InodeNo) -> Result<Option<(u64, u64)>, FsError> {
-        let inode = inode::get(&self.mounts.store.meta().read(), ino);
-        let inode = inode.map_err(fs_error)?;
+        let inode = inode::get(&self.mounts.store.meta().read(), ino).map_err(fs_error)?;
         let file = inode.filter(|inode| matches!(inode.contents, Contents::Backing { .. }));
         Ok(file.map(|inode| (inode.size(), inode.data_version)))
     }
@@ -308,36 +291,24 @@ impl Client {
         run_or_spawn(async move {
             let waited = client.pass_barrier(&client.inodes_of(&op), deadline).await;
             let index = client.applied();
-            let answer = match (waited, &op) {
-                (Ok(()), FsOp::Lookup { parent, name }) => {
-                    let found = client.lookup(*parent, name);
-                    client.invalidate_before_stale(found, deadline).await
-                }
-                (Ok(()), FsOp::Walk { dir, names }) => {
-                    let found = client.walk(*dir, names);
-                    client.invalidate_before_stale(found, deadline).await
-                }
+            let found = match (waited, &op) {
+                (Ok(()), FsOp::Lookup { parent, name }) => client.lookup(*parent, name),
+                (Ok(()), FsOp::Walk { dir, names }) => client.walk(*dir, names),
                 (Ok(()), _) => Err(FsError::Unsupported),
-                (Err(e), _) => Err(e),
+                (Err(e), _) => return client.reply(id, index, Err(e)),
             };
+            let answer = client.delay_stale(found, deadline).await;
             client.reply(id, index, answer);
         });
     }
 
     /// Delays an ESTALE result until the invalidations are pushed, so that the client first learns
     /// which name is stale.
-    pub(super) async fn invalidate_before_stale(
-        &self,
-        found: FsResult,
-        deadline: Instant,
-    ) -> FsResult {
-        if !matches!(found, Err(FsError::Stale)) {
-            return found;
+    pub(super) async fn delay_stale(&self, found: FsResult, deadline: Instant) -> FsResult {
+        if matches!(found, Err(FsError::Stale)) && !self.wait_invalidated(deadline).await {
+            return Err(FsError::TimedOut);
         }
-        match self.wait_invalidated(deadline).await {
-            true => found,
-            false => Err(FsError::TimedOut),
-        }
+        found
     }
 
     /// The index of the newest log entry whose effects a read may see, although its cache
@@ -369,15 +340,9 @@ impl Client {
             (_, name) => name,
         };
         let parent = self.to_global_ino(parent)?;
-        let attr = {
-            let reader = self.mounts.store.meta().read_speculative();
-            lookup(&reader, parent, name)?
-        };
-        let attr = self.to_local_attr(attr);
-        Ok(FsRep::Entry {
-            attr,
-            created: false,
-        })
+        let attr = lookup(&self.mounts.view(), parent, name)?;
+        let (attr, created) = (self.to_local_attr(attr), false);
+        Ok(FsRep::Entry { attr, created })
     }
 
     /// Resolves the path components `names` from `dir` on, stopping at a symbolic link.  On a mount
@@ -385,20 +350,18 @@ impl Client {
     /// EIO.
     fn walk(&self, dir: InodeNo, names: &[Vec<u8>]) -> FsResult {
         let dir = self.to_global_ino(dir)?;
-        let attr = {
-            let reader = self.mounts.store.meta().read_speculative();
-            let mut attr = inode::getattr(&reader, dir).map_err(fs_error)?;
-            for name in names {
-                if attr.is_symlink() {
-                    break;
-                }
-                attr = lookup(&reader, attr.ino, name)?;
-                if self.conf.dirty && self.is_uncertain(attr.ino) {
-                    return Err(FsError::Io);
-                }
+        let reader = self.mounts.view();
+        let mut attr = inode::getattr(&reader, dir).map_err(fs_error)?;
+        for name in names {
+            if attr.is_symlink() {
+                break;
             }
-            attr
-        };
+            attr = lookup(&reader, attr.ino, name)?;
+            if self.conf.dirty && self.is_uncertain(attr.ino) {
+                return Err(FsError::Io);
+            }
+        }
+        drop(reader);
         Ok(FsRep::Attr(self.to_local_attr(attr)))
     }
 
@@ -408,15 +371,18 @@ impl Client {
 
     /// The attributes of a global inode number, including acknowledged but uncommitted changes.
     pub(super) fn getattr_global(&self, ino: InodeNo) -> Result<Attr, FsError> {
-        let attr =
-            inode::getattr(&self.mounts.store.meta().read_speculative(), ino).map_err(fs_error)?;
+        let attr = inode::getattr(&self.mounts.view(), ino).map_err(fs_error)?;
         Ok(self.to_local_attr(attr))
     }
 
-    fn readlink(&self, ino: InodeNo) -> FsResult {
+    /// Calls `read` with the metadata and the global number of the mount-local inode `ino`.
+    fn query<T>(
+        &self,
+        ino: InodeNo,
+        read: impl FnOnce(&View<'_>, InodeNo) -> OpResult<T>,
+    ) -> Result<T, FsError> {
         let ino = self.to_global_ino(ino)?;
-        let target = inode::readlink(&self.mounts.store.meta().read_speculative(), ino);
-        target.map(FsRep::Target).map_err(fs_error)
+        read(&self.mounts.view(), ino).map_err(fs_error)
     }
 
     /// Reads up to `size` bytes of a file.  None if the caller must retry, because a checksum did
@@ -424,8 +390,7 @@ impl Client {
     fn read(&self, ino: InodeNo, offset: u64, size: u32) -> Result<Option<Bytes>, FsError> {
         let ino = self.to_global_ino(ino)?;
         let size = (size as usize).min(IO_MAX);
-        let inode =
-            inode::load(&self.mounts.store.meta().read_speculative(), ino).map_err(fs_error)?;
+        let inode = inode::load(&self.mounts.view(), ino).map_err(fs_error)?;
         match &inode.contents {
             Contents::Inline(bytes) => {
                 let from = usize::try_from(offset).unwrap_or(usize::MAX);
@@ -442,61 +407,36 @@ impl Client {
     /// Reads and verifies data from a backing file, never beyond the applied size: uncommitted
     /// writes may be stored there, in which case the file `is_marked`.  None if the caller must
     /// retry: a checksum did not match, or such a file changed during the read.
-    fn read_backing(
-        &self,
-        ino: InodeNo,
-        offset: u64,
-        len: usize,
-    ) -> Result<Option<Bytes>, FsError> {
+    fn read_backing(&self, ino: InodeNo, at: u64, len: usize) -> Result<Option<Bytes>, FsError> {
         let Some(file @ (size, _)) = self.applied_file(ino)? else {
             // The write that creates the backing file is not applied yet.
             return Ok(None);
         };
-        let len = size.saturating_sub(offset).min(len as u64) as usize;
+        let len = size.saturating_sub(at).min(len as u64) as usize;
         let read = match len {
-            0 => Some(Vec::new()),
-            _ => self
-                .mounts
-                .store
-                .read_verified(ino, offset, len)
-                .map_err(|e| {
-                    common::log_warn!(e, "inode {ino}: read");
-                    FsError::Io
-                })?,
+            0 => Ok(Some(Vec::new())),
+            _ => self.mounts.store.read_verified(ino, at, len),
         };
+        let read = read.inspect_err(|e| log_warn!(e, "inode {ino}: read"));
+        let read = read.map_err(|_| FsError::Io)?;
         let is_unchanged = !self.mounts.store.log().indirect().is_marked(ino)
             || self.applied_file(ino)? == Some(file);
         Ok(read.filter(|_| is_unchanged).map(Bytes::from))
     }
 
     /// The size and the last byte of a file.  None on a checksum mismatch.
-    fn end(&self, ino: InodeNo) -> Result<Option<FsRep>, FsError> {
+    fn last_byte(&self, ino: InodeNo) -> Result<Option<FsRep>, FsError> {
         // Prefer the applied size: the data of an uncommitted write is not in the file yet.
         let size = match self.applied_file(self.to_global_ino(ino)?)? {
             Some((size, _)) => size,
             None => self.getattr(ino)?.size,
         };
-        let last = match size.checked_sub(1) {
-            Some(at) => match self.read(ino, at, 1)? {
-                Some(byte) => byte.first().copied(),
-                None => return Ok(None),
-            },
-            None => None,
+        let Some(at) = size.checked_sub(1) else {
+            return Ok(Some(FsRep::LastByte { size, last: 0 }));
         };
-        let last = last.unwrap_or(0);
-        Ok(Some(FsRep::LastByte { size, last }))
-    }
-
-    fn getxattr(&self, ino: InodeNo, name: &[u8]) -> Result<Bytes, FsError> {
-        let ino = self.to_global_ino(ino)?;
-        let value = xattr::get(&self.mounts.store.meta().read_speculative(), ino, name);
-        value.map(Bytes::from).map_err(fs_error)
-    }
-
-    fn listxattr(&self, ino: InodeNo) -> Result<Bytes, FsError> {
-        let ino = self.to_global_ino(ino)?;
-        let list = xattr::list(&self.mounts.store.meta().read_speculative(), ino);
-        list.map(Bytes::from).map_err(fs_error)
+        let byte = self.read(ino, at, 1)?;
+        let last = byte.map(|byte| byte.first().copied().unwrap_or(0));
+        Ok(last.map(|last| FsRep::LastByte { size, last }))
     }
 
     /// Lists entries of a directory after cookie `after`.  With `plus` it includes attributes,
@@ -509,12 +449,11 @@ impl Client {
         // from it, while the kernel already knows the larger size.
         let is_speculating = self.mounts.delegations.is_speculating();
         let queued = self.mounts.pending_inodes();
-        let (mut entries, last) = {
-            let reader = self.mounts.store.meta().read_speculative();
-            let last = dirent::last(&reader, ino).map_err(fs_error)?;
-            let listed = dirent::readdir(&reader, ino, after, size, plus);
-            (listed.map_err(fs_error)?.0, last)
-        };
+        let reader = self.mounts.view();
+        let last = dirent::last(&reader, ino).map_err(fs_error)?;
+        let (mut entries, _) =
+            dirent::readdir(&reader, ino, after, size, plus).map_err(fs_error)?;
+        drop(reader);
         for entry in &mut entries {
             let is_queued = |ino| queued.contains(&ino) || self.mounts.has_pending(ino);
             let is_attr_current =
@@ -528,7 +467,49 @@ impl Client {
 
     fn statfs(&self) -> FsResult {
         let root = self.to_global_ino(InodeNo::ROOT).unwrap_or(InodeNo::ROOT);
-        let statfs = quota::statfs(&self.mounts.store.meta().read_speculative(), root);
+        let statfs = quota::statfs(&self.mounts.view(), root);
         statfs.map(FsRep::Statfs).map_err(fs_error)
+    }
+
+    /// Finds the next hole (if `hole`) or data at or after `offset`.  The end of the file counts as
+    /// a hole; an `offset` at or beyond it is an error.
+    fn seek(&self, ino: InodeNo, offset: u64, hole: bool) -> FsResult {
+        let ino = self.to_global_ino(ino)?;
+        let mut from = offset / BLOCK;
+        loop {
+            let (size, found) = self.search(ino, from, hole).map_err(fs_error)?;
+            if offset >= size {
+                return Err(FsError::NoOffset);
+            }
+            let at = match found {
+                SearchResult::Paused(block) if block.saturating_mul(BLOCK) < size => {
+                    from = block;
+                    continue;
+                }
+                SearchResult::Found(block) => block.saturating_mul(BLOCK).max(offset),
+                SearchResult::Paused(_) | SearchResult::NotFound => u64::MAX,
+            };
+            return match hole {
+                true => Ok(FsRep::Offset(at.min(size))),
+                false if at >= size => Err(FsError::NoOffset),
+                false => Ok(FsRep::Offset(at)),
+            };
+        }
+    }
+
+    /// Searches up to `SEEK_STEP` extents from block `from` on; also returns the file's size.
+    fn search(&self, ino: InodeNo, from: u64, hole: bool) -> OpResult<(u64, SearchResult)> {
+        let reader = self.mounts.view();
+        Ok(match inode::contents(&reader, ino)? {
+            // An inline file has no holes.
+            Contents::Inline(bytes) if hole => (bytes.len() as u64, SearchResult::NotFound),
+            Contents::Inline(bytes) => (bytes.len() as u64, SearchResult::Found(from)),
+            Contents::Backing { size, .. } if hole => {
+                (size, find_hole(&reader, ino, from, SEEK_STEP)?)
+            }
+            Contents::Backing { size, .. } => (size, find_data(&reader, ino, from, SEEK_STEP)?),
+            Contents::Directory { .. } => return Err(FsError::IsDir.into()),
+            _ => return Err(FsError::Invalid.into()),
+        })
     }
 }

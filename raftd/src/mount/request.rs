@@ -18,26 +18,26 @@
 //! A request that must wait (for recovery, a permit, pending mutations or a read barrier) does so
 //! in a task of its own, so that it delays no other.
 
-use super::{Client, DirtyReads};
+use super::Client;
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::spawn;
 use crate::fs::dirent;
 use crate::fs::inode_set::InodeSet;
 use bytes::Bytes;
 use common::fs::{Cred, FsError, InodeNo, ReqId};
-use common::msg::{ChannelKind, FsOp, FsRep};
+use common::msg::{ChannelKind, FsOp};
 use futures_util::FutureExt;
 use std::future::Future;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-pub(super) type FsResult = Result<FsRep, FsError>;
-
-/// The deadline of a request, and the channel on which it arrived.
-#[derive(Clone, Copy)]
-pub(super) struct RequestContext {
-    pub(super) deadline: Instant,
-    pub(super) channel: ChannelKind,
+/// A request of fused, with its bulk bytes and the channel on which it arrived.
+pub(super) struct Request {
+    pub id: ReqId,
+    pub cred: Cred,
+    pub op: FsOp,
+    pub bulk: Bytes,
+    pub channel: ChannelKind,
 }
 
 /// Runs `work` on this thread until it has to wait, and then continues it in a task.
@@ -52,167 +52,106 @@ impl Client {
     /// Admits a request from fused.  After a start it waits until this node has caught up with the
     /// cluster (`recovered`).  Reads on a `dirty` mount, which accepts stale data, wait only until
     /// the entries known to be committed at the start are applied.
-    pub(super) fn request(
-        self: &Arc<Self>,
-        id: ReqId,
-        cred: Cred,
-        op: FsOp,
-        bulk: Bytes,
-        channel: ChannelKind,
-    ) {
-        if let FsOp::Release { ino } = op {
-            return self.release(ino);
-        }
-        if let FsOp::Accessed { ino } = op {
-            return self.accessed(ino);
+    pub(super) fn admit(self: &Arc<Self>, request: Request) {
+        match request.op {
+            FsOp::Release { ino } => return self.release(ino),
+            FsOp::Accessed { ino } => return self.accessed(ino),
+            _ => {}
         }
         let deadline = Instant::now() + self.conf.timeout;
-        let context = RequestContext { deadline, channel };
         let recovered = *self.mounts.recovered.borrow();
         // An open for writing must wait for recovery.  Otherwise each write would wait on its own,
         // and they would lose their order.
-        let writes = matches!(op, FsOp::Open { write: true, .. });
-        let dirty = self.conf.dirty && op.is_read_only() && (recovered || !writes);
-        let known = self.mounts.dirty.committed;
-        if dirty && self.applied() < known {
+        let writes = matches!(request.op, FsOp::Open { write: true, .. });
+        let dirty = self.conf.dirty && request.op.is_read_only() && (recovered || !writes);
+        let committed = self.mounts.dirty.committed;
+        if dirty && self.applied() < committed {
             let client = self.clone();
             spawn(async move {
-                match client
-                    .mounts
-                    .read_barrier
-                    .wait_applied(known, deadline)
-                    .await
-                {
-                    Ok(()) => client.begin_dirty(id, cred, op, bulk, context),
-                    Err(e) => client.reply(id, 0, Err(e)),
+                let barrier = &client.mounts.read_barrier;
+                match barrier.wait_applied(committed, deadline).await {
+                    Ok(()) => client.route_dirty(request, deadline),
+                    Err(e) => client.reply(request.id, 0, Err(e)),
                 }
             });
-            return;
+        } else if dirty {
+            self.route_dirty(request, deadline);
+        } else if recovered {
+            self.route(request, deadline);
+        } else if writes && !*self.mounts.quorum.borrow() {
+            self.reply(request.id, 0, Err(FsError::ReadOnly));
+        } else {
+            let (client, mut recovered) = (self.clone(), self.mounts.recovered.clone());
+            spawn(async move {
+                let waited = timeout_at(deadline, recovered.wait_for(|&r| r)).await;
+                match waited.is_ok_and(|got| got.is_ok()) {
+                    true => client.route(request, deadline),
+                    false => client.reply(request.id, 0, Err(FsError::NoQuorum)),
+                }
+            });
         }
-        if dirty {
-            return self.begin_dirty(id, cred, op, bulk, context);
-        }
-        if recovered {
-            return self.begin(id, cred, op, bulk, context);
-        }
-        if writes && !*self.mounts.quorum.borrow() {
-            return self.reply(id, 0, Err(FsError::ReadOnly));
-        }
-        let client = self.clone();
-        spawn(async move {
-            let mut recovered = client.mounts.recovered.clone();
-            let wait = recovered.wait_for(|&r| r);
-            let waited = timeout_at(deadline, wait).await;
-            match waited.is_ok_and(|got| got.is_ok()) {
-                true => client.begin(id, cred, op, bulk, context),
-                false => client.reply(id, 0, Err(FsError::NoQuorum)),
-            }
-        });
     }
 
     /// Admits a mutation whose path the kernel resolved from cached names.  After a read barrier,
     /// it fails with `Moved` if that path may be stale: raftd has sent fused more invalidations of
     /// removed names than the `seen` that fused had received.
-    pub(super) fn request_by_path(
-        self: &Arc<Self>,
-        id: ReqId,
-        cred: Cred,
-        (op, seen): (FsOp, u64),
-        bulk: Bytes,
-        channel: ChannelKind,
-    ) {
+    pub(super) fn admit_by_path(self: &Arc<Self>, request: Request, seen: u64) {
         let deadline = Instant::now() + self.conf.timeout;
         let client = self.clone();
         run_or_spawn(async move {
-            match client.pass_barrier(&client.inodes_of(&op), deadline).await {
+            let scope = client.inodes_of(&request.op);
+            match client.pass_barrier(&scope, deadline).await {
                 Ok(()) if client.moved.load(Ordering::SeqCst) > seen => {
-                    client.reply(id, 0, Err(FsError::Moved));
+                    client.reply(request.id, 0, Err(FsError::Moved));
                 }
-                Ok(()) => client.request(id, cred, op, bulk, channel),
-                Err(e) => client.reply(id, 0, Err(e)),
+                Ok(()) => client.admit(request),
+                Err(e) => client.reply(request.id, 0, Err(e)),
             }
         });
     }
 
-    /// Hands an admitted request to the module that serves it.  A close does not wait for pending
-    /// writes under a write delegation, since other nodes must recall that before they read.
-    pub(super) fn begin(
-        self: &Arc<Self>,
-        id: ReqId,
-        cred: Cred,
-        op: FsOp,
-        bulk: Bytes,
-        context: RequestContext,
-    ) {
-        let deadline = context.deadline;
-        match op {
-            FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino }
-                if self.has_nothing_pending(ino, &op) =>
-            {
-                self.reply(id, self.applied(), Ok(FsRep::Done));
+    /// Hands an admitted request to the module that serves it.
+    fn route(self: &Arc<Self>, request: Request, deadline: Instant) {
+        let id = request.id;
+        match request.op {
+            FsOp::WaitPending { ino } | FsOp::Close { ino } | FsOp::Fsync { ino } => {
+                self.serve_sync(id, ino, &request.op, deadline);
             }
-            FsOp::Close { .. } if self.mounts.delegations.is_speculating() => {
-                self.reply(id, self.applied(), Ok(FsRep::Speculative));
+            FsOp::Open { ino, held, .. } => {
+                run_or_spawn(self.clone().open(id, ino, held, deadline));
             }
-            FsOp::Open { .. }
-            | FsOp::LookupPin { .. }
-            | FsOp::WaitPending { .. }
-            | FsOp::Close { .. }
-            | FsOp::Fsync { .. } => {
-                run_or_spawn(self.clone().serve_waiting(id, op, deadline));
+            FsOp::LookupPin { parent, name } => {
+                run_or_spawn(self.clone().serve_lookup_pin(id, parent, name, deadline));
             }
-            FsOp::Lookup { .. }
-            | FsOp::Walk { .. }
-            | FsOp::Getattr { .. }
-            | FsOp::Readlink { .. }
-            | FsOp::Read { .. }
-            | FsOp::Checksums { .. }
-            | FsOp::Readdir { .. }
-            | FsOp::Seek { .. }
-            | FsOp::LastByte { .. }
-            | FsOp::Statfs
-            | FsOp::Getxattr { .. }
-            | FsOp::Listxattr { .. } => self.serve_read(id, op, deadline),
             FsOp::Lock { .. } | FsOp::Unlock { .. } | FsOp::TestLock { .. } => {
-                run_or_spawn(self.clone().lock_request(id, op, deadline));
+                run_or_spawn(self.clone().serve_lock(id, request.op, deadline));
             }
-            _ => self.mutate(id, cred, op, bulk, context),
+            _ if request.op.is_read_only() => self.serve_read(id, request.op, deadline),
+            _ => self.mutate(request, deadline),
         }
     }
 
-    /// Serves a read on a mount that accepts stale data, unless the state is too old or in doubt.
-    fn begin_dirty(
-        self: &Arc<Self>,
-        id: ReqId,
-        cred: Cred,
-        op: FsOp,
-        bulk: Bytes,
-        context: RequestContext,
-    ) {
-        match self.refuse_dirty(&op) {
-            Some(e) => self.reply(id, 0, Err(e)),
-            None => self.begin(id, cred, op, bulk, context),
+    /// Serves a read on a mount that accepts stale data, unless the state is too old or uncertain.
+    fn route_dirty(self: &Arc<Self>, request: Request, deadline: Instant) {
+        match self.check_age() {
+            Err(e) => self.reply(request.id, 0, Err(e)),
+            Ok(()) if self.reads_uncertain(&request.op) => {
+                self.reply(request.id, 0, Err(FsError::Io));
+            }
+            Ok(()) => self.route(request, deadline),
         }
     }
 
-    /// The error, if any, for a read on a mount that accepts stale data: the state is older than
-    /// `maxage`, or the inode is `uncertain`.  That means that a log entry of unknown fate may have
-    /// changed it, and lasts from a restart until this node has caught up.
-    fn refuse_dirty(&self, op: &FsOp) -> Option<FsError> {
-        let DirtyReads {
-            staleness,
-            uncertain,
-            ..
-        } = &self.mounts.dirty;
-        if !staleness.is_within(self.conf.maxage) {
-            return Some(FsError::NoQuorum);
-        }
+    /// Whether `op` reads an inode that `is_uncertain`.  A lookup reads the directory and the inode
+    /// that it finds.
+    fn reads_uncertain(&self, op: &FsOp) -> bool {
+        let uncertain = &self.mounts.dirty.uncertain;
         if *self.mounts.recovered.borrow() || uncertain.is_empty() {
-            return None;
+            return false;
         }
-        let ino = match op {
+        let (ino, name) = match op {
             FsOp::Lookup { parent, name } | FsOp::LookupPin { parent, name } => {
-                return self.refuse_uncertain_name(*parent, name);
+                (parent, Some(name))
             }
             FsOp::Getattr { ino }
             | FsOp::Readlink { ino }
@@ -223,22 +162,15 @@ impl Client {
             | FsOp::Getxattr { ino, .. }
             | FsOp::Seek { ino, .. }
             | FsOp::LastByte { ino }
-            | FsOp::Listxattr { ino } => *ino,
-            _ => return None,
+            | FsOp::Listxattr { ino } => (ino, None),
+            _ => return false,
         };
-        let uncertain = uncertain.contains(&self.to_global_ino(ino).ok()?);
-        uncertain.then_some(FsError::Io)
-    }
-
-    /// EIO if the directory `parent`, or the inode that `name` refers to, may have been changed by
-    /// a log entry whose fate is unknown since this node's restart.
-    fn refuse_uncertain_name(&self, parent: InodeNo, name: &[u8]) -> Option<FsError> {
-        let DirtyReads { uncertain, .. } = &self.mounts.dirty;
-        let parent = self.to_global_ino(parent).ok()?;
+        let Ok(ino) = self.to_global_ino(*ino) else {
+            return false;
+        };
         let meta = self.mounts.store.meta();
-        let found = dirent::lookup(&meta.read(), parent, name);
-        let child = found.is_ok_and(|attr| uncertain.contains(&attr.ino));
-        (child || uncertain.contains(&parent)).then_some(FsError::Io)
+        let child = name.and_then(|name| dirent::lookup(&meta.read(), ino, name).ok());
+        uncertain.contains(&ino) || child.is_some_and(|attr| uncertain.contains(&attr.ino))
     }
 
     /// Whether `ino` may have been changed by an entry that was at the end of the log at startup,
@@ -247,10 +179,12 @@ impl Client {
         self.mounts.dirty.uncertain.contains(&ino) && !*self.mounts.recovered.borrow()
     }
 
-    /// Whether this mount reads without a quorum (`dirty`) and the state is older than its
-    /// `maxage`.
-    pub(super) fn is_too_stale(&self) -> bool {
-        self.conf.dirty && !self.mounts.dirty.staleness.is_within(self.conf.maxage)
+    /// Fails if this mount is `dirty` and the local state is older than its `maxage`.
+    pub(super) fn check_age(&self) -> Result<(), FsError> {
+        if self.conf.dirty && !self.mounts.dirty.staleness.is_within(self.conf.maxage) {
+            return Err(FsError::NoQuorum);
+        }
+        Ok(())
     }
 
     /// Read barrier for the inodes in `scope`: waits until this node has applied every change to
@@ -271,14 +205,9 @@ impl Client {
         if self.read_point().is_latest(|| scope.clone()) {
             return Ok(());
         }
-        self.mounts
-            .read_barrier
-            .wait_for_inodes(scope, deadline)
-            .await?;
-        self.mounts
-            .delegations
-            .recall_others(scope, deadline)
-            .await?;
+        let (barrier, delegations) = (&self.mounts.read_barrier, &self.mounts.delegations);
+        barrier.wait_for_inodes(scope, deadline).await?;
+        delegations.recall_others(scope, deadline).await?;
         self.mounts.wait_reinstated(deadline).await
     }
 
@@ -322,16 +251,5 @@ impl Client {
     /// The highest log index that is applied and whose cache invalidations have been sent.
     pub(super) fn applied(&self) -> u64 {
         *self.mounts.applied.borrow()
-    }
-
-    /// Whether a close or fsync of `ino` can succeed at once.  An fsync never can if a mount may
-    /// acknowledge operations before their commit, because the file's name may be uncommitted.
-    fn has_nothing_pending(&self, ino: InodeNo, op: &FsOp) -> bool {
-        let can_skip_commit =
-            !self.mounts.delegations.is_enabled() || !matches!(op, FsOp::Fsync { .. });
-        can_skip_commit
-            && self
-                .to_global_ino(ino)
-                .is_ok_and(|ino| !self.mounts.has_pending(ino))
     }
 }

@@ -19,7 +19,6 @@
 //! are sent under the proposer's order lock, so that a newer one is never overtaken.
 
 use super::pace::PacedBytes;
-use super::request::RequestContext;
 use super::Client;
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::block_in_place;
@@ -50,7 +49,8 @@ pub(super) struct MutationRequest {
     pub id: ReqId,
     pub op: Op,
     pub bulk: Bytes,
-    pub context: RequestContext,
+    pub channel: ChannelKind,
+    pub deadline: Instant,
     /// Its result is an open file.
     pub opens: bool,
     /// The caller wants it committed.
@@ -91,8 +91,8 @@ impl ReadPoint {
 }
 
 /// Blocks the channel's thread until the future completes.
-fn wait<T>(for_it: impl Future<Output = T>) -> T {
-    block_in_place(|| Handle::current().block_on(for_it))
+fn wait<T>(future: impl Future<Output = T>) -> T {
+    block_in_place(|| Handle::current().block_on(future))
 }
 
 /// Whether the committed outcome of an operation matches its prediction.  Ignores the atime and the
@@ -142,79 +142,61 @@ impl Client {
     /// Sends this node's other mounts the cache invalidations for an uncommitted mutation, because
     /// their reads see its predicted result too.
     fn invalidate_other_mounts(self: &Arc<Self>, changes: &[Change], index: u64) {
-        let local = changes.iter().filter(|change| {
-            matches!(
-                change,
-                Change::Inode { .. } | Change::Owner { .. } | Change::Entry { .. }
-            )
-        });
         let others = self.mounts.all().into_iter();
         for other in others.filter(|other| !Arc::ptr_eq(other, self)) {
-            for change in local.clone() {
-                other.push_change(change, index, false);
+            for change in changes {
+                if let Change::Inode { .. } | Change::Owner { .. } | Change::Entry { .. } = change {
+                    other.push_change(change, index, false);
+                }
             }
         }
     }
 
-    /// Acknowledges a mutation before its commit and returns None, or returns the request to be
-    /// committed first.  The former needs the mount option `ahead`, inodes in a directory tree that
-    /// this node is newly filling (`loss_path`), a write delegation of them, and room in the
-    /// queues.
-    pub(super) fn try_speculate(
-        self: &Arc<Self>,
-        request: MutationRequest,
-    ) -> Option<MutationRequest> {
-        let delegations = &self.mounts.delegations;
+    /// Acknowledges a mutation before its commit; false if it must be committed first.  This needs
+    /// the mount option `ahead`, inodes in a directory tree that this node is newly filling
+    /// (`loss_path`), a write delegation of them, and space in the queues.
+    pub(super) fn try_speculate(self: &Arc<Self>, request: &MutationRequest) -> bool {
+        let (delegations, op) = (&self.mounts.delegations, &request.op);
         if !self.conf.ahead || request.needs_commit() || self.mounts.is_disk_low() {
-            return Some(request);
+            return false;
         }
-        let touched = delegations.touched(&request.op);
-        let Some(loss_path) = delegations.loss_path(&request.op, &touched) else {
-            return Some(request);
+        let touched = delegations.touched(op);
+        let Some(loss_path) = delegations.loss_path(op, &touched) else {
+            return false;
         };
-        if !delegations
-            .current()
-            .is_some_and(|delegation| delegation.scope.covers(&touched))
-        {
-            return self.request_delegation(request);
+        let covers = |delegation: Arc<Delegation>| delegation.scope.covers(&touched);
+        if !delegations.current().is_some_and(covers) {
+            self.request_delegation(op);
+            return false;
         }
         if !delegations.is_backlog_empty() || self.mounts.pace.is_full(request.bulk.len()) {
-            return Some(request);
+            return false;
         }
-        let Some(permit) = self.speculation_permit(request.bulk.len(), request.context.deadline)
-        else {
-            return Some(request);
+        let Some(permit) = self.speculation_permit(request.bulk.len(), request.deadline) else {
+            return false;
         };
         let Some(mut order) = self.lock_for_speculation() else {
-            return Some(request);
+            return false;
         };
         // The delegation and the names may have changed while this waited.
-        let is_safe = |delegation: &Arc<Delegation>| {
-            delegation.scope.covers(&delegations.touched(&request.op))
-                && !self.is_for_orphan(&request.op)
-        };
-        match delegations.speculative().filter(is_safe) {
-            Some(delegation) => {
-                self.acknowledge_early(request, (&delegation, loss_path), permit, &mut order)
-            }
-            None => Some(request),
-        }
+        delegations.speculative().is_some_and(|delegation| {
+            delegation.scope.covers(&delegations.touched(op))
+                && !self.is_for_orphan(op)
+                && self.acknowledge_early(request, &delegation, loss_path, permit, &mut order)
+        })
     }
 
-    /// Asks for a write delegation of the directory in which the mutation creates an inode, if any,
-    /// for the benefit of later ones.  Always returns the request, to be committed before its
-    /// reply.
-    fn request_delegation(&self, request: MutationRequest) -> Option<MutationRequest> {
-        if let Some((dir, _)) = request.op.entry().filter(|_| request.op.creates()) {
+    /// If `op` creates an inode, asks for a write delegation of its directory, for later mutations.
+    fn request_delegation(&self, op: &Op) {
+        if let Some((dir, _)) = op.entry().filter(|_| op.creates()) {
             self.mounts.delegations.request(dir);
         }
-        Some(request)
     }
 
     /// Whether `op` changes an inode without links.  That can be freed at any time, even if it is
     /// delegated, so its result cannot be predicted.
     fn is_for_orphan(&self, op: &Op) -> bool {
-        let meta = self.mounts.store.meta().read_speculative();
+        let meta = self.mounts.view();
         let is_linked = |ino| matches!(inode::get(&meta, ino), Ok(Some(inode)) if inode.nlink > 0);
         op.entry().is_none() && !op.inodes().into_iter().all(is_linked)
     }
@@ -229,12 +211,8 @@ impl Client {
             (proposer.is_speculating() || proposer.begin_speculation(&order)).then_some(order)
         };
         let mut order = take();
-        let is_paused = || {
-            self.drain_failed_at
-                .lock()
-                .is_some_and(|at| at.elapsed() < DRAIN_PAUSE)
-        };
-        if order.is_none() && !is_paused() {
+        let is_recent = |at: Instant| at.elapsed() < DRAIN_PAUSE;
+        if order.is_none() && !self.drain_failed_at.lock().is_some_and(is_recent) {
             wait(proposer.wait_no_mutations(Instant::now() + DRAIN_TIMEOUT));
             order = take();
             *self.drain_failed_at.lock() = order.is_none().then(Instant::now);
@@ -247,10 +225,8 @@ impl Client {
     /// delegation's lease.
     fn speculation_permit(&self, bytes: usize, deadline: Instant) -> Option<Permit> {
         let proposer = &self.mounts.proposer;
-        if let Some(permit) = proposer
-            .try_acquire(bytes)
-            .filter(|_| proposer.queued() < SPECULATIVE_MAX)
-        {
+        let has_space = |_: &Permit| proposer.queued() < SPECULATIVE_MAX;
+        if let Some(permit) = proposer.try_acquire(bytes).filter(has_space) {
             return Some(permit);
         }
         proposer.flush_batch();
@@ -264,35 +240,38 @@ impl Client {
 
     /// Predicts the result of a mutation under a write delegation, proposes it, and replies without
     /// waiting for the commit.  A write to a backing file stays pending until applied, and gets its
-    /// final reply then.  Returns the request if only the log can decide its result.
+    /// final reply then.  Returns false if only the log can decide its result.
     ///
     /// `order` counts such operations, and is locked.  `loss_path` is the path to log if this one
     /// is lost.
     fn acknowledge_early(
         self: &Arc<Self>,
-        request: MutationRequest,
-        (delegation, loss_path): (&Delegation, LossPath),
+        request: &MutationRequest,
+        delegation: &Delegation,
+        loss_path: LossPath,
         permit: Permit,
         order: &mut u64,
-    ) -> Option<MutationRequest> {
+    ) -> bool {
         debug_assert!(self.conf.ahead && !request.needs_commit());
-        let (cmd, outcome, effects) = self.speculate(&request, delegation, order);
+        let (cmd, outcome, effects) = self.speculate(request, delegation, *order);
         let (id, index) = (request.id, self.applied() + 1);
         match &outcome {
             // Only the log can decide these.  The inode numbers may have run out.
-            Err(FsError::NoSpace) => return self.request_delegation(request),
-            Err(FsError::Quota) => return Some(request),
+            Err(FsError::NoSpace) => {
+                self.request_delegation(&request.op);
+                return false;
+            }
+            Err(FsError::Quota) => return false,
             Err(_) | Ok(Reply::Entry { created: false, .. }) => {
                 self.reply(id, index, self.to_reply(outcome, request.opens));
-                return None;
+                return true;
             }
             Ok(_) => {}
         }
         *order += 1;
-        if let (Ok(Reply::Entry { attr, .. }), Some((dir, name))) = (&outcome, cmd.op.entry()) {
-            if cmd.op.creates() {
-                self.mounts.delegations.created(dir, name, attr);
-            }
+        let creates = cmd.op.entry().filter(|_| cmd.op.creates());
+        if let (Ok(Reply::Entry { attr, .. }), Some((dir, name))) = (&outcome, creates) {
+            self.mounts.delegations.created(dir, name, attr);
         }
         let has_data = |op: &DataOp| !matches!(op, DataOp::Remove { .. });
         let written = effects.data.iter().find(|op| has_data(op)).map(DataOp::ino);
@@ -302,7 +281,7 @@ impl Client {
         // Only now: another mount may read at once, and must find the write to wait for.
         self.invalidate_other_mounts(&effects.changes, index);
         // fused itself acknowledges a small write, unless it appends or space is low.
-        let is_awaited = request.context.channel == ChannelKind::Bulk
+        let is_awaited = request.channel == ChannelKind::Bulk
             || matches!(&cmd.op, Op::Write { at, .. } if at.is_end())
             || self.mounts.is_any_low();
         let dirs = cmd.op.dirs();
@@ -320,7 +299,7 @@ impl Client {
         } else if is_awaited {
             self.push(&RaftdToFused::Accepted { id, attr: None });
         }
-        None
+        true
     }
 
     /// Predicts the result of a mutation by executing it on the in-memory overlay of uncommitted
@@ -330,7 +309,7 @@ impl Client {
         &self,
         request: &MutationRequest,
         delegation: &Delegation,
-        order: &u64,
+        order: u64,
     ) -> (Command, Outcome, Effects) {
         let cmd = Command {
             origin: None,

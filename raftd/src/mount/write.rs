@@ -17,19 +17,19 @@
 
 use super::multi_entry::Remainder;
 use super::pace::PacedBytes;
-use super::request::{FsResult, RequestContext};
+use super::request::Request;
 use super::speculate::MutationRequest;
-use super::Client;
+use super::{Client, FsResult};
 use crate::env::clock::{timeout_at, Instant};
 use crate::env::task::{block_in_place, spawn};
 use crate::fs::op::{Op, PermCheck, RenameHow, WriteAt};
 use crate::fs::{dirent, Outcome, Reply};
-use crate::raft::proposer::{self, Permit};
+use crate::raft::proposer::{Permit, ProposeOptions};
 use crate::session::delegation::RecallKind;
 use crate::store::indirect;
 use crate::util::MutexGuard;
 use bytes::Bytes;
-use common::fs::{Cred, FsError, InodeNo, ReqId};
+use common::fs::{Cred, FsError, InodeNo};
 use common::msg::{ChannelKind, FsOp, FsRep, RaftdToFused};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,42 +43,21 @@ const BACKLOG_WAIT: Duration = Duration::from_millis(100);
 
 /// A mutation that is ready to be proposed.
 pub(super) struct Mutation {
-    id: ReqId,
-    op: Op,
-    bulk: Bytes,
-    deadline: Instant,
-    /// It creates a file and opens it.
-    opens: bool,
+    request: MutationRequest,
     /// The caller waits for the result.
     awaited: bool,
     /// The inode for which it counts as pending.
     pending: Option<InodeNo>,
-    /// The work that is left after its first log entry.
-    rest: Option<Remainder>,
     /// Its bytes, which count against the limit of pace.rs.
     paced: Option<PacedBytes>,
-}
-
-/// The layer that checks ownership and the sticky bit: the kernel on Linux, apply on OpenBSD.
-fn check(cred: Cred) -> PermCheck {
-    match cfg!(target_os = "openbsd") {
-        true => PermCheck::Apply(cred),
-        false => PermCheck::Kernel,
-    }
 }
 
 impl Client {
     /// Serves a mutation.  Under a write delegation it may be acknowledged before its commit
     /// (`try_speculate`).  Otherwise it is proposed, after recalling other nodes' conflicting
     /// delegations.  `early` marks a setattr that, like a write, may be acknowledged once queued.
-    pub(super) fn mutate(
-        self: &Arc<Self>,
-        id: ReqId,
-        cred: Cred,
-        op: FsOp,
-        bulk: Bytes,
-        context: RequestContext,
-    ) {
+    pub(super) fn mutate(self: &Arc<Self>, request: Request, deadline: Instant) {
+        let (id, op, bulk) = (request.id, request.op, request.bulk);
         if self.conf.read_only {
             return self.reply(id, 0, Err(FsError::ReadOnly));
         }
@@ -90,7 +69,7 @@ impl Client {
         let waits = sync || matches!(op, FsOp::Write { append: true, .. });
         let waits = waits || self.mounts.pace.is_full(bulk.len());
         let early = matches!(op, FsOp::Setattr { early: true, .. });
-        let op = match self.to_log_op(cred, op) {
+        let op = match self.to_log_op(request.cred, op) {
             Ok(op) => op,
             Err(e) => return self.reply(id, 0, Err(e)),
         };
@@ -98,15 +77,16 @@ impl Client {
             id,
             op,
             bulk,
-            context,
+            channel: request.channel,
+            deadline,
             opens,
             sync,
             early,
         };
         self.mounts.delegations.note_proposal(&request.op);
-        let Some(request) = self.try_speculate(request) else {
+        if self.try_speculate(&request) {
             return;
-        };
+        }
         // If the log rejected it for a conflict, it would block every later mutation of this node.
         // Writes and `early` setattrs must not be reordered by waiting here, and open(2) has
         // already recalled their file's delegation.
@@ -120,10 +100,8 @@ impl Client {
         let client = self.clone();
         spawn(async move {
             let delegations = &client.mounts.delegations;
-            match delegations
-                .recall_all(&conflicts, RecallKind::Return, context.deadline)
-                .await
-            {
+            let recall = delegations.recall_all(&conflicts, RecallKind::Return, deadline);
+            match recall.await {
                 Ok(()) => block_in_place(|| client.mutate_ordered(request, waits)),
                 Err(e) => client.reply(id, 0, Err(e)),
             }
@@ -135,35 +113,22 @@ impl Client {
     /// they depend on it.  fused waits for `Accepted` after a large write, or any write while space
     /// is low; with `waits` that is not sent, and the caller waits until the write is applied.
     fn mutate_ordered(self: &Arc<Self>, request: MutationRequest, waits: bool) {
-        let MutationRequest {
-            id,
-            op,
-            bulk,
-            context,
-            opens,
-            early,
-            ..
-        } = request;
+        let (op, channel) = (&request.op, request.channel);
         let waits =
-            waits || matches!(op, Op::Write { ino, .. } if self.mounts.is_low_on_space(ino));
-        let asks = context.channel == ChannelKind::Bulk || self.mounts.is_any_low();
-        let accepts = asks && !waits;
-        let ordered = context.channel == ChannelKind::Bulk || self.must_keep_order(&op);
-        let (pending, accepted) = self.track_pending(id, &op, bulk.len() as u64, early, accepts);
+            waits || matches!(op, Op::Write { ino, .. } if self.mounts.is_low_on_space(*ino));
+        let expects_accepted = channel == ChannelKind::Bulk || self.mounts.is_any_low();
+        let ordered = channel == ChannelKind::Bulk || self.must_keep_order(op);
+        let (pending, accepted) = self.track_pending(&request, expects_accepted && !waits);
+        let len = request.bulk.len();
         let mutation = Mutation {
-            id,
-            paced: self.mounts.pace.add(bulk.len()),
-            rest: Remainder::of(&op),
-            op,
-            bulk,
-            deadline: context.deadline,
-            opens,
+            request,
             awaited: waits || pending.is_none(),
             pending,
+            paced: self.mounts.pace.add(len),
         };
         let mut backlog = self.backlog.lock();
         let permit = match backlog.is_empty() || !ordered {
-            true => self.mounts.proposer.try_acquire(mutation.bulk.len()),
+            true => self.mounts.proposer.try_acquire(len),
             false => None,
         };
         match permit {
@@ -178,7 +143,7 @@ impl Client {
         if let Some(accepted) = accepted {
             self.push(&accepted);
         }
-        self.apply_backpressure(backlog, context.channel);
+        self.throttle(backlog, channel);
     }
 
     /// Whether `op` must not overtake the pending mutations of its inode.
@@ -192,8 +157,7 @@ impl Client {
             | Op::RemoveXattr { ino, .. } => self.mounts.has_pending(*ino),
             // A file that replaces another must have its data first.
             Op::Rename { parent, name, .. } => {
-                let found =
-                    dirent::lookup(&self.mounts.store.meta().read_speculative(), *parent, name);
+                let found = dirent::lookup(&self.mounts.view(), *parent, name);
                 found.is_ok_and(|attr| self.mounts.has_pending(attr.ino))
             }
             _ => false,
@@ -202,19 +166,13 @@ impl Client {
 
     /// Blocks the channel's thread while the backlog is too large.  The socket then fills, and
     /// writers wait in fused.  The control channel, which other requests share, has a higher limit.
-    fn apply_backpressure(
-        &self,
-        mut backlog: MutexGuard<'_, VecDeque<Mutation>>,
-        channel: ChannelKind,
-    ) {
-        let bytes = |b: &VecDeque<Mutation>| b.iter().map(|c| c.bulk.len()).sum::<usize>();
+    fn throttle(&self, mut backlog: MutexGuard<'_, VecDeque<Mutation>>, channel: ChannelKind) {
         let max = match channel {
             ChannelKind::Bulk => BACKLOG_MAX,
             ChannelKind::Control => 4 * BACKLOG_MAX,
         };
-        while bytes(&backlog) > max {
-            let waited = self.backlog_shrunk.wait_timeout(backlog, BACKLOG_WAIT);
-            backlog = waited.0;
+        while backlog.iter().map(|m| m.request.bulk.len()).sum::<usize>() > max {
+            backlog = self.backlog_shrunk.wait_timeout(backlog, BACKLOG_WAIT).0;
         }
     }
 
@@ -222,11 +180,8 @@ impl Client {
     /// those whose deadline passes.  Ends once the mount is detached and none is left.
     pub(super) async fn drain_backlog(self: Arc<Self>) {
         loop {
-            let next = self
-                .backlog
-                .lock()
-                .front()
-                .map(|c| (c.bulk.len(), c.deadline));
+            let needs = |m: &Mutation| (m.request.bulk.len(), m.request.deadline);
+            let next = self.backlog.lock().front().map(needs);
             let Some((bytes, deadline)) = next else {
                 if self.mounts.is_detached(&self) {
                     // Release the client's locks only after everything that it wrote under them.
@@ -251,8 +206,10 @@ impl Client {
                 Err(_) => {
                     self.mounts.delegations.leaves_backlog();
                     drop(backlog);
-                    self.forget_pending(&mutation);
-                    self.reply(mutation.id, 0, Err(FsError::TimedOut));
+                    if let Some(ino) = mutation.pending {
+                        self.mounts.remove_pending(ino);
+                    }
+                    self.reply(mutation.request.id, 0, Err(FsError::TimedOut));
                 }
             }
         }
@@ -264,13 +221,11 @@ impl Client {
     /// `accepts`.
     fn track_pending(
         &self,
-        id: ReqId,
-        op: &Op,
-        len: u64,
-        early: bool,
+        request: &MutationRequest,
         accepts: bool,
     ) -> (Option<InodeNo>, Option<RaftdToFused>) {
-        match op {
+        let (id, len) = (request.id, request.bulk.len() as u64);
+        match &request.op {
             Op::Write { ino, at, .. } => {
                 self.mounts.add_pending(*ino, |attr| match at {
                     WriteAt::Offset(at) => attr.size = attr.size.max(at.saturating_add(len)),
@@ -279,7 +234,7 @@ impl Client {
                 let accepted = accepts.then_some(RaftdToFused::Accepted { id, attr: None });
                 (Some(*ino), accepted)
             }
-            Op::Setattr { ino, set, .. } if early && set.size.is_none() => {
+            Op::Setattr { ino, set, .. } if request.early && set.size.is_none() => {
                 let attr = self.mounts.add_pending(*ino, |attr| set.preview(attr));
                 let attr = attr.map(|attr| self.to_local_attr(attr));
                 (Some(*ino), Some(RaftdToFused::Accepted { id, attr }))
@@ -288,59 +243,39 @@ impl Client {
         }
     }
 
-    /// Stops reads from waiting for a mutation that will not be proposed.
-    fn forget_pending(&self, mutation: &Mutation) {
-        if let Some(ino) = mutation.pending {
-            self.mounts.remove_pending(ino);
-        }
-    }
-
     /// Proposes a mutation, with a callback that replies when it is applied.  A long fallocate or
     /// truncate first completes its `rest`.  With the mount option `ahead`, new inodes are recorded
     /// as candidates for a write delegation.
     fn propose_mutation(self: &Arc<Self>, mutation: Mutation, permit: Permit) {
         let client = self.clone();
-        let Mutation {
-            id,
-            paced,
-            op,
-            bulk,
-            deadline,
-            opens,
-            awaited,
-            pending,
-            rest,
-        } = mutation;
+        let (request, awaited) = (mutation.request, mutation.awaited);
+        let (id, op, deadline) = (request.id, request.op, request.deadline);
+        let rest = Remainder::of(&op);
         let dirs = op.dirs();
         let creates = op.entry().filter(|_| self.conf.ahead && op.creates());
         let creates = creates.map(|(dir, name)| (dir, name.to_vec()));
         let done = move |index, outcome| {
-            if let (
-                Some((dir, name)),
-                Ok(Reply::Entry {
-                    attr,
-                    created: true,
-                }),
-            ) = (&creates, &outcome)
-            {
-                client.mounts.delegations.created(*dir, name, attr);
+            if let (Some((dir, name)), Ok(Reply::Entry { attr, created })) = (&creates, &outcome) {
+                if *created {
+                    client.mounts.delegations.created(*dir, name, attr);
+                }
             }
             if let Some(rest) = rest.filter(|rest| client.has_remainder(rest, &outcome)) {
                 spawn(client.finish(id, rest, deadline, (index, outcome)));
                 return;
             }
-            drop(paced);
-            let answer = client.to_reply(outcome, opens);
+            drop(mutation.paced);
+            let answer = client.to_reply(outcome, request.opens);
             match awaited {
                 true => client.reply_change(id, index, answer, &dirs),
                 false => client.reply_soon(id, index, answer),
             }
             // Only after the reply, which a request that waits for this mutation must not overtake.
-            if let Some(ino) = pending {
+            if let Some(ino) = mutation.pending {
                 client.mounts.remove_pending(ino);
             }
         };
-        self.propose(op, bulk, deadline, awaited, permit, done);
+        self.propose(op, request.bulk, deadline, awaited, permit, done);
     }
 
     /// Proposes `op` for this mount; `done` gets its log index and result.  Unless `awaited`, it
@@ -356,7 +291,7 @@ impl Client {
         done: impl FnOnce(u64, Outcome) + Send + 'static,
     ) {
         debug_assert!(!self.conf.read_only);
-        let options = proposer::ProposeOptions {
+        let options = ProposeOptions {
             deadline,
             client: Some(self.id),
             awaited,
@@ -368,27 +303,24 @@ impl Client {
 
     /// Converts the result of apply to a reply.  With `opens`, also counts the new handle.
     pub(super) fn to_reply(&self, outcome: Outcome, opens: bool) -> FsResult {
-        outcome.and_then(|reply| match reply {
-            Reply::Done | Reply::SessionStarted | Reply::Locked { .. } | Reply::Waiting { .. } => {
-                Ok(FsRep::Done)
-            }
-            Reply::Attr(attr) => Ok(FsRep::Attr(self.to_local_attr(attr))),
+        Ok(match outcome? {
+            Reply::Done | Reply::SessionStarted => FsRep::Done,
+            Reply::Locked { .. } | Reply::Waiting { .. } => FsRep::Done,
+            Reply::Attr(attr) => FsRep::Attr(self.to_local_attr(attr)),
             Reply::Written { offset, attr } => {
                 let attr = self.to_local_attr(attr);
-                Ok(FsRep::Written { offset, attr })
+                FsRep::Written { offset, attr }
             }
+            // The file already existed, and the kernel has not checked that the caller may open it.
+            // ESTALE makes it look the name up again.
+            Reply::Entry { created: false, .. } if opens => return Err(FsError::Stale),
             Reply::Entry { attr, created } => {
-                // The file already existed, and the kernel has not checked that the caller may open
-                // it.  ESTALE makes it look the name up again.
-                if opens && !created {
-                    return Err(FsError::Stale);
-                }
                 if opens {
                     self.opened(attr.ino);
                     self.confirm(attr.ino);
                 }
                 let attr = self.to_local_attr(attr);
-                Ok(FsRep::Entry { attr, created })
+                FsRep::Entry { attr, created }
             }
         })
     }
@@ -397,7 +329,11 @@ impl Client {
     /// file owner that the kernel's permission check assumed; apply checks again if that has
     /// changed.
     fn to_log_op(&self, cred: Cred, op: FsOp) -> Result<Op, FsError> {
-        let check = check(cred);
+        // Ownership and the sticky bit are checked by the kernel on Linux, by apply on OpenBSD.
+        let check = match cfg!(target_os = "openbsd") {
+            true => PermCheck::Apply(cred),
+            false => PermCheck::Kernel,
+        };
         let check_for = |by: Option<u32>| match (check, by) {
             (PermCheck::Kernel, Some(owner)) => PermCheck::Owner {
                 uid: cred.uid,
